@@ -59,25 +59,25 @@ enum Command {
     Describe,
     /// See what stands still, and decide about it
     #[command(after_help = operate::EXIT_CODES)]
-    Events(operate::Events),
+    Events(operate::Asked<operate::Events>),
     /// See which aggregates stand still and why, and hold or release one
     #[command(after_help = operate::EXIT_CODES)]
-    Scopes(operate::Scopes),
+    Scopes(operate::Asked<operate::Scopes>),
     /// See how the outbox stands, and hold back or freeze it as a whole
     #[command(after_help = operate::EXIT_CODES)]
-    Outbox(operate::Outbox),
+    Outbox(operate::Asked<operate::Outbox>),
     /// See records that consumers hold, and decide about them
     #[command(after_help = operate::EXIT_CODES)]
-    Inbox(operate::Inbox),
+    Inbox(operate::Asked<operate::Inbox>),
     /// Go on with a decision about many events, which `events … --all` has selected
     #[command(after_help = operate::EXIT_CODES)]
-    Bulk(operate::Bulk),
+    Bulk(operate::Asked<operate::Bulk>),
     /// See who did what, and whether anybody has changed the record of it
     #[command(after_help = operate::EXIT_CODES)]
     Audit(operate::Audit),
     /// Let a consumer take a part of its topic once more
     #[command(after_help = operate::EXIT_CODES)]
-    Replay(operate::Replay),
+    Replay(operate::Asked<operate::Replay>),
     /// Prove contracts of NATS applications, generate code from them, provision their server
     #[command(subcommand, after_help = bundle::EXIT_CODES)]
     Bundle(bundle::Command),
@@ -175,7 +175,7 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Bulk(bulk) => return bulk.run(|| Ok(load()?), cli.json).await,
         Command::Audit(audit) => return audit.run(|| Ok(load()?), cli.json).await,
         Command::Replay(replay) => return replay.run(|| Ok(load()?), cli.json).await,
-        Command::Bundle(command) => return bundle::run(command).await,
+        Command::Bundle(command) => return bundle::run(command, cli.json).await,
         Command::Journal(command) => return Ok(journal::run(&command)),
         Command::Cards => show_cards(cli.json)?,
         Command::Completions { shell } => manual::completions(shell)?,

@@ -5,7 +5,7 @@ use crate::config::Profile;
 use crate::descriptor::as_text;
 use crate::exit::Exit;
 use anyhow::Context as _;
-use inbound_operator_http::{FetchError, fetch, sockets};
+use inbound_operator_http::{fetch, sockets};
 use serde_json::Value;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -26,11 +26,20 @@ pub(crate) async fn describe(profile: &Profile, json: bool) -> anyhow::Result<Ex
     for socket in sockets {
         let answer = match fetch(&socket, "/descriptor").await {
             // Whoever had this socket was killed.
-            Err(FetchError::Nobody(_)) => continue,
-            answer => answer?,
+            Ok(None) => continue,
+            Ok(Some(answer)) => answer,
+            // One that hangs keeps nobody from seeing the others.
+            Err(error) => {
+                complain(format_args!(
+                    "{} does not answer: {error}",
+                    socket.display()
+                ));
+                (asked, ready) = (asked + 1, false);
+                continue;
+            }
         };
         asked += 1;
-        let described: Value = serde_json::from_str(&answer.body)?;
+        let described: Value = serde_json::from_slice(answer.body())?;
         ready &= described["ready"] == true;
         if json {
             say(&described)?;

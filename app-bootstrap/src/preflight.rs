@@ -308,6 +308,8 @@ async fn dead_letters(profile: &Profile, findings: &mut Findings) {
         (id.expect("a name of ours"), binding)
     };
     configuration.destinations = (0..).zip(topics).map(binding).collect();
+    // The clusters' owners vouch for the destinations alone.
+    configuration.evidence = None;
     let topics = configuration.destinations.clone();
     let Ok(kafka) = Kafka::start(configuration) else {
         return;

@@ -30,29 +30,20 @@ pub(crate) enum Command {
         /// The bundle distributed before: no version of it may have changed
         #[arg(long, value_name = "BUNDLE")]
         previous: Option<PathBuf>,
-        /// Print a JSON object a line
-        #[arg(long)]
-        json: bool,
     },
     /// Prove that the contracts fit each other and their server, offline
     Check {
         /// The bundle, and what it is compared with
         #[command(flatten)]
         proof: ProofArgs,
-        /// Print a finding a line, as JSON
-        #[arg(long, conflicts_with = "format")]
-        json: bool,
         /// Print findings in another form
-        #[arg(long)]
+        #[arg(long, conflicts_with = "json")]
         format: Option<Format>,
     },
     /// Show whose messages fit whom, linked or not
     Link {
         /// The bundle's folder
         bundle: PathBuf,
-        /// Print a JSON object a line
-        #[arg(long)]
-        json: bool,
     },
     /// Show what changed between two bundles and what that breaks
     Diff {
@@ -60,9 +51,6 @@ pub(crate) enum Command {
         old: PathBuf,
         /// The newer bundle
         new: PathBuf,
-        /// Print a JSON object a line
-        #[arg(long)]
-        json: bool,
     },
     /// Print a Mermaid flowchart of applications and subjects
     Topology {
@@ -117,13 +105,9 @@ pub(crate) enum GeneratedLanguage {
 }
 
 /// Runs a command and says how the process ends.
-pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, json: bool) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Lock {
-            bundle,
-            previous,
-            json,
-        } => {
+        Command::Lock { bundle, previous } => {
             let locked = read(&bundle).and_then(|read_bundle| {
                 let previous = previous.as_deref().map(read).transpose()?;
                 read_bundle.lock(previous.as_ref())
@@ -137,11 +121,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
                 say(format_args!("{path}: {files} files, sha256 {sha256}"))
             })
         }
-        Command::Check {
-            proof,
-            json,
-            format,
-        } => {
+        Command::Check { proof, format } => {
             let checked = proof.with(|bundle, options| bundle.check(options));
             if let Some(Format::Sarif) = format {
                 return as_sarif(&proof.bundle, checked.map(|_| ()));
@@ -152,12 +132,12 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
                 |proof| if json { Ok(()) } else { say(proof) },
             )
         }
-        Command::Link { bundle, json } => shown(
+        Command::Link { bundle } => shown(
             read(&bundle).and_then(|bundle| bundle.pairs()),
             json,
             |pairs| rows(pairs, json),
         ),
-        Command::Diff { old, new, json } => {
+        Command::Diff { old, new } => {
             let changes = read(&old).and_then(|old| old.changes(&read(&new)?));
             let breaks = changes.iter().flatten().any(|change| change.breaks);
             let code = shown(changes, json, |changes| rows(changes, json))?;

@@ -307,10 +307,9 @@ pub fn parse(text: &str, file: &Path) -> Result<Profile, Vec<Problem>> {
         },
         operators_database: values.secret("operators.database"),
         operators: operators::of(&values, folder),
-        metrics: match values.find("metrics.listen") {
-            Some(Value::Text(address)) => address.parse().ok(),
-            _ => None,
-        },
+        metrics: values
+            .maybe_text("metrics.listen")
+            .and_then(|address| address.parse().ok()),
         settings,
     })
 }
@@ -324,8 +323,7 @@ fn check_together(values: &Values<'_>, problems: &mut Vec<Problem>) {
             what: what.to_owned(),
         });
     };
-    let production =
-        matches!(values.find("environment"), Some(Value::Text(word)) if word == "production");
+    let production = values.maybe_text("environment") == Some("production");
     let together = [
         (
             &PROTECTION[..],
@@ -347,14 +345,11 @@ fn check_together(values: &Values<'_>, problems: &mut Vec<Problem>) {
         }
     }
     for setting in values.0 {
-        match &setting.value {
-            Some(Value::Secret(Secret::Literal(_))) if production => {
-                refuse(
-                    &setting.name,
-                    "a secret in the profile itself; write \"secret://file/PATH\" or \"secret://env/NAME\"",
-                );
-            }
-            _ => {}
+        if production && matches!(setting.value, Some(Value::Secret(Secret::Literal(_)))) {
+            refuse(
+                &setting.name,
+                "a secret in the profile itself; write \"secret://file/PATH\" or \"secret://env/NAME\"",
+            );
         }
     }
     let mut topics = Vec::new();
@@ -408,10 +403,8 @@ impl<'s> Values<'s> {
     }
 
     fn text(&self, name: &str) -> &'s str {
-        match self.find(name) {
-            Some(Value::Text(text)) => text,
-            _ => unreachable!("{name} is a text"),
-        }
+        self.maybe_text(name)
+            .unwrap_or_else(|| unreachable!("{name} is a text"))
     }
 
     fn texts(&self, name: &str) -> Vec<String> {
@@ -481,10 +474,9 @@ impl<'s> Values<'s> {
                 contracts: self.texts(&key("contracts")),
                 url: self.text(&key("url")).to_owned(),
                 secret: self.secret(&key("secret")).expect("a required key"),
-                dead_letter_topic: match self.find(&key("dead-letter-topic")) {
-                    Some(Value::Text(topic)) => Some(topic.clone()),
-                    _ => None,
-                },
+                dead_letter_topic: self
+                    .maybe_text(&key("dead-letter-topic"))
+                    .map(str::to_owned),
             }
         };
         self.each("subscriptions", "destination")

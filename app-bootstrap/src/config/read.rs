@@ -151,34 +151,28 @@ fn setting(
     let name = place.join(".");
     let written = leaves.iter().find(|leaf| leaf.path == place);
     let at = written.map(|leaf| line(leaf.span.clone()));
-    let value = match (written, key.default) {
-        (
-            Some(Leaf {
-                value: Some(value), ..
-            }),
-            _,
-        ) => key.kind.read(value.get_ref()).map(Some),
-        (Some(_), _) => Err(key.kind.allowed()),
-        (None, Default::Nothing) => Ok(None),
-        (None, Default::Is(text)) => key.kind.accept(text).map(Some),
-        (
-            None,
-            Default::By {
-                production: text, ..
-            },
-        ) if production => key.kind.accept(text).map(Some),
-        (
-            None,
-            Default::By {
-                development: text, ..
-            },
-        ) => key.kind.accept(text).map(Some),
-        (None, Default::Required) => {
-            problems.push(Problem {
-                line: None,
-                key: name.clone(),
-                what: format!("missing; {}", key.kind.allowed()),
-            });
+    let default = match key.default {
+        Default::Is(text) => Some(text),
+        Default::By {
+            production: text, ..
+        } if production => Some(text),
+        Default::By {
+            development: text, ..
+        } => Some(text),
+        Default::Nothing | Default::Required => None,
+    };
+    let value = match (written.map(|leaf| &leaf.value), default) {
+        (Some(Some(value)), _) => key.kind.read(value.get_ref()).map(Some),
+        (Some(None), _) => Err(key.kind.allowed()),
+        (None, Some(text)) => key.kind.accept(text).map(Some),
+        (None, None) => {
+            if matches!(key.default, Default::Required) {
+                problems.push(Problem {
+                    line: None,
+                    key: name.clone(),
+                    what: format!("missing; {}", key.kind.allowed()),
+                });
+            }
             Ok(None)
         }
     };

@@ -1,14 +1,13 @@
 //! `countersign audit`: who did what, and whether anybody has changed the record of it.
 
-use super::{BASE, Way, refused, told};
-use crate::cli::{complain, say};
+use super::{Way, list, refused, told};
+use crate::cli::say;
 use crate::config::Profile;
 use crate::exit::Exit;
 use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand};
 use domain_core::audit::{AuditCheck, AuditRow};
-use inbound_operator_http::Caller;
-use inbound_operator_http::api::audit::{AuditLine, AuditPage, AuditQuery};
+use inbound_operator_http::api::audit::{AuditLine, AuditQuery};
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
@@ -72,31 +71,9 @@ impl Audit {
             }
         };
         let caller = self.way.open(load)?.caller;
-        list(&caller, query, limit, json).await.or_else(refused)
+        let listed = list(&caller, ("audit", "rows"), &query, limit, json, told::row).await;
+        listed.or_else(refused)
     }
-}
-
-async fn list(
-    caller: &Caller,
-    mut query: AuditQuery,
-    mut left: usize,
-    json: bool,
-) -> anyhow::Result<ExitCode> {
-    while left > 0 {
-        query.limit = u32::try_from(left.min(1_000)).ok();
-        let path = format!("{BASE}/audit?{}", super::query(&query)?);
-        let AuditPage { rows, next_cursor } = serde_json::from_value(caller.see(&path).await?)?;
-        left -= rows.len().min(left);
-        for row in rows {
-            super::tell(json, &row, told::row)?;
-        }
-        query.cursor = next_cursor;
-        if query.cursor.is_none() {
-            return Ok(Exit::Done.into());
-        }
-    }
-    complain("there may be more: see --limit, and the filters in --help");
-    Ok(Exit::Done.into())
 }
 
 /// Reads both side by side, so that their size does not matter.

@@ -2,10 +2,9 @@
 //!
 //! Invariant: nothing begins before its effect was shown, and whoever begins it follows it to its end.
 
-use super::{BASE, Opened, REASONS, Way, Why, ask_another, key_of, refused, stands, told};
+use super::{BASE, Family, Opened, REASONS, Why, ask_another, key_of, list, show, stands, told};
 use crate::ambient::ProcessTimer;
 use crate::cli::complain;
-use crate::config::Profile;
 use crate::exit::Exit;
 use crate::surface::{AT_ONCE, BREATH};
 use anyhow::Context as _;
@@ -14,7 +13,7 @@ use clap::{Args, Subcommand};
 use domain_core::bulk::{BulkState, BulkStep};
 use domain_core::trouble::Disposition;
 use inbound_operator_http::Caller;
-use inbound_operator_http::api::bulk::{BulkProgress, Selections};
+use inbound_operator_http::api::bulk::BulkProgress;
 use inbound_operator_http::api::view::EventFilter;
 use inbound_operator_http::api::wire::{BulkOrder, StepOrder};
 use std::io::{self, IsTerminal as _, Write as _};
@@ -105,8 +104,14 @@ impl Many {
         let path = format!("{BASE}/bulk");
         let selected = opened.caller.act(&path, &id, &order).await;
         selected.with_context(|| format!("--key {id}"))?;
-        let seen = look(&opened.caller, &id).await?;
-        if seen.state == BulkState::Previewed.as_str() {
+        let seen: BulkProgress = opened.caller.see(&self::path(&id, "")).await?;
+        let previewed = seen.state == BulkState::Previewed.as_str();
+        // The same command may have begun it before, without --dry-run.
+        if dry_run && !previewed {
+            super::tell(json, &seen, told::progress)?;
+            return Ok(Exit::Done.into());
+        }
+        if previewed {
             let needs_approval = disposition.is_destructive() && seen.approver.is_none();
             if dry_run || needs_approval {
                 super::tell(json, &seen, told::progress)?;
@@ -148,17 +153,8 @@ fn confirmed(what: &str) -> io::Result<bool> {
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-/// `countersign bulk`.
-#[derive(Debug, Args)]
-pub(crate) struct Bulk {
-    #[command(flatten)]
-    way: Way,
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(Debug, Subcommand)]
-enum Command {
+pub(crate) enum Bulk {
     /// List the last selections, latest first
     List,
     /// Tell how far a selection is
@@ -184,31 +180,36 @@ enum Command {
 }
 
 #[derive(Debug, Args)]
-struct Step {
+pub(crate) struct Step {
     /// The selection
     id: String,
     #[command(flatten)]
     why: Why,
 }
 
-impl Bulk {
-    pub(crate) async fn run(
-        self,
-        load: impl FnOnce() -> anyhow::Result<Profile>,
-        json: bool,
-    ) -> anyhow::Result<ExitCode> {
-        let opened = self.way.open(load)?;
-        let done = match self.command {
-            Command::List => list(&opened.caller, json).await,
-            Command::Show { id } => show(&opened.caller, &id, json).await,
-            Command::Follow { id } => follow(&opened, &id, json).await,
-            Command::Approve(one) => one.run(&opened, BulkStep::Approve, json).await,
-            Command::Apply(one) => one.run(&opened, BulkStep::Apply, json).await,
-            Command::Pause(one) => one.run(&opened, BulkStep::Pause, json).await,
-            Command::Resume(one) => one.run(&opened, BulkStep::Resume, json).await,
-            Command::Cancel(one) => one.run(&opened, BulkStep::Cancel, json).await,
-        };
-        done.or_else(refused)
+impl Family for Bulk {
+    async fn run(self, opened: &Opened, json: bool) -> anyhow::Result<ExitCode> {
+        let caller = &opened.caller;
+        match self {
+            Self::List => {
+                list(
+                    caller,
+                    ("bulk", "selections"),
+                    &(),
+                    usize::MAX,
+                    json,
+                    told::progress,
+                )
+                .await
+            }
+            Self::Show { id } => show(caller, &path(&id, ""), json, told::progress).await,
+            Self::Follow { id } => follow(opened, &id, json).await,
+            Self::Approve(one) => one.run(opened, BulkStep::Approve, json).await,
+            Self::Apply(one) => one.run(opened, BulkStep::Apply, json).await,
+            Self::Pause(one) => one.run(opened, BulkStep::Pause, json).await,
+            Self::Resume(one) => one.run(opened, BulkStep::Resume, json).await,
+            Self::Cancel(one) => one.run(opened, BulkStep::Cancel, json).await,
+        }
     }
 }
 
@@ -217,7 +218,7 @@ impl Step {
         step(&opened.caller, &self.id, what, &self.why, &self.why.key()).await?;
         let told = match what {
             BulkStep::Apply | BulkStep::Resume => follow(opened, &self.id, json).await,
-            _ => show(&opened.caller, &self.id, json).await,
+            _ => show(&opened.caller, &path(&self.id, ""), json, told::progress).await,
         };
         stands(told, "bulk follow", &self.id)
     }
@@ -244,29 +245,11 @@ fn path(id: &str, below: &str) -> String {
     format!("{BASE}/bulk/{}{below}", super::segment(id))
 }
 
-async fn look(caller: &Caller, id: &str) -> anyhow::Result<BulkProgress> {
-    Ok(serde_json::from_value(caller.see(&path(id, "")).await?)?)
-}
-
-async fn list(caller: &Caller, json: bool) -> anyhow::Result<ExitCode> {
-    let listed = caller.see(&format!("{BASE}/bulk")).await?;
-    let Selections { selections } = serde_json::from_value(listed)?;
-    for one in &selections {
-        super::tell(json, one, told::progress)?;
-    }
-    Ok(Exit::Done.into())
-}
-
-async fn show(caller: &Caller, id: &str, json: bool) -> anyhow::Result<ExitCode> {
-    super::tell(json, &look(caller, id).await?, told::progress)?;
-    Ok(Exit::Done.into())
-}
-
 /// Until it ends or waits. Where no service is asked, somebody has to do the work.
 async fn follow(opened: &Opened, id: &str, json: bool) -> anyhow::Result<ExitCode> {
     let terminal = io::stderr().is_terminal();
     let progress = loop {
-        let progress = look(&opened.caller, id).await?;
+        let progress: BulkProgress = opened.caller.see(&path(id, "")).await?;
         let done = progress.applied + progress.conflicted + progress.failed;
         if terminal {
             // Nobody may be there to read it.

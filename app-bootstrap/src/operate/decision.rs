@@ -14,7 +14,7 @@ use std::str::FromStr;
 
 /// A decision about named events, or about all that fit.
 #[derive(Debug, Args)]
-pub(super) struct Decisions {
+pub(crate) struct Decisions {
     /// The events; ID@GENERATION.VERSION names what you saw, which is otherwise looked up
     #[arg(required_unless_present = "all", conflicts_with_all = ["Many", "Which"], value_name = "ID")]
     ids: Vec<Seen>,
@@ -51,7 +51,7 @@ impl Decisions {
 
 /// A decision about named events.
 #[derive(Debug, Args)]
-pub(super) struct Decision {
+pub(crate) struct Decision {
     /// The events; ID@GENERATION.VERSION names what you saw, which is otherwise looked up
     #[arg(required = true, value_name = "ID")]
     ids: Vec<Seen>,
@@ -98,11 +98,7 @@ impl Decision {
         json: bool,
     ) -> anyhow::Result<()> {
         let id = &seen.id;
-        let story = async || {
-            anyhow::Ok(serde_json::from_value::<Story>(
-                caller.see(&path(id, "")).await?,
-            )?)
-        };
+        let story = async || caller.see::<Story>(&path(id, "")).await;
         if self.dry_run {
             let word = match what {
                 What::Dispose(disposition, _) => disposition.as_str(),

@@ -2,30 +2,20 @@
 
 use super::bulk::Which;
 use super::decision::{Decision, Decisions, What, path};
-use super::{BASE, Way, Why, refused, told};
+use super::{BASE, Family, Opened, Why, list, show, told};
 use crate::cli::{complain, say};
-use crate::config::Profile;
 use crate::exit::Exit;
 use clap::{Args, Subcommand};
 use domain_core::trouble::Disposition;
 use inbound_operator_http::Caller;
 use inbound_operator_http::api::causes::Causes;
 use inbound_operator_http::api::payload::Payload;
-use inbound_operator_http::api::view::{EventFilter, Events as Page};
+use inbound_operator_http::api::view::EventFilter;
 use inbound_operator_http::api::wire::PayloadOrder;
 use std::process::ExitCode;
 
-/// `countersign events`.
-#[derive(Debug, Args)]
-pub(crate) struct Events {
-    #[command(flatten)]
-    way: Way,
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(Debug, Subcommand)]
-enum Command {
+pub(crate) enum Events {
     /// List events that wait for a person, oldest first
     List(List),
     /// Tell what events that wait have in common: why, where to, how many, and how many wait for them
@@ -65,7 +55,7 @@ enum Command {
 }
 
 #[derive(Debug, Args)]
-struct List {
+pub(crate) struct List {
     #[command(flatten)]
     which: Which,
     /// At most so many
@@ -73,42 +63,37 @@ struct List {
     limit: usize,
 }
 
-impl Events {
-    pub(crate) async fn run(
-        self,
-        load: impl FnOnce() -> anyhow::Result<Profile>,
-        json: bool,
-    ) -> anyhow::Result<ExitCode> {
-        let opened = self.way.open(load)?;
+impl Family for Events {
+    async fn run(self, opened: &Opened, json: bool) -> anyhow::Result<ExitCode> {
         let caller = &opened.caller;
-        let done = match self.command {
-            Command::List(list) => list.run(caller, json).await,
-            Command::Causes => causes(caller, json).await,
-            Command::Show { id } => show(caller, &id, json).await,
-            Command::Payload { id, why } => payload(caller, &id, &why, json).await,
-            Command::Requeue(some) => some.run(&opened, Disposition::Requeue, json).await,
-            Command::Hold(some) => some.run(&opened, Disposition::Hold, json).await,
-            Command::Skip(some) => some.run(&opened, Disposition::Skip, json).await,
-            Command::Accept(some) => some.run(&opened, Disposition::AcceptLegacy, json).await,
-            Command::Compensate { with, decision } => {
+        match self {
+            Self::List(List { which, limit }) => {
+                let filter = EventFilter::from(which);
+                list(
+                    caller,
+                    ("outbox", "events"),
+                    &filter,
+                    limit,
+                    json,
+                    told::line,
+                )
+                .await
+            }
+            Self::Causes => causes(caller, json).await,
+            Self::Show { id } => show(caller, &path(&id, ""), json, told::story).await,
+            Self::Payload { id, why } => payload(caller, &id, &why, json).await,
+            Self::Requeue(some) => some.run(opened, Disposition::Requeue, json).await,
+            Self::Hold(some) => some.run(opened, Disposition::Hold, json).await,
+            Self::Skip(some) => some.run(opened, Disposition::Skip, json).await,
+            Self::Accept(some) => some.run(opened, Disposition::AcceptLegacy, json).await,
+            Self::Compensate { with, decision } => {
                 let what = What::Dispose(Disposition::Compensate, Some(&with));
                 decision.run(caller, what, json).await
             }
-            Command::Keep(one) => one.run(caller, What::Keep(true), json).await,
-            Command::Release(one) => one.run(caller, What::Keep(false), json).await,
-        };
-        done.or_else(refused)
+            Self::Keep(one) => one.run(caller, What::Keep(true), json).await,
+            Self::Release(one) => one.run(caller, What::Keep(false), json).await,
+        }
     }
-}
-
-async fn show(caller: &Caller, id: &str, json: bool) -> anyhow::Result<ExitCode> {
-    let story = caller.see(&path(id, "")).await?;
-    if json {
-        say(story)?;
-    } else {
-        say(told::story(&serde_json::from_value(story)?))?;
-    }
-    Ok(Exit::Done.into())
 }
 
 async fn payload(caller: &Caller, id: &str, why: &Why, json: bool) -> anyhow::Result<ExitCode> {
@@ -131,8 +116,7 @@ async fn payload(caller: &Caller, id: &str, why: &Why, json: bool) -> anyhow::Re
 }
 
 async fn causes(caller: &Caller, json: bool) -> anyhow::Result<ExitCode> {
-    let causes = caller.see(&format!("{BASE}/causes")).await?;
-    let Causes { causes, more } = serde_json::from_value(causes)?;
+    let Causes { causes, more } = caller.see(&format!("{BASE}/causes")).await?;
     for cause in causes {
         super::tell(json, &cause, told::cause)?;
     }
@@ -140,31 +124,4 @@ async fn causes(caller: &Caller, json: bool) -> anyhow::Result<ExitCode> {
         complain("there are more than could be looked at: other causes, or more events of these");
     }
     Ok(Exit::Done.into())
-}
-
-impl List {
-    async fn run(self, caller: &Caller, json: bool) -> anyhow::Result<ExitCode> {
-        let mut left = self.limit;
-        let mut filter = EventFilter::from(self.which);
-        while left > 0 {
-            filter.limit = u32::try_from(left.min(1_000)).ok();
-            let page = caller
-                .see(&format!("{BASE}/outbox?{}", super::query(&filter)?))
-                .await?;
-            let Page {
-                events,
-                next_cursor,
-            } = serde_json::from_value(page)?;
-            left -= events.len().min(left);
-            for event in events {
-                super::tell(json, &event, told::line)?;
-            }
-            filter.cursor = next_cursor;
-            if filter.cursor.is_none() {
-                return Ok(Exit::Done.into());
-            }
-        }
-        complain("there are more: see --limit, and the filters in --help");
-        Ok(Exit::Done.into())
-    }
 }

@@ -1,8 +1,7 @@
 //! `countersign inbox`: records that consumers hold, and the decision about them.
 
-use super::{BASE, Way, Why, each, refused, told};
+use super::{BASE, Family, Opened, Why, each, show, told};
 use crate::cli::{complain, say};
-use crate::config::Profile;
 use crate::exit::Exit;
 use clap::{Args, Subcommand};
 use domain_core::inbox::Resume;
@@ -11,17 +10,8 @@ use inbound_operator_http::api::inbox::{HeldLine, HeldRecords};
 use inbound_operator_http::api::wire::HeldOrder;
 use std::process::ExitCode;
 
-/// `countersign inbox`.
-#[derive(Debug, Args)]
-pub(crate) struct Inbox {
-    #[command(flatten)]
-    way: Way,
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(Debug, Subcommand)]
-enum Command {
+pub(crate) enum Inbox {
     /// List records that consumers hold, longest first
     List,
     /// Tell about one of them, and what can be done
@@ -36,7 +26,7 @@ enum Command {
 }
 
 #[derive(Debug, Args)]
-struct Decision {
+pub(crate) struct Decision {
     /// The records, as `list` shows them; RECORD@VERSION names what you saw, which is otherwise looked up
     #[arg(required = true, value_name = "RECORD")]
     records: Vec<Seen>,
@@ -64,26 +54,22 @@ impl From<&str> for Seen {
     }
 }
 
-impl Inbox {
-    pub(crate) async fn run(
-        self,
-        load: impl FnOnce() -> anyhow::Result<Profile>,
-        json: bool,
-    ) -> anyhow::Result<ExitCode> {
-        let caller = self.way.open(load)?.caller;
-        let done = match self.command {
-            Command::List => list(&caller, json).await,
-            Command::Show { record } => show(&caller, &record, json).await,
-            Command::Retry(decision) => decision.run(&caller, Resume::Retry, json).await,
-            Command::Skip(decision) => decision.run(&caller, Resume::Skip, json).await,
-        };
-        done.or_else(refused)
+impl Family for Inbox {
+    async fn run(self, opened: &Opened, json: bool) -> anyhow::Result<ExitCode> {
+        let caller = &opened.caller;
+        match self {
+            Self::List => list(caller, json).await,
+            Self::Show { record } => {
+                show(caller, &path(&record), json, told::held_with_advice).await
+            }
+            Self::Retry(decision) => decision.run(caller, Resume::Retry, json).await,
+            Self::Skip(decision) => decision.run(caller, Resume::Skip, json).await,
+        }
     }
 }
 
 async fn list(caller: &Caller, json: bool) -> anyhow::Result<ExitCode> {
-    let held = caller.see(&format!("{BASE}/inbox")).await?;
-    let HeldRecords { records } = serde_json::from_value(held)?;
+    let HeldRecords { records } = caller.see(&format!("{BASE}/inbox")).await?;
     for record in &records {
         super::tell(json, record, told::held)?;
     }
@@ -93,16 +79,8 @@ async fn list(caller: &Caller, json: bool) -> anyhow::Result<ExitCode> {
     Ok(Exit::Done.into())
 }
 
-async fn show(caller: &Caller, record: &str, json: bool) -> anyhow::Result<ExitCode> {
-    let held = look(caller, record).await?;
-    super::tell(json, &held, told::held_with_advice)?;
-    Ok(Exit::Done.into())
-}
-
-async fn look(caller: &Caller, record: &str) -> anyhow::Result<HeldLine> {
-    Ok(serde_json::from_value(
-        caller.see(&format!("{BASE}/inbox/{record}")).await?,
-    )?)
+fn path(record: &str) -> String {
+    format!("{BASE}/inbox/{record}")
 }
 
 impl Decision {
@@ -117,14 +95,14 @@ impl Decision {
                 let record = &seen.record;
                 let row_version = match seen.version {
                     Some(version) => version,
-                    None => look(caller, record).await?.row_version,
+                    None => caller.see::<HeldLine>(&path(record)).await?.row_version,
                 };
                 let order = HeldOrder {
                     disposition: how.as_str().to_owned(),
                     row_version,
                     ..self.why.order()
                 };
-                let path = format!("{BASE}/inbox/{record}/dispositions");
+                let path = format!("{}/dispositions", path(record));
                 let done = caller.act(&path, key, &order).await.map_err(|error| {
                     let again = format!("{record}@{row_version} with --key {key}");
                     anyhow::Error::new(error).context(again)

@@ -26,13 +26,15 @@ use crate::config::{Profile, Secret};
 use crate::exit::Exit;
 use anyhow::Context as _;
 use application_core::operate::{Operators, Principal};
-use clap::Args;
+use clap::{Args, Subcommand};
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::OperatorId;
 use inbound_operator_http::api::wire::Reasons;
 use inbound_operator_http::{CallError, Caller, local};
 use outbound_persistence_postgres::PostgresStore;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use std::os::unix::fs::MetadataExt as _;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -60,8 +62,34 @@ pub(crate) struct Way {
     owner: Owner,
 }
 
+/// A family of commands, and which way they go.
+#[derive(Debug, Args)]
+pub(crate) struct Asked<C: Family> {
+    #[command(flatten)]
+    way: Way,
+    #[command(subcommand)]
+    command: C,
+}
+
+/// Commands that ask the same service or store.
+pub(crate) trait Family: Subcommand {
+    /// Does what was asked for.
+    async fn run(self, opened: &Opened, json: bool) -> anyhow::Result<ExitCode>;
+}
+
+impl<C: Family> Asked<C> {
+    pub(crate) async fn run(
+        self,
+        load: impl FnOnce() -> anyhow::Result<Profile>,
+        json: bool,
+    ) -> anyhow::Result<ExitCode> {
+        let opened = self.way.open(load)?;
+        self.command.run(&opened, json).await.or_else(refused)
+    }
+}
+
 /// Whoever answers.
-struct Opened {
+pub(crate) struct Opened {
     caller: Caller,
     /// The store, where no service is asked and nobody else may be at work.
     store: Option<Arc<PostgresStore>>,
@@ -102,6 +130,49 @@ fn tell<T: Serialize>(json: bool, one: &T, words: fn(&T) -> String) -> anyhow::R
         false => say(words(one))?,
     }
     Ok(())
+}
+
+/// Shows one thing; as JSON with all that was answered, for the service may be newer than this program.
+async fn show<T: DeserializeOwned>(
+    caller: &Caller,
+    path: &str,
+    json: bool,
+    words: fn(&T) -> String,
+) -> anyhow::Result<ExitCode> {
+    match json {
+        true => say(caller.see::<Value>(path).await?.to_string())?,
+        false => say(words(&caller.see::<T>(path).await?))?,
+    }
+    Ok(Exit::Done.into())
+}
+
+/// Lists these members of the answer, page after page.
+async fn list<T: Serialize + DeserializeOwned>(
+    caller: &Caller,
+    (path, members): (&str, &str),
+    query: &impl Serialize,
+    mut left: usize,
+    json: bool,
+    words: fn(&T) -> String,
+) -> anyhow::Result<ExitCode> {
+    let (query, mut cursor) = (self::query(query)?, String::new());
+    while left > 0 {
+        let limit = left.min(1_000);
+        let path = format!("{BASE}/{path}?{query}&limit={limit}{cursor}");
+        let mut page: Value = caller.see(&path).await?;
+        // A page may have none, and still more to come.
+        let found: Vec<T> = serde_json::from_value(page[members].take())?;
+        left -= found.len().min(left);
+        for one in &found {
+            tell(json, one, words)?;
+        }
+        let Some(next) = page["next_cursor"].as_str() else {
+            return Ok(Exit::Done.into());
+        };
+        cursor = format!("&cursor={next}");
+    }
+    complain("there may be more: see --limit, and the filters in --help");
+    Ok(Exit::Done.into())
 }
 
 /// A part of a path, whatever it holds.
@@ -202,14 +273,12 @@ fn ask_another<T>(done: &Result<T, CallError>, command: &str, id: &str) {
 
 /// What was decided stands, also when nobody tells any more how it goes on.
 fn stands(told: anyhow::Result<ExitCode>, command: &str, id: &str) -> anyhow::Result<ExitCode> {
-    let error = match told {
-        Err(error) if end(&error).is_some() => error,
-        told => return told,
-    };
-    complain(format_args!(
-        "{error:#}; your decision stands, and `countersign {command} {id}` tells how it goes on"
-    ));
-    Ok(Exit::Unknown.into())
+    told.or_else(|error| {
+        complain(format_args!(
+            "{error:#}; your decision stands, and `countersign {command} {id}` tells how it goes on"
+        ));
+        Ok(Exit::Unknown.into())
+    })
 }
 
 /// Acts upon each of these. One alone has the command's own key; of several, each has one that follows from it. Several

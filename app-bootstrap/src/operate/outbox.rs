@@ -1,8 +1,7 @@
 //! `countersign outbox`: how it stands as a whole, and what holds for all of it.
 
-use super::{BASE, Way, Why, key_of, refused, told};
+use super::{BASE, Family, Opened, Why, key_of, show, told};
 use crate::cli::say;
-use crate::config::Profile;
 use crate::exit::Exit;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
@@ -10,17 +9,8 @@ use inbound_operator_http::api::wire::{AdmissionOrder, EpochOrder, FenceOrder, R
 use inbound_operator_http::{CallError, Caller};
 use std::process::ExitCode;
 
-/// `countersign outbox`.
-#[derive(Debug, Args)]
-pub(crate) struct Outbox {
-    #[command(flatten)]
-    way: Way,
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(Debug, Subcommand)]
-enum Command {
+pub(crate) enum Outbox {
     /// Tell who publishes, what is kept back, and how much is unresolved
     Status,
     /// Keep everything or a destination from being sent; one aggregate is held by `countersign scopes`
@@ -55,7 +45,7 @@ enum Command {
 }
 
 #[derive(Debug, Args)]
-struct Fence {
+pub(crate) struct Fence {
     #[command(flatten)]
     of: Of,
     #[command(flatten)]
@@ -74,7 +64,7 @@ struct Of {
 }
 
 #[derive(Debug, Args)]
-struct Wait {
+pub(crate) struct Wait {
     /// Seconds for which open transactions that have appended are waited for
     #[arg(long = "wait", value_name = "SECONDS", default_value_t = 10)]
     seconds: u32,
@@ -82,37 +72,26 @@ struct Wait {
     why: Why,
 }
 
-impl Outbox {
-    pub(crate) async fn run(
-        self,
-        load: impl FnOnce() -> anyhow::Result<Profile>,
-        json: bool,
-    ) -> anyhow::Result<ExitCode> {
-        let caller = self.way.open(load)?.caller;
-        let done = match self.command {
-            Command::Status => status(&caller, json).await,
-            Command::Fence(fence) => fence.run(&caller, true, json).await,
-            Command::Lift(fence) => fence.run(&caller, false, json).await,
-            Command::Rebind { destination, why } => rebind(&caller, &destination, &why, json).await,
-            Command::Freeze(wait) => admission(&caller, wait, true, json).await,
-            Command::Resume(wait) => admission(&caller, wait, false, json).await,
-            Command::Epoch {
+impl Family for Outbox {
+    async fn run(self, opened: &Opened, json: bool) -> anyhow::Result<ExitCode> {
+        let caller = &opened.caller;
+        match self {
+            Self::Status => {
+                let path = format!("{BASE}/standing");
+                show(caller, &path, json, told::standing).await
+            }
+            Self::Fence(fence) => fence.run(caller, true, json).await,
+            Self::Lift(fence) => fence.run(caller, false, json).await,
+            Self::Rebind { destination, why } => rebind(caller, &destination, &why, json).await,
+            Self::Freeze(wait) => admission(caller, wait, true, json).await,
+            Self::Resume(wait) => admission(caller, wait, false, json).await,
+            Self::Epoch {
                 expected,
                 authority,
                 wait,
-            } => epoch(&caller, expected, authority, wait, json).await,
-        };
-        done.or_else(refused)
+            } => epoch(caller, expected, authority, wait, json).await,
+        }
     }
-}
-
-async fn status(caller: &Caller, json: bool) -> anyhow::Result<ExitCode> {
-    let standing = caller.see(&format!("{BASE}/standing")).await?;
-    match json {
-        true => say(standing)?,
-        false => say(told::standing(&serde_json::from_value(standing)?))?,
-    }
-    Ok(Exit::Done.into())
 }
 
 /// Acts, and says in words what holds now, or prints the outcome, which is the same on every way.

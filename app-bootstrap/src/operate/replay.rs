@@ -1,28 +1,17 @@
 //! `countersign replay`: a consumer takes a part of a topic once more.
 
-use super::{BASE, Way, Why, ask_another, refused, stands, told};
+use super::{BASE, Family, Opened, Why, ask_another, list, show, stands, told};
 use crate::cli::say;
-use crate::config::Profile;
 use crate::exit::Exit;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use domain_core::bulk::BulkStep;
 use inbound_operator_http::Caller;
-use inbound_operator_http::api::replay::Replays;
 use inbound_operator_http::api::wire::{ReplayOrder, StepOrder};
 use std::process::ExitCode;
 
-/// `countersign replay`.
-#[derive(Debug, Args)]
-pub(crate) struct Replay {
-    #[command(flatten)]
-    way: Way,
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(Debug, Subcommand)]
-enum Command {
+pub(crate) enum Replay {
     /// Have a consumer count a part of a topic, without any effect
     Count(Count),
     /// List replays, the latest first
@@ -45,7 +34,7 @@ enum Command {
 }
 
 #[derive(Debug, Args)]
-struct Count {
+pub(crate) struct Count {
     /// The consumer, by its name
     consumer: String,
     /// The topic that it consumes, or its dead-letter topic
@@ -85,51 +74,41 @@ struct Count {
 }
 
 #[derive(Debug, Args)]
-struct Step {
+pub(crate) struct Step {
     /// The replay, as `count` names it
     id: String,
     #[command(flatten)]
     why: Why,
 }
 
-impl Replay {
-    pub(crate) async fn run(
-        self,
-        load: impl FnOnce() -> anyhow::Result<Profile>,
-        json: bool,
-    ) -> anyhow::Result<ExitCode> {
-        let caller = self.way.open(load)?.caller;
-        let done = match self.command {
-            Command::Count(count) => count.run(&caller, json).await,
-            Command::List => list(&caller, json).await,
-            Command::Show { id } => show(&caller, &id, json).await,
-            Command::Approve(step) => step.run(&caller, BulkStep::Approve, json).await,
-            Command::Begin(step) => step.run(&caller, BulkStep::Apply, json).await,
-            Command::Pause(step) => step.run(&caller, BulkStep::Pause, json).await,
-            Command::Resume(step) => step.run(&caller, BulkStep::Resume, json).await,
-            Command::Cancel(step) => step.run(&caller, BulkStep::Cancel, json).await,
-        };
-        done.or_else(refused)
+impl Family for Replay {
+    async fn run(self, opened: &Opened, json: bool) -> anyhow::Result<ExitCode> {
+        let caller = &opened.caller;
+        match self {
+            Self::Count(count) => count.run(caller, json).await,
+            Self::List => {
+                list(
+                    caller,
+                    ("replays", "replays"),
+                    &(),
+                    usize::MAX,
+                    json,
+                    told::replay,
+                )
+                .await
+            }
+            Self::Show { id } => show(caller, &path(&id, ""), json, told::replay).await,
+            Self::Approve(step) => step.run(caller, BulkStep::Approve, json).await,
+            Self::Begin(step) => step.run(caller, BulkStep::Apply, json).await,
+            Self::Pause(step) => step.run(caller, BulkStep::Pause, json).await,
+            Self::Resume(step) => step.run(caller, BulkStep::Resume, json).await,
+            Self::Cancel(step) => step.run(caller, BulkStep::Cancel, json).await,
+        }
     }
-}
-
-async fn list(caller: &Caller, json: bool) -> anyhow::Result<ExitCode> {
-    let found = caller.see(&format!("{BASE}/replays")).await?;
-    let Replays { replays } = serde_json::from_value(found)?;
-    for replay in &replays {
-        super::tell(json, replay, told::replay)?;
-    }
-    Ok(Exit::Done.into())
 }
 
 fn path(id: &str, below: &str) -> String {
     format!("{BASE}/replays/{}{below}", super::segment(id))
-}
-
-async fn show(caller: &Caller, id: &str, json: bool) -> anyhow::Result<ExitCode> {
-    let replay = caller.see(&path(id, "")).await?;
-    super::tell(json, &serde_json::from_value(replay)?, told::replay)?;
-    Ok(Exit::Done.into())
 }
 
 impl Count {
@@ -174,7 +153,10 @@ impl Step {
         let done = done.with_context(|| format!("{} with --key {key}", self.id))?;
         match json {
             true => say(done)?,
-            false => return stands(show(caller, &self.id, json).await, "replay show", &self.id),
+            false => {
+                let shown = show(caller, &path(&self.id, ""), json, told::replay).await;
+                return stands(shown, "replay show", &self.id);
+            }
         }
         Ok(Exit::Done.into())
     }

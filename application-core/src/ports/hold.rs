@@ -9,6 +9,7 @@ use domain_core::inbox::{Resume, Trouble, TroubleClass};
 use domain_core::instant::DatabaseInstant;
 use serde_json::{Value, json};
 use std::fmt;
+use std::str::FromStr;
 
 /// A record that a consumer holds. As text it is `CONSUMER:TOPIC:PARTITION:OFFSET`; a consumer whose effects are made
 /// anew is `CONSUMER@GENERATION`.
@@ -24,27 +25,36 @@ pub struct HeldRecord {
     pub offset: i64,
 }
 
-impl HeldRecord {
-    /// The record of such a text, if it is one.
-    pub fn parse(text: &str) -> Option<Self> {
-        // A consumer's name may have colons in it, a topic's has none.
-        let mut parts = text.rsplitn(4, ':');
-        let offset = parts.next()?.parse().ok()?;
-        let partition = parts.next()?.parse().ok()?;
-        let topic = parts.next().filter(|topic| !topic.is_empty())?.to_owned();
-        let consumer = parts.next()?;
-        let (id, generation) = consumer.split_once('@').unwrap_or((consumer, "0"));
-        let record = Self {
-            consumer: Consumer {
+/// The text names no record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NoRecord;
+
+impl FromStr for HeldRecord {
+    type Err = NoRecord;
+
+    fn from_str(text: &str) -> Result<Self, NoRecord> {
+        let read = || {
+            // A consumer's name may have colons in it, a topic's has none.
+            let mut parts = text.rsplitn(4, ':');
+            let offset = parts.next()?.parse().ok()?;
+            let partition = parts.next()?.parse().ok()?;
+            let topic = parts.next().filter(|topic| !topic.is_empty())?.to_owned();
+            let consumer = parts.next()?;
+            let (id, generation) = consumer.split_once('@').unwrap_or((consumer, "0"));
+            let consumer = Consumer {
                 id: ConsumerId::parse(id).ok()?,
                 effect_generation: generation.parse().ok()?,
-            },
-            topic,
-            partition,
-            offset,
+            };
+            Some(Self {
+                consumer,
+                topic,
+                partition,
+                offset,
+            })
         };
         // There is one way to write each.
-        (record.to_string() == text).then_some(record)
+        let record = read().filter(|record| record.to_string() == text);
+        record.ok_or(NoRecord)
     }
 }
 
@@ -131,7 +141,7 @@ mod tests {
             "revenue:shop.events:2:117",
             "urn:x:revenue@3:shop.events:0:0",
         ] {
-            let record = HeldRecord::parse(text).expect("a record");
+            let record: HeldRecord = text.parse().expect("a record");
             assert_eq!(record.to_string(), text);
         }
         for text in [
@@ -144,7 +154,7 @@ mod tests {
             "revenue@0:t:2:1",
             "a b:t:2:1",
         ] {
-            assert_eq!(HeldRecord::parse(text), None, "{text}");
+            assert_eq!(text.parse::<HeldRecord>(), Err(NoRecord), "{text}");
         }
     }
 }

@@ -12,6 +12,7 @@ use axum::http::header::{AUTHORIZATION, CONTENT_TYPE};
 use axum::http::{Method, Request, Response, Uri};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::net::IpAddr;
 use tower::ServiceExt as _;
@@ -78,7 +79,7 @@ impl Caller {
     ///
     /// # Errors
     /// [`CallError`].
-    pub async fn see(&self, path: &str) -> Result<Value, CallError> {
+    pub async fn see<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
         self.exchange(Method::GET, path, None, Vec::new()).await
     }
 
@@ -106,13 +107,13 @@ impl Caller {
         }
     }
 
-    async fn exchange(
+    async fn exchange<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
         key: Option<&str>,
         body: Vec<u8>,
-    ) -> Result<Value, CallError> {
+    ) -> Result<T, CallError> {
         let mut request = Request::builder()
             .method(method)
             .header(CONTENT_TYPE, "application/json");

@@ -18,7 +18,7 @@ mod session;
 
 pub use advice::advice;
 pub use caller::{CallError, Caller};
-pub use client::{FetchError, Fetched, fetch, sockets};
+pub use client::{fetch, sockets};
 pub use guard::{local, sessions, surface};
 pub use identity::{Doorkeeper, Issuer, KeySource};
 pub use listener::OperatorServer;

@@ -8,6 +8,7 @@ use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::http::header::{CONNECTION, CONTENT_TYPE};
 use axum::response::Response;
+use axum::serve::Listener;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -70,16 +71,13 @@ impl Drop for OperatorServer {
     }
 }
 
-async fn accept(listener: TcpListener, router: Router) {
+async fn accept(mut listener: TcpListener, router: Router) {
     let places = Arc::new(Semaphore::new(PLACES));
     let mut serving = JoinSet::new();
     let mut without: VecDeque<(Weak<Place>, AbortHandle)> = VecDeque::new();
     loop {
-        // A connection that failed before it was accepted is its client's matter.
-        let Ok((stream, _)) = listener.accept().await else {
-            tokio::task::yield_now().await;
-            continue;
-        };
+        // This one waits a little when there are no more files to open.
+        let (stream, _) = Listener::accept(&mut listener).await;
         while serving.try_join_next().is_some() {}
         // Held weakly, so that a place is free when its connection ends.
         without.retain(|(place, _)| {

@@ -30,47 +30,12 @@ const NAMED: [&str; 4] = [
     "properties",
 ];
 /// All others of Draft 2020-12.
-const PLAIN: [&str; 39] = [
-    "$anchor",
-    "$comment",
-    "$dynamicAnchor",
-    "$dynamicRef",
-    "$id",
-    "$ref",
-    "$schema",
-    "$vocabulary",
-    "const",
-    "contentEncoding",
-    "contentMediaType",
-    "default",
-    "dependentRequired",
-    "deprecated",
-    "description",
-    "enum",
-    "examples",
-    "exclusiveMaximum",
-    "exclusiveMinimum",
-    "format",
-    "maxContains",
-    "maxItems",
-    "maxLength",
-    "maxProperties",
-    "maximum",
-    "minContains",
-    "minItems",
-    "minLength",
-    "minProperties",
-    "minimum",
-    "multipleOf",
-    "pattern",
-    "readOnly",
-    "required",
-    "title",
-    "type",
-    "uniqueItems",
-    "writeOnly",
-    "$recursiveRef",
-];
+const PLAIN: &str = "\
+    $anchor $comment $dynamicAnchor $dynamicRef $id $ref $schema $vocabulary const contentEncoding \
+    contentMediaType default dependentRequired deprecated description enum examples exclusiveMaximum \
+    exclusiveMinimum format maxContains maxItems maxLength maxProperties maximum minContains minItems \
+    minLength minProperties minimum multipleOf pattern readOnly required title type uniqueItems \
+    writeOnly";
 
 /// Reads a schema as its author's colleague would.
 pub(crate) fn review(document: &str) -> Result<(), Findings> {
@@ -118,7 +83,7 @@ fn walk(schema: &Value, at: &str, composed: bool, found: &mut Vec<String>) {
             for (member, one) in value.as_object().into_iter().flatten() {
                 walk(one, &format!("{below}/{member}"), composed, found);
             }
-        } else if !PLAIN.contains(&name) && !name.starts_with("x-") {
+        } else if !PLAIN.split(' ').any(|word| word == name) && !name.starts_with("x-") {
             found.push(format!("{below}: there is no such keyword"));
         }
     }

@@ -206,7 +206,11 @@ impl<'a> Reader<'a> {
         if let Ok(number) = serde_json::from_str::<serde_json::Number>(text) {
             return Value::Number(number);
         }
-        let digits = text.trim_start_matches(['+', '-']);
+        let lower = text.to_ascii_lowercase();
+        if matches!(lower.as_str(), "true" | "false" | "null") {
+            self.refuse(place, "Write it in small letters, or quote the text.");
+        }
+        let digits = lower.trim_start_matches(['+', '-']);
         let based = ["0x", "0o", "0b", ".inf", ".nan"];
         let numeric = digits.starts_with(|first: char| first.is_ascii_digit() || first == '.');
         if numeric && (digits.parse::<f64>().is_ok() || based.iter().any(|b| digits.starts_with(b)))
@@ -301,6 +305,13 @@ mod tests {
         assert_eq!(found.len(), expected.len(), "{found:#?}");
         for (found, expected) in found.iter().zip(expected) {
             assert!(found.starts_with(expected), "{found} instead of {expected}");
+        }
+        // Other readers take them for a truth value, nothing and a number.
+        for word in ["True", "NULL", "-.Inf"] {
+            assert!(
+                reasons(&format!("a: {word}"))[0].contains("quote the text"),
+                "{word}"
+            );
         }
         assert!(reasons("a: 1\n---\nb: 1\n")[0].contains("one document"));
         assert!(reasons("")[0].contains("empty"));

@@ -2,7 +2,7 @@
 
 use super::Api;
 use super::problem::No;
-use super::request::{Body, Event, Key, Who};
+use super::request::{Body, Key, Named, Who};
 use super::wire::{
     AdmissionOrder, DispositionOrder, EpochOrder, FenceOrder, LegalHoldOrder, Reasoned as _,
     RebindOrder,
@@ -26,7 +26,7 @@ use std::time::Duration;
 pub(super) async fn dispose(
     State(api): State<Api>,
     Who(who): Who,
-    Event(event_id): Event,
+    Named(event_id): Named<EventId>,
     Key(key): Key,
     Body(order): Body<DispositionOrder>,
 ) -> Result<Response, No> {
@@ -52,7 +52,7 @@ pub(super) async fn dispose(
 pub(super) async fn legal_hold(
     State(api): State<Api>,
     Who(who): Who,
-    Event(event_id): Event,
+    Named(event_id): Named<EventId>,
     Key(key): Key,
     Body(order): Body<LegalHoldOrder>,
 ) -> Result<Response, No> {

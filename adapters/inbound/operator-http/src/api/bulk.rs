@@ -1,7 +1,7 @@
 //! One decision about many events: looked at, then begun, and followed to its end.
 
 use super::problem::No;
-use super::request::{Body, Bulk, Key, Who};
+use super::request::{Body, Key, Named, Who};
 use super::view::{EventFilter, classes, given, states};
 use super::wire::{BulkOrder, Reasoned as _, StepOrder, instant};
 use super::{Api, acts};
@@ -12,7 +12,7 @@ use axum::response::Response;
 use domain_core::bulk::BulkStep;
 use domain_core::failure::FailureClass;
 use domain_core::identity::{
-    AggregateId, ContractId, IdentityError, LogicalDestinationId, TenantScope,
+    AggregateId, CommandId, ContractId, IdentityError, LogicalDestinationId, TenantScope,
 };
 use domain_core::trouble::{Disposition, State as Standing};
 use serde::{Deserialize, Serialize};
@@ -203,7 +203,7 @@ pub(super) async fn select(
 pub(super) async fn step(
     State(api): State<Api>,
     Who(who): Who,
-    Bulk(bulk): Bulk,
+    Named(bulk): Named<CommandId>,
     Key(key): Key,
     Body(order): Body<StepOrder>,
 ) -> Result<Response, No> {
@@ -228,7 +228,7 @@ pub(super) async fn list(State(api): State<Api>, Who(who): Who) -> Result<Json<S
 pub(super) async fn progress(
     State(api): State<Api>,
     Who(who): Who,
-    Bulk(bulk): Bulk,
+    Named(bulk): Named<CommandId>,
 ) -> Result<Json<BulkProgress>, No> {
     Ok(Json(api.bulk(&who, &bulk).await?.into()))
 }

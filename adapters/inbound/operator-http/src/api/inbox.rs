@@ -3,9 +3,9 @@
 use super::Api;
 use super::acts::{known, perform};
 use super::problem::{Code, No};
-use super::request::{Body, Held, Key, Who};
+use super::request::{Body, Key, Named, Who};
 use super::wire::{HeldOrder, Reasoned as _, instant};
-use application_core::ports::{Deed, Hold, ResumeRequest};
+use application_core::ports::{Deed, HeldRecord, Hold, ResumeRequest};
 use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
@@ -76,7 +76,7 @@ pub(super) async fn held(State(api): State<Api>, Who(who): Who) -> Result<Json<H
 pub(super) async fn record(
     State(api): State<Api>,
     Who(who): Who,
-    Held(record): Held,
+    Named(record): Named<HeldRecord>,
 ) -> Result<Json<HeldLine>, No> {
     let held = api.held(&who, Some(&record), 1).await?.pop();
     held.map(|held| Json(held.into()))
@@ -91,7 +91,7 @@ pub(super) async fn record(
 pub(super) async fn resume(
     State(api): State<Api>,
     Who(who): Who,
-    Held(record): Held,
+    Named(record): Named<HeldRecord>,
     Key(key): Key,
     Body(order): Body<HeldOrder>,
 ) -> Result<Response, No> {

@@ -4,12 +4,13 @@
 
 use super::Api;
 use super::problem::No;
-use super::request::{Body, Event, Key, Who};
+use super::request::{Body, Key, Named, Who};
 use super::wire::{PayloadOrder, Reasoned as _};
 use axum::Json;
 use axum::extract::State;
 use axum::http::header::CACHE_CONTROL;
 use axum::response::IntoResponse;
+use domain_core::identity::EventId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -33,7 +34,7 @@ pub struct Payload {
 pub(super) async fn payload(
     State(api): State<Api>,
     Who(who): Who,
-    Event(event_id): Event,
+    Named(event_id): Named<EventId>,
     Key(key): Key,
     Body(order): Body<PayloadOrder>,
 ) -> Result<impl IntoResponse, No> {

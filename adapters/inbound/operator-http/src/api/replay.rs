@@ -3,12 +3,12 @@
 use super::Api;
 use super::acts::{known, perform};
 use super::problem::{Code, No};
-use super::request::{Body, Key, Who};
+use super::request::{Body, Key, Named, Who};
 use super::view::given;
 use super::wire::{Reasoned as _, ReplayOrder, StepOrder};
 use application_core::ports::{Deed, Part, ReplayRequest, ReplayStanding, Scope};
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::State;
 use axum::response::Response;
 use domain_core::bulk::BulkStep;
 use domain_core::identity::{CommandId, ConsumerId, EventId, IdentityError};
@@ -93,10 +93,10 @@ pub(super) async fn replays(State(api): State<Api>, Who(who): Who) -> Result<Jso
 pub(super) async fn standing(
     State(api): State<Api>,
     Who(who): Who,
-    Path(id): Path<String>,
+    Named(replay): Named<CommandId>,
 ) -> Result<Json<ReplayLine>, No> {
-    let replay = api.replays(&who, Some(&named(id)?), 1).await?.pop();
-    replay
+    let found = api.replays(&who, Some(&replay), 1).await?.pop();
+    found
         .map(|replay| Json(replay.into()))
         .ok_or_else(|| Code::NOT_FOUND.into())
 }
@@ -143,18 +143,13 @@ pub(super) async fn ask(
 pub(super) async fn step(
     State(api): State<Api>,
     Who(who): Who,
-    Path(id): Path<String>,
+    Named(replay): Named<CommandId>,
     Key(key): Key,
     Body(order): Body<StepOrder>,
 ) -> Result<Response, No> {
     let deed = Deed::ReplayStep {
-        replay: named(id)?,
+        replay,
         step: known("step", BulkStep::from_name(&order.step))?,
     };
     perform(&api, &who, order.order(key, deed)?).await
-}
-
-/// What cannot be a replay's id is no replay's.
-fn named(id: String) -> Result<CommandId, No> {
-    CommandId::parse(id).map_err(|_| Code::NOT_FOUND.into())
 }

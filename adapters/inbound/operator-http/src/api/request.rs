@@ -7,18 +7,18 @@
 use super::problem::{Code, No};
 use super::{Api, description};
 use application_core::operate::Principal;
-use application_core::ports::HeldRecord;
 use axum::body::Bytes;
 use axum::extract::{FromRequest, FromRequestParts, Path, Request};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use axum::http::request::Parts;
-use domain_core::identity::{CommandId, EventId};
+use domain_core::identity::CommandId;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use shared_contract::findings::Findings;
 use shared_contract::json;
 use shared_contract::schema::Schema;
 use std::collections::BTreeMap;
+use std::str::FromStr;
 use std::sync::OnceLock;
 use utoipa::ToSchema;
 
@@ -31,14 +31,8 @@ pub(super) struct Query<T>(pub(super) T);
 /// The id that an act is known by.
 pub(super) struct Key(pub(super) CommandId);
 
-/// The event that the path names. What cannot be an event's id is no event's.
-pub(super) struct Event(pub(super) EventId);
-
-/// The held record that the path names.
-pub(super) struct Held(pub(super) HeldRecord);
-
-/// The selection that the path names.
-pub(super) struct Bulk(pub(super) CommandId);
+/// What the path names. What cannot be its id is nobody's.
+pub(super) struct Named<T>(pub(super) T);
 
 /// Whoever was recognized.
 pub(super) struct Who(pub(super) Principal);
@@ -96,33 +90,14 @@ impl FromRequestParts<Api> for Key {
     }
 }
 
-impl FromRequestParts<Api> for Event {
+impl<T: FromStr> FromRequestParts<Api> for Named<T> {
     type Rejection = No;
 
     async fn from_request_parts(parts: &mut Parts, state: &Api) -> Result<Self, No> {
-        let event_id = named(parts, state).await;
-        let event_id = event_id.and_then(|text| EventId::parse(text).ok());
-        event_id.map(Self).ok_or_else(|| Code::NOT_FOUND.into())
-    }
-}
-
-impl FromRequestParts<Api> for Held {
-    type Rejection = No;
-
-    async fn from_request_parts(parts: &mut Parts, state: &Api) -> Result<Self, No> {
-        let record = named(parts, state).await;
-        let record = record.and_then(|text| HeldRecord::parse(&text));
-        record.map(Self).ok_or_else(|| Code::NOT_FOUND.into())
-    }
-}
-
-impl FromRequestParts<Api> for Bulk {
-    type Rejection = No;
-
-    async fn from_request_parts(parts: &mut Parts, state: &Api) -> Result<Self, No> {
-        let bulk = named(parts, state).await;
-        let bulk = bulk.and_then(|text| CommandId::parse(text).ok());
-        bulk.map(Self).ok_or_else(|| Code::NOT_FOUND.into())
+        let text = Path::<String>::from_request_parts(parts, state).await.ok();
+        let text = text.filter(|Path(text)| !text.contains(char::is_control));
+        let named = text.and_then(|Path(text)| text.parse().ok());
+        named.map(Self).ok_or_else(|| Code::NOT_FOUND.into())
     }
 }
 
@@ -133,13 +108,6 @@ impl FromRequestParts<Api> for Who {
         let who = parts.extensions.get::<Principal>().cloned();
         who.map(Self).ok_or_else(|| Code::NO_TOKEN.into())
     }
-}
-
-/// What the path names.
-async fn named(parts: &mut Parts, state: &Api) -> Option<String> {
-    let text = Path::<String>::from_request_parts(parts, state).await;
-    let Path(text) = text.ok()?;
-    (!text.contains(char::is_control)).then_some(text)
 }
 
 fn accept<T: ToSchema + DeserializeOwned>(value: Value) -> Result<T, No> {

@@ -4,10 +4,11 @@ use super::Api;
 use super::findings::{Findings, known_to};
 use super::inbox::HeldRecords;
 use super::problem::No;
-use super::request::{Event, Query, Who};
+use super::request::{Named, Query, Who};
 use super::view::{EventFilter, Events, ScopeQuery, Standing, Story};
 use axum::extract::State;
 use axum::{Extension, Json};
+use domain_core::identity::EventId;
 
 /// List events that are or were in trouble
 #[utoipa::path(get, path = "/internal/operations/messaging/outbox", tag = "events", params(EventFilter),
@@ -42,7 +43,7 @@ pub(super) async fn scopes(
 pub(super) async fn story(
     State(api): State<Api>,
     Who(who): Who,
-    Event(event_id): Event,
+    Named(event_id): Named<EventId>,
 ) -> Result<Json<Story>, No> {
     let (story, history) = api.told(&who, &event_id).await?;
     Ok(Json(Story::of(&event_id, story, history)))

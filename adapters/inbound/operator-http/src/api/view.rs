@@ -419,10 +419,12 @@ impl From<OutboxStanding> for Standing {
 impl Story {
     pub(super) fn of(event_id: &EventId, story: EventStory, history: EventHistory) -> Self {
         let compensating = history.compensating().map(|event| event.to_string());
-        let attempts = history.attempts.into_iter().map(Happening::from);
-        let decisions = history.decisions.into_iter().map(Happening::from);
+        let attempts = history.attempts.into_iter();
+        let attempts = attempts.map(|one| (one.sent_at, Happening::from(one)));
+        let decisions = history.decisions.into_iter();
+        let decisions = decisions.map(|one| (one.acted_at, Happening::from(one)));
         let mut happened: Vec<_> = attempts.chain(decisions).collect();
-        happened.sort_by(|one, other| one.at.cmp(&other.at));
+        happened.sort_by_key(|(at, _)| *at);
         let (contract, payload_version) = story.contract;
         let waits = story.standing.state == State::Ready;
         let kept_back = history.kept_back.filter(|_| waits);
@@ -450,7 +452,7 @@ impl Story {
             waits_for: history.waits_for.map(|event| event.to_string()),
             kept_back: kept_back.as_ref().map(FenceLine::from),
             compensating_event_id: compensating,
-            history: happened,
+            history: happened.into_iter().map(|(_, one)| one).collect(),
         }
     }
 }

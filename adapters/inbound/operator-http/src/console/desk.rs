@@ -36,8 +36,7 @@ impl FromRequestParts<Router> for Desk {
 impl Desk {
     /// Reads something; the path begins below [`BASE`].
     pub(super) async fn see<T: DeserializeOwned>(&self, path: &str) -> Result<T, Refused> {
-        let seen = self.caller.see(&format!("{BASE}{path}")).await?;
-        serde_json::from_value(seen).map_err(|_| CallError::NotUnderstood(200).into())
+        Ok(self.caller.see(&format!("{BASE}{path}")).await?)
     }
 
     /// Does something, once for each key.

@@ -14,8 +14,9 @@ mod sessions;
 mod speaker;
 mod world;
 
-use inbound_operator_http::{Answer, Body, FetchError, LocalServer, Page, fetch, sockets};
+use inbound_operator_http::{Answer, Body, LocalServer, Page, fetch, sockets};
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -35,21 +36,39 @@ async fn a_page_tells_how_things_stand_now() {
     let server = LocalServer::start(&run, vec![("/readyz", page)]).unwrap();
     let path = server.path().to_owned();
     assert_eq!(sockets(&run).unwrap(), std::slice::from_ref(&path));
-    let mode =
-        |path: &std::path::Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
+    let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode(&run), mode(&path)), (0o700, 0o600));
 
-    assert_eq!(fetch(&path, "/readyz").await.unwrap().status, 503);
+    let status = async |path: &Path, page| {
+        let answer = fetch(path, page).await.unwrap();
+        answer.map(|answer| answer.status().as_u16())
+    };
+    assert_eq!(status(&path, "/readyz").await, Some(503));
     ready.store(true, Ordering::Relaxed);
-    assert_eq!(fetch(&path, "/readyz").await.unwrap().status, 200);
-    assert!(matches!(fetch(&path, "/other").await, Ok(other) if other.status == 404));
+    assert_eq!(status(&path, "/readyz").await, Some(200));
+    assert_eq!(status(&path, "/other").await, Some(404));
 
     drop(server);
     assert!(!path.exists());
-    assert!(matches!(
-        fetch(&path, "/readyz").await,
-        Err(FetchError::Nobody(_))
-    ));
+    assert_eq!(status(&path, "/readyz").await, None);
+}
+
+#[tokio::test]
+async fn an_answer_that_is_cut_short_is_none_to_believe() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("1.sock");
+    let listener = tokio::net::UnixListener::bind(&path).unwrap();
+    for (body, whole) in [("{}", true), ("{", false)] {
+        let answer = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            assert_ne!(stream.read(&mut [0; 1_024]).await.unwrap(), 0);
+            let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{body}");
+            stream.write_all(answer.as_bytes()).await.unwrap();
+        };
+        let (fetched, ()) = tokio::join!(fetch(&path, "/readyz"), answer);
+        assert_eq!(fetched.is_ok(), whole, "{body}");
+    }
 }
 
 #[tokio::test]
@@ -57,10 +76,8 @@ async fn what_a_dead_process_left_is_replaced() {
     let folder = tempfile::tempdir().unwrap();
     let left = folder.path().join(format!("{}.sock", std::process::id()));
     drop(std::os::unix::net::UnixListener::bind(&left).unwrap());
-    assert!(matches!(
-        fetch(&left, "/").await,
-        Err(FetchError::Nobody(_))
-    ));
+    assert!(fetch(&left, "/").await.unwrap().is_none());
     let server = LocalServer::start(folder.path(), Vec::new()).unwrap();
-    assert_eq!(fetch(server.path(), "/").await.unwrap().status, 404);
+    let answer = fetch(server.path(), "/").await.unwrap().unwrap();
+    assert_eq!(answer.status(), 404);
 }

@@ -75,11 +75,28 @@ struct Reader<'f> {
 
 impl Reader<'_> {
     fn item(&mut self, item: &Item, at: &str) -> Json {
+        let serde = Serde::of(match item {
+            Item::Struct(item) => &item.attrs,
+            Item::Enum(item) => &item.attrs,
+            _ => &[],
+        });
+        if let Some(into) = serde.into {
+            return match syn::parse_str(&into) {
+                Ok(written) => self.of(&written, at),
+                Err(_) => self.left_open(at, "its form"),
+            };
+        }
         match item {
             Item::Struct(item) => match &item.fields {
                 syn::Fields::Named(fields) => {
-                    let rule = Serde::of(&item.attrs).rename_all;
-                    self.fields(fields, rule.as_deref(), at).closed()
+                    let mut written = fields.named.iter();
+                    let one = written.find(|field| !Serde::of(&field.attrs).skipped);
+                    match one.filter(|_| serde.transparent) {
+                        Some(field) => self.of(&field.ty, at),
+                        None => self
+                            .fields(fields, serde.rename_all.as_deref(), at)
+                            .closed(),
+                    }
                 }
                 syn::Fields::Unnamed(fields) => {
                     self.tuple(fields.unnamed.iter().map(|field| &field.ty), at)

@@ -11,6 +11,10 @@ pub(super) struct Serde {
     pub(super) tag: Option<String>,
     pub(super) content: Option<String>,
     pub(super) with: Option<String>,
+    /// Another type is written in its place.
+    pub(super) into: Option<String>,
+    /// Its one field is written in its place.
+    pub(super) transparent: bool,
     pub(super) untagged: bool,
     pub(super) flatten: bool,
     /// Never written.
@@ -53,6 +57,8 @@ impl Serde {
                     "tag" => serde.tag = value,
                     "content" => serde.content = value,
                     "with" | "serialize_with" => serde.with = value,
+                    "into" => serde.into = value,
+                    "transparent" => serde.transparent = true,
                     "untagged" => serde.untagged = true,
                     "flatten" => serde.flatten = true,
                     "skip" | "skip_serializing" => serde.skipped = true,

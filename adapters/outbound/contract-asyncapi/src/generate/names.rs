@@ -6,110 +6,17 @@ use crate::model::{Contract, Model};
 use std::collections::BTreeMap;
 
 /// Types that generated code uses, and what it defines itself.
-const TAKEN: [&str; 14] = [
-    "Err",
-    "FromStr",
-    "Interaction",
-    "Mismatch",
-    "None",
-    "Ok",
-    "Option",
-    "Result",
-    "Self",
-    "Some",
-    "String",
-    "Vec",
-    "Array",
-    "Object",
-];
+const TAKEN: &str = "\
+    Err FromStr Interaction Mismatch None Ok Option Result Self Some String Vec Array Object";
 
 /// Words that one of the languages keeps for itself.
-const RESERVED: [&str; 84] = [
-    "abstract",
-    "arguments",
-    "as",
-    "async",
-    "await",
-    "become",
-    "box",
-    "break",
-    "case",
-    "catch",
-    "class",
-    "const",
-    "continue",
-    "crate",
-    "debugger",
-    "default",
-    "delete",
-    "do",
-    "dyn",
-    "else",
-    "enum",
-    "eval",
-    "export",
-    "extends",
-    "extern",
-    "false",
-    "final",
-    "finally",
-    "fn",
-    "for",
-    "function",
-    "gen",
-    "if",
-    "impl",
-    "implements",
-    "import",
-    "in",
-    "instanceof",
-    "interface",
-    "let",
-    "loop",
-    "macro",
-    "match",
-    "mod",
-    "move",
-    "mut",
-    "new",
-    "null",
-    "override",
-    "package",
-    "priv",
-    "private",
-    "protected",
-    "pub",
-    "public",
-    "ref",
-    "return",
-    "self",
-    "static",
-    "struct",
-    "super",
-    "switch",
-    "this",
-    "throw",
-    "trait",
-    "true",
-    "try",
-    "type",
-    "typeof",
-    "union",
-    "unsafe",
-    "unsized",
-    "use",
-    "var",
-    "virtual",
-    "void",
-    "where",
-    "while",
-    "with",
-    "yield",
-    "cases",
-    "address",
-    "text",
-    "tokens",
-];
+const RESERVED: &str = "\
+    abstract arguments as async await become box break case catch class const continue crate debugger \
+    default delete do dyn else enum eval export extends extern false final finally fn for function gen \
+    if impl implements import in instanceof interface let loop macro match mod move mut new null \
+    override package priv private protected pub public ref return self static struct super switch this \
+    throw trait true try type typeof union unsafe unsized use var virtual void where while with yield \
+    cases address text tokens constructor toString undefined";
 
 /// `peerId`, `peer-id` and `peer_id` are the same words.
 fn words(name: &str) -> Vec<String> {
@@ -155,7 +62,7 @@ pub(super) fn camel(name: &str) -> String {
 }
 
 fn free(name: String) -> String {
-    if RESERVED.contains(&name.as_str()) {
+    if RESERVED.split(' ').any(|word| word == name) {
         name + "_"
     } else {
         name
@@ -188,8 +95,8 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
             findings.add(GENERATE_NAME, (contract.file, ""), reason);
         }
         let mut types: BTreeMap<String, String> = TAKEN
-            .iter()
-            .map(|name| ((*name).to_owned(), "the language".to_owned()))
+            .split(' ')
+            .map(|name| (name.to_owned(), "the language".to_owned()))
             .collect();
         let mut claim = |identifier: String, pointer: String| {
             let other = types.insert(identifier.clone(), pointer.clone());

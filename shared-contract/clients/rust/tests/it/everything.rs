@@ -49,6 +49,8 @@ pub(crate) struct Everything {
     shape: Shape,
     change: Change,
     either: Either,
+    price: Price,
+    code: Code,
     anything: serde_json::Value,
     #[serde(flatten)]
     place: Place,
@@ -83,6 +85,24 @@ enum Level {
     VeryLow,
     #[serde(rename = "top")]
     High,
+}
+
+#[derive(Serialize, Clone)]
+#[serde(into = "String")]
+struct Price {
+    cents: u32,
+}
+
+impl From<Price> for String {
+    fn from(price: Price) -> Self {
+        format!("{} cents", price.cents)
+    }
+}
+
+#[derive(Serialize)]
+#[serde(transparent)]
+struct Code {
+    text: String,
 }
 
 #[derive(Serialize)]
@@ -183,6 +203,10 @@ pub(crate) fn samples() -> [Everything; 4] {
                 Either::Number(1)
             } else {
                 Either::Text("c".to_owned())
+            },
+            price: Price { cents: 1 },
+            code: Code {
+                text: "d".to_owned(),
             },
             anything: serde_json::json!([1, null]),
             place: place.clone(),

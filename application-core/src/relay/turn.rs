@@ -59,6 +59,8 @@ pub(super) struct Work<'r> {
     /// No broker answered when the lease was last renewed, nor ever before that.
     brokers_away: bool,
     store_away: bool,
+    /// A commit of this turn went without an answer, and was repeated.
+    repeated: bool,
     /// The lanes that were last said to be held.
     said: Option<Vec<Lane>>,
     /// Whether the contracts were read again in this turn, and that went well.
@@ -78,6 +80,7 @@ impl<'r> Work<'r> {
             leaving: false,
             brokers_away: true,
             store_away: false,
+            repeated: false,
             said: None,
             contracts_read: None,
         }

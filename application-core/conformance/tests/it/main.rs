@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod consume;
+mod decisions;
 mod fakes;
 mod sim;
 mod simulation;

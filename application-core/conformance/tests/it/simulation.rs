@@ -34,15 +34,19 @@ const MET: [&str; 21] = [
 ];
 
 /// `COUNTERSIGN_SIM_SEEDS=100000` plays more, `COUNTERSIGN_SIM_FIRST` begins elsewhere.
-#[test]
-fn nothing_is_lost_invented_stuck_or_out_of_order() {
+fn seeds() -> std::ops::Range<u64> {
     let number = |name, otherwise| {
         std::env::var(name).map_or(otherwise, |text| text.parse().expect("a number"))
     };
-    let first: u64 = number("COUNTERSIGN_SIM_FIRST", 0);
-    let seeds: u64 = number("COUNTERSIGN_SIM_SEEDS", 1_000);
+    let first = number("COUNTERSIGN_SIM_FIRST", 0);
+    first..first + number("COUNTERSIGN_SIM_SEEDS", 1_000)
+}
+
+#[test]
+fn nothing_is_lost_invented_stuck_or_out_of_order() {
+    let seeds = seeds().count();
     let mut met = BTreeMap::new();
-    for seed in first..first + seeds {
+    for seed in self::seeds() {
         for (what, times) in sound(Plan::storm(seed)) {
             *met.entry(what).or_insert(0) += times;
         }
@@ -50,6 +54,18 @@ fn nothing_is_lost_invented_stuck_or_out_of_order() {
     println!("{seeds} histories: {met:?}");
     let missing: Vec<_> = MET.iter().filter(|what| !met.contains_key(*what)).collect();
     assert!(seeds < 100 || missing.is_empty(), "never met: {missing:?}");
+}
+
+/// A claim for each record is the same relay. With so many windows, one is opened by a commit without an answer while
+/// its event gets into trouble elsewhere (S5).
+#[test]
+fn windows_of_one_record_hold_the_same() {
+    for seed in seeds() {
+        sound(Plan {
+            records: 1,
+            ..Plan::storm(seed)
+        });
+    }
 }
 
 /// Without faults every event is sent once, and nobody asks the store for no reason.

@@ -68,7 +68,11 @@ impl Observer for Notes {
 }
 
 /// One event that waits, and a relay that looks for it.
-fn relay(time: &Arc<ManualTime>, broker: Arc<dyn Broker>, observer: Arc<dyn Observer>) -> Relay {
+pub(crate) fn relay(
+    time: &Arc<ManualTime>,
+    broker: Arc<dyn Broker>,
+    observer: Arc<dyn Observer>,
+) -> Relay {
     let store = FakeStore::new(time.clone(), None);
     let mut writer = store.begin();
     writer.append(&Append::order("order-1")).expect("appended");

@@ -5,7 +5,7 @@
 
 use super::super::Times;
 use super::{Ended, Observation, STORE_RETRY, Work};
-use crate::ports::{Entry, OutboxEvent, Revision, Shipment, StoreError, Written};
+use crate::ports::{End, Entry, OutboxEvent, Published, Revision, Shipment, StoreError, Written};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::instant::MonotonicInstant;
 use futures_util::FutureExt as _;
@@ -56,6 +56,7 @@ impl Work<'_> {
             .into_iter()
             .map(|planned| (planned.entry, planned.then))
             .unzip();
+        self.repeated = false;
         let answers = self.write_until_answered(&entries).await;
         let mut stands = false;
         let now = self.now();
@@ -65,6 +66,8 @@ impl Work<'_> {
                 work.written();
                 if matches!(entry, Entry::Trouble { .. }) {
                     work.judging = false;
+                    // Whoever lets the event go again gives it both tries again.
+                    work.suspect = None;
                 }
                 if written == Written::Fenced {
                     work.lost = true;
@@ -72,7 +75,10 @@ impl Work<'_> {
                     self.say(Observation::LeaseLapsed(lane));
                 }
             }
-            if written != Written::Done {
+            // The first try may have opened it; then it must not stay open.
+            let perhaps_open =
+                self.repeated && written == Written::Fenced && matches!(entry, Entry::Open { .. });
+            if written != Written::Done && !perhaps_open {
                 continue;
             }
             stands = true;
@@ -139,6 +145,7 @@ impl Work<'_> {
                     return vec![Written::Stale; entries.len()];
                 }
                 Err(error) => {
+                    self.repeated |= matches!(error, StoreError::OutcomeUnknown { .. });
                     self.store_fails(&error);
                     self.relay.timer.sleep(STORE_RETRY).await;
                     self.renew().await;
@@ -167,7 +174,11 @@ impl Work<'_> {
             alone: work.alone(),
             events,
         };
-        let published = self.relay.broker.publish(shipment);
+        let published = match self.repeated {
+            // That the window stands says nothing of what another owner or an operator has done since (S5).
+            true => std::future::ready(Published::nothing(End::Short)).boxed(),
+            false => self.relay.broker.publish(shipment),
+        };
         self.under_way
             .push(Box::pin(published.map(move |published| Ended::Window {
                 lane,

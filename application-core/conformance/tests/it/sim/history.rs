@@ -47,6 +47,8 @@ pub(crate) enum Bug {
 pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) bug: Option<Bug>,
+    /// Events of a window, at most.
+    pub(crate) records: u32,
     /// Nothing goes wrong, and nobody interferes.
     pub(crate) fair: bool,
     /// Whether the steps are kept for the report.
@@ -59,6 +61,7 @@ impl Plan {
         Self {
             seed,
             bug: None,
+            records: 8,
             fair: false,
             told: false,
         }
@@ -105,6 +108,7 @@ pub(crate) struct History {
     pub(crate) business: Mutex<Business>,
     stormy: Arc<AtomicBool>,
     bug: Option<Bug>,
+    records: u32,
     /// Writers, weather and operators that have not ended yet.
     active: AtomicUsize,
     commands: AtomicUsize,
@@ -124,6 +128,7 @@ pub(crate) fn play(plan: Plan) -> Report {
         business: Mutex::default(),
         stormy: Arc::new(AtomicBool::new(!plan.fair)),
         bug: plan.bug,
+        records: plan.records,
         active: AtomicUsize::new(WRITERS + if plan.fair { 0 } else { 2 }),
         commands: AtomicUsize::new(0),
         world: world.clone(),
@@ -226,7 +231,7 @@ impl History {
             token,
             settings: Settings {
                 limits: Limits {
-                    records: 8,
+                    records: self.records,
                     first_wait: Duration::from_millis(50),
                     longest_wait: Duration::from_secs(1),
                 },

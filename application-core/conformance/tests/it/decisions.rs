@@ -1,0 +1,206 @@
+//! What a running relay makes of an operator's decision.
+
+use crate::times::relay;
+use application_core::ports::{
+    Act, Ask, Broker, Deed, DispositionRequest, End, Entry, LaneRead, Lease, OperatorStore as _,
+    OperatorView as _, Published, RelayStore, Shipment, StoreError, TopicCheck, Written,
+};
+use application_core::relay::{Observation, Observer};
+use conformance::store::FakeStore;
+use conformance::suite::Append;
+use conformance::time::ManualTime;
+use domain_core::failure::{Certainty, Failure, FailureClass};
+use domain_core::identity::{
+    ActReference, ClaimToken, CommandId, EventId, OperatorId, ReasonCode, ReasonText,
+};
+use domain_core::lane::Lane;
+use domain_core::trouble::Disposition;
+use futures_util::future::{BoxFuture, join};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::Poll;
+use std::time::Duration;
+
+/// Refuses everything until its topic was looked at so often.
+struct Refusing {
+    looks: AtomicU32,
+    until: u32,
+}
+
+#[async_trait::async_trait]
+impl Broker for Refusing {
+    fn publish(&self, shipment: Shipment) -> BoxFuture<'static, Published> {
+        let published = if self.looks.load(Ordering::Relaxed) < self.until {
+            let class = FailureClass::RecordTooLarge;
+            let failure = Failure::new(Certainty::NotAccepted, class, "too large");
+            Published::nothing(End::Refused(failure))
+        } else {
+            let offsets = vec![-1; shipment.events.len()];
+            Published {
+                offsets,
+                ..Published::nothing(End::Complete)
+            }
+        };
+        Box::pin(std::future::ready(published))
+    }
+
+    fn reachable(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn ready(&self, _: &Lane) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    async fn check_topic(&self, _: &Lane) -> TopicCheck {
+        self.looks.fetch_add(1, Ordering::Relaxed);
+        TopicCheck::AsBound
+    }
+}
+
+/// The events that were given up, and `None` for each record that went well.
+#[derive(Default)]
+struct Told(Mutex<Vec<Option<String>>>);
+
+impl Told {
+    async fn wait_for(&self, count: usize) -> Option<String> {
+        std::future::poll_fn(|_| {
+            let told = self.0.lock().expect("one thread");
+            told.get(count - 1)
+                .cloned()
+                .map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+}
+
+impl Observer for Told {
+    fn observe(&self, observation: Observation) {
+        let told = match observation {
+            Observation::Trouble { event_id, .. } => Some(event_id),
+            Observation::Recorded { .. } => None,
+            _ => return,
+        };
+        self.0.lock().expect("one thread").push(told);
+    }
+}
+
+async fn decide(store: &FakeStore, event: &EventId, disposition: Disposition) {
+    let standing = store.story(event).await.expect("an answer");
+    let standing = standing.expect("an event").standing;
+    let deed = Deed::Dispose(DispositionRequest {
+        event_id: event.clone(),
+        generation: standing.generation,
+        row_version: standing.row_version,
+        disposition,
+        compensating_event: None,
+    });
+    let act = Act {
+        operator: OperatorId::parse("ada").expect("valid"),
+        permission: "outbox:disposition",
+        reason_code: ReasonCode::parse("test").expect("valid"),
+        reason: ReasonText::parse("a test").expect("valid"),
+        reference: ActReference::parse("change-1").expect("valid"),
+        approval: None,
+    };
+    let command = CommandId::parse("command-1").expect("valid");
+    let done = store.perform(&command, &act, &deed).await;
+    done.expect("an answer").expect("allowed");
+}
+
+/// A broker may take a while to know of a limit that was raised: a look, and another try, is what it has for that.
+#[test]
+fn a_requeued_event_has_both_tries_again() {
+    let time = Arc::new(ManualTime::default());
+    let store = FakeStore::new(time.clone(), None);
+    let mut writer = store.begin();
+    writer.append(&Append::order("order-1")).expect("appended");
+    writer.commit().expect("committed");
+    // Two looks give it up; the third one is the first after it was let go again.
+    let broker = Refusing {
+        looks: AtomicU32::new(0),
+        until: 3,
+    };
+    let told = Arc::new(Told::default());
+    let mut relay = relay(&time, Arc::new(broker), told.clone());
+    relay.store = store.clone();
+    let operator = async {
+        let given_up = told.wait_for(1).await.expect("it is refused twice");
+        let given_up = EventId::parse(given_up).expect("valid");
+        decide(&store, &given_up, Disposition::Requeue).await;
+    };
+    let settled = async {
+        told.wait_for(2).await;
+    };
+    futures_executor::block_on(join(relay.run(settled), operator));
+    let told = told.0.lock().expect("one thread");
+    assert!(matches!(told[..], [Some(_), None]), "{told:?}");
+}
+
+/// Takes the first write, and is not heard of until the lease is over and an operator holds the event.
+struct Silent {
+    store: Arc<FakeStore>,
+    time: Arc<ManualTime>,
+    event: EventId,
+    writes: AtomicU32,
+}
+
+#[async_trait::async_trait]
+impl RelayStore for Silent {
+    async fn lease(&self, lease: &Lease) -> Result<Vec<Lane>, StoreError> {
+        self.store.lease(lease).await
+    }
+
+    async fn read(&self, asks: &[Ask]) -> Result<Vec<LaneRead>, StoreError> {
+        self.store.read(asks).await
+    }
+
+    async fn write(
+        &self,
+        token: ClaimToken,
+        entries: &[Entry],
+    ) -> Result<Vec<Written>, StoreError> {
+        let written = self.store.write(token, entries).await;
+        if self.writes.fetch_add(1, Ordering::Relaxed) > 0 {
+            return written;
+        }
+        self.time.pass(Duration::from_hours(1));
+        decide(&self.store, &self.event, Disposition::Hold).await;
+        Err(StoreError::OutcomeUnknown("cut after the commit".into()))
+    }
+
+    async fn tidy(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+}
+
+#[test]
+fn an_event_that_is_held_while_a_commit_has_no_answer_is_not_sent() {
+    let time = Arc::new(ManualTime::default());
+    let store = FakeStore::new(time.clone(), None);
+    let (mut writer, order) = (store.begin(), Append::order("order-1"));
+    let event = writer.append(&order).expect("appended");
+    writer.commit().expect("committed");
+    let takes_all = Refusing {
+        looks: AtomicU32::new(0),
+        until: 0,
+    };
+    let told = Arc::new(Told::default());
+    let mut relay = relay(&time, Arc::new(takes_all), told.clone());
+    let silent = Arc::new(Silent {
+        store: store.clone(),
+        time,
+        event: EventId::parse(event).expect("valid"),
+        writes: AtomicU32::new(0),
+    });
+    relay.store = silent.clone();
+    // It has one turn before it hears that it is to stop, and ends what it began.
+    futures_executor::block_on(relay.run(std::future::ready(())));
+    assert_eq!(
+        silent.writes.load(Ordering::Relaxed),
+        3,
+        "opened twice, and settled"
+    );
+    assert_eq!(*told.0.lock().expect("one thread"), []);
+    assert_eq!(store.under_way(), 0);
+}

@@ -33,7 +33,8 @@ CREATE TABLE outbox_contract (
     destination     text COLLATE "C" NOT NULL REFERENCES outbox_destination,
     aggregate_type  text     NOT NULL,
     ordered         boolean  NOT NULL,
-    requeue_horizon interval NOT NULL,
+    -- No inbox has to remember an event for longer.
+    requeue_horizon interval NOT NULL CONSTRAINT requeue_horizon_is_30_days_at_most CHECK (requeue_horizon <= '30 days'),
     sensitivity     text     NOT NULL,
     schema_sha256   text     NOT NULL,
     schema          text     NOT NULL,

@@ -140,9 +140,9 @@ BEGIN
         BEGIN
             CONTINUE WHEN pg_relation_size(part) = 0;
             EXECUTE format('SELECT NOT EXISTS (SELECT FROM %s)', part) INTO empty;
-            CONTINUE WHEN NOT empty;
             SELECT last_value INTO latest FROM outbox_position;
             IF number <> latest >> 16 & 7 THEN
+                CONTINUE WHEN NOT empty;
                 EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', part);
                 EXECUTE format('SELECT NOT EXISTS (SELECT FROM %s)', part) INTO empty;
                 IF empty THEN
@@ -151,9 +151,16 @@ BEGIN
                 EXIT;
             END IF;
             -- Writers use it. With some thousands of dead rows, which each look of an idle relay would pass, it is left
-            -- behind by drawing the rest of its positions, and truncated later.
-            IF pg_relation_size(part) > 1 << 18 AND pg_relation_size(format('outbox_waiting_%s', number + 1 & 7)) = 0 THEN
-                PERFORM nextval('outbox_position') FROM generate_series(latest & 65535, 65535);
+            -- behind by drawing positions up to the next part without any, and truncated later. A writer that stays open
+            -- keeps its part from that, so beside one not even a busy outbox fills a part, or comes round to that one.
+            IF pg_relation_size(part) > 1 << 18 AND (empty OR EXISTS (
+                SELECT FROM pg_locks drawn JOIN pg_locks own USING (virtualtransaction)
+                 WHERE drawn.database = (SELECT oid FROM pg_database WHERE datname = current_database())
+                   AND drawn.relation = 'outbox_position'::regclass AND age(own.transactionid) > 1000
+            )) THEN
+                PERFORM nextval('outbox_position') FROM generate_series(latest & 65535, (
+                    SELECT (min(ahead) << 16) - 1 FROM generate_series(1, 7) AS ahead
+                     WHERE pg_relation_size(format('outbox_waiting_%s', number + ahead & 7)) = 0));
             END IF;
         EXCEPTION WHEN lock_not_available THEN
             UPDATE outbox_part p SET after = clock_timestamp() + interval '2 s' WHERE p.part = number;

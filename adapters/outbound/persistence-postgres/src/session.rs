@@ -9,7 +9,7 @@ use sqlx::pool::PoolConnection;
 use sqlx::postgres::{PgArguments, PgConnectOptions, PgPool, PgPoolOptions, PgRow};
 use sqlx::query::Query;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Postgres};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -43,8 +43,6 @@ pub struct PostgresStore {
     pub(crate) renewed: Arc<Mutex<Instant>>,
     /// Whether statements are prepared once and used by name.
     prepares: Arc<AtomicBool>,
-    /// Events whose windows were settled.
-    pub(crate) settled: Arc<AtomicUsize>,
 }
 
 impl PostgresStore {
@@ -95,7 +93,6 @@ impl PostgresStore {
             deadline,
             renewed,
             prepares,
-            settled: Arc::default(),
         }
     }
 
@@ -141,32 +138,21 @@ impl PostgresStore {
     }
 
     /// Whether any event waits. Mostly none does, and a transaction with its plans costs several times as much as to
-    /// see that.
+    /// see that. All in one message, so that no pooler comes in between; with limits, so that no session stays behind a lock.
     pub(crate) async fn any_waits(&self) -> Result<bool, StoreError> {
-        const LOOK: &str = "SELECT FROM countersign.outbox_waiting LIMIT 1";
         let mut look = self.connect(self.deadline).await?;
-        let found = async {
-            if look.prepares {
-                return look
-                    .all(sqlx::query(LOOK))
-                    .await
-                    .map(|rows| !rows.is_empty());
-            }
-            // In one message, so that no pooler comes in between.
-            let found = sqlx::raw_sql(LOOK).fetch_optional(&mut *look.connection);
-            let found = timeout_at(look.deadline, found).await;
-            found
-                .unwrap_or_else(|_| Err(late()))
-                .map(|found| found.is_some())
-        };
-        match found.await {
+        let limits = limits(self.deadline);
+        let look_up = format!("{limits}; SELECT FROM countersign.outbox_waiting LIMIT 1");
+        let found = sqlx::raw_sql(AssertSqlSafe(look_up)).fetch_optional(&mut *look.connection);
+        let found = timeout_at(look.deadline, found).await;
+        match found.unwrap_or_else(|_| Err(late())) {
             Ok(found) => {
                 look.ended = true;
-                Ok(found)
+                Ok(found.is_some())
             }
             Err(error) => match Fault::of_begin(error) {
                 // Whoever reads now repeats itself.
-                Fault::Again(_) | Fault::Pooled(_) => Ok(true),
+                Fault::Again(_) => Ok(true),
                 fault => Err(fault.into()),
             },
         }

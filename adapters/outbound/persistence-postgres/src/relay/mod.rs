@@ -13,12 +13,7 @@ use domain_core::identity::{ClaimToken, LogicalDestinationId};
 use domain_core::lane::Lane;
 use sqlx::Row as _;
 use sqlx::postgres::PgRow;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-/// Dead rows among those that wait are in the way while an old snapshot keeps vacuum from them; so many events
-/// may leave some before emptied parts are truncated.
-const TIDY_AFTER: usize = 1 << 15;
 
 #[async_trait::async_trait]
 impl RelayStore for PostgresStore {
@@ -50,7 +45,9 @@ impl RelayStore for PostgresStore {
     }
 
     async fn read(&self, asks: &[Ask]) -> Result<Vec<LaneRead>, StoreError> {
-        if !self.any_waits().await? {
+        // What is under way still waits, and the look would pass every dead row to find that out.
+        let idle = asks.iter().all(|ask| ask.under_way.is_empty());
+        if idle && !self.any_waits().await? {
             return Ok(Vec::new());
         }
         self.run(async |tx| read::read(tx, asks).await).await
@@ -61,14 +58,8 @@ impl RelayStore for PostgresStore {
         token: ClaimToken,
         entries: &[Entry],
     ) -> Result<Vec<Written>, StoreError> {
-        let written = self
-            .run(async |tx| write::write(tx, token, entries).await)
-            .await?;
-        if self.settled(entries) {
-            // Late housekeeping costs speed alone, and is done again soon.
-            drop(self.tidy().await);
-        }
-        Ok(written)
+        self.run(async |tx| write::write(tx, token, entries).await)
+            .await
     }
 
     async fn tidy(&self) -> Result<(), StoreError> {
@@ -77,19 +68,6 @@ impl RelayStore for PostgresStore {
             tx.commit().await
         })
         .await
-    }
-}
-
-impl PostgresStore {
-    /// Counts what was settled; `true` when there is something to tidy up.
-    fn settled(&self, entries: &[Entry]) -> bool {
-        let settled = entries.iter().map(|entry| match entry {
-            Entry::Settle { positions, .. } => positions.len(),
-            _ => 0,
-        });
-        let settled = settled.sum();
-        let before = self.settled.fetch_add(settled, Ordering::Relaxed);
-        before / TIDY_AFTER != before.wrapping_add(settled) / TIDY_AFTER
     }
 }
 

@@ -8,7 +8,7 @@ use crate::session::Tx;
 use application_core::ports::{Ask, LaneRead, OutboxEvent, Revision, WaitingEvent};
 use sqlx::Row as _;
 use sqlx::postgres::PgRow;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Bytes of documents that one reading may bring, shared by its lanes; each brings one event at least.
@@ -22,6 +22,7 @@ const PASSED: i64 = 8;
 
 /// Where an event waits.
 struct Place {
+    position: i64,
     lane: i32,
     acts: i64,
     /// How long it has waited, if an operator let it wait anew.
@@ -30,19 +31,20 @@ struct Place {
 
 pub(super) async fn read(mut tx: Tx, asks: &[Ask]) -> Result<Vec<LaneRead>, Fault> {
     let places = places(&mut tx, asks).await?;
-    let positions: Vec<i64> = places.keys().copied().collect();
+    let positions: Vec<i64> = places.iter().map(|place| place.position).collect();
     let mut reads = BTreeMap::<i32, LaneRead>::new();
     if !positions.is_empty() {
         let (first, last): (Vec<_>, Vec<_>) = runs(&positions).into_iter().unzip();
         let query = sqlx::query(include_str!("../sql/read_events.sql"))
             .bind(first)
             .bind(last)
-            .bind(positions);
+            .bind(&positions);
         for row in &tx.all(query).await? {
             let mut event = waiting_event(row)?;
-            let Some(place) = places.get(&event.event.position) else {
+            let Ok(found) = positions.binary_search(&event.event.position) else {
                 continue;
             };
+            let place = &places[found];
             if let Some(age) = place.age {
                 event.age = seconds(age);
             }
@@ -69,8 +71,8 @@ pub(super) async fn read(mut tx: Tx, asks: &[Ask]) -> Result<Vec<LaneRead>, Faul
     Ok(reads)
 }
 
-/// What each lane brings: the first that are not under way, as many as are wanted and not too large together.
-async fn places(tx: &mut Tx, asks: &[Ask]) -> Result<BTreeMap<i64, Place>, Fault> {
+/// What the lanes bring, by position: the first that are not under way, as many as are wanted and not too large together.
+async fn places(tx: &mut Tx, asks: &[Ask]) -> Result<Vec<Place>, Fault> {
     let mut asks: Vec<&Ask> = asks.iter().collect();
     asks.sort_unstable_by_key(|ask| ask.lane);
     let lanes: Vec<i32> = asks.iter().map(|ask| ask.lane).collect();
@@ -85,7 +87,7 @@ async fn places(tx: &mut Tx, asks: &[Ask]) -> Result<BTreeMap<i64, Place>, Fault
         .bind(seen(|last| last.0))
         .bind(seen(|last| last.1));
     let most = LANE_BYTES.min(BYTES / asks.len().max(1));
-    let mut places = BTreeMap::new();
+    let mut places = Vec::new();
     for row in &tx.all(query).await? {
         let (lane, acts): (i32, i64) = (row.try_get(0)?, row.try_get(1)?);
         let (positions, sizes): (Vec<i64>, Vec<i32>) = (row.try_get(2)?, row.try_get(3)?);
@@ -93,20 +95,27 @@ async fn places(tx: &mut Tx, asks: &[Ask]) -> Result<BTreeMap<i64, Place>, Fault
         let Some(ask) = asks.iter().find(|ask| ask.lane == lane) else {
             continue;
         };
-        let under_way: HashSet<i64> = ask.under_way.iter().copied().collect();
+        let mut under_way = ask.under_way.clone();
+        under_way.sort_unstable();
         let mut bytes = 0;
         let first = positions
             .into_iter()
             .zip(sizes.into_iter().zip(ages))
-            .filter(|(position, _)| !under_way.contains(position))
+            .filter(|(position, _)| under_way.binary_search(position).is_err())
             .take(usize::try_from(ask.records).unwrap_or(usize::MAX))
             .take_while(|(_, (size, _))| {
                 let before = bytes;
                 bytes += usize::try_from(*size).unwrap_or_default();
                 before < most
             });
-        places.extend(first.map(|(position, (_, age))| (position, Place { lane, acts, age })));
+        places.extend(first.map(|(position, (_, age))| Place {
+            position,
+            lane,
+            acts,
+            age,
+        }));
     }
+    places.sort_by_key(|place| place.position);
     Ok(places)
 }
 

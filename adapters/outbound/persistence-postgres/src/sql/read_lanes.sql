@@ -26,4 +26,6 @@ SELECT l.lane, l.revision, first.*
    AND (($3)[array_position($1, l.lane)] IS NULL
         OR EXISTS (SELECT FROM countersign.outbox_event known
                     WHERE known.position = ($3)[array_position($1, l.lane)]
-                      AND substring(known.envelope_sha256 FOR 8) = int8send(($4)[array_position($1, l.lane)])))
+                      AND substring(known.envelope_sha256 FOR 8) = int8send(($4)[array_position($1, l.lane)])
+                   -- Looked up by its key, also by a plan that was made while all events would fit in a hash table.
+                   OFFSET 0))

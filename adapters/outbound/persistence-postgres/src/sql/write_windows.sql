@@ -1,13 +1,14 @@
 -- Writes windows down, and lets the events of those that are settled wait no more. A window that stands
 -- already changes nothing. One that was never opened here was sent before a fail-over or a restore that forgot
 -- it: its positions may be other events by now, so what it says is kept and lets nobody go. The double negation
--- keeps the set in a hash table, whatever the planner thinks.
+-- keeps the set in a hash table, whatever the planner thinks. `OFFSET 0` keeps all windows out of one: a plan that was
+-- made while there were few would read them all, each time.
 WITH given AS MATERIALIZED (
     SELECT * FROM unnest($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $13)
         AS one (window_id, phase, lane, first, last, positions, offsets, producer, certainty, class, reason, events)
 ), judged AS MATERIALIZED (
     SELECT *, phase = 'SETTLED' AND (
-                  EXISTS (SELECT FROM countersign.outbox_window o WHERE o.window_id = given.window_id AND o.phase = 'OPENED')
+                  EXISTS (SELECT FROM countersign.outbox_window o WHERE o.window_id = given.window_id AND o.phase = 'OPENED' OFFSET 0)
                   OR EXISTS (SELECT FROM given o WHERE o.window_id = given.window_id AND o.phase = 'OPENED')) AS settles
       FROM given
 ), worker AS MATERIALIZED (

@@ -343,3 +343,22 @@ fn a_refusal_of_the_client_spoils_the_transaction() {
         );
     });
 }
+
+/// Inboxes remember for the longest horizon. Whoever publishes by plain SQL is held to the same.
+#[test]
+fn no_horizon_is_longer_than_an_inbox_remembers() {
+    run(async |place| {
+        let mut owner = place.session(Login::Owner).await;
+        let publish = "SELECT countersign.publish_contract('shop.order.kept', 1, 'shop-events', 'order', true,
+                                                           $1 * interval '1 second', 'internal', '{}')";
+        let longest = application_core::ports::LONGEST_HORIZON.as_secs_f64();
+        let longer = sqlx::query(publish)
+            .bind(longest + 1.0)
+            .execute(&mut owner)
+            .await;
+        let refusal = longer.expect_err("refused").to_string();
+        assert!(refusal.contains("30_days_at_most"), "{refusal}");
+        let published = sqlx::query(publish).bind(longest).execute(&mut owner).await;
+        published.expect("published");
+    });
+}

@@ -351,6 +351,114 @@ fn an_idle_relay_passes_no_dead_rows() {
     });
 }
 
+/// A writer that stays open keeps its part from being truncated. The one before it used to fill with dead rows for that.
+#[test]
+fn a_part_that_an_open_writer_keeps_is_passed_over() {
+    run(async |place| {
+        let mut writer = place.session(Login::Business).await;
+        let open = "BEGIN; SELECT countersign.append('shop.order.placed', 'slow', '{}')";
+        writer.execute(open).await.expect("appended");
+        let mut owner = place.session(Login::Owner).await;
+        let dead = "SELECT setval('countersign.outbox_position', 7 << 16);
+                    INSERT INTO countersign.outbox_waiting
+                    SELECT 7, 0, 1, nextval('countersign.outbox_position') FROM generate_series(1, 6000);
+                    DELETE FROM countersign.outbox_waiting";
+        owner.execute(dead).await.expect("sent");
+        let mut worker = Worker::new(place.store(Login::Relay));
+        // The last part is left, then truncated.
+        for _ in 0..2 {
+            worker.store.tidy().await.expect("tidied");
+        }
+        let size = "SELECT pg_relation_size('countersign.outbox_waiting_7')";
+        assert_eq!(one::<i64>(&mut owner, size).await, 0);
+        append(place, 1).await;
+        assert_eq!(worker.turn().await.concat(), [(9 << 16) + 1]);
+        writer.execute("COMMIT").await.expect("committed");
+        assert_eq!(worker.turn().await.concat(), [1]);
+    });
+}
+
+/// In a busy outbox something always waits. The part of a writer that stays open is left all the same.
+#[test]
+fn the_part_of_an_open_writer_does_not_fill_up() {
+    run(async |place| {
+        append(place, 6_000).await;
+        let mut slow = place.session(Login::Business).await;
+        slow.execute("BEGIN; SELECT pg_current_xact_id()")
+            .await
+            .expect("begun");
+        let mut owner = place.session(Login::Owner).await;
+        let others = "DO $$ BEGIN FOR n IN 1..1000 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END $$";
+        owner.execute(others).await.expect("committed");
+        let mut parts = async || {
+            place.store(Login::Relay).tidy().await.expect("tidied");
+            append(place, 1).await;
+            let parts = "SELECT ARRAY(SELECT count(*) FROM countersign.outbox_waiting GROUP BY part ORDER BY part)";
+            one::<Vec<i64>>(&mut owner, parts).await
+        };
+        assert_eq!(parts().await, [6_001], "it keeps no part before it appends");
+        let event = "SELECT countersign.append('shop.order.placed', 'slow', '{}')";
+        slow.execute(event).await.expect("appended");
+        assert_eq!(parts().await, [6_001, 1]);
+    });
+}
+
+/// A server does not notice that a client has gone while it waits for a lock: each look would leave a session behind.
+#[test]
+fn a_look_behind_a_lock_ends_on_the_server_too() {
+    run(async |place| {
+        let mut holder = place.session(Login::Owner).await;
+        holder
+            .execute("BEGIN; LOCK countersign.outbox_waiting")
+            .await
+            .expect("locked");
+        let store =
+            PostgresStore::with_deadline(place.options(Login::Relay), 1, Duration::from_secs(3));
+        Worker::new(store).read(&[0]).await.expect_err("no answer");
+        let mut owner = place.session(Login::Owner).await;
+        let waits = "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+        let ended = async { while one::<bool>(&mut owner, waits).await {} };
+        tokio::time::timeout(WAIT, ended).await.expect("ended");
+    });
+}
+
+/// A relay keeps its plans. Those of a new outbox used to read all windows for each one that was settled.
+#[test]
+fn plans_of_a_small_outbox_read_no_more_of_a_large_one() {
+    run(async |place| {
+        let mut owner = place.session(Login::Owner).await;
+        let mut worker = Worker::new(PostgresStore::new(place.options(Login::Relay), 1));
+        let small = "ALTER TABLE countersign.outbox_window SET (autovacuum_enabled = off);
+                     ALTER TABLE countersign.outbox_event SET (autovacuum_enabled = off); ANALYZE";
+        let large = "INSERT INTO countersign.outbox_window (window_id, phase, lane, positions)
+                     SELECT int4send(n), 'OPENED', 0, '' FROM generate_series(1, 10000) n;
+                     INSERT INTO countersign.outbox_event
+                     SELECT -n, n, now(), 0, 0, 1, true, 'c', n, 'k', NULL, NULL, '', '' FROM generate_series(1, 10000) n";
+        for size in [small, large] {
+            append(place, 10).await;
+            owner.execute(size).await.expect("prepared");
+            let reads = worker.read(&worker.lanes().await).await.expect("an answer");
+            let again = Ask {
+                lane: reads[0].lane,
+                under_way: vec![reads[0].revision.last.0],
+                seen: Some(reads[0].revision),
+                records: 1_000,
+            };
+            worker.store.read(&[again]).await.expect("an answer");
+            assert_eq!(worker.turn().await.concat().len(), 10);
+        }
+        // A session tells what it did when it ends, at the latest.
+        worker.store.close().await;
+        let told = "SELECT sum(n_tup_del) = 20 FROM pg_stat_user_tables WHERE relname LIKE 'outbox_waiting%'";
+        let told = async { while !one::<bool>(&mut owner, told).await {} };
+        tokio::time::timeout(WAIT, told).await.expect("counted");
+        let read = "SELECT sum(pg_stat_get_tuples_returned(oid))::bigint FROM pg_class
+                     WHERE relname ~ '^outbox_(event|window)'";
+        let read: i64 = one(&mut owner, read).await;
+        assert!((20..1_000).contains(&read), "{read} rows were read");
+    });
+}
+
 /// Added partitions make lanes that start when the old ones have nothing waiting; a parked event goes where its
 /// key belongs by then.
 #[test]

@@ -4,7 +4,6 @@
 //! and the kinds take turns, so that a slow minute of the machine is everybody's.
 
 use crate::place::{PAYLOAD, Scene};
-use crate::report::Report;
 use sqlx::{Connection as _, PgConnection};
 use std::time::{Duration, Instant};
 
@@ -18,10 +17,19 @@ enum Event {
 }
 
 /// Turns of each kind.
-const TURNS: u32 = 5;
+const TURNS: u32 = 10;
 
-pub(crate) async fn measure(writers: usize, turn: Duration, report: &mut Report) {
-    let scene = Scene::create().await;
+/// Transactions a second of each kind.
+pub(crate) struct Appended {
+    pub(crate) none: f64,
+    pub(crate) plain: f64,
+    pub(crate) ours: f64,
+    /// How many the server made meanwhile.
+    pub(crate) multixacts: i32,
+}
+
+pub(crate) async fn measure(scene: &Scene, writers: usize, turn: Duration) -> Appended {
+    let before = multixacts(scene).await;
     scene
         .database
         .run(
@@ -53,36 +61,21 @@ pub(crate) async fn measure(writers: usize, turn: Duration, report: &mut Report)
             }
         }
     }
-    let mut probe = scene.database.connect().await;
-    let multixacts: i64 = sqlx::query_scalar(
-        "SELECT next_multixact_id::text::bigint - 1 FROM pg_control_checkpoint()",
-    )
-    .fetch_one(&mut probe)
-    .await
-    .expect("asked");
-    report.value(
-        &format!("multixacts_after_{writers}"),
-        multixacts as f64,
-        "",
-    );
-    drop(connections);
-    drop(probe);
-    scene.remove().await;
     let seconds = turn.as_secs_f64() * f64::from(TURNS);
     let [none, plain, ours] = done.map(|transactions| transactions as f64 / seconds);
-    report.value(&format!("business_{writers}"), none, "transactions/s");
-    report.value(
-        &format!("business_plain_outbox_{writers}"),
+    Appended {
+        none,
         plain,
-        "transactions/s",
-    );
-    report.value(
-        &format!("business_append_{writers}"),
         ours,
-        "transactions/s",
-    );
-    report.ratio(&format!("append_vs_plain_outbox_{writers}"), plain / ours);
-    report.ratio(&format!("append_vs_no_event_{writers}"), none / ours);
+        multixacts: multixacts(scene).await - before,
+    }
+}
+
+/// How many the server has made so far. Its control file would only tell of the last checkpoint.
+async fn multixacts(scene: &Scene) -> i32 {
+    let mut connection = scene.database.connect().await;
+    let made = sqlx::query_scalar("SELECT mxid_age('1')").fetch_one(&mut connection);
+    made.await.expect("asked")
 }
 
 async fn write(mut connection: PgConnection, event: Event, until: Instant) -> (PgConnection, u64) {

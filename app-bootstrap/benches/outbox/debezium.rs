@@ -4,7 +4,7 @@
 //! first backlog warms the worker up; a second one is inserted while the connector is stopped, and timed
 //! by the topic's end offsets once it goes on.
 
-use crate::place::{Database, LOOK_EVERY, Load, Topic, resident_mib, until};
+use crate::place::{Database, LOOK_EVERY, Load, Topic, resident_mib, settle, until};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -52,6 +52,7 @@ pub(crate) async fn measure(worker: &Worker, load: Load) -> Peer {
     )
     .await;
     insert(&database, load.events, load.scopes).await;
+    settle();
     let before = topic.records();
     worker.ask("PUT", &format!("{path}/resume"), "").await;
     until("a first record", Duration::from_millis(1), async || {

@@ -1,18 +1,8 @@
 //! A backlog through `countersign serve`, until its last event is recorded.
 
-use crate::place::{LOOK_EVERY, Load, Scene, resident_mib, until};
+use crate::place::{LOOK_EVERY, Load, Scene, resident_mib, settle, until};
 use rustix::process::{Pid, Signal, kill_process};
 use std::time::{Duration, Instant};
-
-/// What goes on in the database meanwhile.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Beside {
-    Nothing,
-    /// A transaction holds vacuum back for the whole drain.
-    OldSnapshot,
-    /// A transaction that has appended an event stays open.
-    OpenWriter,
-}
 
 pub(crate) struct Drained {
     pub(crate) rate: f64,
@@ -20,19 +10,9 @@ pub(crate) struct Drained {
 }
 
 /// From the first record in the topic to the last event recorded.
-pub(crate) async fn measure(scene: &Scene, load: Load, beside: Beside) -> Drained {
-    let mut held = scene.database.connect().await;
-    let hold = match beside {
-        Beside::Nothing => "SELECT 1",
-        Beside::OldSnapshot => {
-            "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM pg_class"
-        }
-        Beside::OpenWriter => {
-            "BEGIN; SELECT countersign.append('bench.order.placed', 'another', '{}', 1)"
-        }
-    };
-    sqlx::raw_sql(hold).execute(&mut held).await.expect("held");
+pub(crate) async fn measure(scene: &Scene, load: Load) -> Drained {
     let mut connection = scene.database.connect().await;
+    settle();
     let mut relay = scene.command(&["serve"]).spawn().expect("started");
     until("a first record", Duration::from_millis(1), async || {
         scene.topic.records() > 0

@@ -1,7 +1,6 @@
 //! From the answer to a commit to the record in the topic, one event at a time on an idle relay.
 
-use crate::place::{Scene, pause, until};
-use crate::report::Report;
+use crate::place::{Scene, pause, settle, until};
 use rdkafka::ClientConfig;
 use rdkafka::Message as _;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -13,19 +12,21 @@ use std::time::{Duration, Instant};
 /// Time between two events; no multiple of any interval of the relay.
 const IDLE: Duration = Duration::from_millis(37);
 /// Events that are sent before it counts.
-const WARM_UP: u32 = 20;
+const WARM_UP: u32 = 50;
 
-pub(crate) async fn measure(events: u32, report: &mut Report) {
-    let scene = Scene::create().await;
+/// Milliseconds in the middle, and at the 99th percentile.
+pub(crate) async fn measure(scene: &Scene, events: u32) -> [f64; 2] {
+    let ends = scene.topic.ends();
+    settle();
     let mut relay = scene.command(&["serve"]).spawn().expect("started");
     let (topic, broker) = (scene.topic.name.clone(), crate::place::bootstrap());
     let wanted = (WARM_UP + events) as usize;
     // A consumer sees a record as soon as the broker has acknowledged it.
-    let seen = std::thread::spawn(move || watch(&broker, &topic, wanted));
+    let seen = std::thread::spawn(move || watch(&broker, &topic, &ends, wanted));
     let mut connection = scene.database.connect().await;
     let mut committed = HashMap::new();
     for number in 0..WARM_UP + events {
-        let append = "SELECT countersign.append('bench.order.placed', 'order-' || $1, '{}', 1)";
+        let append = "SELECT countersign.append('bench.order.placed', 'single-' || $1, '{}', 1)";
         let id: String = sqlx::query_scalar(append)
             .bind(number.to_string())
             .fetch_one(&mut connection)
@@ -43,7 +44,6 @@ pub(crate) async fn measure(events: u32, report: &mut Report) {
     let seen = done.take().expect("finished").join().expect("watched");
     kill_process(Pid::from_child(&relay), Signal::TERM).expect("it runs");
     relay.wait().expect("stopped");
-    scene.remove().await;
     let mut took: Vec<f64> = seen
         .into_iter()
         .filter_map(|(id, at)| {
@@ -54,11 +54,10 @@ pub(crate) async fn measure(events: u32, report: &mut Report) {
         .collect();
     took.sort_by(f64::total_cmp);
     let rank = |share: f64| took[((took.len() - 1) as f64 * share).round() as usize];
-    report.value("latency_p50", rank(0.5), "ms");
-    report.value("latency_p99", rank(0.99), "ms");
+    [0.5, 0.99].map(rank)
 }
 
-fn watch(broker: &str, topic: &str, wanted: usize) -> Vec<(String, Instant)> {
+fn watch(broker: &str, topic: &str, ends: &[i64], wanted: usize) -> Vec<(String, Instant)> {
     let mut settings = ClientConfig::new();
     settings
         .set("bootstrap.servers", broker)
@@ -68,8 +67,8 @@ fn watch(broker: &str, topic: &str, wanted: usize) -> Vec<(String, Instant)> {
         .set("fetch.wait.max.ms", "5");
     let consumer: BaseConsumer = settings.create().expect("a consumer");
     let mut all = TopicPartitionList::new();
-    for partition in 0..crate::place::PARTITIONS {
-        let added = all.add_partition_offset(topic, partition, Offset::Beginning);
+    for (partition, end) in (0..).zip(ends) {
+        let added = all.add_partition_offset(topic, partition, Offset::Offset(*end));
         added.expect("a partition");
     }
     consumer.assign(&all).expect("assigned");

@@ -15,9 +15,9 @@ mod producer;
 mod report;
 
 use debezium::Worker;
-use drain::Beside;
 use place::{Load, Scene};
 use report::Report;
+use sqlx::Executor as _;
 use std::time::Duration;
 
 /// Events that lie recorded in the table in the large drain.
@@ -42,7 +42,7 @@ impl Sizes {
             events: 400_000,
             recorded: RECORDED,
             single: 400,
-            turn: Duration::from_secs(2),
+            turn: Duration::from_millis(500),
             worker: None,
         };
         let mut arguments = std::env::args().skip(1);
@@ -56,15 +56,15 @@ impl Sizes {
                 "--quick" => {
                     sizes.scopes = vec![4_000];
                     sizes.writers = vec![16];
-                    (sizes.events, sizes.recorded, sizes.single) = (10_000, 0, 40);
-                    sizes.turn = Duration::from_millis(300);
+                    (sizes.events, sizes.recorded, sizes.single) = (2_000, 2_000, 20);
+                    sizes.turn = Duration::from_millis(30);
                 }
                 "--events" => sizes.events = number(),
                 // Drains over so many scopes and nothing else, for whoever changes what they depend on.
                 "--scopes" => {
                     sizes.scopes = vec![number()];
                     sizes.writers.clear();
-                    (sizes.recorded, sizes.single) = (0, 0);
+                    sizes.recorded = 0;
                 }
                 "--recorded" => sizes.recorded = number(),
                 "--connect" => address = arguments.next(),
@@ -87,13 +87,14 @@ async fn main() {
     let mut report = Report::default();
     place::describe(&mut report).await;
     for writers in &sizes.writers {
-        append::measure(*writers, sizes.turn, &mut report).await;
+        appends(&sizes, *writers, &mut report).await;
     }
+    let mut memory = Vec::new();
     for scopes in &sizes.scopes {
-        drains(&sizes, *scopes, &mut report).await;
+        memory.extend(drains(&sizes, *scopes, &mut report).await);
     }
-    if sizes.single > 0 {
-        latency::measure(sizes.single, &mut report).await;
+    if let Some(worst) = memory.into_iter().reduce(f64::max) {
+        report.ratio("memory_vs_debezium", worst);
     }
     if sizes.recorded > 0 {
         hardships(&sizes, &mut report).await;
@@ -101,16 +102,37 @@ async fn main() {
     report.write();
 }
 
-/// The relay, the bare producer and Debezium over the same events.
-async fn drains(sizes: &Sizes, scopes: u32, report: &mut Report) {
+/// A business transaction with our event, with a hand-written one, and with none.
+async fn appends(sizes: &Sizes, writers: usize, report: &mut Report) {
+    let scene = Scene::create().await;
+    let rates = append::measure(&scene, writers, sizes.turn).await;
+    scene.remove().await;
+    for (name, value, unit) in [
+        ("multixacts", rates.multixacts.into(), ""),
+        ("business", rates.none, "transactions/s"),
+        ("business_plain_outbox", rates.plain, "transactions/s"),
+        ("business_append", rates.ours, "transactions/s"),
+        ("append_vs_plain_outbox", rates.plain / rates.ours, "x"),
+        ("append_vs_no_event", rates.none / rates.ours, "x"),
+    ] {
+        report.value(&format!("{name}_{writers}"), value, unit);
+    }
+}
+
+/// The relay, the bare producer and Debezium over the same events; returns the relay's memory to Debezium's.
+async fn drains(sizes: &Sizes, scopes: u32, report: &mut Report) -> Option<f64> {
     let load = Load {
         events: sizes.events,
         scopes,
     };
     let scene = Scene::create().await;
     scene.fill(load).await;
-    let bare = producer::rate(&scene).await;
-    let drained = drain::measure(&scene, load, Beside::Nothing).await;
+    // The first one warms the broker up.
+    let bare = producer::rate(&scene)
+        .await
+        .max(producer::rate(&scene).await);
+    let copy = producer::copy_rate(&scene).await;
+    let drained = drain::measure(&scene, load).await;
     scene.remove().await;
     let name = format!("drain_{scopes}");
     report.value(&name, drained.rate, "events/s");
@@ -120,47 +142,59 @@ async fn drains(sizes: &Sizes, scopes: u32, report: &mut Report) {
         &format!("drain_vs_bare_producer_{scopes}"),
         drained.rate / bare,
     );
-    if let Some(worker) = &sizes.worker {
-        let peer = debezium::measure(worker, load).await;
-        report.value(&format!("debezium_{scopes}"), peer.rate, "events/s");
-        report.value(
-            &format!("debezium_{scopes}_memory"),
-            peer.resident_mib,
-            "MiB",
-        );
-        report.ratio(
-            &format!("drain_vs_debezium_{scopes}"),
-            drained.rate / peer.rate,
-        );
-        report.ratio(
-            "memory_vs_debezium",
-            drained.resident_mib / peer.resident_mib,
-        );
-    }
+    report.value(&format!("bare_copy_{scopes}"), copy, "records/s");
+    report.ratio(&format!("drain_vs_bare_copy_{scopes}"), drained.rate / copy);
+    let peer = debezium::measure(sizes.worker.as_ref()?, load).await;
+    let name = format!("debezium_{scopes}");
+    report.value(&name, peer.rate, "events/s");
+    report.value(&format!("{name}_memory"), peer.resident_mib, "MiB");
+    report.ratio(&format!("drain_vs_{name}"), drained.rate / peer.rate);
+    Some(drained.resident_mib / peer.resident_mib)
 }
 
-/// The same drain where tables are full, a snapshot is old, or a writer does not end.
+/// A drain, then latency, then appends: by themselves, and where a snapshot is old, a writer does not end, or tables are
+/// full. Each figure meets the dead rows of those before it. A writer is worst when it is older than the backlog: the part of
+/// `outbox_waiting` that it keeps from being truncated has filled up while no relay ran.
 async fn hardships(sizes: &Sizes, report: &mut Report) {
+    const SNAPSHOT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM pg_class";
+    const WRITER: &str =
+        "BEGIN; SELECT countersign.append('bench.order.placed', 'another', '{}', 1)";
     let load = Load {
         events: sizes.events,
         scopes: 4_000,
     };
     let mut plain = None;
-    for (name, recorded, beside) in [
-        ("plain", 0, Beside::Nothing),
-        ("old_snapshot", 0, Beside::OldSnapshot),
-        ("open_writer", 0, Beside::OpenWriter),
-        ("recorded", sizes.recorded, Beside::Nothing),
+    for (beside, recorded, before_backlog, after_backlog) in [
+        ("", 0, "", ""),
+        ("_old_snapshot", 0, SNAPSHOT, ""),
+        ("_open_writer", 0, "", WRITER),
+        ("_older_writer", 0, WRITER, ""),
+        ("_recorded", sizes.recorded, "", ""),
     ] {
         let scene = Scene::create().await;
         scene.add_recorded(recorded).await;
+        let mut held = scene.database.connect().await;
+        held.execute(before_backlog).await.expect("held");
         scene.fill(load).await;
-        let drained = drain::measure(&scene, load, beside).await;
+        held.execute(after_backlog).await.expect("held");
+        let drained = drain::measure(&scene, load).await;
+        let [p50, p99] = latency::measure(&scene, sizes.single).await;
+        let rates = append::measure(&scene, 16, sizes.turn).await;
+        drop(held);
         scene.remove().await;
-        report.value(&format!("drain_{name}"), drained.rate, "events/s");
-        let plain = *plain.get_or_insert(drained.rate);
-        if name != "plain" {
-            report.ratio(&format!("drain_{name}_vs_plain"), drained.rate / plain);
+        let figures = [
+            ("drain", drained.rate, "events/s"),
+            ("memory", drained.resident_mib, "MiB"),
+            ("latency_p50", p50, "ms"),
+            ("latency_p99", p99, "ms"),
+            ("append", rates.plain / rates.ours, "x"),
+        ];
+        let plain = *plain.get_or_insert(figures);
+        for ((name, value, unit), (_, plain, _)) in figures.into_iter().zip(plain) {
+            report.value(&format!("{name}{beside}"), value, unit);
+            if !beside.is_empty() {
+                report.ratio(&format!("{name}{beside}_vs_plain"), value / plain);
+            }
         }
     }
 }

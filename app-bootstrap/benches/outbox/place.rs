@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// Partitions of a topic.
-pub(crate) const PARTITIONS: i32 = 6;
+const PARTITIONS: i32 = 6;
 /// How long anything here may take before the run gives up.
 const LIMIT: Duration = Duration::from_secs(600);
 
@@ -163,14 +163,19 @@ impl Topic {
         Self { name, watch }
     }
 
-    pub(crate) fn records(&self) -> u64 {
+    /// The next offset of each partition.
+    pub(crate) fn ends(&self) -> Vec<i64> {
         let end = |partition| {
             let offsets =
                 self.watch
                     .fetch_watermarks(&self.name, partition, Duration::from_secs(10));
-            u64::try_from(offsets.expect("end offsets").1).unwrap_or_default()
+            offsets.expect("end offsets").1
         };
-        (0..PARTITIONS).map(end).sum()
+        (0..PARTITIONS).map(end).collect()
+    }
+
+    pub(crate) fn records(&self) -> u64 {
+        self.ends().into_iter().sum::<i64>().unsigned_abs()
     }
 
     pub(crate) async fn remove(self) {
@@ -266,7 +271,8 @@ impl Scene {
             .await;
     }
 
-    /// Events that were recorded long ago: copies of one, under ids and keys of their own.
+    /// Events that were recorded long ago: copies of one, under keys of their own. Ids and sequences grow, as those do that
+    /// the database draws.
     pub(crate) async fn add_recorded(&self, events: u32) {
         if events == 0 {
             return;
@@ -280,8 +286,9 @@ impl Scene {
         let columns: String = sqlx::query_scalar(
             "SELECT string_agg(CASE attname \
                     WHEN 'position' THEN 'nextval(''countersign.outbox_position'')' \
-                    WHEN 'event_id' THEN 'gen_random_uuid()::text' \
+                    WHEN 'event_id' THEN 'lpad(to_hex(i), 32, ''0'')::uuid::text' \
                     WHEN 'partition_key_text' THEN 'md5(i::text) || md5(i::text)' \
+                    WHEN 'aggregate_sequence' THEN 'i' \
                     ELSE attname END, ', ' ORDER BY attnum) \
                FROM pg_attribute WHERE attrelid = 'countersign.outbox_event'::regclass \
                 AND attnum > 0 AND NOT attisdropped",
@@ -312,6 +319,11 @@ impl Scene {
         self.topic.remove().await;
         self.database.remove().await;
     }
+}
+
+/// Lets the disk finish what was written for others, before anybody is timed.
+pub(crate) fn settle() {
+    assert!(Command::new("sync").status().expect("started").success());
 }
 
 /// Looks until a condition holds.

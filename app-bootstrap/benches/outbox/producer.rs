@@ -1,39 +1,58 @@
 //! A bare producer: the same client library, broker, keys, bytes and partitions, and nothing else.
 //!
+//! A bare copy is the same producer fed from the table as the rows come, with nothing checked and nothing written down: what
+//! a relay of any layout has to do at least.
+//!
 //! Invariant: acknowledged by all replicas and idempotent, with settings for throughput; every record is
 //! acknowledged before the clock stops.
 
-use crate::place::{Scene, Topic, bootstrap};
+use crate::place::{Scene, Topic, bootstrap, settle};
+use futures_util::StreamExt as _;
 use rdkafka::ClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer as _, ThreadedProducer};
-use sqlx::Row as _;
 use std::time::{Duration, Instant};
 
-/// Records a second.
+/// Key, document, id and partition; the lanes of a first destination are its partitions.
+type Record = (String, Vec<u8>, String, i32);
+const RECORDS: &str =
+    "SELECT partition_key_text, envelope_bytes, event_id, lane FROM countersign.outbox_event";
+
+/// Records a second of the bare producer.
 pub(crate) async fn rate(scene: &Scene) -> f64 {
     let mut connection = scene.database.connect().await;
-    let rows = sqlx::query(
-        "SELECT partition_key_text, envelope_bytes, event_id, lane - min(lane) OVER () AS partition \
-           FROM countersign.outbox_event ORDER BY position",
-    )
-    .fetch_all(&mut connection)
-    .await
-    .expect("events");
-    let records: Vec<(String, Vec<u8>, String, i32)> = rows
-        .iter()
-        .map(|row| (row.get(0), row.get(1), row.get(2), row.get(3)))
-        .collect();
-    let topic = Topic::create().await;
-    let (name, total) = (topic.name.clone(), records.len() as u64);
-    let rate = tokio::task::spawn_blocking(move || send(&name, &records)).await;
-    assert_eq!(topic.records(), total);
-    topic.remove().await;
-    rate.expect("sent")
+    let records = sqlx::query_as(RECORDS).fetch_all(&mut connection).await;
+    measure(records.expect("events").into_iter()).await
 }
 
-fn send(topic: &str, records: &[(String, Vec<u8>, String, i32)]) -> f64 {
+/// Records a second of the bare copy.
+pub(crate) async fn copy_rate(scene: &Scene) -> f64 {
+    let mut connection = scene.database.connect().await;
+    let (sender, mut parts) = tokio::sync::mpsc::channel(4);
+    let read = async move {
+        let rows = sqlx::query_as(RECORDS).fetch(&mut connection);
+        let mut rows = rows.map(|row| row.expect("an event")).chunks(1_000);
+        while let Some(part) = rows.next().await {
+            sender.send(part).await.expect("the producer takes it");
+        }
+    };
+    let records = std::iter::from_fn(move || parts.blocking_recv()).flatten();
+    tokio::join!(read, measure(records)).1
+}
+
+async fn measure(records: impl Iterator<Item = Record> + Send + 'static) -> f64 {
+    let topic = Topic::create().await;
+    let name = topic.name.clone();
+    settle();
+    let sent = tokio::task::spawn_blocking(move || send(&name, records)).await;
+    let (total, took) = sent.expect("sent");
+    assert_eq!(topic.records(), total);
+    topic.remove().await;
+    total as f64 / took.as_secs_f64()
+}
+
+fn send(topic: &str, records: impl Iterator<Item = Record>) -> (u64, Duration) {
     let mut settings = ClientConfig::new();
     for (key, value) in [
         ("bootstrap.servers", bootstrap().as_str()),
@@ -47,8 +66,20 @@ fn send(topic: &str, records: &[(String, Vec<u8>, String, i32)]) -> f64 {
         settings.set(key, value);
     }
     let producer: ThreadedProducer<DefaultProducerContext> = settings.create().expect("a producer");
-    let began = Instant::now();
+    // A flush would look ten times a second. Each record has its answer by the client's own deadline.
+    let answered = || {
+        while producer.in_flight_count() > 0 {
+            std::thread::park_timeout(Duration::from_millis(1));
+        }
+    };
+    let (mut total, mut began) = (0, Instant::now());
     for (key, value, id, partition) in records {
+        // Like a drain, it counts from the first record in the topic: a new producer waits half a second for that.
+        if total == 1 {
+            answered();
+            began = Instant::now();
+        }
+        total += 1;
         let headers = [
             ("id", id.as_str()),
             ("contract-id", "bench.order.placed"),
@@ -62,9 +93,9 @@ fn send(topic: &str, records: &[(String, Vec<u8>, String, i32)]) -> f64 {
             },
         );
         let mut next = BaseRecord::to(topic)
-            .partition(*partition)
-            .key(key)
-            .payload(value)
+            .partition(partition)
+            .key(&key)
+            .payload(&value)
             .headers(headers);
         while let Err((error, refused)) = producer.send(next) {
             let full = KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull);
@@ -73,7 +104,6 @@ fn send(topic: &str, records: &[(String, Vec<u8>, String, i32)]) -> f64 {
             next = refused;
         }
     }
-    let flushed = producer.flush(Duration::from_secs(120));
-    flushed.expect("everything is acknowledged");
-    records.len() as f64 / began.elapsed().as_secs_f64()
+    answered();
+    (total, began.elapsed())
 }

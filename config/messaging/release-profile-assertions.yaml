@@ -1,4 +1,4 @@
 # Which released configuration must lead to which tuple: the digest of its settings and the tuple's id.
-# Nothing is release-eligible, so nothing is asserted.
+# No configuration is released, so nothing is asserted.
 schemaVersion: 1
 assertions: []

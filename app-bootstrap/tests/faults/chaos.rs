@@ -22,12 +22,12 @@ const WITH_OUTAGE: Duration = Duration::from_mins(4);
 /// From the last fault to the last event, and from a stopped relay to its replacement.
 const PATIENCE: Duration = Duration::from_mins(10);
 
-const UNSENT: &str = "SELECT (SELECT count(*) FROM countersign.outbox_waiting)
+pub(crate) const UNSENT: &str = "SELECT (SELECT count(*) FROM countersign.outbox_waiting)
                            + (SELECT count(*) FROM countersign.outbox_parked)";
 const LANES_OF: &str = "SELECT count(*) FROM countersign.outbox_lane l
                           JOIN countersign.outbox_worker w ON w.token = l.owner WHERE w.worker LIKE '%:' || $1";
 const ACTS: &str = "SELECT count(*) FROM countersign.outbox_audit";
-const TROUBLE: &str = "SELECT count(*) FROM countersign.outbox_delivery";
+pub(crate) const TROUBLE: &str = "SELECT count(*) FROM countersign.outbox_delivery";
 const NOT_RECORDED: &str =
     "SELECT count(*) FROM countersign.outbox_status WHERE state <> 'DELIVERY_RECORDED'";
 

@@ -12,6 +12,8 @@ mod chaos;
 mod consumers;
 mod evidence;
 mod forgotten;
+mod full;
+mod released;
 mod server;
 mod soak;
 mod writers;

@@ -4,6 +4,7 @@
 //! that it took effect.
 
 use crate::scene::{signal, within};
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use std::fs::File;
 use std::hash::BuildHasher as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -103,7 +104,15 @@ impl Server {
         self.end().await;
     }
 
-    async fn end(&mut self) -> ExitStatus {
+    /// Lets none of its files grow beyond so many bytes, until it is started again.
+    pub(crate) fn limit_files(&self, bytes: u64) {
+        let (current, maximum) = (Some(bytes), Some(bytes));
+        let pid = Some(Pid::from_child(&self.child));
+        prlimit(pid, Resource::Fsize, Rlimit { current, maximum }).unwrap();
+    }
+
+    /// Waits until it has ended.
+    pub(crate) async fn end(&mut self) -> ExitStatus {
         let what = format!("{} ends", self.name);
         let ended = within(START, &what, async || self.child.try_wait().unwrap()).await;
         std::fs::remove_file(self.folder.join("url")).unwrap();

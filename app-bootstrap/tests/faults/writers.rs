@@ -62,6 +62,14 @@ pub(crate) async fn prepare(scene: &Scene) {
     aggregates.execute(&mut connection).await.unwrap();
 }
 
+/// One transaction with an event for each of the first aggregates.
+pub(crate) async fn write(connection: &mut PgConnection, aggregates: usize) {
+    let names: Vec<_> = (0..aggregates).map(name).collect();
+    let payload = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
+    let write = sqlx::query(WRITE).bind(names).bind(payload);
+    write.execute(connection).await.unwrap();
+}
+
 fn name(aggregate: usize) -> String {
     format!("order-{aggregate:04}")
 }

@@ -3,6 +3,7 @@
 use crate::line::Line;
 use crate::scene::{LIMIT, PARTITIONS, Scene, Serving, environment, eventually};
 use rdkafka::admin::{AdminOptions, AlterConfig, ResourceSpecifier};
+use std::collections::HashSet;
 use std::net::Ipv4Addr;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -221,10 +222,19 @@ async fn a_topic_that_is_no_longer_what_it_was_is_said_and_waited_for() {
     scene.append(0..20).await;
     scene.records(20).await;
 
+    // A change is answered before the broker has it.
+    let in_force = async |what: &str| {
+        eventually(what, async || {
+            let published = scene.output(&["contracts", "publish"]);
+            (!published.status.success()).then_some(())
+        })
+        .await;
+    };
     let topic = ResourceSpecifier::Topic(&scene.topic);
     let less = AlterConfig::new(topic).set("max.message.bytes", "300");
     let altered = admin.alter_configs([&less], &options).await.unwrap();
     assert!(altered[0].is_ok(), "{altered:?}");
+    in_force("the limit is lower").await;
     scene.append(20..60).await;
     let described = state(&scene, "ACTIVE_NOT_READY").await;
     assert_eq!(described["reasons"][0]["code"], "DESTINATION_CHANGED");
@@ -240,6 +250,7 @@ async fn a_topic_that_is_no_longer_what_it_was_is_said_and_waited_for() {
 
     let deleted = admin.delete_topics(&[&scene.topic], &options).await;
     assert!(deleted.unwrap()[0].is_ok());
+    in_force("the topic is gone").await;
     scene.append(60..80).await;
     let described = state(&scene, "ACTIVE_NOT_READY").await;
     assert_eq!(described["reasons"][0]["code"], "DESTINATION_MISSING");
@@ -253,6 +264,36 @@ async fn a_topic_that_is_no_longer_what_it_was_is_said_and_waited_for() {
     }
     let in_trouble = scene.run(&["events", "list"]);
     assert!(!in_trouble.contains("shop.order.placed"), "{in_trouble}");
+}
+
+/// A record with its event's date was refused together with its neighbours, or recorded and then deleted by the broker.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_rule_of_a_topic_about_time_costs_an_event() {
+    let scene = Scene::ready().await;
+    // Whatever this topic takes is younger than its retention.
+    let rules = AlterConfig::new(ResourceSpecifier::Topic(&scene.topic))
+        .set("retention.ms", "86400000")
+        .set("message.timestamp.before.max.ms", "600000")
+        .set("message.timestamp.after.max.ms", "600000");
+    let altered = scene
+        .admin()
+        .alter_configs([&rules], &AdminOptions::new())
+        .await;
+    assert!(altered.unwrap()[0].is_ok());
+    let dated = r#"SELECT countersign.append('shop.order.placed', 'order-' || n,
+                          '{"customer": "Ada", "total": "1", "lines": []}',
+                          occurred_at => now() + (n % 3 - 1) * interval '20 years')
+                     FROM generate_series(1, 60) AS n"#;
+    sqlx::query(dated)
+        .execute(&mut scene.connect().await)
+        .await
+        .unwrap();
+    let relay = scene.serve();
+    let records = scene.records(60).await;
+    let dates: HashSet<_> = records.iter().map(|one| &one["occurredAt"]).collect();
+    assert_eq!(dates.len(), 3, "each document keeps its date");
+    state(&scene, "ACTIVE_READY").await;
+    assert_eq!(relay.complaints(), "");
 }
 
 /// It used to keep its share, and what waited there waited for it though another relay could send.

@@ -5,7 +5,7 @@
 use crate::health::{About, Finding, Health, Role};
 use crate::metrics::Metrics;
 use application_core::ports::{
-    Fence, OperatorStore as _, OperatorView as _, RelayStore as _, Retention, StoreError,
+    Fence, OperatorStore as _, OperatorView as _, Retention, StoreError,
 };
 use domain_core::capacity::{BacklogQuota, BacklogSample, CapacityBreach, breaches};
 use outbound_persistence_postgres::PostgresStore;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-const TIDY_EVERY: Duration = Duration::from_secs(5);
+const TIDY_EVERY: Duration = Duration::from_millis(500);
 const LOOK_EVERY: Duration = Duration::from_secs(15);
 const REMOVE_EVERY: Duration = Duration::from_secs(60);
 /// Events removed in one transaction.

@@ -29,7 +29,7 @@ pub use operator_view::{
     Minute, OperatorView, OutboxStanding, Page, Troubled,
 };
 pub use relay_store::{
-    Ask, Entry, LaneRead, Lease, OutboxEvent, RelayStore, Revision, WaitingEvent, Written,
+    Ask, Entry, Found, LaneRead, Lease, OutboxEvent, RelayStore, Revision, WaitingEvent, Written,
 };
 pub use replay::{Part, Replay, ReplayReport, ReplayRequest, ReplayStanding, Scope};
 

@@ -7,6 +7,7 @@
 use super::StoreError;
 use domain_core::failure::Failure;
 use domain_core::identity::ClaimToken;
+use domain_core::instant::DatabaseInstant;
 use domain_core::lane::Lane;
 use domain_core::trouble::State;
 use std::sync::Arc;
@@ -35,13 +36,24 @@ pub struct Lease {
 pub struct Revision {
     /// Counts the acts of operators on the lane, and the changes of its owner.
     pub acts: i64,
-    /// The last event that was read: its position, and a digest of it. A database that forgot it, in a fail-over or a
+    /// The last event that was found: its position, and a digest of it. A database that forgot it, in a fail-over or a
     /// restore, gives the same positions to other events.
     pub last: (i64, i64),
 }
 
+/// An event that was found waiting, without its document.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Found {
+    /// Its place in the outbox.
+    pub position: i64,
+    /// The size of its document.
+    pub bytes: usize,
+    /// Since when it waits, if not since its append.
+    pub since: Option<DatabaseInstant>,
+}
+
 /// Events of one lane that are wanted.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Ask {
     /// The lane's number.
     pub lane: i32,
@@ -51,6 +63,10 @@ pub struct Ask {
     pub seen: Option<Revision>,
     /// Events at most.
     pub records: u32,
+    /// So many more may be looked for, as [`LaneRead::rest`].
+    pub ahead: u32,
+    /// The rest of the last reading, with its revision. Then the first of these are wanted, and no others (L3).
+    pub rest: Option<(Revision, Vec<Found>)>,
 }
 
 /// An event as it is sent: its exact document and what goes beside it.
@@ -94,6 +110,9 @@ pub struct LaneRead {
     pub revision: Revision,
     /// The first events that wait.
     pub events: Vec<WaitingEvent>,
+    /// Those that follow them in the same snapshot, without a gap. A store that finds a lane's beginning at no cost
+    /// names none.
+    pub rest: Vec<Found>,
 }
 
 /// One thing to write down.
@@ -186,8 +205,9 @@ pub trait RelayStore: Send + Sync {
     async fn lease(&self, lease: &Lease) -> Result<Vec<Lane>, StoreError>;
 
     /// The first events that wait in each lane, as one snapshot has them, always from the beginning: who
-    /// committed late is simply still there. Lanes with nothing to send are left out. An
-    /// implementation MUST bound the bytes of one lane's answer, to one event at least.
+    /// committed late is simply still there. The answer to an [`Ask::rest`] goes on with that snapshot, and MUST have its
+    /// revision. Lanes with nothing to send are left out. An implementation
+    /// MUST bound the bytes of one lane's answer, to one event at least.
     ///
     /// # Errors
     /// [`StoreError`]; never `OutcomeUnknown`.
@@ -200,11 +220,4 @@ pub trait RelayStore: Send + Sync {
     /// [`StoreError`]; MUST be `OutcomeUnknown` when a commit was sent and not answered.
     async fn write(&self, token: ClaimToken, entries: &[Entry])
     -> Result<Vec<Written>, StoreError>;
-
-    /// Housekeeping that keeps reading fast, a bounded piece at a time. The relay asks for it before a reading, when it has
-    /// just renewed its lease, and waits for it: SHOULD take milliseconds, and MUST wait for nobody.
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    async fn tidy(&self) -> Result<(), StoreError>;
 }

@@ -3,7 +3,7 @@
 //! Invariant: outcomes are taken in the order of the windows, and after one that did not end whole
 //! nothing is read until all that followed it has ended too.
 
-use crate::ports::{Ask, End, OutboxEvent, Published, Revision};
+use crate::ports::{Ask, End, Found, OutboxEvent, Published, Revision};
 use domain_core::failure::Failure;
 use domain_core::instant::MonotonicInstant;
 use domain_core::lane::{Ending, Lane, Limits, Next, Pace};
@@ -15,7 +15,11 @@ use std::time::Duration;
 const WINDOWS: usize = 2;
 
 /// Events that a reading looks at, however small the next window is: thousands may have to be parked.
-const AHEAD: u32 = 100;
+const AT_LEAST: u32 = 100;
+
+/// Further windows that a reading of a busy lane looks for. The way to a lane's beginning leads past all that was sent
+/// and that an old snapshot keeps from being cleared away; it is gone once for all of them.
+const WINDOWS_AHEAD: u32 = 16;
 
 /// A window on its way.
 pub(super) struct Flight {
@@ -55,6 +59,8 @@ pub(super) struct LaneWork {
     acknowledged: Vec<i64>,
     /// The reading that brought the last of all positions that are under way.
     seen: Option<Revision>,
+    /// What the last reading found behind the last window. It holds while every window goes whole.
+    pub(super) rest: Option<(Revision, Vec<Found>)>,
     /// It is another's now, or soon will be; what is under way is still awaited.
     pub(super) lost: bool,
     waits_until: Option<MonotonicInstant>,
@@ -74,6 +80,7 @@ impl LaneWork {
             writing: false,
             acknowledged: Vec::new(),
             seen: None,
+            rest: None,
             lost: false,
             waits_until: None,
             said: None,
@@ -96,8 +103,8 @@ impl LaneWork {
         self.acknowledged.clear();
     }
 
-    /// What to read for this lane now, if anything.
-    pub(super) fn ask(&self, now: MonotonicInstant) -> Option<Ask> {
+    /// What to read for this lane now, if anything; it looks ahead by no more than `room` events.
+    pub(super) fn ask(&mut self, now: MonotonicInstant, room: u32) -> Option<Ask> {
         let windows = if self.pace.alone() { 1 } else { WINDOWS };
         let waits = self.waits_until.is_some_and(|until| now < until);
         if waits || self.judging || self.broken || self.flights.len() >= windows {
@@ -107,8 +114,13 @@ impl LaneWork {
         Some(Ask {
             lane: self.lane.number,
             seen: self.seen.filter(|_| !under_way.is_empty()),
+            records: self.pace.records().max(AT_LEAST),
+            ahead: match under_way.is_empty() {
+                true => 0,
+                false => room.min(self.pace.records().saturating_mul(WINDOWS_AHEAD)),
+            },
+            rest: self.rest.take(),
             under_way,
-            records: self.pace.records().max(AHEAD),
         })
     }
 
@@ -186,6 +198,9 @@ impl LaneWork {
                 published,
                 next,
             });
+        }
+        if self.broken {
+            self.rest = None;
         }
         self.broken &= !self.flights.is_empty();
         landed

@@ -89,13 +89,7 @@ impl<'r> Work<'r> {
     pub(super) async fn run(mut self, stop: impl Future<Output = ()> + Send) {
         let mut stop = pin!(stop.fuse());
         loop {
-            if self.renew().await {
-                // What it fails at, the next reading fails at too, and says so. It is waited for: beside a
-                // write it could hold a lock that the write needs, and nobody would let it go on.
-                let _ = self.relay.store.tidy().await;
-                // It may have passed many dead rows, for longer than the lease is.
-                self.renew().await;
-            }
+            self.renew().await;
             while let Some(Some(ended)) = self.under_way.next().now_or_never() {
                 self.take(ended);
             }
@@ -140,16 +134,15 @@ impl<'r> Work<'r> {
         self.relay.observer.observe(observation);
     }
 
-    /// Renews the lease three times in its length or more often, and at once when brokers answer again or another can have a lane;
-    /// `true` when it did.
-    async fn renew(&mut self) -> bool {
+    /// Renews the lease three times in its length or more often, and at once when brokers answer again or another can have a lane.
+    async fn renew(&mut self) {
         let now = self.now();
         let away = self.relay.broker.reachable().is_err();
         let back = self.brokers_away && !away;
         // Another waits for a lane that came to rest.
         let rests = !away && self.lanes.values().any(|work| work.lost && !work.busy());
         if !back && !rests && self.renew_at.is_some_and(|due| now < due) {
-            return false;
+            return;
         }
         // One look in vain is no outage: lanes are given back when the next one is in vain too (L7).
         let leaving = self.leaving || (away && self.brokers_away);
@@ -184,12 +177,10 @@ impl<'r> Work<'r> {
                     self.said = Some(lanes.clone());
                     self.say(Observation::Lanes(lanes));
                 }
-                true
             }
             Err(error) => {
                 self.renew_at = Some(now.plus(STORE_RETRY));
                 self.store_fails(&error);
-                false
             }
         }
     }

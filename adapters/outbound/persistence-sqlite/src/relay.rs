@@ -40,11 +40,6 @@ impl RelayStore for SqliteStore {
     ) -> Result<Vec<Written>, StoreError> {
         Ok(write(self, token, entries).await?)
     }
-
-    /// SQLite reuses the room of deleted rows by itself.
-    async fn tidy(&self) -> Result<(), StoreError> {
-        Ok(())
-    }
 }
 
 async fn lease(store: &SqliteStore, lease: &Lease) -> Result<Vec<Lane>, Fault> {
@@ -84,6 +79,7 @@ async fn read(store: &SqliteStore, ask: &Ask) -> Result<Vec<LaneRead>, Fault> {
         return Ok(Vec::new());
     };
     Ok(vec![LaneRead {
+        rest: Vec::new(),
         lane: ask.lane,
         revision: Revision {
             acts: first.try_get("revision")?,

@@ -2,7 +2,7 @@
 
 use super::{Delivery, Event, FakeStore, StoreBug, Tables, Window};
 use application_core::ports::{
-    Ask, Entry, LaneRead, Lease, RelayStore, Revision, StoreError, WaitingEvent, Written,
+    Ask, Entry, Found, LaneRead, Lease, RelayStore, Revision, StoreError, WaitingEvent, Written,
 };
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::identity::ClaimToken;
@@ -86,23 +86,40 @@ impl RelayStore for FakeStore {
             if !tables.open(&row.lane) {
                 continue;
             }
-            let (revision, mut events, mut bytes) = (row.revision, Vec::new(), 0);
-            for ((_, position), since) in tables.waiting.range((ask.lane, after + 1)..) {
-                let event = &tables.events[position];
-                if event.lane != ask.lane || events.len() >= ask.records as usize {
+            let anew = || {
+                let waiting = tables
+                    .waiting
+                    .range((ask.lane, after + 1)..(ask.lane + 1, 0));
+                let found = waiting.map(|((_, position), since)| Found {
+                    position: *position,
+                    bytes: tables.events[position].sent.envelope.len(),
+                    since: Some(*since),
+                });
+                let found = found.filter(|found| !ask.under_way.contains(&found.position));
+                let found: Vec<_> = found.take((ask.records + ask.ahead) as usize).collect();
+                let last = (found.last().map_or(0, |last| last.position), 0);
+                (
+                    Revision {
+                        acts: row.revision,
+                        last,
+                    },
+                    found,
+                )
+            };
+            let (revision, mut rest) = ask.rest.clone().unwrap_or_else(anew);
+            let (mut events, mut bytes) = (Vec::new(), 0);
+            for found in rest.iter().take(ask.records as usize) {
+                let Some(event) = tables.events.get(&found.position) else {
                     break;
-                }
-                if ask.under_way.contains(position) {
-                    continue;
-                }
-                bytes += event.sent.envelope.len();
+                };
+                bytes += found.bytes;
                 if bytes > MAXIMUM_BYTES && !events.is_empty() {
                     break;
                 }
                 events.push(WaitingEvent {
                     event: event.sent.clone(),
                     vouched: event.vouched,
-                    age: between(*since, now),
+                    age: between(found.since.unwrap_or(now), now),
                     blocked: tables.blocked(event),
                 });
             }
@@ -111,10 +128,8 @@ impl RelayStore for FakeStore {
                 tables.read_to.entry(ask.lane).or_default().0 = last;
                 reads.push(LaneRead {
                     lane: ask.lane,
-                    revision: Revision {
-                        acts: revision,
-                        last: (last, 0),
-                    },
+                    revision,
+                    rest: rest.split_off(events.len()),
                     events,
                 });
             }
@@ -133,10 +148,6 @@ impl RelayStore for FakeStore {
             .iter()
             .map(|entry| self.put(&mut tables, token, entry, now));
         Ok(answers.collect())
-    }
-
-    async fn tidy(&self) -> Result<(), StoreError> {
-        Ok(())
     }
 }
 

@@ -79,8 +79,8 @@ impl<'s> Worker<'s> {
         let ask = Ask {
             lane,
             under_way: under_way.to_vec(),
-            seen: None,
             records,
+            ..Ask::default()
         };
         let reads = self
             .subject
@@ -90,6 +90,7 @@ impl<'s> Worker<'s> {
             .expect("the store answers");
         assert!(reads.len() <= 1 && reads.iter().all(|read| !read.events.is_empty()));
         reads.into_iter().next().unwrap_or(LaneRead {
+            rest: Vec::new(),
             lane,
             revision: Revision {
                 acts: -1,

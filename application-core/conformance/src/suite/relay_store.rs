@@ -194,10 +194,8 @@ pub async fn a_settlement_is_exact(subject: &dyn StoreSubject) {
     assert_eq!(positions(&worker.read(read.lane).await), [at(0), at(3)]);
     assert_eq!(story(subject, &events[1].id).await.offset, Some(100));
     assert_eq!(story(subject, &events[2].id).await.offset, Some(101));
-    // A window that came to nothing is settled too, and nothing stops waiting; nor does housekeeping end
-    // anybody's wait.
+    // A window that came to nothing is settled too, and nothing stops waiting.
     worker.deliver(2, &read, &[]).await;
-    subject.relay().tidy().await.expect("the store answers");
     assert_eq!(positions(&worker.read(read.lane).await), [at(0), at(3)]);
 }
 

@@ -168,10 +168,6 @@ impl RelayStore for Silent {
         decide(&self.store, &self.event, Disposition::Hold).await;
         Err(StoreError::OutcomeUnknown("cut after the commit".into()))
     }
-
-    async fn tidy(&self) -> Result<(), StoreError> {
-        Ok(())
-    }
 }
 
 #[test]

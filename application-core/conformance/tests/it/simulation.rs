@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 const SEEDS_FOR_A_BUG: u64 = 200;
 
 /// What a run has to meet, or it shows nothing.
-const MET: [&str; 21] = [
+const MET: [&str; 22] = [
     "commit without an answer",
     "crash",
     "disposition",
@@ -24,6 +24,7 @@ const MET: [&str; 21] = [
     "parking",
     "refused window",
     "repeated record",
+    "rest of a reading",
     "rollback",
     "short window",
     "stale write",

@@ -240,10 +240,6 @@ impl RelayStore for Busy {
         self.troubles.fetch_max(troubles, Ordering::Relaxed);
         self.store.write(token, entries).await
     }
-
-    async fn tidy(&self) -> Result<(), StoreError> {
-        self.store.tidy().await
-    }
 }
 
 /// Counts what was recorded, and what was given up.

@@ -16,14 +16,21 @@ use std::time::Duration;
 /// Events that a turn gives up at most: each is a statement, and all of them one transaction. The others are met again.
 const TROUBLES: usize = 500;
 
+/// Events that the busy lanes look ahead by, together: it bounds the memory.
+const AHEAD: usize = 1 << 16;
+
 impl Work<'_> {
     /// Reads every lane that may send and plans its next window.
     pub(super) async fn read(&mut self) {
         let now = self.now();
         let relay = self.relay;
+        let busy = self.lanes.values().filter(|work| work.busy()).count();
+        let room = u32::try_from(AHEAD / busy.max(1)).unwrap_or_default();
         let mut asks = Vec::new();
         for work in self.lanes.values_mut().filter(|work| !work.lost) {
-            let Some(ask) = work.ask(now) else { continue };
+            let Some(ask) = work.ask(now, room) else {
+                continue;
+            };
             match relay.broker.ready(&work.lane) {
                 Ok(()) => asks.push(ask),
                 Err(failure) => {
@@ -75,7 +82,9 @@ impl Work<'_> {
             lane,
             revision,
             events,
+            rest,
         } = lane;
+        let brought = events.len();
         let records = self.lanes.get(&lane).map_or(0, LaneWork::records);
         let (mut window, mut parked, mut age) = (Vec::new(), Vec::new(), Duration::ZERO);
         // Who follows an event that is not sent now is met again, and parked then if need be.
@@ -112,6 +121,8 @@ impl Work<'_> {
                 }
             }
         }
+        // The rest would overtake whoever is left out here.
+        let goes_on = window.len() + parked.len() == brought && !rest.is_empty();
         if !parked.is_empty() {
             let positions = parked;
             let park = Entry::Park {
@@ -132,6 +143,7 @@ impl Work<'_> {
                 entry,
                 then: Then::Send {
                     events: Arc::new(window),
+                    rest: goes_on.then_some((revision, rest)),
                     age,
                     read,
                 },

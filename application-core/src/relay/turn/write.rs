@@ -5,7 +5,9 @@
 
 use super::super::Times;
 use super::{Ended, Observation, STORE_RETRY, Work};
-use crate::ports::{End, Entry, OutboxEvent, Published, Revision, Shipment, StoreError, Written};
+use crate::ports::{
+    End, Entry, Found, OutboxEvent, Published, Revision, Shipment, StoreError, Written,
+};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::instant::MonotonicInstant;
 use futures_util::FutureExt as _;
@@ -24,6 +26,7 @@ pub(super) enum Then {
     /// The window is sent. Its oldest event had this age when it was read.
     Send {
         events: Arc<Vec<OutboxEvent>>,
+        rest: Option<(Revision, Vec<Found>)>,
         age: Duration,
         read: MonotonicInstant,
     },
@@ -87,8 +90,13 @@ impl Work<'_> {
                     Entry::Open {
                         window, revision, ..
                     },
-                    Then::Send { events, age, read },
-                ) => self.send(lane, window, revision, events, age + read.until(now)),
+                    Then::Send {
+                        events,
+                        rest,
+                        age,
+                        read,
+                    },
+                ) => self.send(lane, window, revision, events, rest, age + read.until(now)),
                 (
                     Entry::Settle { positions, .. },
                     Then::Count {
@@ -160,12 +168,14 @@ impl Work<'_> {
         window: [u8; 16],
         revision: Revision,
         events: Arc<Vec<OutboxEvent>>,
+        rest: Option<(Revision, Vec<Found>)>,
         wait: Duration,
     ) {
         let now = self.now();
         let Some(work) = self.lanes.get_mut(&lane) else {
             return;
         };
+        work.rest = rest;
         let follows = work.depart(window, revision, Arc::clone(&events), wait, now);
         let shipment = Shipment {
             lane: work.lane.clone(),

@@ -64,9 +64,8 @@ impl World {
         let (lane, position) = self.place(event).await;
         let ask = Ask {
             lane,
-            under_way: Vec::new(),
-            seen: None,
             records: 100,
+            ..Ask::default()
         };
         let read = self.store.read(&[ask]).await.unwrap().remove(0);
         let entry = Entry::Trouble {
@@ -88,9 +87,8 @@ impl World {
         let (lane, position) = self.place(event).await;
         let ask = Ask {
             lane,
-            under_way: Vec::new(),
-            seen: None,
             records: 100,
+            ..Ask::default()
         };
         let revision = self.store.read(&[ask]).await.unwrap()[0].revision;
         let entry = Entry::Open {

@@ -61,8 +61,15 @@ impl RelayStore for PostgresStore {
         self.run(async |tx| write::write(tx, token, entries).await)
             .await
     }
+}
 
-    async fn tidy(&self) -> Result<(), StoreError> {
+impl PostgresStore {
+    /// Housekeeping, a bounded piece at a time: it keeps reading fast, and lets the next events of released scopes go.
+    /// Whoever runs a relay calls it beside that, about twice a second.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn tidy(&self) -> Result<(), StoreError> {
         self.run(async |mut tx| {
             tx.all(sqlx::query("SELECT countersign.tidy()")).await?;
             tx.commit().await

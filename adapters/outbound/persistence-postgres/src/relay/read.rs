@@ -5,10 +5,10 @@
 
 use crate::errors::Fault;
 use crate::session::Tx;
-use application_core::ports::{Ask, LaneRead, OutboxEvent, Revision, WaitingEvent};
+use application_core::ports::{Ask, Found, LaneRead, OutboxEvent, Revision, WaitingEvent};
+use domain_core::instant::DatabaseInstant;
 use sqlx::Row as _;
 use sqlx::postgres::PgRow;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Bytes of documents that one reading may bring, shared by its lanes; each brings one event at least.
@@ -20,19 +20,16 @@ const LANE_BYTES: usize = 1 << 20;
 /// Events of others that are passed on the way to the next; looking for it anew costs as much as a few of them.
 const PASSED: i64 = 8;
 
-/// Where an event waits.
-struct Place {
-    position: i64,
-    lane: i32,
-    acts: i64,
-    /// How long it has waited, if an operator let it wait anew.
-    age: Option<f64>,
-}
-
 pub(super) async fn read(mut tx: Tx, asks: &[Ask]) -> Result<Vec<LaneRead>, Fault> {
-    let places = places(&mut tx, asks).await?;
-    let positions: Vec<i64> = places.iter().map(|place| place.position).collect();
-    let mut reads = BTreeMap::<i32, LaneRead>::new();
+    let mut reads = find(&mut tx, asks).await?;
+    let bytes = LANE_BYTES.min(BYTES / asks.len().max(1));
+    let mut wanted = Vec::new();
+    for (index, (ask, read)) in reads.iter_mut().enumerate() {
+        let first = fitting(&read.rest, ask.records, bytes);
+        wanted.extend(read.rest.drain(..first).map(|found| (found, index)));
+    }
+    wanted.sort_by_key(|(found, _)| found.position);
+    let positions: Vec<i64> = wanted.iter().map(|(found, _)| found.position).collect();
     if !positions.is_empty() {
         let (first, last): (Vec<_>, Vec<_>) = runs(&positions).into_iter().unzip();
         let query = sqlx::query(include_str!("../sql/read_events.sql"))
@@ -40,83 +37,100 @@ pub(super) async fn read(mut tx: Tx, asks: &[Ask]) -> Result<Vec<LaneRead>, Faul
             .bind(last)
             .bind(&positions);
         for row in &tx.all(query).await? {
-            let mut event = waiting_event(row)?;
-            let Ok(found) = positions.binary_search(&event.event.position) else {
-                continue;
-            };
-            let place = &places[found];
-            if let Some(age) = place.age {
-                event.age = seconds(age);
+            if let Ok(at) = positions.binary_search(&row.try_get(0)?) {
+                let (found, index) = wanted[at];
+                reads[index].1.events.push(waiting_event(row, found)?);
             }
-            let read = reads.entry(place.lane).or_insert_with(|| LaneRead {
-                lane: place.lane,
-                revision: Revision {
-                    acts: place.acts,
-                    last: (0, 0),
-                },
-                events: Vec::new(),
-            });
-            read.events.push(event);
         }
     }
     tx.commit().await?;
-    let mut reads: Vec<_> = reads.into_values().collect();
+    let reads = reads.into_iter().map(|(_, read)| read);
+    let mut reads: Vec<_> = reads.filter(|read| !read.events.is_empty()).collect();
     for read in &mut reads {
         // The plan brings them in order already; nothing promises that it always will.
         read.events.sort_by_key(|waiting| waiting.event.position);
-        if let Some(last) = read.events.last() {
-            read.revision.last = (last.event.position, digest(&last.event));
+    }
+    Ok(reads)
+}
+
+/// What waits in each lane and is not under way, all of it as the rest: no document is read yet.
+async fn find<'a>(tx: &mut Tx, asks: &'a [Ask]) -> Result<Vec<(&'a Ask, LaneRead)>, Fault> {
+    let unread = |ask: &'a Ask, revision, rest| {
+        let (lane, events) = (ask.lane, Vec::new());
+        (
+            ask,
+            LaneRead {
+                lane,
+                revision,
+                events,
+                rest,
+            },
+        )
+    };
+    let (mut reads, mut anew) = (Vec::new(), Vec::new());
+    for ask in asks {
+        match &ask.rest {
+            Some((revision, rest)) => reads.push(unread(ask, *revision, rest.clone())),
+            None => anew.push(ask),
+        }
+    }
+    if anew.is_empty() {
+        return Ok(reads);
+    }
+    let room = |ask: &&Ask| {
+        let under_way = i64::try_from(ask.under_way.len()).unwrap_or(0);
+        under_way + i64::from(ask.records) + i64::from(ask.ahead)
+    };
+    let seen = |part: fn((i64, i64)) -> i64| -> Vec<Option<i64>> {
+        anew.iter().map(|ask| Some(part(ask.seen?.last))).collect()
+    };
+    let query = sqlx::query(include_str!("../sql/read_lanes.sql"))
+        .bind(anew.iter().map(|ask| ask.lane).collect::<Vec<_>>())
+        .bind(anew.iter().map(room).collect::<Vec<_>>())
+        .bind(seen(|last| last.0))
+        .bind(seen(|last| last.1));
+    for row in &tx.all(query).await? {
+        let lane: i32 = row.try_get("lane")?;
+        if let Some(ask) = anew.iter().find(|ask| ask.lane == lane) {
+            let (revision, mut rest) = lane_row(row)?;
+            let mut under_way = ask.under_way.clone();
+            under_way.sort_unstable();
+            rest.retain(|found| under_way.binary_search(&found.position).is_err());
+            reads.push(unread(ask, revision, rest));
         }
     }
     Ok(reads)
 }
 
-/// What the lanes bring, by position: the first that are not under way, as many as are wanted and not too large together.
-async fn places(tx: &mut Tx, asks: &[Ask]) -> Result<Vec<Place>, Fault> {
-    let mut asks: Vec<&Ask> = asks.iter().collect();
-    asks.sort_unstable_by_key(|ask| ask.lane);
-    let lanes: Vec<i32> = asks.iter().map(|ask| ask.lane).collect();
-    let room =
-        |ask: &&Ask| i64::from(ask.records) + i64::try_from(ask.under_way.len()).unwrap_or(0);
-    let seen = |part: fn((i64, i64)) -> i64| -> Vec<Option<i64>> {
-        asks.iter().map(|ask| Some(part(ask.seen?.last))).collect()
+fn lane_row(row: &PgRow) -> Result<(Revision, Vec<Found>), Fault> {
+    let positions: Vec<i64> = row.try_get("positions")?;
+    let sizes: Vec<i32> = row.try_get("bytes")?;
+    let since: Vec<Option<i64>> = row.try_get("since")?;
+    // Enough of its hash to know it again.
+    let [a, b, c, d, e, f, g, h, ..] = hash(row.try_get("envelope_sha256")?)?;
+    let digest = i64::from_be_bytes([a, b, c, d, e, f, g, h]);
+    let revision = Revision {
+        acts: row.try_get("revision")?,
+        last: (row.try_get("position")?, digest),
     };
-    let query = sqlx::query(include_str!("../sql/read_lanes.sql"))
-        .bind(lanes)
-        .bind(asks.iter().map(room).collect::<Vec<i64>>())
-        .bind(seen(|last| last.0))
-        .bind(seen(|last| last.1));
-    let most = LANE_BYTES.min(BYTES / asks.len().max(1));
-    let mut places = Vec::new();
-    for row in &tx.all(query).await? {
-        let (lane, acts): (i32, i64) = (row.try_get(0)?, row.try_get(1)?);
-        let (positions, sizes): (Vec<i64>, Vec<i32>) = (row.try_get(2)?, row.try_get(3)?);
-        let ages: Vec<Option<f64>> = row.try_get(4)?;
-        let Some(ask) = asks.iter().find(|ask| ask.lane == lane) else {
-            continue;
-        };
-        let mut under_way = ask.under_way.clone();
-        under_way.sort_unstable();
-        let mut bytes = 0;
-        let first = positions
-            .into_iter()
-            .zip(sizes.into_iter().zip(ages))
-            .filter(|(position, _)| under_way.binary_search(position).is_err())
-            .take(usize::try_from(ask.records).unwrap_or(usize::MAX))
-            .take_while(|(_, (size, _))| {
-                let before = bytes;
-                bytes += usize::try_from(*size).unwrap_or_default();
-                before < most
-            });
-        places.extend(first.map(|(position, (_, age))| Place {
-            position,
-            lane,
-            acts,
-            age,
-        }));
-    }
-    places.sort_by_key(|place| place.position);
-    Ok(places)
+    let found = positions.into_iter().zip(sizes).zip(since);
+    let found = found.map(|((position, bytes), since)| Found {
+        position,
+        bytes: usize::try_from(bytes).unwrap_or_default(),
+        since: since.map(DatabaseInstant::from_epoch_micros),
+    });
+    Ok((revision, found.collect()))
+}
+
+/// How many of the first are wanted and not too large together.
+fn fitting(found: &[Found], records: u32, most: usize) -> usize {
+    let mut bytes = 0;
+    let fits = |found: &&Found| {
+        let before = bytes;
+        bytes += found.bytes;
+        before < most
+    };
+    found.iter().take(records as usize).take_while(fits).count()
 }
 
 /// Ascending positions as runs from a first to a last, with few others in between.
@@ -131,35 +145,29 @@ fn runs(positions: &[i64]) -> Vec<(i64, i64)> {
     runs
 }
 
-/// Enough of its hash to know it again.
-fn digest(event: &OutboxEvent) -> i64 {
-    let [a, b, c, d, e, f, g, h, ..] = event.envelope_sha256;
-    i64::from_be_bytes([a, b, c, d, e, f, g, h])
+fn hash(stored: &[u8]) -> Result<[u8; 32], Fault> {
+    let wrong = |_| Fault::Refused("a stored hash does not have 32 bytes".to_owned());
+    stored.try_into().map_err(wrong)
 }
 
-fn waiting_event(row: &PgRow) -> Result<WaitingEvent, Fault> {
-    let hash: &[u8] = row.try_get(4)?;
+fn waiting_event(row: &PgRow, found: Found) -> Result<WaitingEvent, Fault> {
+    let (created, now): (i64, i64) = (row.try_get(8)?, row.try_get(9)?);
+    let since = found.since.map_or(created, DatabaseInstant::epoch_micros);
     Ok(WaitingEvent {
         event: OutboxEvent {
             position: row.try_get(0)?,
             event_id: row.try_get(1)?,
             key: row.try_get(2)?,
             envelope: row.try_get(3)?,
-            envelope_sha256: hash
-                .try_into()
-                .map_err(|_| Fault::Refused("a stored hash does not have 32 bytes".to_owned()))?,
+            envelope_sha256: hash(row.try_get(4)?)?,
             traceparent: row.try_get(5)?,
             tracestate: row.try_get(6)?,
         },
         vouched: row.try_get(7)?,
-        age: seconds(row.try_get(8)?),
-        blocked: row.try_get(9)?,
+        // The database's clock may have been set back meanwhile.
+        age: Duration::from_micros(now.saturating_sub(since).try_into().unwrap_or_default()),
+        blocked: row.try_get(10)?,
     })
-}
-
-/// The database's clock may have been set back meanwhile.
-fn seconds(age: f64) -> Duration {
-    Duration::try_from_secs_f64(age).unwrap_or_default()
 }
 
 #[cfg(test)]

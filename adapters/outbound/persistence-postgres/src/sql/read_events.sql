@@ -1,7 +1,8 @@
 -- Events by their positions ($3), which lie in these runs: reading a run from its first to its last costs a quarter of
 -- looking for each. The double negation keeps the set in a hash table, whatever the planner thinks.
 SELECT e.position, e.event_id, e.partition_key_text, e.envelope_bytes, e.envelope_sha256, e.traceparent, e.tracestate,
-       e.vouched, date_part('epoch', clock_timestamp() - e.created_at) AS age,
+       e.vouched, (date_part('epoch', e.created_at) * 1000000)::bigint AS created,
+       (SELECT (date_part('epoch', clock_timestamp()) * 1000000)::bigint) AS now,
        -- A fenced scope has a row before its first event, and keeps back unordered events too. Mostly nobody is
        -- parked, which is found out once. Only the primary key has this order: a plan that was made while nobody was
        -- parked would else go through everybody's rows, of which there may be many by now.

@@ -1,5 +1,6 @@
 //! The store on a real PostgreSQL: the suites that every store passes, and what only this one can show.
 
+mod ahead;
 mod append;
 mod bounded;
 mod conformance;

@@ -2,7 +2,6 @@
 
 use crate::place::{Login, run};
 use crate::relay::{Worker, append};
-use application_core::ports::RelayStore as _;
 use outbound_persistence_postgres::PostgresStore;
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::PgConnectOptions;

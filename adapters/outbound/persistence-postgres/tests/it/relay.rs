@@ -48,9 +48,8 @@ impl Worker {
     pub(crate) async fn read(&self, lanes: &[i32]) -> Result<Vec<LaneRead>, StoreError> {
         let ask = |lane: &i32| Ask {
             lane: *lane,
-            under_way: Vec::new(),
-            seen: None,
             records: 1_000,
+            ..Ask::default()
         };
         self.store
             .read(&lanes.iter().map(ask).collect::<Vec<_>>())
@@ -443,6 +442,7 @@ fn plans_of_a_small_outbox_read_no_more_of_a_large_one() {
                 under_way: vec![reads[0].revision.last.0],
                 seen: Some(reads[0].revision),
                 records: 1_000,
+                ..Ask::default()
             };
             worker.store.read(&[again]).await.expect("an answer");
             assert_eq!(worker.turn().await.concat().len(), 10);
@@ -548,6 +548,7 @@ fn what_was_read_before_a_restore_says_nothing_of_other_events() {
             under_way: vec![read.events[0].event.position],
             seen: Some(read.revision),
             records: 1_000,
+            ..Ask::default()
         };
         let asks: Vec<_> = reads.iter().map(besides).collect();
         assert_eq!(worker.store.read(&asks).await.expect("an answer"), []);

@@ -5,7 +5,7 @@ use crate::place::{Login, Place, run};
 use crate::relay::{Worker, append};
 use application_core::ports::{
     Deed, DispositionRequest, Entry, Fence, Filter, OperatorStore as _, OperatorView as _, Refusal,
-    RelayStore as _, Retention, Selection, Written,
+    Retention, Selection, Written,
 };
 use domain_core::identity::{CommandId, EventId, TenantMode};
 use domain_core::trouble::Disposition;

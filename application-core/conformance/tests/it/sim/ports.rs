@@ -87,7 +87,19 @@ impl RelayStore for StoreLink {
     async fn read(&self, asks: &[Ask]) -> Result<Vec<LaneRead>, StoreError> {
         self.world.count("reading");
         self.way().await?;
-        let reads = self.store.read(asks).await?;
+        let mut asks = asks.to_vec();
+        for ask in &mut asks {
+            // As with large documents, fewer are brought than were found.
+            if self.trouble(2) {
+                let brought = 1 + self.world.draw(3) as u32;
+                ask.ahead += ask.records - brought;
+                ask.records = brought;
+            }
+            if ask.rest.is_some() {
+                self.world.count("rest of a reading");
+            }
+        }
+        let reads = self.store.read(&asks).await?;
         for read in &reads {
             self.world.note(|| {
                 let events = read.events.iter();
@@ -160,10 +172,6 @@ impl RelayStore for StoreLink {
         }
         self.world.dawdle(Duration::from_millis(4)).await;
         Ok(written)
-    }
-
-    async fn tidy(&self) -> Result<(), StoreError> {
-        self.store.tidy().await
     }
 }
 

@@ -1,0 +1,108 @@
+//! A reading that finds more than it brings (L3): its rest is that of one snapshot, and holds as long as its revision.
+
+use crate::place::{Login, Place, run};
+use crate::relay::Worker;
+use application_core::ports::{Ask, LaneRead, RelayStore as _, Written};
+use sqlx::Executor as _;
+
+const ONE: &str = "SELECT countersign.append('shop.order.placed', 'a', '{}')";
+const THREE: &str =
+    "SELECT countersign.append('shop.order.placed', 'a', '{}') FROM generate_series(1, 3)";
+
+/// The first two events of the lane that has any, and the others as the rest.
+async fn first(place: &Place) -> (Worker, LaneRead) {
+    let worker = Worker::new(place.store(Login::Relay));
+    let ask = |lane| Ask {
+        lane,
+        records: 2,
+        ahead: 100,
+        ..Ask::default()
+    };
+    let asks: Vec<_> = worker.lanes().await.into_iter().map(ask).collect();
+    let read = worker.store.read(&asks).await.expect("an answer").remove(0);
+    (worker, read)
+}
+
+async fn next(worker: &Worker, before: &LaneRead) -> LaneRead {
+    let ask = Ask {
+        lane: before.lane,
+        under_way: positions(before),
+        seen: Some(before.revision),
+        records: 2,
+        ahead: 100,
+        rest: Some((before.revision, before.rest.clone())),
+    };
+    worker
+        .store
+        .read(&[ask])
+        .await
+        .expect("an answer")
+        .remove(0)
+}
+
+fn positions(read: &LaneRead) -> Vec<i64> {
+    read.events.iter().map(|one| one.event.position).collect()
+}
+
+/// Reading on from the last position would send the late writer's second event before its first.
+#[test]
+fn the_rest_of_a_reading_takes_in_no_late_commit() {
+    run(async |place| {
+        let mut late = place.session(Login::Business).await;
+        let mut others = place.session(Login::Business).await;
+        late.execute("BEGIN").await.expect("begun");
+        for _ in 0..2 {
+            late.execute(ONE).await.expect("appended");
+            others.execute(THREE).await.expect("appended");
+        }
+        let (mut worker, first) = first(place).await;
+        late.execute("COMMIT").await.expect("committed");
+        let second = next(&worker, &first).await;
+        let third = next(&worker, &second).await;
+        assert_eq!(third.rest, []);
+        for (read, expected) in [(first, [2, 3]), (second, [4, 6]), (third, [7, 8])] {
+            assert_eq!(positions(&read), expected);
+            let window = worker.window(&read);
+            assert_eq!(
+                worker.write(&window).await.expect("an answer"),
+                [Written::Done; 2]
+            );
+        }
+        assert_eq!(worker.turn().await, [[1, 5]]);
+    });
+}
+
+/// That is where the dead rows are.
+#[test]
+fn the_rest_is_read_without_a_look_at_who_waits() {
+    run(async |place| {
+        let mut owner = place.session(Login::Owner).await;
+        owner.execute(THREE).await.expect("appended");
+        let (worker, read) = first(place).await;
+        owner
+            .execute("BEGIN; LOCK countersign.outbox_waiting")
+            .await
+            .expect("locked");
+        assert_eq!(positions(&next(&worker, &read).await), [3]);
+    });
+}
+
+/// Also a restore that keeps all that was brought, and forgets only what was found behind it (L6, L8).
+#[test]
+fn the_rest_is_not_sent_after_an_act_or_a_restore() {
+    for change in [
+        "UPDATE countersign.outbox_lane SET revision = revision + 1",
+        "DELETE FROM countersign.outbox_waiting WHERE position = 3; DELETE FROM countersign.outbox_event WHERE position = 3;
+         SELECT setval('countersign.outbox_position', 2); SELECT countersign.append('shop.order.placed', 'b', '{}')",
+    ] {
+        run(async |place| {
+            let mut owner = place.session(Login::Owner).await;
+            owner.execute(THREE).await.expect("appended");
+            let (mut worker, read) = first(place).await;
+            owner.execute(change).await.expect("changed");
+            let read = next(&worker, &read).await;
+            let [open, _] = worker.window(&read);
+            assert_eq!(worker.write(&[open]).await.expect("an answer"), [Written::Stale]);
+        });
+    }
+}

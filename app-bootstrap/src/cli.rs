@@ -125,6 +125,14 @@ impl Owner {
             None => compose::store(profile, compose::DATABASE, &profile.database),
         }
     }
+
+    /// The same for what needs an operator's rights: unless a user is named, the profile's for those who decide.
+    pub(crate) fn operate(&self, profile: &Profile) -> anyhow::Result<PostgresStore> {
+        match self.database {
+            Some(_) => self.open(profile),
+            None => compose::operators(profile),
+        }
+    }
 }
 
 impl Cli {

@@ -141,7 +141,7 @@ async fn publish(profile: &Profile, owner: &Owner) -> anyhow::Result<()> {
     let locks = profile.environment == Environment::Development;
     let read = if locks { load } else { locked };
     let contracts = read(&profile.contracts).map_err(lines)?;
-    for one in bind(profile, &owner.open(profile)?, &contracts).await? {
+    for one in bind(profile, &owner.operate(profile)?, &contracts).await? {
         say(format_args!(
             "{} → {} with {} partitions",
             one.name, one.topic, one.partitions

@@ -69,6 +69,11 @@ impl Family for Events {
         match self {
             Self::List(List { which, limit }) => {
                 let filter = EventFilter::from(which);
+                if filter.aggregate.is_some() && !json {
+                    complain(
+                        "events that were never in trouble are not listed; `events show ID` tells of any event",
+                    );
+                }
                 list(
                     caller,
                     ("outbox", "events"),

@@ -21,7 +21,6 @@ pub(crate) use replay::Replay;
 pub(crate) use scopes::Scopes;
 
 use crate::cli::{Owner, complain, say};
-use crate::compose;
 use crate::config::{Profile, Secret};
 use crate::exit::Exit;
 use anyhow::Context as _;
@@ -107,10 +106,7 @@ impl Way {
             });
         }
         let profile = load()?;
-        let store = Arc::new(match &self.owner {
-            Owner { database: None } => compose::operators(&profile)?,
-            owner => owner.open(&profile)?,
-        });
+        let store = Arc::new(self.owner.operate(&profile)?);
         let operators = Operators {
             store: store.clone(),
             view: store.clone(),

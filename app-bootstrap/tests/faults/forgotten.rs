@@ -4,6 +4,7 @@
 //! forgot is there too, and nothing can take it back.
 
 use crate::account::account;
+use crate::chaos::UNSENT;
 use crate::evidence::{committed, number, topic};
 use crate::line::Line;
 use crate::scene::{Scene, Serving, environment, within};
@@ -24,8 +25,6 @@ const WRITTEN: &str = "SELECT count(*) FROM written";
 const RECORDED: &str =
     "SELECT coalesce(sum(cardinality(countersign.numbers(positions))), 0)::bigint
        FROM countersign.outbox_window WHERE phase = 'SETTLED'";
-const UNSENT: &str = "SELECT (SELECT count(*) FROM countersign.outbox_waiting)
-                           + (SELECT count(*) FROM countersign.outbox_parked)";
 const FOLLOWS: &str = "SELECT pg_is_in_recovery()::int::bigint";
 const TROUBLE: &str = "SELECT count(*) FROM countersign.outbox_delivery";
 

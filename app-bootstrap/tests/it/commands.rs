@@ -161,6 +161,13 @@ async fn preflight_tells_everything_that_serve_would_meet() {
     ] {
         assert!(said.contains(part), "{part}\n{said}");
     }
+
+    // The relay's user needs no right to publish.
+    scene.edit("env/NOT_SET\"", "env/DATABASE_URL\"");
+    scene.run(&["contracts", "publish"]);
+    let output = scene.output(&["events", "list", "--aggregate", "a"]);
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(said.contains("never in trouble"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

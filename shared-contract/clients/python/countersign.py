@@ -108,7 +108,7 @@ class Outbox:
         sequence: int | None, payload: Mapping[str, Any] | str, *, version: int = 1, event_index: int = 0,
         event_id: Id | None = None, occurred_at: datetime | None = None, correlation_id: Id | None = None,
         causation_id: Id | None = None, traceparent: str | None = None, tracestate: str | None = None,
-        tenant_id: Id | None = None,
+        tenant_id: Id | None = None, **unknown: object,
     ) -> tuple[str, list[Any]]:
         """The statement to run: the append, or the refusal that keeps the transaction from committing."""
         if connection.autocommit and connection.info.transaction_status == TransactionStatus.IDLE:
@@ -122,6 +122,7 @@ class Outbox:
             findings = [finding for error in validator.iter_errors(text) for finding in _findings(error)]
         except Exception as error:  # whatever it is, the business row must not commit alone
             findings = [f"payload: {error}"]
+        findings += [f"{name}: no such option" for name in unknown]
         if isinstance(occurred_at, datetime) and occurred_at.utcoffset() is None:
             findings.append("occurred_at: without its time zone")  # the session's would be taken
         if findings:

@@ -146,6 +146,14 @@ def test_who_ignores_a_refusal_commits_nothing(connection, aggregate_id, payload
     assert left(connection) == (0, 0)
 
 
+def test_a_misspelt_option_commits_nothing(connection):
+    connection.execute("INSERT INTO orders VALUES ('a')")
+    with pytest.raises(Refused, match="tenant: no such option"):
+        outbox.append(connection, "shop.order.placed", "a", 1, {"total": 1}, version=2, tenant="acme")
+    connection.commit()
+    assert left(connection) == (0, 0)
+
+
 def test_the_refusal_says_contract_pointer_and_rule(connection):
     with pytest.raises(Refused) as refused:
         outbox.append(connection, "shop.order.placed", "a", 1, {"total": "42.50", "c/o": 1}, version=2)

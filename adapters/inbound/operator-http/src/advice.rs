@@ -31,7 +31,7 @@ pub fn advice(class: FailureClass) -> &'static str {
             "Publish the contract with `countersign contracts publish`, then requeue the event."
         }
         FailureClass::InvalidPayload => {
-            "Its writer named no schema hash, and the payload does not satisfy the schema: correct the writer, and let a correct event take its place."
+            "Its writer named no schema hash, and the payload does not satisfy the schema: correct the writer, append a correct event with this one's id as its `causation_id`, and let it take its place."
         }
         FailureClass::RecordRefused => {
             "The broker refused this record alone: see the reason, then requeue or skip it."

@@ -8,6 +8,7 @@ use crate::contract::parse_stem;
 use crate::folder::{SCHEMA, TERMS};
 use crate::lock::Lock;
 use crate::{Findings, load};
+use serde_json::Value;
 use shared_contract::schema::sha256;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -106,13 +107,15 @@ fn write(folder: &Path, draft: &Draft) -> Result<String, Findings> {
         return Err(format!("{stem} was published and cannot change; name version {next}").into());
     }
     let mut said = Vec::new();
-    let before_this = (1..version.value()).rev();
-    let mut earlier = before_this.filter_map(|version| {
-        fs::read_to_string(folder.join(format!("{id}.v{version}{TERMS}"))).ok()
-    });
+    let earlier = |ending: &str| {
+        let read = |version| fs::read_to_string(folder.join(format!("{id}.v{version}{ending}")));
+        (1..version.value())
+            .rev()
+            .find_map(|version| read(version).ok())
+    };
     let new_terms = match (&draft.destination, &draft.aggregate) {
         _ if terms.exists() => None,
-        (destination, aggregate) if let Some(terms) = earlier.next() => Some(with(
+        (destination, aggregate) if let Some(terms) = earlier(TERMS) => Some(with(
             &terms,
             [("destination", destination), ("aggregate", aggregate)],
         )),
@@ -140,7 +143,32 @@ fn write(folder: &Path, draft: &Draft) -> Result<String, Findings> {
         ),
     });
     said.extend(draft.notes.iter().map(|note| format!("Look at {note}")));
+    let json = |schema: &str| serde_json::from_str(schema).unwrap_or_default();
+    if let Some(earlier) = earlier(SCHEMA) {
+        newly_required(&json(&earlier), &json(&draft.schema), "", &mut said);
+    }
     Ok(said.join("\n"))
+}
+
+/// A sample that has an optional field does not tell that it is one, and once published that cannot be mended.
+fn newly_required(before: &Value, now: &Value, at: &str, said: &mut Vec<String>) {
+    for (name, field) in before["properties"].as_object().into_iter().flatten() {
+        let requires = |schema: &Value| {
+            schema["required"]
+                .as_array()
+                .is_some_and(|names| names.iter().any(|one| one == name))
+        };
+        let at = format!("{at}/{name}");
+        if requires(now) && !requires(before) {
+            said.push(format!(
+                "Look at {at}: it is required, and was optional in the version before"
+            ));
+        }
+        newly_required(field, &now["properties"][name], &at, said);
+    }
+    if let Some(items) = before.get("items") {
+        newly_required(items, &now["items"], &format!("{at}/0"), said);
+    }
 }
 
 /// The terms of the version before, with what is said anew.

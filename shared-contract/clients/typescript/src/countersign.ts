@@ -101,7 +101,7 @@ export class Outbox {
     if (client.getTransactionStatus?.() === "I") {
       throw new Error("append needs the transaction that writes the business row: BEGIN comes first");
     }
-    const [text, values] = this.#call(contract, aggregateId, sequence, payload, options);
+    const [text, values] = this.#call(contract, aggregateId, sequence, payload, options ?? {});
     try {
       const { rows } = await client.query<{ id: string }>(text, values);
       return rows[0]!.id;
@@ -117,8 +117,15 @@ export class Outbox {
     aggregateId: string,
     sequence: number | bigint | string | null,
     payload: object | string,
-    { version = 1, eventIndex = 0, ...said }: Options,
+    {
+      version = 1, eventIndex = 0, eventId, occurredAt, correlationId, causationId, traceparent, tracestate, tenantId,
+      ...unknown
+    }: Options,
   ): [string, unknown[]] {
+    // Without a compiler, a misspelt tenant would be none.
+    if (Object.keys(unknown).length > 0) {
+      return [REFUSE, [Object.keys(unknown).map((name) => `${name}: no such option`).join("\n")]];
+    }
     const schema = this.#schemas.get(`${contract}.v${version}`);
     if (!schema) {
       return [REFUSE, [`contract, version: the folder has no ${contract}.v${version}${SCHEMA}`]];
@@ -138,8 +145,8 @@ export class Outbox {
       return [REFUSE, ["aggregate_id, payload: half of a surrogate pair, as when a text was cut"]];
     }
     return [APPEND, [
-      contract, aggregateId, text, sequence, eventIndex, version, said.eventId, said.occurredAt, said.correlationId,
-      said.causationId, said.traceparent, said.tracestate, said.tenantId, schema.sha256,
+      contract, aggregateId, text, sequence, eventIndex, version, eventId, occurredAt, correlationId, causationId,
+      traceparent, tracestate, tenantId, schema.sha256,
     ]];
   }
 }

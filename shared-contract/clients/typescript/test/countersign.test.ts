@@ -172,6 +172,18 @@ test("what a timeout left open is committed by nobody", async () => {
   assert.deepEqual(await left(), [1, 1]);
 });
 
+test("a misspelt option commits nothing", async () => {
+  const misspelt = { version: 2, tenant: "acme" };
+  // Without options it is version 1, which wants more than a total.
+  for (const [options, finding] of [[misspelt, /tenant: no such option/], [null, /required/]] as const) {
+    await undone(async (client) => {
+      await client.query("INSERT INTO orders VALUES ('a')");
+      await assert.rejects(outbox.append(client, "shop.order.placed", "a", 1, { total: 1 }, options!), finding);
+      assert.equal((await client.query("COMMIT")).command, "ROLLBACK");
+    });
+  }
+});
+
 test("who ignores a refusal commits nothing", async () => {
   const circle: { total: unknown } = { total: 1 };
   circle.total = circle;

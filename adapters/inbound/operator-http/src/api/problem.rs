@@ -60,7 +60,7 @@ codes! {
     TOO_LARGE = PAYLOAD_TOO_LARGE, "The request has too many bytes.";
     NOT_JSON = UNSUPPORTED_MEDIA_TYPE, "The body is not declared as plain `application/json`.";
     KEY_REUSED = UNPROCESSABLE_ENTITY, "The `Idempotency-Key` was used for something else.";
-    NO_APPROVAL = UNPROCESSABLE_ENTITY, "A destructive act names its approval; one in bulk, or a replay with effects anew, begins once somebody else than who begins it has approved it.";
+    NO_APPROVAL = UNPROCESSABLE_ENTITY, "A destructive act names its approval (`--approval` of a command); one in bulk, or a replay with effects anew, begins once somebody else than who begins it has approved it.";
     NO_COMPENSATION = UNPROCESSABLE_ENTITY, "No event of this outbox with that id names this one as its `causation_id`.";
     KEY_MISSING = PRECONDITION_REQUIRED, "An act has an `Idempotency-Key` of 1 to 128 characters of `[A-Za-z0-9._:-]`.";
     TOO_MANY = TOO_MANY_REQUESTS, "You ask too often; go on after `Retry-After`.";

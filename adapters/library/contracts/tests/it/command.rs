@@ -219,6 +219,37 @@ fn from_a_sample() {
 }
 
 #[test]
+fn a_field_that_a_new_version_begins_to_require_is_named() {
+    let folder = Folder::new();
+    let samples = [
+        folder.file("full.json", r#"{"id":1,"lines":[{"sku":"a","note":"b"}]}"#),
+        folder.file("plain.json", r#"{"id":1,"lines":[{"sku":"a"}]}"#),
+        folder.file("bare.json", r#"{"id":1}"#),
+    ];
+    let named = |version, samples| -> Vec<String> {
+        let (to, about) = (Some("shop-events"), Some("order"));
+        let said = add_sample(
+            &folder.contracts(),
+            samples,
+            "shop.order.placed",
+            version,
+            to,
+            about,
+        )
+        .expect("written");
+        let notes = said
+            .lines()
+            .filter_map(|line| line.split_once(": it is required"));
+        notes.map(|(field, _)| field.to_owned()).collect()
+    };
+    assert!(named(1, &samples).is_empty() && named(2, &samples).is_empty());
+    assert_eq!(
+        named(2, &samples[..1]),
+        ["Look at /lines", "Look at /lines/0/note"]
+    );
+}
+
+#[test]
 fn a_new_version_is_about_what_the_one_before_is() {
     let folder = Folder::new();
     let contracts = folder.contracts();

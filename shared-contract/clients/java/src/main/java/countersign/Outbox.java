@@ -92,7 +92,7 @@ public final class Outbox {
 
     /** Now unless said. */
     public Outbox occurredAt(Instant instant) {
-        return say("occurred_at", instant.truncatedTo(ChronoUnit.MILLIS).toString());
+        return say("occurred_at", instant == null ? null : instant.truncatedTo(ChronoUnit.MILLIS).toString());
     }
 
     /** Groups the events of one workflow; the event's own id unless said. */

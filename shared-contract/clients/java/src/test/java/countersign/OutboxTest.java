@@ -256,6 +256,13 @@ class OutboxTest {
     }
 
     @Test
+    void anOptionThatIsNullIsNotSaid() throws SQLException {
+        outbox.version(2).occurredAt(null).tenantId(null).append(connection, "shop.order.placed", "a", "{\"total\":1}");
+        connection.commit();
+        assertEquals(List.of(0, 1), left());
+    }
+
+    @Test
     void theRefusalSaysContractPointerAndRule() {
         var refused = assertThrows(Refused.class, () -> outbox.version(2).append(
                 connection, "shop.order.placed", "a", "{\"total\":\"42.50\",\"c/o\":1}"));

@@ -1,6 +1,7 @@
 //! What keeps the outbox small beside the relay: housekeeping, retention, and a look at the backlog.
 //!
-//! Invariant: nothing here changes what becomes of an event. Several processes may do it at once.
+//! Invariant: nothing here decides what becomes of an event; housekeeping lets go what an operator has released.
+//! Several processes may do it at once.
 
 use crate::health::{About, Finding, Health, Role};
 use crate::metrics::Metrics;

@@ -34,7 +34,8 @@ pub struct Lease {
 /// What a lane was when it was read. What follows from a reading holds for as long as this does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Revision {
-    /// Counts the acts of operators on the lane, and the changes of its owner.
+    /// Counts the acts of operators on the lane, and the changes of its owner. It MUST NOT be the same again after a
+    /// fail-over or a restore.
     pub acts: i64,
     /// The last event that was found: its position, and a digest of it. A database that forgot it, in a fail-over or a
     /// restore, gives the same positions to other events.

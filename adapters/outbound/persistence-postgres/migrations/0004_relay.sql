@@ -102,6 +102,12 @@ SELECT l.* FROM outbox_lane l
    AND NOT EXISTS (SELECT FROM outbox_fence f
                     WHERE f.kind = 'EVERYTHING' OR f.kind = 'DESTINATION' AND f.name = l.destination);
 
+-- A lane's revision as workers are told it (L8). A fail-over or a restore may forget acts and trouble, and count up to the
+-- same number again; so it counts from the server's start, and from the table, which the restore of a dump makes anew.
+CREATE FUNCTION revision_here(revision bigint) RETURNS bigint LANGUAGE sql STABLE
+    RETURN revision + (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint
+         + ('outbox_lane'::regclass::oid::bigint << 24);
+
 -- When each part of `outbox_waiting` may be tidied up again. Whoever does it has the row.
 CREATE TABLE outbox_part (
     part  integer     NOT NULL PRIMARY KEY,

@@ -40,7 +40,7 @@ GRANT SELECT, DELETE ON outbox_waiting TO countersign_relay;
 GRANT SELECT, INSERT ON outbox_window, outbox_parked TO countersign_relay;
 GRANT SELECT, INSERT, UPDATE ON outbox_worker, outbox_delivery TO countersign_relay;
 GRANT SELECT, UPDATE (owner, owned_since) ON outbox_lane TO countersign_relay;
-GRANT EXECUTE ON FUNCTION tidy, head TO countersign_relay;
+GRANT EXECUTE ON FUNCTION tidy, head, revision_here TO countersign_relay;
 
 -- People see where events stand, who was told what, and what was done.
 GRANT SELECT ON outbox_status, outbox_audit, outbox_window, outbox_gate, outbox_destination, outbox_contract,

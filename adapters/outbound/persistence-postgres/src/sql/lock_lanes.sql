@@ -8,7 +8,7 @@ SELECT lane, revision, coalesce(lease_until > clock_timestamp(), false) AS held,
                                WHERE e.position = seen.position AND substring(e.envelope_sha256 FOR 8) = int8send(seen.digest))
        ) AS forgot
   FROM (
-    SELECT l.lane, l.revision, (
+    SELECT l.lane, countersign.revision_here(l.revision) AS revision, (
                SELECT w.lease_until FROM countersign.outbox_worker w WHERE w.token = l.owner AND l.owner = $1
            ) AS lease_until
       FROM countersign.outbox_lane l WHERE l.lane = ANY ($2) ORDER BY l.lane FOR NO KEY UPDATE

@@ -1,7 +1,7 @@
 -- The first positions that wait in each lane that was asked for, with what is under way (`room` counts it), and the hash
 -- of the last. Each lane is looked up by itself: a search for the next one with anything waiting would pass the dead rows
 -- of all that follow, again for each.
-SELECT l.lane, l.revision, first.*, last.*
+SELECT l.lane, countersign.revision_here(l.revision) AS revision, first.*, last.*
   FROM unnest($1, $2, $3, $4) AS ask (lane, room, seen, digest)
  CROSS JOIN LATERAL (
     SELECT array_agg(position) AS positions, array_agg(bytes) AS bytes,

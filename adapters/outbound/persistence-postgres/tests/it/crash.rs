@@ -1,9 +1,9 @@
-//! A server of its own that is killed: what was prepared before the crash still counts after it.
+//! A server of its own that is killed: what was prepared before the crash still counts after it, and what was read does not.
 
 use crate::gate::freeze;
 use crate::place::fill;
 use crate::relay::Worker;
-use application_core::ports::Refusal;
+use application_core::ports::{Entry, Refusal, Written};
 use outbound_persistence_postgres::PostgresStore;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{ConnectOptions as _, Executor as _};
@@ -22,9 +22,12 @@ struct Server {
 }
 
 impl Server {
-    async fn start() -> Self {
+    async fn start(name: &str) -> Self {
         // PostgreSQL runs as another user, who must be able to get there.
-        let folder = PathBuf::from(format!("/var/tmp/countersign-{}-crash", std::process::id()));
+        let folder = PathBuf::from(format!(
+            "/var/tmp/countersign-{}-{name}",
+            std::process::id()
+        ));
         std::fs::create_dir(&folder).expect("a folder");
         let port =
             std::net::TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
@@ -99,7 +102,7 @@ impl Drop for Server {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_prepared_append_outlives_a_crash() {
     const SHORT: Duration = Duration::from_millis(100);
-    let mut server = Server::start().await;
+    let mut server = Server::start("crash").await;
     let store = PostgresStore::new(server.options(), 4);
     fill(&store).await;
     let mut session = server.options().connect().await.expect("a session");
@@ -134,4 +137,31 @@ async fn a_prepared_append_outlives_a_crash() {
         "older, later, and still there"
     );
     assert_eq!(freeze(&store, true, Duration::from_secs(20)).await, Ok(()));
+}
+
+/// A standby that took over may lack the trouble or the act that a reading met, with the same events and the same count of
+/// acts. Events were then parked behind nothing, or sent past one that is held (L8).
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_follows_from_what_another_server_said() {
+    let mut server = Server::start("another").await;
+    let mut worker = Worker::new(PostgresStore::new(server.options(), 4));
+    fill(&worker.store).await;
+    let mut session = server.options().connect().await.expect("a session");
+    let append = "SELECT countersign.append('shop.order.placed', 'a', '{}')";
+    session.execute(append).await.expect("appended");
+    let lanes = worker.lanes().await;
+    let read = worker.read(&lanes).await.expect("an answer").remove(0);
+    server.crash().await;
+
+    worker.store = PostgresStore::new(server.options(), 4);
+    assert_eq!(worker.lanes().await, lanes);
+    let [open, _] = worker.window(&read);
+    let park = Entry::Park {
+        lane: read.lane,
+        revision: read.revision,
+        positions: vec![1],
+    };
+    let written = worker.write(&[open, park]).await.expect("an answer");
+    assert_eq!(written, [Written::Stale; 2]);
+    assert_eq!(worker.turn().await, [[1]]);
 }

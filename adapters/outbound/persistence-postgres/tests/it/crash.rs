@@ -144,8 +144,8 @@ async fn a_prepared_append_outlives_a_crash() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_follows_from_what_another_server_said() {
     let mut server = Server::start("another").await;
+    fill(&PostgresStore::new(server.options(), 4)).await;
     let mut worker = Worker::new(PostgresStore::new(server.options(), 4));
-    fill(&worker.store).await;
     let mut session = server.options().connect().await.expect("a session");
     let append = "SELECT countersign.append('shop.order.placed', 'a', '{}')";
     session.execute(append).await.expect("appended");

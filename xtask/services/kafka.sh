@@ -34,6 +34,7 @@ transaction.state.log.replication.factor=1
 transaction.state.log.min.isr=1
 transaction.state.log.num.partitions=4
 group.initial.rebalance.delay.ms=0
+log.cleaner.dedupe.buffer.size=8388608
 END
 
 # A tool lives briefly: the simplest compiler starts fastest.
@@ -51,5 +52,5 @@ ready() {
             --if-not-exists --topic "$topic" --partitions 3 --config retention.ms=-1
 }
 announce TERM "127.0.0.1:$port" ready
-exec java -Xmx400m -Xms128m -XX:+UseSerialGC "-Dlog4j2.configurationFile=file:$services/log4j2.properties" \
+exec java -Xmx1g -Xms128m -XX:+UseSerialGC "-Dlog4j2.configurationFile=file:$services/log4j2.properties" \
     -cp "$jars/*" kafka.Kafka server.properties

@@ -37,6 +37,10 @@ struct Sizes {
     truncation: bool,
     /// Measure only live load.
     live: bool,
+    /// Measure only this live rate, with so many partitions and relay processes.
+    rate: Option<u32>,
+    partitions: u32,
+    relays: u32,
     quick: bool,
 }
 
@@ -52,6 +56,9 @@ impl Sizes {
             worker: None,
             truncation: false,
             live: false,
+            rate: None,
+            partitions: place::PARTITIONS.unsigned_abs(),
+            relays: 1,
             quick: false,
         };
         let mut arguments = std::env::args().skip(1);
@@ -63,6 +70,9 @@ impl Sizes {
             };
             match argument.as_str() {
                 "--live" => sizes.live = true,
+                "--rate" => sizes.rate = Some(number()),
+                "--partitions" => sizes.partitions = number(),
+                "--relays" => sizes.relays = number(),
                 "--quick" => {
                     sizes.quick = true;
                     sizes.scopes = vec![4_000];
@@ -102,6 +112,10 @@ async fn main() {
     let sizes = Sizes::from_arguments();
     let mut report = Report::default();
     place::describe(&mut report).await;
+    if let Some(rate) = sizes.rate {
+        let (partitions, relays) = (sizes.partitions.cast_signed(), sizes.relays as usize);
+        return live::measure_rate(rate, partitions, relays, &mut report).await;
+    }
     if sizes.live || sizes.quick {
         live::measure(sizes.quick, sizes.worker.as_ref(), &mut report).await;
     }

@@ -60,6 +60,18 @@ pub(crate) async fn measure(quick: bool, worker: Option<&Worker>, report: &mut R
     many_lanes(partitions, second, &processes, report).await;
 }
 
+/// Countersign alone at one rate, for a profiler.
+pub(crate) async fn measure_rate(rate: u32, partitions: i32, relays: usize, report: &mut Report) {
+    let scene = Scene::with_partitions(partitions).await;
+    let mut subject = Subject::of(&scene, Duration::from_secs(1), &Processes::default()).await;
+    let relays = subject.start_relays(&scene, relays);
+    let figures = subject.phase(Rate::PerSecond(rate.into()), 15, 30).await;
+    show(report, "countersign", &figures);
+    stop(relays);
+    subject.traffic.close();
+    scene.remove().await;
+}
+
 async fn countersign(second: Duration, processes: &Processes, report: &mut Report) -> Figures {
     let scene = Scene::create().await;
     let mut subject = Subject::of(&scene, second, processes).await;
@@ -141,15 +153,16 @@ impl Subject {
     }
 
     async fn all_phases(&mut self) -> Figures {
-        // Warms up the JVMs.
-        self.phase(Rate::Saturated, 0, 20).await;
+        // The JVMs compile what runs per event, and then what runs per request.
+        self.phase(Rate::Saturated, 0, 30).await;
+        self.phase(Rate::PerSecond(1_000.0), 0, 90).await;
         settle();
         let mut all = Figures::new();
         for (phase, rate) in PHASES {
             let mut figures = match rate {
                 // An idle backend may report its last transactions ten seconds late.
                 Rate::Idle => self.phase(rate, 15, 45).await,
-                _ => self.phase(rate, 2, 15).await,
+                _ => self.phase(rate, 2, 30).await,
             };
             if matches!(rate, Rate::Idle) {
                 figures.extend(self.first_events().await);

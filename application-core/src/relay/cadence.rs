@@ -9,7 +9,7 @@ use domain_core::instant::MonotonicInstant;
 use std::time::Duration;
 
 /// An event waits half a tick on average.
-const TICK: Duration = Duration::from_millis(32);
+const TICK: Duration = Duration::from_millis(28);
 /// After this long without work, the worker polls at `QUIET_TICK`.
 const QUIET_AFTER: Duration = Duration::from_secs(1);
 const QUIET_TICK: Duration = Duration::from_millis(120);
@@ -20,7 +20,7 @@ const QUIET_TICK: Duration = Duration::from_millis(120);
 pub enum Polling {
     /// Polls at [`Settings::look_every`](super::Settings::look_every), and sends and records events at once.
     Fixed,
-    /// Runs a cycle every 32 ms, or every 120 ms when idle. This costs the database far less than a short fixed
+    /// Runs a cycle every 28 ms, or every 120 ms when idle. This costs the database far less than a short fixed
     /// interval.
     Adaptive,
 }

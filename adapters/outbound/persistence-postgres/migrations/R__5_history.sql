@@ -35,7 +35,7 @@ AS $$
     SELECT writers = '{}' OR NOT EXISTS (SELECT FROM unnest(open_writers()) AS open WHERE open = ANY (writers) OR open LIKE '-1/%')
 $$;
 
--- Indexes up to `most` ranges of positions that no writer can add to any more, and returns whether more are ready. Every
+-- Indexes up to `most` ranges of positions that no writer can add to any more, and returns whether another call is due. Every
 -- ten minutes it deletes the rows whose events are gone. Needs READ COMMITTED.
 CREATE OR REPLACE FUNCTION index_history(most integer) RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER
     SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
@@ -95,7 +95,9 @@ BEGIN
            SET indexed_below = progress.indexed_below, closed_below = progress.closed_below, writers = progress.writers,
                swept_at = progress.swept_at;
     END IF;
-    RETURN most > 0 AND progress.indexed_below < greatest(progress.closed_below, complete);
+    -- Delivery comes first: beside a backlog, the caller pauses between steps.
+    RETURN most > 0 AND progress.indexed_below < greatest(progress.closed_below, complete)
+       AND NOT EXISTS (SELECT FROM outbox_waiting OFFSET 10000);
 END $$;
 
 -- The positions of all events with this aggregate id, in ascending order.

@@ -17,8 +17,8 @@ use std::time::Duration;
 /// Bytes of documents that one reading may bring, shared by its lanes; each brings one event at least.
 const BYTES: usize = 16 << 20;
 
-/// Bytes that one lane may bring.
-const LANE_BYTES: usize = 1 << 20;
+/// The most bytes that one lane fetches. Larger batches use more memory and drain no faster.
+const LANE_BYTES: usize = 384 << 10;
 
 /// Events of others that are passed on the way to the next; looking for it anew costs as much as a few of them.
 const PASSED: i64 = 8;
@@ -29,7 +29,7 @@ pub(super) async fn read(
 ) -> Result<(Vec<LaneRead>, EventFormats), Fault> {
     let mut formats = EventFormats::new();
     let mut reads = find(&mut tx, asks).await?;
-    let bytes = LANE_BYTES.min(BYTES / asks.len().max(1));
+    let bytes = LANE_BYTES.min(BYTES / reads.len().max(1));
     let mut wanted = Vec::new();
     for (index, (ask, read)) in reads.iter_mut().enumerate() {
         let first = fitting(&read.rest, ask.records, bytes);

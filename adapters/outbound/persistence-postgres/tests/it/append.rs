@@ -199,6 +199,18 @@ fn partitions_are_those_of_a_java_producer() {
             .map(|key| partition_of(key.as_bytes(), 1_000_003))
             .collect();
         assert_eq!(partitions, expected);
+
+        // `append` has its own copy of the computation.
+        let append = "UPDATE countersign.outbox_route SET first_lane = 0, partitions = 1000003; \
+                      SELECT countersign.append('shop.order.placed', n::text, '{}') FROM generate_series(1, 500) AS n";
+        owner.execute(append).await.expect("appended");
+        let placed =
+            sqlx::query_as("SELECT partition_key_text, lane FROM countersign.outbox_event");
+        let placed: Vec<(String, i32)> = placed.fetch_all(&mut owner).await.expect("read");
+        assert_eq!(placed.len(), 500);
+        for (key, lane) in placed {
+            assert_eq!(lane, partition_of(key.as_bytes(), 1_000_003), "{key}");
+        }
     });
 }
 

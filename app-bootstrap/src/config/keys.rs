@@ -210,7 +210,7 @@ pub static KEYS: &[Key] = &[
     key("subscriptions.*.dead-letter-declared.retention.ms", Kind::Count(1, 36_500 * DAY * 1_000), Default::Nothing, DECLARED),
 
     key("retention.keep", Kind::Span(seconds(60), seconds(3650 * DAY)), Default::Is("30d"),
-        "How long an event is kept after it was appended. Unresolved events and those under a legal hold are kept longer."),
+        "How long an event is kept after it was delivered or otherwise resolved. Unresolved events and those under a legal hold are kept longer."),
 
     key("backlog.maximum-events", Kind::Count(1, 1_000_000_000_000), Default::Is("1000000"),
         "The number of unresolved events above which health checks report a backlog."),

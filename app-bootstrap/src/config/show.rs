@@ -26,6 +26,10 @@ pub(crate) fn settings_as_text(file: &Path, settings: &[Setting]) -> String {
     for setting in settings {
         let name = current_name(&setting.name);
         let line = match &setting.value {
+            // Writing this default into a profile would turn adaptive polling off.
+            Some(_) if name == "relay.poll-interval" && setting.line.is_none() => {
+                format!("# {name} is not set: polling is adaptive")
+            }
             Some(value) => format!("{name} = {value}"),
             None => format!("# {name} is not set"),
         };

@@ -38,22 +38,26 @@ WITH RECURSIVE kind AS (
              LIMIT 1000) AS counted) AS counted
      ORDER BY events DESC, class, destination, contract_id LIMIT 100
 )
--- What waits for the first hundred of each.
+-- The events parked behind the first hundred of each cause. Its own failed events do not count, as in a bulk preview.
 SELECT nullif(class, '') AS failure_class, destination, contract_id, events,
        (extract(epoch FROM first) * 1000000)::bigint AS first, (extract(epoch FROM last) * 1000000)::bigint AS last, blocks,
        (SELECT count(*) = 10000 FROM looked) OR (SELECT count(*) > 100 FROM alike) AS more
   FROM most a
  CROSS JOIN LATERAL (
+    SELECT ARRAY(SELECT d.position FROM countersign.outbox_delivery d
+                  WHERE d.state IN ('EXHAUSTED', 'HOLD') AND coalesce(d.failure_class, '') = a.class
+                    AND d.destination = a.destination AND d.contract_id = a.contract_id AND d.tenant_scope = ANY (a.tenants)
+                  LIMIT 100) AS positions OFFSET 0) AS few
+ CROSS JOIN LATERAL (
     SELECT count(DISTINCT position) AS blocks FROM (
-        SELECT behind.position FROM (
-            SELECT d.position FROM countersign.outbox_delivery d
-             WHERE d.state IN ('EXHAUSTED', 'HOLD') AND coalesce(d.failure_class, '') = a.class
-               AND d.destination = a.destination AND d.contract_id = a.contract_id AND d.tenant_scope = ANY (a.tenants)
-             LIMIT 100) AS few
-          JOIN countersign.outbox_event e ON e.position = few.position
+        SELECT behind.position FROM unnest(few.positions) AS failed (position)
+          JOIN countersign.outbox_event e ON e.position = failed.position
           JOIN countersign.outbox_parked own
-            ON own.partition_key_text = e.partition_key_text AND own.position = few.position AND own.blocks
+            ON own.partition_key_text = e.partition_key_text AND own.position = failed.position AND own.blocks
           JOIN countersign.outbox_parked behind
-            ON behind.partition_key_text = e.partition_key_text AND behind.position > few.position
-         LIMIT 1000) AS kept_back) AS blocks
+            ON behind.partition_key_text = e.partition_key_text AND behind.position > failed.position
+         WHERE behind.position <> ALL (few.positions)
+         LIMIT 1000) AS parked
+     WHERE a.events <= 100 OR (SELECT (coalesce(d.failure_class, ''), d.contract_id) = (a.class, a.contract_id) AND d.state <> 'READY'
+                                 FROM countersign.outbox_delivery d WHERE d.position = parked.position) IS NOT TRUE) AS blocks
  ORDER BY events DESC, class, destination, contract_id

@@ -7,12 +7,15 @@ WITH looked AS MATERIALIZED (
      LIMIT 10000
 ), alike AS MATERIALIZED (
     SELECT failure_class, destination, contract_id, count(*) AS events, min(written_at) AS first, max(written_at) AS last,
-           sum((SELECT count(*) FROM outbox_event e
-                  JOIN outbox_parked own ON own.partition_key_text = e.partition_key_text AND own.position = e.position AND own.blocks
-                  JOIN outbox_parked behind ON behind.partition_key_text = e.partition_key_text AND behind.position > e.position
-                 WHERE e.position = d.position)) AS blocks
-      FROM looked d
+           json_group_array(position) AS positions
+      FROM looked
      GROUP BY failure_class, destination, contract_id
 )
-SELECT *, (SELECT count(*) = 10000 FROM looked) OR (SELECT count(*) > 100 FROM alike) AS more
+-- A cause's own failed events do not count as parked.
+SELECT *, (SELECT count(DISTINCT behind.position) FROM json_each(positions) AS failed
+             JOIN outbox_event e ON e.position = failed.value
+             JOIN outbox_parked own ON own.partition_key_text = e.partition_key_text AND own.position = e.position AND own.blocks
+             JOIN outbox_parked behind ON behind.partition_key_text = e.partition_key_text AND behind.position > e.position
+            WHERE behind.position NOT IN (SELECT value FROM json_each(positions))) AS blocks,
+       (SELECT count(*) = 10000 FROM looked) OR (SELECT count(*) > 100 FROM alike) AS more
   FROM alike ORDER BY events DESC, failure_class, destination, contract_id LIMIT 100

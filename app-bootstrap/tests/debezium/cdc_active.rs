@@ -3,6 +3,7 @@
 use crate::cdc_fixture::{ALLOW, CdcOutbox, PAYLOAD, refusal};
 use crate::connect::{read, records};
 use crate::scene::eventually;
+use crate::second_operator::approve_erasure;
 use application_core::cdc::CdcStatus;
 use application_core::ports::topic_reader::ReadFrom;
 use domain_core::cdc::ConnectorRole::Production;
@@ -105,6 +106,23 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
         .iter()
         .filter_map(|record| record.header("id")?.strip_prefix("sequence-"));
     assert_eq!(ids.collect::<Vec<_>>(), ["2", "1"]);
+
+    // An erased event is neither missed by the proof nor deleted from the topic.
+    let why = "--reference DSR-1 --reason test";
+    outbox.json(
+        0,
+        &format!("events erase --aggregate same --key gone {why}"),
+    );
+    approve_erasure(scene, "gone").await;
+    let erased = outbox.json(0, &format!("erasures apply gone {why}"));
+    assert!(
+        erased["erased"]["events"] == 2 && erased["offsets"] == 2,
+        "{erased}"
+    );
+    outbox.cover().await;
+    assert_eq!(cdc.confirm(Production).await.unwrap().missing, 0);
+    let report = outbox.json(0, "outbox verify --destination shop-events");
+    assert!(report["found"] == 2 && report["records"] == 5, "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -151,4 +151,12 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
         }
     }
     outbox.assert_delivered(&load.finish().await).await;
+
+    // The topic has records of both publishers.
+    let verify = "outbox verify --destination shop-events";
+    outbox.expect(0, verify);
+    rights::revoke(address, RELAY, &topics[0], &[Read]);
+    outbox.scene.create_topic("unreadable", 1).await;
+    let output = outbox.expect(1, verify);
+    assert!(output.contains("Read"), "{output}");
 }

@@ -24,6 +24,8 @@ mod formats_router;
 #[expect(dead_code, reason = "shared with the other test targets")]
 #[path = "../it/scene.rs"]
 mod scene;
+#[path = "../it/second_operator.rs"]
+mod second_operator;
 #[expect(dead_code, reason = "shared with the other test targets")]
 #[path = "../faults/server.rs"]
 mod server;

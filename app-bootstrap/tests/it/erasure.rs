@@ -3,18 +3,16 @@
 use crate::formats::{add_contract, append, configure, read, sql, wait_for, wait_until_delivered};
 use crate::operators::door;
 use crate::scene::Scene;
+use crate::second_operator::{approve_erasure, operators, why};
 use crate::topics::fixture::{Billing, REASON, audited, listed, operate, rows, texts};
 use crate::verify::use_least_privilege;
-use application_core::operate::{Justification, Operators, Principal, Reach};
-use application_core::ports::erasure::{ErasureStepCommand, ErasureSubject};
-use domain_core::erasure::ErasureStep;
+use application_core::operate::{Principal, Reach};
+use application_core::ports::erasure::ErasureSubject;
 use domain_core::identity::TenantScope;
 use domain_core::permission::Permission;
-use outbound_persistence_postgres::PostgresStore;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::process::Command;
-use std::sync::Arc;
 
 /// Runs an audited command with `--json`. Returns its exit code, and its last line of output or else its message.
 fn run(scene: &Scene, environment: &[(String, String)], command: &str) -> (i32, Value) {
@@ -38,39 +36,11 @@ fn run(scene: &Scene, environment: &[(String, String)], command: &str) -> (i32, 
     (output.status.code().unwrap(), result)
 }
 
-fn operators(scene: &Scene) -> Operators {
-    let store = Arc::new(PostgresStore::new(scene.url.parse().unwrap(), 1));
-    Operators {
-        store: store.clone(),
-        view: store,
-    }
-}
-
-fn why() -> Justification {
-    Justification {
-        reason_code: "TEST".parse().unwrap(),
-        reason: "a test".parse().unwrap(),
-        reference: "INC-1".parse().unwrap(),
-        approval: None,
-    }
-}
-
 /// Requests an erasure as the local user, and approves it as another operator.
 async fn approved(scene: &Scene, subject: &str) -> String {
     let (_, preview) = run(scene, &[], &format!("events erase {subject}"));
     let id = preview["erasureId"].as_str().expect("a preview").to_owned();
-    let approve = ErasureStepCommand {
-        erasure: id.parse().unwrap(),
-        step: ErasureStep::Approve,
-    };
-    let (second, key) = (
-        Principal::owner("second".parse().unwrap()),
-        format!("{id}-approve").parse().unwrap(),
-    );
-    let outcome = operators(scene)
-        .step_erasure(&second, &key, why(), &approve)
-        .await;
-    outcome.unwrap().unwrap();
+    approve_erasure(scene, &id).await;
     id
 }
 
@@ -365,7 +335,11 @@ async fn keeps_events_for_their_contracts_own_period() {
 
     // The period is not locked, and removing it restores the profile's.
     add_contract(&scene, "clinic.long", "");
-    scene.run(&["contracts", "publish"]);
+    let published = scene.run(&["contracts", "publish"]);
+    let short = "clinic.short.v1 for destination shop-events, with a retention period of 1d\n";
+    assert!(published.contains(short), "{published}");
+    let audit = scene.run(&["audit", "list", "--action", "set_retention"]);
+    assert!(audit.contains("86400"), "{audit}");
     assert_eq!(after_days(70).await, [""; 0]);
     assert_eq!(audited(&scene, "set_retention").await.len(), 3);
     let file = scene.path().join("messaging/contracts/clinic.long.v1.toml");

@@ -24,6 +24,7 @@ mod republish;
 mod runbooks;
 mod scale;
 mod scene;
+mod second_operator;
 mod serve;
 mod subscriptions;
 mod topics;

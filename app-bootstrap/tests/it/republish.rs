@@ -132,6 +132,7 @@ async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_ca
     let command = "events republish --destination shop-events --canary 1 --key lost --no-input";
     let preview = json(&scene, 10, command);
     assert_eq!(preview["republish"]["pastHorizon"], 5, "{preview}");
+    assert_eq!(preview["requested"]["reference"], REASON[1], "{preview}");
     let text = scene.run(&["bulk", "show", "lost"]);
     assert!(
         text.contains("republish 5 events of 3 aggregates: 5 matching destination shop-events"),
@@ -149,6 +150,34 @@ async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_ca
     let mut records: Vec<_> = (scene.records(10).await.iter().map(Value::to_string)).collect();
     records.sort();
     assert!(records.chunks(2).all(|pair| pair[0] == pair[1]));
+
+    rows(&scene, "outbox_waiting", 0).await;
+    let first = "SELECT event_id FROM countersign.outbox_event ORDER BY position LIMIT 1";
+    let first = &texts(&scene, first).await[0];
+    let shown: Value =
+        serde_json::from_str(&scene.run(&["--json", "events", "show", first])).unwrap();
+    let steps = shown["timeline"].as_array().unwrap().iter();
+    let steps: Vec<_> = steps
+        .filter(|step| !step["what"].to_string().contains("deferred"))
+        .collect();
+    let stages: Vec<_> = steps.iter().map(|step| &step["stage"]).collect();
+    assert_eq!(
+        stages,
+        ["append", "publish", "operator", "publish"],
+        "{shown}"
+    );
+    assert!(
+        steps[2]["what"] == "republish" && steps[2]["approval"]["approvedBy"] == "developer",
+        "{shown}"
+    );
+    let latest = format!(
+        "sent; acknowledged by the broker at offset {}",
+        shown["offset"]
+    );
+    assert!(
+        steps[3]["what"] == latest && steps[1]["what"] != latest,
+        "{shown}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -166,9 +195,17 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
     rows(&scene, "outbox_parked", 400).await;
     let causes = scene.run(&["events", "causes"]);
     assert!(
-        causes.starts_with("INVALID_PAYLOAD  300 failed"),
+        causes.starts_with("INVALID_PAYLOAD  300 failed  at least 100 parked"),
         "{causes}"
     );
+    let history = scene.run(&["events", "history", "--aggregate", "order-7"]);
+    let parked: Vec<_> = history
+        .lines()
+        .map(|line| line.contains("  parked"))
+        .collect();
+    assert_eq!(parked, [false, false, true, false], "{history}");
+    let misused = String::from_utf8(scene.output(&["events", "show", "order-7"]).stderr).unwrap();
+    assert!(misused.contains("events history --aggregate"), "{misused}");
 
     let shown = scene.run(&["events", "show", "e-399"]);
     assert!(
@@ -185,6 +222,36 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
         ["matched", "scopes", "waiting"].map(|count| &preview[count]),
         [300, 100, 100]
     );
+    let typed = [
+        &["bulk", "apply", "deploy", "--approval", "bob"][..],
+        &REASON,
+    ]
+    .concat();
+    let typed = String::from_utf8(scene.output(&typed).stderr).unwrap();
+    assert!(
+        typed.contains("An approval reference does not count"),
+        "{typed}"
+    );
+
+    // The approver has no profile, so the suggested command must name the server too.
+    let (_, url) = server
+        .iter()
+        .find(|(name, _)| name == "COUNTERSIGN_SERVER")
+        .unwrap();
+    let mut list = scene.command(&["bulk", "list", "--server", url]);
+    let list = list
+        .envs(server.clone())
+        .env_remove("COUNTERSIGN_SERVER")
+        .output();
+    let list = String::from_utf8(list.unwrap().stdout).unwrap();
+    for part in [
+        "filter: failure INVALID_PAYLOAD",
+        "requested by local:",
+        &format!("{} ({})", REASON[3], REASON[1]),
+        &format!("audit list --subject deploy --server {url}"),
+    ] {
+        assert!(list.contains(part), "{part}\n{list}");
+    }
     let mut approve = scene.command(&[&["bulk", "approve", "deploy"][..], &REASON].concat());
     assert!(approve.envs(server).output().unwrap().status.success());
     assert_eq!(json(&scene, 0, "bulk apply deploy")["applied"], 300);
@@ -195,4 +262,23 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
         status.contains("unresolved events: 0").then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shows_the_preview_without_a_terminal_and_notes_its_aggregate_after_an_erasure() {
+    let scene = Scene::ready().await;
+    let _relay = scene.serve();
+    deliver(&scene, 1).await;
+    let preview = json(&scene, 10, "events republish --aggregate order-1");
+    assert!(
+        preview["state"] == "PREVIEWED" && preview["matched"] == 1,
+        "{preview}"
+    );
+    let erased = crate::erasure::erase(&scene, "--aggregate order-1").await;
+    assert!(
+        erased["remaining"]
+            .to_string()
+            .contains("A bulk action selected this aggregate"),
+        "{erased}"
+    );
 }

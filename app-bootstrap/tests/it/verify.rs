@@ -6,7 +6,7 @@ use crate::formats::{
 };
 use crate::operators::door;
 use crate::scene::{PARTITIONS, Scene, eventually, leaders};
-use crate::topics::fixture::{audited, recreate};
+use crate::topics::fixture::{audited, recreate, texts};
 use rdkafka::admin::{AdminOptions, AlterConfig, ResourceSpecifier};
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
@@ -112,6 +112,13 @@ async fn tells_retention_from_deleted_records_and_deleted_topics() {
     assert_eq!(relay.stop().await, Some(0));
     let later = ["--since", "2999-01-01T00:00:00Z"];
     assert_eq!(verify(&scene, &[], &later).0, json!({}));
+
+    // The state that a process leaves when it dies halfway, once its lease has expired.
+    let crashed = "UPDATE countersign.outbox_verification SET state = 'RUNNING', finished_at = NULL, found = 17, \
+                   lease_until = clock_timestamp() WHERE since IS NULL RETURNING report_id";
+    let crashed = &texts(&scene, crashed).await[0];
+    let resumed = scene.run(&["outbox", "verify", "--report", crashed]);
+    assert!(resumed.contains(" 4500  found"), "{resumed}");
 
     // The records are younger than the topic's retention, so their deletion is a loss.
     let mut first_ten = TopicPartitionList::new();

@@ -5,6 +5,7 @@
 
 use super::look::may_read;
 use super::{Denial, Operators, Principal, authorize};
+use crate::ports::BulkStatus;
 use crate::ports::history::{AuditCriteria, PageRequest};
 use domain_core::audit::AuditRow;
 use domain_core::permission::Permission;
@@ -12,6 +13,9 @@ use std::collections::BTreeSet;
 
 /// The actions by which an operator approves the bulk action, replay or erasure that is their subject.
 const APPROVING: [&str; 3] = ["approve_bulk", "approve_replay", "approve_erasure"];
+
+/// The actions that create the bulk action that is their subject.
+const SELECTING: [&str; 3] = ["select_bulk", "select_held_records", "select_republish"];
 
 /// How an audited action was approved. At least one of the two kinds is present.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,22 +57,45 @@ impl Operators {
             may_read(who)?;
         }
         let subjects: BTreeSet<_> = rows.iter().filter_map(approved_subject).collect();
-        let mut given = Vec::new();
-        if !subjects.is_empty() {
-            let criteria = AuditCriteria {
-                subjects: Some(subjects.into_iter().map(str::to_owned).collect()),
-                actions: Some(APPROVING.map(str::to_owned).into()),
-                ..AuditCriteria::default()
-            };
-            let all = PageRequest {
-                cursor: None,
-                newest_first: true,
-                limit: u32::MAX,
-            };
-            given = self.view.search_audit(&criteria, all).await?;
-        }
+        let given = self.rows_about(subjects, APPROVING).await?;
         let approvals = rows.iter().filter_map(|row| approval(row, &given));
         Ok(approvals.collect())
+    }
+
+    /// The audit rows of the requests for bulk actions that the principal has read, so that an approver sees who asked and why.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    pub async fn bulk_requests(
+        &self,
+        who: &Principal,
+        bulks: &[BulkStatus],
+    ) -> Result<Vec<AuditRow>, Denial> {
+        may_read(who)?;
+        let ids = bulks.iter().map(|bulk| bulk.id.as_str());
+        self.rows_about(ids.collect(), SELECTING).await
+    }
+
+    /// Newest first.
+    async fn rows_about(
+        &self,
+        subjects: BTreeSet<&str>,
+        actions: [&str; 3],
+    ) -> Result<Vec<AuditRow>, Denial> {
+        if subjects.is_empty() {
+            return Ok(Vec::new());
+        }
+        let criteria = AuditCriteria {
+            subjects: Some(subjects.into_iter().map(str::to_owned).collect()),
+            actions: Some(actions.map(str::to_owned).into()),
+            ..AuditCriteria::default()
+        };
+        let all = PageRequest {
+            cursor: None,
+            newest_first: true,
+            limit: u32::MAX,
+        };
+        Ok(self.view.search_audit(&criteria, all).await?)
     }
 }
 

@@ -97,6 +97,8 @@ pub struct FoundEvent {
     pub appended_at: DatabaseInstant,
     /// Its state.
     pub state: State,
+    /// Whether it is pending behind a failed event, a pause or a republish of its aggregate.
+    pub parked: bool,
     /// Why it failed, if it did.
     pub failure: Option<Failure>,
     /// Its contract.

@@ -4,9 +4,10 @@ use crate::command::{Database, SecretRef};
 use crate::say;
 use anyhow::ensure;
 use clap::{Args, Subcommand};
-use contracts::{Contract, Findings, command, load, locked};
+use contracts::{Contract, Findings, command, load, locked, retention_periods};
 use domain_core::identity::LogicalDestinationId;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// A subcommand of `contracts`.
 #[derive(Debug, Subcommand)]
@@ -176,9 +177,17 @@ impl Project<'_> {
                 binding.destination, binding.topic, binding.partitions
             ))?;
         }
+        let periods = retention_periods(self.contracts, &contracts).map_err(one_per_line)?;
         for contract in contracts {
+            let period = periods.get(&(contract.id.to_string(), contract.version.value()));
+            let retention = period
+                .copied()
+                .flatten()
+                .map_or_else(String::new, |period| {
+                    format!(", with a retention period of {}", largest_unit(period))
+                });
             say(format_args!(
-                "published contract {} for destination {}",
+                "published contract {} for destination {}{retention}",
                 contract.stem(),
                 contract.destination
             ))?;
@@ -206,6 +215,16 @@ impl Project<'_> {
         ensure!(missing.is_empty(), missing.join("\n"));
         Ok(())
     }
+}
+
+/// A period in its largest whole unit, as contract files write it.
+fn largest_unit(period: Duration) -> String {
+    let seconds = period.as_secs();
+    let mut units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')].into_iter();
+    let (size, unit) = units
+        .find(|(size, _)| seconds.is_multiple_of(*size))
+        .unwrap_or((1, 's'));
+    format!("{}{unit}", seconds / size)
 }
 
 fn one_per_line(Findings(findings): Findings) -> anyhow::Error {

@@ -150,6 +150,23 @@ test("a republish past the horizon waits for a second operator, whom the audit l
   assert.equal(await page.locator("tbody tr").count(), 1);
 });
 
+test("an approver sees who requested a bulk action and why, and approves it", async () => {
+  const invalid = append("order-6", false);
+  await page.goto(`/console/events/${invalid}`);
+  await reloadUntil(state("HOLD"));
+  run("events", "skip", "--all", "--aggregate", "order-6", "--key", "bad-deploy", "--dry-run", ...why);
+  await page.goto("/console/bulk");
+  await page.getByText("aggregate order-6").waitFor();
+  await checkBothWidths(page, "bulk-actions");
+  await page.goto("/console/bulk/bad-deploy");
+  await page.getByText("second operator (INC-5)").waitFor();
+  await link("Approve").click();
+  await submit(page, "Approve", "INC-6");
+  await page.locator(".subject").getByText("approved by").waitFor();
+  run("bulk", "apply", "bad-deploy", ...why);
+  await reloadUntil(state("DONE"));
+});
+
 test("an erasure needs a second operator, keeps a legal hold and leaves a marker", async () => {
   const [kept, erased] = events["order-3"];
   run("events", "keep", kept, ...why);

@@ -5,6 +5,7 @@ use crate::view::{EventFilter, classes, states};
 use application_core::ports::{BulkStatus, Filter};
 use domain_core::identity::TenantScope;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 use utoipa::ToSchema;
 
 /// Selects the events of a bulk action. An absent filter matches every event.
@@ -70,6 +71,29 @@ impl From<Filter> for EventSelection {
             aggregate: filter.aggregate.map(|one| one.to_string()),
         }
     }
+}
+
+impl fmt::Display for EventSelection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let any_of = |values: &Option<Vec<String>>| values.as_ref().map(|all| all.join(" or "));
+        f.write_str(&describe_filter(&[
+            ("state", &self.state),
+            ("failure", &self.failure),
+            ("contract", &self.contract),
+            ("destination", &any_of(&self.destinations)),
+            ("tenant", &any_of(&self.tenants)),
+            ("aggregate", &self.aggregate),
+            ("before", &self.before),
+        ]))
+    }
+}
+
+/// The members that are present, as `name value, name value`.
+pub(crate) fn describe_filter(members: &[(&str, &Option<String>)]) -> String {
+    let present = members
+        .iter()
+        .filter_map(|(name, value)| Some(format!("{name} {}", value.as_ref()?)));
+    present.collect::<Vec<_>>().join(", ")
 }
 
 /// The latest bulk actions.

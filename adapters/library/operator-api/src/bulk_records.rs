@@ -3,6 +3,8 @@
 use crate::bulk::BulkProgress;
 use crate::extended::extended;
 use crate::republish::Republish;
+use crate::timestamp;
+use domain_core::audit::AuditRow;
 use domain_core::trouble::Disposition;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -28,7 +30,7 @@ pub struct RecordFilter {
     pub before: Option<String>,
 }
 
-/// A bulk action's target, if it is not failed outbox events.
+/// A bulk action's request, and its target if that is not failed outbox events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct BulkTarget {
@@ -38,6 +40,34 @@ pub struct BulkTarget {
     /// Present if the action sends delivered events again. `REMEDIATE_AND_REQUEUE` then means republish.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub republish: Option<Republish>,
+    /// Who requested it, and why. Absent if Countersign created it, as a CDC backfill does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested: Option<Requested>,
+}
+
+/// The audited request that created a bulk action.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct Requested {
+    /// The operator.
+    pub by: String,
+    /// When the preview was made.
+    pub at: String,
+    /// The operator's reason.
+    pub reason: String,
+    /// The incident or change ticket.
+    pub reference: String,
+}
+
+impl From<&AuditRow> for Requested {
+    fn from(row: &AuditRow) -> Self {
+        Self {
+            by: row.entry.operator.clone(),
+            at: timestamp::format(row.acted_at),
+            reason: row.entry.reason.clone().unwrap_or_default(),
+            reference: row.entry.reference.clone().unwrap_or_default(),
+        }
+    }
 }
 
 extended! {
@@ -58,6 +88,7 @@ impl From<Option<RecordFilter>> for BulkTarget {
         Self {
             records,
             republish: None,
+            requested: None,
         }
     }
 }
@@ -70,6 +101,15 @@ impl BulkDetails {
             None => {
                 Disposition::from_name(&self.disposition).is_some_and(Disposition::is_destructive)
             }
+        }
+    }
+
+    /// The filter in words. Empty if there is none.
+    pub fn filter(&self) -> String {
+        match (&self.extra.records, &self.extra.republish) {
+            (Some(records), _) => records.to_string(),
+            (_, Some(republish)) => republish.events.to_string(),
+            _ => self.events.to_string(),
         }
     }
 

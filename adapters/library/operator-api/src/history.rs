@@ -140,6 +140,9 @@ pub struct HistoryLine {
     pub appended_at: String,
     /// The event's state in the outbox, such as `DELIVERY_RECORDED`.
     pub state: String,
+    /// Whether the event is `READY`, but pending behind a failed event, a pause or a republish of its aggregate.
+    #[serde(default)]
+    pub parked: bool,
     /// The failure class and message, if the event failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
@@ -310,6 +313,7 @@ impl HistoryLine {
             position: event.position,
             appended_at: timestamp::format(event.appended_at),
             state: event.state.to_string(),
+            parked: event.parked,
             failure: failure.map(|failure| failure.to_string()),
             contract: event.contract,
             destination: event.destination,

@@ -1,5 +1,6 @@
 //! Republishing: a bulk action that sends delivered events again.
 
+use crate::bulk::describe_filter;
 use crate::timestamp;
 use crate::wire::{Reasons, requests};
 use application_core::ports::republish::RepublishStatus;
@@ -127,17 +128,13 @@ fn only<T: AsRef<str>>(values: Option<Vec<T>>) -> Option<String> {
 
 impl fmt::Display for RepublishFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let members = [
+        f.write_str(&describe_filter(&[
             ("report", &self.report),
             ("destination", &self.destination),
             ("tenant", &self.tenant),
             ("aggregate", &self.aggregate),
             ("since", &self.since),
             ("until", &self.until),
-        ];
-        let present = members
-            .iter()
-            .filter_map(|(name, value)| Some(format!("{name} {}", value.as_ref()?)));
-        f.write_str(&present.collect::<Vec<_>>().join(", "))
+        ]))
     }
 }

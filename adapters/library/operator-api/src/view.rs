@@ -264,7 +264,7 @@ impl From<Attempt> for HistoryEntry {
                 ..
             } => format!("sent; not acknowledged: {failure}"),
             AttemptEnd::NotAcknowledged { failure: None, .. } => {
-                "sent; not acknowledged".to_owned()
+                "not sent; deferred to a later batch".to_owned()
             }
         };
         Self {

@@ -383,6 +383,9 @@ BEGIN
     IF EXISTS (SELECT FROM command_session WHERE session <> 'operators') OR EXISTS (SELECT FROM interaction_operation) THEN
         notes := notes || 'Command sessions and NATS operations keep their own inputs and results. They name no aggregate or tenant, so they were not changed.'::text;
     END IF;
+    IF EXISTS (SELECT FROM outbox_bulk WHERE filter::json ->> 'aggregate' = job.aggregate_id) THEN
+        notes := notes || 'A bulk action selected this aggregate by its id. That action and its audit rows keep the id, but no payload.'::text;
+    END IF;
     UPDATE outbox_erasure
        SET state = 'DONE', aggregate_id = NULL, finished_at = clock_timestamp(), remaining = notes,
            erased = add_counts(erased, jsonb_build_object('sourceRows', source_rows))

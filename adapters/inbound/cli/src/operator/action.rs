@@ -1,13 +1,11 @@
 //! The parts that all operator actions share: audit arguments, idempotency keys and exit codes.
 
+use super::suggestion::{AUDIT_FLAGS, SERVER};
 use crate::{Exit, complain};
 use clap::Args;
 use domain_core::hashing::Sha256Digest;
 use library_operator_api::CallError;
 use library_operator_api::wire::Reasons;
-
-/// The required audit flags, as they appear in suggested commands.
-pub(super) const AUDIT_FLAGS: &str = "--reference INCIDENT --reason TEXT";
 
 #[derive(Debug, Clone, Args)]
 pub struct Justification {
@@ -76,7 +74,7 @@ pub(super) fn suggest_approval<T>(result: &Result<T, CallError>, command: &str, 
         && problem.code == "NO_APPROVAL"
     {
         complain(format_args!(
-            "the approver and the operator who starts it must be different people. To approve: countersign {command} approve {id} {AUDIT_FLAGS}"
+            "to approve it, another operator runs: countersign {command} approve {id} {AUDIT_FLAGS}"
         ));
     }
 }
@@ -85,7 +83,7 @@ pub(super) fn suggest_approval<T>(result: &Result<T, CallError>, command: &str, 
 pub(super) fn after_acceptance(status: anyhow::Result<Exit>, command: &str, id: &str) -> Exit {
     status.unwrap_or_else(|error| {
         complain(format_args!(
-            "the action was accepted, but its progress is unknown: {error:#}; check it with `countersign {command} {id}`"
+            "the action was accepted, but its progress is unknown: {error:#}; check it with `countersign {command} {id}{SERVER}`"
         ));
         Exit::OutcomeUnknown
     })

@@ -3,9 +3,10 @@
 //! Invariant: a bulk action starts only after its preview exists, and the command that starts it waits for it.
 
 use super::action::{
-    AUDIT_FLAGS, Justification, after_acceptance, derive_key, suggest_approval, with_retry_hint,
+    Justification, after_acceptance, derive_key, suggest_approval, with_retry_hint,
 };
 use super::session::{Session, segment};
+use super::suggestion::AUDIT_FLAGS;
 use super::{render, republish};
 use crate::{Exit, complain};
 use application_core::maintenance::{BULK_STEP_EVENTS, BULK_STEP_PAUSE};
@@ -118,6 +119,7 @@ pub(super) async fn create_and_apply(
             return Ok(if dry_run { Exit::Done } else { Exit::Rejected });
         }
         if !no_input && !confirm(&render::bulk_summary(&bulk))? {
+            session.print(&bulk, render::bulk)?;
             complain(format_args!(
                 "not confirmed; nothing was changed. Pass --no-input to skip the prompt, or run: {apply}"
             ));

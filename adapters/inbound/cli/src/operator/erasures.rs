@@ -1,7 +1,8 @@
 //! `countersign events erase` and `countersign erasures`: erases an aggregate or a tenant, with two operators.
 
-use super::action::{AUDIT_FLAGS, Justification, after_acceptance, with_retry_hint};
+use super::action::{Justification, after_acceptance, with_retry_hint};
 use super::session::{Session, segment};
+use super::suggestion::{AUDIT_FLAGS, SERVER};
 use crate::{Exit, complain};
 use clap::{ArgGroup, Args, Subcommand};
 use domain_core::erasure::ErasureStep;
@@ -232,7 +233,7 @@ fn details(erasure: &Erasure) -> String {
         "APPROVED" => Some(format!(
             "To delete, an operator other than the approver runs: countersign erasures apply {id} {AUDIT_FLAGS}"
         )),
-        "DONE" if erasure.offsets > 0 => Some(format!("To list the records in Kafka: countersign erasures offsets {id}")),
+        "DONE" if erasure.offsets > 0 => Some(format!("To list the records in Kafka: countersign erasures offsets {id}{SERVER}")),
         _ => None,
     });
     lines.join("\n")

@@ -2,10 +2,12 @@
 
 use super::action::{Justification, apply_to_each, with_retry_hint};
 use super::session::{Session, segment};
+use super::suggestion::SERVER;
 use super::{bulk, render};
 use crate::{Exit, complain, say};
 use clap::Args;
 use domain_core::trouble::Disposition;
+use library_operator_api::CallError;
 use library_operator_api::event_actions::EventActions;
 use library_operator_api::view::{EventDetails, EventFilter};
 use library_operator_api::wire::{BulkRequest, EventActionRequest, LegalHoldRequest};
@@ -101,7 +103,14 @@ pub(super) async fn show(session: &Session, id: &str) -> anyhow::Result<Exit> {
     if session.json {
         return session.show(&path(id), Value::to_string).await;
     }
-    let event = session.get(&path(id)).await?;
+    let mut event = session.get(&path(id)).await;
+    if let Err(CallError::Refused(problem)) = &mut event
+        && matches!(problem.status, 400 | 404)
+    {
+        problem.detail +=
+            " For an aggregate's events, use `countersign events history --aggregate ID`.";
+    }
+    let event = event?;
     let no_requeue = requeue_obstacle(session, id).await;
     say(render::event_details(no_requeue.as_deref(), &event))?;
     Ok(Exit::Done)
@@ -202,7 +211,7 @@ impl ById {
             }
         };
         session.print(&outcome, |_| {
-            format!("{id}: {done}; see `countersign events show {id}`")
+            format!("{id}: {done}; see `countersign events show {id}{SERVER}`")
         })
     }
 }

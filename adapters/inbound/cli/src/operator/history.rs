@@ -2,6 +2,7 @@
 
 use super::render;
 use super::session::{Session, query_string};
+use super::suggestion::SERVER;
 use crate::output::is_closed;
 use crate::{Exit, complain};
 use clap::Args;
@@ -82,7 +83,7 @@ impl History {
             for erasure in &page.erasures {
                 erased = true;
                 complain(format_args!(
-                    "erased events are not listed: {} erased at {}; see `countersign erasures show {}`",
+                    "erased events are not listed: {} erased at {}; see `countersign erasures show {}{SERVER}`",
                     erasure.events, erasure.erased_at, erasure.erasure_id
                 ));
             }

@@ -18,6 +18,7 @@ mod replay;
 mod republish;
 mod session;
 mod subscriptions;
+mod suggestion;
 mod verify;
 
 pub use session::Session;
@@ -87,6 +88,12 @@ impl<S: SecretRef> OperatorCommand<S> {
         self,
         connect: impl FnOnce(Endpoint<S>) -> anyhow::Result<Session>,
     ) -> anyhow::Result<Exit> {
+        let connect = |endpoint: Endpoint<S>| {
+            if let Some(server) = &endpoint.server {
+                suggestion::remember_server(server);
+            }
+            connect(endpoint)
+        };
         let result = match self {
             Self::Events(group) => group.command.run(&connect(group.endpoint)?).await,
             Self::Aggregates(group) => group.command.run(&connect(group.endpoint)?).await,

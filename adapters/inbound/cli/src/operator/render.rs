@@ -2,7 +2,7 @@
 //!
 //! "Paused" always means by an operator; "blocked" and "parked" always mean behind a failed event.
 
-use super::action::AUDIT_FLAGS;
+use super::suggestion::{AUDIT_FLAGS, SERVER};
 use domain_core::bulk::BulkState;
 use domain_core::consumption::Consumption;
 use domain_core::failure::FailureClass;
@@ -11,7 +11,7 @@ use domain_core::trouble::{Disposition, State};
 use library_operator_api::approvals::Approval;
 use library_operator_api::attempts::{FailedAttempt, RetryLine};
 use library_operator_api::audit::AuditLine;
-use library_operator_api::bulk_records::BulkDetails;
+use library_operator_api::bulk_records::{BulkDetails, Requested};
 use library_operator_api::causes::Cause;
 use library_operator_api::history::{EventTimeline, HistoryLine, TimelineEntry};
 use library_operator_api::inbox::{HeldLine, HeldRecords};
@@ -50,6 +50,9 @@ pub(super) fn history_line(event: &HistoryLine) -> String {
     if event.tenant != SYSTEM_SCOPE {
         let _ = write!(text, "  tenant {}", event.tenant);
     }
+    if event.parked {
+        text += "  parked";
+    }
     for delivery in &event.subscriptions {
         let _ = write!(text, "  {}={}", delivery.name(), delivery.state);
     }
@@ -80,13 +83,13 @@ pub(super) fn aggregate(first: &EventLine) -> String {
     match State::from_name(&first.state) {
         Some(State::Ready) => format!(
             "{aggregate}  paused by an operator  {} pending  oldest since {since}\n  \
-             reason:  countersign audit list --subject {key}\n  \
+             reason:  countersign audit list --subject {key}{SERVER}\n  \
              unpause: countersign aggregates release {key} {AUDIT_FLAGS}",
             capped(first.blocks + 1, COUNT_LIMIT)
         ),
         _ => format!(
             "{aggregate}  blocked behind a failed event ({})  {}  since {since}{}\n  \
-             details: countersign events show {id}",
+             details: countersign events show {id}{SERVER}",
             first.state,
             parked(first.blocks),
             prefixed("  ", first.failure.as_ref())
@@ -154,7 +157,7 @@ pub(super) fn event_details(no_requeue: Option<&str>, event: &EventTimeline) -> 
         {
             let _ = write!(
                 text,
-                "\n\nSubscription {} holds this event. For the next steps:\n  countersign inbox show {record}",
+                "\n\nSubscription {} holds this event. For the next steps:\n  countersign inbox show {record}{SERVER}",
                 delivery.name()
             );
         }
@@ -200,7 +203,7 @@ fn next_steps(event: &EventDetails, no_requeue: Option<&str>) -> Option<String> 
         _ => event.waits_for.as_ref().map(|failed| {
             format!(
                 "This event is parked behind a failed event of its aggregate. Resolve that event first:\n  \
-                 countersign events show {failed}"
+                 countersign events show {failed}{SERVER}"
             )
         }),
     }
@@ -237,7 +240,7 @@ pub(super) fn outbox_status(status: &OutboxStatus) -> String {
     ));
     if let Some(records @ 1..) = status.records_held {
         lines.push(format!(
-            "records held by consumers: {}; see `countersign inbox list`",
+            "records held by consumers: {}; see `countersign inbox list{SERVER}`",
             capped(records, HeldRecords::MOST.into())
         ));
     }
@@ -305,6 +308,23 @@ pub(super) fn bulk_summary(bulk: &BulkDetails) -> String {
 pub(super) fn bulk(bulk: &BulkDetails) -> String {
     let (id, state, (_, done)) = (&bulk.bulk_id, &bulk.state, bulk_verb(bulk));
     let mut lines = vec![format!("{id}  {state}  {}", bulk_summary(bulk))];
+    // The summaries of the other kinds include their filters.
+    if bulk.extra.records.is_none() && bulk.extra.republish.is_none() {
+        lines.push(match bulk.filter() {
+            filter if filter.is_empty() => "filter: none".to_owned(),
+            filter => format!("filter: {filter}"),
+        });
+    }
+    lines.extend(bulk.extra.requested.as_ref().map(|request| {
+        let Requested {
+            by,
+            at,
+            reason,
+            reference,
+            ..
+        } = request;
+        format!("requested by {by} at {at}: {reason} ({reference})")
+    }));
     lines.extend(approval(bulk.approver.as_deref(), state));
     lines.push(format!(
         "{} {done}, {} changed since the preview, {} rejected",
@@ -312,16 +332,25 @@ pub(super) fn bulk(bulk: &BulkDetails) -> String {
     ));
     let republish = bulk.extra.republish.as_ref();
     lines.extend(republish.and_then(|republish| republish.blocked_by.clone()));
+    if republish.is_some() && state == BulkState::Previewed.as_str() {
+        lines.push(format!(
+            "retention keeps these and all later events for a day, unless you run: countersign bulk cancel {id} {AUDIT_FLAGS}"
+        ));
+    }
     let refusals = bulk.refusals.iter();
     lines.extend(refusals.map(|refused| format!("{}: {}", refused.event_id, refused.why)));
-    lines.push(format!("history: countersign audit list --subject {id}"));
+    lines.push(format!(
+        "history: countersign audit list --subject {id}{SERVER}"
+    ));
     if state == BulkState::Paused.as_str() {
         let check = match bulk.extra.records {
             Some(_) => "inbox list",
             None if republish.is_some() => "outbox status",
             None => "events causes",
         };
-        lines.push(format!("check the results so far: countersign {check}"));
+        lines.push(format!(
+            "check the results so far: countersign {check}{SERVER}"
+        ));
         lines.push(format!(
             "then continue: countersign bulk resume {id} {AUDIT_FLAGS}"
         ));
@@ -441,6 +470,8 @@ pub(super) fn audit_row(row: &AuditLine, approval: Option<&Approval>) -> String 
     );
     if let (Some(reason), Some(reference)) = (&row.reason, &row.reference) {
         let _ = write!(text, "  {reason} ({reference})");
+    } else if row.details != "{}" {
+        let _ = write!(text, "  {}", row.details);
     }
     text + &prefixed("  ", approval)
 }
@@ -453,7 +484,7 @@ fn capped(count: u64, limit: u64) -> String {
     }
 }
 
-fn plural(count: u64, noun: &str) -> String {
+pub(super) fn plural(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 

@@ -3,6 +3,7 @@
 use super::action::{Justification, after_acceptance, suggest_approval, with_retry_hint};
 use super::render;
 use super::session::{Session, segment};
+use super::suggestion::SERVER;
 use crate::{Exit, say};
 use clap::{Args, Subcommand};
 use domain_core::bulk::BulkStep;
@@ -110,7 +111,7 @@ impl Count {
         let id = self.why.key();
         let message = format!(
             "{id}: replay created; consumer {} must be running to count the matching events in {}. \
-             See `countersign replay show {id}`",
+             See `countersign replay show {id}{SERVER}`",
             self.consumer, self.topic
         );
         let request = ReplayCount {

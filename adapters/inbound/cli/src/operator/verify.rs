@@ -1,7 +1,8 @@
 //! `countersign outbox verify`: compares a topic with the events recorded as delivered to it.
 
-use super::action::AUDIT_FLAGS;
+use super::render::plural;
 use super::session::{Session, segment};
+use super::suggestion::{AUDIT_FLAGS, SERVER};
 use crate::{Exit, complain, say};
 use anyhow::bail;
 use clap::Args;
@@ -31,10 +32,10 @@ pub struct Verify {
     #[arg(long, value_name = "COUNT", default_value_t = 20)]
     limit: usize,
     /// Incident or change ticket, recorded in the audit log
-    #[arg(long, value_name = "ID", default_value = "none")]
+    #[arg(long, value_name = "ID", default_value = "routine")]
     reference: String,
     /// Reason for the verification, recorded in the audit log
-    #[arg(long, value_name = "TEXT", default_value = "routine verification")]
+    #[arg(long, value_name = "TEXT", default_value = "topic verification")]
     reason: String,
 }
 
@@ -52,7 +53,7 @@ impl Verify {
             };
             session.post("verifications", &id, &request).await?;
             complain(format_args!(
-                "verification started; if interrupted, continue with `countersign outbox verify --report {id}`"
+                "verification started; if interrupted, continue with `countersign outbox verify --report {id}{SERVER}`"
             ));
         }
         let path = format!("verifications/{}", segment(&id));
@@ -72,12 +73,14 @@ impl Verify {
             .list(&path, "events", &query, self.limit, item)
             .await?;
         if !session.json {
-            let first = match report.topic_exists {
-                true => "To",
-                false => "Create the topic again. Then, to",
+            let destination = format!("--destination {} {AUDIT_FLAGS}", report.destination);
+            let create = match report.topic_exists {
+                true => "",
+                false => "\n  (create the topic again)",
             };
             say(format_args!(
-                "{first} restore these events: countersign events republish --report {id} {AUDIT_FLAGS}"
+                "To restore these events ahead of new ones:\n  countersign outbox pause {destination}{create}\n  \
+                 countersign events republish --report {id} {AUDIT_FLAGS}\n  countersign outbox unpause {destination}"
             ))?;
         }
         Ok(Exit::NotReady)
@@ -121,13 +124,16 @@ async fn wait(session: &Session, path: &str) -> anyhow::Result<Verification> {
 
 fn summary(report: &Verification) -> String {
     let mut text = format!(
-        "report {}: {} events recorded as delivered to {}; ",
-        report.report_id, report.events, report.destination
+        "report {}: {} recorded as delivered to {}; ",
+        report.report_id,
+        plural(report.events, "event"),
+        report.destination
     );
     text += &match report.topic_exists {
         true => format!(
-            "{} records read from topic {}",
-            report.records, report.topic
+            "{} read from topic {}",
+            plural(report.records, "record"),
+            report.topic
         ),
         false => format!("topic {} does not exist", report.topic),
     };

@@ -1,7 +1,7 @@
 //! Actions on events and on the outbox. Repeating a request returns the same response and changes nothing.
 
 use super::Api;
-use super::problem::ApiError;
+use super::problem::{ApiError, Code};
 use super::request::{Body, Key, PathId, Reasoned as _, Who, field, optional, variant};
 use super::wire::{
     EpochRequest, EventActionRequest, FreezeRequest, LegalHoldRequest, PauseRequest, RebindRequest,
@@ -161,4 +161,20 @@ pub(super) fn respond(ActionOutcome { outcome, again }: ActionOutcome) -> Respon
     // A repeated request gets the same body, so only this header identifies it.
     let replayed = again.then_some([("idempotency-replayed", "true")]);
     (headers, replayed, outcome).into_response()
+}
+
+/// Performs a step of a bulk action or replay, for which `NO_APPROVAL` always means a second operator's.
+pub(super) async fn perform_step(
+    api: &Api,
+    who: &Principal,
+    request: ActionRequest,
+) -> Result<Response, ApiError> {
+    perform(api, who, request).await.map_err(|error| {
+        if error.problem.code != Code::NO_APPROVAL.as_str() {
+            return error;
+        }
+        let detail = "This needs two people: one operator approves it, and a different one starts it. \
+                      An approval reference does not count.";
+        ApiError::detailed(Code::NO_APPROVAL, detail.to_owned())
+    })
 }

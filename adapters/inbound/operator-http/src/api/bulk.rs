@@ -77,7 +77,7 @@ pub(super) async fn step(
     Body(request): Body<StepRequest>,
 ) -> Result<Response, ApiError> {
     let step = variant("step", BulkStep::ALL, &request.step)?;
-    actions::perform(
+    actions::perform_step(
         &api,
         &who,
         request.into_action(key, OperatorAction::Bulk { bulk, step })?,

@@ -24,9 +24,14 @@ pub(super) async fn details(
 ) -> Result<Vec<BulkDetails>, ApiError> {
     let filters = api.hold_filters(who, &bulks).await?;
     let mut republishes = api.republish_statuses(who, &bulks).await?;
+    let requests = api.bulk_requests(who, &bulks).await?;
     let details = bulks.into_iter().map(|bulk| {
         let mut extra = BulkTarget::from(filters.get(bulk.id.as_str()).map(stored_filter));
         extra.republish = republishes.remove(bulk.id.as_str()).map(Into::into);
+        let request = requests
+            .iter()
+            .find(|row| row.entry.subject == bulk.id.as_str());
+        extra.requested = request.map(Into::into);
         let base = bulk.into();
         BulkDetails { base, extra }
     });

@@ -122,5 +122,5 @@ pub(super) async fn step(
         replay,
         step: variant("step", BulkStep::ALL, &request.step)?,
     };
-    perform(&api, &who, request.into_action(key, action)?).await
+    super::actions::perform_step(&api, &who, request.into_action(key, action)?).await
 }

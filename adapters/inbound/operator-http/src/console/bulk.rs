@@ -3,7 +3,7 @@
 use super::action::{FILTER, about_all_records, about_bulk, about_selection};
 use super::context::{Context, Form, Params, segment};
 use super::form::{buttons, handle};
-use super::page::{ErrorPage, badge, command, count, page, prose, quantity};
+use super::page::{ErrorPage, badge, command, count, page, prose, quantity, timestamp};
 use super::table::{event_link, table};
 use crate::api::bulk_records::{BulkDetails, BulkList};
 use axum::extract::Path;
@@ -47,40 +47,13 @@ pub(super) async fn select_records(
 /// The latest bulk actions, including those awaiting approval.
 pub(super) async fn list(context: Context) -> Result<Response, ErrorPage> {
     let BulkList { selections } = context.get("/bulk").await?;
-    let head = html! { th { "Action" } th { "State" } th { "Filter" } th.number { "Applied" } th { "Approval" } };
+    let head = html! { th { "Action" } th { "State" } th { "Filter" } th.number { "Applied" } th { "Requested" } th { "Approval" } };
     let body = html! {
         @if selections.is_empty() { p.empty { "No bulk actions yet. Start one from the Events or Consumers page." } }
         @else { (table("Bulk actions", &head, &html! { @for one in &selections { (row(one)) } })) }
         (command("countersign bulk list"))
     };
     Ok(page(&context, "Bulk actions", &body))
-}
-
-/// The filter in words. Empty if there is none.
-fn chosen(bulk: &BulkDetails) -> String {
-    if let Some(filter) = &bulk.extra.records {
-        return filter.to_string();
-    }
-    if let Some(republish) = &bulk.extra.republish {
-        return republish.events.to_string();
-    }
-    let events = &bulk.events;
-    let chosen = [
-        &events.state,
-        &events.failure,
-        &events.contract,
-        &events.before,
-        &events.aggregate,
-    ];
-    let chosen = chosen
-        .into_iter()
-        .flatten()
-        .chain(events.destinations.iter().flatten());
-    let chosen: Vec<_> = chosen
-        .chain(events.tenants.iter().flatten())
-        .map(String::as_str)
-        .collect();
-    chosen.join(", ")
 }
 
 /// The action's name. The API reports a republish as a requeue.
@@ -92,13 +65,14 @@ fn verb(bulk: &BulkDetails) -> &str {
 }
 
 fn row(bulk: &BulkDetails) -> Markup {
-    let chosen = chosen(bulk);
+    let chosen = bulk.filter();
     html! {
         tr {
             td.name { a href={ "/console/bulk/" (segment(&bulk.bulk_id)) } { (verb(bulk)) " " (quantity(&count(bulk.matched), bulk.noun())) } }
             td { (badge(&bulk.state)) }
             td.line title=(chosen) { (chosen) }
             td.number data-label="applied" { (count(bulk.applied)) }
+            td.detail { @if let Some(request) = &bulk.extra.requested { "by " (request.by) " for " (request.reference) } }
             td { @if let Some(approver) = &bulk.approver { "approved by " (approver) } }
         }
     }
@@ -148,13 +122,17 @@ pub(super) async fn step(
 fn summary(bulk: &BulkDetails) -> Markup {
     let republish = bulk.extra.republish.as_ref();
     let done = bulk.applied + bulk.conflicted + bulk.failed;
-    let chosen = chosen(bulk);
+    let chosen = bulk.filter();
     html! {
         p.subject { (badge(verb(bulk))) " " (badge(&bulk.state))
             @if let Some(approver) = &bulk.approver { " approved by " strong { (approver) } } }
         @if let Some(why) = republish.and_then(|republish| republish.blocked_by.as_ref()) { p.notice { "Blocked: " (prose(why)) } }
         progress max=(bulk.matched.max(1)) value=(done) aria-label="Progress" {}
         dl.facts {
+            @if let Some(request) = &bulk.extra.requested {
+                dt { "Requested" } dd { "by " (request.by) " on " (timestamp(&request.at)) }
+                dt { "Reason" } dd { (request.reason) " (" (request.reference) ")" }
+            }
             dt { "Selected" } dd { (quantity(&count(bulk.matched), bulk.noun())) " of " (quantity(&count(bulk.scopes), "aggregates")) ": "
                 @if chosen.is_empty() { "all that needed an operator" } @else { (chosen) } }
             @if let Some(republish) = republish {

@@ -118,7 +118,7 @@ fn rows(events: &[HistoryLine]) -> Markup {
         td.number.wide { (event.sequence) }
         td.event { (event_link(&event.event_id)) }
         td.detail title={ "to " (event.destination) } { (event.contract) }
-        td { (badge(&event.state)) }
+        td { (badge(&event.state)) @if event.parked { " parked" } }
         @match event.failure.as_ref().filter(|_| event.state != State::DeliveryRecorded.as_str()) {
             Some(failure) => td.line title=(failure) { (failure) },
             None => td.line.wrap { @for one in &event.subscriptions { span.outcome { (consumer(one)) " " (outcome(one)) } " " } },

@@ -240,6 +240,7 @@ fn event(row: Columns<'_>) -> Decoded<FoundEvent> {
         position: row.get("position")?,
         appended_at: row.instant("created_at")?,
         state: row.variant("state", State::from_name)?,
+        parked: row.get("parked")?,
         failure: rows::failure(row)?,
         contract: row.get("contract_id")?,
         destination: text(|head| head.destination.to_owned()),

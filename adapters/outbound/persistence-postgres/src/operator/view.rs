@@ -21,6 +21,15 @@ use domain_core::identity::{CommandId, EventId, LogicalDestinationId, TenantScop
 use domain_core::instant::DatabaseInstant;
 use sqlx::Row as _;
 
+const OFFSET: &str = concat!(
+    include_str!("../sql/around.sql"),
+    include_str!("../sql/offset.sql")
+);
+const ATTEMPTS: &str = concat!(
+    include_str!("../sql/around.sql"),
+    include_str!("../sql/attempts.sql")
+);
+
 #[async_trait::async_trait]
 impl OperatorView for PostgresStore {
     async fn story(&self, id: &EventId) -> Result<Option<EventDetails>, StoreError> {
@@ -28,7 +37,7 @@ impl OperatorView for PostgresStore {
             let Some(mut event) = event(&mut tx, id).await? else {
                 return tx.commit().await.map(|()| None);
             };
-            let offset = sqlx::query(include_str!("../sql/offset.sql"))
+            let offset = sqlx::query(OFFSET)
                 .bind(event.lane)
                 .bind(event.details.position);
             let offset = tx.fetch_and_commit(offset).await?;
@@ -213,7 +222,7 @@ async fn history(mut tx: Tx, id: &EventId) -> Result<EventHistory> {
         return tx.commit().await.map(|()| EventHistory::default());
     };
     let (position, lane): (i64, Option<i32>) = (place.try_get(0)?, place.try_get(1)?);
-    let attempts = sqlx::query(include_str!("../sql/attempts.sql"))
+    let attempts = sqlx::query(ATTEMPTS)
         .bind(lane)
         .bind(position)
         .bind(i64::from(EventHistory::MOST));
@@ -223,11 +232,14 @@ async fn history(mut tx: Tx, id: &EventId) -> Result<EventHistory> {
     let paused_by = sqlx::query(include_str!("../sql/fence_of_event.sql")).bind(position);
     let paused_by = tx.fetch(paused_by).await?;
     let filter = AuditFilter::for_event(id);
-    let decisions = audit::read(&mut tx, &filter, None, EventHistory::MOST).await?;
-    tx.commit().await?;
+    let mut decisions = audit::read(&mut tx, &filter, None, EventHistory::MOST).await?;
+    let republish = sqlx::query(include_str!("../sql/republish_of_event.sql")).bind(position);
+    let republish = tx.fetch_and_commit(republish).await?;
+    decisions.extend(republish.first(|row| rows::audit(row, "acted_micros"))?);
+    decisions.sort_by_key(|row| row.number);
     Ok(EventHistory {
         attempts: rows::attempts(attempts.iter())?,
-        decisions: decisions.into_iter().rev().collect(),
+        decisions,
         waits_for: waits_for.first(|row| row.id("event_id"))?,
         kept_back: paused_by.first(rows::fence)?,
     })

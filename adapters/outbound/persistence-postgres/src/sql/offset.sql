@@ -1,7 +1,4 @@
--- The broker's offset of an event, from the window that was acknowledged with it. Windows outlive events, so only the
--- first thousands around it are looked at.
+-- Continues around.sql. The offset of the event's latest acknowledgement.
 SELECT (countersign.numbers(offsets))[array_position(countersign.numbers(positions), $2)] AS at_offset
-  FROM (SELECT * FROM countersign.outbox_window
-         WHERE lane = $1 AND last_position >= $2 ORDER BY last_position LIMIT 10000) AS around
- WHERE first_position <= $2 AND phase <> 'OPENED' AND $2 = ANY (countersign.numbers(positions))
- ORDER BY last_position LIMIT 1
+  FROM around WHERE phase <> 'OPENED' AND $2 = ANY (countersign.numbers(positions))
+ ORDER BY written_at DESC LIMIT 1

@@ -1,0 +1,40 @@
+//! An operator other than the local user, for actions that need two people.
+
+use crate::scene::Scene;
+use application_core::operate::{Justification, Operators, Principal};
+use application_core::ports::erasure::ErasureStepCommand;
+use domain_core::erasure::ErasureStep;
+use outbound_persistence_postgres::PostgresStore;
+use std::sync::Arc;
+
+pub(crate) fn operators(scene: &Scene) -> Operators {
+    let store = Arc::new(PostgresStore::new(scene.url.parse().unwrap(), 1));
+    Operators {
+        store: store.clone(),
+        view: store,
+    }
+}
+
+pub(crate) fn why() -> Justification {
+    Justification {
+        reason_code: "TEST".parse().unwrap(),
+        reason: "a test".parse().unwrap(),
+        reference: "INC-1".parse().unwrap(),
+        approval: None,
+    }
+}
+
+pub(crate) async fn approve_erasure(scene: &Scene, id: &str) {
+    let approve = ErasureStepCommand {
+        erasure: id.parse().unwrap(),
+        step: ErasureStep::Approve,
+    };
+    let (second, key) = (
+        Principal::owner("second".parse().unwrap()),
+        format!("{id}-approve").parse().unwrap(),
+    );
+    let outcome = operators(scene)
+        .step_erasure(&second, &key, why(), &approve)
+        .await;
+    outcome.unwrap().unwrap();
+}

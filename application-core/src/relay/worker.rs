@@ -113,7 +113,8 @@ impl<'r> Worker<'r> {
         progressed: bool,
     ) -> Option<MonotonicInstant> {
         let worked = progressed || !self.in_flight.is_empty();
-        let due = self.cadence.as_mut()?.next(started, worked);
+        let took = started.until(self.now());
+        let due = self.cadence.as_mut()?.next(started, took, worked);
         let backlog = self.lanes.values().any(ActiveLane::has_backlog);
         (!backlog && !self.stopping && !self.store_unavailable).then_some(due)
     }

@@ -18,7 +18,7 @@ use std::time::Duration;
 const BYTES: usize = 16 << 20;
 
 /// The most bytes that one lane fetches. Larger batches use more memory and drain no faster.
-const LANE_BYTES: usize = 384 << 10;
+const LANE_BYTES: usize = 256 << 10;
 
 /// Events of others that are passed on the way to the next; looking for it anew costs as much as a few of them.
 const PASSED: i64 = 8;

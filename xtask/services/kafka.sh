@@ -52,5 +52,7 @@ ready() {
             --if-not-exists --topic "$topic" --partitions 3 --config retention.ms=-1
 }
 announce TERM "127.0.0.1:$port" ready
-exec java -Xmx1g -Xms128m -XX:+UseSerialGC "-Dlog4j2.configurationFile=file:$services/log4j2.properties" \
+# Kafka's own heap size and collector. With a serial one, pauses of half a second show in the benchmarks' latencies.
+exec java -Xmx1g -Xms1g -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35 \
+    "-Dlog4j2.configurationFile=file:$services/log4j2.properties" \
     -cp "$jars/*" kafka.Kafka server.properties

@@ -60,7 +60,14 @@ impl<'w> Pipeline<'w> {
         }
     }
 
-    async fn stop(&self) {
+    /// Does nothing if the connector is running.
+    pub(crate) async fn resume(&self) {
+        self.worker
+            .ask("PUT", &format!("{}/resume", self.path), "")
+            .await;
+    }
+
+    pub(crate) async fn stop(&self) {
         let Self { worker, path, .. } = self;
         worker.ask("PUT", &format!("{path}/stop"), "").await;
         let stopped = async || worker.state(path).await == "STOPPED";
@@ -105,7 +112,7 @@ pub(crate) async fn measure(worker: &Worker, load: Load) -> Peer {
     insert(database, load.events, load.scopes).await;
     settle();
     let before = topic.records();
-    worker.ask("PUT", &format!("{path}/resume"), "").await;
+    pipeline.resume().await;
     until("a first record", Duration::from_millis(1), async || {
         topic.records() > before
     })

@@ -1,0 +1,257 @@
+//! One system under load, and the measurements of it. Each waits until all of its events have arrived, so a lost event
+//! fails the run.
+
+use super::traffic::{APPEND, INSERT, Ledger, Rate, Traffic, random};
+use super::usage::{GROUPS, Processes, Usage};
+use crate::debezium::Pipeline;
+use crate::place::{Database, Scene, pause, resident_mib, settle, until};
+use rustix::process::{Pid, Signal, kill_process};
+use std::collections::BTreeMap;
+use std::process::Child;
+use std::time::{Duration, Instant};
+
+/// A phase's figures by name. A name ends with its unit.
+pub(super) type Figures = BTreeMap<String, f64>;
+
+#[derive(Clone, Copy)]
+enum System<'s> {
+    Countersign { scene: &'s Scene, relays: usize },
+    Debezium(&'s Pipeline<'s>),
+}
+
+pub(super) struct Subject<'s> {
+    system: System<'s>,
+    database: &'s Database,
+    traffic: Traffic,
+    relays: Vec<Child>,
+    /// The Connect worker's process id.
+    connect: Option<u32>,
+    /// One second, or less in a quick run.
+    second: Duration,
+    /// The publisher's peak memory when it was last stopped.
+    pub(super) memory_mib: f64,
+}
+
+impl<'s> Subject<'s> {
+    /// Countersign with this many relay processes, none of them running yet.
+    pub(super) async fn countersign(
+        scene: &'s Scene,
+        relays: usize,
+        second: Duration,
+        connect: Option<u32>,
+    ) -> Self {
+        Self::new(System::Countersign { scene, relays }, second, connect).await
+    }
+
+    /// Debezium, with its connector running.
+    pub(super) async fn debezium(
+        pipeline: &'s Pipeline<'s>,
+        second: Duration,
+        connect: u32,
+    ) -> Self {
+        Self::new(System::Debezium(pipeline), second, Some(connect)).await
+    }
+
+    async fn new(system: System<'s>, second: Duration, connect: Option<u32>) -> Self {
+        let (database, topic, statement) = match system {
+            System::Countersign { scene, .. } => (&scene.database, &scene.topic, APPEND),
+            System::Debezium(pipeline) => (&pipeline.database, &pipeline.topic, INSERT),
+        };
+        Self {
+            system,
+            database,
+            traffic: Traffic::open(database, topic, statement).await,
+            relays: Vec::new(),
+            connect,
+            second,
+            memory_mib: 0.0,
+        }
+    }
+
+    /// Starts the publisher, and waits until it has caught up.
+    pub(super) async fn start(&mut self) {
+        self.spawn().await;
+        self.traffic.write_one().await;
+        self.traffic.settle().await;
+    }
+
+    async fn spawn(&mut self) {
+        match self.system {
+            System::Countersign { scene, relays } => {
+                let start = |_| scene.command(&["serve"]).spawn().expect("a relay");
+                self.relays = (0..relays).map(start).collect();
+            }
+            System::Debezium(pipeline) => pipeline.resume().await,
+        }
+    }
+
+    pub(super) async fn stop(&mut self) {
+        if let System::Debezium(pipeline) = self.system {
+            pipeline.stop().await;
+        }
+        let publisher = self.relays.first().map(Child::id).or(self.connect);
+        self.memory_mib = self.memory_mib.max(publisher.map_or(0.0, resident_mib));
+        for mut relay in self.relays.drain(..) {
+            kill_process(Pid::from_child(&relay), Signal::TERM).expect("a running relay");
+            assert!(relay.wait().expect("an exit status").success());
+        }
+    }
+
+    pub(super) fn close(self) {
+        self.traffic.close();
+    }
+
+    async fn usage(&self) -> Usage {
+        let processes = Processes {
+            relays: self.relays.iter().map(Child::id).collect(),
+            connect: self.connect,
+        };
+        Usage::read(&self.database.name, &processes).await
+    }
+
+    /// Offers `rate` for `lead_in` seconds, and measures it for `seconds` more.
+    pub(super) async fn phase(&mut self, rate: Rate, lead_in: u32, seconds: u32) -> Figures {
+        self.traffic.start(rate);
+        pause(self.second * lead_in).await;
+        let before = self.usage().await;
+        pause(self.second * seconds).await;
+        let after = self.usage().await;
+        self.traffic.stop().await;
+        let ledger = self.traffic.settle().await;
+
+        let (period, elapsed) = (before.at..after.at, (after.at - before.at).as_secs_f64());
+        let cores = |group| (after.groups[group] - before.groups[group]) / elapsed;
+        // The Connect worker also runs during Countersign's turn, with its connector stopped.
+        let unused = match self.relays.is_empty() {
+            true => 0.0,
+            false => cores("connect"),
+        };
+        let mut figures = vec![
+            ("cores", (after.machine - before.machine) / elapsed - unused),
+            (
+                "transactions_per_s",
+                (after.transactions - before.transactions) / elapsed,
+            ),
+        ];
+        let latencies = latencies(&ledger, |committed| period.contains(committed));
+        if !latencies.is_empty() {
+            let delivered = ledger.arrived.values().filter(|at| period.contains(*at));
+            let rank = |share: f64| latencies[((latencies.len() - 1) as f64 * share) as usize];
+            figures.extend([
+                ("delivered_per_s", delivered.count() as f64 / elapsed),
+                (
+                    "wal_bytes_per_event",
+                    (after.wal_bytes - before.wal_bytes) / latencies.len() as f64,
+                ),
+                ("p50_ms", rank(0.5)),
+                ("p99_ms", rank(0.99)),
+            ]);
+        }
+        let groups = GROUPS.map(|group| (format!("cores_{group}"), cores(group)));
+        let figures = figures
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value));
+        figures.chain(groups).collect()
+    }
+
+    /// The latency of the first event after the idle phase, and the worst of ten more after shorter silences.
+    pub(super) async fn first_events(&mut self) -> Figures {
+        let mut each = Vec::new();
+        for _ in 0..=10 {
+            self.traffic.write_one().await;
+            each.extend(latencies(&self.traffic.settle().await, |_| true));
+            pause(self.second.mul_f64(1.5 + random() / 4.0)).await;
+        }
+        let worst = each[1..].iter().copied().fold(0.0, f64::max);
+        Figures::from([
+            ("first_event_ms".to_owned(), each[0]),
+            ("worst_single_event_ms".to_owned(), worst),
+        ])
+    }
+
+    /// Saturated writers with and without a relay. Alternating turns cancel out changes in the machine's speed.
+    pub(super) async fn saturation(&mut self, turns: u32) -> Figures {
+        let (mut alone, mut delivered) = (0.0, 0.0);
+        for _ in 0..turns {
+            alone += self.commit_rate().await;
+            self.start().await;
+            delivered += self.phase(Rate::Saturated, 2, 5).await["delivered_per_s"];
+            self.stop().await;
+        }
+        Figures::from([
+            (
+                "no_relay_committed_per_s".to_owned(),
+                alone / f64::from(turns),
+            ),
+            ("saturated_vs_no_relay".to_owned(), delivered / alone),
+        ])
+    }
+
+    /// Commits per second of saturated writers. Their events stay pending.
+    async fn commit_rate(&mut self) -> f64 {
+        self.traffic.start(Rate::Saturated);
+        pause(self.second).await;
+        let (began, before) = (Instant::now(), self.traffic.started());
+        pause(self.second * 5).await;
+        let rate = (self.traffic.started() - before) as f64 / began.elapsed().as_secs_f64();
+        self.traffic.stop().await;
+        rate
+    }
+
+    /// Ages every delivered event past the retention period, and times its removal beside saturated writers.
+    pub(super) async fn retention(&mut self) -> Figures {
+        let mut connection = self.database.connect().await;
+        let stored = "SELECT count(*)::float8, max(position), pg_total_relation_size('countersign.outbox_event')::float8, \
+                             (SELECT pg_total_relation_size('countersign.outbox_window') / count(*) FROM countersign.outbox_window)::float8 \
+                        FROM countersign.outbox_event";
+        let stored = sqlx::query_as(stored).fetch_one(&mut connection).await;
+        let (events, last, bytes, batch_row_bytes): (f64, i64, f64, f64) =
+            stored.expect("the table sizes");
+        let age = "UPDATE countersign.outbox_event SET created_at = created_at - interval '90 days'; \
+                   UPDATE countersign.outbox_window SET written_at = written_at - interval '90 days'";
+        self.database.run(age.to_owned()).await;
+        self.database.run("VACUUM ANALYZE".to_owned()).await;
+        settle();
+        self.traffic.start(Rate::Saturated);
+        let (began, before) = (Instant::now(), self.traffic.started());
+        self.spawn().await;
+        until(
+            "retention has finished",
+            Duration::from_millis(100),
+            async || {
+                let gone =
+                    "SELECT NOT EXISTS (SELECT FROM countersign.outbox_event WHERE position = $1)";
+                let gone = sqlx::query_scalar(gone).bind(last);
+                gone.fetch_one(&mut connection).await.expect("a lookup")
+            },
+        )
+        .await;
+        let (elapsed, appended) = (
+            began.elapsed().as_secs_f64(),
+            self.traffic.started() - before,
+        );
+        self.traffic.stop().await;
+        self.traffic.settle().await;
+        self.stop().await;
+        Figures::from([
+            ("stored_bytes_per_event".to_owned(), bytes / events),
+            ("stored_bytes_per_batch".to_owned(), 2.0 * batch_row_bytes),
+            ("retention_removed_per_s".to_owned(), events / elapsed),
+            (
+                "retention_appended_per_s".to_owned(),
+                appended as f64 / elapsed,
+            ),
+        ])
+    }
+}
+
+/// Milliseconds from commit to arrival of the selected events, in ascending order.
+fn latencies(ledger: &Ledger, selected: impl Fn(&Instant) -> bool) -> Vec<f64> {
+    let committed = ledger.committed.iter().filter(|(_, at)| selected(at));
+    let mut latencies: Vec<_> = committed
+        .map(|(serial, at)| ledger.arrived[serial].saturating_duration_since(*at))
+        .map(|latency| latency.as_secs_f64() * 1_000.0)
+        .collect();
+    latencies.sort_by(f64::total_cmp);
+    latencies
+}

@@ -8,6 +8,9 @@ use serde_json::json;
 use std::fmt::Write as _;
 use std::path::Path;
 
+/// Its default is not shown as a value, because writing that value into a profile turns adaptive polling off.
+const POLL_INTERVAL: &str = "relay.poll-interval";
+
 impl Profile {
     /// Every value as TOML, with where it comes from. Keys without a value are comments.
     pub fn as_text(&self) -> String {
@@ -26,8 +29,7 @@ pub(crate) fn settings_as_text(file: &Path, settings: &[Setting]) -> String {
     for setting in settings {
         let name = current_name(&setting.name);
         let line = match &setting.value {
-            // Writing this default into a profile would turn adaptive polling off.
-            Some(_) if name == "relay.poll-interval" && setting.line.is_none() => {
+            Some(_) if name == POLL_INTERVAL && setting.line.is_none() => {
                 format!("# {name} is not set: polling is adaptive")
             }
             Some(value) => format!("{name} = {value}"),
@@ -79,6 +81,7 @@ fn row(name: &str, key: &Key, description: &str) -> String {
     let default = match key.default {
         Default::Required => "required".to_owned(),
         Default::Nothing => "none".to_owned(),
+        Default::Is(_) if current_name(key.name) == POLL_INTERVAL => "adaptive".to_owned(),
         Default::Is(value) => format!("`{value}`"),
         Default::By {
             production,

@@ -252,8 +252,27 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
     ] {
         assert!(list.contains(part), "{part}\n{list}");
     }
-    let mut approve = scene.command(&[&["bulk", "approve", "deploy"][..], &REASON].concat());
-    assert!(approve.envs(server).output().unwrap().status.success());
+    let review = list
+        .lines()
+        .find_map(|line| line.strip_prefix("  review: countersign "));
+    let review = review
+        .unwrap()
+        .split(" --server")
+        .next()
+        .unwrap()
+        .split(' ');
+    let review: Vec<_> = review.chain(["--limit", "1000"]).collect();
+    assert_eq!(scene.run(&review).lines().count(), 300);
+    let as_approver = |step| {
+        let mut command = scene.command(&[&["bulk", step, "deploy"][..], &REASON].concat());
+        command.envs(server.clone()).output().unwrap()
+    };
+    assert!(as_approver("approve").status.success());
+    let alone = String::from_utf8(as_approver("apply").stderr).unwrap();
+    assert!(
+        alone.contains("developer approved it, so a different operator must start it"),
+        "{alone}"
+    );
     assert_eq!(json(&scene, 0, "bulk apply deploy")["applied"], 300);
 
     assert_eq!(scene.records(100).await.len(), 100);

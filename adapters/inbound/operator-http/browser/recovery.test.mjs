@@ -160,6 +160,9 @@ test("an approver sees who requested a bulk action and why, and approves it", as
   await checkBothWidths(page, "bulk-actions");
   await page.goto("/console/bulk/bad-deploy");
   await page.getByText("second operator (INC-5)").waitFor();
+  await link("List the matching events").click();
+  await link(invalid).waitFor();
+  await page.goBack();
   await link("Approve").click();
   await submit(page, "Approve", "INC-6");
   await page.locator(".subject").getByText("approved by").waitFor();

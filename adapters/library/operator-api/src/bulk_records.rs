@@ -5,6 +5,7 @@ use crate::extended::extended;
 use crate::republish::Republish;
 use crate::timestamp;
 use domain_core::audit::AuditRow;
+use domain_core::bulk::BulkState;
 use domain_core::trouble::Disposition;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -111,6 +112,31 @@ impl BulkDetails {
             (_, Some(republish)) => republish.events.to_string(),
             _ => self.events.to_string(),
         }
+    }
+
+    /// For a preview of failed events, the parameters of the event list that shows them. The list can have more: those
+    /// outside the requester's roles, and unverified ones.
+    pub fn list_filter(&self) -> Option<Vec<(&'static str, &str)>> {
+        fn only(values: Option<&[String]>) -> Option<&String> {
+            values.filter(|all| all.len() == 1)?.first()
+        }
+        let (events, extra) = (&self.events, &self.extra);
+        let requested_at = extra.requested.as_ref().map(|request| &request.at);
+        let members = [
+            ("state", events.state.as_ref()),
+            ("failure", events.failure.as_ref()),
+            ("contract", events.contract.as_ref()),
+            ("destination", only(events.destinations.as_deref())),
+            ("tenant", only(events.tenants.as_deref())),
+            ("aggregate", events.aggregate.as_ref()),
+            ("before", events.before.as_ref().or(requested_at)),
+        ];
+        let present = members
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?.as_str())));
+        let is_preview = self.state == BulkState::Previewed.as_str();
+        (is_preview && extra.records.is_none() && extra.republish.is_none())
+            .then(|| present.collect())
     }
 
     /// The plural noun for the selected items.

@@ -20,6 +20,7 @@ pub mod payload;
 pub mod replay;
 pub mod republish;
 mod schema;
+pub mod shell;
 pub mod subscriptions;
 pub mod throughput;
 pub mod timestamp;

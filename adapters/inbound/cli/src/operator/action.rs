@@ -1,11 +1,13 @@
 //! The parts that all operator actions share: audit arguments, idempotency keys and exit codes.
 
+use super::session::Session;
 use super::suggestion::{AUDIT_FLAGS, SERVER};
 use crate::{Exit, complain};
 use clap::Args;
 use domain_core::hashing::Sha256Digest;
 use library_operator_api::CallError;
 use library_operator_api::wire::Reasons;
+use serde_json::Value;
 
 #[derive(Debug, Clone, Args)]
 pub struct Justification {
@@ -68,15 +70,23 @@ pub(super) fn with_retry_hint<T>(
     })
 }
 
-/// If the request lacked a second operator's approval, prints the command that gives it.
-pub(super) fn suggest_approval<T>(result: &Result<T, CallError>, command: &str, id: &str) {
-    if let Err(CallError::Refused(problem)) = result
-        && problem.code == "NO_APPROVAL"
-    {
-        complain(format_args!(
-            "to approve it, another operator runs: countersign {command} approve {id} {AUDIT_FLAGS}"
-        ));
+/// If a step of the bulk action or replay at `path` lacked a second operator, says what that person has to do.
+pub(super) async fn suggest_approval(
+    session: &Session,
+    result: &Result<Value, CallError>,
+    path: &str,
+    (command, id): (&str, &str),
+) {
+    if !matches!(result, Err(CallError::Refused(problem)) if problem.code == "NO_APPROVAL") {
+        return;
     }
+    let current = session.get::<Value>(path).await.unwrap_or_default();
+    complain(match current["approver"].as_str() {
+        Some(approver) => format!("{approver} approved it, so a different operator must start it"),
+        None => format!(
+            "to approve it, another operator runs: countersign {command} approve {id} {AUDIT_FLAGS}"
+        ),
+    });
 }
 
 /// Handles a failure to show the status after an accepted action, which must not be reported as a rejection.

@@ -121,7 +121,7 @@ pub(super) async fn create_and_apply(
         if !no_input && !confirm(&render::bulk_summary(&bulk))? {
             session.print(&bulk, render::bulk)?;
             complain(format_args!(
-                "not confirmed; nothing was changed. Pass --no-input to skip the prompt, or run: {apply}"
+                "not confirmed; nothing was changed. To start this preview, run: {apply}\nIn scripts, --no-input skips the prompt."
             ));
             return Ok(Exit::Rejected);
         }
@@ -160,7 +160,7 @@ async fn post_step(
         ..why.request()
     };
     let result = session.post(&(path(id) + "/steps"), key, &request).await;
-    suggest_approval(&result, "bulk", id);
+    suggest_approval(session, &result, &path(id), ("bulk", id)).await;
     result
 }
 

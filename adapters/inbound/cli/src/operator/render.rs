@@ -16,6 +16,7 @@ use library_operator_api::causes::Cause;
 use library_operator_api::history::{EventTimeline, HistoryLine, TimelineEntry};
 use library_operator_api::inbox::{HeldLine, HeldRecords};
 use library_operator_api::replay::ReplayLine;
+use library_operator_api::shell::quoted;
 use library_operator_api::subscriptions::SubscriptionLine;
 use library_operator_api::view::{EventDetails, EventLine, HistoryEntry, OutboxStatus};
 use std::fmt::Write as _;
@@ -99,13 +100,14 @@ pub(super) fn aggregate(first: &EventLine) -> String {
 
 pub(super) fn cause(cause: &Cause) -> String {
     format!(
-        "{}  {} failed  {} parked  {}  {}  since {}",
+        "{}  {} failed  {} parked  {}  {}  since {}  {}",
         cause.failure.as_deref().unwrap_or("HOLD"),
         capped(cause.events, COUNT_LIMIT),
         capped(cause.blocks, cause.blocks_counted_to()),
         cause.destination,
         cause.contract,
-        cause.first
+        cause.first,
+        cause.runbook
     )
 }
 
@@ -325,6 +327,15 @@ pub(super) fn bulk(bulk: &BulkDetails) -> String {
         } = request;
         format!("requested by {by} at {at}: {reason} ({reference})")
     }));
+    lines.extend(bulk.list_filter().map(|filter| {
+        let flags = filter
+            .iter()
+            .map(|(name, value)| format!(" --{name} {}", quoted(value)));
+        format!(
+            "review: countersign events list{}{SERVER}",
+            flags.collect::<String>()
+        )
+    }));
     lines.extend(approval(bulk.approver.as_deref(), state));
     lines.push(format!(
         "{} {done}, {} changed since the preview, {} rejected",
@@ -402,8 +413,11 @@ pub(super) fn held_record(held: &HeldLine) -> String {
         ""
     };
     format!(
-        "{}  blocks {} later records of its key  held since {}  {retrying}{}",
-        held.record, held.blocks, held.since, held.trouble
+        "{}  blocks {} of its key  held since {}  {retrying}{}",
+        held.record,
+        plural(held.blocks, "later record"),
+        held.since,
+        held.trouble
     )
 }
 

@@ -148,7 +148,7 @@ impl Step {
             ..why.request()
         };
         let result = session.post(&(path(&id) + "/steps"), &key, &request).await;
-        suggest_approval(&result, "replay", &id);
+        suggest_approval(session, &result, &path(&id), ("replay", &id)).await;
         let outcome = with_retry_hint(result, None, &key)?;
         if session.json {
             say(outcome)?;

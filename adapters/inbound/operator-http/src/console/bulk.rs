@@ -142,6 +142,10 @@ fn summary(bulk: &BulkDetails) -> Markup {
                     @if republish.needs_approval { "; inboxes may have forgotten these events, so a second operator must approve" } }
                 dt { "Queued for the relay" } dd { (count(bulk.applied)) }
             } @else {
+                @if let Some(filter) = bulk.list_filter() {
+                    @let query = filter.iter().fold(Params::default(), |all, (name, value)| all.with(name, Some(value))).query();
+                    dt { "Review" } dd { a href={ "/console/events?" (query) } { "List the matching events" } }
+                }
                 dt { "Parked behind them" } dd { (count(bulk.waiting)) }
                 dt { "Applied" } dd { (count(bulk.applied)) }
             }

@@ -24,6 +24,7 @@ pub(super) use selected::{about_selected_events, about_selected_records};
 use super::context::Params;
 use application_core::operate::Principal;
 use domain_core::permission::Permission;
+pub(super) use library_operator_api::shell::quoted;
 use serde_json::Value;
 
 /// An operator action, as the console presents it.
@@ -167,15 +168,6 @@ impl Action {
                 .map_or_else(|| field.name.to_uppercase(), quoted);
             format!("{command} {} {text}", field.option)
         })
-    }
-}
-
-/// Quotes a shell word.
-pub(super) fn quoted(text: &str) -> String {
-    let plain = |one: char| one.is_ascii_alphanumeric() || "-_.:/@".contains(one);
-    match text.chars().all(plain) && !text.is_empty() {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
     }
 }
 

@@ -153,7 +153,7 @@ pub static KEYS: &[Key] = &[
     key("relay.window-records", Kind::Count(1, 10_000), Default::Is("1000"),
         "The maximum number of events of one partition that are sent and recorded together. 1 disables batching."),
     key("relay.look-every", Kind::Span(Duration::from_millis(1), seconds(60)), Default::Is("4ms"),
-        "Setting this makes the relay poll at a fixed interval and send at once. Otherwise it [adapts to the load](../guides/sizing.md#latency-and-polling), and `config show --json` reports the 4 ms that it uses for a backlog."),
+        "Setting this makes the relay poll at a fixed interval and send at once. Otherwise it [adapts to the load](../guides/sizing.md#latency-and-polling), and the default applies only to a backlog. Writing the default into a profile therefore changes the behaviour."),
     key("relay.lease", Kind::Span(seconds(1), seconds(600)), Default::Is("5s"),
         "How long an unresponsive relay keeps its partitions before another relay takes over."),
 

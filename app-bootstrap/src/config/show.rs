@@ -81,7 +81,6 @@ fn row(name: &str, key: &Key, description: &str) -> String {
     let default = match key.default {
         Default::Required => "required".to_owned(),
         Default::Nothing => "none".to_owned(),
-        Default::Is(_) if current_name(key.name) == POLL_INTERVAL => "adaptive".to_owned(),
         Default::Is(value) => format!("`{value}`"),
         Default::By {
             production,

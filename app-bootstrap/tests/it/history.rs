@@ -268,6 +268,23 @@ async fn timeline_reaches_each_subscription() {
     })
     .await;
     let record = events[0]["subscriptions"][2]["record"].as_str().unwrap();
+    // It has been held since its last attempt, not since it was first stored for a retry.
+    let attempts = rows(&scene, &format!("inbox attempts {record} {WHY}"));
+    let attempts: Vec<_> = attempts
+        .iter()
+        .map(|one| one["at"].as_str().unwrap())
+        .collect();
+    let later =
+        "SELECT count(*) FROM unnest($1::text[]) AS at WHERE at::timestamptz > $2::timestamptz";
+    let later = sqlx::query_scalar(later)
+        .bind(&attempts)
+        .bind(events[0]["subscriptions"][2]["at"].as_str());
+    let later: i64 = later.fetch_one(&mut database).await.unwrap();
+    assert!(
+        attempts.len() > 2 && later <= 1,
+        "{attempts:?}: {}",
+        events[0]
+    );
     let shown = run(&scene, &format!("events show {first}"));
     for text in [
         "  appended by postgres",

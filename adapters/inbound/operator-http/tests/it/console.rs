@@ -312,7 +312,10 @@ async fn a_decision_about_many_stays_about_those_that_were_chosen() {
     let selected = answer(&router, signed_in(Request::post(few)), FORM).await;
     let selection = selected.headers()["location"].to_str().unwrap();
     let page = see(&router, selection).await;
-    assert!(page.contains("1 aggregate: RECORD_TOO_LARGE"), "{page}");
+    assert!(
+        page.contains("1 aggregate: failure RECORD_TOO_LARGE"),
+        "{page}"
+    );
 }
 
 #[tokio::test]

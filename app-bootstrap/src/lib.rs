@@ -22,6 +22,7 @@ mod operator_endpoint;
 mod preflight;
 mod publish;
 mod renewal;
+mod runtime;
 mod serve;
 mod signals;
 mod status_endpoints;

@@ -2,6 +2,7 @@
 
 use crate::ambient::ProcessTimer;
 use crate::config::{Environment, Nats, Secret};
+use crate::runtime::Supervisor;
 use crate::signals::Signals;
 use anyhow::Context as _;
 use application_core::ports::Timer as _;
@@ -62,11 +63,30 @@ pub(crate) async fn serve(
         signals.stop().await;
         return Ok(());
     }
+    let mut supervisor = Supervisor::for_process();
     let metrics = NatsMetrics::default();
     let (operations, policy) = open(nats, false, &metrics).await?;
     tracing::info!("NATS executor started");
+    let (file, probed, stopped) = (nats.file.clone(), metrics.clone(), supervisor.stopped());
+    supervisor.spawn_worker("NATS executor", async move {
+        let until_stopped = async {
+            let probe = async {
+                loop {
+                    probed.set_ready(operations.is_ready().await);
+                    ProcessTimer.sleep(RELOAD / 4).await;
+                }
+            };
+            tokio::select! {
+                () = stopped => {}
+                never = probe => never,
+            }
+        };
+        beside(&operations, &file, policy, until_stopped).await;
+        Ok(())
+    });
     let work = async {
         if !nats.alone {
+            // The executor can only die by panicking, which the outbox's supervisor observes too.
             return outbox(&metrics).await;
         }
         let _status = match nats.listen() {
@@ -76,22 +96,15 @@ pub(crate) async fn serve(
             }
             None => None,
         };
-        signals.stop().await;
-        Ok(())
-    };
-    let probe = async {
-        loop {
-            metrics.set_ready(operations.is_ready().await);
-            ProcessTimer.sleep(RELOAD / 4).await;
-        }
-    };
-    let probed = async {
         tokio::select! {
-            ended = work => ended,
-            never = probe => never,
+            () = signals.stop() => Ok(()),
+            failure = supervisor.failure() => Err(failure.into()),
         }
     };
-    beside(&operations, &nats.file, policy, probed).await?;
+    let result = work.await;
+    let drained = supervisor.shutdown().await;
+    result?;
+    drained?;
     if nats.alone {
         tracing::info!("stopped");
     }

@@ -10,10 +10,11 @@ use crate::config::Profile;
 use crate::descriptor::Descriptor;
 use crate::operator_endpoint;
 use crate::renewal::{self, NewDestinations, Triggers, keep_renewed};
+use crate::runtime::Supervisor;
 use crate::signals::{Asked, Signals};
 use crate::status_endpoints::StatusEndpoints;
 use crate::subscriptions;
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use application_core::health::HealthMonitor;
 use application_core::maintenance::{self, BackgroundJobs};
 use application_core::relay::{Relay, Settings};
@@ -21,8 +22,6 @@ use domain_core::lane::Limits;
 use outbound_telemetry::{Metrics, ProducerUsage, log_health};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 /// How long in-flight work may take at shutdown; orchestrators kill after 30 seconds.
@@ -33,7 +32,7 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::fro
 /// Serves until SIGINT or SIGTERM.
 ///
 /// # Errors
-/// If startup fails or the relay panics.
+/// If startup fails, or after an orderly shutdown if a task has died.
 pub(crate) async fn serve(
     profile: &Profile,
     nats: Option<&outbound_telemetry::NatsMetrics>,
@@ -46,6 +45,7 @@ pub(crate) async fn serve(
         signals.stop().await;
         return Ok(());
     }
+    let mut supervisor = Supervisor::for_process();
     let tuple = Tuple::of(profile);
     tuple.admit(profile.environment)?;
     let clock = Arc::new(ProcessClock::start());
@@ -62,6 +62,7 @@ pub(crate) async fn serve(
     let parts = tokio::select! {
         parts = Parts::open(profile, &health) => Arc::new(parts?),
         () = signals.stop() => return Ok(()),
+        failure = supervisor.failure() => return Err(failure.into()),
     };
     let cdc_monitor = crate::cdc::monitor(profile, &parts, health.clone(), metrics.clone())?;
     let verifications = crate::verification::job(profile, &parts, metrics.clone())?;
@@ -95,14 +96,11 @@ pub(crate) async fn serve(
     };
     tracing::info!(worker, tuple = tuple.tuple_id, "relay started");
 
-    let (stop, stopping) = watch::channel(false);
-    let mut relaying = JoinSet::new();
-    let (polling, mut relay_stopping) = (profile.polling(), stopping.clone());
-    relaying.spawn(async move {
-        let stopped = async { drop(relay_stopping.wait_for(|stopping| *stopping).await) };
+    let (polling, stopped) = (profile.polling(), supervisor.stopped());
+    supervisor.spawn_worker("relay", async move {
         relay.run_with(polling, stopped).await;
+        Ok(())
     });
-    let mut background = JoinSet::new();
     let jobs = BackgroundJobs {
         store: parts.store.clone(),
         view: parts.store.clone(),
@@ -118,72 +116,50 @@ pub(crate) async fn serve(
             backlog: profile.backlog,
         },
     };
-    background.spawn(jobs.run());
-    background.spawn(cdc_monitor);
-    background.spawn(verifications);
-    background.spawn(
-        descriptor
-            .clone()
-            .refresh(parts.store.clone(), metrics.clone()),
-    );
-    let subscriptions = subscriptions::run(
-        profile.clone(),
-        parts.clone(),
-        health.clone(),
-        metrics.clone(),
-        stopping,
-    );
-    let mut subscriptions = tokio::spawn(subscriptions);
+    supervisor.spawn_background("background jobs", jobs.run());
+    supervisor.spawn_background("CDC monitor", cdc_monitor);
+    supervisor.spawn_background("topic verification", verifications);
+    let refresh = descriptor
+        .clone()
+        .refresh(parts.store.clone(), metrics.clone());
+    supervisor.spawn_background("catalog refresh", refresh);
+    subscriptions::start(&mut supervisor, profile, &parts, &health, &metrics);
     let renew = Arc::new(Triggers::default());
-    let mut new_destinations = NewDestinations::new(profile, renew.clone());
-    background.spawn(keep_renewed(
+    let reload = keep_renewed(
         profile.clone(),
         secrets,
         parts.clone(),
         worker,
         renew.clone(),
-    ));
-    let mut second = interval(Duration::from_secs(1));
-    second.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let died = loop {
+    );
+    supervisor.spawn_background("profile reload", reload);
+    let new_destinations = NewDestinations::new(profile, renew.clone());
+    let probe = probe_health(
+        parts.clone(),
+        health.clone(),
+        metrics,
+        descriptor,
+        new_destinations,
+    );
+    supervisor.spawn_background("health probe", probe);
+
+    let result = loop {
         tokio::select! {
             asked = signals.next() => match asked {
-                Asked::Stop => break false,
+                Asked::Stop => break Ok(()),
                 Asked::Renew => renew.force.notify_one(),
             },
-            _ = relaying.join_next() => break true,
-            _ = second.tick() => {
-                health.probe(parts.broker.as_ref());
-                health.set_throttling(parts.broker.throttling());
-                if !new_destinations.are_loading(&health, &parts) {
-                    log_health(health.take_log_lines());
-                }
-                let usage = parts.broker.usage();
-                metrics.set_producer(ProducerUsage {
-                    generation: usage.generation,
-                    in_flight: usage.in_flight,
-                    buffer_available: usage.told.map(|statistics| statistics.room),
-                    throttle: usage.told.map(|statistics| statistics.throttled),
-                });
-                descriptor.observe(&parts.broker);
-            }
+            failure = supervisor.failure() => break Err(failure),
         }
     };
-    background.abort_all();
-    if died {
-        bail!(
-            "the relay panicked; restart this process and report the bug. Other processes take over its partitions when its lease expires"
-        );
-    }
     tracing::info!("stopping; waiting for in-flight batches");
-    stop.send_replace(true);
-    let all = async {
-        while relaying.join_next().await.is_some() {}
-        (&mut subscriptions).await
-    };
+    let mut drained = Ok(());
     tokio::select! {
-        ended = timeout(SHUTDOWN_TIMEOUT, all) => match ended {
-            Ok(_) => tracing::info!("stopped"),
+        ended = timeout(SHUTDOWN_TIMEOUT, supervisor.shutdown()) => match ended {
+            Ok(ended) => {
+                drained = ended;
+                tracing::info!("stopped");
+            }
             Err(_) => tracing::warn!("shutdown timed out; in-flight batches will be redelivered"),
         },
         () = signals.stop_again() => tracing::warn!("second signal received; exiting now, in-flight batches will be redelivered"),
@@ -191,7 +167,35 @@ pub(crate) async fn serve(
     // Blocks, while the runtime sends.
     let _ = tokio::task::spawn_blocking(move || parts.traces.end()).await;
     log_health(health.take_final_log_lines());
-    Ok(())
+    Ok(result.and(drained)?)
+}
+
+/// Copies the producer's state to the health monitor, the metrics and the descriptor, and logs health changes.
+async fn probe_health(
+    parts: Arc<Parts>,
+    health: Arc<HealthMonitor>,
+    metrics: Arc<Metrics>,
+    descriptor: Descriptor,
+    mut new_destinations: NewDestinations,
+) {
+    let mut second = interval(Duration::from_secs(1));
+    second.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        second.tick().await;
+        health.probe(parts.broker.as_ref());
+        health.set_throttling(parts.broker.throttling());
+        if !new_destinations.are_loading(&health, &parts) {
+            log_health(health.take_log_lines());
+        }
+        let usage = parts.broker.usage();
+        metrics.set_producer(ProducerUsage {
+            generation: usage.generation,
+            in_flight: usage.in_flight,
+            buffer_available: usage.told.map(|statistics| statistics.room),
+            throttle: usage.told.map(|statistics| statistics.throttled),
+        });
+        descriptor.observe(&parts.broker);
+    }
 }
 
 /// The machine and the process, as leases and audits show them.

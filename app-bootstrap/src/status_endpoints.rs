@@ -28,6 +28,8 @@ impl StatusEndpoints {
         metrics: &Arc<Metrics>,
     ) -> anyhow::Result<Self> {
         let mut all = public_routes(health, metrics);
+        #[cfg(feature = "qualification")]
+        all.extend(crate::runtime::fault::panicking_page());
         let open = match profile.metrics {
             Some(address) => {
                 let server = OperatorServer::start(address, pages(all.clone())).await;

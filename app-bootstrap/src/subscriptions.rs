@@ -1,15 +1,17 @@
-//! The services that are handed events, each by a consumer of its own.
+//! Runs each webhook subscription as its own Kafka consumer.
 //!
-//! Invariant: a subscription that ends is begun again, and says meanwhile why it stands still. None of them keeps
-//! the relay or another one back.
+//! Invariant: a consumer that returns an error is restarted, and reports the error meanwhile. A stalled subscription
+//! delays neither the relay nor another subscription.
 
 use crate::ambient::ProcessTimer;
 use crate::compose::Parts;
 use crate::compose::login::connection;
 use crate::compose::webhook::{callback, unknown};
 use crate::config::{Profile, Subscription};
+use crate::runtime::Supervisor;
 use application_core::health::{About, Finding, HealthMonitor, Role};
 use application_core::ports::{Consumer, Hold, OperatorView as _, Timer as _};
+use futures_util::FutureExt as _;
 use inbound_messaging_kafka::{Configuration, ConsumerStatus, KafkaConsumer};
 use outbound_persistence_postgres::PostgresInbox;
 use outbound_telemetry::{ConsumerMetrics, Metrics};
@@ -17,7 +19,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
 /// How long one that ended by itself stays away.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
@@ -29,82 +30,83 @@ const LOOK: (Duration, u32) = (Duration::from_secs(15), 10_000);
 /// What is known of the one that runs, or why none does.
 type State = Arc<Mutex<Result<Arc<ConsumerStatus>, String>>>;
 
-/// Hands events over until told to stop; then ends what is under way.
-pub(crate) async fn run(
-    profile: Profile,
+/// Starts a worker for each subscription, and a task that reports their health and metrics.
+pub(crate) fn start(
+    supervisor: &mut Supervisor,
+    profile: &Profile,
+    parts: &Arc<Parts>,
+    health: &Arc<HealthMonitor>,
+    metrics: &Arc<Metrics>,
+) {
+    let mut states = BTreeMap::new();
+    for subscription in &profile.subscriptions {
+        let name = subscription.consumer.to_string();
+        let state: State = Arc::new(Mutex::new(Ok(Arc::default())));
+        let counts = Arc::new(ConsumerMetrics {
+            metrics: Arc::clone(metrics),
+            consumer: name.clone(),
+        });
+        let consume = keep_going(
+            profile.clone(),
+            subscription.clone(),
+            Arc::clone(parts),
+            counts,
+            Arc::clone(&state),
+            supervisor.stopping(),
+        );
+        supervisor.spawn_worker(&format!("subscription {name}"), consume.map(Ok));
+        states.insert(name, state);
+    }
+    if !states.is_empty() {
+        let monitor = monitor(states, parts.clone(), health.clone(), metrics.clone());
+        supervisor.spawn_background("subscription monitor", monitor);
+    }
+}
+
+async fn monitor(
+    states: BTreeMap<String, State>,
     parts: Arc<Parts>,
     health: Arc<HealthMonitor>,
     metrics: Arc<Metrics>,
-    mut stopped: watch::Receiver<bool>,
 ) {
-    let mut running = JoinSet::new();
-    let mut states = BTreeMap::new();
-    for subscription in profile.subscriptions.clone() {
-        let state: State = Arc::new(Mutex::new(Ok(Arc::default())));
-        states.insert(subscription.consumer.to_string(), Arc::clone(&state));
-        let (profile, parts, stopped) = (profile.clone(), Arc::clone(&parts), stopped.clone());
-        let counts = Arc::new(ConsumerMetrics {
-            metrics: Arc::clone(&metrics),
-            consumer: subscription.consumer.to_string(),
-        });
-        running.spawn(keep_going(
-            profile,
-            subscription,
-            parts,
-            counts,
-            state,
-            stopped,
-        ));
-    }
-    if states.is_empty() {
-        return;
-    }
-    let tell = async {
-        let (mut held, mut is_known, mut looks) = (BTreeMap::new(), false, 0_u32);
-        loop {
-            if looks.is_multiple_of(u32::try_from(LOOK.0.as_secs()).unwrap_or(1)) {
-                let holds = parts.store.holds(None, LOOK.1).await;
-                is_known = holds.is_ok();
-                held = holds.map_or(held, count);
-            }
-            looks = looks.wrapping_add(1);
-            for (name, state) in &states {
-                let state = state.lock().unwrap_or_else(PoisonError::into_inner);
-                let lag = state.as_ref().map_or(0, |status| status.lag());
-                let held = held.get(name).copied().unwrap_or(0);
-                metrics.set_consumer(name, lag, is_known.then_some(held));
-            }
-            let found = states.iter().flat_map(|(name, state)| {
-                let state = state.lock().unwrap_or_else(PoisonError::into_inner);
-                let reasons = match &*state {
-                    Ok(status) => status.reasons(),
-                    Err(reason) => vec![reason.clone()],
-                };
-                let waits =
-                    (!reasons.is_empty()).then(|| Finding::subscription_stalled(name, &reasons));
-                let held = held
-                    .get(name)
-                    .map(|records| Finding::records_held(name, *records));
-                let delay = state.as_ref().ok().and_then(|status| status.throttling());
-                let throttled =
-                    delay.map(|delay| Finding::throttled(About::Subscription(name.clone()), delay));
-                let incidents = state.as_ref().map(|status| incidents(name, status));
-                waits
-                    .into_iter()
-                    .chain(incidents.unwrap_or_default())
-                    .chain(held)
-                    .chain(throttled)
-            });
-            health.set_findings("subscriptions", found.collect());
-            ProcessTimer.sleep(Duration::from_secs(1)).await;
+    let (mut held, mut is_known, mut looks) = (BTreeMap::new(), false, 0_u32);
+    loop {
+        if looks.is_multiple_of(u32::try_from(LOOK.0.as_secs()).unwrap_or(1)) {
+            let holds = parts.store.holds(None, LOOK.1).await;
+            is_known = holds.is_ok();
+            held = holds.map_or(held, count);
         }
-    };
-    tokio::select! {
-        () = tell => {}
-        // The other side is only dropped when the process ends.
-        _ = stopped.wait_for(|stopped| *stopped) => {}
+        looks = looks.wrapping_add(1);
+        for (name, state) in &states {
+            let state = state.lock().unwrap_or_else(PoisonError::into_inner);
+            let lag = state.as_ref().map_or(0, |status| status.lag());
+            let held = held.get(name).copied().unwrap_or(0);
+            metrics.set_consumer(name, lag, is_known.then_some(held));
+        }
+        let found = states.iter().flat_map(|(name, state)| {
+            let state = state.lock().unwrap_or_else(PoisonError::into_inner);
+            let reasons = match &*state {
+                Ok(status) => status.reasons(),
+                Err(reason) => vec![reason.clone()],
+            };
+            let waits =
+                (!reasons.is_empty()).then(|| Finding::subscription_stalled(name, &reasons));
+            let held = held
+                .get(name)
+                .map(|records| Finding::records_held(name, *records));
+            let delay = state.as_ref().ok().and_then(|status| status.throttling());
+            let throttled =
+                delay.map(|delay| Finding::throttled(About::Subscription(name.clone()), delay));
+            let incidents = state.as_ref().map(|status| incidents(name, status));
+            waits
+                .into_iter()
+                .chain(incidents.unwrap_or_default())
+                .chain(held)
+                .chain(throttled)
+        });
+        health.set_findings("subscriptions", found.collect());
+        ProcessTimer.sleep(Duration::from_secs(1)).await;
     }
-    while running.join_next().await.is_some() {}
 }
 
 /// Records that are held, by the consumer's name.

@@ -17,6 +17,7 @@ const SPEAKERS: &[&str] = &[
     "adapters/outbound/telemetry/src/log.rs",
     "app-bootstrap/src/compose.rs",
     "app-bootstrap/src/renewal.rs",
+    "app-bootstrap/src/runtime/supervisor.rs",
     "app-bootstrap/src/serve.rs",
     "app-bootstrap/src/status_endpoints.rs",
     "application-core/src/health",

@@ -10,6 +10,7 @@ mod server;
 
 use crate::ambient::{ProcessClock, ProcessTimer, draw_token};
 use crate::config::Profile;
+use crate::runtime::Supervisor;
 use anyhow::Context as _;
 use application_core::ports::{Broker, Consumer, Contracts, OperatorView, RelayStore, Timer as _};
 use application_core::relay::{Observation, Observer, Relay, Settings};
@@ -24,7 +25,6 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// How often the demo looks whether the relay is done.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -135,19 +135,19 @@ async fn relay<S: RelayStore + OperatorView + 'static>(
             lease: Duration::from_secs(3),
         },
     };
-    let (stop, stopped) = oneshot::channel::<()>();
-    let relaying = tokio::spawn(async move { relay.run(async { drop(stopped.await) }).await });
+    let mut supervisor = Supervisor::for_process();
+    let stopped = supervisor.stopped();
+    supervisor.spawn_worker("relay", async move {
+        relay.run(stopped).await;
+        Ok(())
+    });
     while store.outbox(1).await?.backlog.unresolved > 0 && !observer.is_done() {
-        anyhow::ensure!(
-            !relaying.is_finished(),
-            "the relay stopped unexpectedly; this is a bug"
-        );
-        ProcessTimer.sleep(LOOK_EVERY).await;
+        tokio::select! {
+            () = ProcessTimer.sleep(LOOK_EVERY) => {}
+            failure = supervisor.failure() => return Err(failure.into()),
+        }
     }
-    drop(stop);
-    relaying
-        .await
-        .context("the relay stopped unexpectedly; this is a bug")
+    Ok(supervisor.shutdown().await?)
 }
 
 /// Notices when only events in trouble, and those behind them, are left.

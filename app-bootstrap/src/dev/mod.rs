@@ -12,6 +12,7 @@ use crate::compose::{self, DATABASE};
 use crate::config::{Environment, Operators, Profile};
 use crate::descriptor::Descriptor;
 use crate::operator_endpoint;
+use crate::runtime::Supervisor;
 use crate::signals::Signals;
 use anyhow::{Context as _, bail, ensure};
 use application_core::health::HealthMonitor;
@@ -27,10 +28,9 @@ use reload::Reloader;
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{interval, timeout};
 
 const DEFAULT_PORT: u16 = 7480;
@@ -44,13 +44,14 @@ pub(crate) struct Dev {
     port: Option<u16>,
 }
 
-/// Runs until SIGINT or SIGTERM.
+/// Runs until SIGINT or SIGTERM, or until a task dies.
 pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyhow::Result<()> {
     ensure!(
         profile.environment == Environment::Development,
         "{} is a production profile; `countersign dev` needs one with environment = \"development\"",
         profile.file.display()
     );
+    let mut supervisor = Supervisor::for_process();
     let configured = profile.operators.as_ref().map(|one| one.listen.port());
     let port = options.port.or(configured).unwrap_or(DEFAULT_PORT);
     profile.operators = Some(Operators {
@@ -80,15 +81,10 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     health.probe(journal.as_ref());
     health.start();
 
-    let (stop, stopping) = watch::channel(false);
-    let stopped = || {
-        let mut stopping = stopping.clone();
-        async move { drop(stopping.wait_for(|stopping| *stopping).await) }
-    };
-    let mut delivering = JoinSet::new();
     for subscription in &profile.subscriptions {
-        let deliver = webhooks::start(&profile, subscription, &store, &journal, stopped())?;
-        delivering.spawn(deliver);
+        let stopped = supervisor.stopped();
+        let deliver = webhooks::start(&profile, subscription, &store, &journal, stopped)?;
+        supervisor.spawn_worker(&format!("subscription {}", subscription.consumer), deliver);
     }
     let relay = Relay {
         store: store.clone(),
@@ -110,10 +106,10 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
             lease: profile.relay.lease,
         },
     };
-    let (polling, relay_stopped) = (profile.polling(), stopped());
-    delivering.spawn(async move {
-        relay.run_with(polling, relay_stopped).await;
-        anyhow::Ok(())
+    let (polling, stopped) = (profile.polling(), supervisor.stopped());
+    supervisor.spawn_worker("relay", async move {
+        relay.run_with(polling, stopped).await;
+        Ok(())
     });
     let jobs = BackgroundJobs {
         store: store.clone(),
@@ -130,31 +126,39 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
             backlog: profile.backlog,
         },
     };
-    let mut background = JoinSet::new();
-    background.spawn(jobs.run());
-    background.spawn(reloader.run());
+    supervisor.spawn_background("background jobs", jobs.run());
+    supervisor.spawn_background("contract reload", reloader.run());
+    let probe = probe_health(journal, health, supervisor.stopped());
+    supervisor.spawn_worker("health probe", probe);
     complain("waiting for events; press Ctrl-C to stop");
 
-    let mut second = interval(Duration::from_secs(1));
-    let result = loop {
-        tokio::select! {
-            () = signals.stop() => break Ok(()),
-            Some(ended) = delivering.join_next() => break ended.map_err(Into::into).flatten(),
-            _ = second.tick() => {
-                if let Err(failure) = journal.reachable() {
-                    bail!("{failure}; check the disk and restart `countersign dev`");
-                }
-                health.probe(journal.as_ref());
-                log_health(health.take_log_lines());
-            }
-        }
+    let result = tokio::select! {
+        () = signals.stop() => Ok(()),
+        failure = supervisor.failure() => Err(failure),
     };
-    background.abort_all();
-    stop.send_replace(true);
-    let drained = async { while delivering.join_next().await.is_some() {} };
     // Work that is cut off is repeated at the next start.
-    drop(timeout(SHUTDOWN_TIMEOUT, drained).await);
-    result
+    let drained = timeout(SHUTDOWN_TIMEOUT, supervisor.shutdown()).await;
+    Ok(result.and(drained.unwrap_or(Ok(())))?)
+}
+
+/// Logs health changes until `stop`, and fails if the journal can no longer be written.
+async fn probe_health(
+    journal: Arc<DevJournal>,
+    health: Arc<HealthMonitor>,
+    stop: impl Future<Output = ()>,
+) -> anyhow::Result<()> {
+    let (mut stop, mut second) = (pin!(stop), interval(Duration::from_secs(1)));
+    loop {
+        tokio::select! {
+            () = &mut stop => return Ok(()),
+            _ = second.tick() => {}
+        }
+        if let Err(failure) = journal.reachable() {
+            bail!("{failure}; check the disk and restart `countersign dev`");
+        }
+        health.probe(journal.as_ref());
+        log_health(health.take_log_lines());
+    }
 }
 
 /// One journal per database, so that a recreated database does not receive the old one's events.

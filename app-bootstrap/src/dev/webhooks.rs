@@ -6,7 +6,6 @@ use super::journal::{DevJournal, EnvelopeReader};
 use crate::ambient::{ProcessClock, ProcessTimer};
 use crate::compose::webhook::callback;
 use crate::config::{Profile, Subscription};
-use anyhow::Context as _;
 use application_core::consume::{Consume, Feed, Keyed, Observation, Observer};
 use application_core::ports::{Consumer, Headers, Record, Timer as _};
 use domain_core::inbox::{Answer, Tries};
@@ -43,7 +42,7 @@ pub(super) fn start<Stop: Future<Output = ()> + Send + 'static>(
         tries: Tries::DEFAULT,
         timer: Arc::new(ProcessTimer),
         observer: Arc::new(Printer {
-            name: name.clone(),
+            name,
             stall: Mutex::default(),
         }),
     };
@@ -63,10 +62,7 @@ pub(super) fn start<Stop: Future<Output = ()> + Send + 'static>(
         destination: subscription.destination.clone(),
         topic: subscription.topic.as_str().into(),
     };
-    Ok(async move {
-        let delivered = keyed.run(&feed.topic, 0, &feed, stop).await;
-        delivered.with_context(|| format!("subscription {name}"))
-    })
+    Ok(async move { Ok(keyed.run(&feed.topic, 0, &feed, stop).await?) })
 }
 
 /// One destination's events, as partition 0 of its topic.

@@ -27,6 +27,8 @@ mod scene;
 mod second_operator;
 mod serve;
 mod subscriptions;
+#[cfg(feature = "qualification")]
+mod supervision;
 mod topics;
 mod verify;
 mod vouched;

@@ -173,7 +173,7 @@ impl KafkaConsumer {
                 None => self.status(),
             },
         };
-        let (refused, mut refusals) = mpsc::unbounded_channel();
+        let (failed, mut failures) = mpsc::unbounded_channel();
         let consume = Arc::new(consume);
         let by_key = self.by_key.as_ref();
         let membership = Membership {
@@ -189,7 +189,7 @@ impl KafkaConsumer {
             status: self.status(),
             ownership: Arc::default(),
             runtime: Handle::current(),
-            refused,
+            failed,
             client: OnceLock::new(),
             workers: std::sync::Mutex::default(),
             replay: self.replay.clone(),
@@ -226,9 +226,9 @@ impl KafkaConsumer {
             .map_err(|error| ConsumerError::Client(error.to_string()))?;
 
         let mut ended = pin!(ended);
-        let refusal = tokio::select! {
+        let failure = tokio::select! {
             () = stop => None,
-            refusal = refusals.recv() => refusal,
+            failure = failures.recv() => failure,
             end = &mut ended => {
                 return end.unwrap_or(Err("the group membership thread panicked".to_owned())).map_err(ConsumerError::Client);
             }
@@ -238,8 +238,8 @@ impl KafkaConsumer {
         let end = ended
             .await
             .unwrap_or(Err("the group membership thread panicked".to_owned()));
-        match refusal {
-            Some(refusal) => Err(ConsumerError::Store(refusal)),
+        match failure {
+            Some(failure) => Err(failure),
             None => end.map_err(ConsumerError::Client),
         }
     }

@@ -4,12 +4,12 @@
 //! before its first record is fetched. One that goes is given a moment to end its window; what it does after that
 //! changes no offset.
 
+use crate::consumer::ConsumerError;
 use crate::inspector::commit_of;
 use crate::partition::{Mode, Worker};
 use crate::session::Session;
 use crate::status::ConsumerStatus;
 use application_core::consume::Consume;
-use application_core::ports::StoreError;
 use application_core::replay::Plan;
 use domain_core::inbox::Ownership;
 use library_kafka::{Throttle, provider_refusal};
@@ -47,8 +47,8 @@ pub(crate) struct Membership {
     pub(crate) status: Arc<ConsumerStatus>,
     pub(crate) ownership: Arc<Mutex<Ownership>>,
     pub(crate) runtime: Handle,
-    /// Told when the store refuses: nothing goes on then.
-    pub(crate) refused: mpsc::UnboundedSender<StoreError>,
+    /// Stops the consumer when the store rejects a partition's request or a partition's task panics.
+    pub(crate) failed: mpsc::UnboundedSender<ConsumerError>,
     pub(crate) client: OnceLock<Weak<Client>>,
     pub(crate) workers: Mutex<BTreeMap<i32, Worker>>,
     pub(crate) replay: Option<Arc<Plan>>,

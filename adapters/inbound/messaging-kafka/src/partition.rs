@@ -7,6 +7,7 @@ mod keyed;
 
 pub(crate) use keyed::{ByKey, Mode};
 
+use crate::consumer::ConsumerError;
 use crate::feed::Feed;
 use crate::membership::{Membership, Queue, lock};
 use application_core::consume::{Consume, Source};
@@ -20,8 +21,8 @@ use shared_contract::header;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tokio::sync::Notify;
 use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -49,6 +50,18 @@ pub(crate) struct Stopping {
     task: AbortHandle,
 }
 
+/// Stops the consumer if a partition's task panics. Otherwise it would keep the partition without consuming it.
+struct FailOnPanic(mpsc::UnboundedSender<ConsumerError>);
+
+impl Drop for FailOnPanic {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let reason = "a partition's task panicked; restart the consumer".to_owned();
+            let _ = self.0.send(ConsumerError::Client(reason));
+        }
+    }
+}
+
 impl Worker {
     pub(crate) fn start(membership: &Membership, grant: Grant, queue: Queue) -> Self {
         let (stop, stopped) = oneshot::channel();
@@ -60,12 +73,13 @@ impl Worker {
             Arc::clone(&membership.consume),
         );
         let replay = membership.replay.clone();
-        let refused = membership.refused.clone();
+        let failed = membership.failed.clone();
         let (topic, window) = (Arc::clone(&membership.topic), membership.window_records);
         let mode = membership.mode.clone();
         let task = membership.runtime.spawn(async move {
             // Dropped last, when the queue is gone.
             let _ending: Sender<()> = ending;
+            let _on_panic = FailOnPanic(failed.clone());
             let partition = Partition {
                 grant,
                 mode,
@@ -78,7 +92,7 @@ impl Worker {
             };
             if let Err(error) = partition.work(&more, stopped).await {
                 // Without a receiver the consumer is ending anyway.
-                let _ = refused.send(error);
+                let _ = failed.send(ConsumerError::Store(error));
             }
         });
         Self {

@@ -13,6 +13,7 @@ mod guard;
 mod identity;
 mod listener;
 mod remote;
+mod request_scope;
 mod server;
 mod session;
 
@@ -24,5 +25,7 @@ pub use guard::{local, sessions, surface};
 pub use identity::{Authenticator, Issuer, KeySource};
 pub use library_operator_api::CallError;
 pub use listener::OperatorServer;
+#[doc(hidden)]
+pub use request_scope::is_handling_request;
 pub use server::{Answer, Body, LocalServer, Page, pages};
 pub use session::{SESSIONS, work};

@@ -3,6 +3,7 @@
 //! Invariant: a slow or greedy client holds one of a bounded number of places for a bounded time. Whoever has sent no
 //! whole head has no place, and keeps nobody from one: the oldest of them makes room. Each connection has one request: whoever sends more at once and reads nothing would keep the next answer open.
 
+use crate::request_scope;
 use axum::Router;
 use axum::extract::Request;
 use axum::http::HeaderValue;
@@ -92,7 +93,7 @@ async fn accept(mut listener: TcpListener, router: Router) {
         let place = Arc::new(Place::new());
         let weak = Arc::downgrade(&place);
         let answer = answer(stream, router.clone(), LONGEST, places.clone(), place);
-        without.push_back((weak, serving.spawn(answer)));
+        without.push_back((weak, serving.spawn(request_scope::scope(answer))));
     }
 }
 

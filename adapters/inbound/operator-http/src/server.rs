@@ -2,6 +2,7 @@
 //!
 //! Invariant: a page is made anew for each request and says how things stand at that moment.
 
+use crate::request_scope;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE};
@@ -86,7 +87,8 @@ pub fn pages(pages: Vec<(&'static str, Page)>) -> Router {
     pages
         .into_iter()
         .fold(Router::new(), |router, (name, page)| {
-            router.route(name, get(async move || answer(page())))
+            let handler = move || request_scope::scope(async move { answer(page()) });
+            router.route(name, get(handler))
         })
 }
 

@@ -126,7 +126,7 @@ pub(super) async fn talk(
     };
     let upgrade = upgrade.max_message_size(super::MESSAGE_BYTES);
     Ok(upgrade.on_upgrade(async move |socket| {
-        talk.run(socket).await;
+        crate::request_scope::scope(talk.run(socket)).await;
         drop(place);
     }))
 }

@@ -11,6 +11,7 @@
 mod applying;
 mod by_key;
 mod membership;
+mod panics;
 mod replaying;
 mod scene;
 mod security;

@@ -1,0 +1,33 @@
+//! A panic outside the handler.
+
+use crate::scene::{LIMIT, Scene, note};
+use application_core::consume::{Observation, Observer};
+use countersign_consumer::{Consumer, ConsumerError};
+use std::sync::Arc;
+
+struct PanickingObserver;
+
+impl Observer for PanickingObserver {
+    fn observe(&self, observation: Observation<'_>) {
+        assert!(!matches!(observation, Observation::Applied(..)), "injected");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn run_fails_when_a_partition_task_panics() {
+    let scene = Scene::new().await;
+    scene.order("a", 1);
+    scene.flush();
+    let consumer = Consumer::new("notes", &scene.pool)
+        .on(note)
+        .subscribe(scene.configuration())
+        .unwrap()
+        .observed_by(Arc::new(PanickingObserver));
+
+    let ended = tokio::time::timeout(LIMIT, consumer.run(std::future::pending())).await;
+    let error = ended.expect("the consumer stops").unwrap_err();
+    assert!(
+        matches!(&error, ConsumerError::Client(reason) if reason.contains("task panicked")),
+        "{error}"
+    );
+}

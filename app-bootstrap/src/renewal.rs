@@ -6,6 +6,7 @@
 use crate::compose::Parts;
 use crate::config::{self, Profile, Secret, Value};
 use crate::operator_endpoint::audit;
+use crate::runtime::intervals::capped;
 use application_core::health::HealthMonitor;
 use domain_core::failure::FailureClass;
 use domain_core::hashing::Sha256Digest;
@@ -97,7 +98,7 @@ pub(crate) async fn keep_renewed(
     loop {
         let (asked, urgent) = tokio::select! {
             () = triggers.force.notified() => (true, true),
-            checked = tokio::time::timeout(LOOK_EVERY, triggers.check.notified()) => (false, checked.is_ok()),
+            checked = tokio::time::timeout(capped(LOOK_EVERY), triggers.check.notified()) => (false, checked.is_ok()),
         };
         // A release brings destinations before it brings relays. Everything else holds from the start.
         if let Ok(written) = config::load(&profile.file) {

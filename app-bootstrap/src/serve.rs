@@ -11,6 +11,7 @@ use crate::descriptor::Descriptor;
 use crate::operator_endpoint;
 use crate::renewal::{self, NewDestinations, Triggers, keep_renewed};
 use crate::runtime::Supervisor;
+use crate::runtime::intervals::{self, IntervalTimer};
 use crate::signals::{Asked, Signals};
 use crate::status_endpoints::StatusEndpoints;
 use crate::subscriptions;
@@ -49,7 +50,8 @@ pub(crate) async fn serve(
     let tuple = Tuple::of(profile);
     tuple.admit(profile.environment)?;
     let clock = Arc::new(ProcessClock::start());
-    let health = Arc::new(HealthMonitor::new(clock.clone()));
+    let health =
+        Arc::new(HealthMonitor::new(clock.clone()).with_max_debounce(intervals::maximum()));
     let worker = worker_name();
     let metrics = Arc::new(Metrics::new(health.clone()));
     if let Some(nats) = nats {
@@ -107,7 +109,7 @@ pub(crate) async fn serve(
         operator_store: parts.operators.clone(),
         queue: Some(parts.store.clone()),
         topics: Some(crate::topics::watch(profile, &parts)),
-        timer: Arc::new(ProcessTimer),
+        timer: Arc::new(IntervalTimer),
         health: health.clone(),
         observer: metrics.clone(),
         settings: maintenance::Settings {

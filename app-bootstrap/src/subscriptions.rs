@@ -9,6 +9,7 @@ use crate::compose::login::connection;
 use crate::compose::webhook::{callback, unknown};
 use crate::config::{Profile, Subscription};
 use crate::runtime::Supervisor;
+use crate::runtime::intervals::capped;
 use application_core::health::{About, Finding, HealthMonitor, Role};
 use application_core::ports::{Consumer, Hold, OperatorView as _, Timer as _};
 use futures_util::FutureExt as _;
@@ -69,9 +70,9 @@ async fn monitor(
     health: Arc<HealthMonitor>,
     metrics: Arc<Metrics>,
 ) {
-    let (mut held, mut is_known, mut looks) = (BTreeMap::new(), false, 0_u32);
+    let (mut held, mut is_known, mut looks) = (BTreeMap::new(), false, 0_u64);
     loop {
-        if looks.is_multiple_of(u32::try_from(LOOK.0.as_secs()).unwrap_or(1)) {
+        if looks.is_multiple_of(capped(LOOK.0).as_secs().max(1)) {
             let holds = parts.store.holds(None, LOOK.1).await;
             is_known = holds.is_ok();
             held = holds.map_or(held, count);
@@ -177,7 +178,7 @@ async fn keep_going(
         if let Err(error) = ended {
             set(Err(format!("{error:#}")));
             tokio::select! {
-                () = ProcessTimer.sleep(AGAIN_AFTER) => {}
+                () = ProcessTimer.sleep(capped(AGAIN_AFTER)) => {}
                 _ = stopped.wait_for(|stopped| *stopped) => {}
             }
         }

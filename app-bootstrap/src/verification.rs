@@ -1,8 +1,8 @@
 //! Wires topic verification to PostgreSQL and Kafka, with the relay's logins.
 
-use crate::ambient::ProcessTimer;
 use crate::compose::{Parts, login};
 use crate::config::Profile;
+use crate::runtime::intervals::IntervalTimer;
 use application_core::reconcile::Verifier;
 use outbound_messaging_kafka::KafkaTopicReader;
 use outbound_persistence_postgres::PostgresStore;
@@ -30,7 +30,7 @@ pub(crate) fn job(
     Ok(async move {
         loop {
             tokio::select! {
-                () = verifier.run(&ProcessTimer, metrics.as_ref()) => {}
+                () = verifier.run(&IntervalTimer, metrics.as_ref()) => {}
                 Ok(()) = renewed.changed() => {}
             }
             match open(&profile, store.clone()) {

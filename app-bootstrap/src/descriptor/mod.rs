@@ -4,10 +4,10 @@
 
 mod catalog;
 
-use crate::ambient::ProcessTimer;
 use crate::cards::{Card, Maturity, QUALIFICATION, Tuple};
 use crate::config::{Environment, Profile};
 use crate::evidence::Status;
+use crate::runtime::intervals::IntervalTimer;
 use application_core::health::Report;
 use application_core::maintenance::{FailureReporter, Observer};
 use application_core::ports::Timer as _;
@@ -157,7 +157,7 @@ impl Descriptor {
             if let Some(catalog) = failures.check(Catalog::read(&store).await) {
                 self.live.send_modify(|live| live.catalog = catalog);
             }
-            ProcessTimer.sleep(REFRESH_INTERVAL).await;
+            IntervalTimer.sleep(REFRESH_INTERVAL).await;
         }
     }
 

@@ -4,6 +4,7 @@
 
 #[cfg(feature = "qualification")]
 pub(crate) mod fault;
+pub(crate) mod intervals;
 mod panics;
 mod supervisor;
 #[cfg(test)]

@@ -34,7 +34,7 @@ impl Adopted {
             &scene.brokers,
         ]);
         scene.run(&["migrate"]);
-        let relay = scene.serve();
+        let relay = scene.serve_fast();
         exits(0, &mut audited(&scene, &["apply", "outbox"]));
         let app = application(&scene).await;
         Self { relay, app, scene }

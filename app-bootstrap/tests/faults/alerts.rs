@@ -29,7 +29,7 @@ const HURRY: [(&str, &str); 7] = [
     ("> 60", "> 1"),
     ("for: 10m", "for: 1s"),
     ("for: 1m", "for: 1s"),
-    ("[5m]", "[2m]"),
+    ("[5m]", "[1m]"),
     ("[15m]", "[1m]"),
     ("> 3\n", "> 0\n"),
 ];
@@ -45,13 +45,13 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
     scene.prepare();
     let (relay_at, watch_at) = (free_address(), free_address());
     let listen = format!(
-        "[metrics]\nlisten = \"{relay_at}\"\n\n[backlog]\nmaximum-age = \"1s\"\n\n[relay]\nlease = \"1s\"\n\n[kafka]"
+        "[metrics]\nlisten = \"{relay_at}\"\n\n[backlog]\nmaximum-age = \"1s\"\n\n[relay]\nlease = \"1s\"\n\n[kafka]\ntimeout = \"4s\""
     );
     scene.edit("[kafka]", &listen);
     let watch = Prometheus::start(&scene, &relay_at, &watch_at);
     watch.fires("CountersignDown", "DOWN").await;
 
-    let relay = scene.serve();
+    let relay = scene.serve_fast();
     scene.append(0..10).await;
     scene.records(10).await;
     watch.is_silent().await;

@@ -14,7 +14,7 @@ async fn a_full_broker_is_said_and_costs_nothing() {
     let scene = Scene::at(broker.url().await).await;
     scene.prepare();
     prepare(&scene).await;
-    let relay = scene.serve();
+    let relay = scene.serve_fast();
     let ready = async |ready: bool| {
         eventually("readiness tells the truth", async || {
             (scene.described().first()?["ready"] == ready).then_some(())

@@ -56,7 +56,7 @@ async fn a_database_that_is_away_is_said_and_waited_for() {
     let (scene, mut line) = behind_a_line().await;
     // It is away at the start already.
     line.cut().await;
-    let relay = scene.serve();
+    let relay = scene.serve_fast();
     relay.logged("STORE_AWAY").await;
     assert_eq!(scene.described()[0]["runtimeState"], "STARTING");
     line.mend().await;
@@ -180,7 +180,7 @@ async fn a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing() {
     let mut broker = Broker::start().await;
     let scene = Scene::at(format!("127.0.0.1:{}", broker.port)).await;
     scene.prepare();
-    let relay = scene.serve();
+    let relay = scene.serve_fast();
     scene.append(0..10).await;
     scene.records(10).await;
 
@@ -217,7 +217,7 @@ async fn a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_that_is_no_longer_what_it_was_is_said_and_waited_for() {
     let scene = Scene::ready().await;
-    let relay = scene.serve();
+    let relay = scene.serve_fast();
     let (admin, options) = (scene.admin(), AdminOptions::new());
     scene.append(0..20).await;
     scene.records(20).await;

@@ -207,6 +207,14 @@ impl Scene {
             .map(|line| serde_json::from_str(line).unwrap())
             .collect()
     }
+
+    /// Caps the intervals of periodic jobs and the readiness debounce at one second, in a `qualification` build.
+    pub(crate) const SHORT_INTERVALS: (&str, &str) = ("COUNTERSIGN_TEST_MAX_INTERVAL_MS", "1000");
+
+    /// Serves with [`Self::SHORT_INTERVALS`]. That costs CPU, so use it only where a test waits for an interval.
+    pub(crate) fn serve_fast(&self) -> Serving {
+        self.serve_with("countersign.toml", &[Self::SHORT_INTERVALS])
+    }
 }
 
 /// A consumer of a topic's first partitions, from their beginning.

@@ -169,7 +169,7 @@ async fn a_relay_needs_its_role_alone_and_takes_up_a_changed_password() {
     sqlx::raw_sql(grant).execute(&mut owner).await.unwrap();
     let file = format!("secret://file{}", scene.path().join("url").display());
     scene.edit("secret://env/DATABASE_URL", &file);
-    let relay = scene.serve();
+    let relay = scene.serve_fast();
     scene.append(0..5).await;
     scene.records(5).await;
 
@@ -224,7 +224,7 @@ async fn a_topic_that_was_not_published_is_refused_before_anything_is_sent() {
 #[tokio::test(flavor = "multi_thread")]
 async fn descriptor_reports_the_build_and_follows_the_database() {
     let scene = Scene::ready().await;
-    let relay = scene.serve();
+    let relay = scene.serve_fast();
     let at_epoch = async |epoch: i64| {
         let current = async || {
             let described = scene.described().pop()?;

@@ -55,7 +55,7 @@ async fn a_service_is_handed_every_event_and_a_refused_one_is_held() {
             busy = false;
         }
     });
-    let serving = scene.serve();
+    let serving = scene.serve_fast();
     scene.append(1..=5).await;
     eventually("four events", async || {
         (accepted.lock().unwrap().len() == 4).then_some(())

@@ -98,7 +98,7 @@ async fn verifies_as(scene: &Scene, expected: Value) {
 async fn tells_retention_from_deleted_records_and_deleted_topics() {
     let scene = Scene::ready().await;
     use_least_privilege(&scene).await;
-    let relay = scene.serve();
+    let relay = scene.serve_fast();
     // More than one page of events and of records.
     let events = "SELECT countersign.append('shop.order.placed', 'order-' || n % 50, \
                   '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}', event_id => 'e-' || n) FROM generate_series(1, 4500) AS n";

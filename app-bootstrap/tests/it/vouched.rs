@@ -44,7 +44,7 @@ async fn nothing_is_sent_unless_the_clusters_owner_vouches_for_what_is_there() {
     told("partitions is 7 in the evidence, but 6 in the cluster");
 
     scene.append(0..3).await;
-    let relay = scene.serve();
+    let relay = scene.serve_fast();
     relay.logged("EVIDENCE_REFUSED").await;
     // Newer evidence is found as newer secrets are.
     sign(PARTITIONS);

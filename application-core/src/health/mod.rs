@@ -34,6 +34,16 @@ impl HealthMonitor {
         Self { clock, state }
     }
 
+    /// Shortens the readiness debounce, for tests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_max_debounce(self, maximum: std::time::Duration) -> Self {
+        let mut state = self.state();
+        state.debounce.0 = state.debounce.0.min(maximum);
+        drop(state);
+        self
+    }
+
     fn state(&self) -> MutexGuard<'_, HealthState> {
         // The state stays readable after a panic during an update.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)

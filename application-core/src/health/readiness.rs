@@ -8,7 +8,14 @@ use serde::{Serialize, Serializer};
 use std::time::Duration;
 
 /// How long a change must last before readiness follows it.
-const DEBOUNCE: Duration = Duration::from_secs(5);
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Debounce(pub(super) Duration);
+
+impl Default for Debounce {
+    fn default() -> Self {
+        Self(Duration::from_secs(5))
+    }
+}
 
 /// A function of the process that has its own readiness.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,13 +65,18 @@ pub(super) struct Readiness {
 
 impl Readiness {
     /// Records the current condition and returns the readiness.
-    pub(super) fn update(&mut self, healthy: bool, now: MonotonicInstant) -> bool {
+    pub(super) fn update(
+        &mut self,
+        healthy: bool,
+        now: MonotonicInstant,
+        debounce: Debounce,
+    ) -> bool {
         match self.ready {
             None => self.ready = healthy.then_some(true),
             Some(ready) if ready == healthy => self.differs_since = None,
             Some(_) => {
                 let since = *self.differs_since.get_or_insert(now);
-                if since.until(now) >= DEBOUNCE {
+                if since.until(now) >= debounce.0 {
                     *self = Self {
                         ready: Some(healthy),
                         differs_since: None,
@@ -106,7 +118,7 @@ mod tests {
             let mut readiness = Readiness::default();
             let judged = (0..).zip(seen.chars()).map(|(second, sign)| {
                 let now = MonotonicInstant::since_origin(Duration::from_secs(second));
-                if readiness.update(sign == '#', now) {
+                if readiness.update(sign == '#', now, Debounce::default()) {
                     '#'
                 } else {
                     '.'

@@ -2,7 +2,7 @@
 //!
 //! Invariant: every stall has a finding, which is logged once when it starts and once when it clears.
 
-use super::readiness::Readiness;
+use super::readiness::{Debounce, Readiness};
 use super::{About, Finding, LaneReport, Level, Line, Reason, Report, Role};
 use crate::relay::Observation;
 use crate::{advice, advice_for};
@@ -47,6 +47,7 @@ pub struct HealthState {
     /// Findings whose start was logged and whose end was not.
     logged: BTreeMap<(&'static str, About), MonotonicInstant>,
     readiness: BTreeMap<Role, Readiness>,
+    pub(super) debounce: Debounce,
 }
 
 #[derive(Debug, Clone)]
@@ -326,7 +327,10 @@ impl HealthState {
         let update = |role: Role| {
             let stopped = reasons.iter().any(|one| one.finding.stops.contains(&role));
             let readiness = self.readiness.entry(role).or_default();
-            (role, readiness.update(self.started && !stopped, now))
+            (
+                role,
+                readiness.update(self.started && !stopped, now, self.debounce),
+            )
         };
         Role::ALL.into_iter().map(update).collect()
     }

@@ -90,7 +90,7 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     append_numbered(&target, 11, 13).await;
     let lag = "outbox_position is at 3, behind the stored position 70010";
     assert_fails(&scene, &["preflight"], lag);
-    let relay = scene.serve();
+    let relay = scene.serve_fast();
     relay.logged(lag).await;
     // Readiness follows a finding only after it has lasted five seconds.
     eventually("the relay is not ready", async || {

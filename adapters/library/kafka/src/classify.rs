@@ -16,18 +16,32 @@ pub enum Phase {
     Delivery(MessageStatus),
 }
 
-/// The failure of one record. `said` is what the broker said about it, where it said anything.
+/// The failure of one record. `said` is the client's explanation, if it gave one.
 pub fn failure(code: Code, phase: Phase, said: Option<&str>) -> Failure {
     let certainty = if proves_absence(code, phase) {
         Certainty::NotAccepted
     } else {
         Certainty::Indeterminate
     };
-    let reason = match said {
+    let reason = match said.or_else(|| explanation(code)) {
         Some(said) => format!("{code}: {said}"),
         None => code.to_string(),
     };
     Failure::new(certainty, class(code), reason)
+}
+
+/// Stands in for the broker's own message, which a delivery report does not provide.
+fn explanation(code: Code) -> Option<&'static str> {
+    match code {
+        Code::InvalidTimestamp => Some(
+            "the record's timestamp is outside the topic's message.timestamp.before.max.ms or \
+             message.timestamp.after.max.ms; correct the clock or raise the limit",
+        ),
+        Code::InvalidRecord => Some(
+            "check the broker's record validation, and that a record for a compacted topic has a key",
+        ),
+        _ => None,
+    }
 }
 
 /// Whether a refusal names the record, or the batch that it was in. A record's time is this machine's, which the clocks or
@@ -39,6 +53,7 @@ pub fn names_record(code: Code) -> bool {
             | Code::MessageBatchTooLarge
             | Code::InvalidMessageSize
             | Code::InvalidRecord
+            | Code::InvalidDifferentRecord
     )
 }
 
@@ -104,7 +119,7 @@ pub(crate) fn class(code: Code) -> FailureClass {
         Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidMessageSize => {
             FailureClass::RecordTooLarge
         }
-        Code::InvalidRecord => FailureClass::RecordRefused,
+        Code::InvalidRecord | Code::InvalidDifferentRecord => FailureClass::RecordRefused,
         Code::TopicAuthorizationFailed
         | Code::ClusterAuthorizationFailed
         | Code::GroupAuthorizationFailed
@@ -178,9 +193,9 @@ mod tests {
         );
         assert_eq!(
             certain(Phase::Delivery(MessageStatus::NotPersisted)),
-            "ClusterAuthorizationFailed InvalidMessageSize InvalidRecord InvalidRequiredAcks \
-             InvalidTimestamp MessageBatchTooLarge MessageSizeTooLarge PolicyViolation \
-             TopicAuthorizationFailed UnsupportedForMessageFormat"
+            "ClusterAuthorizationFailed InvalidDifferentRecord InvalidMessageSize InvalidRecord \
+             InvalidRequiredAcks InvalidTimestamp MessageBatchTooLarge MessageSizeTooLarge \
+             PolicyViolation TopicAuthorizationFailed UnsupportedForMessageFormat"
         );
         for status in [MessageStatus::PossiblyPersisted, MessageStatus::Persisted] {
             assert_eq!(certain(Phase::Delivery(status)), "");

@@ -2,8 +2,11 @@
 //!
 //! Invariant: this is the only unsafe code of the workspace. Every pointer comes from a value that the
 //! caller still borrows and is never kept; a slice that is returned borrows it too.
+//!
+//! librdkafka parses a message's headers at the first access, without a lock, so only one thread may read them.
 
 mod acl;
+mod code;
 mod headers;
 pub(crate) mod sasl;
 mod topic_id;
@@ -45,10 +48,12 @@ pub fn message_status(message: &BorrowedMessage<'_>) -> MessageStatus {
     }
 }
 
-/// What the broker said about a message that it refused, beside the code.
-pub fn broker_words(message: &BorrowedMessage<'_>) -> Option<String> {
-    // SAFETY: as above; the text belongs to the message and is copied.
-    unsafe { text(rd_kafka_message_produce_errstr(message.ptr())) }
+/// Always `None`: the broker's message about a rejected record cannot be read safely.
+///
+/// `rd_kafka_message_produce_errstr` points into the produce result, which librdkafka 2.12 frees on the broker thread
+/// as soon as it has queued the delivery report.
+pub fn broker_words(_: &BorrowedMessage<'_>) -> Option<String> {
+    None
 }
 
 /// The value of the message's last header of this name; `None` when there is none or its value is null.
@@ -85,6 +90,7 @@ pub fn cluster_id<C: ClientContext>(client: &Client<C>, within: Duration) -> Opt
 
 const OK: rd_kafka_resp_err_t = rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR;
 
+/// For codes that librdkafka itself sets. A broker's code goes through [`code`].
 fn checked(code: rd_kafka_resp_err_t) -> Result<(), Code> {
     if code == OK { Ok(()) } else { Err(code.into()) }
 }
@@ -112,6 +118,11 @@ unsafe fn list<'l, T>(pointer: *const T, count: usize) -> &'l [T] {
     }
     // SAFETY: the caller's.
     unsafe { std::slice::from_raw_parts(pointer, count) }
+}
+
+/// The entries of an admin result. librdkafka keeps the request's order and leaves a null where a broker omits one.
+fn results<T>(entries: &[*const T]) -> impl Iterator<Item = *const T> {
+    entries.iter().copied().filter(|entry| !entry.is_null())
 }
 
 /// Something of the C client's that this value alone owns.
@@ -177,7 +188,7 @@ impl Question {
             let event = rd_kafka_queue_poll(self.queue.pointer, self.within);
             let event = Owned::take(event, rd_kafka_event_destroy);
             let event = event.map_err(|_| Code::OperationTimedOut)?;
-            checked(rd_kafka_event_error(event.pointer))?;
+            code::of_event(event.pointer).check()?;
             Ok(event)
         }
     }
@@ -228,9 +239,8 @@ fn describe_with<C: ClientContext, T>(
         }
         let mut count = 0;
         let described = rd_kafka_DescribeTopics_result_topics(result, &raw mut count);
-        let described = list(described, count).iter();
-        Ok(described
-            .filter_map(|topic| Some((text(rd_kafka_TopicDescription_name(*topic))?, read(*topic))))
+        Ok(results(list(described, count))
+            .filter_map(|topic| Some((text(rd_kafka_TopicDescription_name(topic))?, read(topic))))
             .collect())
     }
 }
@@ -242,10 +252,7 @@ unsafe fn topic_of(topic: *const rd_kafka_TopicDescription_t) -> Result<Describe
     // SAFETY: the caller's, and out-pointers are valid. Operations are read as the numbers that they are,
     // so that one without a name is no trouble.
     unsafe {
-        let error = rd_kafka_TopicDescription_error(topic);
-        if !error.is_null() {
-            checked(rd_kafka_error_code(error))?;
-        }
+        code::of_error(rd_kafka_TopicDescription_error(topic)).check()?;
         let partitions = rd_kafka_TopicDescription_partitions(topic, &raw mut count);
         let partitions = list(partitions, count).iter().map(|partition| {
             let partition = *partition;
@@ -337,12 +344,11 @@ pub(crate) fn describe_settings<C: ClientContext>(
         }
         let mut count = 0;
         let described = rd_kafka_DescribeConfigs_result_resources(result, &raw mut count);
-        let described = list(described, count).iter();
-        Ok(described
+        Ok(results(list(described, count))
             .filter_map(|resource| {
-                let name = text(rd_kafka_ConfigResource_name(*resource))?;
-                let found = checked(rd_kafka_ConfigResource_error(*resource));
-                Some((name, found.map(|()| settings_of(*resource))))
+                let name = text(rd_kafka_ConfigResource_name(resource))?;
+                let found = code::of_resource(resource).check();
+                Some((name, found.map(|()| settings_of(resource))))
             })
             .collect())
     }

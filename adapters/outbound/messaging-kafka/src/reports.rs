@@ -7,7 +7,7 @@
 use crate::cluster::ClusterStatus;
 use crate::usage::Told;
 use domain_core::failure::{Certainty, Failure, FailureClass};
-use library_kafka::{Phase, broker_words, failure, message_status, provider_refusal};
+use library_kafka::{Phase, failure, message_status, provider_refusal};
 use rdkafka::client::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::KafkaError;
@@ -311,7 +311,7 @@ impl ProducerContext for Reports {
             Err((error, message)) => {
                 let code = error.rdkafka_error_code().unwrap_or(Code::Unknown);
                 let phase = Phase::Delivery(message_status(message));
-                let failure = failure(code, phase, broker_words(message).as_deref());
+                let failure = failure(code, phase, None);
                 Err(Trouble { code, failure })
             }
         };

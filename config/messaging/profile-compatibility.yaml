@@ -89,7 +89,7 @@ tuples:
       - "kafka-dead-letter-acknowledged.v1"
       - "messaging-best-effort-publish.v1"
     interactionScenarios:
-      - "app-bootstrap/tests/it/commands.rs::production_is_refused_by_name_until_its_cards_are_promoted"
+      - "app-bootstrap/tests/it/commands.rs::production_admits_a_build_whose_cards_have_evidence"
       - "app-bootstrap/tests/production/logins.rs::delivers_over_scram_sha_512"
       - "app-bootstrap/tests/production/logins.rs::preflight_names_each_rejected_login"
       - "app-bootstrap/tests/production/principals.rs::relay_consumer_and_dead_letters_use_separate_principals"

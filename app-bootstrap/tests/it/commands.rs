@@ -23,7 +23,20 @@ async fn everything_wrong_with_a_profile_is_one_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn production_is_refused_by_name_until_its_cards_are_promoted() {
+async fn production_refuses_plaintext() {
+    let scene = Scene::new().await;
+    scene.edit("\"development\"", "\"production\"");
+    let output = scene.output(&["serve"]);
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert!(!output.status.success());
+    assert!(
+        error.contains("production requires TLS and a login"),
+        "{error}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn production_admits_a_build_whose_cards_have_evidence() {
     let scene = Scene::new().await;
     scene.edit("\"development\"", "\"production\"");
     for key in ["username", "password", "ca"] {

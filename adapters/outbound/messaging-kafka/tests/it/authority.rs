@@ -62,3 +62,23 @@ impl Authority {
         (certificate.pem(), key.serialize_pem())
     }
 }
+
+impl Authority {
+    /// Like [`Self::broker`], with a certificate that expired an hour ago.
+    pub(crate) fn expired_broker(&self) -> String {
+        let mut parameters =
+            CertificateParams::new(vec!["localhost".to_owned()]).expect("a host name");
+        parameters
+            .distinguished_name
+            .push(DnType::CommonName, "broker");
+        parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        let (yesterday, _) = period();
+        parameters.not_before = yesterday;
+        parameters.not_after = yesterday + Duration::hours(23);
+        let key = KeyPair::generate().expect("key");
+        let certificate = parameters
+            .signed_by(&key, &self.issuer)
+            .expect("certificate");
+        format!("{}{}{}", key.serialize_pem(), certificate.pem(), self.pem)
+    }
+}

@@ -263,9 +263,14 @@ impl Brokers {
 
     /// Gives the safe listeners certificates of another authority, which new connections meet.
     pub(crate) async fn reissue(&self, name: &str, authority: &Authority) {
+        self.install(name, &authority.broker()).await;
+    }
+
+    /// Gives the TLS listeners this PEM key and certificate chain.
+    pub(crate) async fn install(&self, name: &str, pem: &str) {
         for id in [1, 2, 3] {
             let keys = self.folder.join(id.to_string()).join(name);
-            std::fs::write(&keys, authority.broker()).expect("keys");
+            std::fs::write(&keys, pem).expect("keys");
             let location = keys.to_str().expect("UTF-8 path");
             let change = AlterConfig::new(ResourceSpecifier::Broker(id))
                 .set("listener.name.safe.ssl.keystore.type", "PEM")

@@ -2,7 +2,10 @@
 //! nobody has to act, and readiness tells the truth meanwhile.
 
 use crate::brokers::{Brokers, Door, SOON};
+use crate::sending::event;
+use crate::shared_topic::{batch, probe_until};
 use crate::world::{PARTITIONS, TIMEOUT, World, configuration, plain};
+use application_core::ports::{Broker as _, End};
 use domain_core::failure::FailureClass;
 use outbound_messaging_kafka::{Evidence, Kafka, Security, TopicBinding};
 use std::time::{Duration, Instant};
@@ -46,6 +49,24 @@ async fn leaders_move_and_connections_are_cut() {
     // How much a connection passes is drawn, so events go on until enough of them were cut.
     world.append_during(brokers.cut_more(6)).await;
     world.judge(brokers, &[]).await;
+}
+
+/// The leader stays up throughout, so `acks=1` would acknowledge the second record.
+#[tokio::test(flavor = "multi_thread")]
+async fn acknowledges_nothing_that_the_follower_lacks() {
+    let (brokers, _turn) = Brokers::exclusive().await;
+    let topic = brokers.topic(1, |_| vec![1, 2]).await;
+    let kafka = Kafka::start(plain(brokers, Door::Plain, &topic)).expect("a configuration");
+    probe_until(&kafka, None).await;
+    let replicated = kafka.publish(batch(0, vec![event(1, 10)])).await;
+    assert_eq!(replicated.end, End::Complete);
+    brokers.freeze(2);
+    let unreplicated = kafka.publish(batch(0, vec![event(2, 10)])).await;
+    brokers.resume(2);
+    assert!(
+        unreplicated.offsets.is_empty() && matches!(unreplicated.end, End::Failed(_)),
+        "{unreplicated:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

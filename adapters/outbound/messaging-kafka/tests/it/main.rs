@@ -1,4 +1,4 @@
-//! The adapter on three real brokers, most of it under the shipped relay.
+//! The adapter on real brokers, most of it under the shipped relay.
 //!
 //! Invariant: a broker that cannot be started fails the case, never skips it. What innocent events went
 //! through is judged by what lies in the topics, read by a client that is not ours.
@@ -8,13 +8,17 @@
 )]
 
 mod authority;
+mod broker_suite;
 mod brokers;
+mod drift;
 mod faults;
 mod kafka_process;
 mod log;
+mod rejections;
 #[expect(dead_code, reason = "shared with the production tests")]
 mod rights;
 mod security;
 mod sending;
 mod severing;
+mod shared_topic;
 mod world;

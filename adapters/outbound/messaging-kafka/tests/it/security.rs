@@ -1,15 +1,17 @@
 //! Whom the brokers let in, and what changes under a running relay.
 
 use crate::authority::Authority;
-use crate::brokers::{Brokers, Door, USERS};
+use crate::brokers::{Brokers, Door, SOON, USERS};
 use crate::log;
 use crate::rights::{self, Operation, PRODUCER};
+use crate::shared_topic::probe_until;
 use crate::world::{PARTITIONS, TIMEOUT, World, configuration};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::instant::DatabaseInstant;
 use outbound_messaging_kafka::{
     Authorities, Configuration, Credentials, Kafka, Security, TopicBinding,
 };
+use std::time::Instant;
 
 fn now() -> DatabaseInstant {
     let micros = std::time::UNIX_EPOCH
@@ -130,6 +132,8 @@ async fn who_is_not_let_in_is_told_why_and_secrets_change_under_load() {
     world.append_for(TIMEOUT).await;
     brokers.resume(2);
     world.judge(brokers, &[]).await;
+    brokers.set_password(user, password).await;
+    restore_certificates(brokers, &topic).await;
 
     assert!(
         log::count("kafka client") > 0,
@@ -138,4 +142,46 @@ async fn who_is_not_let_in_is_told_why_and_secrets_change_under_load() {
     for secret in [password, strangers, CHANGED, "guessed", "xxxxxxxx"] {
         assert_eq!(log::count(secret), 0, "{secret} was logged");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refuses_an_expired_broker_certificate_until_it_is_renewed() {
+    let (brokers, _turn) = Brokers::exclusive().await;
+    let topic = brokers.topic(1, |_| vec![1]).await;
+    let [(user, password), _] = USERS;
+    rights::grant(brokers.controller(), user, &topic, &PRODUCER);
+    // Both CAs are trusted and the two certificates differ only in their dates, so expiry is the only possible cause.
+    let authority = Authority::create("the renewing authority");
+    let trusted = format!("{}{}", brokers.authority.pem, authority.pem);
+    let configuration = secure(brokers, &topic, user, password, &trusted);
+
+    brokers
+        .install("expired.pem", &authority.expired_broker())
+        .await;
+    let deadline = Instant::now() + SOON;
+    // An established connection outlives the change, so each attempt needs a new client.
+    let kafka = loop {
+        let kafka = Kafka::start(configuration.clone()).expect("a configuration");
+        let failure = kafka.look().await.err();
+        if failure.is_some_and(|failure| failure.class == FailureClass::TlsFailed) {
+            break Some(kafka);
+        }
+        if Instant::now() >= deadline {
+            break None;
+        }
+    };
+    brokers.reissue("renewed.pem", &authority).await;
+    if let Some(kafka) = &kafka {
+        probe_until(kafka, None).await;
+    }
+    restore_certificates(brokers, &topic).await;
+    assert!(kafka.is_some(), "an expired certificate was accepted");
+}
+
+/// Returns the cluster to its own CA for the next test.
+async fn restore_certificates(brokers: &Brokers, topic: &str) {
+    brokers.reissue("restored.pem", &brokers.authority).await;
+    let [(user, password), _] = USERS;
+    let original = secure(brokers, topic, user, password, &brokers.authority.pem);
+    probe_until(&Kafka::start(original).expect("a configuration"), None).await;
 }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 const PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
-fn event(number: i64, bytes: usize) -> OutboxEvent {
+pub(crate) fn event(number: i64, bytes: usize) -> OutboxEvent {
     let event_id = format!("e-{number}");
     let envelope = Envelope {
         event_id: &event_id,

@@ -24,6 +24,9 @@ async fn effects_come_once_in_order_and_before_their_offset() {
     .await;
     first.stop().await;
     let before = scene.count().await;
+    let transactions = sqlx::query_scalar("SELECT count(DISTINCT xmin::text) FROM effect");
+    let transactions: i64 = transactions.fetch_one(&scene.pool).await.unwrap();
+    assert_eq!(transactions, before, "one transaction for each record");
 
     let second = scene.consume(scene.configuration());
     scene.applied(500).await;
@@ -140,4 +143,57 @@ async fn what_nobody_subscribed_to_is_passed_over() {
     scene.caught_up().await;
     consumer.stop().await;
     assert!(scene.holds().await.is_empty());
+}
+
+/// While one handler is blocked, its partition receives more records than the consumer reads ahead.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blocked_handler_holds_its_offset_but_not_a_rebalance() {
+    const EVENTS: u32 = 100;
+    let scene = Scene::new().await;
+    let (release, released) = tokio::sync::watch::channel(false);
+    let entered = Arc::new(AtomicBool::new(false));
+    let member = || {
+        let (released, entered) = (released.clone(), Arc::clone(&entered));
+        let mut configuration = scene.configuration();
+        // An eager rebalance revokes every partition, including the blocked one.
+        configuration.eager = true;
+        scene.consume_with(configuration, move |tx, order| {
+            let (mut released, entered) = (released.clone(), Arc::clone(&entered));
+            async move {
+                if order.event.order.sequence().value() == 2 {
+                    entered.store(true, Ordering::Relaxed);
+                    released.wait_for(|released| *released).await?;
+                }
+                note(tx, order).await
+            }
+        })
+    };
+    let first = member();
+    scene.order("a", 1);
+    scene.applied(1).await;
+    scene.caught_up().await;
+    let unsubscribed = document("a", 0, 2, "{}").replace("shop.order.placed", "shop.order.paid");
+    for sequence in 2..=EVENTS {
+        scene.order("a", sequence);
+        (0..100).for_each(|_| scene.send("a", unsubscribed.as_bytes()));
+    }
+    scene.flush();
+    eventually("the handler is blocked", async || {
+        entered.load(Ordering::Relaxed).then_some(())
+    })
+    .await;
+
+    let second = member();
+    second.owns(2).await;
+    first.owns(2).await;
+    let committed: i64 = scene.lag().await.values().map(|(next, _)| next).sum();
+    assert_eq!((committed, scene.count().await), (1, 1));
+
+    release.send(true).unwrap();
+    scene.applied(EVENTS.into()).await;
+    scene.caught_up().await;
+    scene.assert_order().await;
+    assert!(scene.holds().await.is_empty());
+    first.stop().await;
+    second.stop().await;
 }

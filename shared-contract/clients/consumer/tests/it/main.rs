@@ -10,6 +10,7 @@
 
 mod applying;
 mod by_key;
+mod dead_letters;
 mod membership;
 mod panics;
 mod replaying;

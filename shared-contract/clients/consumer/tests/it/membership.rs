@@ -1,7 +1,7 @@
 //! Members that come and go.
 
 use crate::log;
-use crate::scene::{Running, Scene, eventually};
+use crate::scene::{LIMIT, Running, Scene, eventually};
 use std::time::Duration;
 
 /// Three members that join and leave while events come: nothing is lost, repeated or out of order.
@@ -64,6 +64,10 @@ async fn partitions_are_shared_and_given_back() {
     second.owns(2).await;
     first.owns(2).await;
     first.stop().await;
+    let admin = scene.admin();
+    let groups = admin.inner().fetch_group_list(Some(&scene.topic), LIMIT);
+    let members = groups.unwrap().groups()[0].members().len();
+    assert_eq!(members, 1, "the stopped member has left the group");
     second.owns(4).await;
     second.stop().await;
 }
@@ -80,6 +84,22 @@ async fn a_store_that_has_to_be_repaired_ends_the_consumer() {
         .unwrap();
     let error = scene.consume(scene.configuration()).ended().await;
     assert!(error.to_string().contains("repaired"), "{error:?}");
+    assert!(scene.lag().await.values().all(|(next, _)| *next == 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stops_without_committing_when_a_hold_cannot_be_stored() {
+    let scene = Scene::new().await;
+    scene.mark_bad("a-1").await;
+    scene.order("a", 1);
+    scene.flush();
+    sqlx::query("ALTER TABLE countersign.inbox_hold ADD CONSTRAINT unwritable CHECK (false)")
+        .execute(&scene.pool)
+        .await
+        .unwrap();
+    let ended = tokio::time::timeout(LIMIT, scene.consume(scene.configuration()).ended());
+    let error = ended.await.expect("the consumer stops");
+    assert!(format!("{error:?}").contains("unwritable"), "{error:?}");
     assert!(scene.lag().await.values().all(|(next, _)| *next == 0));
 }
 

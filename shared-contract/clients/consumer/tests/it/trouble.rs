@@ -1,7 +1,7 @@
 //! Records that cannot be applied.
 
 use crate::scene::{LIMIT, Scene, document, eventually};
-use application_core::ports::Hold;
+use application_core::ports::{Hold, OperatorAction, Refusal, ResumeRequest};
 use domain_core::inbox::{Resume, TroubleClass};
 use rdkafka::admin::AdminOptions;
 use rdkafka::config::ClientConfig;
@@ -27,7 +27,12 @@ async fn a_poisoned_key_is_held_until_an_operator_acts() {
     scene.caught_up().await;
     first.stop().await;
     // Restarted, it is as it was, and what comes goes behind.
+    let restarted = scene.consume(scene.configuration());
+    restarted.owns(4).await;
+    // Two rebalances move every partition to another member.
     let second = scene.consume(scene.configuration());
+    second.owns(2).await;
+    restarted.stop().await;
     scene.order("a", 5);
     scene.order("b", 5);
     scene.flush();
@@ -46,6 +51,13 @@ async fn a_poisoned_key_is_held_until_an_operator_acts() {
         scene.holds().await.into_iter().find(newer)
     })
     .await;
+    let stale = OperatorAction::Resume(ResumeRequest {
+        record: again.record.clone(),
+        row_version: holds[0].row_version,
+        how: Resume::Skip,
+    });
+    let skipped = scene.perform("ada", "stale", &stale).await;
+    assert_eq!(skipped, Err(Refusal::HeldAnew(again.row_version)));
     scene.mend().await;
     scene.resume(&again, Resume::Retry).await;
     scene.applied(14).await;
@@ -197,6 +209,9 @@ async fn lost_offsets_are_an_incident() {
     deleted.unwrap();
     let second = scene.consume(scene.configuration());
     second.says("stands still").await;
+    let incidents = second.standing.topic_incidents();
+    let codes: Vec<_> = incidents.iter().map(|incident| incident.code).collect();
+    assert_eq!(codes, ["LOG_TRUNCATED"]);
     assert_eq!(scene.count().await, 1);
     second.stop().await;
 }

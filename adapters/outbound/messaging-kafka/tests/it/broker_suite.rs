@@ -1,0 +1,41 @@
+//! The broker port's conformance suite on Kafka.
+
+use crate::shared_topic::{LOW_LIMIT, SharedTopic, lane};
+use application_core::ports::Broker;
+use conformance::suite::{Arrived, BrokerCase, BrokerSubject};
+use domain_core::lane::Lane;
+use outbound_messaging_kafka::Kafka;
+
+struct Subject {
+    topic: SharedTopic,
+    kafka: Kafka,
+}
+
+#[async_trait::async_trait]
+impl BrokerSubject for Subject {
+    fn broker(&self) -> &dyn Broker {
+        &self.kafka
+    }
+
+    fn lanes(&self) -> [Lane; 2] {
+        [0, 1].map(lane)
+    }
+
+    fn refused_payload(&self) -> String {
+        format!(r#"{{"text":"{}"}}"#, "x".repeat(LOW_LIMIT as usize))
+    }
+
+    async fn log(&self, lane: &Lane) -> Vec<Arrived> {
+        self.topic.records(lane.partition)
+    }
+}
+
+fn run(_: &str, case: BrokerCase) {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    runtime.block_on(async {
+        let (topic, kafka) = SharedTopic::with_low_limit().await;
+        case(&Subject { topic, kafka }).await;
+    });
+}
+
+conformance::broker!(run);

@@ -1,0 +1,95 @@
+//! Topics that change or disappear under a running adapter.
+
+use crate::brokers::SOON;
+use crate::sending::event;
+use crate::shared_topic::{SharedTopic, batch, lane, probe_until};
+use crate::world::configuration;
+use application_core::ports::{Broker as _, End, TopicCheck};
+use domain_core::failure::FailureClass;
+use outbound_messaging_kafka::{Kafka, Security, TopicBinding};
+use rdkafka::ClientConfig;
+use rdkafka::mocking::MockCluster;
+use rdkafka::producer::{BaseProducer, Producer as _};
+use std::time::{Duration, Instant};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follows_added_partitions_and_stops_the_lanes_of_removed_ones() {
+    let topic = SharedTopic::new(2, &[]).await;
+    let kafka = topic.adapter();
+    await_partitions(&kafka, 2).await;
+    assert!(kafka.ready(&lane(2)).is_err());
+
+    topic.grow(3).await;
+    await_partitions(&kafka, 3).await;
+    let published = kafka.publish(batch(2, vec![event(1, 10)])).await;
+    assert_eq!(published.end, End::Complete);
+    assert_eq!(topic.event_ids(2), ["e-1"]);
+
+    topic.delete().await;
+    probe_until(&kafka, Some(FailureClass::DestinationMissing)).await;
+    topic.create(1, &[]).await;
+    await_partitions(&kafka, 1).await;
+    assert_eq!(kafka.ready(&lane(0)), Ok(()));
+    let TopicCheck::Changed(failure) = kafka.check_topic(&lane(2)).await else {
+        panic!("the lane of a removed partition is ready");
+    };
+    assert_eq!(failure.class, FailureClass::DestinationChanged);
+    assert!(
+        failure.reason.contains("partition 2 does not exist"),
+        "{failure}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stops_lanes_while_a_topic_setting_is_unsafe() {
+    let topic = SharedTopic::new(1, &[]).await;
+    let kafka = topic.adapter();
+    probe_until(&kafka, None).await;
+    for (name, value) in [
+        ("cleanup.policy", "compact"),
+        ("max.message.bytes", "1000"),
+        ("unclean.leader.election.enable", "true"),
+    ] {
+        topic.configure(&[(name, value)]).await;
+        let failure = probe_until(&kafka, Some(FailureClass::DestinationChanged)).await;
+        let reason = failure.expect("a failure").reason;
+        assert!(reason.contains(&format!("{name} is {value},")), "{reason}");
+        assert!(matches!(
+            kafka.check_topic(&lane(0)).await,
+            TopicCheck::Changed(_)
+        ));
+        topic.configure(&[]).await;
+        probe_until(&kafka, None).await;
+    }
+}
+
+/// The test brokers never create topics. librdkafka's mock cluster does whenever a client allows it.
+#[tokio::test(flavor = "multi_thread")]
+async fn never_asks_the_broker_to_create_a_topic() {
+    let cluster = MockCluster::new(1).expect("mock cluster");
+    let topics = [("shop-events", "missing", TopicBinding::MESSAGE_BYTES)];
+    let brokers = vec![cluster.bootstrap_servers()];
+    let kafka = Kafka::start(configuration(brokers, Security::Plaintext, &topics)).expect("valid");
+    assert!(kafka.look().await.is_err());
+    let published = kafka.publish(batch(0, vec![event(1, 10)])).await;
+    assert!(matches!(published.end, End::Failed(_)), "{published:?}");
+
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", cluster.bootstrap_servers());
+    let default_producer: BaseProducer = config.create().expect("producer");
+    let client = default_producer.client();
+    client
+        .fetch_metadata(Some("control"), SOON)
+        .expect("metadata");
+    let all = client.fetch_metadata(None, SOON).expect("metadata");
+    let names: Vec<_> = all.topics().iter().map(|topic| topic.name()).collect();
+    assert_eq!(names, ["control"]);
+}
+
+async fn await_partitions(kafka: &Kafka, count: i32) {
+    let deadline = Instant::now() + SOON;
+    while kafka.look().await.is_err() || !kafka.topics().into_values().eq([count]) {
+        assert!(Instant::now() < deadline, "never {count} partitions");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}

@@ -1,0 +1,86 @@
+//! Records that a broker rejects: the reported failure, and the producer afterwards.
+
+use crate::sending::event;
+use crate::shared_topic::{LOW_LIMIT, SharedTopic, batch, lane, probe_until};
+use application_core::best_effort::BestEffortBroker as _;
+use application_core::ports::{Broker as _, End, Shipment};
+use application_core::wire::WireRecord;
+use domain_core::failure::{Certainty, Failure, FailureClass};
+
+/// librdkafka frees the broker's own message before the delivery report, so a reason that quotes it is garbage.
+#[tokio::test(flavor = "multi_thread")]
+async fn reports_a_rejected_timestamp_with_its_remedy() {
+    let topic = SharedTopic::new(1, &[("message.timestamp.before.max.ms", "3600000")]).await;
+    let kafka = topic.adapter();
+    probe_until(&kafka, None).await;
+    let old = WireRecord {
+        timestamp: Some(1_000),
+        ..WireRecord::default()
+    };
+    let expected = Failure::new(
+        Certainty::NotAccepted,
+        FailureClass::DestinationChanged,
+        "InvalidTimestamp (Broker: Invalid timestamp): the record's timestamp is outside the topic's \
+         message.timestamp.before.max.ms or message.timestamp.after.max.ms; correct the clock or raise the limit",
+    );
+    let sent = kafka.send_once(&lane(0).destination, &old).await;
+    assert_eq!(sent, Err(expected.clone()));
+    for alone in [false, true] {
+        let shipment = Shipment {
+            alone,
+            ..batch(0, vec![event(1, 10)])
+        };
+        let published = kafka.publish_formatted(shipment, [(1, old.clone())].into());
+        match published.await.end {
+            End::Failed(fault) => assert_eq!(fault.failure, expected),
+            end => panic!("{end:?}"),
+        }
+    }
+    assert_eq!(topic.records(0), []);
+}
+
+/// The valid records of the batch fail too, which must not read as an outage.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_invalid_record_within_a_batch_is_a_refusal() {
+    let topic = SharedTopic::new(1, &[("cleanup.policy", "compact")]).await;
+    let kafka = topic.adapter();
+    probe_until(&kafka, Some(FailureClass::DestinationChanged)).await;
+    // A producer's first record is sent on its own.
+    let first = kafka.publish(batch(0, vec![event(0, 10)])).await;
+    assert_eq!(first.end, End::Complete);
+
+    let events = (1..=100).map(|number| event(number, 10)).collect();
+    let without_key = [(90, WireRecord::default())].into();
+    let published = kafka.publish_formatted(batch(0, events), without_key).await;
+    let End::Refused(failure) = published.end else {
+        panic!("{published:?}");
+    };
+    assert_eq!(
+        (failure.certainty, failure.class),
+        (Certainty::NotAccepted, FailureClass::RecordRefused)
+    );
+    let acknowledged = (0..=published.offsets.len()).map(|number| format!("e-{number}"));
+    assert_eq!(topic.event_ids(0), acknowledged.collect::<Vec<_>>());
+}
+
+/// With the gapless guarantee, a broker's rejection is fatal to librdkafka's producer, and a local one is not.
+#[tokio::test(flavor = "multi_thread")]
+async fn replaces_the_producer_after_a_fatal_error() {
+    let (topic, kafka) = SharedTopic::with_low_limit().await;
+    let send = |number, bytes| kafka.publish(batch(0, vec![event(number, bytes)]));
+    let first = send(1, 10).await;
+    let rejected_locally = send(2, 1_100_000).await;
+    let second = send(3, 10).await;
+    let rejected_by_broker = send(4, LOW_LIMIT as usize).await;
+    let third = send(5, 10).await;
+
+    for rejected in [&rejected_locally, &rejected_by_broker] {
+        assert!(matches!(rejected.end, End::Refused(_)), "{rejected:?}");
+    }
+    for published in [&rejected_locally, &second, &rejected_by_broker] {
+        assert_eq!(published.producer, first.producer);
+    }
+    assert_ne!(third.producer, first.producer);
+    assert_eq!((third.offsets, third.end), (vec![2], End::Complete));
+    assert_eq!(topic.event_ids(0), ["e-1", "e-3", "e-5"]);
+}

@@ -1,0 +1,156 @@
+//! Topics on the shared single broker, for tests that inject no broker fault.
+
+use crate::brokers::SOON;
+use crate::world::configuration;
+use application_core::ports::{OutboxEvent, Shipment};
+use conformance::suite::Arrived;
+use domain_core::failure::{Failure, FailureClass};
+use domain_core::hashing::envelope_sha256;
+use domain_core::lane::Lane;
+use library_kafka::read_back_topic;
+use outbound_messaging_kafka::{Connection, Kafka, Security, TopicBinding};
+use rdkafka::ClientConfig;
+use rdkafka::admin::{
+    AdminClient, AdminOptions, AlterConfig, NewPartitions, NewTopic, ResourceSpecifier,
+    TopicReplication,
+};
+use rdkafka::client::DefaultClientContext;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The `max.message.bytes` of [`SharedTopic::with_low_limit`].
+pub(crate) const LOW_LIMIT: u32 = 50_000;
+
+pub(crate) struct SharedTopic {
+    name: String,
+    admin: AdminClient<DefaultClientContext>,
+}
+
+impl SharedTopic {
+    pub(crate) async fn new(partitions: i32, settings: &[(&str, &str)]) -> Self {
+        let mut config = ClientConfig::new();
+        config.set("bootstrap.servers", bootstrap());
+        let topic = Self {
+            name: format!("adapter.{:016x}", RandomState::new().hash_one(())),
+            admin: config.create().expect("admin client"),
+        };
+        topic.create(partitions, settings).await;
+        topic
+    }
+
+    /// A topic of two partitions and an adapter whose client-side limit is higher, so that the broker rejects a record
+    /// above [`LOW_LIMIT`].
+    pub(crate) async fn with_low_limit() -> (Self, Kafka) {
+        let topic = Self::new(2, &[("max.message.bytes", &LOW_LIMIT.to_string())]).await;
+        let other = Self::new(1, &[]).await;
+        let kafka = start(&[
+            ("shop-events", &topic.name, LOW_LIMIT),
+            ("customer-events", &other.name, TopicBinding::MESSAGE_BYTES),
+        ]);
+        probe_until(&kafka, None).await;
+        (topic, kafka)
+    }
+
+    /// An adapter that binds this topic to the destination of [`lane`].
+    pub(crate) fn adapter(&self) -> Kafka {
+        start(&[("shop-events", &self.name, TopicBinding::MESSAGE_BYTES)])
+    }
+
+    pub(crate) async fn create(&self, partitions: i32, settings: &[(&str, &str)]) {
+        let mut topic = NewTopic::new(&self.name, partitions, TopicReplication::Fixed(1));
+        topic.config = settings.to_vec();
+        let created = self.admin.create_topics([&topic], &options()).await;
+        assert_eq!(created.expect("response"), [Ok(self.name.clone())]);
+    }
+
+    pub(crate) async fn delete(&self) {
+        let deleted = self.admin.delete_topics(&[&self.name], &options()).await;
+        assert_eq!(deleted.expect("response"), [Ok(self.name.clone())]);
+    }
+
+    pub(crate) async fn grow(&self, partitions: usize) {
+        let change = NewPartitions::new(&self.name, partitions);
+        let grown = self.admin.create_partitions([&change], &options()).await;
+        assert_eq!(grown.expect("response"), [Ok(self.name.clone())]);
+    }
+
+    /// Replaces all of the topic's own settings.
+    pub(crate) async fn configure(&self, settings: &[(&str, &str)]) {
+        let mut change = AlterConfig::new(ResourceSpecifier::Topic(&self.name));
+        change.entries.extend(settings.iter().copied());
+        let altered = self.admin.alter_configs([&change], &options()).await;
+        let altered = altered.expect("response");
+        assert!(altered.iter().all(Result::is_ok), "{altered:?}");
+    }
+
+    /// A partition's records in offset order.
+    pub(crate) fn records(&self, partition: i32) -> Vec<Arrived> {
+        let mut records = Vec::new();
+        let read = read_back_topic(&[bootstrap()], &self.name, SOON, |record| {
+            if record.partition == partition {
+                records.push(Arrived {
+                    event_id: record.id.unwrap_or_default().to_owned(),
+                    key: String::from_utf8_lossy(record.key.unwrap_or_default()).into_owned(),
+                    sha256: *envelope_sha256(record.value).as_bytes(),
+                });
+            }
+        });
+        read.expect("the topic is read to its end");
+        records
+    }
+
+    pub(crate) fn event_ids(&self, partition: i32) -> Vec<String> {
+        let records = self.records(partition).into_iter();
+        records.map(|record| record.event_id).collect()
+    }
+}
+
+pub(crate) fn lane(partition: i32) -> Lane {
+    Lane {
+        number: partition,
+        destination: "shop-events".parse().expect("a destination name"),
+        partition,
+    }
+}
+
+/// A batch for the shared producer that follows no other batch.
+pub(crate) fn batch(partition: i32, events: Vec<OutboxEvent>) -> Shipment {
+    Shipment {
+        lane: lane(partition),
+        window: [1; 16],
+        follows: None,
+        alone: false,
+        events: Arc::new(events),
+    }
+}
+
+/// Probes until the result has this class, or is a success for `None`. Brokers apply a change after they confirm it.
+pub(crate) async fn probe_until(kafka: &Kafka, class: Option<FailureClass>) -> Option<Failure> {
+    let deadline = Instant::now() + SOON;
+    loop {
+        let failure = kafka.look().await.err();
+        if failure.as_ref().map(|failure| failure.class) == class {
+            return failure;
+        }
+        assert!(Instant::now() < deadline, "{failure:?}, not {class:?}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+fn start(topics: &[(&str, &str, u32)]) -> Kafka {
+    let mut configuration = configuration(vec![bootstrap()], Security::Plaintext, topics);
+    configuration.connection.timeout = Connection::TIMEOUT;
+    Kafka::start(configuration).expect("a valid configuration")
+}
+
+fn bootstrap() -> String {
+    std::env::var("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")
+        .expect("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP; `cargo xtask test` sets it")
+}
+
+fn options() -> AdminOptions {
+    AdminOptions::new()
+        .request_timeout(Some(SOON))
+        .operation_timeout(Some(SOON))
+}

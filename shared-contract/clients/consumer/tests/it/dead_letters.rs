@@ -1,0 +1,84 @@
+//! The headers of a dead letter, and a dead-letter topic that rejects it.
+
+use crate::scene::{LIMIT, Scene, document, eventually};
+use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
+use rdkafka::config::ClientConfig;
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::message::{Header, Headers as _, Message as _, OwnedHeaders};
+use rdkafka::producer::{FutureProducer, FutureRecord};
+use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+use shared_contract::header;
+use std::sync::{Arc, OnceLock};
+
+const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forwards_the_trace_context_but_no_unknown_header() {
+    let scene = Scene::new().await;
+    let dead_letters = format!("{}.dead", scene.topic);
+    scene.create_topic(&dead_letters, 1).await;
+    let mut client = ClientConfig::new();
+    client.set("bootstrap.servers", &scene.brokers);
+    let headers = [(header::TRACEPARENT, TRACEPARENT), ("x-unknown", "1")];
+    let headers = headers
+        .iter()
+        .fold(OwnedHeaders::new(), |all, &(key, value)| {
+            let value = Some(value);
+            all.insert(Header { key, value })
+        });
+    let envelope = document("a", 1, 2, r#"{"total":1}"#);
+    let record = FutureRecord::to(&scene.topic).key("a").payload(&envelope);
+    let producer: FutureProducer = client.create().unwrap();
+    producer.send(record.headers(headers), LIMIT).await.unwrap();
+
+    let mut configuration = scene.configuration();
+    configuration.dead_letter_topic = Some(dead_letters.clone());
+    let received = Arc::new(OnceLock::new());
+    let traceparent = Arc::clone(&received);
+    let consumer = scene.consume_with(configuration, move |_, order| {
+        traceparent.get_or_init(|| order.event.record.headers.traceparent.clone());
+        async { Err("rejected".into()) }
+    });
+    eventually("a dead letter", async || {
+        (consumer.standing.progress().dead_letters == 1).then_some(())
+    })
+    .await;
+    consumer.stop().await;
+    assert_eq!(received.get(), Some(&Some(TRACEPARENT.to_owned())));
+
+    let reader: BaseConsumer = client.set("group.id", &dead_letters).create().unwrap();
+    let mut start = TopicPartitionList::new();
+    start
+        .add_partition_offset(&dead_letters, 0, Offset::Beginning)
+        .unwrap();
+    reader.assign(&start).unwrap();
+    let letter = reader.poll(LIMIT).unwrap().unwrap();
+    let value_of = |name| {
+        let mut headers = letter.headers().unwrap().iter();
+        headers.find(|found| found.key == name)?.value
+    };
+    assert_eq!(value_of(header::TRACEPARENT), Some(TRACEPARENT.as_bytes()));
+    assert_eq!(value_of("x-unknown"), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn holds_a_record_that_the_dead_letter_topic_rejects() {
+    let scene = Scene::new().await;
+    let dead_letters = format!("{}.dead", scene.topic);
+    let topic =
+        NewTopic::new(&dead_letters, 1, TopicReplication::Fixed(1)).set("max.message.bytes", "100");
+    let admin = scene.admin();
+    let created = admin.create_topics([&topic], &AdminOptions::new()).await;
+    assert_eq!(created.unwrap(), [Ok(dead_letters.clone())]);
+    scene.send("a", b"malformed");
+    scene.flush();
+
+    let mut configuration = scene.configuration();
+    configuration.dead_letter_topic = Some(dead_letters);
+    let consumer = scene.consume(configuration);
+    consumer.says("Message size too large").await;
+    scene.held(1).await;
+    scene.caught_up().await;
+    assert_eq!(consumer.standing.progress().dead_letters, 0);
+    consumer.stop().await;
+}

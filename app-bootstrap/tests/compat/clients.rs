@@ -3,77 +3,50 @@
 //! They run with the released library, as a service that has not upgraded does, and again with the current library if
 //! it differs.
 
-use crate::release::{Release, checkout, copy_directory, current_files, releases, root, run};
+use crate::release::{checkout, copy_directory, current_files, root, run};
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
 const MIGRATIONS: &str = "adapters/outbound/persistence-postgres/migrations";
 
-#[test]
-fn released_python_programs_pass() {
-    run_client("python");
-}
-
-#[test]
-fn released_typescript_programs_pass() {
-    run_client("typescript");
-}
-
-#[test]
-fn released_java_programs_pass() {
-    run_client("java");
-}
-
-#[test]
-fn released_go_programs_pass() {
-    run_client("go");
-}
-
 /// The release's tree, changed so that tests which apply its `migrations/*.sql` get the current schema.
-pub(crate) fn checkout_with_current_schema(release: &Release, test: &str) -> PathBuf {
-    let tree = checkout(&release.commit, test);
+pub(crate) fn checkout_with_current_schema(commit: &str, test: &str) -> PathBuf {
+    let tree = checkout(commit, test);
     fs::remove_dir_all(tree.join(MIGRATIONS)).unwrap();
     copy_directory(&root().join(MIGRATIONS), &tree.join(MIGRATIONS));
     tree
 }
 
-fn run_client(language: &str) {
+pub(crate) fn run_suite(commit: &str, language: &str) {
     let client = format!("shared-contract/clients/{language}");
-    for release in releases() {
-        let tree = checkout_with_current_schema(&release, language);
-        let test = || run(Command::new("sh").arg(tree.join(&client).join("test.sh")));
-        test();
+    let tree = checkout_with_current_schema(commit, language);
+    let test = || run(Command::new("sh").arg(tree.join(&client).join("test.sh")));
+    test();
 
-        let is_library = |file: &&str| {
-            !file.ends_with(".md") && !file.split(['/', '_', '-', '.']).any(|word| word == "test")
-        };
-        let released = run(crate::release::git().args([
-            "ls-tree",
-            "-r",
-            "--name-only",
-            &release.commit,
-            &client,
-        ]));
-        let current = current_files(&client);
-        let mut changed = false;
-        for file in released
-            .lines()
-            .chain(current.iter().map(String::as_str))
-            .filter(is_library)
-        {
-            let (target, content) = (tree.join(file), fs::read(root().join(file)).ok());
-            if fs::read(&target).ok() != content {
-                changed = true;
-                fs::create_dir_all(target.parent().unwrap()).unwrap();
-                match content {
-                    Some(content) => fs::write(target, content).unwrap(),
-                    None => fs::remove_file(target).unwrap(),
-                }
+    let is_library = |file: &&str| {
+        !file.ends_with(".md") && !file.split(['/', '_', '-', '.']).any(|word| word == "test")
+    };
+    let released =
+        run(crate::release::git().args(["ls-tree", "-r", "--name-only", commit, &client]));
+    let current = current_files(&client);
+    let mut changed = false;
+    for file in released
+        .lines()
+        .chain(current.iter().map(String::as_str))
+        .filter(is_library)
+    {
+        let (target, content) = (tree.join(file), fs::read(root().join(file)).ok());
+        if fs::read(&target).ok() != content {
+            changed = true;
+            fs::create_dir_all(target.parent().unwrap()).unwrap();
+            match content {
+                Some(content) => fs::write(target, content).unwrap(),
+                None => fs::remove_file(target).unwrap(),
             }
         }
-        if changed {
-            test();
-        }
+    }
+    if changed {
+        test();
     }
 }

@@ -5,18 +5,23 @@
 #![cfg(feature = "demo")]
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
+mod api;
 mod clients;
 mod commands;
 mod environment;
 mod files;
 mod interface;
 mod layout1;
+mod libraries;
 mod postgres;
+mod programs;
 mod record;
 mod release;
+mod release_tier;
 mod rust;
 mod service;
 mod sqlite;
+mod stored;
 
 #[expect(dead_code, reason = "shared with the other test targets")]
 #[path = "../it/scene.rs"]

@@ -1,17 +1,18 @@
 //! A released PostgreSQL database migrates with every row, and the released profile resumes its work.
 
 use crate::release::{Release, copy_directory, read, releases};
-use crate::scene::{LIMIT, Scene};
-use crate::service::{Receiver, act, parse, query};
+use crate::scene::{LIMIT, Scene, eventually};
+use crate::service::{Receiver, WEBHOOK_URL, act, parse, query};
 use outbound_persistence_postgres::PostgresStore;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
+use serde_json::Value;
 use sqlx::AssertSqlSafe;
 
 /// Roles belong to the server, so the dump only refers to them.
 const ROLES: &str = "
     DO $$ DECLARE role text; BEGIN
-        FOREACH role IN ARRAY ARRAY['business', 'relay', 'operator', 'reader', 'consumer'] LOOP
+        FOREACH role IN ARRAY ARRAY['business', 'relay', 'operator', 'reader', 'consumer', 'executor'] LOOP
             BEGIN
                 EXECUTE 'CREATE ROLE countersign_' || role;
             EXCEPTION WHEN duplicate_object OR unique_violation THEN NULL;
@@ -28,23 +29,24 @@ const ROW_QUERIES: &str = "
 async fn released_database_migrates_whole_and_resumes() {
     for release in releases() {
         let scene = restore(&release).await;
-        let rows = column(&scene, ROW_QUERIES).await.join(" UNION ALL ");
-        let mut lost = column(&scene, &rows).await;
-        scene.run(&["migrate"]);
-        let after = column(&scene, &rows).await;
-        lost.retain(|row| !after.contains(row));
-        assert!(
-            lost.is_empty(),
-            "rows of {} lost or changed: {lost:#?}",
-            release.commit
-        );
+        migrate_whole(&scene).await;
         resume(&scene).await;
     }
 }
 
+/// Migrates, and asserts that every column of every row is unchanged.
+pub(crate) async fn migrate_whole(scene: &Scene) {
+    let rows = column(scene, ROW_QUERIES).await.join(" UNION ALL ");
+    let mut lost = column(scene, &rows).await;
+    scene.run(&["migrate"]);
+    let after = column(scene, &rows).await;
+    lost.retain(|row| !after.contains(row));
+    assert!(lost.is_empty(), "rows lost or changed: {lost:#?}");
+}
+
 async fn resume(scene: &Scene) {
     let receiver = Receiver::start(None);
-    scene.edit("http://localhost/events", &receiver.url);
+    scene.edit(WEBHOOK_URL, &receiver.url);
     scene.run(&["contracts", "check"]);
     scene.run(&["contracts", "publish"]);
     scene.run(&["preflight"]);
@@ -139,20 +141,29 @@ async fn restore(release: &Release) -> Scene {
     copy_directory(&release.fixtures.join("postgres"), scene.path());
     scene.edit("localhost:9092", &scene.brokers.replace(',', "\", \""));
     scene.edit("shop.events", &scene.topic);
-    for script in [
-        ROLES,
-        &read(scene.path().join("dump.sql")),
-        include_str!("relocate.sql"),
-    ] {
-        execute(&scene, script).await;
+    load(&scene).await;
+    execute(&scene, include_str!("rename_topic.sql")).await;
+    let records = parse(&read(scene.path().join("topic.jsonl")));
+    produce(&scene, &scene.topic, &records).await;
+    scene
+}
+
+/// Loads the scene's `dump.sql`.
+pub(crate) async fn load(scene: &Scene) {
+    let dump = read(scene.path().join("dump.sql"));
+    for script in [ROLES, &dump, include_str!("redate.sql")] {
+        execute(scene, script).await;
     }
+}
+
+pub(crate) async fn produce(scene: &Scene, topic: &str, records: &[Value]) {
     let producer: FutureProducer = rdkafka::ClientConfig::new()
         .set("bootstrap.servers", &scene.brokers)
         .create()
         .unwrap();
-    for line in parse(&read(scene.path().join("topic.jsonl"))) {
+    for line in records {
         let headers = line["headers"].as_object().unwrap().iter();
-        let record = FutureRecord::to(&scene.topic)
+        let record = FutureRecord::to(topic)
             .partition(line["partition"].as_i64().unwrap().try_into().unwrap())
             .key(line["key"].as_str().unwrap())
             .payload(line["value"].as_str().unwrap())
@@ -164,11 +175,10 @@ async fn restore(release: &Release) -> Scene {
             }));
         producer.send(record, LIMIT).await.unwrap();
     }
-    scene
 }
 
 /// A string field of the first document that a command prints.
-fn field(scene: &Scene, command: &str, name: &str) -> String {
+pub(crate) fn field(scene: &Scene, command: &str, name: &str) -> String {
     let document = &query(scene, command)[0];
     document[name]
         .as_str()
@@ -176,16 +186,53 @@ fn field(scene: &Scene, command: &str, name: &str) -> String {
         .to_owned()
 }
 
-async fn execute(scene: &Scene, script: &str) {
+pub(crate) async fn execute(scene: &Scene, script: &str) {
     sqlx::raw_sql(AssertSqlSafe(script))
         .execute(&mut scene.connect().await)
         .await
         .unwrap();
 }
 
-async fn column(scene: &Scene, sql: &str) -> Vec<String> {
+pub(crate) async fn column(scene: &Scene, sql: &str) -> Vec<String> {
     sqlx::query_scalar(AssertSqlSafe(sql))
         .fetch_all(&mut scene.connect().await)
         .await
         .unwrap()
+}
+
+/// Waits until a query returns this one text.
+pub(crate) async fn until(scene: &Scene, sql: &str, expected: &str) {
+    let mut database = scene.connect().await;
+    let mut last = None;
+    eventually(&format!("{sql} returns {expected}"), async || {
+        let query = sqlx::query_scalar::<_, Option<String>>(AssertSqlSafe(sql));
+        let found = query.fetch_one(&mut database).await.unwrap();
+        if found != last {
+            eprintln!("waiting for {expected:?}, found {found:?}");
+            last = found;
+        }
+        (last.as_deref() == Some(expected)).then_some(())
+    })
+    .await;
+}
+
+/// Appends a valid event, whose ID is its aggregate and a number.
+pub(crate) async fn append(scene: &Scene, id: &str) {
+    append_payload(
+        scene,
+        id,
+        r#"{"customer": "김하늘", "total": "19.90", "lines": []}"#,
+    )
+    .await;
+}
+
+pub(crate) async fn append_payload(scene: &Scene, id: &str, payload: &str) {
+    let append = "SELECT countersign.append('shop.order.placed', split_part($1, '-', 1), $2, event_id => $1, \
+                  traceparent => '00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01')";
+    sqlx::query(append)
+        .bind(id)
+        .bind(payload)
+        .execute(&mut scene.connect().await)
+        .await
+        .unwrap();
 }

@@ -9,8 +9,10 @@ pub(crate) struct Release {
     pub(crate) fixtures: PathBuf,
 }
 
+const FIXTURES: &str = "app-bootstrap/tests/compat/fixtures";
+
 pub(crate) fn releases() -> Vec<Release> {
-    let entries = fs::read_dir(root().join("app-bootstrap/tests/compat/fixtures")).unwrap();
+    let entries = fs::read_dir(root().join(FIXTURES)).unwrap();
     let releases: Vec<_> = entries
         .map(Result::unwrap)
         .map(|entry| Release {
@@ -20,6 +22,25 @@ pub(crate) fn releases() -> Vec<Release> {
         .collect();
     assert!(!releases.is_empty(), "no release has fixtures");
     releases
+}
+
+/// The checked-out commit, if `COUNTERSIGN_RECORD_RELEASE` asks to record it.
+pub(crate) fn recording() -> Option<Release> {
+    std::env::var_os("COUNTERSIGN_RECORD_RELEASE")?;
+    let outside_the_suite = ":!app-bootstrap/tests/compat";
+    let changes = run(git().args(["status", "--porcelain", "--", outside_the_suite]));
+    assert!(
+        changes.is_empty(),
+        "record from an unmodified commit:\n{changes}"
+    );
+    let commit = run(git().args(["rev-parse", "--short", "HEAD"]))
+        .trim()
+        .to_owned();
+    let fixtures = root().join(FIXTURES).join(&commit);
+    let committed = run(git().arg("ls-files").arg(&fixtures));
+    assert!(committed.is_empty(), "{commit} is already recorded");
+    fs::create_dir_all(&fixtures).unwrap();
+    Some(Release { commit, fixtures })
 }
 
 /// Extracts a commit below `target/`, where it stays for debugging until the next run of the same `test`.

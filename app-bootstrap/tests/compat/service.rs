@@ -13,6 +13,16 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
+/// The receiver's address in recorded profiles. Tests replace it before they run anything.
+pub(crate) const WEBHOOK_URL: &str = "http://localhost/events";
+/// A profile's subscription. Its secret protects nothing.
+pub(crate) const SUBSCRIPTION: &str = r#"[subscriptions.billing]
+destination = "shop-events"
+contracts = ["shop.order.placed"]
+url = "http://localhost/events"
+secret = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
+"#;
+
 /// A webhook receiver that lists the IDs of the events it accepts.
 pub(crate) struct Receiver {
     pub(crate) url: String,
@@ -21,6 +31,11 @@ pub(crate) struct Receiver {
 
 impl Receiver {
     pub(crate) fn start(reject: Option<&'static str>) -> Self {
+        Self::answering(move |id| if reject == Some(id) { 422 } else { 200 })
+    }
+
+    /// Responds with the status that `status` returns for an event ID.
+    pub(crate) fn answering(status: impl Fn(&str) -> u16 + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/events", listener.local_addr().unwrap());
         let accepted = Arc::new(Mutex::new(Vec::new()));
@@ -30,13 +45,12 @@ impl Receiver {
                 let Some((head, _)) = read_request(&mut stream) else {
                     continue;
                 };
-                let id = header(&head, "webhook-id").unwrap();
-                if reject == Some(id) {
-                    respond(stream, 422, "");
-                } else {
+                let id = header(&head, "webhook-id").unwrap_or_default();
+                let status = status(id);
+                if status == 200 {
                     shared.lock().unwrap().push(id.to_owned());
-                    respond(stream, 200, "");
                 }
+                respond(stream, status, "");
             }
         });
         Self { url, accepted }
@@ -108,10 +122,14 @@ pub(crate) fn parse(output: &str) -> Vec<Value> {
     documents.unwrap_or_else(|error| panic!("{error}: {output}"))
 }
 
-/// Runs a command with `--json` on the scene's database.
+/// Runs a command with space-separated arguments on the scene's database.
+pub(crate) fn words(scene: &Scene, arguments: &str) -> String {
+    run(&mut scene.command(&Vec::from_iter(arguments.split(' '))))
+}
+
+/// The same with `--json`; returns the documents it prints.
 pub(crate) fn query(scene: &Scene, arguments: &str) -> Vec<Value> {
-    let arguments: Vec<_> = arguments.split(' ').chain(["--json"]).collect();
-    parse(&scene.run(&arguments))
+    parse(&words(scene, &format!("{arguments} --json")))
 }
 
 /// The address and token of a development relay's operator API.

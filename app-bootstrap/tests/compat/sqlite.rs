@@ -98,7 +98,7 @@ pub(crate) async fn append(file: &Path, ids: &[&str]) {
     }
 }
 
-async fn column(database: &mut SqliteConnection, sql: &str) -> Vec<String> {
+pub(crate) async fn column(database: &mut SqliteConnection, sql: &str) -> Vec<String> {
     sqlx::query_scalar(AssertSqlSafe(sql))
         .fetch_all(database)
         .await

@@ -7,25 +7,25 @@ mod postgres;
 mod sqlite;
 
 use crate::interface::Interface;
-use crate::release::{git, read, releases, root, run};
-use std::path::PathBuf;
+use crate::release::{read, recording, releases};
+pub(crate) use postgres::dump;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_interface_still_exists() {
     let scratch = tempfile::tempdir().unwrap();
-    let recording = std::env::var_os("COUNTERSIGN_RECORD_RELEASE").map(|_| new_fixtures());
+    let recording = recording();
     let mut interface = Interface::default();
     declared::record(&mut interface);
     sqlite::record(&scratch.path().join("sqlite"), &mut interface).await;
     let scene = postgres::record(&scratch.path().join("postgres"), &mut interface).await;
-    if let Some(fixtures) = recording {
+    if let Some(release) = recording {
         std::fs::write(
             scratch.path().join("postgres/dump.sql"),
             postgres::dump(&scene),
         )
         .unwrap();
         std::fs::write(scratch.path().join("interface.txt"), interface.to_string()).unwrap();
-        crate::release::copy_directory(scratch.path(), &fixtures);
+        crate::release::copy_directory(scratch.path(), &release.fixtures);
     }
     for release in releases() {
         let missing = interface.missing(&read(release.fixtures.join("interface.txt")));
@@ -36,24 +36,4 @@ async fn released_interface_still_exists() {
             missing.join("\n")
         );
     }
-}
-
-/// Where the fixtures of the checked-out commit belong.
-fn new_fixtures() -> PathBuf {
-    let changes = run(git().args([
-        "status",
-        "--porcelain",
-        "--",
-        ":!app-bootstrap/tests/compat",
-    ]));
-    assert!(
-        changes.is_empty(),
-        "record from an unmodified commit:\n{changes}"
-    );
-    let commit = run(git().args(["rev-parse", "--short", "HEAD"]));
-    let fixtures = root()
-        .join("app-bootstrap/tests/compat/fixtures")
-        .join(commit.trim());
-    assert!(!fixtures.exists(), "{} is already recorded", commit.trim());
-    fixtures
 }

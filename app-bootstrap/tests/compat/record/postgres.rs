@@ -4,9 +4,10 @@
 //! behind `failed-1`.
 
 use crate::interface::Interface;
+use crate::postgres::{append, append_payload};
 use crate::release::{copy_directory, run};
 use crate::scene::{PARTITIONS, Scene, Serving, consumer, eventually};
-use crate::service::{Receiver, act, operator_api, parse, query};
+use crate::service::{Receiver, SUBSCRIPTION, WEBHOOK_URL, act, operator_api, parse, query};
 use inbound_operator_http::api::BASE;
 use rdkafka::message::{Headers as _, Message as _};
 use serde_json::{Value, json};
@@ -16,23 +17,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-const VALID: &str = r#"{"customer": "김하늘", "total": "19.90", "lines": []}"#;
-const PROFILE: &str = r#"runtime-directory = "run"
-
-[operators]
-listen = "127.0.0.1:0"
-
-[subscriptions.billing]
-destination = "shop-events"
-contracts = ["shop.order.placed"]
-url = "http://localhost/events"
-secret = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
-
-[kafka]"#;
+const PROFILE: &str = "runtime-directory = \"run\"\n\n[operators]\nlisten = \"127.0.0.1:0\"\n";
 
 pub(super) async fn record(output: &Path, interface: &mut Interface) -> Scene {
     let scene = Scene::ready().await;
-    scene.edit("[kafka]", PROFILE);
+    scene.edit("[kafka]", &format!("{PROFILE}\n{SUBSCRIPTION}\n[kafka]"));
     copy_directory(scene.path(), output);
     let profile = crate::release::read(output.join("countersign.toml"));
     let profile = profile
@@ -40,7 +29,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> Scene {
         .replace(&scene.topic, "shop.events");
     fs::write(output.join("countersign.toml"), profile).unwrap();
     let receiver = Receiver::start(Some("rejected-1"));
-    scene.edit("http://localhost/events", &receiver.url);
+    scene.edit(WEBHOOK_URL, &receiver.url);
     interface.add_json("preflight", &query(&scene, "preflight"));
     let mut action = |command: &str, arguments: &str| {
         interface.add_json(
@@ -56,7 +45,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> Scene {
         action("outbox freeze", "");
         action("outbox epoch", &format!("{epoch} --approval CHG-1"));
         action("outbox resume", "");
-        append(&scene, id, VALID).await;
+        append(&scene, id).await;
     }
     for id in [
         "rejected-1",
@@ -67,10 +56,10 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> Scene {
         "held-2",
         "paused-1",
     ] {
-        append(&scene, id, VALID).await;
+        append(&scene, id).await;
     }
     for id in ["invalid-1", "skipped-1"] {
-        append(&scene, id, "{}").await;
+        append_payload(&scene, id, "{}").await;
     }
     // The relay gives up on an event after three quarters of its requeue horizon.
     let age = "UPDATE countersign.outbox_event SET created_at = created_at - requeue_horizon * 0.8 \
@@ -107,7 +96,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> Scene {
     assert_eq!(relay.stop().await, Some(0));
 
     for id in ["pending-1", "pending-2"] {
-        append(&scene, id, VALID).await;
+        append(&scene, id).await;
     }
     let catalog = sqlx::query_as::<_, (String, String)>(include_str!("catalog.sql"));
     for (subject, fact) in catalog.fetch_all(&mut database).await.unwrap() {
@@ -121,7 +110,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> Scene {
 }
 
 /// Plain SQL that any client can load: no `COPY`, no psql commands and no owner.
-pub(super) fn dump(scene: &Scene) -> String {
+pub(crate) fn dump(scene: &Scene) -> String {
     let dump = run(Command::new("pg_dump").args(["--inserts", "--no-owner", &scene.url]));
     let noise = |line: &str| {
         line == "--"
@@ -134,17 +123,6 @@ pub(super) fn dump(scene: &Scene) -> String {
         .filter(|line| !noise(line.trim_end()))
         .collect();
     dump.replace(";\n\n\n\n", ";\n")
-}
-
-async fn append(scene: &Scene, id: &str, payload: &str) {
-    let append = "SELECT countersign.append('shop.order.placed', split_part($1, '-', 1), $2, event_id => $1, \
-                  traceparent => '00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01')";
-    sqlx::query(append)
-        .bind(id)
-        .bind(payload)
-        .execute(&mut scene.connect().await)
-        .await
-        .unwrap();
 }
 
 /// Captures the output of commands and routes while the relay runs.

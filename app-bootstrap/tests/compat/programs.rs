@@ -1,0 +1,31 @@
+//! The newest release's client suites and Rust programs. Those of older releases are in `release_tier`.
+
+pub(crate) const NEWEST: &str = "b0d819f4";
+
+/// One test per language or Rust program of a release, so that they run in parallel.
+macro_rules! tests {
+    ($commit:expr) => {
+        crate::programs::tests! { $commit;
+            python_client_passes = clients::run_suite("python"),
+            typescript_client_passes = clients::run_suite("typescript"),
+            java_client_passes = clients::run_suite("java"),
+            go_client_passes = clients::run_suite("go"),
+            rust_orders_example_passes = rust::run_example("orders", "tests/orders.rs"),
+            rust_printing_example_passes = rust::run_example("printing", "tests/printing.rs"),
+            rust_portfolio_example_passes = rust::run_example("portfolio", "tests/input.rs"),
+            rust_append_client_passes = rust::run_client("rust", ""),
+            // The consumer's remaining tests take minutes, so they are only compiled.
+            rust_consumer_client_passes = rust::run_client("consumer", "applying::a_repetition"),
+            rust_application_compiles = rust::check_application()
+        }
+    };
+    ($commit:expr; $($name:ident = $module:ident::$check:ident($($argument:literal),*)),+) => {
+        $(#[test]
+        fn $name() {
+            crate::$module::$check($commit, $($argument),*);
+        })+
+    };
+}
+pub(crate) use tests;
+
+tests!(NEWEST);

@@ -1,0 +1,145 @@
+//! The expensive checks: the programs of older releases, and the newest release's binary beside the current one.
+
+use crate::libraries::{Libraries, Package};
+use crate::postgres::{column, execute, until};
+use crate::programs::NEWEST;
+use crate::release::{checkout, releases, run};
+use crate::scene::{Scene, eventually};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+macro_rules! older_releases {
+    ($($module:ident = $commit:literal),+) => {
+        const OLDER: &[&str] = &[$($commit),+];
+        $(mod $module { crate::programs::tests!($commit); })+
+    };
+}
+
+older_releases!(release_acd9e2c = "acd9e2c");
+
+const AGGREGATES: u64 = 60;
+
+/// A relay of the released binary, which ends with the test.
+struct ReleasedRelay(Child);
+
+impl Drop for ReleasedRelay {
+    fn drop(&mut self) {
+        // Both fail only if the process has already ended.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn every_release_has_program_tests() {
+    let mut recorded: Vec<_> = releases().into_iter().map(|it| it.commit).collect();
+    let mut tested = [OLDER, &[NEWEST]].concat();
+    recorded.sort();
+    tested.sort_unstable();
+    assert_eq!(recorded, tested);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_binary_relays_beside_the_current_one() {
+    let (binary, scene) = (released_binary(), Scene::new().await);
+    run(released(&binary, &scene).arg("migrate"));
+    run(released(&binary, &scene).args(["contracts", "publish"]));
+    let serve = || ReleasedRelay(released(&binary, &scene).arg("serve").spawn().unwrap());
+    let mut old = serve();
+    let mut rounds = 0;
+    let mut round = async || {
+        rounds += 1;
+        let append = format!(
+            r#"SELECT countersign.append('shop.order.placed', 'order-' || n, '{{"customer": "Ada", "total": "{rounds}", "lines": []}}')
+                 FROM generate_series(1, {AGGREGATES}) n"#
+        );
+        execute(&scene, &append).await;
+    };
+    let drained = async || {
+        until(
+            &scene,
+            "SELECT count(*)::text FROM countersign.outbox_waiting",
+            "0",
+        )
+        .await
+    };
+    round().await;
+    drained().await;
+
+    // The schema changes under the running release, and the current relay takes a share of its lanes.
+    round().await;
+    scene.run(&["migrate"]);
+    scene.run(&["contracts", "publish"]);
+    let current = scene.serve();
+    for restarted in [false, true] {
+        let since = column(&scene, "SELECT now()::text").await.remove(0);
+        let senders = format!(
+            "SELECT count(DISTINCT w.worker)::text FROM countersign.outbox_worker w
+               JOIN countersign.outbox_window b ON b.worker = w.number AND b.written_at > '{since}'"
+        );
+        eventually("both relays send a batch", async || {
+            round().await;
+            (column(&scene, &senders).await == ["2"]).then_some(())
+        })
+        .await;
+        round().await;
+        crate::scene::signal(old.0.id(), "-TERM");
+        assert!(old.0.wait().unwrap().success());
+        // A release must also start on the current schema, as after a rollback.
+        if !restarted {
+            old = serve();
+        }
+    }
+    round().await;
+    drained().await;
+    assert_eq!(current.stop().await, Some(0));
+
+    let mut delivered = BTreeMap::<_, Vec<u64>>::new();
+    for event in scene
+        .records(usize::try_from(rounds * AGGREGATES).unwrap())
+        .await
+    {
+        let round = event["payload"]["total"].as_str().unwrap().parse().unwrap();
+        delivered
+            .entry(event["aggregate"]["id"].to_string())
+            .or_default()
+            .push(round);
+    }
+    assert_eq!(delivered.len() as u64, AGGREGATES);
+    for (aggregate, order) in delivered {
+        assert_eq!(order, Vec::from_iter(1..=rounds), "{aggregate}");
+    }
+}
+
+fn released(binary: &Path, scene: &Scene) -> Command {
+    let mut command = Command::new(binary);
+    command
+        .current_dir(scene.path())
+        .env("DATABASE_URL", &scene.url);
+    command
+}
+
+/// Builds the newest release's own crates against the current build's dependencies, unless a binary is given.
+fn released_binary() -> PathBuf {
+    if let Some(binary) = std::env::var_os("COUNTERSIGN_TEST_RELEASED_BINARY") {
+        return binary.into();
+    }
+    let tree = checkout(NEWEST, "binary");
+    let mut packages = Package::all(&tree);
+    packages.truncate(
+        packages
+            .iter()
+            .position(|it| it.name == "app_bootstrap")
+            .unwrap()
+            + 1,
+    );
+    let libraries = Libraries::current().with_released(&packages, "link");
+    let binary = tree.join("countersign");
+    run(libraries
+        .rustc(packages.last().unwrap(), "src/main.rs")
+        .args(libraries.link("app_bootstrap"))
+        .arg("-o")
+        .arg(&binary));
+    binary
+}

@@ -1,0 +1,134 @@
+//! Two adopted tables, one of each kind, with their plan files and with queued, quarantined and blocked rows.
+
+use super::snapshot::{records, restore, save};
+use super::{assert_fields_remain, reports, save_fields, scenario};
+use crate::postgres::{execute, until};
+use crate::scene::{PARTITIONS, Scene};
+use crate::service::{act, words};
+use std::path::Path;
+
+/// The suffixes of the planned topic, and of one that the released plan lacks.
+const ROWS: &str = ".rows";
+const NEW: &str = ".new";
+const TABLES: &str = "
+    CREATE TABLE routed (id uuid PRIMARY KEY, aggregatetype text NOT NULL, aggregateid text NOT NULL, payload jsonb);
+    CREATE TABLE polled (id bigserial PRIMARY KEY, aggregate text NOT NULL, body text NOT NULL, state text NOT NULL DEFAULT 'PENDING');
+    CREATE VIEW polled_records AS
+    SELECT 'polled-' || id AS id, id AS row_id, current_database() || '.rows' AS topic, aggregate AS key, body AS payload,
+           id AS sort_key, state AS status
+      FROM polled;
+    INSERT INTO polled (aggregate, body) VALUES ('polled', '1')";
+const QUEUE: &str =
+    "SELECT string_agg(state, ' ' ORDER BY number) FROM countersign.outbox_adopted_row";
+const DELIVERED: &str =
+    "SELECT count(*)::text FROM countersign.outbox_status WHERE state = 'DELIVERY_RECORDED'";
+const REPORTS: [&str; 2] = ["adopt status", "cutover status"];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn adopted_tables_resume() {
+    scenario("adoption", record, resume).await;
+}
+
+async fn record(output: &Path) {
+    let scene = Scene::ready().await;
+    execute(&scene, TABLES).await;
+    let topic = format!("{}{ROWS}", scene.topic);
+    scene.create_topic(&topic, PARTITIONS).await;
+    let route = "--set route.topic.replacement=${routedByValue}";
+    words(
+        &scene,
+        &format!("adopt plan routed {route} --topic {topic}"),
+    );
+    words(
+        &scene,
+        "adopt plan polled --view polled_records --quiet-seconds 0",
+    );
+    let relay = scene.serve();
+    for table in ["routed", "polled"] {
+        act(&scene, &format!("adopt apply {table} --approval CHG-1"));
+    }
+    execute(&scene, &row(ROWS, "routed", 1)).await;
+    execute(&scene, &row(NEW, "blocked", 1)).await;
+    execute(&scene, &row(ROWS, "blocked", 2)).await;
+    until(&scene, QUEUE, "QUARANTINED BLOCKED").await;
+    until(&scene, DELIVERED, "2").await;
+    assert_eq!(relay.stop().await, Some(0));
+
+    // Under this isolation level, rows wait in the queue for a relay.
+    let rows =
+        row(ROWS, "routed", 2) + "; INSERT INTO polled (aggregate, body) VALUES ('polled', '2')";
+    execute(
+        &scene,
+        &format!("BEGIN ISOLATION LEVEL REPEATABLE READ; {rows}; COMMIT"),
+    )
+    .await;
+    until(&scene, QUEUE, "QUARANTINED BLOCKED WAITING WAITING").await;
+    save_fields(&reports(&scene, &REPORTS), output);
+    save(&scene, &[ROWS], output).await;
+}
+
+async fn resume(fixture: &Path) {
+    let scene = restore(fixture).await;
+    assert_fields_remain(&reports(&scene, &REPORTS), fixture);
+    execute(&scene, &row(ROWS, "routed", 3)).await;
+    execute(
+        &scene,
+        "INSERT INTO polled (aggregate, body) VALUES ('polled', '3')",
+    )
+    .await;
+    let update = sqlx::query("UPDATE polled SET state = 'PUBLISHED'");
+    let fenced = update
+        .execute(&mut scene.connect().await)
+        .await
+        .unwrap_err();
+    assert!(
+        fenced
+            .to_string()
+            .contains("Countersign publishes this table"),
+        "{fenced}"
+    );
+
+    // Only the released plan file has the routing rule and the first topic.
+    let new_topic = format!("{}{NEW}", scene.topic);
+    scene.create_topic(&new_topic, PARTITIONS).await;
+    words(&scene, &format!("adopt plan routed --topic {new_topic}"));
+    let relay = scene.serve();
+    until(&scene, DELIVERED, "6").await;
+    until(&scene, QUEUE, "QUARANTINED BLOCKED").await;
+    for table in ["routed", "polled"] {
+        act(&scene, &format!("adopt apply {table} --approval CHG-2"));
+    }
+    until(&scene, DELIVERED, "8").await;
+    words(&scene, "adopt status");
+    assert_eq!(relay.stop().await, Some(0));
+    assert_eq!(
+        by_key(&scene, ROWS).await,
+        [
+            "blocked 2",
+            "polled 1",
+            "polled 2",
+            "polled 3",
+            "routed 1",
+            "routed 2",
+            "routed 3"
+        ]
+    );
+    assert_eq!(by_key(&scene, NEW).await, ["blocked 1"]);
+}
+
+/// An insert for the scene's topic with this suffix.
+fn row(suffix: &str, key: &str, value: u32) -> String {
+    format!(
+        "INSERT INTO routed VALUES (gen_random_uuid(), current_database() || '{suffix}', '{key}', '{value}')"
+    )
+}
+
+/// `KEY VALUE` of each record, in topic order within a key.
+async fn by_key(scene: &Scene, suffix: &str) -> Vec<String> {
+    let mut records = records(scene, suffix).await;
+    records.sort_by_key(|record| record.key.clone());
+    let lines = records
+        .into_iter()
+        .map(|it| [it.key.unwrap(), it.value.unwrap()].join(&b' '));
+    lines.map(|line| String::from_utf8(line).unwrap()).collect()
+}

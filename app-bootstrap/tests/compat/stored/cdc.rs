@@ -1,0 +1,160 @@
+//! An outbox that Debezium publishes, with a confirmed event, a published but unconfirmed one, and two unpublished ones.
+//!
+//! A dump has no replication slot, so the outbox continues as after a restore: with a gap and a recovery cutover.
+
+use super::snapshot::{records, restore, save};
+use super::{assert_fields_remain, reports, save_fields, scenario};
+use crate::postgres::{append, column, execute, until};
+use crate::scene::{PARTITIONS, Scene, environment};
+use crate::service::{Receiver, act, parse};
+use application_core::ports::connect::{ConnectorAction, KafkaConnect as _};
+use outbound_kafka_connect::ConnectClient;
+use serde_json::Value;
+use std::path::Path;
+
+const CONNECT_URL: &str = "http://localhost:8083";
+const STATES: &str = "SELECT string_agg(event_id || ' ' || state, ', ' ORDER BY position) FROM countersign.outbox_status \
+                      WHERE contract_id = 'shop.order.placed'";
+const RECORDED: &str =
+    "confirmed-1 DELIVERY_RECORDED, published-1 CLAIMED, missed-1 CLAIMED, missed-2 CLAIMED";
+const REPORTS: [&str; 2] = ["cutover status", "outbox status"];
+const SENTINELS: &str = ".cutover";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cdc_state_resumes() {
+    scenario("cdc", record, resume).await;
+}
+
+async fn record(output: &Path) {
+    let (scene, connect) = (
+        Scene::new().await,
+        environment("COUNTERSIGN_TEST_CONNECT_URL"),
+    );
+    let name = &scene.topic;
+    for suffix in [SENTINELS, ".heartbeat"] {
+        scene
+            .create_topic(&format!("{name}{suffix}"), PARTITIONS)
+            .await;
+    }
+    let tables = format!(
+        "[cdc]\nconnect-url = \"{connect}\"\nname = \"{name}\"\nproperties = \"secret://env/CDC_PROPERTIES\"\n\
+         ordered-contracts = \"allow\"\nunvalidated-payloads = \"allow\"\n\n\
+         [destinations.countersign-cutover]\ntopic = \"{name}{SENTINELS}\"\n\n[kafka]"
+    );
+    scene.edit("[kafka]", &tables);
+    scene.prepare();
+    let relay = scene.serve();
+    cut_over(&scene, "--to cdc").await;
+    append(&scene, "confirmed-1").await;
+    until(&scene, STATES, "confirmed-1 DELIVERY_RECORDED").await;
+    until(
+        &scene,
+        "SELECT bool_and(proved_at IS NOT NULL)::text FROM countersign.outbox_cdc_proof",
+        "true",
+    )
+    .await;
+    assert_eq!(relay.stop().await, Some(0));
+
+    append(&scene, "published-1").await;
+    scene.records(2).await;
+    let connector = column(&scene, "SELECT name FROM countersign.outbox_cdc_connector")
+        .await
+        .remove(0);
+    let client = ConnectClient::new(&connect).unwrap();
+    client
+        .apply(&connector, ConnectorAction::Delete)
+        .await
+        .unwrap();
+    let slot = "FROM pg_replication_slots WHERE database = current_database()";
+    until(&scene, &format!("SELECT active::text {slot}"), "false").await;
+    execute(
+        &scene,
+        &format!("SELECT pg_drop_replication_slot(slot_name) {slot}"),
+    )
+    .await;
+    for id in ["missed-1", "missed-2"] {
+        append(&scene, id).await;
+    }
+    until(&scene, STATES, RECORDED).await;
+    save_fields(&reports(&scene, &REPORTS), output);
+    scene.edit(&connect, CONNECT_URL);
+    save(&scene, &[SENTINELS], output).await;
+}
+
+async fn resume(fixture: &Path) {
+    let scene = restore(fixture).await;
+    let unavailable = Receiver::answering(|_| 503);
+    scene.edit(CONNECT_URL, &unavailable.url);
+    assert_fields_remain(&reports(&scene, &REPORTS), fixture);
+    until(&scene, STATES, RECORDED).await;
+    // The released trigger still assigns new events to the connector.
+    append(&scene, "missed-3").await;
+    let verified = command(&scene, "cdc verify --json").output().unwrap();
+    assert_eq!(verified.status.code(), Some(7), "{verified:?}");
+    assert!(parse(str::from_utf8(&verified.stdout).unwrap())[0]["gap"].is_string());
+
+    let relay = scene.serve();
+    cut_over(&scene, "--to polling --recover").await;
+    append(&scene, "missed-4").await;
+    let pending =
+        "SELECT count(*)::text FROM countersign.outbox_status WHERE state <> 'DELIVERY_RECORDED'";
+    until(&scene, pending, "0").await;
+    assert_eq!(relay.stop().await, Some(0));
+    let envelopes = records(&scene, "").await.into_iter();
+    let envelopes =
+        envelopes.map(|record| serde_json::from_slice::<Value>(&record.value.unwrap()).unwrap());
+    let mut ids: Vec<_> = envelopes
+        .map(|it| it["eventId"].as_str().unwrap().to_owned())
+        .collect();
+    ids.sort_by(|a, b| a.split('-').next().cmp(&b.split('-').next()));
+    assert_eq!(
+        ids,
+        [
+            "confirmed-1",
+            "missed-1",
+            "missed-2",
+            "missed-3",
+            "missed-4",
+            "published-1"
+        ]
+    );
+}
+
+async fn cut_over(scene: &Scene, flags: &str) {
+    until(
+        scene,
+        "SELECT (count(*) > 0)::text FROM countersign.outbox_worker WHERE lease_until > now() AND NOT leaving",
+        "true",
+    )
+    .await;
+    let audited = |line: &str| {
+        crate::release::run(command(scene, line).args([
+            "--reference",
+            "CHG-1",
+            "--reason",
+            "compatibility",
+        ]))
+    };
+    audited(&format!("cutover plan {flags} --freeze-limit 120"));
+    let id = column(scene, "SELECT max(id)::text FROM countersign.cutover")
+        .await
+        .remove(0);
+    act(scene, &format!("cutover approve {id} --approval CHG-1"));
+    audited("cutover run");
+}
+
+/// A command that can read the connector's properties.
+fn command(scene: &Scene, line: &str) -> std::process::Command {
+    let url = url::Url::parse(&scene.url).unwrap();
+    let properties = format!(
+        "database.hostname={}\ndatabase.port={}\ndatabase.dbname={}\ndatabase.user={}\ndatabase.password={}",
+        url.host_str().unwrap(),
+        url.port().unwrap_or(5432),
+        scene.topic,
+        url.username(),
+        url.password().unwrap_or_default()
+    );
+    let mut command = scene.command(&Vec::from_iter(line.split(' ')));
+    command.env("CDC_PROPERTIES", properties);
+    command
+}

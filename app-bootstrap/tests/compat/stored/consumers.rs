@@ -1,0 +1,145 @@
+//! A webhook subscription and a keyed Rust consumer, each with stored retries and committed offsets.
+//!
+//! `retried-1` and `exhausted-1` have failed once, which leaves them one more attempt. `retried-2` waits behind the first.
+
+use super::snapshot::{commits, committed, identity, restore, save};
+use super::{assert_fields_remain, reports, save_fields, scenario};
+use crate::postgres::{append, column, execute, until};
+use crate::scene::{Scene, eventually};
+use crate::service::{Receiver, SUBSCRIPTION, WEBHOOK_URL};
+use countersign::{Contract, Event};
+use countersign_consumer::{
+    Configuration, Connection, Consumer, KafkaConsumer, Later, Policy, Received,
+};
+use domain_core::topic::OffsetStamp;
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+use std::time::Duration;
+
+const STORED: &str = "
+    SELECT string_agg(concat_ws(' ', consumer_id, event_id, attempts, CASE WHEN trouble IS NOT NULL THEN 'held' END), ', '
+                      ORDER BY consumer_id, event_id) FROM countersign.inbox_hold";
+const REPORTS: [&str; 1] = ["subscriptions list"];
+
+#[derive(Serialize, Deserialize)]
+struct OrderPlaced {}
+
+impl Event for OrderPlaced {
+    fn contract() -> &'static Contract {
+        static CONTRACT: Contract = Contract::new("shop.order.placed", 1, r#"{"type": "object"}"#);
+        &CONTRACT
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stored_retries_and_committed_offsets_resume() {
+    scenario("consumers", record, resume).await;
+}
+
+async fn record(output: &Path) {
+    let scene = Scene::ready().await;
+    execute(
+        &scene,
+        "CREATE TABLE applied (number serial, event_id text)",
+    )
+    .await;
+    scene.edit(
+        "[kafka]",
+        &format!("{SUBSCRIPTION}retry-schedule = [\"1h\"]\n\n[kafka]"),
+    );
+    let fails = |id: &str| !id.starts_with("applied");
+    let receiver = Receiver::answering(move |id| if fails(id) { 503 } else { 200 });
+    scene.edit(WEBHOOK_URL, &receiver.url);
+    for id in ["applied-1", "retried-1", "retried-2", "exhausted-1"] {
+        append(&scene, id).await;
+    }
+    let relay = scene.serve();
+    let stored = ["billing", "revenue"]
+        .map(|name| format!("{name} exhausted-1 1, {name} retried-1 1, {name} retried-2 0"));
+    let settled = async {
+        until(&scene, STORED, &stored.join(", ")).await;
+        all_committed(&scene, 4).await;
+    };
+    keyed(&scene, fails).await.run(settled).await.unwrap();
+    assert_eq!(relay.stop().await, Some(0));
+    scene.edit(&receiver.url, WEBHOOK_URL);
+    save_fields(&reports(&scene, &REPORTS), output);
+    save(&scene, &[], output).await;
+}
+
+async fn resume(fixture: &Path) {
+    let scene = restore(fixture).await;
+    assert_fields_remain(&reports(&scene, &REPORTS), fixture);
+    let (commits, topic) = (commits(&scene).await, identity(&scene, "").await);
+    assert!(!commits.is_empty());
+    for commit in commits {
+        assert_eq!(
+            OffsetStamp::parse(&commit.metadata).unwrap().identity,
+            topic
+        );
+    }
+    // Without the inbox rows, only the committed offsets prevent a second `applied-1`.
+    execute(
+        &scene,
+        "DELETE FROM countersign.inbox_consumption; DELETE FROM applied",
+    )
+    .await;
+    execute(
+        &scene,
+        "UPDATE countersign.inbox_hold SET retry_at = retry_at - interval '2 hours'",
+    )
+    .await;
+
+    let fails = |id: &str| id.starts_with("exhausted");
+    let receiver = Receiver::answering(move |id| if fails(id) { 503 } else { 200 });
+    scene.edit(WEBHOOK_URL, &receiver.url);
+    for id in ["applied-2", "retried-3"] {
+        append(&scene, id).await;
+    }
+    let relay = scene.serve();
+    let settled = async {
+        all_committed(&scene, 6).await;
+        // A consumer that had lost the first attempt would schedule another one instead.
+        let held = "SELECT string_agg(concat_ws(' ', consumer_id, event_id, trouble IS NOT NULL), ', ' ORDER BY consumer_id) \
+                    FROM countersign.inbox_hold";
+        until(&scene, held, "billing exhausted-1 t, revenue exhausted-1 t").await;
+    };
+    keyed(&scene, fails).await.run(settled).await.unwrap();
+    assert_eq!(relay.stop().await, Some(0));
+    let expected = ["applied-2", "retried-1", "retried-2", "retried-3"];
+    let applied = column(&scene, "SELECT event_id FROM applied ORDER BY number").await;
+    for mut ids in [applied, receiver.wait_for(&expected).await] {
+        ids.sort_by_key(|id| id.starts_with("retried"));
+        assert_eq!(ids, expected);
+    }
+}
+
+async fn all_committed(scene: &Scene, records: i64) {
+    eventually("both consumers commit every record", async || {
+        (committed(scene).await == 2 * records).then_some(())
+    })
+    .await;
+}
+
+async fn keyed(scene: &Scene, fails: fn(&str) -> bool) -> KafkaConsumer {
+    let pool = sqlx::PgPool::connect(&scene.url).await.unwrap();
+    let mut policy = Policy::default();
+    policy.retry_schedule = vec![Duration::from_hours(1)];
+    let brokers: Vec<_> = scene.brokers.split(',').collect();
+    Consumer::new("revenue", &pool)
+        .on(move |mut tx, order: Received<OrderPlaced>| async move {
+            let id = order.event.event_id.to_string();
+            if fails(&id) {
+                return Err(Later("the ledger is unavailable".to_owned()).into());
+            }
+            let insert = sqlx::query("INSERT INTO applied (event_id) VALUES ($1)");
+            insert.bind(id).execute(&mut *tx).await?;
+            Ok(tx)
+        })
+        .by_key(policy)
+        .subscribe(Configuration::new(
+            Connection::plaintext(&brokers),
+            &scene.topic,
+        ))
+        .unwrap()
+}

@@ -1,0 +1,54 @@
+//! Work that a release left unfinished, one scenario per feature. The current code must open and continue it.
+//!
+//! Invariant: a scenario's `record` runs only on the release's commit, and its `resume` sees only the fixture.
+
+mod adoption;
+mod cdc;
+mod consumers;
+mod erasure;
+mod snapshot;
+
+use crate::interface::Interface;
+use crate::release::{read, recording, releases};
+use crate::scene::Scene;
+use crate::service::parse;
+use std::fs;
+use std::path::Path;
+
+/// Records the scenario if asked to, then resumes it for every release that has the feature.
+async fn scenario(name: &str, record: impl AsyncFn(&Path), resume: impl AsyncFn(&Path)) {
+    if let Some(release) = recording() {
+        let scratch = tempfile::tempdir().unwrap();
+        record(scratch.path()).await;
+        crate::release::copy_directory(scratch.path(), &release.fixtures.join(name));
+    }
+    let fixtures = releases().into_iter().map(|it| it.fixtures.join(name));
+    let fixtures: Vec<_> = fixtures.filter(|fixture| fixture.exists()).collect();
+    assert!(!fixtures.is_empty(), "no release has recorded {name}");
+    for fixture in fixtures {
+        resume(&fixture).await;
+    }
+}
+
+/// The JSON fields that commands print, whatever their exit codes.
+fn reports(scene: &Scene, commands: &[&str]) -> Interface {
+    let mut interface = Interface::default();
+    for command in commands {
+        let arguments: Vec<_> = command.split(' ').chain(["--json"]).collect();
+        let output = String::from_utf8(scene.output(&arguments).stdout).unwrap();
+        // Some objects are keyed by topic.
+        let output = output.replace(&scene.topic, "TOPIC");
+        interface.add_json(command, &parse(&output));
+    }
+    interface
+}
+
+fn save_fields(interface: &Interface, output: &Path) {
+    fs::write(output.join("interface.txt"), interface.to_string()).unwrap();
+}
+
+#[track_caller]
+fn assert_fields_remain(interface: &Interface, fixture: &Path) {
+    let missing = interface.missing(&read(fixture.join("interface.txt")));
+    assert!(missing.is_empty(), "{}: {missing:#?}", fixture.display());
+}

@@ -1,0 +1,207 @@
+//! Saves and restores a scene: project files, database, topics and committed offsets.
+//!
+//! Invariant: a restored scene differs from the saved one only in its age, its addresses, and the names and IDs that
+//! the servers gave it.
+
+use crate::postgres::{column, load, migrate_whole, produce};
+use crate::release::{copy_directory, read};
+use crate::scene::{LIMIT, PARTITIONS, Scene, eventually};
+use application_core::ports::topic_reader::{ReadFrom, TopicReader as _, TopicRecord};
+use domain_core::topic::TopicIdentity;
+use outbound_messaging_kafka::{Connection, KafkaTopicReader};
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
+use rdkafka::{ClientConfig, Offset, TopicPartitionList};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::fs;
+use std::path::Path;
+
+const BROKERS: &str = "localhost:9092";
+
+/// The content of `kafka.json`.
+#[derive(Serialize, Deserialize)]
+struct Kafka {
+    /// The name of the database and of the first topic, and the start of all other names.
+    scene: String,
+    cluster_id: String,
+    topics: Vec<Topic>,
+    commits: Vec<Commit>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Topic {
+    /// What follows the scene's name.
+    suffix: String,
+    id: String,
+    records: Vec<Value>,
+}
+
+/// A committed offset in the first topic.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Commit {
+    group: String,
+    partition: i32,
+    offset: i64,
+    pub(super) metadata: String,
+}
+
+/// Saves the scene's topic and those with these suffixes. Each has [`PARTITIONS`] partitions.
+pub(super) async fn save(scene: &Scene, suffixes: &[&str], output: &Path) {
+    for directory in ["messaging", "adoptions"] {
+        if scene.path().join(directory).exists() {
+            copy_directory(&scene.path().join(directory), &output.join(directory));
+        }
+    }
+    let profile = read(scene.path().join("countersign.toml")).replace(&scene.brokers, BROKERS);
+    fs::write(output.join("countersign.toml"), profile).unwrap();
+    fs::write(output.join("dump.sql"), crate::record::dump(scene)).unwrap();
+
+    let mut topics = Vec::new();
+    for suffix in [""].iter().chain(suffixes) {
+        let text = |bytes: &Option<Vec<u8>>| bytes.clone().map(|it| String::from_utf8(it).unwrap());
+        let document = |record: &TopicRecord| {
+            let headers = record.headers.iter();
+            let headers: Value = headers.map(|(name, it)| (name, text(it))).collect();
+            json!({
+                "partition": record.partition, "key": text(&record.key), "headers": headers, "value": text(&record.value),
+            })
+        };
+        topics.push(Topic {
+            suffix: (*suffix).to_owned(),
+            id: identity(scene, suffix).await.topic_id.unwrap(),
+            records: records(scene, suffix).await.iter().map(document).collect(),
+        });
+    }
+    let kafka = Kafka {
+        scene: scene.topic.clone(),
+        cluster_id: identity(scene, "").await.cluster_id.unwrap(),
+        topics,
+        commits: commits(scene).await,
+    };
+    let kafka = serde_json::to_string_pretty(&kafka).unwrap();
+    fs::write(output.join("kafka.json"), kafka + "\n").unwrap();
+}
+
+/// Restores a fixture and migrates its database.
+pub(super) async fn restore(fixture: &Path) -> Scene {
+    let scene = Scene::new().await;
+    fs::remove_dir_all(scene.path().join("messaging")).unwrap();
+    copy_directory(fixture, scene.path());
+    let kafka: Kafka = serde_json::from_str(&read(fixture.join("kafka.json"))).unwrap();
+    let mut names = vec![
+        (kafka.scene, scene.topic.clone()),
+        (
+            kafka.cluster_id,
+            identity(&scene, "").await.cluster_id.unwrap(),
+        ),
+    ];
+    for topic in kafka.topics {
+        let name = format!("{}{}", scene.topic, topic.suffix);
+        scene.create_topic(&name, PARTITIONS).await;
+        produce(&scene, &name, &topic.records).await;
+        names.push((
+            topic.id,
+            identity(&scene, &topic.suffix).await.topic_id.unwrap(),
+        ));
+    }
+    let rename = |text: String| {
+        names
+            .iter()
+            .fold(text, |text, (old, new)| text.replace(old, new))
+    };
+    let plans = fs::read_dir(scene.path().join("adoptions"))
+        .into_iter()
+        .flatten();
+    let files = ["countersign.toml", "dump.sql"].map(|name| scene.path().join(name));
+    for file in plans.map(|plan| plan.unwrap().path()).chain(files) {
+        fs::write(&file, rename(read(&file))).unwrap();
+    }
+    scene.edit(BROKERS, &scene.brokers.replace(',', "\", \""));
+
+    for commit in kafka.commits {
+        let mut offsets = TopicPartitionList::new();
+        let mut entry = offsets.add_partition(&scene.topic, commit.partition);
+        entry.set_offset(Offset::Offset(commit.offset)).unwrap();
+        entry.set_metadata(rename(commit.metadata));
+        let member = member(&scene, &rename(commit.group));
+        eventually("the group's coordinator accepts the offset", async || {
+            member.commit(&offsets, CommitMode::Sync).ok()
+        })
+        .await;
+    }
+    load(&scene).await;
+    migrate_whole(&scene).await;
+    scene
+}
+
+/// The committed offsets of every consumer that the database knows.
+pub(super) async fn commits(scene: &Scene) -> Vec<Commit> {
+    let mut commits = Vec::new();
+    for group in column(
+        scene,
+        "SELECT group_id FROM countersign.inbox_subscription ORDER BY 1",
+    )
+    .await
+    {
+        let member = member(scene, &group);
+        let committed = eventually("the group's coordinator answers", async || {
+            let mut partitions = TopicPartitionList::new();
+            partitions.add_partition_range(&scene.topic, 0, PARTITIONS - 1);
+            member.committed_offsets(partitions, LIMIT).ok()
+        });
+        for entry in committed.await.elements() {
+            if let Offset::Offset(offset) = entry.offset() {
+                commits.push(Commit {
+                    group: group.clone(),
+                    partition: entry.partition(),
+                    offset,
+                    metadata: entry.metadata().to_owned(),
+                });
+            }
+        }
+    }
+    commits
+}
+
+/// The number of records that all consumers together have committed.
+pub(super) async fn committed(scene: &Scene) -> i64 {
+    commits(scene)
+        .await
+        .iter()
+        .map(|commit| commit.offset)
+        .sum()
+}
+
+/// The records that a topic has now, in the order of partition and offset.
+pub(super) async fn records(scene: &Scene, suffix: &str) -> Vec<TopicRecord> {
+    let brokers: Vec<_> = scene.brokers.split(',').collect();
+    let reader = KafkaTopicReader::new(Connection::plaintext(&brokers));
+    let topic = format!("{}{suffix}", scene.topic);
+    let mut cursor = reader.read(&topic, ReadFrom::Beginning).await.unwrap();
+    let mut records = Vec::new();
+    while let Some(batch) = cursor.next_batch().await.unwrap() {
+        records.extend(batch);
+    }
+    records.sort_by_key(|record| (record.partition, record.offset));
+    records
+}
+
+pub(super) async fn identity(scene: &Scene, suffix: &str) -> TopicIdentity {
+    let (admin, topic) = (scene.admin(), format!("{}{suffix}", scene.topic));
+    eventually("the broker describes the topic", async || {
+        Some(
+            library_kafka::identify(admin.inner(), &topic, LIMIT)
+                .ok()?
+                .0,
+        )
+    })
+    .await
+}
+
+fn member(scene: &Scene, group: &str) -> BaseConsumer {
+    let mut config = ClientConfig::new();
+    config
+        .set("bootstrap.servers", &scene.brokers)
+        .set("group.id", group);
+    config.create().unwrap()
+}

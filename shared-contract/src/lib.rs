@@ -4,6 +4,8 @@
 //! under `golden/` hold the database, the encoder and the clients of every language to the same bytes.
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod bounded;
 pub mod findings;
 pub mod header;
 pub mod json;

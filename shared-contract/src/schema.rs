@@ -1,14 +1,17 @@
 //! A payload's schema, compiled once.
 //!
-//! Invariant: Draft 2020-12 with formats asserted, patterns that need linear time, and nothing fetched.
-//! Writers and the relay judge by this same code.
+//! Invariant: Draft 2020-12 with formats asserted, patterns that need linear time, bounded work, and nothing
+//! fetched. Writers and the relay judge by this same code.
 
+use crate::bounded::{Options, Validator};
 use crate::findings::Findings;
 use crate::json;
 use crate::violation::Describer;
-use jsonschema::{Draft, PatternOptions, Validator};
+use jsonschema::json::Json;
+use jsonschema::{Draft, PatternOptions, Retrieve, ValidationOptions};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
+use std::sync::Arc;
 
 /// Findings that one refusal lists; a payload with a thousand wrong items is as wrong as one with these.
 const MAXIMUM_FINDINGS: usize = 20;
@@ -30,7 +33,8 @@ impl Schema {
     pub fn compile(document: &str) -> Result<Self, Findings> {
         let schema = parse(document)
             .map_err(|error| Findings::from(format!("the schema is not strict JSON: {error}")))?;
-        let validator = options().build(&schema).map_err(|error| {
+        let options = configure(Options::default());
+        let validator = Validator::build(&options, &schema).map_err(|error| {
             Findings::from(match error.instance_path().as_str() {
                 "" => format!("invalid JSON Schema: {error}"),
                 pointer => format!("invalid JSON Schema at {pointer}: {error}"),
@@ -57,25 +61,31 @@ impl Schema {
     /// Holds a payload against the schema.
     ///
     /// # Errors
-    /// What is wrong.
+    /// What is wrong, or that the payload is too complex to validate.
     pub fn check(&self, payload: &Value) -> Result<(), Findings> {
         if !payload.is_object() {
             return Err("the payload must be a JSON object".to_owned().into());
         }
-        // Most payloads are right, and saying so is cheaper than looking for everything wrong.
-        if self.validator.is_valid(payload) {
-            return Ok(());
-        }
-        let errors = self.validator.iter_errors(payload);
-        let findings =
-            errors.flat_map(|error| self.describer.describe(&error, payload, MAXIMUM_FINDINGS));
+        let errors = self
+            .validator
+            .errors(payload)
+            .map_err(|error| Findings::from(self.describer.too_complex(&error)))?;
+        let findings = errors
+            .iter()
+            .flat_map(|error| self.describer.describe(error, payload, MAXIMUM_FINDINGS));
         Findings(findings.take(MAXIMUM_FINDINGS).collect()).or(())
     }
 }
 
 /// How every payload schema is compiled.
-pub fn options<'r>() -> jsonschema::ValidationOptions<'r> {
-    jsonschema::options()
+pub fn options<'r>() -> ValidationOptions<'r> {
+    configure(jsonschema::options())
+}
+
+fn configure<F: Json>(
+    options: ValidationOptions<'_, Arc<dyn Retrieve>, F>,
+) -> ValidationOptions<'_, Arc<dyn Retrieve>, F> {
+    options
         .with_draft(Draft::Draft202012)
         .offline()
         .should_validate_formats(true)

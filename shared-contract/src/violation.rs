@@ -3,6 +3,7 @@
 //! Invariant: no description contains a payload value. The keys of a map are data too (an email address, an account
 //! number), so a name is shown only if the schema declares it or it looks like an identifier; otherwise it is `*`.
 
+use crate::bounded::TooComplex;
 use jsonschema::ValidationError;
 use jsonschema::error::ValidationErrorKind as Kind;
 use serde_json::{Map, Value};
@@ -75,6 +76,13 @@ impl Describer {
             _ => format!("{place}: {}", error.masked()),
         };
         vec![explain_hidden(finding)]
+    }
+
+    pub(crate) fn too_complex(&self, error: &TooComplex) -> String {
+        explain_hidden(match self.pointer(&error.pointer).as_str() {
+            "" => format!("payload: {error}"),
+            pointer => format!("{pointer}: {error}"),
+        })
     }
 
     fn unexpected(&self, parent: &str, name: &str) -> String {

@@ -4,7 +4,6 @@
 package countersign
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -16,7 +15,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/santhosh-tekuri/jsonschema/v6"
 )
 
 const (
@@ -175,22 +173,4 @@ func (o *Outbox) judge(event pgx.NamedArgs, payload any) []string {
 	}
 	event["payload"], event["schema_sha256"] = string(text), schema.sha256
 	return schema.check(text)
-}
-
-func compile(text []byte) (*schema, error) {
-	text = bytes.TrimPrefix(text, []byte("\uFEFF"))
-	document, err := jsonschema.UnmarshalJSON(bytes.NewReader(text))
-	if err != nil {
-		return nil, err
-	}
-	compiler := jsonschema.NewCompiler()
-	compiler.AssertFormat()
-	compiler.RegisterFormat(&jsonschema.Format{Name: "uri", Validate: uri("")})
-	compiler.RegisterFormat(&jsonschema.Format{Name: "uri-reference", Validate: uri("?")})
-	compiler.UseLoader(jsonschema.SchemeURLLoader{})
-	if err := compiler.AddResource(root, document); err != nil {
-		return nil, err
-	}
-	compiled, err := compiler.Compile(root)
-	return &schema{document, compiled, jsonSHA256(document), string(text)}, err
 }

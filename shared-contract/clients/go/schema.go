@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net/url"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -16,11 +17,14 @@ import (
 // Any absolute URL will do; nothing is fetched.
 const root = "schema:///"
 
+const maxIdleValidators = 64
+
 type schema struct {
 	document any
-	compiled *jsonschema.Schema
-	sha256   string
-	source   string
+	// A validator serves one payload at a time, so concurrent appends compile more of them.
+	idle   chan *validator
+	sha256 string
+	source string
 }
 
 var identifier = regexp.MustCompile(`^[\w$/-]{0,64}$`)
@@ -41,28 +45,73 @@ func uri(scheme string) func(any) error {
 	}
 }
 
-// check returns everything that is wrong with a payload.
+func compile(text []byte) (*schema, error) {
+	text = bytes.TrimPrefix(text, []byte("\uFEFF"))
+	document, err := jsonschema.UnmarshalJSON(bytes.NewReader(text))
+	if err != nil {
+		return nil, err
+	}
+	s := &schema{document, make(chan *validator, maxIdleValidators), jsonSHA256(document), string(text)}
+	first, err := s.newValidator()
+	if err != nil {
+		return nil, err
+	}
+	s.idle <- first
+	return s, nil
+}
+
+func (s *schema) newValidator() (*validator, error) {
+	compiler := jsonschema.NewCompiler()
+	compiler.AssertFormat()
+	compiler.RegisterFormat(&jsonschema.Format{Name: "uri", Validate: uri("")})
+	compiler.RegisterFormat(&jsonschema.Format{Name: "uri-reference", Validate: uri("?")})
+	compiler.UseLoader(jsonschema.SchemeURLLoader{})
+	if err := compiler.AddResource(root, s.document); err != nil {
+		return nil, err
+	}
+	compiled, err := compiler.Compile(root)
+	if err != nil {
+		return nil, err
+	}
+	return bounded(compiled, s.document), nil
+}
+
+// check returns up to maxFindings things that are wrong with a payload.
 func (s *schema) check(text []byte) []string {
 	value, err := jsonschema.UnmarshalJSON(bytes.NewReader(text))
 	if err != nil {
 		return []string{"payload: invalid JSON"}
 	}
-	var invalid *jsonschema.ValidationError
-	if errors.As(s.compiled.Validate(value), &invalid) {
-		return s.findings(invalid)
+	var v *validator
+	select {
+	case v = <-s.idle:
+	default:
+		if v, err = s.newValidator(); err != nil {
+			return []string{"contract: " + err.Error()}
+		}
 	}
-	return nil
+	violations, exceeded := v.validate(value)
+	select {
+	case s.idle <- v:
+	default:
+	}
+	if exceeded != nil {
+		return []string{"payload" + s.pointer(exceeded.location) + ": too complex to validate within the limit of " +
+			exceeded.limit + "; reduce the payload's nesting or simplify the schema"}
+	}
+	var found []string
+	for _, violation := range violations {
+		for _, finding := range s.findings(violation) {
+			if len(found) < maxFindings && !slices.Contains(found, finding) {
+				found = append(found, finding)
+			}
+		}
+	}
+	return found
 }
 
 // findings are pointer, rule and bound. The validator's own messages quote values.
 func (s *schema) findings(invalid *jsonschema.ValidationError) []string {
-	var found []string
-	for _, cause := range invalid.Causes {
-		found = append(found, s.findings(cause)...)
-	}
-	if len(found) > 0 {
-		return found
-	}
 	place := "payload" + s.pointer(invalid.InstanceLocation)
 	switch failed := invalid.ErrorKind.(type) {
 	case *kind.Required:
@@ -82,7 +131,7 @@ func (s *schema) findings(invalid *jsonschema.ValidationError) []string {
 }
 
 func (s *schema) named(place, rule string, names []string) (found []string) {
-	for _, name := range names {
+	for _, name := range names[:min(len(names), maxFindings)] {
 		found = append(found, place+s.pointer([]string{name})+": "+rule)
 	}
 	return found

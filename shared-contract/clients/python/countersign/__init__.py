@@ -6,8 +6,7 @@ If an event is rejected, the transaction cannot commit, even if the caller ignor
 from __future__ import annotations
 
 import json
-import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import fields, is_dataclass
 from datetime import date, datetime, time
 from decimal import Decimal
@@ -17,10 +16,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypedDict, Union
 from uuid import UUID
 
-import jsonschema_rs
-
-from ._identity import json_sha256
 from ._inbox import Event, IdentityCollision, Inbox, InboxError, MalformedEvent, TooOld
+from ._schema import Schema
 from ._transactions import AsyncHandle, Handle, detail, run, run_async, sqlstate
 
 if TYPE_CHECKING:
@@ -60,7 +57,7 @@ class Options(TypedDict, total=False):
 
 
 class Refused(ValueError):
-    """The event failed validation. `findings` lists each offending field and rule, without payload values."""
+    """The event failed validation. `findings` lists up to 20 offending fields and rules, without payload values."""
 
     def __init__(self, contract: str, findings: list[str]) -> None:
         super().__init__(f"{contract} is refused: {'; '.join(findings)}")
@@ -71,19 +68,15 @@ class Outbox:
     """Appends events for the contracts in a directory. Create one at startup; it is thread-safe."""
 
     def __init__(self, contracts: str | PathLike[str]) -> None:
-        self._schemas: dict[str, tuple[jsonschema_rs.JsonTextValidator, str, str]] = {}
+        self._schemas: dict[str, Schema] = {}
         for file in Path(contracts).iterdir():
             if not file.name.endswith(".schema.json"):
                 continue
             try:
-                schema = file.read_text("utf-8-sig")
-                validator = jsonschema_rs.JsonTextValidator(
-                    schema, draft=jsonschema_rs.Draft202012, validate_formats=True,
-                    ignore_unknown_formats=False, pattern_options=jsonschema_rs.RegexOptions(), offline=True)
+                schema = Schema(file.read_text("utf-8-sig"))
             except ValueError as error:
                 raise ValueError(f"{file}: {error}") from error
-            stem = file.name.removesuffix(".schema.json")
-            self._schemas[stem] = validator, json_sha256(json.loads(schema, parse_int=float)), schema
+            self._schemas[file.name.removesuffix(".schema.json")] = schema
 
     def append(
         self, connection: Handle, contract: str, aggregate_id: Id, sequence: int | None,
@@ -123,11 +116,11 @@ class Outbox:
         if f"{contract}.v{version}" not in self._schemas:
             raise Refused(
                 contract, [f"contract, version: {contract}.v{version}.schema.json is not in the contracts directory"])
-        validator, schema_sha256, schema = self._schemas[f"{contract}.v{version}"]
+        schema = self._schemas[f"{contract}.v{version}"]
         try:
             text = payload if isinstance(payload, str) else _pydantic_json(payload) or json.dumps(
                 payload, default=_plain, ensure_ascii=False, separators=(",", ":"))
-            findings = [finding for error in validator.iter_errors(text) for finding in _findings(error, schema)]
+            findings = schema.check(text)
         except Exception as error:  # whatever it is, the business row must not commit alone
             findings = [f"payload: {error}"]
         findings += [f"{name}: no such option" for name in unknown]
@@ -139,7 +132,7 @@ class Outbox:
             "SELECT countersign.append(%s, %s::text, %s, %s::bigint, %s::integer, %s::integer, %s::text,"
             " %s::timestamptz, %s::text, %s::text, %s, %s, %s::text, %s)",
             [contract, _text(aggregate_id), text, sequence, event_index, version, _text(event_id), occurred_at,
-             _text(correlation_id), _text(causation_id), traceparent, tracestate, _text(tenant_id), schema_sha256],
+             _text(correlation_id), _text(causation_id), traceparent, tracestate, _text(tenant_id), schema.sha256],
         )
 
 
@@ -176,29 +169,6 @@ def _plain(value: object) -> object:
     if is_dataclass(value):
         return {field.name: getattr(value, field.name) for field in fields(value)}
     raise TypeError(f"{type(value).__name__} is not JSON serializable")
-
-
-def _findings(error: jsonschema_rs.ValidationError, schema: str) -> Iterator[str]:
-    """Pointer, rule and bound. The validator's own messages may quote values."""
-    rule, bound = error.kind.name, error.kind.value
-    names: list[str] = []
-    if rule == "required":
-        names = [bound]
-    elif rule in ("additionalProperties", "unevaluatedProperties"):
-        names = bound
-    elif rule == "type":
-        rule = f"type {' or '.join(bound)}"
-    elif isinstance(bound, (str, int, float, Decimal)):
-        rule = f"{rule} {bound}"
-    for path in [[*error.instance_path, name] for name in names] or [error.instance_path]:
-        steps = (_step(str(name), schema) for name in path)
-        yield f"{'/'.join(['payload', *steps])}: {rule}"
-
-
-def _step(name: str, schema: str) -> str:
-    """One step of a JSON Pointer. Map keys can be payload data, so any name but an identifier or a declared one is `*`."""
-    identifier = re.fullmatch(r"[A-Za-z0-9_$/-]{0,64}", name) and sum(map(str.isdigit, name)) <= 6
-    return name.replace("~", "~0").replace("/", "~1") if identifier or f'"{name}"' in schema else "*"
 
 
 def _told(error: BaseException, contract: str) -> Exception | None:

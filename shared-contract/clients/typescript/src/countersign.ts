@@ -6,9 +6,7 @@
 
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { Ajv2020, type ErrorObject, type ValidateFunction } from "ajv/dist/2020.js";
-import formats from "ajv-formats";
-import { jsonSha256 } from "./identity.js";
+import { Schema } from "./schema.js";
 import { type Call, diagnostics, type Handle, invoke, preventCommit, transactionOf } from "./transactions.js";
 
 export * from "./inbox.js";
@@ -18,14 +16,6 @@ const APPEND: Call = {
   expression: `countersign.append($1::text, $2::text, $3::text, $4::text::bigint, $5::text::integer, $6::text::integer,
     $7::text, $8::text::timestamptz, $9::text, $10::text, $11::text, $12::text, $13::text, $14::text)`,
   guarded: "countersign.try_append",
-};
-/** An unknown format or keyword is an error. */
-const RULES = {
-  allErrors: true,
-  verbose: true,
-  strictTypes: false,
-  strictTuples: false,
-  code: { regExp: Object.assign(pattern, { code: "pattern" }) },
 };
 const SCHEMA = ".schema.json";
 
@@ -48,7 +38,7 @@ export interface Options {
   tenantId?: string;
 }
 
-/** The event failed validation. `findings` lists each offending field and rule, without payload values. */
+/** The event failed validation. `findings` lists up to 20 offending fields and rules, without payload values. */
 export class Refused extends Error {
   override readonly name = "Refused";
 
@@ -62,22 +52,13 @@ export class Refused extends Error {
 
 /** Appends events for the contracts in a directory. Create one at startup. */
 export class Outbox {
-  readonly #schemas = new Map<string, { validate: ValidateFunction; sha256: string; source: string }>();
+  readonly #schemas = new Map<string, Schema>();
 
   constructor(contracts: string) {
     for (const file of readdirSync(contracts).filter((name) => name.endsWith(SCHEMA))) {
       const schema = readFileSync(join(contracts, file), "utf8").replace(/^\uFEFF/, "");
-      const ajv = new Ajv2020(RULES);
-      formats.default(ajv);
-      ajv.addFormat("date-time", isDateTime);
-      ajv.removeKeyword("multipleOf");
-      ajv.addKeyword({ keyword: "multipleOf", type: "number", schemaType: "number", validate: isMultiple });
-      // An author's own notes, which mean nothing to a validator.
-      ajv.addVocabulary([...new Set(schema.match(/(?<=")x-[a-z0-9-]+(?="\s*:)/gi))]);
       try {
-        const sha256 = jsonSha256(JSON.parse(schema));
-        const validate = ajv.compile(JSON.parse(schema));
-        this.#schemas.set(file.slice(0, -SCHEMA.length), { validate, sha256, source: schema });
+        this.#schemas.set(file.slice(0, -SCHEMA.length), new Schema(schema));
       } catch (error) {
         throw new Error(`${join(contracts, file)}: ${error}`, { cause: error });
       }
@@ -138,8 +119,9 @@ export class Outbox {
     let text: string;
     try {
       text = typeof payload === "string" ? payload : JSON.stringify(payload);
-      if (!schema.validate(JSON.parse(text))) {
-        return schema.validate.errors!.map((error) => finding(error, schema.source)).join("\n");
+      const findings = schema.check(text);
+      if (findings.length > 0) {
+        return findings.join("\n");
       }
     } catch (error) {
       // A type error names types; a syntax error would quote the text.
@@ -161,43 +143,4 @@ export class Outbox {
       traceparent, tracestate, tenantId, schema.sha256,
     ];
   }
-}
-
-/** The usual check also takes PostgreSQL's way to write a time, which other readers refuse. */
-function isDateTime(text: string): boolean {
-  const { validate } = formats.default.get("date-time") as { validate: (text: string) => boolean };
-  return /t.*(z|[+-]\d\d:\d\d)$/i.test(text) && validate(text);
-}
-
-/** 0.07 / 0.01 is a little beside 7, and 0.1 + 0.2 is no whole number of cents: other validators hold to the digits. */
-function isMultiple(of: number, value: number): boolean {
-  return value % of === 0 || Number((Math.round(value / of) * of).toPrecision(15)) === value;
-}
-
-/** Some patterns, such as `\-` outside of brackets, are none with Unicode's rules. */
-function pattern(text: string, flags: string): RegExp {
-  try {
-    return new RegExp(text, flags);
-  } catch {
-    return new RegExp(text);
-  }
-}
-
-/** Pointer, rule and bound. */
-function finding({ instancePath, keyword, params, schema }: ErrorObject, source: string): string {
-  const names = instancePath.split("/").slice(1).map((name) => name.replaceAll("~1", "/").replaceAll("~0", "~"));
-  const place = ["payload", ...names.map((name) => step(name, source))].join("/");
-  const name: string | undefined = params.missingProperty ?? params.additionalProperty ?? params.unevaluatedProperty;
-  if (name !== undefined) {
-    return `${place}/${step(name, source)}: ${keyword}`;
-  }
-  const bound = keyword === "type" ? [schema].flat().join(" or ") : schema;
-  const shown = typeof bound === "string" || typeof bound === "number" ? ` ${bound}` : "";
-  return `${place}: ${keyword}${shown}`;
-}
-
-/** One step of a JSON Pointer. Map keys can be payload data, so any name but an identifier or a declared one is `*`. */
-function step(name: string, source: string): string {
-  const identifier = /^[\w$/-]{0,64}$/.test(name) && name.replaceAll(/\D/g, "").length <= 6;
-  return identifier || source.includes(`"${name}"`) ? name.replaceAll("~", "~0").replaceAll("/", "~1") : "*";
 }

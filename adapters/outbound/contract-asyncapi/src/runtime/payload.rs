@@ -1,17 +1,18 @@
 //! Validators for the payload schemas of a bundle.
 //!
-//! Invariant: a validator is self-contained, and its errors contain no payload values.
+//! Invariant: a validator is self-contained, its work is bounded, and its errors contain no payload values.
 
 use crate::documents::{Spot, reference};
 use crate::schema::Role;
 use application_core::interaction::definition::SchemaId;
 use application_core::interaction::ports::Schemas;
 use serde_json::{Map, Value, json};
+use shared_contract::bounded::{Options, Validator};
 use std::collections::HashMap;
 
 /// Compiled schemas by `file#pointer`.
 #[derive(Debug, Default)]
-pub(super) struct Validators(HashMap<SchemaId, jsonschema::Validator>);
+pub(super) struct Validators(HashMap<SchemaId, Validator>);
 
 /// The schemas that references lead to, numbered in the order of discovery.
 #[derive(Default)]
@@ -28,7 +29,7 @@ impl Validators {
         });
         if !self.0.contains_key(&id) {
             let document = schema.map_or(Ok(Value::Bool(true)), self_contained)?;
-            let compiled = jsonschema::options().offline().build(&document);
+            let compiled = Validator::build(&Options::default().offline(), &document);
             self.0.insert(
                 id.clone(),
                 compiled.map_err(|error| format!("{id} is not a valid schema: {error}"))?,
@@ -44,12 +45,17 @@ impl Schemas for Validators {
             .0
             .get(schema)
             .ok_or_else(|| format!("the contract has no schema {schema}"))?;
-        validator.validate(value).map_err(|error| {
-            let reason = error.masked_with("the value");
-            match error.instance_path().as_str() {
-                "" => reason.to_string(),
-                pointer => format!("at {pointer}: {reason}"),
-            }
+        let (pointer, reason) = match validator.first_error(value) {
+            Ok(None) => return Ok(()),
+            Ok(Some(error)) => (
+                error.instance_path().as_str().to_owned(),
+                error.masked_with("the value").to_string(),
+            ),
+            Err(error) => (error.pointer.clone(), format!("the value is {error}")),
+        };
+        Err(match pointer.as_str() {
+            "" => reason,
+            pointer => format!("at {pointer}: {reason}"),
         })
     }
 }

@@ -134,9 +134,9 @@ fn the_closure_digest_covers_referenced_files_only() {
     assert_ne!(changed.1, digests(&original).1);
 }
 
-#[test]
-fn validates_across_files_and_recursively_without_showing_values() {
-    let tree = "Tree: {type: object, properties: {title: {const: {title: a}}, site: {$ref: '#/Site'}, parts: {type: array, items: {$ref: '#/Tree'}}}}\nSite:";
+/// The example with the operation `sendTree`, whose payload is the schema `Tree`.
+fn with_tree(schema: &str) -> Runtime {
+    let tree = &format!("Tree: {schema}\nSite:");
     let (_, runtime) = edited(&[
         ["C", "Site:", tree],
         [
@@ -155,6 +155,42 @@ fn validates_across_files_and_recursively_without_showing_values() {
             "    notice: {parameters: {}}\n    tree: {parameters: {}}\n  operations:\n    sendTree: {publish: {api: core, confirmation: none}}",
         ],
     ]);
+    runtime
+}
+
+#[test]
+fn validation_of_a_recursive_union_is_bounded() {
+    let branch = |op| {
+        format!(
+            "{{type: object, properties: {{op: {{const: {op}}}, args: {{type: array, items: {{$ref: '#/Tree'}}}}}}}}"
+        )
+    };
+    let runtime = with_tree(&format!(
+        "{{anyOf: [{}, {}, {{type: string}}]}}",
+        branch("all"),
+        branch("any")
+    ));
+    let validate = |leaf| {
+        let tree = (0..30).fold(
+            leaf,
+            |inner: Value, _| json!({"op": "any", "args": [inner]}),
+        );
+        let schema = &runtime.contract().senders["sendTree"].payloads[0];
+        runtime.schemas().validate(schema, &tree)
+    };
+    assert_eq!(validate(json!("hall")), Ok(()));
+    let error = validate(json!(1)).unwrap_err();
+    assert!(
+        error.starts_with("the value is not valid under any"),
+        "{error}"
+    );
+}
+
+#[test]
+fn validates_across_files_and_recursively_without_showing_values() {
+    let runtime = with_tree(
+        "{type: object, properties: {title: {const: {title: a}}, site: {$ref: '#/Site'}, parts: {type: array, items: {$ref: '#/Tree'}}}}",
+    );
     let validate = |value| {
         runtime
             .schemas()

@@ -1,13 +1,5 @@
 package countersign;
 
-import com.networknt.schema.Error;
-import com.networknt.schema.InputFormat;
-import com.networknt.schema.Schema;
-import com.networknt.schema.SchemaRegistry;
-import com.networknt.schema.SchemaRegistryConfig;
-import com.networknt.schema.dialect.Dialect;
-import com.networknt.schema.dialect.Dialects;
-import com.networknt.schema.format.PatternFormat;
 import java.io.IOException;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
@@ -20,10 +12,8 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.UUID;
-import java.util.stream.Collectors;
 import javax.sql.DataSource;
 import org.postgresql.util.PSQLException;
-import tools.jackson.databind.JsonNode;
 import tools.jackson.databind.ObjectMapper;
 import tools.jackson.databind.json.JsonMapper;
 
@@ -42,19 +32,12 @@ public final class Outbox {
     private static final String REFUSE = "SELECT countersign.refuse(?)";
 
     private static final String ENDING = ".schema.json";
-    private static final String LABEL = "[a-zA-Z0-9]([a-zA-Z0-9-]*[a-zA-Z0-9])?";
-    /** The validator's own addresses end in a domain that it knows, and may have umlauts, which consumers refuse. */
-    private static final Dialect DIALECT = Dialect.builder(Dialects.getDraft202012()).format(PatternFormat.of("email",
-            "[\\w!#$%&'*+/=?^`{|}~-]+(\\.[\\w!#$%&'*+/=?^`{|}~-]+)*@" + LABEL + "(\\." + LABEL + ")*", "format.email"))
-            .build();
 
     private final Map<String, Contract> contracts;
     private final ObjectMapper json;
     private final Map<String, Object> said;
     /** Takes the place of the database in a {@link RecordingOutbox}; otherwise null. */
     private final List<RecordingOutbox.RecordedEvent> recorded;
-
-    private record Contract(Schema schema, String sha256, String source) {}
 
     private record Call(String sql, Object... values) {}
 
@@ -212,10 +195,10 @@ public final class Outbox {
             return new Call(REFUSE, "contract, version: " + stem + ENDING + " is not in the contracts directory");
         }
         String text;
-        List<Error> errors;
+        List<String> findings;
         try {
             text = payload instanceof String written ? written : json.writeValueAsString(payload);
-            errors = contract.schema.validate(text, InputFormat.JSON);
+            findings = contract.check(text);
         } catch (RuntimeException error) {
             // Its message may quote what could not be written or read.
             return new Call(REFUSE, "payload: invalid JSON (" + error.getClass().getSimpleName() + ")");
@@ -225,53 +208,23 @@ public final class Outbox {
             return new Call(REFUSE,
                     "aggregate_id, payload: contains an unpaired UTF-16 surrogate; check for a truncated string");
         }
-        if (!errors.isEmpty()) {
-            var findings = errors.stream().map(error -> finding(error, contract.source));
-            return new Call(REFUSE, findings.collect(Collectors.joining("\n")));
+        if (!findings.isEmpty()) {
+            return new Call(REFUSE, String.join("\n", findings));
         }
         return new Call(APPEND, name, aggregateId, text, sequence, said.get("event_index"), said.get("version"),
                 said.get("event_id"), said.get("occurred_at"), said.get("correlation_id"), said.get("causation_id"),
                 said.get("traceparent"), said.get("tracestate"), said.get("tenant_id"), contract.sha256);
     }
 
-    /** Pointer, rule and bound. The validator's own messages may quote values. */
-    private static String finding(Error error, String source) {
-        String place = "payload";
-        for (int i = 0; i < error.getInstanceLocation().getNameCount(); i++) {
-            place += "/" + step(error.getInstanceLocation().getName(i), source);
-        }
-        JsonNode bound = error.getSchemaNode();
-        return switch (error.getKeyword()) {
-            case "required", "dependentRequired", "additionalProperties", "unevaluatedProperties" ->
-                    place + "/" + step(error.getArguments()[0].toString(), source) + ": " + error.getKeyword();
-            case "type" -> place + ": type " + (bound.isArray()
-                    ? bound.valueStream().map(JsonNode::asString).collect(Collectors.joining(" or "))
-                    : bound.asString());
-            default -> place + ": " + error.getKeyword()
-                    + (bound.isString() || bound.isNumber() ? " " + bound.asString() : "");
-        };
-    }
-
-    /** One step of a JSON Pointer. Map keys can be payload data, so all but identifiers and declared names are *. */
-    private static String step(String name, String source) {
-        boolean identifier = name.matches("[\\w$/-]{0,64}") && name.replaceAll("\\D", "").length() <= 6;
-        return identifier || source.contains('"' + name + '"') ? name.replace("~", "~0").replace("/", "~1") : "*";
-    }
-
     private static Map<String, Contract> read(Path folder) throws IOException {
-        var formats = SchemaRegistryConfig.builder().formatAssertionsEnabled(true).build();
         Map<String, Contract> contracts = new HashMap<>();
         try (var files = Files.newDirectoryStream(folder, "*" + ENDING)) {
             for (Path file : files) {
                 String text = Files.readString(file).replaceFirst("^\uFEFF", "");
                 try {
-                    Schema schema = SchemaRegistry.withDefaultDialect(
-                            DIALECT, registry -> registry.schemaRegistryConfig(formats))
-                            .getSchema(text, InputFormat.JSON);
-                    schema.initializeValidators();
                     String name = file.getFileName().toString();
                     String stem = name.substring(0, name.length() - ENDING.length());
-                    contracts.put(stem, new Contract(schema, Json.sha256(Json.parse(text)), text));
+                    contracts.put(stem, new Contract(text));
                 } catch (RuntimeException error) {
                     throw new IOException(file + ": " + error.getMessage(), error);
                 }

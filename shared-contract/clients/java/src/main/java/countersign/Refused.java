@@ -7,7 +7,7 @@ import java.util.List;
 public final class Refused extends SQLException {
     private static final long serialVersionUID = 1;
 
-    /** Each offending field and rule, without payload values. */
+    /** Up to 20 offending fields and rules, without payload values. */
     public final List<String> findings;
 
     Refused(String contract, List<String> findings) {

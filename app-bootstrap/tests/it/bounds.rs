@@ -1,0 +1,54 @@
+//! Payloads that are expensive to validate do not stop the relay.
+
+use crate::scene::Scene;
+use serde_json::{Value, json};
+
+/// A filter expression: a recursive union whose branches differ only in `op`.
+fn schema() -> Value {
+    let node = json!({"$ref": "#/$defs/node"});
+    let branch = |op| {
+        json!({"type": "object", "additionalProperties": false, "required": ["op", "args"],
+            "properties": {"op": {"const": op}, "args": {"type": "array", "items": node}}})
+    };
+    json!({"type": "object", "additionalProperties": false, "required": ["filter"], "properties": {"filter": node},
+        "$defs": {"node": {"anyOf": [branch("and"), branch("or"), branch("not"), {"type": "string"}]}}})
+}
+
+async fn append(scene: &Scene, aggregate: &str, leaf: Value) -> String {
+    let filter = (0..30).fold(leaf, |inner, _| json!({"op": "not", "args": [inner]}));
+    sqlx::query_scalar("SELECT countersign.append('shop.search.saved', $1, $2)")
+        .bind(aggregate)
+        .bind(json!({"filter": filter}).to_string())
+        .fetch_one(&mut scene.connect().await)
+        .await
+        .unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_invalid_recursive_union_is_held_and_other_aggregates_are_delivered() {
+    let scene = Scene::new().await;
+    std::fs::write(scene.path().join("search.json"), schema().to_string()).unwrap();
+    let add = "contracts add --name shop.search.saved --to shop-events --aggregate search --schema search.json";
+    scene.run(&add.split(' ').collect::<Vec<_>>());
+    scene.prepare();
+    let invalid = append(&scene, "invalid", json!(1)).await;
+    append(&scene, "valid", json!("in-stock")).await;
+    scene.append(0..20).await;
+
+    let relay = scene.serve();
+    let records = scene.records(21).await;
+    let delivered = |id: &str| records.iter().any(|record| record["aggregate"]["id"] == id);
+    assert!(delivered("valid") && !delivered("invalid"));
+    assert!((0..20).all(|number| delivered(&format!("order-{number}"))));
+    relay
+        .logged(&format!("event {invalid} failed (HOLD)"))
+        .await;
+    let event = scene.run(&["events", "show", &invalid]);
+    for expected in [
+        "INVALID_PAYLOAD",
+        "/filter: value is not valid under any of the schemas",
+    ] {
+        assert!(event.contains(expected), "{event}");
+    }
+    assert_eq!(relay.stop().await, Some(0));
+}

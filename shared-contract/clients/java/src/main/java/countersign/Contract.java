@@ -1,0 +1,82 @@
+package countersign;
+
+import com.networknt.schema.Error;
+import com.networknt.schema.InputFormat;
+import com.networknt.schema.Schema;
+import com.networknt.schema.SchemaRegistry;
+import com.networknt.schema.SchemaRegistryConfig;
+import com.networknt.schema.dialect.Dialect;
+import com.networknt.schema.dialect.Dialects;
+import com.networknt.schema.format.PatternFormat;
+import com.networknt.schema.path.NodePath;
+import com.networknt.schema.serialization.BasicNodeReader;
+import java.util.List;
+import java.util.stream.Collectors;
+import tools.jackson.databind.JsonNode;
+
+/** A contract's schema. It validates payloads, and describes their errors without payload values. Thread-safe. */
+final class Contract {
+    private static final String LABEL = "[a-zA-Z0-9]([a-zA-Z0-9-]*[a-zA-Z0-9])?";
+    /** The validator's own addresses end in a domain that it knows, and may have umlauts, which consumers refuse. */
+    private static final Dialect DIALECT = Dialect.builder(Dialects.getDraft202012()).format(PatternFormat.of("email",
+            "[\\w!#$%&'*+/=?^`{|}~-]+(\\.[\\w!#$%&'*+/=?^`{|}~-]+)*@" + LABEL + "(\\." + LABEL + ")*", "format.email"))
+            .keywords(BoundedValidation.keywords()).build();
+    private static final SchemaRegistryConfig CONFIG = SchemaRegistryConfig.builder()
+            .formatAssertionsEnabled(true).regularExpressionFactory(BoundedValidation::pattern).build();
+
+    final String sha256;
+    private final Schema schema;
+    private final String source;
+    /** With several resources, the target of a dynamic reference depends on the path to it. */
+    private final boolean isStatic;
+
+    Contract(String source) {
+        this.source = source;
+        schema = SchemaRegistry.withDefaultDialect(DIALECT, registry -> registry.schemaRegistryConfig(CONFIG))
+                .getSchema(source, InputFormat.JSON);
+        schema.initializeValidators();
+        JsonNode document = Json.parse(source);
+        sha256 = Json.sha256(document);
+        isStatic = document.findValue("$dynamicRef") == null
+                || document.valueStream().allMatch(member -> member.findValue("$id") == null);
+    }
+
+    /** The findings for a payload; none if it is valid. Throws if it is not JSON. */
+    List<String> check(String text) {
+        JsonNode payload = BasicNodeReader.getInstance().readTree(text, InputFormat.JSON);
+        try {
+            return BoundedValidation.errors(schema, payload, isStatic).stream().map(this::finding).distinct().toList();
+        } catch (BoundedValidation.TooComplex error) {
+            return List.of(place(error.location) + ": " + error.getMessage());
+        }
+    }
+
+    /** Pointer, rule and bound. The validator's own messages may quote values. */
+    private String finding(Error error) {
+        String place = place(error.getInstanceLocation());
+        JsonNode bound = error.getSchemaNode();
+        return switch (error.getKeyword()) {
+            case "required", "dependentRequired", "additionalProperties", "unevaluatedProperties" ->
+                    place + "/" + step(error.getArguments()[0].toString()) + ": " + error.getKeyword();
+            case "type" -> place + ": type " + (bound.isArray()
+                    ? bound.valueStream().map(JsonNode::asString).collect(Collectors.joining(" or "))
+                    : bound.asString());
+            default -> place + ": " + error.getKeyword()
+                    + (bound.isString() || bound.isNumber() ? " " + bound.asString() : "");
+        };
+    }
+
+    private String place(NodePath location) {
+        StringBuilder place = new StringBuilder("payload");
+        for (int i = 0; location != null && i < location.getNameCount(); i++) {
+            place.append('/').append(step(location.getName(i)));
+        }
+        return place.toString();
+    }
+
+    /** One step of a JSON Pointer. Map keys can be payload data, so all but identifiers and declared names are *. */
+    private String step(String name) {
+        boolean identifier = name.matches("[\\w$/-]{0,64}") && name.replaceAll("\\D", "").length() <= 6;
+        return identifier || source.contains('"' + name + '"') ? name.replace("~", "~0").replace("/", "~1") : "*";
+    }
+}

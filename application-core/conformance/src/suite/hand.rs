@@ -38,6 +38,10 @@ impl<'s> Worker<'s> {
         worker
     }
 
+    pub(super) fn name(&self) -> String {
+        format!("worker-{}", self.token.as_bytes()[0])
+    }
+
     /// Renews the lease; returns the lanes that are held then.
     pub(super) async fn lease(&self, busy: &[i32]) -> BTreeSet<i32> {
         self.ask_for_lanes(busy, false).await
@@ -49,7 +53,7 @@ impl<'s> Worker<'s> {
 
     async fn ask_for_lanes(&self, busy: &[i32], leaving: bool) -> BTreeSet<i32> {
         let lease = Lease {
-            worker: format!("worker-{}", self.token.as_bytes()[0]),
+            worker: self.name(),
             workers: 1,
             token: self.token,
             duration: LEASE,

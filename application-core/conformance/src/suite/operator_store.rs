@@ -192,6 +192,23 @@ pub async fn a_refused_act_leaves_no_trace(subject: &dyn StoreSubject) {
     assert_eq!(subject.acts().await, acts);
 }
 
+/// Of several distinct requests for the same generation, one starts the next generation and the others are rejected.
+#[doc(hidden)]
+pub async fn one_of_several_concurrent_requeues_wins(subject: &dyn StoreSubject) {
+    let event = event_in(subject, 1, State::Exhausted).await;
+    let acts = subject.acts().await;
+    let requeue = OperatorAction::Dispose(request(subject, &event, Disposition::Requeue).await);
+    let results = futures_util::future::join_all((0..8).map(|_| perform(subject, &requeue))).await;
+
+    let status = story(subject, &event.id).await.standing;
+    assert_eq!((status.state, status.generation), (State::Ready, 2));
+    let rejections: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+    assert_eq!(rejections, vec![Refusal::Changed(status); 7]);
+    assert_eq!(subject.acts().await, acts + 1);
+    let read = Worker::alone(subject).await.read(event.lane).await;
+    assert_eq!(positions(&read), [event.position]);
+}
+
 /// An event in a window that is under way is left alone until the window or its lease has ended.
 pub async fn an_event_in_flight_is_left_alone(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a", "a"].map(Append::order)).await;
@@ -419,7 +436,13 @@ pub async fn retention_takes_only_what_is_done(subject: &dyn StoreSubject) {
     assert_eq!(hold(&events[0].id, true).await, Err(Refusal::Unchanged));
     let nobody = EventId::parse("nobody").expect("valid");
     assert_eq!(hold(&nobody, true).await, Err(Refusal::NoEvent));
+    let acts = subject.acts().await;
     assert_eq!((remove().await, remove().await, remove().await), (1, 1, 0));
+    assert_eq!(
+        subject.acts().await,
+        acts,
+        "audit rows outlive their events"
+    );
     for (number, stays) in [true, false, false, true, true].into_iter().enumerate() {
         let story = subject
             .view()

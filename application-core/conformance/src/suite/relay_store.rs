@@ -6,7 +6,7 @@ use super::hand::{
 };
 use super::{Append, StoreSubject};
 use crate::fixture::HORIZON;
-use application_core::ports::{Entry, LaneRead, Written};
+use application_core::ports::{Entry, LaneRead, Lease, Written};
 use application_core::relay::GIVE_UP_AFTER;
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{PartitionKey, envelope_sha256};
@@ -107,6 +107,45 @@ pub async fn a_lapsed_lease_changes_nothing(subject: &dyn StoreSubject) {
     assert!(!again.events[0].blocked);
     second.deliver(3, &again, &[event.position]).await;
     assert!(second.read(event.lane).await.events.is_empty());
+}
+
+/// A restarted process has the same name and a new token, and must not keep its predecessor's lease alive.
+#[doc(hidden)]
+pub async fn only_its_own_token_renews_a_lease(subject: &dyn StoreSubject) {
+    let event = commit_one(subject, Append::order("a")).await;
+    let owner = Worker::alone(subject).await;
+    subject.pass(LEASE * 2 / 3).await;
+    owner.lease(&[]).await;
+    subject.pass(LEASE * 2 / 3).await;
+    let read = owner.read(event.lane).await;
+    let opened = owner.write_one(open(1, &read, &[event.position])).await;
+    assert_eq!(opened, Written::Done, "the owner renewed its lease");
+
+    let namesake = Lease {
+        worker: owner.name(),
+        workers: 1,
+        token: Worker::new(subject, 2).token,
+        duration: LEASE,
+        busy: vec![event.lane],
+        leaving: false,
+    };
+    let held = subject.relay().lease(&namesake).await;
+    assert_eq!(held.expect("the store answers"), []);
+    subject.pass(LEASE / 2).await;
+    let settled = owner.write_one(settle(1, event.lane, &[event.position]));
+    assert_eq!(settled.await, Written::Fenced);
+}
+
+/// The time before any relay fetched an event counts towards its age.
+#[doc(hidden)]
+pub async fn age_counts_from_the_append(subject: &dyn StoreSubject) {
+    const HOUR: Duration = Duration::from_hours(1);
+    let event = commit_one(subject, Append::order("a")).await;
+    for expected in [HOUR, HOUR * 2] {
+        subject.pass(HOUR).await;
+        let age = Worker::alone(subject).await.read(event.lane).await.events[0].age;
+        assert!((expected..expected + LEASE).contains(&age), "{age:?}");
+    }
 }
 
 /// A document is read as its writer committed it.

@@ -168,7 +168,7 @@ pub(crate) async fn append(place: &Place, events: u32) {
         .expect("appended");
 }
 
-async fn one<T>(session: &mut PgConnection, sql: &'static str) -> T
+pub(crate) async fn one<T>(session: &mut PgConnection, sql: &'static str) -> T
 where
     T: Send + Unpin + for<'r> sqlx::Decode<'r, sqlx::Postgres> + sqlx::Type<sqlx::Postgres>,
 {

@@ -87,6 +87,15 @@ fn no_role_goes_beyond_its_work() {
                 "{login:?}: {statement}: {refused}"
             );
         }
+        // Events and delivery history are append-only for every role, column by column.
+        let writable = "
+            SELECT rolname || ' ' || name
+              FROM pg_roles, unnest('{countersign.outbox_event, countersign.outbox_window}'::text[]) AS name
+             WHERE rolname ~ '^countersign_(business|relay|operator|reader|consumer|session|executor)$'
+               AND (has_any_column_privilege(oid, name, 'UPDATE') OR has_table_privilege(oid, name, 'DELETE, TRUNCATE'))";
+        let mut owner = place.session(Login::Owner).await;
+        let writable = sqlx::query_scalar::<_, String>(writable).fetch_all(&mut owner);
+        assert_eq!(writable.await.expect("an answer"), [""; 0]);
     });
 }
 

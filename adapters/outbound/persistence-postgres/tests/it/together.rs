@@ -2,7 +2,7 @@
 
 use crate::gate::{act, freeze, perform};
 use crate::place::{Login, Place, run};
-use crate::relay::{Worker, append};
+use crate::relay::{Worker, append, one};
 use application_core::ports::{
     DispositionRequest, Entry, Fence, Filter, OperatorAction, OperatorStore as _,
     OperatorView as _, Refusal, Retention, Selection, Written,
@@ -100,6 +100,97 @@ fn a_hold_and_retention_agree() {
         };
         let (held, ()) = tokio::join!(perform(&operator, late), commit);
         assert_eq!(held, Err(Refusal::NoEvent));
+    });
+}
+
+/// Both requests start while the lanes are locked, so they are certain to overlap.
+#[test]
+fn overlapping_requeues_start_one_generation() {
+    run(async |place| {
+        let mut owner = place.session(Login::Owner).await;
+        owner.execute(LONG_SCOPE).await.expect("a failed event");
+        let lock = "BEGIN; SELECT FROM countersign.outbox_lane FOR UPDATE";
+        owner.execute(lock).await.expect("locked");
+        let mut observer = place.session(Login::Owner).await;
+        let unlock = async {
+            let blocked = "SELECT count(*) FROM pg_stat_activity
+                            WHERE datname = current_database() AND wait_event_type = 'Lock'";
+            let both = async { while one::<i64>(&mut observer, blocked).await < 2 {} };
+            let both = tokio::time::timeout(Duration::from_secs(50), both);
+            both.await.expect("both requests wait for a lock");
+            owner.execute("COMMIT").await.expect("unlocked");
+        };
+        let operator = place.store(Login::Operator);
+        let requeue = || perform(&operator, decide("e-1", Disposition::Requeue));
+        let results = tokio::join!(requeue(), requeue(), unlock);
+        let ((Ok(()), Err(Refusal::Changed(status)), ())
+        | (Err(Refusal::Changed(status)), Ok(()), ())) = results
+        else {
+            panic!("{results:?}");
+        };
+        assert_eq!(status.generation, 2);
+        let audited = "SELECT count(*) FROM countersign.outbox_audit WHERE subject = 'e-1'";
+        assert_eq!(one::<i64>(&mut owner, audited).await, 1);
+    });
+}
+
+/// The audit row is written after the event and those parked behind it were released.
+#[test]
+fn a_requeue_that_cannot_be_audited_rolls_back() {
+    run(async |place| {
+        let mut owner = place.session(Login::Owner).await;
+        owner.execute(LONG_SCOPE).await.expect("a failed event");
+        let state = "SELECT concat_ws(' ', (SELECT json_agg(d) FROM countersign.outbox_delivery d),
+                                           (SELECT sum(revision) FROM countersign.outbox_lane),
+                                           (SELECT count(*) FROM countersign.outbox_waiting),
+                                           (SELECT count(*) FROM countersign.outbox_parked),
+                                           (SELECT count(*) FROM countersign.command_update))";
+        let before: String = one(&mut owner, state).await;
+        let fault =
+            "ALTER TABLE countersign.outbox_audit ADD CONSTRAINT fault CHECK (false) NOT VALID";
+        owner.execute(fault).await.expect("added");
+
+        let operator = place.store(Login::Operator);
+        let id = CommandId::parse("requeue").expect("valid");
+        let requeue = decide("e-1", Disposition::Requeue);
+        let failed = operator.perform(&id, &act(), &requeue).await;
+        assert!(failed.is_err(), "{failed:?}");
+        assert_eq!(one::<String>(&mut owner, state).await, before);
+
+        let repair = "ALTER TABLE countersign.outbox_audit DROP CONSTRAINT fault";
+        owner.execute(repair).await.expect("dropped");
+        let retried = operator.perform(&id, &act(), &requeue).await;
+        assert!(!retried.expect("an answer").expect("requeued").again);
+        assert_ne!(one::<String>(&mut owner, state).await, before);
+    });
+}
+
+/// The port carries only the lease's duration, so the relay's clock cannot affect when it ends.
+#[test]
+fn a_lease_expires_by_the_database_clock() {
+    run(async |place| {
+        append(place, 1).await;
+        let mut owner = place.session(Login::Owner).await;
+        let before: String = one(&mut owner, "SELECT clock_timestamp()::text").await;
+        let mut worker = Worker::new(place.store(Login::Relay));
+        let lanes = worker.lanes().await;
+        let started = "SELECT lease_until - interval '60 seconds' BETWEEN $1::timestamptz AND clock_timestamp()
+                         FROM countersign.outbox_worker";
+        let started = sqlx::query_scalar::<_, bool>(started).bind(before);
+        assert!(started.fetch_one(&mut owner).await.expect("one worker"));
+
+        let read = worker.read(&lanes).await.expect("an answer").remove(0);
+        let [open, settle] = worker.window(&read);
+        assert_eq!(
+            worker.write(&[open]).await.expect("an answer"),
+            [Written::Done]
+        );
+        let expire = "UPDATE countersign.outbox_worker SET lease_until = clock_timestamp()";
+        owner.execute(expire).await.expect("expired");
+        assert_eq!(
+            worker.write(&[settle]).await.expect("an answer"),
+            [Written::Fenced]
+        );
     });
 }
 

@@ -66,6 +66,25 @@ async fn a_repetition_has_no_effect() {
     assert_eq!(scene.effects().await, ["a-1", "a-2", "a-3"]);
 }
 
+/// A requeue can resend an event for 30 days, and the topic then keeps that record for its own retention period.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn inbox_rows_outlive_the_requeue_horizon_and_the_topic_retention() {
+    let scene = Scene::new().await;
+    // The topic has Kafka's default retention of 7 days.
+    let rows = "INSERT INTO countersign.inbox_consumption
+                SELECT 'notes', 0, 'system', id, '', now() - interval '1 hour' * (37 * 24 + hours)
+                  FROM (VALUES ('kept', -1), ('expired', 1)) AS ages (id, hours)";
+    scene.pool.execute(rows).await.unwrap();
+    let consumer = scene.consume(scene.configuration());
+    let left = eventually("inbox cleanup runs", async || {
+        let left = sqlx::query_scalar("SELECT event_id FROM countersign.inbox_consumption");
+        let left: Vec<String> = left.fetch_all(&scene.pool).await.unwrap();
+        (left.len() < 2).then_some(left)
+    });
+    assert_eq!(left.await, ["kept"]);
+    consumer.stop().await;
+}
+
 /// A database that is away makes everything wait, and is nobody's failure.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_that_is_away_is_waited_for() {
@@ -88,6 +107,11 @@ async fn a_store_that_is_away_is_waited_for() {
     scene.order("a", 2);
     scene.flush();
     consumer.says("stands still").await;
+    let offsets = scene.lag().await;
+    assert!(
+        offsets.values().any(|(committed, end)| committed < end),
+        "the offset passed an unprocessed record: {offsets:?}"
+    );
     let allow = sqlx::AssertSqlSafe(refuse(true));
     outside.pool.execute(allow).await.unwrap();
     scene.applied(2).await;

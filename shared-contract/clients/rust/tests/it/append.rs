@@ -45,6 +45,15 @@ fn a_row_and_its_event_commit_together() {
     with_outbox("together", |pool| async move {
         let outbox = Outbox::new();
         let mut tx = pool.begin().await.expect("begun");
+        insert_order(&mut tx, "a").await;
+        outbox
+            .append(&mut tx, "a", 1, &GOOD)
+            .await
+            .expect("appended");
+        tx.rollback().await.expect("rolled back");
+        assert_eq!(left(&pool).await, (vec![], 0));
+
+        let mut tx = pool.begin().await.expect("begun");
         // A service needs no right but to call the function.
         let role = sqlx::query("SET LOCAL ROLE countersign_business").execute(&mut *tx);
         role.await.expect("a role");

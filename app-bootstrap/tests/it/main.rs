@@ -16,6 +16,7 @@ mod formats_sdks;
 mod history;
 mod journal;
 mod line;
+mod operator_tokens;
 mod operators;
 mod outage;
 mod poller;

@@ -1,0 +1,160 @@
+//! `serve` authenticates operators with JWTs, verified against the JWKS that its profile names.
+
+use crate::scene::{Scene, eventually};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
+use serde_json::{Value, json};
+use std::time::UNIX_EPOCH;
+
+const PROFILE: &str = r#"[operators]
+listen = "127.0.0.1:0"
+issuer = "https://login.test/"
+audience = "outbox"
+keys = "jwks.json"
+roles-claim = "realm_access.roles"
+
+[operators.roles.on-call]
+permissions = ["outbox:read", "outbox:disposition"]
+destinations = ["shop-events"]
+
+[operators.roles.viewer]
+permissions = ["outbox:read"]
+
+[kafka]"#;
+
+/// An ES256 key with the id `k1`.
+struct SigningKey(EcdsaKeyPair);
+
+impl SigningKey {
+    fn generate() -> Self {
+        let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+        let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
+        Self(EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref(), &random).unwrap())
+    }
+
+    fn jwks(&self) -> Value {
+        // An uncompressed point is one tag byte followed by both coordinates.
+        let (x, y) = self.0.public_key().as_ref()[1..].split_at(32);
+        let [x, y] = [x, y].map(|coordinate| URL_SAFE_NO_PAD.encode(coordinate));
+        json!({ "keys": [{ "kty": "EC", "crv": "P-256", "kid": "k1", "x": x, "y": y }] })
+    }
+
+    fn sign(&self, claims: &Value) -> String {
+        let input = signing_input("ES256", claims);
+        let signature = self.0.sign(&SystemRandom::new(), input.as_bytes()).unwrap();
+        format!("{input}.{}", URL_SAFE_NO_PAD.encode(signature))
+    }
+}
+
+fn signing_input(algorithm: &str, claims: &Value) -> String {
+    [&json!({ "alg": algorithm, "kid": "k1" }), claims]
+        .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+        .join(".")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn accepts_only_valid_jwts_and_audits_their_subject() {
+    let scene = Scene::ready().await;
+    let key = SigningKey::generate();
+    std::fs::write(scene.path().join("jwks.json"), key.jwks().to_string()).unwrap();
+    scene.edit("[kafka]", PROFILE);
+    let relay = scene.serve();
+    let server = eventually("the operator API listens", async || {
+        let log = relay.log();
+        let (_, rest) = log.split_once("console listening address=")?;
+        Some(format!(
+            "http://{}",
+            rest.split_once(char::is_whitespace)?.0
+        ))
+    })
+    .await;
+    let mut connection = scene.connect().await;
+    let invalid =
+        "SELECT countersign.append('shop.order.placed', 'order-1', '{}', event_id => 'e-1')";
+    sqlx::query(invalid).execute(&mut connection).await.unwrap();
+    relay.logged("event e-1 failed (HOLD)").await;
+
+    let now = UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let claims = json!({
+        "iss": "https://login.test/", "aud": "outbox", "sub": "ada@example.com", "exp": now + 3_600,
+        "realm_access": { "roles": ["on-call"] },
+    });
+    let token_with = |changes: Value| {
+        let mut claims = claims.as_object().unwrap().clone();
+        claims.extend(changes.as_object().unwrap().clone());
+        key.sign(&claims.into())
+    };
+    let requeue = |token: &str| {
+        let mut command = scene.command(&["events", "requeue", "e-1", "--server", &server]);
+        command.args(["--reference", "INC-1", "--reason", "a test"]);
+        let output = command.env("COUNTERSIGN_TOKEN", token).output().unwrap();
+        (
+            output.status.success(),
+            String::from_utf8(output.stderr).unwrap(),
+        )
+    };
+
+    let rejected = [
+        ("expired", token_with(json!({ "exp": now - 1 }))),
+        ("not yet valid", token_with(json!({ "nbf": now + 1_800 }))),
+        (
+            "other issuer",
+            token_with(json!({ "iss": "https://other.test/" })),
+        ),
+        (
+            "default audience",
+            token_with(json!({ "aud": "countersign" })),
+        ),
+        (
+            "reserved subject",
+            token_with(json!({ "sub": "local:root" })),
+        ),
+        (
+            "unknown role",
+            token_with(json!({ "realm_access": { "roles": ["baker"] } })),
+        ),
+        ("other key", SigningKey::generate().sign(&claims)),
+        ("unsigned", signing_input("none", &claims) + "."),
+    ];
+    for (case, token) in &rejected {
+        let (succeeded, error) = requeue(token);
+        assert!(!succeeded && error.contains("NO_TOKEN"), "{case}: {error}");
+    }
+    let viewer =
+        token_with(json!({ "sub": "grace@example.com", "realm_access": { "roles": ["viewer"] } }));
+    let (succeeded, error) = requeue(&viewer);
+    assert!(
+        !succeeded && error.contains("outbox:disposition"),
+        "{error}"
+    );
+    let valid = key.sign(&claims);
+    let (succeeded, error) = requeue(&valid);
+    assert!(succeeded, "{error}");
+
+    let audit = "SELECT operator || ' ' || act FROM countersign.outbox_audit WHERE subject = 'e-1' ORDER BY number";
+    let audit: Vec<String> = sqlx::query_scalar(audit)
+        .fetch_all(&mut connection)
+        .await
+        .unwrap();
+    assert_eq!(
+        audit,
+        [
+            "grace@example.com denied",
+            "ada@example.com remediate_and_requeue"
+        ]
+    );
+    let log = relay.log();
+    assert!(
+        !log.contains("COUNTERSIGN_TOKEN="),
+        "a development token was printed"
+    );
+    for token in rejected
+        .iter()
+        .map(|(_, token)| token)
+        .chain([&viewer, &valid])
+    {
+        assert!(!log.contains(token), "a token was logged");
+    }
+}

@@ -166,6 +166,9 @@ async fn refuses_what_it_cannot_publish_faithfully() {
             .expect(7, "cdc verify")
             .contains("only the envelope format")
     );
+    outbox.sql(&bind("shop-events", "absent", "envelope")).await;
+    let report = outbox.expect(7, "cdc verify");
+    assert!(report.contains("absent does not exist"), "{report}");
     outbox.sql(&bind("shop-events", name, "envelope")).await;
     outbox.expect(0, "cdc verify");
     let generated = outbox.json(0, "cdc config");

@@ -64,12 +64,27 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
         dated.timestamp.unwrap().to_string(),
         outbox.value(appended).await
     );
+    // A value that is larger than a page after compression can only be stored out of line.
+    let toasted = "SELECT pg_column_size(envelope_bytes) > 8192 FROM countersign.outbox_event WHERE event_id = '007'";
+    assert_eq!(outbox.value(toasted).await, "true");
+    for record in shadowed
+        .iter()
+        .filter(|record| record.header("id") != Some("007"))
+    {
+        for name in ["traceparent", "tracestate"] {
+            assert!(
+                record.headers.contains(&(name.to_owned(), None)),
+                "{:?}",
+                record.headers
+            );
+        }
+    }
     assert_eq!(shadowed.len(), relayed.len());
     for (shadowed, relayed) in shadowed.into_iter().zip(relayed) {
         assert_eq!(content(shadowed), content(relayed));
     }
 
-    // A record with the right id and key but another value does not confirm its event.
+    // A record with the right id but another value or key does not confirm its event.
     outbox.cdc.stop(Shadow).await.unwrap();
     within(CONNECT_LIMIT, "the shadow stops", async || {
         outbox
@@ -81,7 +96,7 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
             .then_some(())
     })
     .await;
-    outbox.append(&["altered"]).await;
+    outbox.append(&["altered", "rekeyed"]).await;
     let key = outbox
         .value("SELECT partition_key_text FROM countersign.outbox_event WHERE event_id = 'altered'")
         .await;
@@ -89,19 +104,23 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
         .set("bootstrap.servers", &scene.brokers)
         .create()
         .unwrap();
-    let headers = OwnedHeaders::new().insert(Header {
-        key: "id",
-        value: Some("altered"),
-    });
-    let record = FutureRecord::to(&topic)
-        .key(&key)
-        .payload(PAYLOAD)
-        .headers(headers);
-    producer.send(record, CONNECT_LIMIT).await.unwrap();
+    let envelope = "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event WHERE event_id = 'rekeyed'";
+    let envelope = outbox.value(envelope).await;
+    for (id, value) in [("altered", PAYLOAD), ("rekeyed", &envelope)] {
+        let headers = OwnedHeaders::new().insert(Header {
+            key: "id",
+            value: Some(id),
+        });
+        let record = FutureRecord::to(&topic)
+            .key(&key)
+            .payload(value)
+            .headers(headers);
+        producer.send(record, CONNECT_LIMIT).await.unwrap();
+    }
     let report = outbox.json(7, "cdc shadow compare --wait 0");
     assert_eq!(
         report["events"],
-        json!({"matched": 22, "mismatched": 1, "missing": 1})
+        json!({"matched": 22, "mismatched": 2, "missing": 2})
     );
     assert_eq!(report["appendedLater"], 0);
 
@@ -113,7 +132,7 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     );
     assert_eq!(outbox.value(&left).await, "0");
     outbox.append(&["later"]).await;
-    assert_eq!(outbox.value(stamped).await, "23");
+    assert_eq!(outbox.value(stamped).await, "24");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -28,6 +28,8 @@ const LANES_OF: &str = "SELECT count(*) FROM countersign.outbox_lane l
                           JOIN countersign.outbox_worker w ON w.token = l.owner WHERE w.worker LIKE '%:' || $1";
 const ACTS: &str = "SELECT count(*) FROM countersign.outbox_audit";
 pub(crate) const TROUBLE: &str = "SELECT count(*) FROM countersign.outbox_delivery";
+const DELETED: &str =
+    "SELECT (SELECT count(*) FROM appended) - (SELECT count(*) FROM countersign.outbox_event)";
 const NOT_RECORDED: &str =
     "SELECT count(*) FROM countersign.outbox_status WHERE state <> 'DELIVERY_RECORDED'";
 
@@ -107,6 +109,12 @@ async fn every_event_is_accounted_for_whatever_fails() {
         "events in another state"
     );
     assert_eq!(number(&scene, ACTS).await, acts, "somebody acted");
+    // The events that retention deleted are among those that were found in the topic above.
+    let deleted = number(&scene, DELETED).await;
+    assert!(
+        (1..=deleted).contains(&to_servers.removed),
+        "{deleted} events are gone; {to_servers:?}"
+    );
     let kinds = [
         told.committed,
         told.rolled_back,
@@ -259,6 +267,12 @@ async fn fail_servers(
             }
         }
     }
+    // In a short run, no event may have been old enough so far. Writers and relays are still running.
+    within(PATIENCE, "retention deletes events", async || {
+        done.removed += number(scene, REMOVE).await;
+        (done.removed > 0).then_some(())
+    })
+    .await;
     snapshot.was_held(scene).await;
     done.old_snapshots += 1;
     done

@@ -132,6 +132,7 @@ async fn the_night_call() {
         story.contains(&format!("countersign events requeue {first}")),
         "{story}"
     );
+    assert!(story.contains("Message size too large"), "{story}");
     let behind = ask(&scene, &door, &["events", "show", &order[2]]);
     assert!(
         behind.ends_with(&format!("countersign events show {first}\n")),

@@ -104,7 +104,7 @@ impl Broker {
              advertised.listeners=CLIENT://127.0.0.1:{port},FAR://{}\n\
              controller.listener.names=CONTROLLER\ninter.broker.listener.name=CLIENT\n\
              listener.security.protocol.map=CLIENT:PLAINTEXT,FAR:PLAINTEXT,CONTROLLER:PLAINTEXT\nlog.dirs={}\n\
-             auto.create.topics.enable=false\noffsets.topic.replication.factor=1\n",
+             auto.create.topics.enable=true\noffsets.topic.replication.factor=1\n",
             far.address,
             data.display()
         );
@@ -211,6 +211,28 @@ async fn a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing() {
     relay.logged("brokers: warning cleared after").await;
     assert_eq!(relay.complaints(), "");
     assert!(away.elapsed() < LIMIT * 2);
+
+    // This broker creates topics on request, and neither the relay nor a command asks it to.
+    let admin = scene.admin();
+    let deleted = admin
+        .delete_topics(&[&scene.topic], &AdminOptions::new())
+        .await;
+    assert!(deleted.unwrap()[0].is_ok());
+    eventually("publishing fails without the topic", async || {
+        (!scene.output(&["contracts", "publish"]).status.success()).then_some(())
+    })
+    .await;
+    scene.append(60..70).await;
+    relay.logged("DESTINATION_MISSING").await;
+    // A request for all topics creates none.
+    let metadata =
+        tokio::task::block_in_place(|| admin.inner().fetch_metadata(None, LIMIT)).unwrap();
+    assert!(
+        metadata
+            .topics()
+            .iter()
+            .all(|topic| topic.name() != scene.topic)
+    );
 }
 
 /// Both once blocked thousands of aggregates, behind a relay that said it was well.

@@ -1,7 +1,7 @@
 //! Much of one kind: one aggregate, partitions, aggregates in trouble.
 
 use crate::operators::{door, scene};
-use crate::scene::{LIMIT, Scene, consumer, eventually, within};
+use crate::scene::{LIMIT, PARTITIONS, Scene, consumer, eventually, within};
 use rdkafka::Message as _;
 use rdkafka::admin::{AdminOptions, NewPartitions};
 use sqlx::{AssertSqlSafe, Executor as _, Row as _};
@@ -46,24 +46,61 @@ async fn running_relays_take_in_a_new_destination() {
     assert_eq!(relay.stop().await, Some(0));
 }
 
-/// It used to move one event a round, and to give up what it did not get to.
+/// Compares numbers of batches, which unlike times do not depend on the machine's load.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_busy_aggregate_is_as_fast_as_many() {
-    const EVENTS: usize = 20_000;
+async fn batches_a_busy_aggregate_like_many_and_serves_other_partitions() {
+    const EVENTS: i32 = 10_000;
+    const OTHERS: i32 = 100;
     let scene = Scene::ready().await;
     let _relay = scene.serve();
-    let append = "
-        SELECT countersign.append('shop.order.placed', 'order-1',
-                                  '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}', number)
-          FROM generate_series(1, 20000) AS number";
-    scene.connect().await.execute(append).await.unwrap();
-    let records = scene.records(EVENTS).await;
+    let mut connection = scene.connect().await;
+    // Appends in one transaction, the busy aggregate first. Returns the number of batches that delivered the events.
+    let mut deliver = async |busy: i32, others: i32| {
+        let append = "
+            SELECT countersign.append('shop.order.placed', CASE WHEN n <= $1 THEN 'busy' ELSE $1 || '-' || n END,
+                                      '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}', n)
+              FROM generate_series(1, $1 + $2) AS n";
+        let append = sqlx::query(append).bind(busy).bind(others);
+        append.execute(&mut connection).await.unwrap();
+        let batches = "
+            SELECT count(*) FROM countersign.outbox_window
+             WHERE phase = 'SETTLED' AND sent > 0 AND written_at > (SELECT max(created_at) FROM countersign.outbox_event)
+            HAVING NOT EXISTS (SELECT FROM countersign.outbox_waiting)";
+        eventually("every event is delivered", async || {
+            let batches = sqlx::query_scalar::<_, i64>(batches);
+            batches.fetch_optional(&mut connection).await.unwrap()
+        })
+        .await
+    };
+    let (many, busy) = (deliver(0, EVENTS).await, deliver(EVENTS, OTHERS).await);
+    println!("{many} batches for many aggregates, {busy} for a busy one");
+    assert!(
+        (1..=3 * many).contains(&busy),
+        "{busy} batches against {many}"
+    );
+    assert!(busy <= i64::from(EVENTS / 100), "{busy} batches");
+
+    // The other partitions' events were appended last, and do not wait for the busy aggregate's backlog.
+    let served = "
+        WITH batch AS (
+            SELECT * FROM countersign.outbox_window
+             WHERE phase = 'OPENED' AND written_at > (SELECT max(created_at) FROM countersign.outbox_event)
+        ), busy AS (
+            SELECT lane, max(written_at) AS last FROM batch GROUP BY lane ORDER BY count(*) DESC LIMIT 1
+        )
+        SELECT count(DISTINCT batch.lane) FROM batch, busy WHERE batch.lane <> busy.lane AND written_at < last";
+    let served: i64 = connection.fetch_one(served).await.unwrap().get(0);
+    assert_eq!(served, i64::from(PARTITIONS - 1));
+
+    let mut records = scene.records((2 * EVENTS + OTHERS) as usize).await;
+    records.retain(|record| record["aggregate"]["id"] == "busy");
     let mut next = 1;
     for record in &records {
         let sequence = record["aggregate"]["sequence"].as_u64().unwrap();
         assert!(sequence <= next, "{sequence} came before {next}");
         next = next.max(sequence + 1);
     }
+    assert!(next > 1, "the busy aggregate has no records");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -278,6 +315,26 @@ async fn a_million_in_trouble_are_looked_at_page_by_page() {
         }
     }
     assert!(slow.is_empty(), "more than {limit:?}: {slow:?}");
+
+    // Following the cursor yields every failed event once, oldest first.
+    let (mut expected, mut cursor) = (recorded + 1..=recorded + troubled, Some("0".to_owned()));
+    while let Some(after) = cursor {
+        let path = format!("/internal/operations/messaging/outbox?limit=1000&cursor={after}");
+        let response = eventually("the rate limit admits a request", async || {
+            Some(look(&door, &path)).filter(|response| !response.starts_with("HTTP/1.1 429"))
+        })
+        .await;
+        let (_, body) = response.split_once("\r\n\r\n").unwrap();
+        let page: serde_json::Value = serde_json::from_str(body).unwrap();
+        for event in page["events"].as_array().unwrap() {
+            assert_eq!(
+                event["eventId"],
+                format!("copy-{}", expected.next().unwrap())
+            );
+        }
+        cursor = page["next_cursor"].as_str().map(str::to_owned);
+    }
+    assert_eq!(expected.next(), None);
 }
 
 /// Asks for a page as whoever the token names.

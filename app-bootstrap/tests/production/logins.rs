@@ -65,14 +65,23 @@ fn preflight_names_each_rejected_login() {
         deployment.assert_preflight_reports(&[&["! topic rejected"], expected].concat());
     };
     check(&deployment.plain("stranger"), &["AUTHENTICATION_FAILED"]);
-    check(
-        &deployment.plain("plain").replace("\nca =", "\n# ca ="),
-        &["TLS_FAILED"],
-    );
-    check(
-        &deployment.plain("plain").replace("localhost", "127.0.0.1"),
-        &["TLS_FAILED"],
-    );
+    let sasl = deployment.listener(BROKER.sasl_port);
+    let iam = format!("{sasl}mechanism = 'AWS_MSK_IAM'\naws.region = 'eu-west-1'");
+    // Every mechanism rejects a broker with an untrusted CA or another host name.
+    let verifies_broker = |kafka: &str| {
+        check(&kafka.replace("\nca =", "\n# ca ="), &["TLS_FAILED"]);
+        let host = "brokers = ['localhost";
+        check(
+            &kafka.replace(host, "brokers = ['127.0.0.1"),
+            &["TLS_FAILED"],
+        );
+    };
+    verifies_broker(&deployment.plain("plain"));
+    let scram = deployment.user("scram256");
+    verifies_broker(&format!("{sasl}mechanism = 'SCRAM-SHA-256'\n{scram}"));
+    verifies_broker(&deployment.oauth());
+    verifies_broker(&iam);
+    verifies_broker(&deployment.mutual_tls(&BROKER.ca));
     check(
         &deployment.mutual_tls(&Authority::create("unknown CA")),
         &["TLS_FAILED"],
@@ -83,8 +92,6 @@ fn preflight_names_each_rejected_login() {
     check(&oauth, &["AUTHENTICATION_FAILED", "invalid_client"]);
 
     // Apache Kafka cannot verify an MSK token, but its answer shows that one was signed and sent.
-    let iam = deployment.listener(BROKER.sasl_port)
-        + "mechanism = 'AWS_MSK_IAM'\naws.region = 'eu-west-1'";
     check(&iam, &["AUTHENTICATION_FAILED", "invalid_token"]);
 
     deployment.configure(&deployment.mutual_tls(&BROKER.ca), "");

@@ -1,12 +1,16 @@
 //! Following a service's sessions, on both stores. The cases have the names that the draft of DASP gives to its own.
 
-use crate::printing::{Service, on_both};
+use crate::printing::{LIMIT, Place, Service, on_both};
 use crate::speaker::{Events, Line, ask, but, caller, failure, give, open, page, print, status};
 use crate::world::order;
+use application_core::ports::{CommandStore as _, Report};
+use domain_core::command::UpdateKind;
+use domain_core::identity::ClaimToken;
 use futures_util::future::join;
 use inbound_operator_http::SESSIONS;
 use inbound_operator_http::api::BASE;
 use serde_json::json;
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 /// Commands are admitted while somebody reads what was and follows what comes: nothing is missing between the two.
@@ -184,4 +188,42 @@ async fn run_live_polling() {
         assert_eq!(again.next().await.as_ref(), live.last());
     })
     .await;
+}
+
+/// The store plays no part in this, so it runs on SQLite alone.
+#[tokio::test]
+async fn closes_a_connection_that_stops_reading() {
+    let folder = tempfile::tempdir().unwrap();
+    let place = Place {
+        folder: folder.path().to_owned(),
+        database: String::new(),
+    };
+    let service = Service::start(&place).await;
+    let at = service.address();
+    ask(at, "session.open", open("printing")).await;
+    give(at, print("c1", 1)).await;
+    // Replies with this outcome soon fill the socket buffers.
+    let large = Report {
+        kind: UpdateKind::Completed,
+        name: None,
+        data: json!({ "text": "x".repeat(60_000) }).to_string(),
+    };
+    let (session, command) = ("printing".parse().unwrap(), "c1".parse().unwrap());
+    let worker = ClaimToken::from_random([1; 16]);
+    service
+        .gate
+        .dispatch(&session, worker, LIMIT)
+        .await
+        .unwrap();
+    service.gate.report(worker, &command, &large).await.unwrap();
+
+    let [mut stalled, mut other] = [Line::connect(at).await, Line::connect(at).await];
+    let outcome = json!({ "session_id": "printing", "command_id": "c1" });
+    let started = Instant::now();
+    stalled.stall("outcome.read", &outcome).await;
+    assert!(
+        started.elapsed() >= Duration::from_secs(10),
+        "closed before the send timeout"
+    );
+    assert_eq!(other.ask("outcome.read", outcome).await["state"], "settled");
 }

@@ -176,6 +176,15 @@ impl Line {
         }
     }
 
+    /// Repeats a request without reading any reply, until the server closes the connection.
+    pub(crate) async fn stall(&mut self, kind: &str, data: &Value) {
+        let request = Message::text(message(kind, "unread", data).to_string());
+        let repeat = async { while self.socket.send(request.clone()).await.is_ok() {} };
+        timeout(LIMIT, repeat)
+            .await
+            .expect("the server closes the connection");
+    }
+
     /// The next message that nobody asked for; `None` once the connection was closed.
     pub(crate) async fn pushed(&mut self) -> Option<Value> {
         match self.pushed.pop_front() {

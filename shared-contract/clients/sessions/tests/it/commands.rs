@@ -120,7 +120,7 @@ async fn retries_a_handler_that_timed_out() {
 }
 
 #[tokio::test]
-async fn two_processes_run_each_session_in_order_with_coherent_views() {
+async fn two_hosts_run_each_session_in_order_with_coherent_views() {
     let database = Database::create().await;
     let shops = [Shop::start(&database).await, Shop::start(&database).await];
     let customer = async |number: usize| {

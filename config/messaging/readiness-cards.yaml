@@ -3,6 +3,7 @@
 # `maturity` is not-implemented or implemented-candidate. A candidate is release-eligible in a build whose versions match
 # evidence.json. CI fails unless every test in `requiredScenarios` (FILE::TEST) ran and passed. Raise `cardVersion` when a
 # guarantee changes, and `scenarioVersion` when the scenarios test something different. See docs/reference/evidence.md.
+# `providerVersion` lists only versions that the tests run; xtask/tests/registries.rs checks this.
 schemaVersion: 1
 
 base: &card
@@ -30,6 +31,7 @@ base: &card
 cards:
   - <<: *card
     cardId: "messaging-outbox-publish.v1"
+    scenarioVersion: 2
     guarantees:
       - "an event commits atomically with the application's rows"
       - "an event is resolved only by a broker acknowledgement or an operator action"
@@ -41,6 +43,7 @@ cards:
       - "shared-contract/clients/rust/tests/it/append.rs::a_row_and_its_event_commit_together"
       - "shared-contract/clients/rust/tests/it/append.rs::who_ignores_a_refusal_commits_nothing"
       - "application-core/conformance/tests/it/simulation.rs::nothing_is_lost_invented_stuck_or_out_of_order"
+      - "app-bootstrap/tests/it/serve.rs::an_event_in_trouble_holds_back_its_aggregate_alone_and_says_so"
     runbookIds: ["TROUBLE", "TOO_OLD", "BACKLOG_AGE", "BACKLOG_BYTES", "BACKLOG_EVENTS", "BACKLOG_GROWTH", "DOWN"]
     owner: "application-core"
 
@@ -67,6 +70,7 @@ cards:
 
   - <<: *card
     cardId: "kafka-rdkafka-acknowledged-idempotent.v1"
+    scenarioVersion: 2
     providerId: "rdkafka"
     providerVersion: "0.39"
     guarantees:
@@ -78,12 +82,14 @@ cards:
       - "adapters/outbound/messaging-kafka/tests/it/faults.rs::leaders_move_and_connections_are_cut"
       - "adapters/outbound/messaging-kafka/tests/it/faults.rs::an_outage_longer_than_every_deadline_costs_nothing"
       - "app-bootstrap/tests/production/topics.rs::reports_quota_as_throttled"
+      - "adapters/outbound/messaging-kafka/tests/it/sending.rs::a_producers_first_record_goes_alone_and_the_rest_as_it_is"
     runbookIds: ["BROKER_UNAVAILABLE", "CLIENT_CLOSED", "DEADLINE_EXCEEDED", "INDETERMINATE", "RECORD_REFUSED", "THROTTLED", "UNKNOWN_PROVIDER_FAILURE"]
     owner: "outbound-messaging-kafka"
 
   - <<: *card
     cardId: "postgresql-polling-outbox.v2"
     cardVersion: 2
+    scenarioVersion: 2
     providerId: "postgresql"
     providerVersion: "16, 17, 18"
     guarantees:
@@ -95,11 +101,14 @@ cards:
       - "adapters/outbound/persistence-postgres/tests/it/append.rs::documents_have_the_golden_bytes"
       - "adapters/outbound/persistence-postgres/tests/it/gate.rs::a_freeze_waits_for_writers_of_every_level"
       - "adapters/outbound/persistence-postgres/tests/it/rights.rs::no_role_goes_beyond_its_work"
+      - "adapters/outbound/persistence-postgres/tests/it/together.rs::a_lease_expires_by_the_database_clock"
+    evidenceTasks: ["cargo xtask test", "cargo xtask evidence", "cargo xtask matrix"]
     runbookIds: ["STORE_AWAY", "STORE_REFUSED", "FROZEN", "deploy"]
     owner: "outbound-persistence-postgres"
 
   - <<: *card
     cardId: "postgresql-lane-windows.v1"
+    scenarioVersion: 2
     providerId: "postgresql"
     providerVersion: "16, 17, 18"
     guarantees:
@@ -111,6 +120,9 @@ cards:
     requiredScenarios:
       - "app-bootstrap/tests/it/serve.rs::a_relay_killed_without_a_word_is_replaced_within_seconds"
       - "adapters/outbound/persistence-postgres/tests/it/relay.rs::a_transaction_with_many_events_is_relayed_in_order"
+      - "adapters/outbound/persistence-postgres/tests/it/together.rs::a_lease_expires_by_the_database_clock"
+      - "application-core/conformance/tests/it/simulation.rs::nothing_is_lost_invented_stuck_or_out_of_order"
+    evidenceTasks: ["cargo xtask test", "cargo xtask evidence", "cargo xtask matrix"]
     runbookIds: ["LEASE_LAPSED", "SILENT", "FENCED"]
     owner: "outbound-persistence-postgres"
 
@@ -130,6 +142,7 @@ cards:
 
   - <<: *card
     cardId: "external-topic-validated.v1"
+    scenarioVersion: 2
     guarantees:
       - "topics are never created or changed"
       - "a broker rejection fails an event only if the topic still matches its binding"
@@ -138,6 +151,7 @@ cards:
     requiredScenarios:
       - "adapters/outbound/messaging-kafka/tests/it/faults.rs::a_limit_that_is_lowered_for_a_while_exhausts_nothing"
       - "adapters/outbound/messaging-kafka/tests/it/faults.rs::a_topic_that_grows_or_is_made_anew_is_gone_on_with"
+      - "app-bootstrap/tests/it/outage.rs::a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing"
     runbookIds: ["DESTINATION_CHANGED", "DESTINATION_MISMATCH", "DESTINATION_MISSING", "EVIDENCE_REFUSED"]
     owner: "outbound-messaging-kafka"
 
@@ -164,21 +178,28 @@ cards:
 
   - <<: *card
     cardId: "kafka-compression-none.v1"
+    scenarioVersion: 2
     guarantees: ["records are sent uncompressed, exactly as stored"]
     explicitNonGuarantees: ["reduced request sizes"]
     requiredScenarios:
       - "adapters/outbound/messaging-kafka/tests/it/sending.rs::a_producers_first_record_goes_alone_and_the_rest_as_it_is"
+      - "app-bootstrap/tests/production/topics.rs::compresses_with_each_codec"
     runbookIds: ["RECORD_TOO_LARGE"]
     owner: "outbound-messaging-kafka"
 
   - <<: *card
     cardId: "per-key-normal-path-sequence-detectable.v1"
+    cardVersion: 2
+    scenarioVersion: 2
     guarantees:
       - "events of one aggregate are sent in order"
-      - "consumers can detect gaps and duplicates from the aggregate's sequence"
-    explicitNonGuarantees: ["order across aggregates or topics"]
+      - "consumers can detect duplicates from the aggregate's sequence, and gaps if the application numbers it consecutively"
+    explicitNonGuarantees:
+      - "order across aggregates or topics"
+      - "gap detection with the default sequence, which is the event's position in the outbox"
     requiredScenarios:
       - "application-core/conformance/tests/it/simulation.rs::nothing_is_lost_invented_stuck_or_out_of_order"
+      - "app-bootstrap/tests/it/scale.rs::batches_a_busy_aggregate_like_many_and_serves_other_partitions"
     runbookIds: ["TROUBLE", "DESTINATION_CHANGED"]
     owner: "application-core"
 
@@ -201,6 +222,7 @@ cards:
 
   - <<: *card
     cardId: "authenticated-internal-web-disposition.v1"
+    scenarioVersion: 2
     operatorControlProfile: "authenticated internal HTTP"
     guarantees:
       - "every operator action needs an authenticated principal with permission for the destination and tenant"
@@ -208,6 +230,9 @@ cards:
     explicitNonGuarantees: ["TLS: a proxy on the same host must terminate it"]
     requiredScenarios:
       - "app-bootstrap/tests/it/operators.rs::the_night_call"
+      - "app-bootstrap/tests/it/operator_tokens.rs::accepts_only_valid_jwts_and_audits_their_subject"
+      - "adapters/inbound/operator-http/tests/it/api.rs::who_may_see_an_event_learns_what_is_missing_and_others_learn_nothing"
+      - "adapters/inbound/operator-http/tests/it/api.rs::fifty_equal_decisions_at_once_act_once_and_get_one_answer"
     runbookIds: ["NO_TOKEN", "TOKEN_KEYS_AWAY"]
     owner: "app-bootstrap"
 
@@ -229,6 +254,7 @@ cards:
 
   - <<: *card
     cardId: "kafka-rdkafka-consumer.v1"
+    scenarioVersion: 2
     providerId: "rdkafka"
     providerVersion: "0.39"
     semanticContractIds: ["messaging-inbox-consume.v1"]
@@ -244,6 +270,7 @@ cards:
       - "shared-contract/clients/consumer/tests/it/membership.rs::a_cooperative_rebalance_loses_and_reorders_nothing"
       - "shared-contract/clients/consumer/tests/it/membership.rs::an_eager_rebalance_loses_and_reorders_nothing"
       - "shared-contract/clients/consumer/tests/it/trouble.rs::lost_offsets_are_an_incident"
+      - "shared-contract/clients/consumer/tests/it/applying.rs::a_store_that_is_away_is_waited_for"
     runbookIds: ["CONSUMER_WAITS", "THROTTLED"]
     owner: "inbound-messaging-kafka"
 
@@ -262,6 +289,7 @@ cards:
       - "shared-contract/clients/consumer/tests/it/applying.rs::a_repetition_has_no_effect"
       - "shared-contract/clients/consumer/tests/it/applying.rs::a_store_that_is_away_is_waited_for"
       - "adapters/outbound/persistence-postgres/tests/it/inbox.rs::whoever_ignores_an_error_commits_nothing"
+    evidenceTasks: ["cargo xtask test", "cargo xtask evidence", "cargo xtask matrix"]
     runbookIds: ["INBOX_KEEPS_ALL", "STORE_AWAY"]
     owner: "outbound-persistence-postgres"
 
@@ -288,6 +316,7 @@ cards:
 
   - <<: *card
     cardId: "kafka-sasl-ssl-plain.v1"
+    scenarioVersion: 2
     securityProfile: "SASL_SSL with PLAIN"
     guarantees:
       - "the broker's certificate and host name are verified before credentials or records are sent"
@@ -296,11 +325,13 @@ cards:
       - "hiding the password from the broker"
     requiredScenarios:
       - "app-bootstrap/tests/production/logins.rs::delivers_over_plain"
+      - "app-bootstrap/tests/production/logins.rs::preflight_names_each_rejected_login"
     runbookIds: ["AUTHENTICATION_FAILED", "TLS_FAILED", "UNAUTHORIZED", "SECRETS_REFUSED", "revoke"]
     owner: "library-kafka"
 
   - <<: *card
     cardId: "kafka-sasl-ssl-scram-sha-256.v1"
+    scenarioVersion: 2
     securityProfile: "SASL_SSL with SCRAM-SHA-256"
     guarantees:
       - "the broker's certificate and host name are verified before credentials or records are sent"
@@ -308,11 +339,13 @@ cards:
       - "certificate revocation checks"
     requiredScenarios:
       - "app-bootstrap/tests/production/logins.rs::delivers_over_scram_sha_256"
+      - "app-bootstrap/tests/production/logins.rs::preflight_names_each_rejected_login"
     runbookIds: ["AUTHENTICATION_FAILED", "TLS_FAILED", "UNAUTHORIZED", "SECRETS_REFUSED", "revoke"]
     owner: "library-kafka"
 
   - <<: *card
     cardId: "kafka-sasl-ssl-oauthbearer.v1"
+    scenarioVersion: 2
     securityProfile: "SASL_SSL with OAUTHBEARER"
     guarantees:
       - "the broker's certificate and host name are verified before credentials or records are sent"
@@ -323,11 +356,13 @@ cards:
     requiredScenarios:
       - "app-bootstrap/tests/production/logins.rs::delivers_over_oauthbearer"
       - "app-bootstrap/tests/production/logins.rs::reloads_rotated_client_secret"
+      - "app-bootstrap/tests/production/logins.rs::preflight_names_each_rejected_login"
     runbookIds: ["AUTHENTICATION_FAILED", "TLS_FAILED", "UNAUTHORIZED", "SECRETS_REFUSED", "revoke"]
     owner: "library-kafka"
 
   - <<: *card
     cardId: "kafka-sasl-ssl-aws-msk-iam.v1"
+    scenarioVersion: 2
     securityProfile: "SASL_SSL with AWS_MSK_IAM"
     guarantees:
       - "the broker's certificate and host name are verified before credentials or records are sent"
@@ -338,11 +373,13 @@ cards:
     requiredScenarios:
       - "adapters/library/kafka/src/token/msk.rs::token_matches_the_aws_signer"
       - "app-bootstrap/tests/production/logins.rs::delivers_over_oauthbearer"
+      - "app-bootstrap/tests/production/logins.rs::preflight_names_each_rejected_login"
     runbookIds: ["AUTHENTICATION_FAILED", "TLS_FAILED", "UNAUTHORIZED", "SECRETS_REFUSED", "revoke"]
     owner: "library-kafka"
 
   - <<: *card
     cardId: "kafka-mutual-tls.v1"
+    scenarioVersion: 2
     securityProfile: "TLS with a client certificate"
     guarantees:
       - "client and broker authenticate each other by certificate"
@@ -350,6 +387,7 @@ cards:
       - "certificate revocation checks"
     requiredScenarios:
       - "app-bootstrap/tests/production/logins.rs::delivers_over_mutual_tls"
+      - "app-bootstrap/tests/production/logins.rs::preflight_names_each_rejected_login"
     runbookIds: ["AUTHENTICATION_FAILED", "TLS_FAILED", "UNAUTHORIZED", "SECRETS_REFUSED", "revoke"]
     owner: "library-kafka"
 
@@ -379,6 +417,7 @@ cards:
 
   - <<: *card
     cardId: "postgresql-debezium-cdc.v1"
+    scenarioVersion: 2
     providerId: "debezium"
     providerVersion: "3.6"
     orderingProfile: "commit-order-sequence-detectable.v1"

@@ -1,4 +1,4 @@
-//! The registries of cases against the tests that they name.
+//! Checks the case registries and capability cards against the tests and server versions that they name.
 #![forbid(unsafe_code)]
 
 use std::path::Path;
@@ -67,4 +67,106 @@ fn what_is_no_test_is_not_taken_for_one() {
     assert!(has_test(&this, "what_is_no_test_is_not_taken_for_one"));
     assert!(!has_test(&this, "has_test"));
     assert!(!has_test(&this, "every_test"));
+}
+
+fn read(file: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file);
+    std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{file}: {error}"))
+}
+
+/// The string literals in a piece of YAML or Rust.
+fn quoted(text: &str) -> impl Iterator<Item = &str> {
+    text.split('"').skip(1).step_by(2)
+}
+
+/// The first string literal after `key`.
+fn value<'t>(text: &'t str, key: &str) -> Option<&'t str> {
+    quoted(text.split_once(key)?.1).next()
+}
+
+/// The string literals in a constant of `cargo xtask matrix`.
+fn matrix_constant(name: &str) -> Vec<String> {
+    let source = read("xtask/src/matrix.rs");
+    let definition = source
+        .split_once(&format!("const {name}:"))
+        .and_then(|(_, rest)| rest.split_once(";\n"))
+        .unwrap_or_else(|| panic!("xtask/src/matrix.rs has no constant {name}"));
+    quoted(definition.0).map(str::to_owned).collect()
+}
+
+/// Whether a test tier runs one of the card's scenarios with this version of its provider.
+fn is_tested(card: &str, provider: &str, version: &str) -> bool {
+    match provider {
+        "postgresql" => {
+            let in_card = |folder: &String| card.contains(&format!("\"{folder}/tests/"));
+            // The matrix runs only a few of app-bootstrap's tests.
+            let mut crates = matrix_constant("STORE_CRATES");
+            crates.retain(|folder| folder != "app-bootstrap");
+            matrix_constant("POSTGRES").iter().any(|run| run == version)
+                && crates.iter().any(in_card)
+        }
+        "debezium" => {
+            card.contains("/tests/debezium/")
+                && read("xtask/services/fetch.sh")
+                    .contains(&format!("debezium-connector-postgres:{version}."))
+        }
+        "rdkafka" => {
+            read("Cargo.lock").contains(&format!("name = \"rdkafka\"\nversion = \"{version}."))
+        }
+        _ => false,
+    }
+}
+
+#[test]
+fn cards_claim_only_tested_versions() {
+    let file = read("config/messaging/readiness-cards.yaml");
+    let mut claims = Vec::new();
+    // The first piece holds the defaults, whose provider is this workspace.
+    for card in file.split("\n  - ").skip(1) {
+        let id = value(card, "cardId:").unwrap();
+        match (value(card, "providerId:"), value(card, "providerVersion:")) {
+            (None, None) => {}
+            (Some(provider), Some(versions)) => {
+                claims.extend(
+                    versions
+                        .split(", ")
+                        .map(|version| (id, card, provider, version)),
+                );
+            }
+            _ => panic!("{id}: set both providerId and providerVersion"),
+        }
+    }
+    assert!(claims.len() > 10, "found {} claims", claims.len());
+    for (id, card, provider, version) in claims {
+        assert!(
+            is_tested(card, provider, version),
+            "{id} claims {provider} {version}, but no tier runs one of its scenarios with that version"
+        );
+        assert!(!is_tested(card, provider, "99"));
+        assert!(!is_tested(card, "unknown", version));
+    }
+}
+
+#[test]
+fn every_scenario_of_a_card_or_tuple_is_a_test() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    for name in ["readiness-cards.yaml", "profile-compatibility.yaml"] {
+        let text = read(&format!("config/messaging/{name}"));
+        let scenarios: Vec<_> = quoted(&text)
+            .filter_map(|text| text.split_once("::"))
+            .collect();
+        assert!(!scenarios.is_empty(), "{name} names no scenarios");
+        for (file, test) in scenarios {
+            assert!(has_test(&root.join(file), test), "{name}: {file}::{test}");
+        }
+    }
+}
+
+#[test]
+fn release_profile_assertions_stay_empty_while_nothing_evaluates_them() {
+    let file = read("config/messaging/release-profile-assertions.yaml");
+    assert!(
+        file.lines().any(|line| line == "assertions: []"),
+        "add a test that evaluates the assertions"
+    );
 }

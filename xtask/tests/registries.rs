@@ -84,26 +84,16 @@ fn value<'t>(text: &'t str, key: &str) -> Option<&'t str> {
     quoted(text.split_once(key)?.1).next()
 }
 
-/// The string literals in a constant of `cargo xtask matrix`.
-fn matrix_constant(name: &str) -> Vec<String> {
-    let source = read("xtask/src/matrix.rs");
-    let definition = source
-        .split_once(&format!("const {name}:"))
-        .and_then(|(_, rest)| rest.split_once(";\n"))
-        .unwrap_or_else(|| panic!("xtask/src/matrix.rs has no constant {name}"));
-    quoted(definition.0).map(str::to_owned).collect()
-}
-
 /// Whether a test tier runs one of the card's scenarios with this version of its provider.
 fn is_tested(card: &str, provider: &str, version: &str) -> bool {
     match provider {
         "postgresql" => {
-            let in_card = |folder: &String| card.contains(&format!("\"{folder}/tests/"));
-            // The matrix runs only a few of app-bootstrap's tests.
-            let mut crates = matrix_constant("STORE_CRATES");
-            crates.retain(|folder| folder != "app-bootstrap");
-            matrix_constant("POSTGRES").iter().any(|run| run == version)
-                && crates.iter().any(in_card)
+            const STORE: &str = "persistence-postgres";
+            let matrix = read("xtask/src/matrix.rs");
+            let versions = matrix.lines().find(|line| line.contains("const POSTGRES:"));
+            quoted(versions.unwrap_or_default()).any(|run| run == version)
+                && matrix.contains(STORE)
+                && card.contains(&format!("{STORE}/tests/"))
         }
         "debezium" => {
             card.contains("/tests/debezium/")

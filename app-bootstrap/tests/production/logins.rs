@@ -17,6 +17,37 @@ fn assert_end_to_end(deployment: &Deployment, kafka: &str) {
     relay.stop();
 }
 
+/// Each login must reject a broker with an untrusted CA, and one with another host name.
+fn assert_broker_is_verified(deployment: &Deployment, logins: &[String]) {
+    let mut profiles = Vec::new();
+    for login in logins {
+        for (from, to) in [("\nca =", "\n# ca ="), ("['localhost", "['127.0.0.1")] {
+            let (name, kafka) = (
+                format!("unverified-{}.toml", profiles.len()),
+                login.replace(from, to),
+            );
+            deployment.configure(&kafka, "");
+            std::fs::copy(deployment.path("countersign.toml"), deployment.path(&name)).unwrap();
+            profiles.push((name, kafka));
+        }
+    }
+    // Each check waits for the connection timeout, so they run concurrently.
+    std::thread::scope(|scope| {
+        for (name, kafka) in &profiles {
+            scope.spawn(move || {
+                let (code, text) = deployment.output(&format!("--profile {name} preflight"));
+                let reported = |line: &str| {
+                    line.starts_with("! topic rejected") && line.contains("TLS_FAILED")
+                };
+                assert!(
+                    code == Some(7) && text.lines().any(reported),
+                    "{kafka}\n{text}"
+                );
+            });
+        }
+    });
+}
+
 #[test]
 fn delivers_over_plain() {
     let deployment = Deployment::new("plain");
@@ -67,21 +98,17 @@ fn preflight_names_each_rejected_login() {
     check(&deployment.plain("stranger"), &["AUTHENTICATION_FAILED"]);
     let sasl = deployment.listener(BROKER.sasl_port);
     let iam = format!("{sasl}mechanism = 'AWS_MSK_IAM'\naws.region = 'eu-west-1'");
-    // Every mechanism rejects a broker with an untrusted CA or another host name.
-    let verifies_broker = |kafka: &str| {
-        check(&kafka.replace("\nca =", "\n# ca ="), &["TLS_FAILED"]);
-        let host = "brokers = ['localhost";
-        check(
-            &kafka.replace(host, "brokers = ['127.0.0.1"),
-            &["TLS_FAILED"],
-        );
-    };
-    verifies_broker(&deployment.plain("plain"));
-    let scram = deployment.user("scram256");
-    verifies_broker(&format!("{sasl}mechanism = 'SCRAM-SHA-256'\n{scram}"));
-    verifies_broker(&deployment.oauth());
-    verifies_broker(&iam);
-    verifies_broker(&deployment.mutual_tls(&BROKER.ca));
+    let logins = [
+        deployment.plain("plain"),
+        format!(
+            "{sasl}mechanism = 'SCRAM-SHA-256'\n{}",
+            deployment.user("scram256")
+        ),
+        deployment.oauth(),
+        iam.clone(),
+        deployment.mutual_tls(&BROKER.ca),
+    ];
+    assert_broker_is_verified(&deployment, &logins);
     check(
         &deployment.mutual_tls(&Authority::create("unknown CA")),
         &["TLS_FAILED"],

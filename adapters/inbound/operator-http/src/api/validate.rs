@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use shared_contract::findings::Findings;
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 use utoipa::ToSchema;
 
 const MAX_ERRORS: usize = 20;
@@ -21,21 +21,23 @@ pub(super) const TIMESTAMP: &str = "an RFC 3339 timestamp, such as 2026-01-31T03
 
 static COMPONENTS: LazyLock<Value> = LazyLock::new(|| json!(description())["components"].take());
 
-static VALIDATORS: LazyLock<BTreeMap<&str, Validator>> = LazyLock::new(|| {
-    let compile = |name: &'static String| {
+/// Each is compiled on first use, because a CLI command needs only one of them.
+static VALIDATORS: LazyLock<BTreeMap<&str, OnceLock<Validator>>> = LazyLock::new(|| {
+    let names = keys(&COMPONENTS["schemas"]);
+    names.map(|name| (name.as_str(), OnceLock::new())).collect()
+});
+
+fn validator(name: &str) -> &'static Validator {
+    VALIDATORS[name].get_or_init(|| {
         let schema =
             json!({ "$ref": format!("#/components/schemas/{name}"), "components": *COMPONENTS });
         // OpenAPI's `int32` and `int64` are not JSON Schema formats.
         let options = shared_contract::schema::options().should_ignore_unknown_formats(true);
-        (
-            name.as_str(),
-            options
-                .build(&schema)
-                .expect("the generated schemas are valid"),
-        )
-    };
-    keys(&COMPONENTS["schemas"]).map(compile).collect()
-});
+        options
+            .build(&schema)
+            .expect("the generated schemas are valid")
+    })
+}
 
 /// Validates a value against `T`'s schema and deserializes it.
 pub(super) fn parse<T: ToSchema + DeserializeOwned>(value: &Value) -> Result<T, Findings> {
@@ -45,7 +47,7 @@ pub(super) fn parse<T: ToSchema + DeserializeOwned>(value: &Value) -> Result<T, 
         return Err("request body: must be a JSON object".to_owned().into());
     }
     let mut errors = Vec::new();
-    for error in VALIDATORS[&*name].iter_errors(value).take(MAX_ERRORS) {
+    for error in validator(&name).iter_errors(value).take(MAX_ERRORS) {
         errors.extend(explain(schema, &error));
     }
     // One field can violate several keywords.
@@ -207,4 +209,17 @@ fn check_scalars(
             .collect(),
         _ => Vec::from_iter(check(value, pointer).map(|error| format!("{pointer}: {error}"))),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_schema_compiles() {
+        assert!(!VALIDATORS.is_empty());
+        for name in VALIDATORS.keys() {
+            validator(name);
+        }
+    }
 }

@@ -12,6 +12,8 @@ export PATH=$tools/bin:$PATH:/usr/sbin
 go_release=1.25.5
 # Downloaded when another major version of Node.js is installed.
 node_release=20.19.5
+nextest_release=0.9.132
+deny_release=0.19.0
 
 has() { command -v "$1" > /dev/null; }
 has_jdk() { [[ $(javac -version 2>&1) =~ javac\ ([0-9]+) ]] && ((BASH_REMATCH[1] >= 17)); }
@@ -80,7 +82,17 @@ install_node() {
     ln -sf "$tools/node/bin/node" "$tools/bin/node"
 }
 
-for program in git make mount npm openssl perl pgbouncer prometheus strace unzip; do
+# install_cargo_tool NAME RELEASE: takes conda-forge's build if possible, because compiling one takes minutes.
+install_cargo_tool() {
+    echo "installing $1 $2"
+    rm -rf "${tools:?}/$1"
+    mkdir -p "$tools/bin"
+    { has micromamba && micromamba create --quiet --yes --prefix "$tools/$1" --override-channels \
+        --channel conda-forge "$1=$2"; } || cargo install --quiet --locked --debug --root "$tools/$1" "$1@$2"
+    ln -sf "$tools/$1/bin/$1" "$tools/bin/$1"
+}
+
+for program in eatmydata git make mount npm openssl perl pgbouncer prometheus strace unzip; do
     need "$program" has "$program"
 done
 need build-essential has c++
@@ -100,7 +112,7 @@ need_postgres 15
 for extra in "$@"; do
     case $extra in
         console) need chromium has chromium ;;
-        deny) ;; # Built below, once there is a compiler.
+        deny) ;; # Installed below, once there is a compiler.
         deployment) need systemd has systemd-analyze ;;
         lint) need shellcheck has shellcheck ;;
         16 | 17 | 18) need_postgres "$extra" ;;
@@ -126,7 +138,10 @@ if has npm && [[ $(node --version) != "v${node_release%%.*}".* ]]; then
     install_node
 fi
 if [[ " $* " == *" deny "* ]] && ! cargo deny --version > /dev/null 2>&1; then
-    cargo install --quiet --locked cargo-deny@0.20.2
+    install_cargo_tool cargo-deny "$deny_release"
+fi
+if ! cargo nextest show-config version > /dev/null 2>&1; then
+    install_cargo_tool cargo-nextest "$nextest_release"
 fi
 if ! unshare --user --map-root-user --mount true 2> /dev/null; then
     echo "warning: user namespaces are unavailable, so the journal's full-disk test will fail; see docs/internals/testing.md" >&2

@@ -5,28 +5,11 @@
     reason = "a benchmark that cannot continue ends here"
 )]
 
-#[expect(dead_code, reason = "shared with the tests")]
-#[path = "../tests/debezium/cdc_fixture.rs"]
-mod cdc_fixture;
-#[expect(dead_code, reason = "shared with the tests")]
-#[path = "../tests/debezium/connect.rs"]
-mod connect;
-#[expect(dead_code, reason = "shared with the tests")]
-#[path = "../tests/debezium/cutover_fixture.rs"]
-mod cutover_fixture;
-#[expect(dead_code, reason = "shared with the other benchmarks")]
-#[path = "outbox/report.rs"]
-mod report;
-#[expect(dead_code, reason = "shared with the tests")]
-#[path = "../tests/it/scene.rs"]
-mod scene;
-#[expect(dead_code, reason = "shared with the tests")]
-#[path = "../tests/faults/server.rs"]
-mod server;
-
 use cutover_fixture::{Appended, Load, Outbox};
 use report::Report;
 use std::time::{Duration, Instant};
+use testkit::debezium::cutover_fixture;
+use testkit::report;
 
 const WRITERS: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(10);

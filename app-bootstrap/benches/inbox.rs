@@ -6,21 +6,14 @@
     reason = "a benchmark that cannot continue ends here"
 )]
 
-#[expect(dead_code, reason = "shared with the tests")]
-#[path = "../tests/it/receiver.rs"]
-mod receiver;
-#[path = "outbox/report.rs"]
-mod report;
-#[expect(dead_code, reason = "shared with the tests")]
-#[path = "../tests/it/scene.rs"]
-mod scene;
-
 use receiver::{Receiver, append};
 use report::Report;
 use scene::{Scene, eventually};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use testkit::report;
+use testkit::service::{receiver, scene};
 
 const LATENCY: Duration = Duration::from_millis(200);
 

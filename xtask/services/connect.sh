@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Runs Kafka Connect with Debezium in the foreground: connect.sh FOLDER PORT BOOTSTRAP [JVM_OPTION...]
+# Runs Kafka Connect with Debezium in the foreground: connect.sh FOLDER PORT BOOTSTRAP
 #
-# FOLDER/url appears when its REST interface answers. It ends with its standard input.
+# FOLDER/url appears when its REST interface answers. It is killed when its standard input ends.
 set -euo pipefail
 source "$(dirname "$0")/fetch.sh"
 folder=$(realpath "$1") port=$2 bootstrap=$3
@@ -45,6 +45,8 @@ ready() {
         read -r answer <&4
     } 2> /dev/null 4<> "/dev/tcp/127.0.0.1/$port" && [[ $answer == *" 200 "* ]]
 }
-announce TERM "127.0.0.1:$port" ready
-exec java -Xmx700m -XX:+UseG1GC "${@:4}" "-Dlog4j2.configurationFile=file:$services/log4j2.properties" \
+announce KILL "127.0.0.1:$port" ready
+options=("@$services/short-lived.jvm" "-XX:SharedArchiveFile=$jars.jsa")
+! is_benchmark || options=(-Xmx700m -XX:+UseG1GC)
+exec java "${options[@]}" "-Dlog4j2.configurationFile=file:$services/log4j2.properties" \
     -cp "$jars/*" org.apache.kafka.connect.cli.ConnectDistributed connect.properties

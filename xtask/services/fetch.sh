@@ -4,6 +4,9 @@
 
 services=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 
+# Tests trade durability and peak speed for quick starts. `cargo xtask bench` turns that off.
+is_benchmark() { [ -n "${COUNTERSIGN_BENCHMARK:-}" ]; }
+
 # Prints the folder with exactly the files that downloads.sha256 pins for $1, which it downloads once.
 fetch() {
     local folder lock
@@ -11,9 +14,14 @@ fetch() {
     mkdir -p "$folder"
     exec {lock}> "$folder.lock"
     flock "$lock"
-    if ! as_pinned "$1" "$folder" > /dev/null; then
+    # Hashing the jars on every start of a server is slow, so a check holds until the pins or the folder change.
+    if [[ $folder.checked -nt $services/downloads.sha256 && $folder.checked -nt $folder ]]; then
+        :
+    elif as_pinned "$1" "$folder" > /dev/null; then
+        touch "$folder.checked"
+    else
         echo "download $1" >&2
-        rm -rf "$folder"
+        rm -rf "$folder" "$folder.jsa"
         mkdir "$folder"
         (cd "$folder" && "download_$1") >&2
         if ! as_pinned "$1" "$folder" >&2; then
@@ -130,7 +138,7 @@ announce() {
     (
         until "$@"; do
             still_runs || exit 0
-            sleep 0.1
+            sleep 0.2
         done
         echo "$url" > "$folder/url.partial"
         mv "$folder/url.partial" "$folder/url"

@@ -6,8 +6,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::suite::Selection;
-use crate::{cargo, root};
+use crate::{cargo, nextest, root};
 
 /// The environment variable that gives tests the binary's path.
 pub(crate) const VARIABLE: &str = "COUNTERSIGN_TEST_DEPLOYABLE";
@@ -19,13 +18,12 @@ pub(crate) fn path() -> Result<PathBuf> {
 }
 
 /// Builds the binary, and returns the output of its `cards --json`.
-pub(crate) fn build(selection: &Selection) -> Result<Value> {
-    println!("\n=== deployable build");
+pub(crate) fn build() -> Result<Value> {
     // Dependencies get the same features as in the test build, so that only app-bootstrap is compiled twice: the same
     // packages are selected, and `--examples` brings in the dev-dependencies.
     let status = cargo()
         .args(["build", "--locked", "--no-default-features"])
-        .args(selection.package_arguments())
+        .args(nextest::WORKSPACE)
         .args(["--bin", "countersign", "--examples"])
         .current_dir(root())
         .status()

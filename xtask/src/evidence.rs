@@ -9,9 +9,11 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use crate::run::{self, Count};
+use crate::count::Count;
+use crate::nextest::Selection;
+use crate::run::{self, Report};
 use crate::services::Services;
-use crate::suite::{Selection, Suite};
+use crate::suite::Suite;
 use crate::{deployable, root};
 
 const QUALIFIED: &str = "config/messaging/evidence.json";
@@ -35,7 +37,7 @@ impl Check {
         }
         Ok(Self {
             commit: clean_commit(root()).ok(),
-            cards: deployable::build(&Selection::default())?,
+            cards: deployable::build()?,
         })
     }
 
@@ -72,10 +74,9 @@ impl Check {
 
 /// Lists this checkout's versions as the qualified ones. With `run_tests`, keeps them only if the Rust tests pass.
 pub(crate) fn record(run_tests: bool) -> Result<bool> {
-    let everything = Selection::default();
     let previous = std::fs::read_to_string(root().join(QUALIFIED))
         .with_context(|| format!("read {QUALIFIED}"))?;
-    let current = format!("{:#}\n", deployable::build(&everything)?["identity"]);
+    let current = format!("{:#}\n", deployable::build()?["identity"]);
     let changed = current != previous;
     if changed {
         // The production scenarios need a binary that accepts these versions.
@@ -85,7 +86,7 @@ pub(crate) fn record(run_tests: bool) -> Result<bool> {
     if !run_tests {
         return Ok(true);
     }
-    let passed = run::suites(&[Suite::Rust], &everything);
+    let passed = run::suites(&[Suite::Rust], &Selection::default()).map(Report::finish);
     if changed && !matches!(passed, Ok(true)) {
         write(QUALIFIED, &previous)?;
         println!("restored {QUALIFIED}, because the tests did not pass");

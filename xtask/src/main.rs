@@ -6,9 +6,11 @@
 
 #[cfg(feature = "containers")]
 mod containers;
+mod count;
 mod deployable;
 mod evidence;
 mod matrix;
+mod nextest;
 mod run;
 mod server;
 mod services;
@@ -21,10 +23,11 @@ use std::process::{Command, ExitCode};
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
+use nextest::Selection;
 use run::Step;
 use server::Server;
 use services::Services;
-use suite::{Selection, Suite};
+use suite::{Suite, Tier};
 
 /// Development tasks of this workspace.
 #[derive(Parser)]
@@ -43,9 +46,12 @@ enum Task {
     },
     /// Install missing test tools, then run the tests on a real PostgreSQL and Kafka.
     Test {
-        /// Run every suite, as CI does.
+        /// Add the lints, clients, browser tests and compatibility checks, as CI does.
         #[arg(long, conflicts_with_all = ["package", "suite", "filter"])]
         all: bool,
+        /// Run the release tier instead: soaks, older releases, benchmarks and the version matrix.
+        #[arg(long, conflicts_with_all = ["all", "package", "suite", "filter"])]
+        release_tier: bool,
         /// Run only the Rust tests of this package; may be repeated.
         #[arg(short, long)]
         package: Vec<String>,
@@ -129,22 +135,38 @@ fn perform(task: Task) -> Result<bool> {
             Action::Hold => services::hold(),
         },
         Task::Ci | Task::Test { all: true, .. } => {
-            run::suites(Suite::FOR_CI, &Selection::default())
+            let selection = Selection {
+                ci: true,
+                ..Selection::default()
+            };
+            Ok(run::suites(&Tier::Ci.suites(), &selection)?.finish())
         }
         Task::Test {
-            all: false,
+            release_tier: true, ..
+        } => {
+            let report = run::suites(&Tier::Release.suites(), &Selection::default())?;
+            matrix::Matrix::default().run(report)
+        }
+        Task::Test {
             package,
             suite,
             filter,
+            ..
         } => {
-            let suites = match suite.as_slice() {
-                [] if package.is_empty() && filter.is_none() => Suite::FOR_DEVELOPERS,
-                [] => &[Suite::Rust],
-                named => named,
+            let selection = Selection {
+                ci: false,
+                package,
+                filter,
             };
-            run::suites(suites, &Selection { package, filter })
+            let suites = match suite.is_empty() {
+                true if selection.is_whole_tier() => Tier::Default.suites(),
+                true if selection.package == ["xtask"] => vec![Suite::Xtask],
+                true => vec![Suite::Rust],
+                false => suite,
+            };
+            Ok(run::suites(&suites, &selection)?.finish())
         }
-        Task::Matrix(matrix) => matrix.run(),
+        Task::Matrix(matrix) => matrix.run(run::Report::default()),
         Task::Evidence { no_run } => evidence::record(!no_run),
         Task::Stamp { result } => {
             let result = result.unwrap_or_else(|| root().join(evidence::RESULT));
@@ -158,25 +180,13 @@ fn perform(task: Task) -> Result<bool> {
         } => bench(&name, peers, &arguments),
         Task::Faults { minutes, seed } => {
             setup::install([])?;
-            let mut command = suite::cargo_test(&Selection::default());
-            command
-                .args(["--test", "faults", "--", "--nocapture"])
-                .env("COUNTERSIGN_FAULT_SECONDS", (minutes * 60).to_string())
-                .env("COUNTERSIGN_FAULT_SEED", seed.to_string());
-            let mut nats = suite::cargo_test(&Selection::default());
-            nats.args(["--test", "bundle", "faults::"])
-                .env("COUNTERSIGN_NATS_CLUSTER", "1");
-            let steps = vec![
-                Step::new("faults", command),
-                Step::new("NATS faults on clusters", nats),
-            ];
-            run::steps(steps, &Services::find()?)
+            run::steps(suite::faults(minutes, seed)?, &Services::find()?)
         }
     }
 }
 
 fn bench(name: &str, peers: bool, arguments: &[String]) -> Result<bool> {
-    let services = Services::find()?;
+    let services = Services::for_benchmark()?;
     // `live` is a mode of the outbox benchmark.
     let (target, mode) = match name {
         "live" => ("outbox", Some("--live")),
@@ -194,7 +204,13 @@ fn bench(name: &str, peers: bool, arguments: &[String]) -> Result<bool> {
         command.arg("--peers");
     } else if peers {
         let port = server::free_ports(1);
-        let connect = peer.insert(Server::start("connect", port, &[services.kafka()?])?);
+        let connect = peer.insert(Server::spawn(
+            "connect",
+            port,
+            &[services.kafka()?],
+            &[services::BENCHMARK],
+        )?);
+        connect.wait()?;
         command.args(["--connect", connect.url()]);
         command.args(["--connect-pid", &connect.pid().to_string()]);
     }

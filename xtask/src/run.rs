@@ -6,14 +6,20 @@
 use std::fmt::Write as _;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
-use std::time::Instant;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
+use crate::count::Count;
 use crate::evidence::Check;
+use crate::nextest::{self, Selection};
 use crate::services::Services;
-use crate::suite::{Selection, Suite};
+use crate::suite::Suite;
 use crate::{deployable, root, setup};
+
+/// How many steps outside nextest run together. Most of them use one core and often wait.
+const CONCURRENT_STEPS: usize = 3;
 
 /// A command that passes or fails.
 pub(crate) struct Step {
@@ -26,99 +32,176 @@ impl Step {
         let name = name.into();
         Self { name, command }
     }
+
+    fn run(&mut self, services: &Services, mut show: impl FnMut(&str)) -> (Duration, Count) {
+        let (started, command) = (Instant::now(), &mut self.command);
+        if command.get_current_dir().is_none() {
+            command.current_dir(root());
+        }
+        if command.get_envs().all(|(name, _)| name != "PATH") {
+            command.env("PATH", setup::path());
+        }
+        command.envs(services.variables().iter().cloned());
+        let count = run(command, &mut show).unwrap_or_else(|error| {
+            show(&format!("{error:#}\n"));
+            Count::of_check(false)
+        });
+        (started.elapsed(), count)
+    }
 }
 
-/// Runs suites on services that are found or started once; `false` when something failed.
-pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<bool> {
-    setup::install(suites.iter().filter_map(|suite| suite.extra_tools()))?;
-    let mut all = Vec::new();
-    for suite in suites {
-        all.extend(suite.steps(selection)?);
-    }
-    let services = Services::find()?;
+/// Runs suites on services that are found or started once.
+pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> {
+    let mut report = Report::default();
+    let tools = suites.iter().filter_map(|suite| suite.extra_tools());
+    report.time("install tools", || setup::install(tools))?;
+    let runs_rust_tests = suites.contains(&Suite::Rust);
     let mut check = None;
-    if suites.contains(&Suite::Rust) {
-        if selection.is_everything() {
-            check = Some(Check::begin()?);
-        } else if selection.includes("app-bootstrap") {
-            deployable::build(selection)?;
+    // On a new machine the servers are downloaded while the compiler works.
+    let services = std::thread::scope(|scope| {
+        let download = scope.spawn(Services::download);
+        if runs_rust_tests && selection.is_whole_tier() {
+            check = Some(report.time("build the deployable binary", Check::begin)?);
+        } else if runs_rust_tests && selection.includes("app-bootstrap") {
+            report.time("build the deployable binary", deployable::build)?;
+        }
+        if suites.iter().any(|suite| suite.uses_test_build()) {
+            report.time("build the tests", build_tests)?;
+        }
+        report.time("start the servers", || {
+            download.join().ok().context("download the servers")??;
+            Services::find()
+        })
+    })?;
+    if check.is_some() {
+        report.check("every test is in a tier", nextest::check_tiers);
+    }
+    let mut concurrent = Vec::new();
+    for suite in suites {
+        let steps = suite.steps(selection)?;
+        match suite.runs_alone() {
+            true => report.run(steps, &services),
+            false => concurrent.push(steps),
         }
     }
-    let mut report = Report::default();
-    report.run(all, &services)?;
+    report.run_together(concurrent, &services);
     if let Some(check) = check
         && let Err(error) = check.finish(&report.total, &services)
     {
         writeln!(report.table, "required scenarios: {error:#}")?;
         report.total.failed += 1;
     }
-    Ok(report.finish())
+    Ok(report)
+}
+
+fn build_tests() -> Result<()> {
+    let mut build = nextest::on_build("test --no-run");
+    let status = build.current_dir(root()).status().context("start cargo")?;
+    anyhow::ensure!(status.success(), "the test build failed");
+    Ok(())
 }
 
 /// Runs steps and prints their results; `false` when something failed.
 pub(crate) fn steps(steps: Vec<Step>, services: &Services) -> Result<bool> {
     let mut report = Report::default();
-    report.run(steps, services)?;
+    report.run(steps, services);
     Ok(report.finish())
 }
 
 /// The results of the steps that have run so far.
-#[derive(Default)]
 pub(crate) struct Report {
     table: String,
     total: Count,
+    started: Instant,
+}
+
+impl Default for Report {
+    fn default() -> Self {
+        Self {
+            table: String::new(),
+            total: Count::default(),
+            started: Instant::now(),
+        }
+    }
 }
 
 impl Report {
-    /// Runs steps in order, continuing after a failure.
-    pub(crate) fn run(&mut self, steps: Vec<Step>, services: &Services) -> Result<()> {
-        let Self { table, total } = self;
+    /// Runs steps in order and shows their output at once, continuing after a failure.
+    pub(crate) fn run(&mut self, steps: Vec<Step>, services: &Services) {
         for mut step in steps {
             println!("\n=== {}", step.name);
-            let started = Instant::now();
-            if step.command.get_current_dir().is_none() {
-                step.command.current_dir(root());
-            }
-            if step.command.get_envs().all(|(name, _)| name != "PATH") {
-                step.command.env("PATH", setup::path());
-            }
-            step.command.envs(services.variables().iter().cloned());
-            let count = run(&mut step.command).unwrap_or_else(|error| {
-                println!("{error:#}");
-                Count::of_check(false)
-            });
-            let seconds = started.elapsed().as_secs();
-            writeln!(table, "{:40} {seconds:>5} s  {}", step.name, count.line())?;
-            for name in &count.failures {
-                writeln!(table, "    {name} failed")?;
-            }
-            total.passed += count.passed;
-            total.failed += count.failed;
-            total.ignored += count.ignored;
-            total.successes.extend(count.successes);
-            total.failures.extend(count.failures);
-            total.skipped.extend(count.skipped);
+            let (time, count) = step.run(services, |line| print!("{line}"));
+            self.add(&step.name, time, count);
         }
-        Ok(())
+    }
+
+    /// Runs several sequences of steps at a time, and shows a step's output when it has ended.
+    fn run_together(&mut self, sequences: Vec<Vec<Step>>, services: &Services) {
+        let (queue, report) = (Mutex::new(sequences.into_iter()), Mutex::new(self));
+        let next = || queue.lock().ok()?.next();
+        let work = || {
+            for mut step in std::iter::from_fn(next).flatten() {
+                let mut output = String::new();
+                let (time, count) = step.run(services, |line| output.push_str(line));
+                let mut report = report.lock().expect("no worker panics");
+                print!("\n=== {}\n{output}", step.name);
+                report.add(&step.name, time, count);
+            }
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..CONCURRENT_STEPS {
+                scope.spawn(work);
+            }
+        });
+    }
+
+    /// Lists the time of work that the run cannot continue without.
+    fn time<T>(&mut self, name: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        println!("\n=== {name}");
+        let started = Instant::now();
+        let result = work()?;
+        self.table += &format!("{}\n", row(name, started.elapsed()));
+        Ok(result)
+    }
+
+    fn check(&mut self, name: &str, check: impl FnOnce() -> Result<()>) {
+        println!("\n=== {name}");
+        let started = Instant::now();
+        let result = check().inspect_err(|error| println!("    {error:#}"));
+        self.add(name, started.elapsed(), Count::of_check(result.is_ok()));
+    }
+
+    fn add(&mut self, name: &str, time: Duration, count: Count) {
+        self.table += &format!("{}  {}\n", row(name, time), count.line());
+        for name in &count.failures {
+            self.table += &format!("    {name} failed\n");
+        }
+        self.total.add(count);
     }
 
     /// Prints the table and the total; `false` when something failed or nothing ran.
     pub(crate) fn finish(self) -> bool {
-        println!("\n{}{}", self.table, self.total.line());
+        let elapsed = row("elapsed", self.started.elapsed());
+        println!("\n{}{elapsed}\n{}", self.table, self.total.line());
         self.total.failed == 0 && self.total.passed > 0
     }
 }
 
-/// Runs a command while its output is shown and counted.
-fn run(command: &mut Command) -> Result<Count> {
-    let mut child = command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .spawn()
-        .with_context(|| format!("start {}", command.get_program().display()))?;
+fn row(name: &str, time: Duration) -> String {
+    format!("{name:40} {:>5} s", time.as_secs())
+}
+
+/// Runs a command, counts its tests and passes each line of its output to `show`.
+fn run(command: &mut Command, show: &mut impl FnMut(&str)) -> Result<Count> {
+    let (reader, writer) = std::io::pipe().context("create a pipe")?;
+    command.stdout(writer.try_clone().context("share a pipe")?);
+    let child = command.stderr(writer).stdin(Stdio::null()).spawn();
+    // The command holds the pipe open until these are replaced.
+    command.stdout(Stdio::null()).stderr(Stdio::null());
+    let mut child = child.with_context(|| format!("start {}", command.get_program().display()))?;
     let mut count = Count::default();
     let mut harnesses = false;
-    let mut output = BufReader::new(child.stdout.take().context("no standard output")?);
+    let mut output = BufReader::new(reader);
     let mut line = Vec::new();
     while output
         .read_until(b'\n', &mut line)
@@ -126,7 +209,7 @@ fn run(command: &mut Command) -> Result<Count> {
         > 0
     {
         let text = String::from_utf8_lossy(&line);
-        print!("{text}");
+        show(&text);
         harnesses |= count.read(text.trim_end());
         line.clear();
     }
@@ -144,78 +227,13 @@ fn run(command: &mut Command) -> Result<Count> {
     Ok(count)
 }
 
-/// Tests by result, as Rust's test harness tells them.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Count {
-    pub(crate) passed: u64,
-    pub(crate) failed: u64,
-    pub(crate) ignored: u64,
-    /// The names of those that passed, as far as a harness tells them.
-    pub(crate) successes: Vec<String>,
-    pub(crate) failures: Vec<String>,
-    pub(crate) skipped: Vec<String>,
-}
-
-impl Count {
-    /// One check without a harness.
-    fn of_check(passed: bool) -> Self {
-        Self {
-            passed: u64::from(passed),
-            failed: u64::from(!passed),
-            ..Self::default()
-        }
-    }
-
-    /// Takes a line of output; `true` when a harness ended with it.
-    pub(crate) fn read(&mut self, line: &str) -> bool {
-        match line
-            .strip_prefix("test ")
-            .and_then(|rest| rest.split_once(" ... "))
-        {
-            Some((name, "FAILED")) => self.failures.push(name.to_owned()),
-            Some((name, result)) if result.starts_with("ignored") => {
-                self.skipped.push(name.to_owned())
-            }
-            // Output of a child process can displace the result. A failure still shows in the harness's total.
-            Some((name, _)) => self.successes.push(name.to_owned()),
-            None => {}
-        }
-        let Some((_, counts)) = line
-            .strip_prefix("test result: ")
-            .and_then(|rest| rest.split_once(". "))
-        else {
-            return false;
-        };
-        for count in counts.split("; ") {
-            match count
-                .split_once(' ')
-                .map(|(number, what)| (number.parse::<u64>(), what))
-            {
-                Some((Ok(number), "passed")) => self.passed += number,
-                Some((Ok(number), "failed")) => self.failed += number,
-                Some((Ok(number), "ignored")) => self.ignored += number,
-                _ => {}
-            }
-        }
-        true
-    }
-
-    fn line(&self) -> String {
-        let mut line = format!("{} passed, {} failed", self.passed, self.failed);
-        if self.ignored > 0 {
-            line += &format!(", {} skipped", self.ignored);
-        }
-        line
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn outcome(script: &str) -> (u64, u64) {
         let mut shell = Command::new("sh");
-        let count = run(shell.args(["-c", script])).unwrap();
+        let count = run(shell.args(["-c", script]), &mut |_| {}).unwrap();
         (count.passed, count.failed)
     }
 
@@ -235,21 +253,5 @@ mod tests {
     fn a_failed_command_and_an_empty_selection_are_failures() {
         assert_eq!(outcome(&format!("{PASSED}; exit 1")), (3, 1));
         assert_eq!(outcome(NONE), (0, 1));
-    }
-
-    #[test]
-    fn failed_tests_are_named() {
-        let mut count = Count::default();
-        assert!(!count.read("test a::b ... FAILED"));
-        assert!(!count.read("test a::c ... ok"));
-        assert!(count.read("test result: FAILED. 4 passed; 1 failed; 0 ignored"));
-        assert_eq!(
-            (count.line().as_str(), count.failures, count.successes),
-            (
-                "4 passed, 1 failed",
-                vec!["a::b".to_owned()],
-                vec!["a::c".to_owned()]
-            )
-        );
     }
 }

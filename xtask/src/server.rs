@@ -27,14 +27,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts `xtask/services/NAME.sh` on a folder of its own and waits until it answers.
-    pub(crate) fn start(name: &'static str, port: u16, arguments: &[&str]) -> Result<Self> {
-        let mut server = Self::spawn(name, port, arguments, &[])?;
-        server.wait()?;
-        Ok(server)
-    }
-
-    /// The same without waiting, and with additional environment variables.
+    /// Starts `xtask/services/NAME.sh` on a folder of its own, with additional environment variables.
     pub(crate) fn spawn(
         name: &'static str,
         port: u16,

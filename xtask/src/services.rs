@@ -1,7 +1,8 @@
 //! The PostgreSQL and the Kafka that tests run on, and `cargo xtask services`.
 //!
-//! They are, in this order, those that the environment names, those that are up, containers of a Docker
-//! engine, processes of this machine. Services that are up belong to a process in the background, which
+//! They are, in this order, those that the environment names, those that are up, or new ones: processes of this
+//! machine, or containers if `COUNTERSIGN_TEST_SERVICES` asks for them.
+//! Services that are up belong to a process in the background, which
 //! holds a lock as long as it lives and ends when the file `env` is gone.
 //!
 //! Invariant: what a run started for itself ends with it, and what was up before stays up.
@@ -25,6 +26,10 @@ const KAFKA_VERSION: &str = "COUNTERSIGN_TEST_KAFKA_VERSION";
 /// Kafka's own tools, as a Java class path.
 const KAFKA_CLASSPATH: &str = "COUNTERSIGN_TEST_KAFKA_CLASSPATH";
 
+const SERVICES: &str = "COUNTERSIGN_TEST_SERVICES";
+/// Makes the scripts start servers with their production settings.
+pub(crate) const BENCHMARK: (&str, &str) = ("COUNTERSIGN_BENCHMARK", "1");
+
 /// The topic of the local profile.
 pub(crate) const TOPIC: &str = "shop.events";
 
@@ -33,7 +38,7 @@ pub(crate) struct Services {
     variables: Vec<(String, String)>,
     servers: Vec<Server>,
     /// Containers end with their value.
-    _containers: Option<Box<dyn Any>>,
+    _containers: Option<Box<dyn Any + Sync>>,
 }
 
 impl Services {
@@ -47,7 +52,7 @@ impl Services {
             (Err(_), Err(_)) => {}
             _ => bail!("set both {POSTGRES_URL} and {KAFKA_BOOTSTRAP}, or none"),
         }
-        if !version_is_requested() && is_up()? {
+        if !version_is_requested() && !wants_containers()? && is_up()? {
             println!("services: those that are up");
             let text = std::fs::read_to_string(state("env")).context("read target/services/env")?;
             let variables = text.lines().filter_map(|line| {
@@ -59,8 +64,31 @@ impl Services {
         Self::start()
     }
 
-    #[cfg(feature = "containers")]
+    /// The services that the environment names, or new ones. Those that are up have settings for tests.
+    pub(crate) fn for_benchmark() -> Result<Self> {
+        if std::env::var_os(POSTGRES_URL).is_none() && !wants_containers()? {
+            return Self::processes(&[BENCHMARK]);
+        }
+        let mut services = Self::find()?;
+        let (name, value) = BENCHMARK;
+        services.variables.push((name.into(), value.into()));
+        Ok(services)
+    }
+
+    /// Downloads the servers that tests start, so that no test waits for a download.
+    pub(crate) fn download() -> Result<()> {
+        fetch("kafka_home; fetch debezium; postgres_home", &[]).map(drop)
+    }
+
     fn start() -> Result<Self> {
+        match wants_containers()? {
+            true => Self::containers(),
+            false => Self::processes(&[]),
+        }
+    }
+
+    #[cfg(feature = "containers")]
+    fn containers() -> Result<Self> {
         println!("services: containers of the Docker engine");
         let (postgres, postgres_url) = crate::containers::postgres(free_ports(1))?;
         let (kafka, kafka_bootstrap) = crate::containers::kafka(free_ports(1))?;
@@ -72,23 +100,12 @@ impl Services {
     }
 
     #[cfg(not(feature = "containers"))]
-    fn start() -> Result<Self> {
-        if !version_is_requested() && engine_answers() {
-            let error = crate::cargo()
-                .args([
-                    "run",
-                    "--quiet",
-                    "--package",
-                    "xtask",
-                    "--features",
-                    "containers",
-                    "--",
-                ])
-                .args(std::env::args_os().skip(1))
-                .exec();
-            return Err(error).context("start the xtask that knows containers");
-        }
-        Self::processes(&[])
+    fn containers() -> Result<Self> {
+        let error = crate::cargo()
+            .args("run --quiet --package xtask --features containers --".split(' '))
+            .args(std::env::args_os().skip(1))
+            .exec();
+        Err(error).context("start xtask with its `containers` feature")
     }
 
     /// Starts local servers of these versions. Tests that start their own servers get the same versions.
@@ -99,7 +116,12 @@ impl Services {
     fn processes(versions: &[(&str, &str)]) -> Result<Self> {
         println!("services: processes of this machine");
         let port = free_ports(3);
-        let mut postgres = Server::spawn("postgres", port, &[], versions)?;
+        // Autovacuum visits every database once per nap, and tests leave hundreds of them.
+        let settings: &[&str] = match versions.contains(&BENCHMARK) {
+            true => &[],
+            false => &["-c", "autovacuum_naptime=1h"],
+        };
+        let mut postgres = Server::spawn("postgres", port, settings, versions)?;
         let mut kafka = Server::spawn("kafka", port + 1, &[TOPIC], versions)?;
         postgres.wait()?;
         kafka.wait()?;
@@ -165,18 +187,7 @@ fn variables(
     kafka: &str,
     versions: &[(&str, &str)],
 ) -> Result<Vec<(String, String)>> {
-    let program = root().join("xtask/services/fetch.sh");
-    let output = Command::new("bash")
-        .args(["-euc", "source \"$0\"; kafka_home"])
-        .envs(versions.iter().copied())
-        .arg(program)
-        .stderr(Stdio::inherit())
-        .output()
-        .context("start bash")?;
-    if !output.status.success() {
-        bail!("Kafka's tools were not downloaded");
-    }
-    let jars = String::from_utf8_lossy(&output.stdout);
+    let jars = fetch("kafka_home", versions)?;
     let classpath = format!("{}/*", jars.trim());
     let endpoints = [
         (POSTGRES_URL, postgres),
@@ -189,19 +200,30 @@ fn variables(
         .collect())
 }
 
-/// Whether a Docker engine answers that is new enough: testcontainers asks for this version of its
-/// interface and takes no older one.
-#[cfg(not(feature = "containers"))]
-fn engine_answers() -> bool {
-    let asked = Command::new("docker")
-        .args(["version", "--format", "{{.Server.APIVersion}}"])
-        .stderr(Stdio::null())
-        .output();
-    let minor = asked.ok().and_then(|output| {
-        let version = String::from_utf8(output.stdout).ok()?;
-        version.trim().strip_prefix("1.")?.parse::<u32>().ok()
-    });
-    minor.is_some_and(|minor| minor >= 53)
+/// Runs functions of `xtask/services/fetch.sh` and returns their output.
+fn fetch(functions: &str, variables: &[(&str, &str)]) -> Result<String> {
+    let output = Command::new("bash")
+        .args(["-euc", &format!("source \"$0\"; {functions}")])
+        .envs(variables.iter().copied())
+        .arg(root().join("xtask/services/fetch.sh"))
+        .stderr(Stdio::inherit())
+        .output()
+        .context("start bash")?;
+    if !output.status.success() {
+        bail!("a server was not downloaded; see the error above");
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+fn wants_containers() -> Result<bool> {
+    match std::env::var(SERVICES).as_deref() {
+        Err(_) | Ok("processes") => Ok(false),
+        Ok("containers") if version_is_requested() => {
+            bail!("containers have fixed versions; unset {SERVICES}, or the version variables")
+        }
+        Ok("containers") => Ok(true),
+        Ok(other) => bail!("{SERVICES} is '{other}'; use processes or containers"),
+    }
 }
 
 /// The file that is locked while services are up or start.

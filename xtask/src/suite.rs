@@ -1,4 +1,4 @@
-//! What `cargo xtask test` and `cargo xtask ci` run, as lists of commands.
+//! The suites of `cargo xtask test`, their tiers and their commands.
 //!
 //! Invariant: a crate, a client, a golden vector or a page that is added is found, not listed here.
 
@@ -6,9 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use clap::ValueEnum as _;
 
+use crate::nextest::{self, Selection};
 use crate::run::Step;
-use crate::{cargo, deployable, root};
+use crate::{cargo, root};
 
 /// Steps that are run together.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -23,8 +25,10 @@ pub(crate) enum Suite {
     Lint,
     /// Licences, bans and sources of dependencies; advisories where their database can be had.
     Deny,
-    /// Every crate but this one, with every feature; documentation too.
+    /// The tests of every crate but this one, with every feature.
     Rust,
+    /// The examples in the API documentation.
+    Doctests,
     /// This program, and the architecture.
     Xtask,
     /// The journal under tried interleavings.
@@ -45,64 +49,61 @@ pub(crate) enum Suite {
     Deployment,
     /// What operators are answered over HTTP, by requests that follow from its description.
     Api,
+    /// Soak tests, older releases and their client suites, and the NATS tests on every server version.
+    Releases,
+    /// Ten minutes of fault injection, and the NATS fault tests on clusters.
+    Faults,
 }
 
-/// Which Rust tests are run; all when nothing is said.
-#[derive(Default)]
-pub(crate) struct Selection {
-    /// Of these packages.
-    pub(crate) package: Vec<String>,
-    /// Whose names contain this.
-    pub(crate) filter: Option<String>,
+/// When a suite runs. CI also runs the default tier; the release tier runs only its own suites.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tier {
+    Default,
+    Ci,
+    Release,
 }
 
-impl Selection {
-    pub(crate) fn is_everything(&self) -> bool {
-        self.package.is_empty() && self.filter.is_none()
-    }
-
-    pub(crate) fn includes(&self, package: &str) -> bool {
-        self.package.is_empty() || self.package.iter().any(|name| name == package)
-    }
-
-    /// The cargo arguments that select the packages.
-    pub(crate) fn package_arguments(&self) -> Vec<&str> {
-        match self.package.as_slice() {
-            [] => vec!["--workspace", "--exclude", "xtask"],
-            names => names.iter().flat_map(|name| ["--package", name]).collect(),
-        }
+impl Tier {
+    /// Its suites. The longest come first, so that concurrent ones end at about the same time.
+    pub(crate) fn suites(self) -> Vec<Suite> {
+        let runs = |tier| tier == self || (tier == Self::Default && self == Self::Ci);
+        let mut suites = Suite::value_variants().to_vec();
+        suites.retain(|suite| runs(suite.tier()));
+        suites.sort_by_key(|suite| !matches!(suite, Suite::Clients | Suite::Clippy));
+        suites
     }
 }
 
 impl Suite {
-    /// What a developer needs.
-    pub(crate) const FOR_DEVELOPERS: &[Self] = &[
-        Self::Rust,
-        Self::Xtask,
-        Self::Interleavings,
-        Self::Golden,
-        Self::Clients,
-    ];
+    fn tier(self) -> Tier {
+        match self {
+            Self::Rust | Self::Doctests | Self::Xtask | Self::Golden => Tier::Default,
+            Self::Format
+            | Self::Clippy
+            | Self::Rustdoc
+            | Self::Lint
+            | Self::Deny
+            | Self::Interleavings
+            | Self::Clients
+            | Self::Console
+            | Self::Demo
+            | Self::Docs
+            | Self::Deployment
+            | Self::Api => Tier::Ci,
+            Self::Benches | Self::Releases | Self::Faults => Tier::Release,
+        }
+    }
 
-    /// What a change must pass. Demo, console, benches, pages and answers use what the Rust tests have built.
-    pub(crate) const FOR_CI: &[Self] = &[
-        Self::Format,
-        Self::Lint,
-        Self::Deny,
-        Self::Clippy,
-        Self::Rustdoc,
-        Self::Rust,
-        Self::Xtask,
-        Self::Interleavings,
-        Self::Golden,
-        Self::Clients,
-        Self::Console,
-        Self::Benches,
-        Self::Demo,
-        Self::Docs,
-        Self::Deployment,
-        Self::Api,
-    ];
+    /// Whether it has the machine to itself. These suites also replace the binaries that the others run.
+    pub(crate) fn runs_alone(self) -> bool {
+        matches!(self, Self::Rust | Self::Doctests) || self.tier() == Tier::Release
+    }
+
+    /// Whether it runs binaries of the test build without building them.
+    pub(crate) fn uses_test_build(self) -> bool {
+        use Suite::{Api, Clients, Console, Demo, Docs, Rust};
+        matches!(self, Rust | Clients | Console | Demo | Docs | Api)
+    }
 
     /// The argument of `xtask/setup.sh` for tools that only this suite needs.
     pub(crate) fn extra_tools(self) -> Option<&'static str> {
@@ -120,19 +121,21 @@ impl Suite {
         Ok(match self {
             Self::Format => vec![step("format", cargo(), "fmt --all --check")],
             Self::Clippy => {
-                let all = "clippy --workspace --all-targets --all-features -- -D warnings";
+                // The same packages as in the test build, whose macros and build scripts are then reused.
+                let all = nextest::on_build("clippy");
+                let xtask = "clippy -p xtask --all-targets --all-features -- -D warnings";
                 let deployed = "clippy -p app-bootstrap --no-default-features -- -D warnings";
                 vec![
-                    step("clippy", cargo(), all),
+                    step("clippy", all, "--all-targets -- -D warnings"),
+                    step("clippy of xtask", cargo(), xtask),
                     step("clippy of what is deployed", cargo(), deployed),
                 ]
             }
             Self::Rustdoc => {
-                let mut command = cargo();
+                let mut command = nextest::on_build("doc");
                 command.env("RUSTDOCFLAGS", "-D warnings");
                 // `--examples` brings in the dev-dependencies' features, so the dependencies that clippy checked are reused.
-                let arguments =
-                    "doc --workspace --all-features --no-deps --lib --examples --keep-going";
+                let arguments = "--no-deps --lib --examples --keep-going";
                 vec![step("rustdoc", command, arguments)]
             }
             Self::Lint => vec![Step::new(
@@ -147,12 +150,17 @@ impl Suite {
                 ),
                 Step::new("advisories", shell(ADVISORIES)),
             ],
-            Self::Rust => {
-                let mut command = cargo_test(selection);
-                command.arg("--no-fail-fast").args(&selection.filter);
-                command.env(deployable::VARIABLE, deployable::path()?);
-                vec![Step::new("Rust", command)]
+            Self::Rust => vec![Step::new("Rust", selection.command()?)],
+            Self::Doctests => vec![Step::new("doctests", nextest::on_build("test --doc"))],
+            Self::Releases => {
+                let mut nats = nextest::run_only("binary(bundle)")?;
+                nats.envs([nextest::ALL_NATS_VERSIONS]);
+                vec![
+                    Step::new("soaks and releases", nextest::run("release")?),
+                    Step::new("NATS versions", nats),
+                ]
             }
+            Self::Faults => faults(10, 1)?,
             Self::Xtask => vec![step("xtask and architecture", cargo(), "test -p xtask")],
             Self::Interleavings => {
                 // Everything it needs is compiled for this alone, so it has a folder of its own.
@@ -171,7 +179,7 @@ impl Suite {
                 vec![Step::new("console in a browser", command)]
             }
             Self::Benches => {
-                let mut command = cargo_test(&Selection::default());
+                let mut command = nextest::on_build("test");
                 command.args(["--bench", "*", "--", "--quick"]);
                 vec![Step::new("benches, a little of each", command)]
             }
@@ -201,13 +209,23 @@ impl Suite {
     }
 }
 
-/// The one build of all Rust tests: every feature is on, so no test is left out by its gate. xtask is
-/// apart, since its feature only changes where services come from.
-pub(crate) fn cargo_test(selection: &Selection) -> Command {
-    let mut command = cargo();
-    command.args(["test", "--all-features"]);
-    command.args(selection.package_arguments());
-    command
+/// Fault injection for so many minutes, then the NATS fault tests on three-node clusters.
+pub(crate) fn faults(minutes: u64, seed: u64) -> Result<Vec<Step>> {
+    let mut faults = nextest::run_only("binary(faults)")?;
+    faults
+        .args(["--success-output", "immediate", "--test-threads", "2"])
+        .env("COUNTERSIGN_FAULT_SECONDS", (minutes * 60).to_string())
+        .env("COUNTERSIGN_FAULT_SEED", seed.to_string());
+    let mut nats = nextest::run_only("binary(bundle) and test(/^faults::/)")?;
+    nats.args(["--test-threads", "2"]);
+    nats.envs([
+        ("COUNTERSIGN_NATS_CLUSTER", "1"),
+        nextest::ALL_NATS_VERSIONS,
+    ]);
+    Ok(vec![
+        Step::new("faults", faults),
+        Step::new("NATS faults on clusters", nats),
+    ])
 }
 
 fn step(name: &str, mut command: Command, arguments: &str) -> Step {
@@ -258,18 +276,7 @@ fn clients() -> Result<Vec<Step>> {
         command.current_dir(folder);
         Step::new(format!("client {name}"), command)
     });
-    let mut sdks = cargo_test(&Selection::default());
-    sdks.args([
-        "--test",
-        "it",
-        "--",
-        "--ignored",
-        "formats_sdks::",
-        "dev_frameworks::",
-    ]);
-    Ok(steps
-        .chain([Step::new("CloudEvents SDKs and frameworks", sdks)])
-        .collect())
+    Ok(steps.collect())
 }
 
 /// Pages with a line `<!-- run -->`: their `sh` blocks run as one script, in a new folder, with

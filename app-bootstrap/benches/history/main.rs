@@ -5,12 +5,6 @@
     reason = "a benchmark that cannot continue ends here"
 )]
 
-#[path = "../outbox/report.rs"]
-mod report;
-#[expect(dead_code, reason = "shared with the tests")]
-#[path = "../../tests/it/scene.rs"]
-mod scene;
-
 use report::Report;
 use scene::{Scene, environment, eventually, within};
 use serde_json::Value;
@@ -18,6 +12,8 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
+use testkit::report;
+use testkit::service::scene;
 
 const APPEND: &str = r#"SELECT countersign.append('shop.order.placed', 'live-' || gen_random_uuid(),
     '{"customer": "Ada", "total": "19.90", "lines": [{"sku": "tea", "quantity": 2}]}')"#;

@@ -6,17 +6,13 @@
     reason = "a benchmark that cannot continue ends here"
 )]
 
-#[path = "../outbox/report.rs"]
-mod report;
-#[expect(dead_code, reason = "shared with the tests")]
-#[path = "../../tests/it/scene.rs"]
-mod scene;
-
 use report::Report;
 use scene::{PARTITIONS, Scene, environment, within};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
+use testkit::report;
+use testkit::service::scene;
 
 /// What one import cost. Memory is in MiB.
 #[derive(Default)]

@@ -13,13 +13,13 @@ mod latency;
 mod live;
 mod place;
 mod producer;
-mod report;
 
 use debezium::Worker;
 use place::{Load, Scene};
 use report::Report;
 use sqlx::Executor as _;
 use std::time::Duration;
+use testkit::report;
 
 /// Events that lie recorded in the table in the large drain.
 const RECORDED: u32 = 10_000_000;

@@ -1,7 +1,7 @@
 //! Every kind of NATS credentials, and TLS, through `bundle provision`.
 
 use crate::plant::Plant;
-use crate::server::{Nats, VERSIONS};
+use crate::server::{Nats, VERSIONS, versions};
 use crate::{Ended, bundle};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -62,7 +62,7 @@ fn accepts_passwords_tokens_and_nkeys() {
     let password = file(&plant, "password", &format!("{PASSWORD}\n"));
     let seed = file(&plant, "user.nk", &format!("{}\n", key.seed().unwrap()));
     let stranger = file(&plant, "stranger.nk", &KeyPair::new_user().seed().unwrap());
-    for version in VERSIONS {
+    for version in versions() {
         let users = json!([{"user": "ops", "password": PASSWORD}, {"nkey": key.public_key()}]);
         let nats = Nats::configured(version, &format!("authorization {{ users: {users} }}"));
         let with = |nats: &Nats, login: &str| nats.url().replace("//", &format!("//{login}@"));
@@ -138,7 +138,7 @@ fn accepts_a_credentials_file() {
         credentials("a.creds", &account),
         credentials("b.creds", &KeyPair::new_account()),
     );
-    for version in VERSIONS {
+    for version in versions() {
         let nats = Nats::configured(version, &config);
         assert_accepted(&plan(&plant, &nats.url(), &["--credentials", &known]));
         assert_rejected(
@@ -170,7 +170,7 @@ fn verifies_the_server_and_presents_a_client_certificate() {
         "--tls-key",
         &client.1,
     ];
-    for version in VERSIONS {
+    for version in versions() {
         let start = |first: bool| {
             let tls = json!({"cert_file": server.0, "key_file": server.1, "ca_file": client.0, "verify": true,
                 "handshake_first": first, "timeout": 30});

@@ -11,13 +11,11 @@ mod faults;
 mod hostile;
 mod native;
 mod operations;
-#[path = "../../../adapters/outbound/contract-asyncapi/tests/it/plant.rs"]
-mod plant;
 mod provision;
-mod server;
 
 use plant::Plant;
 use std::process::Command;
+use testkit::{nats as server, plant};
 
 /// What a command printed and how it ended.
 struct Ended {

@@ -1,7 +1,7 @@
 //! What the checker takes, every server takes as it is written.
 
 use crate::plant::Plant;
-use crate::server::{Nats, VERSIONS};
+use crate::server::{Nats, versions};
 use outbound_contract_asyncapi::Options;
 use serde_json::{Value, json};
 
@@ -362,7 +362,7 @@ fn what_the_checker_takes_every_server_takes_unchanged() {
     let cases = cases();
     let mut wrong = Vec::new();
     let verdicts: Vec<bool> = cases.iter().map(checked).collect();
-    for version in VERSIONS {
+    for version in versions() {
         let nats = Nats::start(version, 1);
         for (case, taken) in cases.iter().zip(&verdicts) {
             // On a busy machine a question that was repeated may meet its own first effect.

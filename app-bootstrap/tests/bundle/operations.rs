@@ -1,7 +1,7 @@
 //! `countersign operation` and `serve` with a profile that has only NATS.
 
 use crate::plant::Plant;
-use crate::server::{Message, Nats, VERSIONS, free_port, until};
+use crate::server::{Message, Nats, VERSIONS, until};
 use crate::{Ended, bundle, ended};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -321,7 +321,7 @@ fn a_request_prints_its_reply_and_is_sent_once_per_key() {
 fn serve_follows_revocations_and_operations_can_be_listed_and_cancelled() {
     let site = Site::new(&[]);
     site.provision();
-    let port = free_port();
+    let [port] = testkit::ports::reserve();
     let listen = format!("[metrics]\nlisten = '127.0.0.1:{port}'");
     site.configure(&listen);
     let mut serve = Serve(
@@ -387,7 +387,7 @@ fn serve_follows_revocations_and_operations_can_be_listed_and_cancelled() {
 
 #[test]
 fn serve_starts_quietly_explains_invalid_results_and_exports_metrics() {
-    let (site, port) = (Site::new(&[]), free_port());
+    let (site, [port]) = (Site::new(&[]), testkit::ports::reserve());
     site.provision();
     site.configure(&format!("[metrics]\nlisten = '127.0.0.1:{port}'"));
     let _serve = site.spawn(&["serve"]);

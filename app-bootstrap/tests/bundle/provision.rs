@@ -1,7 +1,7 @@
 //! `provision` on clusters, as the example's stream has three replicas.
 
 use crate::plant::Plant;
-use crate::server::{Nats, VERSIONS};
+use crate::server::{Nats, VERSIONS, versions};
 use crate::{Ended, bundle};
 use serde_json::json;
 
@@ -21,7 +21,7 @@ fn provision(plant: &Plant, nats: &Nats, what: &str) -> Ended {
 
 #[test]
 fn what_contracts_own_is_created_once_and_what_differs_is_told() {
-    for version in VERSIONS {
+    for version in versions() {
         let (plant, nats) = (Plant::new(), Nats::start(version, 3));
         let planned = provision(&plant, &nats, "--plan");
         assert_eq!(planned.code, Some(1), "{}", planned.err);

@@ -21,6 +21,9 @@ pub(crate) fn checkout_with_current_schema(commit: &str, test: &str) -> PathBuf 
 pub(crate) fn run_suite(commit: &str, language: &str) {
     let client = format!("shared-contract/clients/{language}");
     let tree = checkout_with_current_schema(commit, language);
+    // The suites look for the binary in their own tree.
+    fs::create_dir(tree.join("target")).unwrap();
+    std::os::unix::fs::symlink(testkit::built(""), tree.join("target/debug")).unwrap();
     let test = || run(Command::new("sh").arg(tree.join(&client).join("test.sh")));
     test();
 

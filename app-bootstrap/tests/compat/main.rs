@@ -23,6 +23,4 @@ mod service;
 mod sqlite;
 mod stored;
 
-#[expect(dead_code, reason = "shared with the other test targets")]
-#[path = "../it/scene.rs"]
-mod scene;
+use testkit::service::scene;

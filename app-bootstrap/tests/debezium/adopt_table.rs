@@ -373,7 +373,7 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_without_privileges_is_told_the_one_that_the_command_needs() {
-    let scene = Scene::new().await;
+    let scene = Scene::migrated().await;
     scene.run(&["migrate"]);
     // The database refuses each command before it contacts Kafka Connect.
     let connect = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -94,7 +94,8 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     outbox.health(true, None).await;
     relay.stop().await;
     // Only an idempotent producer has an id, which is at byte 43 of a record batch.
-    let segment = Path::new(ca).with_file_name(format!("data/{topic}-{partition}/{:020}.log", 0));
+    let segment =
+        Path::new(ca).with_file_name(format!("kafka/data/{topic}-{partition}/{:020}.log", 0));
     let batch = std::fs::read(segment).unwrap();
     assert!(i64::from_be_bytes(batch[43..51].try_into().unwrap()) >= 0);
 

@@ -4,39 +4,41 @@ use crate::connect::{CONNECT_LIMIT, Connect, start_worker};
 use crate::cutover::load;
 use crate::cutover_fixture::{Outbox, sentinel_topic};
 use crate::scene::{Scene, eventually, within};
-use authority::Authority;
-use kafka_process::KafkaProcess;
 use rights::Operation::{Describe, DescribeConfigs, Read, Write};
 use std::fs;
-use std::net::{SocketAddr, TcpStream};
-
-#[path = "../../../adapters/outbound/messaging-kafka/tests/it/authority.rs"]
-mod authority;
-#[expect(dead_code, reason = "shared with the producer's tests")]
-#[path = "../../../adapters/outbound/messaging-kafka/tests/it/kafka_process.rs"]
-pub(crate) mod kafka_process;
-#[expect(dead_code, reason = "shared with the producer's tests")]
-#[path = "../../../adapters/outbound/messaging-kafka/tests/it/rights.rs"]
-pub(crate) mod rights;
+use std::net::SocketAddr;
+use testkit::authority::Authority;
+use testkit::kafka::kafka_process;
+pub(crate) use testkit::kafka::rights;
+use testkit::shared::Shared;
 
 const RELAY: &str = "relay";
 /// Kafka Connect uses the plaintext listener.
 const CONNECTOR: &str = "ANONYMOUS";
 
-/// Starts a broker without super users, on which topics without ACLs are open. Returns its plaintext address, and the
+/// A shared broker without super users, on which topics without ACLs are open. Returns its plaintext address, and the
 /// profile's keys for the relay's login.
-pub(crate) async fn broker() -> (KafkaProcess, SocketAddr, String) {
-    let folder = tempfile::tempdir().unwrap().keep();
-    let ca = Authority::create("Kafka CA");
-    for (name, text) in [
-        ("keys.pem", ca.broker().as_str()),
-        ("ca.pem", &ca.pem),
-        ("user", RELAY),
-        ("password", "secret"),
-    ] {
-        fs::write(folder.join(name), text).unwrap();
-    }
-    let ([controller, plain, sasl], path) = (kafka_process::free_ports(), folder.display());
+pub(crate) async fn broker() -> (Shared, SocketAddr, String) {
+    let open = || {
+        let shared = Shared::open("acls", start_broker);
+        (shared.url("kafka").parse().unwrap(), shared)
+    };
+    let (address, shared) = tokio::task::spawn_blocking(open).await.unwrap();
+    let ([_, _, sasl], folder) = (shared.ports(), shared.path(""));
+    let path = folder.display();
+    let login = format!(
+        "brokers = ['localhost:{sasl}']\nmechanism = 'PLAIN'\nca = 'secret://file{path}ca.pem'\n\
+         username = 'secret://file{path}user'\npassword = 'secret://file{path}password'"
+    );
+    (shared, address, login)
+}
+
+fn start_broker(shared: &Shared) {
+    shared.write("kafka/keys.pem", &Authority::shared(shared).broker());
+    shared.write("user", RELAY);
+    shared.write("password", "secret");
+    let ([controller, plain, sasl], folder) = (shared.ports(), shared.path("kafka"));
+    let path = folder.display();
     let properties = format!(
         r#"process.roles=broker,controller
 node.id=1
@@ -59,18 +61,7 @@ offsets.topic.num.partitions=1
 group.initial.rebalance.delay.ms=0
 "#
     );
-    let login = format!(
-        "brokers = ['localhost:{sasl}']\nmechanism = 'PLAIN'\nca = 'secret://file{path}/ca.pem'\n\
-         username = 'secret://file{path}/user'\npassword = 'secret://file{path}/password'"
-    );
-    kafka_process::format(&folder, &properties, &[]);
-    let process = KafkaProcess::start(&folder, None);
-    let address = SocketAddr::from(([127, 0, 0, 1], plain));
-    within(CONNECT_LIMIT, "the broker listens", async || {
-        TcpStream::connect(address).ok()
-    })
-    .await;
-    (process, address, login)
+    kafka_process::start(shared, "kafka", plain, &properties, &[]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,30 +10,15 @@ mod adopt_handover;
 mod adopt_table;
 mod cdc_active;
 mod cdc_faults;
-mod cdc_fixture;
 mod cdc_gaps;
 mod cdc_ports;
 mod cdc_shadow;
-mod connect;
 mod cutover;
 mod cutover_acls;
-mod cutover_fixture;
 mod cutover_guards;
 mod formats_router;
 
-#[expect(dead_code, reason = "shared with the other test targets")]
-#[path = "../it/scene.rs"]
-mod scene;
-#[path = "../it/second_operator.rs"]
-mod second_operator;
-#[expect(dead_code, reason = "shared with the other test targets")]
-#[path = "../faults/server.rs"]
-mod server;
-
-use std::time::Duration;
-
-/// Lets time pass, for a fault that is defined by its duration.
-async fn pass(time: Duration) {
-    let never = std::future::pending::<()>();
-    assert!(tokio::time::timeout(time, never).await.is_err());
-}
+use testkit::debezium::{cdc_fixture, connect, cutover_fixture};
+use testkit::server;
+use testkit::service::{scene, second_operator};
+use testkit::wait::pass;

@@ -36,7 +36,7 @@ const HURRY: [(&str, &str); 7] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
-    let mut kafka = Server::start("kafka", &["alerts"]);
+    let mut kafka = Server::start("kafka", &[]);
     let scene = Scene::on(
         environment("COUNTERSIGN_TEST_POSTGRES_URL"),
         kafka.url().await,

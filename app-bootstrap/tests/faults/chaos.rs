@@ -61,7 +61,7 @@ async fn every_event_is_accounted_for_whatever_fails() {
     let bounds = Bounds::of_environment();
     let mut choices = Choices(bounds.seed);
     let mut database = Server::start("postgres", &[]);
-    let mut broker = Server::start("kafka", &["unused"]);
+    let mut broker = Server::start("kafka", &[]);
     let scene = Scene::on(database.url().await, broker.url().await).await;
     scene.prepare();
     prepare(&scene).await;

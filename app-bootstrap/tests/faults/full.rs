@@ -10,7 +10,7 @@ use crate::writers::{prepare, write};
 /// The kernel refuses its write in the middle of a batch, as on a full disk; a broker with one disk ends then.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_broker_is_said_and_costs_nothing() {
-    let mut broker = Server::start("kafka", &["unused"]);
+    let mut broker = Server::start("kafka", &[]);
     let scene = Scene::at(broker.url().await).await;
     scene.prepare();
     prepare(&scene).await;

@@ -15,25 +15,14 @@ mod forgotten;
 mod full;
 mod postgres;
 mod released;
-mod server;
 mod soak;
 mod topics;
 mod writers;
 
-#[expect(
-    dead_code,
-    reason = "shared with the other tests; these need a part of it"
-)]
-#[path = "../it/line.rs"]
-mod line;
-#[expect(
-    dead_code,
-    reason = "shared with the other tests; these need a part of it"
-)]
-#[path = "../it/scene.rs"]
-mod scene;
-
 use std::time::Duration;
+use testkit::service::scene;
+use testkit::wait::pass;
+use testkit::{line, server};
 
 /// How long faults happen, and what decides about them.
 #[derive(Debug, Clone, Copy)]
@@ -99,10 +88,4 @@ impl Choices {
         let time = least + self.below(most - least + 1);
         pass(Duration::from_millis(u64::try_from(time).unwrap())).await;
     }
-}
-
-/// Lets time pass that is itself the fault, or the distance to the next one.
-async fn pass(time: Duration) {
-    let never = std::future::pending::<()>();
-    assert!(tokio::time::timeout(time, never).await.is_err());
 }

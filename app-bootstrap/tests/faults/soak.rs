@@ -27,14 +27,14 @@ async fn a_relay_takes_no_more_late_than_early() {
     let bounds = Bounds::of_environment();
     let mut choices = Choices(bounds.seed);
     let mut database = Server::start("postgres", &[]);
-    let mut first = Server::start("kafka", &["unused"]);
+    let mut first = Server::start("kafka", &[]);
     let mut brokers = vec![first.url().await];
     let controller = (first.address().port() + 1).to_string();
     // Those that come and go; the first one tells who leads.
     let mut others = [2, 3].map(|id| {
         (
             id,
-            Server::start("kafka", &["unused", &id.to_string(), &controller]),
+            Server::start("kafka", &["", &id.to_string(), &controller]),
         )
     });
     for (_, other) in &mut others {

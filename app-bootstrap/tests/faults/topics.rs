@@ -3,9 +3,6 @@
 //! Invariant checked: every committed event reaches the webhook receiver in its aggregate's order, or was deleted with
 //! its topic and is listed as missed. The runbook's resend delivers the rest.
 
-#[path = "../it/topics/fixture.rs"]
-mod fixture;
-
 use crate::scene::{Scene, within};
 use crate::server::Server;
 use crate::writers::{Writers, prepare};
@@ -16,6 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
+use testkit::service::billing as fixture;
 
 const DEADLINE: Duration = Duration::from_mins(4);
 
@@ -123,7 +121,7 @@ enum Fault {
 #[tokio::test(flavor = "multi_thread")]
 async fn stops_on_another_cluster_until_reset() {
     const CLUSTER: &str = "b3RoZXItY2x1c3Rlci1pZA";
-    let mut other = Server::start("kafka", &["unused", "1", "", CLUSTER]);
+    let mut other = Server::start("kafka", &["", "1", "", CLUSTER]);
     let mut scene = Scene::ready().await;
     let billing = Billing::subscribe(&scene, "").await;
     let serving = scene.serve();

@@ -26,7 +26,7 @@ async fn append(scene: &Scene, aggregate: &str, leaf: Value) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invalid_recursive_union_is_held_and_other_aggregates_are_delivered() {
-    let scene = Scene::new().await;
+    let scene = Scene::migrated().await;
     std::fs::write(scene.path().join("search.json"), schema().to_string()).unwrap();
     let add = "contracts add --name shop.search.saved --to shop-events --aggregate search --schema search.json";
     scene.run(&add.split(' ').collect::<Vec<_>>());

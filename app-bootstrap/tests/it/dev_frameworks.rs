@@ -19,6 +19,7 @@ fn checkout() -> PathBuf {
 /// The `bin` directory of a virtual environment with Django and Alembic.
 static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
     let environment = checkout().join("target/frameworks");
+    let _installing = testkit::lock(&environment.with_extension("lock"));
     let install = r#"[ -x "$0/bin/python" ] || python3 -m venv "$0"; "$0/bin/python" -m pip install --quiet -r requirements.txt"#;
     run(Command::new("sh")
         .args(["-ec", install])
@@ -73,7 +74,6 @@ async fn assert_migrates(tool: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "installs packages from PyPI; `cargo xtask test` runs it in the clients suite"]
 async fn django_and_alembic_run_the_migration_script() {
     for tool in [
         "django",
@@ -87,13 +87,11 @@ async fn django_and_alembic_run_the_migration_script() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "installs packages from Maven Central; `cargo xtask test` runs it in the clients suite"]
 async fn flyway_runs_the_migration_script() {
     assert_migrates("flyway").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "installs packages from PyPI; `cargo xtask test` runs it in the clients suite"]
 async fn a_django_test_appends_to_its_test_database_and_locks_nothing() {
     let guide = fs::read_to_string(checkout().join("docs/guides/development.md")).unwrap();
     let section = guide.split_once("\n## Test databases\n").unwrap().1;
@@ -162,7 +160,6 @@ async fn assert_guide_shows_an_event(section: &str, existing: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "installs packages from PyPI; `cargo xtask test` runs it in the clients suite"]
 async fn a_django_project_shows_its_first_event_after_five_commands() {
     let existing = format!(
         r#"python -m venv .venv && .venv/bin/pip install --quiet -c '{TOOLS}/requirements.txt' Django
@@ -173,7 +170,6 @@ async fn a_django_project_shows_its_first_event_after_five_commands() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "installs packages from npm; `cargo xtask test` runs it in the clients suite"]
 async fn a_node_project_shows_its_first_event_after_five_commands() {
     assert_guide_shows_an_event("Node.js", "npm init --yes && npm install pg@8.23.1").await;
 }

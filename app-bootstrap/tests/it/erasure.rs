@@ -85,7 +85,7 @@ async fn order(scene: &Scene, id: &str, aggregate: &str, customer: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn erases_an_aggregate_from_every_table_with_two_operators() {
-    let scene = Scene::new().await;
+    let scene = Scene::migrated().await;
     configure(&scene, "format = \"cloudevents\"");
     scene.prepare();
     use_least_privilege(&scene).await;
@@ -301,7 +301,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keeps_events_for_their_contracts_own_period() {
-    let scene = Scene::new().await;
+    let scene = Scene::migrated().await;
     add_contract(&scene, "clinic.short", "retention = \"1d\"");
     add_contract(&scene, "clinic.usual", "");
     add_contract(&scene, "clinic.long", "retention = \"90d\"");

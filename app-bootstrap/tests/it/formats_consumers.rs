@@ -32,7 +32,7 @@ fn accept(billing: &Billing) -> Arc<Mutex<Vec<Value>>> {
 }
 
 async fn subscribed_scene(settings: &str) -> (Scene, Billing) {
-    let scene = Scene::new().await;
+    let scene = Scene::migrated().await;
     configure(
         &scene,
         "format = \"envelope\"\nkey = \"aggregate-id\"\ncompaction = \"allowed\"",

@@ -9,7 +9,7 @@ use std::process::Command;
 
 /// Runs a program in `tests/cloudevents`, which prints each event's attributes and data as a line of JSON.
 async fn assert_sdk_reads_both_modes(language: &str) {
-    let scene = Scene::new().await;
+    let scene = Scene::migrated().await;
     configure(
         &scene,
         "format = \"cloudevents\"\nkey = \"aggregate-id\"\ncompaction = \"allowed\"",
@@ -59,13 +59,11 @@ async fn assert_sdk_reads_both_modes(language: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "installs packages from PyPI; `cargo xtask test` runs it in the clients suite"]
 async fn the_python_sdk_reads_both_modes() {
     assert_sdk_reads_both_modes("python").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "installs packages from Maven Central; `cargo xtask test` runs it in the clients suite"]
 async fn the_java_sdk_reads_both_modes() {
     assert_sdk_reads_both_modes("java").await;
 }

@@ -15,18 +15,14 @@ mod formats_consumers;
 mod formats_sdks;
 mod history;
 mod journal;
-mod line;
 mod operator_tokens;
 mod operators;
 mod outage;
 mod poller;
-mod receiver;
 mod releases;
 mod republish;
 mod runbooks;
 mod scale;
-mod scene;
-mod second_operator;
 mod serve;
 mod subscriptions;
 #[cfg(feature = "qualification")]
@@ -36,3 +32,6 @@ mod verify;
 mod vouched;
 mod watched;
 mod webhooks;
+
+use testkit::line;
+use testkit::service::{receiver, scene, second_operator};

@@ -1,13 +1,12 @@
 //! What stands still says so at once, and goes on by itself.
 
 use crate::line::Line;
-use crate::scene::{LIMIT, PARTITIONS, Scene, Serving, environment, eventually};
+use crate::scene::{LIMIT, PARTITIONS, Scene, Serving, eventually};
 use rdkafka::admin::{AdminOptions, AlterConfig, ResourceSpecifier};
 use std::collections::HashSet;
 use std::net::Ipv4Addr;
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use tokio::net::TcpStream;
+use testkit::server::Server;
 
 /// A scene whose relay reaches the database over a line.
 async fn behind_a_line() -> (Scene, Line) {
@@ -82,96 +81,28 @@ async fn a_database_that_is_away_is_said_and_waited_for() {
 
 /// A broker of the test's own.
 struct Broker {
-    folder: tempfile::TempDir,
     port: u16,
     /// Another way to it, for clients that are to lose theirs.
     far: Line,
-    child: Option<Child>,
+    server: Server,
 }
 
 impl Broker {
     async fn start() -> Self {
-        let ports =
-            [(); 3].map(|()| std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
-        let [port, behind, controller] =
-            ports.map(|listener| listener.local_addr().unwrap().port());
+        let [port, behind, controller] = testkit::ports::reserve();
         let far = Line::to((Ipv4Addr::LOCALHOST, behind).into()).await;
-        let folder = tempfile::tempdir().unwrap();
-        let data = folder.path().join("data");
         let settings = format!(
             "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@127.0.0.1:{controller}\n\
              listeners=CLIENT://127.0.0.1:{port},FAR://127.0.0.1:{behind},CONTROLLER://127.0.0.1:{controller}\n\
              advertised.listeners=CLIENT://127.0.0.1:{port},FAR://{}\n\
              controller.listener.names=CONTROLLER\ninter.broker.listener.name=CLIENT\n\
-             listener.security.protocol.map=CLIENT:PLAINTEXT,FAR:PLAINTEXT,CONTROLLER:PLAINTEXT\nlog.dirs={}\n\
+             listener.security.protocol.map=CLIENT:PLAINTEXT,FAR:PLAINTEXT,CONTROLLER:PLAINTEXT\nlog.dirs=data\n\
              auto.create.topics.enable=true\noffsets.topic.replication.factor=1\n",
-            far.address,
-            data.display()
+            far.address
         );
-        std::fs::write(folder.path().join("server.properties"), settings).unwrap();
-        let mut broker = Self {
-            folder,
-            port,
-            far,
-            child: None,
-        };
-        let format = [
-            "format",
-            "-t",
-            "MkU3OEVBNTcwNTJENDM2Qg",
-            "-c",
-            "server.properties",
-        ];
-        let formatted = broker
-            .java("kafka.tools.StorageTool")
-            .args(format)
-            .status()
-            .unwrap();
-        assert!(formatted.success());
-        broker.go_on().await;
-        broker
-    }
-
-    fn java(&self, class: &str) -> Command {
-        let mut java = Command::new("java");
-        java.args([
-            "-Xmx300m",
-            "-XX:+UseSerialGC",
-            "-cp",
-            &environment("COUNTERSIGN_TEST_KAFKA_CLASSPATH"),
-            class,
-        ]);
-        java.current_dir(self.folder.path())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        java
-    }
-
-    async fn go_on(&mut self) {
-        self.child = Some(
-            self.java("kafka.Kafka")
-                .arg("server.properties")
-                .spawn()
-                .unwrap(),
-        );
-        let port = self.port;
-        eventually("the broker listens", async || {
-            TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.ok()
-        })
-        .await;
-    }
-
-    fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            child.kill().unwrap();
-            child.wait().unwrap();
-        }
-    }
-}
-
-impl Drop for Broker {
-    fn drop(&mut self) {
-        self.kill();
+        let mut server = Server::kafka_with(port, &settings);
+        server.url().await;
+        Self { port, far, server }
     }
 }
 
@@ -184,7 +115,7 @@ async fn a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing() {
     scene.append(0..10).await;
     scene.records(10).await;
 
-    broker.kill();
+    broker.server.kill().await;
     let away = Instant::now();
     scene.append(10..60).await;
     relay.logged("BROKER_UNAVAILABLE").await;
@@ -202,7 +133,7 @@ async fn a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing() {
     // While it starts a broker may come and go.
     let log = relay.log();
     assert!(log.matches("WARN").count() <= 2, "{log}");
-    broker.go_on().await;
+    broker.server.start_again().await;
     assert!(scene.records(60).await.len() >= 60);
     eventually("the relay is ready", async || {
         (scene.described()[0]["ready"] == true).then_some(())

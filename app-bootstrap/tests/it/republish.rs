@@ -82,8 +82,18 @@ fn json(scene: &Scene, exit: i32, command: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_republish_restores_a_deleted_topic_of_100_000_events() {
-    const EVENTS: u32 = 100_000;
+async fn one_republish_restores_a_deleted_topic() {
+    assert_one_republish_restores::<6_000>().await;
+}
+
+mod soak {
+    #[tokio::test(flavor = "multi_thread")]
+    async fn one_republish_restores_a_deleted_topic_of_100_000_events() {
+        super::assert_one_republish_restores::<100_000>().await;
+    }
+}
+
+async fn assert_one_republish_restores<const EVENTS: u32>() {
     const APPLIED_BEFORE: u32 = 2_000;
     let scene = Scene::ready().await;
     let effect = "CREATE TABLE effect (number bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, position bigint)";
@@ -114,7 +124,9 @@ async fn one_republish_restores_a_deleted_topic_of_100_000_events() {
                   FROM effect JOIN countersign.outbox_event USING (position)) AS applied";
     assert_eq!(
         texts(&scene, effects).await,
-        ["100000 effects of 100000 events, 0 out of order, 100000 unchanged"]
+        [format!(
+            "{EVENTS} effects of {EVENTS} events, 0 out of order, {EVENTS} unchanged"
+        )]
     );
 }
 

@@ -106,7 +106,7 @@ async fn batches_a_busy_aggregate_like_many_and_serves_other_partitions() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_relay_carries_six_hundred_partitions() {
     const PARTITIONS: i32 = 600;
-    let scene = Scene::new().await;
+    let scene = Scene::migrated().await;
     let wide = format!("{}_wide", scene.topic);
     scene.create_topic(&wide, PARTITIONS).await;
     scene.edit(&format!("\"{}\"", scene.topic), &format!("\"{wide}\""));

@@ -206,7 +206,7 @@ async fn produce(scene: &Scene, id: &str, value: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn verifies_every_wire_format() {
-    let scene = Scene::new().await;
+    let scene = Scene::migrated().await;
     configure(
         &scene,
         "format = \"envelope\"\nkey = \"aggregate-id\"\ncompaction = \"allowed\"",
@@ -286,7 +286,7 @@ async fn verifies_every_wire_format() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn allows_for_compaction() {
-    let scene = Scene::new().await;
+    let scene = Scene::migrated().await;
     configure(&scene, "compaction = \"allowed\"");
     add_contract(&scene, "clinic.booked", "");
     let compact = [

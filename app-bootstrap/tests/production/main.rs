@@ -12,27 +12,14 @@ mod proxy;
 mod services;
 mod topics;
 
-#[path = "../../../adapters/outbound/messaging-kafka/tests/it/authority.rs"]
-mod authority;
-#[expect(dead_code, reason = "shared with the producer's tests")]
-#[path = "../../../adapters/outbound/messaging-kafka/tests/it/kafka_process.rs"]
-mod kafka_process;
-#[expect(dead_code, reason = "shared with the producer's tests")]
-#[path = "../../../adapters/outbound/messaging-kafka/tests/it/rights.rs"]
-mod rights;
-
-use std::time::{Duration, Instant};
-
-const DEADLINE: Duration = Duration::from_mins(2);
+use testkit::authority;
+use testkit::kafka::{kafka_process, rights};
+use testkit::wait::LIMIT as DEADLINE;
 
 /// Polls until `condition` holds.
 #[track_caller]
 fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < DEADLINE, "timed out waiting until {what}");
-        std::thread::park_timeout(Duration::from_millis(100));
-    }
+    testkit::wait::until(what, || condition().then_some(()));
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {

@@ -6,16 +6,14 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 const DESCRIBE_CONFIGS: [u8; 2] = 32_u16.to_be_bytes();
 const UNASSIGNED_API: [u8; 2] = 999_u16.to_be_bytes();
 
-/// Forwards to a plaintext listener until the process exits, and returns the proxy's address.
-pub(crate) fn hide_describe_configs(port: u16) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
+/// Forwards `address` to a plaintext listener until the process exits.
+pub(crate) fn hide_describe_configs(address: SocketAddr, port: u16) {
+    let listener = TcpListener::bind(address).unwrap();
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {
             std::thread::spawn(move || forward(client, TcpStream::connect(("127.0.0.1", port))?));
         }
     });
-    address
 }
 
 fn forward(mut client: TcpStream, mut broker: TcpStream) -> io::Result<()> {

@@ -1,26 +1,25 @@
 //! One Kafka broker that offers every login, and one PostgreSQL server that accepts only TLS.
 //!
-//! Invariant: both stop, and delete their files, when the test process closes their standard input.
+//! Invariant: the tests of a run share both, and each uses a database, topics and database users of its own.
 
 use crate::authority::Authority;
-use crate::kafka_process::{self, KafkaProcess};
+use crate::kafka_process;
 use crate::{DEADLINE, block_on, wait_until};
 use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
 use rdkafka::ClientConfig;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use sqlx::{Connection as _, PgConnection};
 use std::fs::{self, Permissions};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
+use testkit::shared::Shared;
 
 /// Part of every secret, so that one search finds a leak.
 pub(crate) const SECRET: &str = "s3cr3t-9f2c";
 
-pub(crate) static BROKER: LazyLock<Broker> = LazyLock::new(Broker::start);
-pub(crate) static POSTGRES: LazyLock<Postgres> = LazyLock::new(Postgres::start);
+pub(crate) static BROKER: LazyLock<Broker> = LazyLock::new(Broker::open);
+pub(crate) static POSTGRES: LazyLock<Postgres> = LazyLock::new(Postgres::open);
 
 pub(crate) struct Broker {
     /// Signs the broker's certificate and the client certificates that it accepts.
@@ -28,29 +27,45 @@ pub(crate) struct Broker {
     pub(crate) admin: SocketAddr,
     pub(crate) sasl_port: u16,
     pub(crate) mutual_tls_port: u16,
-    /// A plaintext listener that reports no topic settings.
-    pub(crate) without_describe_configs: SocketAddr,
-    folder: PathBuf,
-    _process: KafkaProcess,
+    shared: Shared,
 }
 
 impl Broker {
+    fn open() -> Self {
+        let shared = Shared::open("logins", Self::start);
+        let [_, _, sasl_port, mutual_tls_port, _, _] = shared.ports();
+        Self {
+            ca: Authority::shared(&shared),
+            admin: shared.url("kafka").parse().unwrap(),
+            sasl_port,
+            mutual_tls_port,
+            shared,
+        }
+    }
+
+    /// Opens a plaintext listener that reports no topic settings. Only one test may call this.
+    pub(crate) fn without_describe_configs(&self) -> SocketAddr {
+        let [_, _, _, _, proxied, proxy] = self.shared.ports();
+        let address = SocketAddr::from(([127, 0, 0, 1], proxy));
+        crate::proxy::hide_describe_configs(address, proxied);
+        address
+    }
+
     /// Each user exists for one mechanism only. Topics without ACLs are open to every authenticated principal.
-    fn start() -> Self {
+    fn start(shared: &Shared) {
         const MODULES: &str = "org.apache.kafka.common.security";
-        let folder = tempfile::tempdir().unwrap().keep();
-        let ca = Authority::create("Kafka CA");
-        fs::write(folder.join("keys.pem"), ca.broker()).unwrap();
-        fs::write(folder.join("ca.pem"), &ca.pem).unwrap();
-        let [controller, admin, sasl, mutual, proxied] = kafka_process::free_ports();
-        let proxy = crate::proxy::hide_describe_configs(proxied);
+        let ca = Authority::shared(shared);
+        shared.write("kafka/keys.pem", &ca.broker());
+        shared.write("kafka/ca.pem", &ca.pem);
+        let [controller, admin, sasl, mutual, proxied, proxy] = shared.ports();
+        let folder = shared.path("kafka");
         let path = folder.display();
         let properties = format!(
             r#"process.roles=broker,controller
 node.id=1
 controller.quorum.voters=1@127.0.0.1:{controller}
 listeners=ADMIN://127.0.0.1:{admin},SASL://127.0.0.1:{sasl},MUTUAL://127.0.0.1:{mutual},PROXIED://127.0.0.1:{proxied},CONTROLLER://127.0.0.1:{controller}
-advertised.listeners=ADMIN://127.0.0.1:{admin},SASL://localhost:{sasl},MUTUAL://localhost:{mutual},PROXIED://{proxy}
+advertised.listeners=ADMIN://127.0.0.1:{admin},SASL://localhost:{sasl},MUTUAL://localhost:{mutual},PROXIED://127.0.0.1:{proxy}
 listener.security.protocol.map=ADMIN:PLAINTEXT,SASL:SASL_SSL,MUTUAL:SSL,PROXIED:PLAINTEXT,CONTROLLER:PLAINTEXT
 controller.listener.names=CONTROLLER
 inter.broker.listener.name=ADMIN
@@ -78,23 +93,7 @@ group.initial.rebalance.delay.ms=0
         );
         let users =
             [256, 512].map(|bits| format!("SCRAM-SHA-{bits}=[name=scram{bits},password={SECRET}]"));
-        kafka_process::format(
-            &folder,
-            &properties,
-            &["--add-scram", &users[0], "--add-scram", &users[1]],
-        );
-        let process = KafkaProcess::start(&folder, None);
-        let admin = SocketAddr::from(([127, 0, 0, 1], admin));
-        wait_until("the broker listens", || TcpStream::connect(admin).is_ok());
-        Self {
-            ca,
-            admin,
-            sasl_port: sasl,
-            mutual_tls_port: mutual,
-            without_describe_configs: proxy,
-            folder,
-            _process: process,
-        }
+        kafka_process::start(shared, "kafka", admin, &properties, &users);
     }
 
     pub(crate) fn create_topic(&self, name: &str, cleanup_policy: &str) {
@@ -116,7 +115,11 @@ group.initial.rebalance.delay.ms=0
 
     /// The codec number of each record batch in a topic, read from the broker's log segment.
     pub(crate) fn batch_codecs(&self, topic: &str) -> Vec<u8> {
-        let segment = fs::read(self.folder.join(format!("data/{topic}-0/{:020}.log", 0))).unwrap();
+        let segment = fs::read(
+            self.shared
+                .path(&format!("kafka/data/{topic}-0/{:020}.log", 0)),
+        )
+        .unwrap();
         let (mut codecs, mut start) = (Vec::new(), 0);
         // Offset (8 bytes), length (4), leader epoch (4), magic (1), CRC (4), attributes (2).
         while let Some(header) = segment.get(start..start + 23) {
@@ -141,41 +144,27 @@ group.initial.rebalance.delay.ms=0
 
 pub(crate) struct Postgres {
     pub(crate) superuser_url: String,
-    port: u16,
-    ca_file: PathBuf,
-    _process: Child,
+    shared: Shared,
 }
 
 impl Postgres {
-    fn start() -> Self {
-        // The server may run as another user, who must be able to reach the folder.
-        let folder = tempfile::tempdir_in("/var/tmp").unwrap().keep();
-        let [port] = kafka_process::free_ports();
-        let process = Command::new("sh")
-            .args(["-c", r#""$0" "$1" "$2" > "$1/log" 2>&1 && rm -r "$1""#])
-            .arg(concat!(
-                env!("CARGO_MANIFEST_DIR"),
-                "/../xtask/services/postgres.sh"
-            ))
-            .arg(&folder)
-            .arg(port.to_string())
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        let url = folder.join("url");
-        wait_until(
-            &format!("PostgreSQL starts in {}", folder.display()),
-            || url.exists(),
-        );
+    fn open() -> Self {
+        let shared = Shared::open("postgres-tls", Self::start);
+        let superuser_url = shared.url("postgres");
+        let server = Self {
+            superuser_url,
+            shared,
+        };
+        wait_until("PostgreSQL accepts TLS", || {
+            block_on(PgConnection::connect(&server.url("owner", "postgres"))).is_ok()
+        });
+        server
+    }
 
-        let (ca, ca_file, data) = (
-            Authority::create("PostgreSQL CA"),
-            folder.join("ca.pem"),
-            folder.join("data"),
-        );
-        fs::write(&ca_file, &ca.pem).unwrap();
+    fn start(shared: &Shared) {
+        shared.spawn("postgres", "postgres", shared.ports::<1>()[0], &[]);
+        let superuser_url = shared.url("postgres");
+        let (ca, data) = (Authority::shared(shared), shared.path("postgres/data"));
         let (certificate, key) = ca.issue("localhost", ServerAuth);
         let rules = "host all postgres all scram-sha-256\nhostssl all all all scram-sha-256\n";
         for (name, text) in [
@@ -189,26 +178,17 @@ impl Postgres {
             fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
             chown(&file, Some(data.metadata().unwrap().uid()), None).unwrap();
         }
-        let server = Self {
-            superuser_url: fs::read_to_string(url).unwrap().trim().to_owned(),
-            port,
-            ca_file,
-            _process: process,
-        };
         execute(
-            &server.superuser_url,
+            &superuser_url,
             &format!(
                 "CREATE ROLE owner LOGIN NOSUPERUSER CREATEROLE PASSWORD '{SECRET}'; SELECT pg_reload_conf()"
             ),
         );
-        wait_until("PostgreSQL accepts TLS", || {
-            block_on(PgConnection::connect(&server.url("owner", "postgres"))).is_ok()
-        });
-        server
     }
 
     pub(crate) fn url(&self, user: &str, database: &str) -> String {
-        let (port, ca) = (self.port, self.ca_file.display());
+        let ([port], ca) = (self.shared.ports(), self.shared.path("ca.pem"));
+        let ca = ca.display();
         format!(
             "postgres://{user}:{SECRET}@localhost:{port}/{database}?sslmode=verify-full&sslrootcert={ca}"
         )
@@ -216,11 +196,5 @@ impl Postgres {
 }
 
 pub(crate) fn execute(url: &str, sql: &str) {
-    block_on(async {
-        let mut connection = PgConnection::connect(url).await.unwrap();
-        sqlx::raw_sql(sqlx::AssertSqlSafe(sql))
-            .execute(&mut connection)
-            .await
-            .unwrap();
-    });
+    block_on(testkit::postgres::execute(url, sql));
 }

@@ -27,6 +27,7 @@ fn declared_settings_replace_only_unreported_ones() {
     const DECLARED: &str = "[destinations.shop-events.declared]\nmin.insync.replicas = 1\ncleanup.policy = 'delete'\n\
                             unclean.leader.election.enable = false\nmax.message.bytes = 1048588\nretention.ms = 86400000";
     let deployment = Deployment::new("declared");
+    let proxy = BROKER.without_describe_configs();
     BROKER.create_topic("compacted", "compact");
     deployment.configure(&deployment.plain("plain"), DECLARED);
     deployment.edit_profile("'declared'", "'compacted'");
@@ -34,10 +35,7 @@ fn declared_settings_replace_only_unreported_ones() {
 
     // The proxy that hides the settings cannot use TLS, which production requires.
     let configure = |declared| {
-        deployment.configure(
-            &format!("brokers = ['{}']", BROKER.without_describe_configs),
-            declared,
-        );
+        deployment.configure(&format!("brokers = ['{}']", proxy), declared);
         deployment.edit_profile("'production'", "'development'");
     };
     configure("");

@@ -5,13 +5,6 @@
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark fails by panicking")]
 
-#[expect(dead_code, reason = "shared with the tests")]
-#[path = "../../contract-asyncapi/tests/it/plant.rs"]
-mod plant;
-#[expect(dead_code, reason = "shared with the tests")]
-#[path = "../../../../app-bootstrap/tests/bundle/server.rs"]
-mod server;
-
 use application_core::interaction::{
     Adapters, Directory, Executor, Identity, Invocation, MemoryStore, Setup,
 };
@@ -29,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use testkit::{nats as server, plant};
 
 const SITE: &str = "hall 7";
 

@@ -2,7 +2,7 @@
 
 use crate::ended;
 use crate::plant::Plant;
-use crate::server::{Nats, VERSIONS, until};
+use crate::server::{Nats, until, versions};
 use application_core::interaction::Invocation;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -57,7 +57,7 @@ pub(super) struct Scene {
 /// A process that is killed when dropped.
 pub(super) struct Process(pub(super) Child);
 
-/// Runs a test on both server versions at once: on single servers, or on clusters if `COUNTERSIGN_NATS_CLUSTER` is set.
+/// Runs a test on each selected server version at once: on single servers, or on clusters if `COUNTERSIGN_NATS_CLUSTER` is set.
 pub(super) fn on_each_version(test: fn(Deployment)) {
     with_nodes(if is_cluster_run() { 3 } else { 1 }, test);
 }
@@ -77,7 +77,7 @@ fn is_cluster_run() -> bool {
 
 pub(super) fn with_nodes(nodes: usize, test: fn(Deployment)) {
     std::thread::scope(|scope| {
-        for version in VERSIONS {
+        for version in versions() {
             let thread =
                 std::thread::Builder::new().name(format!("nats-server {} x{nodes}", version.0));
             thread

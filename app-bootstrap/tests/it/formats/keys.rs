@@ -7,7 +7,7 @@ use sqlx::Executor as _;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn aggregates_that_share_a_key_share_its_order_but_not_their_sequences() {
-    let scene = Scene::new().await;
+    let scene = Scene::migrated().await;
     configure(&scene, "format = \"payload\"\nkey = \"aggregate-id\"");
     add_contract(&scene, "clinic.booked", "");
     scene.prepare();
@@ -44,7 +44,7 @@ async fn aggregates_that_share_a_key_share_its_order_but_not_their_sequences() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rebind_and_resend_follow_the_sent_key_to_added_partitions() {
-    let scene = Scene::new().await;
+    let scene = Scene::migrated().await;
     configure(&scene, "format = \"payload\"\nkey = \"aggregate-id\"");
     add_contract(&scene, "clinic.booked", "");
     scene.prepare();

@@ -11,7 +11,7 @@ use sqlx::Executor as _;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_each_format_and_resends_in_the_original_one() {
-    let scene = Scene::new().await;
+    let scene = Scene::migrated().await;
     configure(&scene, "format = \"envelope\"\nkey = \"aggregate-id\"");
     add_contract(
         &scene,
@@ -94,7 +94,7 @@ async fn writes_each_format_and_resends_in_the_original_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn record_format_sends_exactly_the_payloads_record() {
-    let scene = Scene::new().await;
+    let scene = Scene::migrated().await;
     configure(&scene, "format = \"record\"");
     add_contract(&scene, "legacy.row", "");
     scene.prepare();
@@ -162,7 +162,7 @@ async fn record_format_sends_exactly_the_payloads_record() {
 #[tokio::test(flavor = "multi_thread")]
 async fn compacted_topics_and_tombstones_need_the_opt_in() {
     let publish = ["contracts", "publish"];
-    let scene = Scene::new().await;
+    let scene = Scene::migrated().await;
     let topic = format!("{}_compacted", scene.topic);
     let compacted =
         NewTopic::new(&topic, 1, TopicReplication::Fixed(1)).set("cleanup.policy", "compact");
@@ -208,7 +208,7 @@ async fn compacted_topics_and_tombstones_need_the_opt_in() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_operator_and_relay_roles_suffice() {
-    let scene = Scene::new().await;
+    let scene = Scene::migrated().await;
     configure(&scene, "format = \"cloudevents\"\nkey = \"aggregate-id\"");
     add_contract(
         &scene,

@@ -1,6 +1,5 @@
 //! Topics that are recreated, truncated or grown under a webhook subscription.
 
-pub(crate) mod fixture;
 mod operation;
 
 use crate::scene::{LIMIT, Scene, Serving, eventually};
@@ -15,10 +14,11 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use serde_json::json;
 use std::iter::repeat_n;
+pub(crate) use testkit::service::billing as fixture;
 
 /// A published destination. The product runs with its documented roles, not as the superuser.
 async fn scene(partitions: i32) -> Scene {
-    let scene = Scene::new().await;
+    let scene = Scene::migrated().await;
     recreate(&scene, partitions).await;
     scene.prepare();
     let name = &scene.topic;

@@ -5,5 +5,6 @@ mod codes;
 mod examples;
 mod generated;
 mod modes;
-mod plant;
 mod runtime;
+
+use testkit::plant;

@@ -1,7 +1,7 @@
 //! What brokers and topics do to a relay, and what comes of it: everything innocent is published in order,
 //! nobody has to act, and readiness tells the truth meanwhile.
 
-use crate::brokers::{Brokers, Door, SOON};
+use crate::brokers::{Brokers, Door, SOON, Turn};
 use crate::sending::event;
 use crate::shared_topic::{batch, probe_until};
 use crate::world::{PARTITIONS, TIMEOUT, World, configuration, plain};
@@ -9,7 +9,6 @@ use application_core::ports::{Broker as _, End};
 use domain_core::failure::FailureClass;
 use outbound_messaging_kafka::{Evidence, Kafka, Security, TopicBinding};
 use std::time::{Duration, Instant};
-use tokio::sync::OwnedMutexGuard;
 
 /// Every partition on all three brokers, led by each in turn.
 fn everywhere(partition: i32) -> Vec<i32> {
@@ -17,9 +16,7 @@ fn everywhere(partition: i32) -> Vec<i32> {
 }
 
 /// A relay that has sent something on a topic of its own, with the brokers that it went to.
-async fn at_work(
-    replicas: impl Fn(i32) -> Vec<i32>,
-) -> (&'static Brokers, OwnedMutexGuard<()>, World) {
+async fn at_work(replicas: impl Fn(i32) -> Vec<i32>) -> (&'static Brokers, Turn, World) {
     let (brokers, turn) = Brokers::exclusive().await;
     let topic = brokers.topic(PARTITIONS, replicas).await;
     let mut world = World::start(brokers, Door::Plain, &topic);

@@ -7,18 +7,14 @@
     reason = "a fault lasts for a while, and there is a pause between two looks at a condition"
 )]
 
-mod authority;
 mod broker_suite;
-mod brokers;
 mod drift;
 mod faults;
-mod kafka_process;
-mod log;
 mod rejections;
-#[expect(dead_code, reason = "shared with the production tests")]
-mod rights;
 mod security;
 mod sending;
-mod severing;
 mod shared_topic;
 mod world;
+
+use testkit::kafka::{brokers, rights};
+use testkit::{authority, log};

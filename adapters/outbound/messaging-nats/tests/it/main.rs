@@ -1,9 +1,6 @@
 //! The transport and the worker on real NATS servers.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[expect(dead_code, reason = "shared with the binary's tests")]
-#[path = "../../../../../app-bootstrap/tests/bundle/server.rs"]
-mod server;
 mod transport;
 mod worker;
 
@@ -13,6 +10,7 @@ use outbound_messaging_nats::{Connection, Settings};
 use serde_json::json;
 use server::Nats;
 use std::time::{Duration, Instant};
+use testkit::nats as server;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -65,15 +63,5 @@ async fn receive_one(subscription: &mut dyn Subscription) -> Incoming {
 }
 
 async fn eventually(condition: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let (deadline, mut ticks) = (
-        Instant::now() + PATIENCE,
-        tokio::time::interval(Duration::from_millis(50)),
-    );
-    while !holds().await {
-        assert!(
-            Instant::now() < deadline,
-            "timed out waiting until {condition}"
-        );
-        ticks.tick().await;
-    }
+    testkit::wait::eventually(condition, async || holds().await.then_some(())).await;
 }

@@ -8,10 +8,9 @@ use conformance::fixture::{CONTRACTS, DESTINATIONS, HORIZON, SENSITIVITY};
 use domain_core::identity::TenantMode;
 use outbound_persistence_postgres::{Destination, PostgresStore};
 use sqlx::postgres::{PgConnectOptions, PgConnection};
-use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _, Executor as _};
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use sqlx::{AssertSqlSafe, ConnectOptions as _, Executor as _};
+use std::time::Duration;
+use testkit::wait::within;
 
 const VARIABLE: &str = "COUNTERSIGN_TEST_POSTGRES_URL";
 
@@ -87,17 +86,9 @@ async fn execute(connection: &mut PgConnection, sql: String) {
 impl Place {
     /// A migrated database with the fixture's contracts.
     pub(crate) async fn create() -> Self {
-        static NUMBER: AtomicU32 = AtomicU32::new(0);
-        let template = template().await;
-        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let name = format!("countersign_test_{}_{number}", std::process::id());
-        let mut session = server().connect().await.expect("the server answers");
-        execute(&mut session, format!("DROP DATABASE IF EXISTS {name}")).await;
-        execute(
-            &mut session,
-            format!("CREATE DATABASE {name} TEMPLATE {template}"),
-        )
-        .await;
+        let name = testkit::unique_name("countersign_test");
+        let key = (DESTINATIONS, CONTRACTS.len(), ADD_COLUMNS);
+        testkit::postgres::create_from_template(&name, key, fill_template).await;
         Self { name }
     }
 
@@ -135,14 +126,15 @@ impl Place {
         let waits = "SELECT EXISTS (SELECT FROM pg_stat_activity
                                      WHERE datname = current_database() AND wait_event_type = 'Lock')";
         // The stores of these tests wait for 54 seconds.
-        let until = Instant::now() + Duration::from_secs(50);
-        while !sqlx::query_scalar::<_, bool>(waits)
-            .fetch_one(&mut session)
-            .await
-            .expect("an answer")
-        {
-            assert!(Instant::now() < until, "nobody waits");
-        }
+        within(
+            Duration::from_secs(50),
+            "a session waits for a lock",
+            async || {
+                let found = sqlx::query_scalar::<_, bool>(waits).fetch_one(&mut session);
+                found.await.expect("an answer").then_some(())
+            },
+        )
+        .await;
     }
 
     /// The store, with somebody's rights.
@@ -152,65 +144,17 @@ impl Place {
     }
 }
 
-/// A migrated database that nobody connects to, made once for each content of the migrations.
-async fn template() -> String {
-    let mut hasher = DefaultHasher::new();
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/migrations");
-    let files = std::fs::read_dir(folder)
-        .expect("the migrations")
-        .map(|file| file.expect("a file").path());
-    let mut files: Vec<_> = files.collect();
-    files.sort();
-    for file in files {
-        std::fs::read(file).expect("a migration").hash(&mut hasher);
+/// Migrates the template of these tests, and creates a user for each role.
+async fn fill_template(url: &str) {
+    fill(&PostgresStore::new(url.parse().expect("a URL"), 1)).await;
+    testkit::postgres::execute(url, ADD_COLUMNS).await;
+    for (_, role) in Login::UNPRIVILEGED {
+        let create = format!(
+            "DO $$ BEGIN CREATE ROLE countersign_test_{role} LOGIN PASSWORD 'test' IN ROLE countersign_{role};
+             EXCEPTION WHEN duplicate_object THEN END $$"
+        );
+        testkit::postgres::execute(url, &create).await;
     }
-    (DESTINATIONS, CONTRACTS.len(), ADD_COLUMNS).hash(&mut hasher);
-    let name = format!("countersign_template_{:x}", hasher.finish());
-
-    let mut session = server().connect().await.expect("the server answers");
-    // Ends with the session.
-    execute(&mut session, "SELECT pg_advisory_lock(7254)".to_owned()).await;
-    let there = sqlx::query("SELECT FROM pg_database WHERE datname = $1").bind(&name);
-    if there
-        .fetch_optional(&mut session)
-        .await
-        .expect("an answer")
-        .is_none()
-    {
-        let draft = format!("{name}_draft");
-        execute(
-            &mut session,
-            format!("DROP DATABASE IF EXISTS {draft} WITH (FORCE)"),
-        )
-        .await;
-        execute(&mut session, format!("CREATE DATABASE {draft}")).await;
-        fill(&PostgresStore::new(server().database(&draft), 1)).await;
-        let later = server().database(&draft).connect().await;
-        let mut later = later.expect("a session");
-        later.execute(ADD_COLUMNS).await.expect("columns");
-        later.close().await.expect("closed");
-        for (_, role) in Login::UNPRIVILEGED {
-            let create = format!(
-                "CREATE ROLE countersign_test_{role} LOGIN PASSWORD 'test' IN ROLE countersign_{role}"
-            );
-            let there = format!("SELECT FROM pg_roles WHERE rolname = 'countersign_test_{role}'");
-            if session
-                .fetch_optional(AssertSqlSafe(there))
-                .await
-                .expect("an answer")
-                .is_none()
-            {
-                execute(&mut session, create).await;
-            }
-        }
-        execute(
-            &mut session,
-            format!("ALTER DATABASE {draft} RENAME TO {name}"),
-        )
-        .await;
-    }
-    session.close().await.expect("closed");
-    name
 }
 
 /// The fixture's destinations, for events with or without tenants.

@@ -18,15 +18,5 @@ mod scene;
 mod security;
 mod trouble;
 
-#[path = "../../../../../adapters/outbound/messaging-kafka/tests/it/authority.rs"]
-mod authority;
-#[expect(dead_code, reason = "the producer's tests use more of it")]
-#[path = "../../../../../adapters/outbound/messaging-kafka/tests/it/brokers.rs"]
-mod brokers;
-#[path = "../../../../../adapters/outbound/messaging-kafka/tests/it/kafka_process.rs"]
-mod kafka_process;
-#[expect(dead_code, reason = "the producer's tests use more of it")]
-#[path = "../../../../../adapters/outbound/messaging-kafka/tests/it/log.rs"]
-mod log;
-#[path = "../../../../../adapters/outbound/messaging-kafka/tests/it/severing.rs"]
-mod severing;
+use testkit::kafka::{brokers, kafka_process};
+use testkit::log;

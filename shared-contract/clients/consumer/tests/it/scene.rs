@@ -1,5 +1,8 @@
 //! A database with an outbox and a table of effects, a topic, and consumers that come and go.
 
+pub(crate) use testkit::environment;
+pub(crate) use testkit::wait::{LIMIT, eventually};
+
 use application_core::ports::{
     ActionContext, ActionOutcome, Hold, OperatorAction, OperatorStore as _, OperatorView as _,
     Refusal, ResumeRequest,
@@ -21,16 +24,13 @@ use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use rdkafka::types::RDKafkaErrorCode;
 use serde::{Deserialize, Serialize};
 use sqlx::postgres::{PgConnectOptions, PgPool};
-use sqlx::{AssertSqlSafe, ConnectOptions as _, Executor as _};
+use sqlx::{ConnectOptions as _, Executor as _};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-/// Long enough for a machine that does other things too.
-pub(crate) const LIMIT: Duration = Duration::from_secs(90);
 pub(crate) const PARTITIONS: i32 = 4;
 
 #[derive(Debug, Serialize, Deserialize, Event)]
@@ -48,11 +48,6 @@ pub(crate) struct Scene {
     producer: BaseProducer,
 }
 
-pub(crate) fn environment(name: &str) -> String {
-    std::env::var(name)
-        .unwrap_or_else(|_| panic!("{name} is not set; `cargo xtask test` starts what is needed"))
-}
-
 impl Scene {
     pub(crate) async fn new() -> Self {
         Self::at(environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")).await
@@ -60,19 +55,14 @@ impl Scene {
 
     /// The same with brokers of the test's own.
     pub(crate) async fn at(brokers: String) -> Self {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("consumer_{}_{number}", std::process::id());
+        let name = testkit::unique_name("consumer");
+        testkit::postgres::create_migrated(&name).await;
         let server: PgConnectOptions = environment("COUNTERSIGN_TEST_POSTGRES_URL")
             .parse()
             .unwrap();
         let server = server.disable_statement_logging();
-        let mut session = server.connect().await.unwrap();
-        let create = AssertSqlSafe(format!("CREATE DATABASE {name}"));
-        session.execute(create).await.unwrap();
         let options = server.database(&name);
         let store = PostgresStore::new(options.clone(), 4);
-        store.migrate().await.unwrap();
         let pool = PgPool::connect_lazy_with(options);
         let tables = "CREATE TABLE effect (number bigint GENERATED ALWAYS AS IDENTITY, event_id text UNIQUE, aggregate text, sequence bigint);
                       CREATE TABLE bad (event_id text PRIMARY KEY)";
@@ -369,17 +359,5 @@ impl Running {
             reasons.into_iter().find(|reason| reason.contains(words))
         };
         eventually(words, said).await
-    }
-}
-
-/// Looks again and again until there is something.
-pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let until = Instant::now() + LIMIT;
-    loop {
-        if let Some(found) = look().await {
-            return found;
-        }
-        assert!(Instant::now() < until, "never: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

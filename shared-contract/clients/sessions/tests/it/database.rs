@@ -26,10 +26,9 @@ pub(crate) struct Database {
 impl Database {
     pub(crate) async fn create() -> Self {
         let name = format!("sessions_{}", uuid::Uuid::new_v4().simple());
-        administer(format!("CREATE DATABASE {name}")).await;
+        testkit::postgres::create_migrated(&name).await;
         let owner = pool(server().database(&name));
         let database = Self { name, owner };
-        database.migrate().await;
         database.execute(BUSINESS).await;
         let user = "LOGIN PASSWORD 'test' IN ROLE countersign_session, countersign_business";
         administer(format!("CREATE ROLE {} {user}", database.name)).await;

@@ -84,7 +84,7 @@ async fn follows_a_promotion_and_skips_the_demoted_primary() {
     assert!(error.contains("is a standby"), "{error}");
 
     wait_for_replay(&a).await;
-    a.stop();
+    a.stop().await;
     let error = message(
         &clients
             .worker
@@ -108,12 +108,12 @@ async fn follows_a_promotion_and_skips_the_demoted_primary() {
 
     // Switch back while the clients are idle: their selected host accepts connections, but as a standby.
     b.add_standby(&a.folder);
-    a.restart().await;
+    a.start_again().await;
     wait_for_replay(&b).await;
-    b.stop();
+    b.stop().await;
     promote(&a).await;
     a.add_standby(&b.folder);
-    b.restart().await;
+    b.start_again().await;
     clients.assert_use(&a, "switched-back").await;
 }
 

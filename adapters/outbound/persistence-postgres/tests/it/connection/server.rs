@@ -4,18 +4,14 @@ use super::succeed;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Executor as _};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
-
-/// The first start may download it.
-const START: Duration = Duration::from_secs(300);
 
 /// A server that ends with this value, or with the test's process.
 pub(crate) struct Server {
     pub(crate) folder: PathBuf,
     pub(crate) port: u16,
-    process: Child,
+    process: testkit::server::Server,
 }
 
 impl Server {
@@ -25,14 +21,14 @@ impl Server {
 
     /// Starts a streaming standby from a copy of this server, which is restarted for that.
     pub(crate) async fn standby(&mut self, name: &str) -> Self {
-        self.stop();
+        self.stop().await;
         let standby = Self::start_in(name, |folder| {
             let files = ["data", "password"].map(|file| self.folder.join(file));
             succeed(Command::new("cp").arg("-a").args(files).arg(folder));
             self.add_standby(folder);
         })
         .await;
-        self.restart().await;
+        self.start_again().await;
         standby
     }
 
@@ -47,16 +43,17 @@ impl Server {
     }
 
     /// Shuts down cleanly.
-    pub(crate) fn stop(&mut self) {
-        drop(self.process.stdin.take());
-        self.process.wait().expect("stopped");
+    pub(crate) async fn stop(&mut self) {
+        self.process.stop().await;
+    }
+
+    pub(crate) async fn start_again(&mut self) {
+        self.process.start_again().await;
     }
 
     pub(crate) async fn restart(&mut self) {
-        self.stop();
-        std::fs::remove_file(self.folder.join("url")).expect("the old address");
-        self.process = Self::spawn(&self.folder, self.port);
-        self.wait().await;
+        self.stop().await;
+        self.start_again().await;
     }
 
     pub(crate) fn address(&self) -> String {
@@ -80,78 +77,29 @@ impl Server {
     }
 
     async fn start_in(name: &str, prepare: impl FnOnce(&Path)) -> Self {
-        // PostgreSQL runs as another user, who must be able to get there.
-        let folder = PathBuf::from(format!(
-            "/var/tmp/countersign-{}-{name}",
-            std::process::id()
-        ));
+        let folder = testkit::server::new_folder(name);
         std::fs::create_dir(&folder).expect("a folder");
         prepare(&folder);
-        let port =
-            std::net::TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
-        let port = port.expect("a free port").port();
-        let process = Self::spawn(&folder, port);
-        let mut server = Self {
+        let sockets = format!("unix_socket_directories={}", folder.display());
+        let settings = ["-c", "max_prepared_transactions=4", "-c", &sockets];
+        let mut process = testkit::server::Server::start_on(folder.clone(), "postgres", &settings);
+        process.url().await;
+        Self {
             folder,
-            port,
+            port: process.address().port(),
             process,
-        };
-        server.wait().await;
-        server
-    }
-
-    fn spawn(folder: &Path, port: u16) -> Child {
-        let program = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../../../xtask/services/postgres.sh"
-        );
-        let mut command = Command::new(program);
-        command
-            .arg(folder)
-            .arg(port.to_string())
-            .args(["-c", "max_prepared_transactions=4", "-c"])
-            .arg(format!("unix_socket_directories={}", folder.display()));
-        let log = std::fs::File::create(folder.join("log")).expect("a log");
-        command
-            .stdin(Stdio::piped())
-            .stdout(log.try_clone().expect("a log"))
-            .stderr(log);
-        command.spawn().expect("a server")
-    }
-
-    async fn wait(&mut self) {
-        let until = Instant::now() + START;
-        while !self.folder.join("url").exists() {
-            let log = || std::fs::read_to_string(self.folder.join("log")).unwrap_or_default();
-            // What the killed one left may take a moment to go.
-            if self.process.try_wait().expect("a process").is_some() {
-                assert!(Instant::now() < until, "it does not start: {}", log());
-                self.process = Self::spawn(&self.folder, self.port);
-            }
-            assert!(Instant::now() < until, "it does not answer: {}", log());
-            let mut pause = tokio::time::interval(Duration::from_millis(100));
-            pause.tick().await;
-            pause.tick().await;
         }
     }
 
     /// Kills it as a lost machine would, and starts it again on what is on its disk.
     pub(crate) async fn crash(&mut self) {
-        self.process.kill().expect("killed");
-        self.restart().await;
+        self.process.kill().await;
+        self.start_again().await;
     }
 
     pub(crate) fn options(&self) -> PgConnectOptions {
         let url = std::fs::read_to_string(self.folder.join("url")).expect("an address");
         url.trim().parse().expect("a URL")
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        drop(self.process.stdin.take());
-        drop(self.process.wait());
-        drop(std::fs::remove_dir_all(&self.folder));
     }
 }
 

@@ -5,15 +5,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-pub(crate) struct Line {
-    pub(crate) address: SocketAddr,
+pub struct Line {
+    pub address: SocketAddr,
     server: SocketAddr,
     task: JoinHandle<()>,
     silent: watch::Sender<bool>,
 }
 
 impl Line {
-    pub(crate) async fn to(server: SocketAddr) -> Self {
+    pub async fn to(server: SocketAddr) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
         let silent = watch::Sender::new(false);
@@ -27,22 +27,22 @@ impl Line {
 
     /// Nothing passes any more and nobody is told, as behind a firewall that forgot. Connections that are there stay
     /// silent for good.
-    pub(crate) fn silence(&self, silent: bool) {
+    pub fn silence(&self, silent: bool) {
         self.silent.send_replace(silent);
     }
 
     /// Nobody listens any more, and every connection ends.
-    pub(crate) async fn cut(&mut self) {
+    pub async fn cut(&mut self) {
         self.task.abort();
         let _ = (&mut self.task).await;
     }
 
-    pub(crate) async fn mend(&mut self) {
+    pub async fn mend(&mut self) {
         self.lead_to(self.server).await;
     }
 
     /// Mends it so that it ends at another server.
-    pub(crate) async fn lead_to(&mut self, server: SocketAddr) {
+    pub async fn lead_to(&mut self, server: SocketAddr) {
         let listener = TcpListener::bind(self.address).await.unwrap();
         self.server = server;
         self.task = tokio::spawn(carry(listener, server, self.silent.subscribe()));

@@ -1,8 +1,8 @@
 //! An outbox that is ready for cutovers, writers that keep appending, and the check of what reached the topic.
 
-use crate::cdc_fixture::configure;
-use crate::connect::{CONNECT_LIMIT, Connect, read};
-use crate::scene::{Scene, Serving, eventually, within};
+use super::cdc_fixture::configure;
+use super::connect::{CONNECT_LIMIT, Connect, read};
+use crate::service::scene::{Scene, Serving, eventually, within};
 use application_core::ports::topic_reader::{ReadFrom, TopicRecord};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, PgConnection};
@@ -17,22 +17,22 @@ use tokio::task::{JoinHandle, block_in_place};
 const AGGREGATES_PER_WRITER: u64 = 5;
 
 /// Fields are dropped in order, so the relay stops before its connectors and slots are removed.
-pub(crate) struct Outbox {
-    pub(crate) relay: Serving,
-    pub(crate) connect: Connect,
-    pub(crate) scene: Scene,
+pub struct Outbox {
+    pub relay: Serving,
+    pub connect: Connect,
+    pub scene: Scene,
 }
 
 impl Outbox {
-    pub(crate) async fn new() -> Self {
-        let scene = Scene::new().await;
+    pub async fn new() -> Self {
+        let scene = Scene::migrated().await;
         let connect = Connect::new(&scene).await;
         Self::set_up(&scene, &connect).await;
         Self::start(scene, connect).await
     }
 
     /// Writes the profile and creates its topics.
-    pub(crate) async fn set_up(scene: &Scene, connect: &Connect) {
+    pub async fn set_up(scene: &Scene, connect: &Connect) {
         let topic = sentinel_topic(scene);
         scene.create_topic(&topic, 1).await;
         scene.edit(
@@ -42,7 +42,7 @@ impl Outbox {
         configure(scene, connect, "ordered-contracts = 'allow'").await;
     }
 
-    pub(crate) async fn start(scene: Scene, connect: Connect) -> Self {
+    pub async fn start(scene: Scene, connect: Connect) -> Self {
         scene.prepare();
         let relay = scene.serve();
         let outbox = Self {
@@ -57,14 +57,14 @@ impl Outbox {
     }
 
     /// A command with the audit flags.
-    pub(crate) fn command(&self, line: &str) -> Command {
+    pub fn command(&self, line: &str) -> Command {
         let line = format!("{line} --reference CHG-1 --reason test");
         self.scene.command(&line.split(' ').collect::<Vec<_>>())
     }
 
     /// Runs a command that must exit with `code`, and returns all its output.
     #[track_caller]
-    pub(crate) fn expect(&self, code: i32, line: &str) -> String {
+    pub fn expect(&self, code: i32, line: &str) -> String {
         let output = block_in_place(|| self.command(line).output().unwrap());
         assert_eq!(
             output.status.code(),
@@ -77,7 +77,7 @@ impl Outbox {
 
     /// Runs a command until the process kills itself at `point`.
     #[track_caller]
-    pub(crate) fn kill_after(&self, point: &str, line: &str) {
+    pub fn kill_after(&self, point: &str, line: &str) {
         let mut command = self.command(line);
         command.env("COUNTERSIGN_TEST_KILL_AFTER", point);
         let output = block_in_place(|| command.output().unwrap());
@@ -91,7 +91,7 @@ impl Outbox {
 
     /// Plans and approves a cutover, and returns the names of its steps.
     #[track_caller]
-    pub(crate) fn approved(&self, flags: &str) -> Vec<String> {
+    pub fn approved(&self, flags: &str) -> Vec<String> {
         // A loaded machine must not reach the limit.
         let limit = if flags.contains("--freeze-limit") {
             ""
@@ -112,19 +112,19 @@ impl Outbox {
 
     /// Plans, approves and runs a cutover, and returns its final status.
     #[track_caller]
-    pub(crate) fn cut_over(&self, flags: &str) -> Value {
+    pub fn cut_over(&self, flags: &str) -> Value {
         self.approved(flags);
         self.expect(0, "cutover run");
         self.status()
     }
 
-    pub(crate) fn status(&self) -> Value {
+    pub fn status(&self) -> Value {
         let output = block_in_place(|| self.scene.output(&["cutover", "status", "--json"]));
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
     /// The value of an SQL expression as text.
-    pub(crate) async fn value(&self, expression: &str) -> String {
+    pub async fn value(&self, expression: &str) -> String {
         let query = AssertSqlSafe(format!("SELECT coalesce(({expression})::text, '')"));
         let mut connection = self.scene.connect().await;
         sqlx::query_scalar(query)
@@ -133,7 +133,7 @@ impl Outbox {
             .unwrap()
     }
 
-    pub(crate) async fn until(&self, condition: &str) {
+    pub async fn until(&self, condition: &str) {
         within(CONNECT_LIMIT, condition, async || {
             (self.value(condition).await == "true").then_some(())
         })
@@ -141,7 +141,7 @@ impl Outbox {
     }
 
     /// The authority, the epoch and the admission, such as `CDC 2 OPEN`.
-    pub(crate) async fn gate(&self) -> String {
+    pub async fn gate(&self) -> String {
         self.value(
             "SELECT concat_ws(' ', authority, epoch, admission) FROM countersign.outbox_gate",
         )
@@ -149,7 +149,7 @@ impl Outbox {
     }
 
     /// The names of the database's slots and publications.
-    pub(crate) async fn replication_objects(&self) -> String {
+    pub async fn replication_objects(&self) -> String {
         self.value(
             "SELECT string_agg(name, ' ') FROM (SELECT slot_name FROM pg_replication_slots \
              WHERE database = current_database() UNION SELECT pubname FROM pg_publication) AS found (name)",
@@ -157,13 +157,13 @@ impl Outbox {
         .await
     }
 
-    pub(crate) async fn records(&self) -> Vec<TopicRecord> {
+    pub async fn records(&self) -> Vec<TopicRecord> {
         read(&self.scene, &self.scene.topic, ReadFrom::Beginning).await
     }
 
     /// Waits until the topic has every event of the writers. Asserts that it has nothing else, that each event came from one
     /// publisher only, and that each aggregate's events first appear in order. Returns the records.
-    pub(crate) async fn assert_delivered(&self, appended: &Appended) -> Vec<TopicRecord> {
+    pub async fn assert_delivered(&self, appended: &Appended) -> Vec<TopicRecord> {
         let records = within(CONNECT_LIMIT, "every event is in the topic", async || {
             let records = self.records().await;
             let found: BTreeSet<_> = records.iter().map(id).collect();
@@ -195,26 +195,26 @@ impl Outbox {
     }
 }
 
-pub(crate) fn sentinel_topic(scene: &Scene) -> String {
+pub fn sentinel_topic(scene: &Scene) -> String {
     format!("{}.cutover", scene.topic)
 }
 
-pub(crate) fn id(record: &TopicRecord) -> &str {
+pub fn id(record: &TopicRecord) -> &str {
     record.header("id").unwrap()
 }
 
 /// For an event without a trace, Debezium sends a null `traceparent` header and the relay sends none.
-pub(crate) fn is_from_connector(record: &TopicRecord) -> bool {
+pub fn is_from_connector(record: &TopicRecord) -> bool {
     let mut names = record.headers.iter().map(|(name, _)| name);
     names.any(|name| name == "traceparent")
 }
 
-pub(crate) fn text(output: &Output) -> String {
+pub fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stderr[..], &output.stdout].concat()).into_owned()
 }
 
 /// Appends a prevalidated event, as the client libraries do.
-pub(crate) async fn append(connection: &mut PgConnection, aggregate: &str) -> sqlx::Result<String> {
+pub async fn append(connection: &mut PgConnection, aggregate: &str) -> sqlx::Result<String> {
     let append = "SELECT countersign.append(contract_id, $1, '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}', \
                                             schema_sha256 => schema_sha256) \
                     FROM countersign.outbox_contract WHERE contract_id = 'shop.order.placed'";
@@ -224,21 +224,21 @@ pub(crate) async fn append(connection: &mut PgConnection, aggregate: &str) -> sq
         .await
 }
 
-pub(crate) fn sqlstate(error: &sqlx::Error) -> String {
+pub fn sqlstate(error: &sqlx::Error) -> String {
     let code = error.as_database_error().and_then(|error| error.code());
     code.unwrap_or_else(|| panic!("{error}")).into_owned()
 }
 
 /// What the writers committed.
 #[derive(Default)]
-pub(crate) struct Appended {
-    pub(crate) ids: BTreeSet<String>,
+pub struct Appended {
+    pub ids: BTreeSet<String>,
     /// The longest time from a writer's first attempt to the commit of an event.
-    pub(crate) longest_wait: Duration,
+    pub longest_wait: Duration,
 }
 
 /// Writers that each append to their own aggregates, and retry while appends are frozen.
-pub(crate) struct Load {
+pub struct Load {
     stop: Arc<AtomicBool>,
     committed: Arc<AtomicU64>,
     writers: Vec<JoinHandle<Appended>>,
@@ -246,7 +246,7 @@ pub(crate) struct Load {
 
 impl Load {
     /// Starts writers that pause between events, and waits until they have committed some.
-    pub(crate) async fn start(scene: &Scene, writers: u32, pause: Duration) -> Self {
+    pub async fn start(scene: &Scene, writers: u32, pause: Duration) -> Self {
         let mut load = Self {
             stop: Arc::default(),
             committed: Arc::default(),
@@ -269,7 +269,7 @@ impl Load {
                         }
                         Err(error) => assert_eq!(sqlstate(&error), "CS002"),
                     }
-                    crate::pass(pause).await;
+                    crate::wait::pass(pause).await;
                 }
                 appended
             }));
@@ -279,7 +279,7 @@ impl Load {
     }
 
     /// Waits until the writers have committed further events.
-    pub(crate) async fn advance(&self) {
+    pub async fn advance(&self) {
         let committed = || self.committed.load(Ordering::Relaxed);
         let goal = committed() + 10;
         eventually("the writers commit", async || {
@@ -289,7 +289,7 @@ impl Load {
     }
 
     /// Stops the writers after some more events.
-    pub(crate) async fn finish(self) -> Appended {
+    pub async fn finish(self) -> Appended {
         self.advance().await;
         self.stop.store(true, Ordering::Relaxed);
         let mut all = Appended::default();

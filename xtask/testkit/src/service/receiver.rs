@@ -1,6 +1,6 @@
 //! A webhook receiver whose answers a test or benchmark scripts.
 
-use crate::scene::{Scene, within};
+use crate::service::scene::{Scene, within};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, Executor as _};
 use std::collections::BTreeMap;
@@ -11,28 +11,28 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
 
-pub(crate) struct Request {
-    pub(crate) head: String,
-    pub(crate) aggregate: String,
-    pub(crate) sequence: u64,
-    pub(crate) at: Instant,
-    pub(crate) accepted: bool,
+pub struct Request {
+    pub head: String,
+    pub aggregate: String,
+    pub sequence: u64,
+    pub at: Instant,
+    pub accepted: bool,
 }
 
 /// Returns the status line, and any headers, for an aggregate and the number of earlier requests.
 type Script = Box<dyn Fn(&str, usize) -> &'static str + Send>;
 
-pub(crate) struct Receiver {
-    pub(crate) address: SocketAddr,
+pub struct Receiver {
+    pub address: SocketAddr,
     /// Responses are withheld while this is true.
-    pub(crate) stalled: watch::Sender<bool>,
+    pub stalled: watch::Sender<bool>,
     latency: Duration,
     script: Mutex<Script>,
     requests: Mutex<Vec<Request>>,
 }
 
 impl Receiver {
-    pub(crate) fn start(latency: Duration) -> Arc<Self> {
+    pub fn start(latency: Duration) -> Arc<Self> {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let listener = socket.listen(1_024).unwrap();
@@ -53,7 +53,7 @@ impl Receiver {
     }
 
     /// Adds a subscription to the scene's profile.
-    pub(crate) fn subscribe(&self, scene: &Scene, name: &str, settings: &str) {
+    pub fn subscribe(&self, scene: &Scene, name: &str, settings: &str) {
         let table = format!(
             "[subscriptions.{name}]\ndestination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]\n\
              url = \"http://{}/events\"\nsecret = \"MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw\"\n{settings}\n[kafka]",
@@ -62,16 +62,16 @@ impl Receiver {
         scene.edit("[kafka]", &table);
     }
 
-    pub(crate) fn answer(&self, script: impl Fn(&str, usize) -> &'static str + Send + 'static) {
+    pub fn answer(&self, script: impl Fn(&str, usize) -> &'static str + Send + 'static) {
         *self.script.lock().unwrap() = Box::new(script);
     }
 
-    pub(crate) fn requests(&self) -> MutexGuard<'_, Vec<Request>> {
+    pub fn requests(&self) -> MutexGuard<'_, Vec<Request>> {
         self.requests.lock().unwrap()
     }
 
     /// Waits until this many requests were, or are about to be, accepted.
-    pub(crate) async fn accepts(&self, count: usize) {
+    pub async fn accepts(&self, count: usize) {
         let accepted = || {
             self.requests()
                 .iter()
@@ -86,7 +86,7 @@ impl Receiver {
         .await;
     }
 
-    pub(crate) fn assert_each_once_in_order(&self) {
+    pub fn assert_each_once_in_order(&self) {
         let mut last = BTreeMap::new();
         for request in self.requests().iter().filter(|request| request.accepted) {
             let previous = last.insert(request.aggregate.clone(), request.sequence);
@@ -140,7 +140,7 @@ impl Receiver {
 }
 
 /// Appends events that cycle through the aggregates `PREFIX-0`, `PREFIX-1` and so on.
-pub(crate) async fn append(scene: &Scene, prefix: &str, events: usize, aggregates: usize) {
+pub async fn append(scene: &Scene, prefix: &str, events: usize, aggregates: usize) {
     let append = format!(
         r#"SELECT count(countersign.append('shop.order.placed', '{prefix}-' || n % {aggregates},
                   '{{"customer": "Ada", "total": "1", "lines": []}}')) FROM generate_series(1, {events}) AS n"#

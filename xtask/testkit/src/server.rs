@@ -3,21 +3,19 @@
 //! Invariant: it ends with its value, or with the test's process; every signal is followed by the kernel's word
 //! that it took effect.
 
-use crate::scene::{signal, within};
+use crate::wait::{pass, within};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use std::fs::File;
-use std::hash::BuildHasher as _;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 /// The first start may download it; any start may have to recover.
 const START: Duration = Duration::from_mins(10);
 
-pub(crate) struct Server {
+pub struct Server {
     name: &'static str,
     arguments: Vec<String>,
     folder: PathBuf,
@@ -27,15 +25,27 @@ pub(crate) struct Server {
 
 impl Server {
     /// Runs `xtask/services/NAME.sh`; returns before it answers. `NAME@VERSION` selects a version.
-    pub(crate) fn start(name: &'static str, arguments: &[&str]) -> Self {
+    pub fn start(name: &'static str, arguments: &[&str]) -> Self {
         let folder = new_folder(name);
         std::fs::create_dir(&folder).unwrap();
         Self::start_on(folder, name, arguments)
     }
 
     /// Runs it on what is on a disk already.
-    pub(crate) fn start_on(folder: PathBuf, name: &'static str, arguments: &[&str]) -> Self {
-        let port = free_ports();
+    pub fn start_on(folder: PathBuf, name: &'static str, arguments: &[&str]) -> Self {
+        let [port, _] = crate::ports::reserve();
+        Self::start_at(folder, port, name, arguments)
+    }
+
+    /// Runs a Kafka broker with these settings, which include a listener on `port`.
+    pub fn kafka_with(port: u16, properties: &str) -> Self {
+        let folder = new_folder("kafka");
+        std::fs::create_dir(&folder).unwrap();
+        std::fs::write(folder.join("server.properties"), properties).unwrap();
+        Self::start_at(folder, port, "kafka", &[])
+    }
+
+    fn start_at(folder: PathBuf, port: u16, name: &'static str, arguments: &[&str]) -> Self {
         let arguments: Vec<_> = arguments.iter().map(ToString::to_string).collect();
         Self {
             child: spawn(name, &folder, port, &arguments),
@@ -47,7 +57,7 @@ impl Server {
     }
 
     /// Stops it, copies its disk, and starts it again.
-    pub(crate) async fn copy(&mut self) -> PathBuf {
+    pub async fn copy(&mut self) -> PathBuf {
         self.stop().await;
         let copy = new_folder(self.name);
         let copied = Command::new("cp")
@@ -59,21 +69,21 @@ impl Server {
         copy
     }
 
-    pub(crate) fn id(&self) -> u32 {
+    pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    pub(crate) fn folder(&self) -> &Path {
+    pub fn folder(&self) -> &Path {
         &self.folder
     }
 
     /// Where it listens, or will once it answers.
-    pub(crate) fn address(&self) -> SocketAddr {
+    pub fn address(&self) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.port).into()
     }
 
     /// Waits until it answers, and tells where.
-    pub(crate) async fn url(&mut self) -> String {
+    pub async fn url(&mut self) -> String {
         let what = format!("{} answers", self.name);
         let file = self.folder.join("url");
         let url = within(START, &what, async || {
@@ -87,32 +97,34 @@ impl Server {
     }
 
     /// Ends it as a lost machine would.
-    pub(crate) async fn kill(&mut self) {
+    pub async fn kill(&mut self) {
         signal(self.child.id(), "-KILL");
         let ended = self.end().await;
         assert_eq!(ended.signal(), Some(9), "{} ended by itself", self.name);
     }
 
     /// Ends it in an orderly way.
-    pub(crate) async fn stop(&mut self) {
+    pub async fn stop(&mut self) {
         assert!(
             self.child.try_wait().unwrap().is_none(),
             "{} ended by itself",
             self.name
         );
-        drop(self.child.stdin.take());
+        // SIGINT is PostgreSQL's fast shutdown.
+        let is_postgres = self.name.starts_with("postgres");
+        signal(self.id(), if is_postgres { "-INT" } else { "-TERM" });
         self.end().await;
     }
 
     /// Lets none of its files grow beyond so many bytes, until it is started again.
-    pub(crate) fn limit_files(&self, bytes: u64) {
+    pub fn limit_files(&self, bytes: u64) {
         let (current, maximum) = (Some(bytes), Some(bytes));
         let pid = Some(Pid::from_child(&self.child));
         prlimit(pid, Resource::Fsize, Rlimit { current, maximum }).unwrap();
     }
 
     /// Waits until it has ended.
-    pub(crate) async fn end(&mut self) -> ExitStatus {
+    pub async fn end(&mut self) -> ExitStatus {
         let what = format!("{} ends", self.name);
         let ended = within(START, &what, async || self.child.try_wait().unwrap()).await;
         std::fs::remove_file(self.folder.join("url")).unwrap();
@@ -120,15 +132,15 @@ impl Server {
     }
 
     /// Starts an ended one on what is on its disk, and waits until it answers.
-    pub(crate) async fn start_again(&mut self) {
+    pub async fn start_again(&mut self) {
         self.child = spawn(self.name, &self.folder, self.port, &self.arguments);
         self.url().await;
     }
 
     /// Stops it in its tracks for a time; its connections stay open, as at a machine that hangs.
-    pub(crate) async fn hang(&self, time: Duration) {
+    pub async fn hang(&self, time: Duration) {
         stop(self.child.id()).await;
-        crate::pass(time).await;
+        pass(time).await;
         go_on(self.child.id());
     }
 }
@@ -152,14 +164,17 @@ impl Drop for Server {
 }
 
 /// A folder that is not there yet. PostgreSQL runs as another user, who must be able to get there.
-fn new_folder(name: &str) -> PathBuf {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-    format!("/var/tmp/countersign-{process}-faults-{name}-{number}").into()
+pub fn new_folder(name: &str) -> PathBuf {
+    let (process, name) = (std::process::id(), crate::unique_name(name));
+    format!("/var/tmp/countersign-{process}-{name}").into()
 }
 
-fn spawn(name: &str, folder: &PathBuf, port: u16, arguments: &[String]) -> Child {
-    let programs = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/services");
+/// The command for `xtask/services/NAME.sh`.
+pub(crate) fn script(name: &str) -> Command {
+    Command::new(crate::root().join(format!("xtask/services/{name}.sh")))
+}
+
+fn spawn(name: &str, folder: &Path, port: u16, arguments: &[String]) -> Child {
     let log = File::options()
         .create(true)
         .append(true)
@@ -169,7 +184,7 @@ fn spawn(name: &str, folder: &PathBuf, port: u16, arguments: &[String]) -> Child
         .split_once('@')
         .map_or((name, None), |(name, version)| (name, Some(version)));
     let variable = format!("COUNTERSIGN_TEST_{}_VERSION", name.to_uppercase());
-    Command::new(format!("{programs}/{name}.sh"))
+    script(name)
         .envs(version.map(|version| (variable, version)))
         .arg(folder)
         .arg(port.to_string())
@@ -182,7 +197,7 @@ fn spawn(name: &str, folder: &PathBuf, port: u16, arguments: &[String]) -> Child
 }
 
 /// Stops a process in its tracks.
-pub(crate) async fn stop(pid: u32) {
+pub async fn stop(pid: u32) {
     signal(pid, "-STOP");
     within(START, "a process is stopped", async || {
         is_stopped(pid).then_some(())
@@ -191,29 +206,32 @@ pub(crate) async fn stop(pid: u32) {
 }
 
 /// Lets a process go on that was stopped until now.
-pub(crate) fn go_on(pid: u32) {
+pub fn go_on(pid: u32) {
     assert!(is_stopped(pid), "somebody let it go on");
     signal(pid, "-CONT");
 }
 
 /// Whether the kernel says that a process is stopped. It lets stopped ones go on, after a SIGHUP, when a shell loses
 /// the job that they belong to.
-pub(crate) fn is_stopped(pid: u32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    // The name before the state stands in parentheses and may hold anything.
-    let (_, rest) = stat.rsplit_once(") ").unwrap();
-    rest.starts_with('T')
+pub fn is_stopped(pid: u32) -> bool {
+    state(pid).unwrap() == 'T'
 }
 
-/// The first of two ports that nobody listens on, below those that the kernel gives to clients: nobody takes
-/// them while their server is away.
-fn free_ports() -> u16 {
-    loop {
-        let random = std::hash::RandomState::new().hash_one(()) % 12_000;
-        let first = 20_000 + u16::try_from(random).unwrap();
-        let free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-        if free(first) && free(first + 1) {
-            return first;
-        }
+/// The kernel's state letter for a process, if it exists.
+pub(crate) fn state(pid: u32) -> Option<char> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The name before the state stands in parentheses and may hold anything.
+    let (_, rest) = stat.rsplit_once(") ")?;
+    // The main thread of a killed process is a zombie while the other threads still hold its files and ports.
+    let threads = rest.split(' ').nth(17)?;
+    match rest.chars().next()? {
+        'Z' if threads != "1" => Some('R'),
+        state => Some(state),
     }
+}
+
+/// Signals a process that the test started.
+pub fn signal(pid: u32, name: &str) {
+    let sent = Command::new("kill").args([name, &pid.to_string()]).status();
+    assert!(sent.unwrap().success(), "kill {name} {pid}");
 }

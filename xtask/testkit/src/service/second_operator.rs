@@ -1,13 +1,13 @@
 //! An operator other than the local user, for actions that need two people.
 
-use crate::scene::Scene;
+use crate::service::scene::Scene;
 use application_core::operate::{Justification, Operators, Principal};
 use application_core::ports::erasure::ErasureStepCommand;
 use domain_core::erasure::ErasureStep;
 use outbound_persistence_postgres::PostgresStore;
 use std::sync::Arc;
 
-pub(crate) fn operators(scene: &Scene) -> Operators {
+pub fn operators(scene: &Scene) -> Operators {
     let store = Arc::new(PostgresStore::new(scene.url.parse().unwrap(), 1));
     Operators {
         store: store.clone(),
@@ -15,7 +15,7 @@ pub(crate) fn operators(scene: &Scene) -> Operators {
     }
 }
 
-pub(crate) fn why() -> Justification {
+pub fn why() -> Justification {
     Justification {
         reason_code: "TEST".parse().unwrap(),
         reason: "a test".parse().unwrap(),
@@ -24,7 +24,7 @@ pub(crate) fn why() -> Justification {
     }
 }
 
-pub(crate) async fn approve_erasure(scene: &Scene, id: &str) {
+pub async fn approve_erasure(scene: &Scene, id: &str) {
     let approve = ErasureStepCommand {
         erasure: id.parse().unwrap(),
         step: ErasureStep::Approve,

@@ -49,7 +49,7 @@ impl ::log::Log for Capture {
 }
 
 /// Takes every line from now on.
-pub(crate) fn capture() {
+pub fn capture() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         tracing_subscriber::fmt()
@@ -64,12 +64,12 @@ pub(crate) fn capture() {
 }
 
 /// Everything that was logged so far.
-pub(crate) fn said() -> String {
+pub fn said() -> String {
     let lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);
     String::from_utf8_lossy(&lines).into_owned()
 }
 
 /// How often a text was logged so far.
-pub(crate) fn count(text: &str) -> usize {
+pub fn count(text: &str) -> usize {
     said().matches(text).count()
 }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: every private key is made here and dies with the run.
 
+use crate::shared::Shared;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
@@ -9,10 +10,10 @@ use rcgen::{
 use time::{Duration, OffsetDateTime};
 
 /// An authority that signs brokers' certificates.
-pub(crate) struct Authority {
+pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     /// Its own certificate.
-    pub(crate) pem: String,
+    pub pem: String,
 }
 
 /// A certificate's time: a day behind, a month ahead.
@@ -23,31 +24,50 @@ fn period() -> (OffsetDateTime, OffsetDateTime) {
     (now - Duration::days(1), now + Duration::days(30))
 }
 
+fn parameters(name: &str) -> CertificateParams {
+    let mut parameters = CertificateParams::default();
+    parameters
+        .distinguished_name
+        .push(DnType::CommonName, name.to_owned());
+    parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    (parameters.not_before, parameters.not_after) = period();
+    parameters
+}
+
 impl Authority {
-    pub(crate) fn create(name: &str) -> Self {
-        let mut parameters = CertificateParams::default();
-        parameters
-            .distinguished_name
-            .push(DnType::CommonName, name.to_owned());
-        parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        (parameters.not_before, parameters.not_after) = period();
+    pub fn create(name: &str) -> Self {
         let key = KeyPair::generate().expect("key");
-        let pem = parameters.self_signed(&key).expect("certificate").pem();
+        let certificate = parameters(name).self_signed(&key).expect("certificate");
         Self {
-            issuer: Issuer::new(parameters, key),
-            pem,
+            issuer: Issuer::new(parameters(name), key),
+            pem: certificate.pem(),
+        }
+    }
+
+    /// The CA of a shared fixture, created on the first call. Its certificate is the fixture's file `ca.pem`.
+    pub fn shared(fixture: &Shared) -> Self {
+        const NAME: &str = "shared CA";
+        if !fixture.path("ca.pem").exists() {
+            let created = Self::create(NAME);
+            fixture.write("ca.key", &created.issuer.key().serialize_pem());
+            fixture.write("ca.pem", &created.pem);
+        }
+        let key = KeyPair::from_pem(&fixture.read("ca.key")).expect("key");
+        Self {
+            issuer: Issuer::new(parameters(NAME), key),
+            pem: fixture.read("ca.pem"),
         }
     }
 
     /// A broker's key and certificate in one file of PEM. It is for `localhost` and no address.
-    pub(crate) fn broker(&self) -> String {
+    pub fn broker(&self) -> String {
         let (certificate, key) = self.issue("broker", ExtendedKeyUsagePurpose::ServerAuth);
         format!("{key}{certificate}{}", self.pem)
     }
 
     /// Issues a PEM certificate and key for `localhost`.
-    pub(crate) fn issue(&self, name: &str, usage: ExtendedKeyUsagePurpose) -> (String, String) {
+    pub fn issue(&self, name: &str, usage: ExtendedKeyUsagePurpose) -> (String, String) {
         let mut parameters =
             CertificateParams::new(vec!["localhost".to_owned()]).expect("a host name");
         parameters
@@ -65,7 +85,7 @@ impl Authority {
 
 impl Authority {
     /// Like [`Self::broker`], with a certificate that expired an hour ago.
-    pub(crate) fn expired_broker(&self) -> String {
+    pub fn expired_broker(&self) -> String {
         let mut parameters =
             CertificateParams::new(vec!["localhost".to_owned()]).expect("a host name");
         parameters

@@ -28,31 +28,27 @@ const WORKFLOW: &str = "  workflows:
   pipelines:";
 
 /// A bundle in a folder of its own.
-pub(crate) struct Plant {
+pub struct Plant {
     _home: tempfile::TempDir,
     folder: PathBuf,
 }
 
 impl Plant {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         let home = tempfile::tempdir().unwrap();
         let plant = Self {
             folder: home.path().join("plant"),
             _home: home,
         };
-        // Tests of two crates use this file.
-        let above = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
-        let mut examples = above.map(|folder| folder.join("examples/plant"));
-        let from = examples.find(|folder| folder.is_dir()).unwrap();
-        copy(&from, plant.folder());
+        copy(&crate::root().join("examples/plant"), plant.folder());
         plant
     }
 
-    pub(crate) fn folder(&self) -> &Path {
+    pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.folder().join(match name {
             "P" => "planner/asyncapi/asyncapi.yaml",
             "W" => "worker/asyncapi/asyncapi.yaml",
@@ -62,7 +58,7 @@ impl Plant {
         })
     }
 
-    pub(crate) fn edit(&self, edit: &[&str]) {
+    pub fn edit(&self, edit: &[&str]) {
         let path = self.path(edit[0]);
         let word = |text: &str| match text {
             "WATCHER" => WATCHER.to_owned(),
@@ -85,7 +81,7 @@ impl Plant {
     }
 
     /// Writes the digests that documents have of each other, but leaves those that are all zeros.
-    pub(crate) fn sign(&self) {
+    pub fn sign(&self) {
         for name in ["W", "P", "watcher/asyncapi/asyncapi.yaml"] {
             let Ok(mut text) = std::fs::read_to_string(self.path(name)) else {
                 continue;
@@ -105,18 +101,18 @@ impl Plant {
         }
     }
 
-    pub(crate) fn lock(&self) -> Result<(), Vec<Finding>> {
+    pub fn lock(&self) -> Result<(), Vec<Finding>> {
         let locked = Bundle::read(self.folder()).and_then(|bundle| bundle.lock(None));
         locked.map(|_| ()).map_err(findings)
     }
 
-    pub(crate) fn check(&self, options: &Options<'_>) -> Result<Proof, Vec<Finding>> {
+    pub fn check(&self, options: &Options<'_>) -> Result<Proof, Vec<Finding>> {
         let bundle = Bundle::read(self.folder()).map_err(findings)?;
         bundle.check(options).map_err(findings)
     }
 
     /// Lists all files in the lock, whatever they are.
-    pub(crate) fn relock(&self) {
+    pub fn relock(&self) {
         let mut files = Vec::new();
         list(self.folder(), "", &mut files);
         files.retain(|path| path != "bundle.lock.json");
@@ -133,7 +129,7 @@ impl Plant {
     }
 }
 
-pub(crate) fn findings(refused: Refused) -> Vec<Finding> {
+pub fn findings(refused: Refused) -> Vec<Finding> {
     match refused {
         Refused::Findings(findings) => findings,
         Refused::Folder(path, error) => panic!("{}: {error}", path.display()),

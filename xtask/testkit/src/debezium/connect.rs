@@ -2,8 +2,9 @@
 //!
 //! Invariant: a test leaves no connector or replication slot behind, even when it fails.
 
-use crate::scene::{Scene, environment, within};
 use crate::server::Server;
+use crate::service::scene::{Scene, environment, within};
+use crate::shared::Shared;
 use application_core::ports::connect::{
     ConnectError, ConnectorAction, ConnectorConfig, KafkaConnect as _,
 };
@@ -11,48 +12,46 @@ use application_core::ports::topic_reader::{ReadFrom, TopicReader as _, TopicRec
 use outbound_kafka_connect::ConnectClient;
 use outbound_messaging_kafka::{Connection, KafkaTopicReader};
 use sqlx::{Connection as _, PgConnection};
+use std::sync::LazyLock;
 use std::time::Duration;
-use tokio::sync::OnceCell;
 
 /// The deadline for anything that involves a connector.
-pub(crate) const CONNECT_LIMIT: Duration = Duration::from_mins(3);
+pub const CONNECT_LIMIT: Duration = Duration::from_mins(3);
 
-/// The URL in `COUNTERSIGN_TEST_CONNECT_URL`, or that of a worker that ends with this process.
-pub(crate) async fn url() -> String {
-    static WORKER: OnceCell<(String, Server)> = OnceCell::const_new();
+/// The URL in `COUNTERSIGN_TEST_CONNECT_URL`, or that of the run's shared worker.
+pub async fn url() -> String {
+    static WORKER: LazyLock<Shared> = LazyLock::new(|| {
+        Shared::open("connect", |shared| {
+            let brokers = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
+            shared.spawn("worker", "connect", shared.ports::<1>()[0], &[&brokers]);
+        })
+    });
     if let Ok(url) = std::env::var("COUNTERSIGN_TEST_CONNECT_URL") {
         return url;
     }
-    let start = async || {
-        let brokers = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
-        let mut worker = start_worker(&brokers);
-        (format!("http://{}", worker.url().await), worker)
-    };
-    WORKER.get_or_init(start).await.0.clone()
+    let address = tokio::task::spawn_blocking(|| WORKER.url("worker"));
+    format!("http://{}", address.await.unwrap())
 }
 
-/// Starts a worker. In tests its JVM skips the optimizing compiler, which costs more than a short run gains from it.
-pub(crate) fn start_worker(brokers: &str) -> Server {
-    match cfg!(debug_assertions) {
-        true => Server::start("connect", &[brokers, "-XX:TieredStopAtLevel=1"]),
-        false => Server::start("connect", &[brokers]),
-    }
+/// Starts a worker of the test's own.
+pub fn start_worker(brokers: &str) -> Server {
+    Server::start("connect", &[brokers])
 }
 
 /// A scene's access to Kafka Connect. Dropping it deletes its connectors and the slots of the scene's database.
-pub(crate) struct Connect {
-    pub(crate) url: String,
-    pub(crate) client: ConnectClient,
+pub struct Connect {
+    pub url: String,
+    pub client: ConnectClient,
     database: String,
 }
 
 impl Connect {
-    pub(crate) async fn new(scene: &Scene) -> Self {
+    pub async fn new(scene: &Scene) -> Self {
         Self::at(scene, url().await)
     }
 
     /// The same on a worker that the test started.
-    pub(crate) fn at(scene: &Scene, url: String) -> Self {
+    pub fn at(scene: &Scene, url: String) -> Self {
         Self {
             client: ConnectClient::new(&url).unwrap(),
             database: scene.url.clone(),
@@ -62,7 +61,7 @@ impl Connect {
 
     /// Creates or updates a connector and waits until its task runs and its slot is in use. Name the connector like
     /// its slot, so that it is found and deleted afterwards.
-    pub(crate) async fn start(&self, name: &str, config: &ConnectorConfig) {
+    pub async fn start(&self, name: &str, config: &ConnectorConfig) {
         within(
             CONNECT_LIMIT,
             "Connect accepts the connector",
@@ -128,7 +127,7 @@ async fn clean_up(url: &str, database: &str) -> anyhow::Result<()> {
 }
 
 /// The properties with which Debezium streams a scene's database. `name` is the slot, publication and topic prefix.
-pub(crate) fn source_config(scene: &Scene, name: &str) -> ConnectorConfig {
+pub fn source_config(scene: &Scene, name: &str) -> ConnectorConfig {
     let url = url::Url::parse(&scene.url).unwrap();
     ConnectorConfig::from_iter([
         (
@@ -152,13 +151,13 @@ pub(crate) fn source_config(scene: &Scene, name: &str) -> ConnectorConfig {
     ])
 }
 
-pub(crate) fn reader(scene: &Scene) -> KafkaTopicReader {
+pub fn reader(scene: &Scene) -> KafkaTopicReader {
     let brokers: Vec<_> = scene.brokers.split(',').collect();
     KafkaTopicReader::new(Connection::plaintext(&brokers))
 }
 
 /// The records that a topic has now, ordered by partition and offset.
-pub(crate) async fn read(scene: &Scene, topic: &str, from: ReadFrom) -> Vec<TopicRecord> {
+pub async fn read(scene: &Scene, topic: &str, from: ReadFrom) -> Vec<TopicRecord> {
     let mut cursor = reader(scene).read(topic, from).await.unwrap();
     let mut records = Vec::new();
     while let Some(batch) = cursor.next_batch().await.unwrap() {
@@ -169,7 +168,7 @@ pub(crate) async fn read(scene: &Scene, topic: &str, from: ReadFrom) -> Vec<Topi
 }
 
 /// All records of a topic, once it exists and has at least `count`.
-pub(crate) async fn records(scene: &Scene, topic: &str, count: usize) -> Vec<TopicRecord> {
+pub async fn records(scene: &Scene, topic: &str, count: usize) -> Vec<TopicRecord> {
     let what = format!("{topic} has {count} records");
     within(CONNECT_LIMIT, &what, async || {
         let ends = reader(scene).end_offsets(topic).await.ok()?;

@@ -1,12 +1,15 @@
 //! Three brokers that can hang, die and come back, each with a plain listener, one whose connections are
 //! cut, and one with TLS, SCRAM users and access rules.
 //!
-//! Invariant: they end with the process, whose pipes their shells read. One case at a time has them, since
-//! most cases take something away.
+//! Invariant: one test at a time has the cluster, and gets it with every broker running and the original
+//! certificates and passwords.
 
+use super::kafka_process;
+use super::severing::{self, Shears};
 use crate::authority::Authority;
-use crate::kafka_process::{self, KafkaProcess};
-use crate::severing::{self, Shears};
+use crate::server::signal;
+use crate::shared::Shared;
+use crate::wait::within;
 use rdkafka::ClientConfig;
 use rdkafka::admin::{
     AdminClient, AdminOptions, AlterConfig, NewPartitions, NewTopic, ResourceSpecifier,
@@ -15,25 +18,23 @@ use rdkafka::admin::{
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::process::Command;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, LazyLock, OnceLock};
+use std::time::Duration;
 
 /// How long brokers may take to come, to go, and to follow each other again.
-pub(crate) const SOON: Duration = Duration::from_secs(120);
+pub const SOON: Duration = Duration::from_secs(120);
 
 /// Users of the safe listener; no other text of a run holds their passwords.
-pub(crate) const USERS: [(&str, &str); 2] = [
+pub const USERS: [(&str, &str); 2] = [
     ("relay-4af1", "pa55-of-the-relay-c0de"),
     ("stranger-4af1", "pa55-of-the-stranger-c0de"),
 ];
 
 /// The doors of a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Door {
+pub enum Door {
     Plain,
     /// Every connection is cut at some byte.
     Cut,
@@ -41,71 +42,114 @@ pub(crate) enum Door {
     Safe,
 }
 
-pub(crate) struct Brokers {
+pub struct Brokers {
     doors: BTreeMap<(Door, i32), SocketAddr>,
     shears: Arc<Shears>,
-    _proxies: tokio::runtime::Runtime,
-    folder: PathBuf,
+    /// Started when this process first has the cluster, because the brokers advertise fixed proxy ports.
+    proxies: OnceLock<tokio::runtime::Runtime>,
+    shared: Shared,
     /// Whom the safe listener's certificates come from.
-    pub(crate) authority: Authority,
-    running: Mutex<BTreeMap<i32, KafkaProcess>>,
-    turn: Arc<tokio::sync::Mutex<()>>,
+    pub authority: Authority,
 }
+
+/// A test's exclusive use of the cluster.
+pub type Turn = File;
+
+const IDS: [i32; 3] = [1, 2, 3];
+/// Marker files for changes that the next test must undo.
+const NEW_CERTIFICATES: &str = "new-certificates";
+const NEW_PASSWORD: &str = "new-password";
 
 static BROKERS: LazyLock<Brokers> = LazyLock::new(|| {
     crate::log::capture();
-    // A thread of its own, since the cases run inside a runtime already.
-    let starting = std::thread::spawn(Brokers::start);
-    starting.join().expect("the brokers start")
+    let shared = Shared::open("cluster", Brokers::start);
+    let mut doors = BTreeMap::new();
+    for id in IDS {
+        let [plain, _, safe, proxy] = ports(&shared, id);
+        for (door, port) in [(Door::Plain, plain), (Door::Cut, proxy), (Door::Safe, safe)] {
+            doors.insert((door, id), local(port));
+        }
+    }
+    Brokers {
+        doors,
+        shears: Shears::new(),
+        proxies: OnceLock::new(),
+        authority: Authority::shared(&shared),
+        shared,
+    }
 });
+
+/// A broker's plain, proxied and safe listeners, and its proxy. The fixture's first port is the controller's.
+fn ports(shared: &Shared, id: i32) -> [u16; 4] {
+    let [_, all @ ..] = shared.ports::<13>();
+    all.as_chunks().0[usize::try_from(id - 1).expect("a broker")]
+}
+
+fn local(port: u16) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], port))
+}
 
 impl Brokers {
     /// The brokers, all of them well, until the guard is dropped.
-    pub(crate) async fn exclusive() -> (&'static Self, tokio::sync::OwnedMutexGuard<()>) {
-        let brokers = tokio::task::spawn_blocking(|| &*BROKERS)
-            .await
-            .expect("brokers");
-        let turn = Arc::clone(&brokers.turn).lock_owned().await;
-        for broker in [1, 2, 3] {
+    pub async fn exclusive() -> (&'static Self, Turn) {
+        let take = || {
+            let brokers = &*BROKERS;
+            let turn = crate::lock(&brokers.shared.path("turn"));
+            brokers.proxies.get_or_init(|| brokers.start_proxies());
+            (brokers, turn)
+        };
+        let (brokers, turn) = tokio::task::spawn_blocking(take).await.expect("brokers");
+        for broker in IDS {
             brokers.resume(broker);
         }
+        tokio::task::block_in_place(|| IDS.map(|id| brokers.shared.url(&id.to_string())));
         brokers
             .wait("three brokers", |consumer| {
                 let metadata = consumer.fetch_metadata(None, Duration::from_secs(5)).ok()?;
                 (metadata.brokers().len() == 3).then_some(())
             })
             .await;
+        brokers.undo_changes().await;
         (brokers, turn)
     }
 
-    fn start() -> Self {
-        let folder = tempfile::tempdir().expect("folder").keep();
-        let [controller, ports @ ..] = kafka_process::free_ports::<10>();
+    async fn undo_changes(&self) {
+        if self.shared.path(NEW_CERTIFICATES).exists() {
+            self.reissue("keys.pem", &self.authority).await;
+            std::fs::remove_file(self.shared.path(NEW_CERTIFICATES)).expect("a marker");
+        }
+        for (user, password) in USERS {
+            let marker = self.shared.path(&format!("{NEW_PASSWORD}-{user}"));
+            if marker.exists() {
+                self.set_password(user, password).await;
+                std::fs::remove_file(marker).expect("a marker");
+            }
+        }
+    }
+
+    fn start_proxies(&self) -> tokio::runtime::Runtime {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()
             .expect("runtime");
-        let shears = Shears::new();
-        let authority = Authority::create("the authority");
-        let mut doors = BTreeMap::new();
-        let local = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        for id in IDS {
+            let [_, cut, _, proxy] = ports(&self.shared, id).map(local);
+            runtime.block_on(severing::start(Arc::clone(&self.shears), proxy, cut));
+        }
+        runtime
+    }
+
+    fn start(shared: &Shared) {
+        let [controller, ..] = shared.ports::<13>();
+        let authority = Authority::shared(shared);
         let users = USERS
             .map(|(name, password)| format!("SCRAM-SHA-512=[name={name},password={password}]"));
-        let users: Vec<&str> = users
-            .iter()
-            .flat_map(|user| ["--add-scram", user])
-            .collect();
-        for (id, ports) in (1..).zip(ports.chunks(3)) {
-            let [plain, cut, safe] = [ports[0], ports[1], ports[2]];
-            let proxy = runtime.block_on(severing::start(Arc::clone(&shears), local(cut)));
-            doors.insert((Door::Plain, id), local(plain));
-            doors.insert((Door::Cut, id), proxy);
-            doors.insert((Door::Safe, id), local(safe));
-            let folder = folder.join(id.to_string());
-            std::fs::create_dir(&folder).expect("folder");
+        for id in IDS {
+            let [plain, cut, safe, proxy] = ports(shared, id);
+            let (proxy, folder) = (local(proxy), shared.path(&id.to_string()));
             let keys = folder.join("keys.pem");
-            std::fs::write(&keys, authority.broker()).expect("keys");
+            shared.write(&format!("{id}/keys.pem"), &authority.broker());
             // The first is the controller too.
             let (roles, listener) = match id {
                 1 => (
@@ -129,7 +173,7 @@ impl Brokers {
                  org.apache.kafka.common.security.scram.ScramLoginModule required;\n\
                  authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
                  super.users=User:ANONYMOUS\nallow.everyone.if.no.acl.found=false\n\
-                 log.dirs={data}\nauto.create.topics.enable=false\n\
+                 log.cleaner.dedupe.buffer.size=2097152\nlog.dirs={data}\nauto.create.topics.enable=false\n\
                  default.replication.factor=3\nmin.insync.replicas=2\n\
                  unclean.leader.election.enable=false\nauto.leader.rebalance.enable=false\n\
                  broker.session.timeout.ms=6000\nbroker.heartbeat.interval.ms=500\n\
@@ -138,25 +182,12 @@ impl Brokers {
                 keys = keys.display(),
                 data = folder.join("data").display(),
             );
-            kafka_process::format(&folder, &properties, &users);
+            kafka_process::start(shared, &id.to_string(), plain, &properties, &users);
         }
-        let this = Self {
-            doors,
-            shears,
-            _proxies: runtime,
-            folder,
-            authority,
-            running: Mutex::default(),
-            turn: Arc::default(),
-        };
-        for id in [1, 2, 3] {
-            this.run(id);
-        }
-        this
     }
 
     /// First brokers to ask.
-    pub(crate) fn addresses(&self, door: Door) -> Vec<String> {
+    pub fn addresses(&self, door: Door) -> Vec<String> {
         let addresses = self.doors.iter().filter(|((one, _), _)| *one == door);
         addresses
             .map(|(_, address)| match door {
@@ -167,12 +198,12 @@ impl Brokers {
     }
 
     /// The controller's plain listener.
-    pub(crate) fn controller(&self) -> SocketAddr {
+    pub fn controller(&self) -> SocketAddr {
         self.doors[&(Door::Plain, 1)]
     }
 
     /// Waits until so many more connections were cut.
-    pub(crate) async fn cut_more(&self, connections: usize) {
+    pub async fn cut_more(&self, connections: usize) {
         let enough = self.shears.cuts() + connections;
         self.wait("connections are cut", |_| {
             (self.shears.cuts() >= enough).then_some(())
@@ -194,24 +225,14 @@ impl Brokers {
     }
 
     /// A new topic whose partition `n` has its replicas on `replicas(n)`, the first one leading.
-    pub(crate) async fn topic(
-        &self,
-        partitions: i32,
-        replicas: impl Fn(i32) -> Vec<i32>,
-    ) -> String {
-        static NEXT: AtomicU32 = AtomicU32::new(1);
-        let name = format!("test.{}.v1", NEXT.fetch_add(1, Ordering::Relaxed));
+    pub async fn topic(&self, partitions: i32, replicas: impl Fn(i32) -> Vec<i32>) -> String {
+        let name = crate::unique_name("test").replace('_', ".") + ".v1";
         self.create(&name, partitions, replicas).await;
         name
     }
 
     /// The same by name.
-    pub(crate) async fn create(
-        &self,
-        name: &str,
-        partitions: i32,
-        replicas: impl Fn(i32) -> Vec<i32>,
-    ) {
+    pub async fn create(&self, name: &str, partitions: i32, replicas: impl Fn(i32) -> Vec<i32>) {
         let replicas: Vec<Vec<i32>> = (0..partitions).map(replicas).collect();
         let slices: Vec<&[i32]> = replicas.iter().map(Vec::as_slice).collect();
         let in_sync = if replicas[0].len() > 1 { "2" } else { "1" };
@@ -224,7 +245,7 @@ impl Brokers {
             .await;
     }
 
-    pub(crate) async fn delete(&self, topic: &str) {
+    pub async fn delete(&self, topic: &str) {
         let (admin, options) = self.admin();
         let deleted = admin
             .delete_topics(&[topic], &options)
@@ -233,7 +254,7 @@ impl Brokers {
         assert_eq!(deleted, [Ok(topic.to_owned())]);
     }
 
-    pub(crate) async fn grow(&self, topic: &str, partitions: usize) {
+    pub async fn grow(&self, topic: &str, partitions: usize) {
         let (admin, options) = self.admin();
         let new = NewPartitions::new(topic, partitions);
         let grown = admin
@@ -244,7 +265,7 @@ impl Brokers {
     }
 
     /// Gives a topic these settings, and no others.
-    pub(crate) async fn set(&self, topic: &str, settings: &[(&str, &str)]) {
+    pub async fn set(&self, topic: &str, settings: &[(&str, &str)]) {
         let change = AlterConfig::new(ResourceSpecifier::Topic(topic));
         let change = settings
             .iter()
@@ -262,14 +283,15 @@ impl Brokers {
     }
 
     /// Gives the safe listeners certificates of another authority, which new connections meet.
-    pub(crate) async fn reissue(&self, name: &str, authority: &Authority) {
+    pub async fn reissue(&self, name: &str, authority: &Authority) {
         self.install(name, &authority.broker()).await;
     }
 
     /// Gives the TLS listeners this PEM key and certificate chain.
-    pub(crate) async fn install(&self, name: &str, pem: &str) {
-        for id in [1, 2, 3] {
-            let keys = self.folder.join(id.to_string()).join(name);
+    pub async fn install(&self, name: &str, pem: &str) {
+        self.shared.write(NEW_CERTIFICATES, "");
+        for id in IDS {
+            let keys = self.shared.path(&id.to_string()).join(name);
             std::fs::write(&keys, pem).expect("keys");
             let location = keys.to_str().expect("UTF-8 path");
             let change = AlterConfig::new(ResourceSpecifier::Broker(id))
@@ -280,7 +302,8 @@ impl Brokers {
     }
 
     /// Gives a user another password.
-    pub(crate) async fn set_password(&self, user: &str, password: &str) {
+    pub async fn set_password(&self, user: &str, password: &str) {
+        self.shared.write(&format!("{NEW_PASSWORD}-{user}"), "");
         let server = self.controller().to_string();
         let scram = format!("SCRAM-SHA-512=[password={password}]");
         let user = user.to_owned();
@@ -299,7 +322,7 @@ impl Brokers {
     }
 
     /// Waits until this holds for every partition and its leader's number.
-    pub(crate) async fn until(&self, topic: &str, what: &str, wanted: impl Fn((i32, i32)) -> bool) {
+    pub async fn until(&self, topic: &str, what: &str, wanted: impl Fn((i32, i32)) -> bool) {
         self.wait(what, |consumer| {
             let metadata = consumer
                 .fetch_metadata(Some(topic), Duration::from_secs(5))
@@ -315,49 +338,32 @@ impl Brokers {
 
     async fn wait<T>(&self, what: &str, look: impl Fn(&BaseConsumer) -> Option<T>) -> T {
         let consumer: BaseConsumer = self.client().create().expect("client");
-        let until = Instant::now() + SOON;
-        while Instant::now() < until {
-            if let Some(found) = tokio::task::block_in_place(|| look(&consumer)) {
-                return found;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        panic!("never: {what}");
+        let probe = async || tokio::task::block_in_place(|| look(&consumer));
+        within(SOON, what, probe).await
     }
 
     /// Stops a broker in its tracks; its connections stay open, as at a machine that hangs.
-    pub(crate) fn freeze(&self, broker: i32) {
-        self.signal(broker, "-STOP");
+    pub fn freeze(&self, broker: i32) {
+        signal(
+            self.shared.pid(&broker.to_string()).expect("it runs"),
+            "-STOP",
+        );
     }
 
     /// Ends a broker at once.
-    pub(crate) fn kill(&self, broker: i32) {
-        let running = self.running().remove(&broker).expect("it runs");
-        running.kill_and_keep();
+    pub fn kill(&self, broker: i32) {
+        self.shared.kill(&broker.to_string());
     }
 
     /// Whatever was done to it, it runs again.
-    pub(crate) fn resume(&self, broker: i32) {
-        if self.running().contains_key(&broker) {
-            self.signal(broker, "-CONT");
-        } else {
-            self.run(broker);
+    pub fn resume(&self, broker: i32) {
+        let (name, port) = (
+            broker.to_string(),
+            self.doors[&(Door::Plain, broker)].port(),
+        );
+        match self.shared.pid(&name) {
+            Some(pid) => signal(pid, "-CONT"),
+            None => self.shared.spawn(&name, "kafka", port, &[]),
         }
-    }
-
-    fn running(&self) -> std::sync::MutexGuard<'_, BTreeMap<i32, KafkaProcess>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn signal(&self, broker: i32, signal: &str) {
-        let pid = self.running()[&broker].pid().to_string();
-        let sent = Command::new("kill").args([signal, &pid]).status();
-        assert!(sent.expect("kill").success(), "{signal} to broker {broker}");
-    }
-
-    fn run(&self, id: i32) {
-        let folder = self.folder.join(id.to_string());
-        let running = KafkaProcess::start(&folder, Some(&self.folder));
-        self.running().insert(id, running);
     }
 }

@@ -1,7 +1,7 @@
 //! An outbox with a `[cdc]` profile, and a direct switch of its authority for tests that are not about cutovers.
 
-use crate::connect::{CONNECT_LIMIT, Connect, read, records};
-use crate::scene::{Scene, within};
+use super::connect::{CONNECT_LIMIT, Connect, read, records};
+use crate::service::scene::{Scene, within};
 use application_core::cdc::{Cdc, CdcStatus, Settings};
 use application_core::ports::cdc::Policy;
 use application_core::ports::connect::{ConnectorAction, ConnectorConfig, KafkaConnect as _};
@@ -14,13 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The policies under which CDC publishes the sample contract and plain SQL appends.
-pub(crate) const ALLOW: &str = "ordered-contracts = 'allow'\nunvalidated-payloads = 'allow'";
-pub(crate) const PAYLOAD: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
+pub const ALLOW: &str = "ordered-contracts = 'allow'\nunvalidated-payloads = 'allow'";
+pub const PAYLOAD: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
 const PASSWORD: &str = "cdc-s3cr3t";
 
 /// Adds `[cdc]` to the profile and creates the heartbeat and shadow topics. Debezium gets a database user that has the
 /// REPLICATION attribute and no other privilege.
-pub(crate) async fn configure(scene: &Scene, connect: &Connect, extra: &str) {
+pub async fn configure(scene: &Scene, connect: &Connect, extra: &str) {
     let name = &scene.topic;
     let create = format!("CREATE ROLE {name}_debezium LOGIN REPLICATION PASSWORD '{PASSWORD}'");
     execute(scene, &create).await.unwrap();
@@ -37,7 +37,7 @@ pub(crate) async fn configure(scene: &Scene, connect: &Connect, extra: &str) {
     scene.edit("[kafka]", &table);
     scene.create_topic(&format!("{name}.heartbeat"), 1).await;
     scene
-        .create_topic(&format!("{name}.shadow"), crate::scene::PARTITIONS)
+        .create_topic(&format!("{name}.shadow"), crate::service::scene::PARTITIONS)
         .await;
 }
 
@@ -63,22 +63,22 @@ async fn execute(scene: &Scene, sql: &str) -> sqlx::Result<()> {
     connection.close().await
 }
 
-pub(crate) struct CdcOutbox {
-    pub(crate) connect: Connect,
-    pub(crate) scene: Scene,
+pub struct CdcOutbox {
+    pub connect: Connect,
+    pub scene: Scene,
     /// Runs as a user with the operator role and the REPLICATION attribute.
-    pub(crate) cdc: Cdc,
+    pub cdc: Cdc,
 }
 
 impl CdcOutbox {
     /// A published outbox under polling, without a connector.
-    pub(crate) async fn new(extra: &str) -> Self {
-        let scene = Scene::new().await;
+    pub async fn new(extra: &str) -> Self {
+        let scene = Scene::migrated().await;
         let connect = Connect::new(&scene).await;
         Self::on(scene, connect, extra).await
     }
 
-    pub(crate) async fn on(scene: Scene, connect: Connect, extra: &str) -> Self {
+    pub async fn on(scene: Scene, connect: Connect, extra: &str) -> Self {
         scene.prepare();
         configure(&scene, &connect, extra).await;
         let name = &scene.topic;
@@ -91,7 +91,7 @@ impl CdcOutbox {
         let cdc = Cdc {
             store: Arc::new(store),
             connect: Arc::new(connect.client.clone()),
-            topics: Arc::new(crate::connect::reader(&scene)),
+            topics: Arc::new(super::connect::reader(&scene)),
             settings: Settings {
                 prefix: name.clone(),
                 source: Ok(login(&scene)),
@@ -116,14 +116,14 @@ impl CdcOutbox {
     }
 
     /// Starts `serve` as a user that has only the relay role.
-    pub(crate) fn serve(&self) -> crate::scene::Serving {
+    pub fn serve(&self) -> crate::service::scene::Serving {
         let url = user_url(&self.scene, "relay");
         self.scene
             .serve_with("countersign.toml", &[("DATABASE_URL", &url)])
     }
 
     /// Prepares a production connector, makes it the authority and returns its name. Kafka Connect does not run it yet.
-    pub(crate) async fn activate(&self) -> String {
+    pub async fn activate(&self) -> String {
         let connector = self.cdc.prepare(Production).await.unwrap();
         self.switch("CDC", "SELECT countersign.cdc_activate()")
             .await
@@ -132,13 +132,13 @@ impl CdcOutbox {
     }
 
     /// Starts the production connector and waits for its first committed offset.
-    pub(crate) async fn stream(&self) {
+    pub async fn stream(&self) {
         self.cdc.start(Production).await.unwrap();
         self.cover().await;
     }
 
     /// Waits until the connector has passed everything that is committed now.
-    pub(crate) async fn cover(&self) {
+    pub async fn cover(&self) {
         let lsn = self.cdc.current_lsn().await.unwrap();
         self.until("the connector catches up", |status| {
             assert_eq!(status.gap(), None);
@@ -147,13 +147,13 @@ impl CdcOutbox {
         .await;
     }
 
-    pub(crate) async fn stop(&self) {
+    pub async fn stop(&self) {
         self.cdc.stop(Production).await.unwrap();
         self.until("the connector stops", CdcStatus::is_stopped)
             .await;
     }
 
-    pub(crate) async fn until(&self, what: &str, holds: impl Fn(&CdcStatus) -> bool) -> CdcStatus {
+    pub async fn until(&self, what: &str, holds: impl Fn(&CdcStatus) -> bool) -> CdcStatus {
         within(CONNECT_LIMIT, what, async || {
             self.cdc.status(Production).await.unwrap().filter(&holds)
         })
@@ -161,7 +161,7 @@ impl CdcOutbox {
     }
 
     /// Changes a property directly in Kafka Connect.
-    pub(crate) async fn tamper(&self, name: &str, key: &str, value: &str) {
+    pub async fn tamper(&self, name: &str, key: &str, value: &str) {
         let client = &self.connect.client;
         let mut config = client.config(name).await.unwrap().unwrap();
         config.0.insert(key.to_owned(), value.to_owned());
@@ -170,7 +170,7 @@ impl CdcOutbox {
     }
 
     /// Switches the authority without a cutover, and runs `then` in the same transaction.
-    pub(crate) async fn switch(&self, authority: &str, then: &str) -> sqlx::Result<()> {
+    pub async fn switch(&self, authority: &str, then: &str) -> sqlx::Result<()> {
         self.try_sql(&format!(
             "SET LOCAL lock_timeout = '1min'; SELECT countersign.hold_appends(); \
              ALTER TABLE countersign.outbox_gate DISABLE TRIGGER guard_gate; \
@@ -180,16 +180,16 @@ impl CdcOutbox {
         .await
     }
 
-    pub(crate) async fn try_sql(&self, sql: &str) -> sqlx::Result<()> {
+    pub async fn try_sql(&self, sql: &str) -> sqlx::Result<()> {
         execute(&self.scene, sql).await
     }
 
-    pub(crate) async fn sql(&self, sql: &str) {
+    pub async fn sql(&self, sql: &str) {
         self.try_sql(sql).await.unwrap();
     }
 
     /// The text of a query's single value.
-    pub(crate) async fn value(&self, query: &str) -> String {
+    pub async fn value(&self, query: &str) -> String {
         let query = sqlx::query_scalar(AssertSqlSafe(format!(
             "SELECT coalesce(({query})::text, '')"
         )));
@@ -200,14 +200,14 @@ impl CdcOutbox {
     }
 
     /// Appends events with these ids, each in its own transaction.
-    pub(crate) async fn append(&self, ids: &[&str]) {
+    pub async fn append(&self, ids: &[&str]) {
         for id in ids {
             self.sql(&format!("SELECT countersign.append('shop.order.placed', '{id}', '{PAYLOAD}', event_id => '{id}')")).await;
         }
     }
 
     /// The sorted event ids in the production topic, once it has at least `count` records.
-    pub(crate) async fn published(&self, count: usize) -> Vec<String> {
+    pub async fn published(&self, count: usize) -> Vec<String> {
         records(&self.scene, &self.scene.topic, count).await;
         let records = read(&self.scene, &self.scene.topic, ReadFrom::Beginning).await;
         let mut ids: Vec<_> = records
@@ -219,7 +219,7 @@ impl CdcOutbox {
     }
 
     /// Runs a command that must exit with `code`, and returns both of its outputs.
-    pub(crate) fn expect(&self, code: i32, command: &str) -> String {
+    pub fn expect(&self, code: i32, command: &str) -> String {
         let output = self.scene.output(&command.split(' ').collect::<Vec<_>>());
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert_eq!(output.status.code(), Some(code), "{command}: {text}");
@@ -228,13 +228,13 @@ impl CdcOutbox {
     }
 
     /// The same with `--json`; returns the first document.
-    pub(crate) fn json(&self, code: i32, command: &str) -> Value {
+    pub fn json(&self, code: i32, command: &str) -> Value {
         let text = self.expect(code, &format!("--json {command}"));
         serde_json::from_str(text.lines().next().unwrap()).expect(&text)
     }
 
     /// Waits until `serve` has this readiness and finding.
-    pub(crate) async fn health(&self, ready: bool, code: Option<&str>) {
+    pub async fn health(&self, ready: bool, code: Option<&str>) {
         within(
             Duration::from_mins(2),
             &format!("ready is {ready} with {code:?}"),
@@ -254,7 +254,7 @@ fn user_url(scene: &Scene, user: &str) -> String {
 }
 
 /// The message and detail of a database error.
-pub(crate) fn refusal(result: sqlx::Result<()>) -> String {
+pub fn refusal(result: sqlx::Result<()>) -> String {
     let error = result.unwrap_err().into_database_error().unwrap();
     let error = error.downcast_ref::<sqlx::postgres::PgDatabaseError>();
     format!(

@@ -1,18 +1,19 @@
 //! Real NATS servers, and the few lines of their protocol that a test needs.
 
+pub use crate::wait::until;
+
 use serde_json::{Value, json};
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
+use std::net::TcpStream;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The oldest server that the profile takes, and the newest that it was shown on; with the SHA-256 of
 /// the package for Linux on x86-64.
-pub(crate) const VERSIONS: [(&str, &str); 2] = [
+pub const VERSIONS: [(&str, &str); 2] = [
     (
         "2.11.0",
         "34eb018ac24460d87672f08130d4f441db8cc44562ef9dc648d6f725aba0610d",
@@ -23,10 +24,14 @@ pub(crate) const VERSIONS: [(&str, &str); 2] = [
     ),
 ];
 
-const PATIENCE: Duration = Duration::from_secs(120);
+/// The newest version, or all of them if `COUNTERSIGN_TEST_NATS_VERSIONS` is `all`, as in the release tier.
+pub fn versions() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let all = std::env::var("COUNTERSIGN_TEST_NATS_VERSIONS").is_ok_and(|value| value == "all");
+    VERSIONS.into_iter().skip(usize::from(!all))
+}
 
 /// A server or a cluster that stops when dropped.
-pub(crate) struct Nats {
+pub struct Nats {
     nodes: Vec<Node>,
     data: tempfile::TempDir,
 }
@@ -39,23 +44,23 @@ struct Node {
 }
 
 /// A message from the server.
-pub(crate) struct Message {
-    pub(crate) reply: Option<String>,
+pub struct Message {
+    pub reply: Option<String>,
     /// The status line and headers; empty if there are none.
-    pub(crate) headers: String,
-    pub(crate) payload: Vec<u8>,
+    pub headers: String,
+    pub payload: Vec<u8>,
 }
 
 impl Nats {
     /// Starts a cluster of `nodes` servers and waits until it accepts streams.
-    pub(crate) fn start(version: (&str, &str), nodes: usize) -> Self {
+    pub fn start(version: (&str, &str), nodes: usize) -> Self {
         let nats = Self::spawn(version, nodes, "");
         nats.wait_for_jetstream();
         nats
     }
 
     /// Starts one server with a configuration file and waits until it listens.
-    pub(crate) fn configured(version: (&str, &str), config: &str) -> Self {
+    pub fn configured(version: (&str, &str), config: &str) -> Self {
         let nats = Self::spawn(version, 1, config);
         until("the server listens", || {
             TcpStream::connect(("127.0.0.1", nats.port())).ok()
@@ -71,7 +76,9 @@ impl Nats {
             format!("debug: false\n{config}"),
         )
         .unwrap();
-        let ports: Vec<u16> = (0..nodes * 2).map(|_| free_port()).collect();
+        let ports: Vec<u16> = (0..nodes * 2)
+            .map(|_| crate::ports::reserve::<1>()[0])
+            .collect();
         let (ports, routes) = ports.split_at(nodes);
         let routes: Vec<_> = routes
             .iter()
@@ -126,7 +133,7 @@ impl Nats {
     }
 
     /// The port of the first running node.
-    pub(crate) fn port(&self) -> u16 {
+    pub fn port(&self) -> u16 {
         self.nodes
             .iter()
             .find(|node| node.process.is_some())
@@ -134,12 +141,12 @@ impl Nats {
             .port
     }
 
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         format!("nats://127.0.0.1:{}", self.port())
     }
 
     /// The URLs of all nodes, running or not.
-    pub(crate) fn urls(&self) -> Vec<String> {
+    pub fn urls(&self) -> Vec<String> {
         self.nodes
             .iter()
             .map(|node| format!("nats://127.0.0.1:{}", node.port))
@@ -147,7 +154,7 @@ impl Nats {
     }
 
     /// Sends SIGKILL to the node that leads a stream or consumer.
-    pub(crate) fn kill_leader(&mut self, info: &str) {
+    pub fn kill_leader(&mut self, info: &str) {
         let leader = until("there is a leader", || {
             let info = self.ask(info, &json!({}))?;
             info["cluster"]["leader"]
@@ -160,7 +167,7 @@ impl Nats {
     }
 
     /// Kills all nodes, deletes their data and starts them again.
-    pub(crate) fn wipe(&mut self) {
+    pub fn wipe(&mut self) {
         self.nodes.iter_mut().for_each(Node::kill);
         for (number, node) in self.nodes.iter_mut().enumerate() {
             std::fs::remove_dir_all(self.data.path().join(format!("n{number}"))).unwrap();
@@ -170,7 +177,7 @@ impl Nats {
     }
 
     /// Repeats a JetStream API request until there is a response, so it may take effect twice.
-    pub(crate) fn answer(&self, subject: &str, body: &Value) -> Value {
+    pub fn answer(&self, subject: &str, body: &Value) -> Value {
         until("JetStream responds", || self.ask(subject, body))
     }
 
@@ -184,7 +191,7 @@ impl Nats {
     }
 
     /// Sends one request on a new connection; `None` if there is no response.
-    pub(crate) fn request(&self, subject: &str, body: &str) -> Option<Message> {
+    pub fn request(&self, subject: &str, body: &str) -> Option<Message> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port())).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(2))).ok()?;
         static NEXT: AtomicU64 = AtomicU64::new(0);
@@ -201,7 +208,7 @@ impl Nats {
 
 impl Message {
     /// Reads the next message of a connection. A protocol error counts as a message with only a status.
-    pub(crate) fn read(connection: &mut BufReader<TcpStream>) -> Option<Self> {
+    pub fn read(connection: &mut BufReader<TcpStream>) -> Option<Self> {
         loop {
             let mut line = String::new();
             if connection.read_line(&mut line).ok()? == 0 {
@@ -252,38 +259,10 @@ impl Drop for Nats {
     }
 }
 
-/// Polls until `probe` returns a value.
-pub(crate) fn until<T>(condition: &str, mut probe: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        if let Some(found) = probe() {
-            return found;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "timed out waiting until {condition}"
-        );
-        std::thread::park_timeout(Duration::from_millis(50));
-    }
-}
-
-/// A port below the ephemeral range, so that no outgoing connection takes it while its server is down.
-pub(crate) fn free_port() -> u16 {
-    static NEXT: AtomicU64 = AtomicU64::new(0);
-    loop {
-        let offset = u64::from(std::process::id()) * 499 + NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = 10_000 + u16::try_from(offset % 10_000).unwrap();
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
-}
-
 /// Fetches a server once for this target folder. Its package must have the pinned hash.
 fn program(version: &str, sha256: &str) -> PathBuf {
-    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _guard = ONE_AT_A_TIME.lock();
-    let home = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("nats-server-{version}"));
+    let home = crate::root().join(format!("target/services/downloads/nats-server-{version}"));
+    let _downloading = crate::lock(&home.join("lock"));
     let program = home.join("nats-server");
     if !program.is_file() {
         std::fs::create_dir_all(&home).unwrap();

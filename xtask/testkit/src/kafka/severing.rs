@@ -16,14 +16,14 @@ const REQUESTS: u64 = 400_000;
 const ANSWERS: u64 = 6_000;
 
 /// Draws for all proxies of a cluster, and what became of them.
-pub(crate) struct Shears {
+pub(super) struct Shears {
     state: AtomicU64,
     cuts: AtomicUsize,
 }
 
 impl Shears {
     /// `COUNTERSIGN_TEST_CLUSTER_SEED` repeats the draws of an earlier run.
-    pub(crate) fn new() -> Arc<Self> {
+    pub(super) fn new() -> Arc<Self> {
         const NAME: &str = "COUNTERSIGN_TEST_CLUSTER_SEED";
         let seed = match std::env::var(NAME) {
             Ok(text) => text.parse().expect("a seed is a number"),
@@ -40,7 +40,7 @@ impl Shears {
     }
 
     /// Connections that were cut at their byte.
-    pub(crate) fn cuts(&self) -> usize {
+    pub(super) fn cuts(&self) -> usize {
         self.cuts.load(Ordering::Acquire)
     }
 
@@ -65,16 +65,16 @@ impl Shears {
     }
 }
 
-/// Listens on a free port until the process ends, and passes on to `broker`.
-pub(crate) async fn start(shears: Arc<Shears>, broker: SocketAddr) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
-    let address = listener.local_addr().expect("address");
+/// Listens on `address` until the process ends, and forwards to `broker`.
+pub(super) async fn start(shears: Arc<Shears>, address: SocketAddr, broker: SocketAddr) {
+    // The previous test's process may still hold the port.
+    let bind = async || TcpListener::bind(address).await.ok();
+    let listener = crate::wait::eventually("the proxy's port is free", bind).await;
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
             tokio::spawn(pass(Arc::clone(&shears), client, broker));
         }
     });
-    address
 }
 
 async fn pass(shears: Arc<Shears>, client: TcpStream, broker: SocketAddr) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// What a principal may do with a topic, by the protocol's numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Operation {
+pub enum Operation {
     Read = 3,
     Write = 4,
     Describe = 8,
@@ -17,7 +17,7 @@ pub(crate) enum Operation {
 }
 
 /// All that a producer needs of its topic.
-pub(crate) const PRODUCER: [Operation; 3] = [
+pub const PRODUCER: [Operation; 3] = [
     Operation::Describe,
     Operation::DescribeConfigs,
     Operation::Write,
@@ -30,7 +30,7 @@ const CREATE_ACLS: u16 = 30;
 const DELETE_ACLS: u16 = 31;
 
 /// Lets a user do this with exactly one topic.
-pub(crate) fn grant(broker: SocketAddr, user: &str, topic: &str, operations: &[Operation]) {
+pub fn grant(broker: SocketAddr, user: &str, topic: &str, operations: &[Operation]) {
     let answer = change(broker, CREATE_ACLS, user, topic, operations);
     let mut answer = answer.as_slice();
     for _ in 0..array(&mut answer) {
@@ -40,7 +40,7 @@ pub(crate) fn grant(broker: SocketAddr, user: &str, topic: &str, operations: &[O
 }
 
 /// Takes it back.
-pub(crate) fn revoke(broker: SocketAddr, user: &str, topic: &str, operations: &[Operation]) {
+pub fn revoke(broker: SocketAddr, user: &str, topic: &str, operations: &[Operation]) {
     let answer = change(broker, DELETE_ACLS, user, topic, operations);
     let mut answer = answer.as_slice();
     for _ in 0..array(&mut answer) {

@@ -1,5 +1,10 @@
 //! A service of a test's own: a folder from `countersign init`, a database and a topic.
 
+pub use crate::environment;
+pub use crate::server::signal;
+pub use crate::wait::{LIMIT, eventually, within};
+
+use crate::postgres;
 use rdkafka::ClientConfig;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
@@ -18,50 +23,39 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-pub(crate) const PARTITIONS: i32 = 6;
-/// Long enough for a machine that does other things too.
-pub(crate) const LIMIT: Duration = Duration::from_secs(60);
+pub const PARTITIONS: i32 = 6;
 
 type Admin = AdminClient<DefaultClientContext>;
 
-pub(crate) struct Scene {
+pub struct Scene {
     folder: tempfile::TempDir,
     /// The database's URL.
-    pub(crate) url: String,
-    pub(crate) brokers: String,
-    pub(crate) topic: String,
-}
-
-pub(crate) fn environment(name: &str) -> String {
-    std::env::var(name)
-        .unwrap_or_else(|_| panic!("{name} is not set; `cargo xtask test` starts what is needed"))
+    pub url: String,
+    pub brokers: String,
+    pub topic: String,
 }
 
 impl Scene {
     /// A folder, an empty database and a topic; nothing is migrated or published.
-    pub(crate) async fn new() -> Self {
+    pub async fn new() -> Self {
         Self::at(environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")).await
     }
 
-    pub(crate) async fn at(brokers: String) -> Self {
+    pub async fn at(brokers: String) -> Self {
         Self::on(environment("COUNTERSIGN_TEST_POSTGRES_URL"), brokers).await
     }
 
     /// The same on a server of the test's own.
-    pub(crate) async fn on(server: String, brokers: String) -> Self {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let name = format!(
-            "boot_{}_{}",
-            std::process::id(),
-            NEXT.fetch_add(1, Ordering::Relaxed)
-        );
-        let mut connection = PgConnection::connect(&server).await.unwrap();
-        let create = sqlx::AssertSqlSafe(format!("CREATE DATABASE {name}"));
-        sqlx::query(create).execute(&mut connection).await.unwrap();
-        let (server, _) = server.rsplit_once('/').unwrap();
+    pub async fn on(server: String, brokers: String) -> Self {
+        let name = crate::unique_name("boot");
+        postgres::create(&server, &name, "template1").await;
+        Self::with_database(&server, name, brokers).await
+    }
+
+    async fn with_database(server: &str, name: String, brokers: String) -> Self {
         let scene = Self {
             folder: tempfile::tempdir().unwrap(),
-            url: format!("{server}/{name}"),
+            url: postgres::url(server, &name),
             topic: name,
             brokers,
         };
@@ -72,19 +66,27 @@ impl Scene {
         scene
     }
 
+    /// Like [`Self::new`], with a database that is copied from a migrated template.
+    pub async fn migrated() -> Self {
+        let name = crate::unique_name("boot");
+        postgres::create_migrated(&name).await;
+        let brokers = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
+        Self::with_database(&postgres::server(), name, brokers).await
+    }
+
     /// The same with tables and contracts: everything is ready for `serve`.
-    pub(crate) async fn ready() -> Self {
-        let scene = Self::new().await;
-        scene.prepare();
+    pub async fn ready() -> Self {
+        let scene = Self::migrated().await;
+        scene.run(&["contracts", "publish"]);
         scene
     }
 
-    pub(crate) fn prepare(&self) {
+    pub fn prepare(&self) {
         self.run(&["migrate"]);
         self.run(&["contracts", "publish"]);
     }
 
-    pub(crate) async fn create_topic(&self, name: &str, partitions: i32) {
+    pub async fn create_topic(&self, name: &str, partitions: i32) {
         let admin = self.admin();
         // On every broker.
         let copies = i32::try_from(self.brokers.split(',').count()).unwrap();
@@ -108,25 +110,25 @@ impl Scene {
         .await;
     }
 
-    pub(crate) fn admin(&self) -> Admin {
+    pub fn admin(&self) -> Admin {
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", &self.brokers);
         config.create().unwrap()
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         self.folder.path()
     }
 
-    pub(crate) fn edit(&self, from: &str, to: &str) {
+    pub fn edit(&self, from: &str, to: &str) {
         let file = self.path().join("countersign.toml");
         let text = std::fs::read_to_string(&file).unwrap();
         assert!(text.contains(from), "{from}\n{text}");
         std::fs::write(&file, text.replace(from, to)).unwrap();
     }
 
-    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_countersign"));
+    pub fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(crate::built("countersign"));
         command
             .current_dir(self.path())
             .env("DATABASE_URL", &self.url)
@@ -134,28 +136,28 @@ impl Scene {
         command
     }
 
-    pub(crate) fn output(&self, arguments: &[&str]) -> Output {
+    pub fn output(&self, arguments: &[&str]) -> Output {
         self.command(arguments).output().unwrap()
     }
 
     /// Runs a command that has to succeed; returns what it printed.
-    pub(crate) fn run(&self, arguments: &[&str]) -> String {
+    pub fn run(&self, arguments: &[&str]) -> String {
         let output = self.output(arguments);
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{arguments:?}: {said}");
         String::from_utf8(output.stdout).unwrap()
     }
 
-    pub(crate) fn serve(&self) -> Serving {
+    pub fn serve(&self) -> Serving {
         self.serve_profile("countersign.toml")
     }
 
-    pub(crate) fn serve_profile(&self, profile: &str) -> Serving {
+    pub fn serve_profile(&self, profile: &str) -> Serving {
         self.serve_with(profile, &[])
     }
 
     /// The same with variables in its environment.
-    pub(crate) fn serve_with(&self, profile: &str, variables: &[(&str, &str)]) -> Serving {
+    pub fn serve_with(&self, profile: &str, variables: &[(&str, &str)]) -> Serving {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let log = self.path().join(format!(
             "serve-{}.log",
@@ -172,12 +174,12 @@ impl Scene {
         }
     }
 
-    pub(crate) async fn connect(&self) -> PgConnection {
+    pub async fn connect(&self) -> PgConnection {
         PgConnection::connect(&self.url).await.unwrap()
     }
 
     /// Appends events of aggregates of their own, each in a transaction of its own.
-    pub(crate) async fn append(&self, aggregates: impl Iterator<Item = u32>) {
+    pub async fn append(&self, aggregates: impl Iterator<Item = u32>) {
         let mut connection = self.connect().await;
         for number in aggregates {
             let append = "SELECT countersign.append('shop.order.placed', $1, \
@@ -192,7 +194,7 @@ impl Scene {
     }
 
     /// The envelopes in the topic, once there are so many.
-    pub(crate) async fn records(&self, count: usize) -> Vec<Value> {
+    pub async fn records(&self, count: usize) -> Vec<Value> {
         let (brokers, topic) = (self.brokers.clone(), self.topic.clone());
         tokio::task::spawn_blocking(move || read(&brokers, &topic, count))
             .await
@@ -200,7 +202,7 @@ impl Scene {
     }
 
     /// What the running processes say of themselves.
-    pub(crate) fn described(&self) -> Vec<Value> {
+    pub fn described(&self) -> Vec<Value> {
         let output = self.output(&["describe", "--json"]);
         let text = String::from_utf8(output.stdout).unwrap();
         text.lines()
@@ -209,16 +211,16 @@ impl Scene {
     }
 
     /// Caps the intervals of periodic jobs and the readiness debounce at one second, in a `qualification` build.
-    pub(crate) const SHORT_INTERVALS: (&str, &str) = ("COUNTERSIGN_TEST_MAX_INTERVAL_MS", "1000");
+    pub const SHORT_INTERVALS: (&str, &str) = ("COUNTERSIGN_TEST_MAX_INTERVAL_MS", "1000");
 
     /// Serves with [`Self::SHORT_INTERVALS`]. That costs CPU, so use it only where a test waits for an interval.
-    pub(crate) fn serve_fast(&self) -> Serving {
+    pub fn serve_fast(&self) -> Serving {
         self.serve_with("countersign.toml", &[Self::SHORT_INTERVALS])
     }
 }
 
 /// A consumer of a topic's first partitions, from their beginning.
-pub(crate) fn consumer(brokers: &str, topic: &str, partitions: i32) -> BaseConsumer {
+pub fn consumer(brokers: &str, topic: &str, partitions: i32) -> BaseConsumer {
     let mut config = ClientConfig::new();
     config
         .set("bootstrap.servers", brokers)
@@ -251,22 +253,22 @@ fn read(brokers: &str, topic: &str, count: usize) -> Vec<Value> {
 }
 
 /// A relay; it does not outlive its test.
-pub(crate) struct Serving {
+pub struct Serving {
     child: Child,
-    pub(crate) log: PathBuf,
+    pub log: PathBuf,
 }
 
 impl Serving {
-    pub(crate) fn id(&self) -> u32 {
+    pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap()
     }
 
     /// Warnings and errors. On a busy machine a broker may take its time for one answer, which is said and no defect.
-    pub(crate) fn complaints(&self) -> String {
+    pub fn complaints(&self) -> String {
         let log = self.log();
         let complaints = log.lines().filter(|line| {
             (line.contains("WARN") || line.contains("ERROR"))
@@ -275,25 +277,25 @@ impl Serving {
         complaints.collect::<Vec<_>>().join("\n")
     }
 
-    pub(crate) fn kill(&mut self) {
+    pub fn kill(&mut self) {
         self.child.kill().unwrap();
         let ended = self.child.wait().unwrap();
         assert_eq!(ended.signal(), Some(9), "it had ended by itself");
     }
 
-    pub(crate) fn signal(&self, name: &str) {
+    pub fn signal(&self, name: &str) {
         signal(self.id(), name);
     }
 
     /// SIGTERM; returns the exit code.
-    pub(crate) async fn stop(mut self) -> Option<i32> {
+    pub async fn stop(mut self) -> Option<i32> {
         self.signal("-TERM");
         eventually("the relay ends", async || self.child.try_wait().unwrap())
             .await
             .code()
     }
 
-    pub(crate) async fn logged(&self, what: &str) {
+    pub async fn logged(&self, what: &str) {
         eventually(what, async || self.log().contains(what).then_some(())).await;
     }
 }
@@ -310,7 +312,7 @@ impl Drop for Serving {
 }
 
 /// Asks as a scraper or a probe does, for an answer in one piece.
-pub(crate) fn get(address: &str, page: &str) -> Option<String> {
+pub fn get(address: &str, page: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).ok()?;
     write!(stream, "GET {page} HTTP/1.0\r\nHost: relay\r\n\r\n").ok()?;
     let mut answer = String::new();
@@ -318,49 +320,11 @@ pub(crate) fn get(address: &str, page: &str) -> Option<String> {
     Some(answer)
 }
 
-/// Signals a process that the test started.
-pub(crate) fn signal(pid: u32, name: &str) {
-    let sent = Command::new("kill")
-        .args([name, &pid.to_string()])
-        .status()
-        .unwrap();
-    assert!(sent.success());
-}
-
 /// The brokers that lead the partitions of a topic, without those that nobody leads.
-pub(crate) fn leaders(admin: &Admin, topic: &str) -> Option<Vec<i32>> {
+pub fn leaders(admin: &Admin, topic: &str) -> Option<Vec<i32>> {
     let ask = || admin.inner().fetch_metadata(Some(topic), LIMIT);
     let known = tokio::task::block_in_place(ask).ok()?;
     let leaders = known.topics().first()?.partitions().iter();
     let leaders = leaders.map(|partition| partition.leader());
     Some(leaders.filter(|leader| *leader >= 0).collect())
-}
-
-/// Looks again and again until there is something.
-pub(crate) async fn eventually<T>(what: &str, look: impl AsyncFnMut() -> Option<T>) -> T {
-    within(LIMIT, what, look).await
-}
-
-/// The same with another limit.
-pub(crate) async fn within<T>(
-    limit: Duration,
-    what: &str,
-    mut look: impl AsyncFnMut() -> Option<T>,
-) -> T {
-    let deadline = Instant::now() + limit;
-    loop {
-        if let Some(found) = look().await {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "not within {limit:?}: {what}");
-        pause().await;
-    }
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the pause between two looks of `eventually`"
-)]
-async fn pause() {
-    tokio::time::sleep(Duration::from_millis(50)).await;
 }

@@ -1,6 +1,6 @@
 //! A webhook subscription named `billing`, its receiver, and changes to its topic.
 
-use crate::scene::{Scene, eventually, leaders};
+use crate::service::scene::{Scene, eventually, leaders};
 use rdkafka::admin::{AdminOptions, NewPartitions};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,11 +9,11 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{TcpListener, TcpStream};
 
 /// The profile without the subscription.
-pub(crate) const RELAY_ONLY: &str = "relay.toml";
-pub(crate) const REASON: [&str; 4] = ["--reference", "INC-1", "--reason", "a test"];
+pub const RELAY_ONLY: &str = "relay.toml";
+pub const REASON: [&str; 4] = ["--reference", "INC-1", "--reason", "a test"];
 
 #[derive(Clone)]
-pub(crate) struct Billing(Arc<Mutex<State>>);
+pub struct Billing(Arc<Mutex<State>>);
 
 struct State {
     status: Box<dyn FnMut(&Value) -> u16 + Send>,
@@ -22,7 +22,7 @@ struct State {
 
 impl Billing {
     /// Adds the subscription, with `settings`, to the profile. The receiver accepts every event.
-    pub(crate) async fn subscribe(scene: &Scene, settings: &str) -> Self {
+    pub async fn subscribe(scene: &Scene, settings: &str) -> Self {
         std::fs::copy(
             scene.path().join("countersign.toml"),
             scene.path().join(RELAY_ONLY),
@@ -79,11 +79,11 @@ impl Billing {
         status
     }
 
-    pub(crate) fn respond(&self, status: impl FnMut(&Value) -> u16 + Send + 'static) {
+    pub fn respond(&self, status: impl FnMut(&Value) -> u16 + Send + 'static) {
         self.0.lock().unwrap().status = Box::new(status);
     }
 
-    pub(crate) fn ids(&self) -> BTreeSet<String> {
+    pub fn ids(&self) -> BTreeSet<String> {
         let state = self.0.lock().unwrap();
         state
             .accepted
@@ -92,7 +92,7 @@ impl Billing {
             .collect()
     }
 
-    pub(crate) async fn receives(&self, events: usize) {
+    pub async fn receives(&self, events: usize) {
         eventually(&format!("{events} events"), async || {
             (self.ids().len() >= events).then_some(())
         })
@@ -101,7 +101,7 @@ impl Billing {
     }
 
     /// Asserts that each aggregate's events were first accepted in sequence order.
-    pub(crate) fn assert_order(&self) {
+    pub fn assert_order(&self) {
         let accepted = self.0.lock().unwrap().accepted.clone();
         let (mut seen, mut last) = (BTreeSet::new(), BTreeMap::new());
         for event in accepted
@@ -121,7 +121,7 @@ impl Billing {
     }
 }
 
-pub(crate) async fn recreate(scene: &Scene, partitions: i32) {
+pub async fn recreate(scene: &Scene, partitions: i32) {
     let deleted = scene
         .admin()
         .delete_topics(&[&scene.topic], &AdminOptions::new())
@@ -136,7 +136,7 @@ pub(crate) async fn recreate(scene: &Scene, partitions: i32) {
 }
 
 /// Adds partitions and publishes, as the manual says.
-pub(crate) async fn grow(scene: &Scene, partitions: usize) {
+pub async fn grow(scene: &Scene, partitions: usize) {
     let (admin, more) = (scene.admin(), NewPartitions::new(&scene.topic, partitions));
     admin
         .create_partitions([&more], &AdminOptions::new())
@@ -152,12 +152,12 @@ pub(crate) async fn grow(scene: &Scene, partitions: usize) {
 }
 
 /// Runs an audited command.
-pub(crate) fn operate(scene: &Scene, command: &str) -> String {
+pub fn operate(scene: &Scene, command: &str) -> String {
     scene.run(&command.split(' ').chain(REASON).collect::<Vec<_>>())
 }
 
 /// Waits until the subscription is listed with these members.
-pub(crate) async fn listed(scene: &Scene, wanted: Value) -> Value {
+pub async fn listed(scene: &Scene, wanted: Value) -> Value {
     eventually(&wanted.to_string(), async || {
         let line: Value =
             serde_json::from_str(&scene.run(&["--json", "subscriptions", "list"])).ok()?;
@@ -170,7 +170,7 @@ pub(crate) async fn listed(scene: &Scene, wanted: Value) -> Value {
     .await
 }
 
-pub(crate) async fn texts(scene: &Scene, query: &str) -> Vec<String> {
+pub async fn texts(scene: &Scene, query: &str) -> Vec<String> {
     sqlx::query_scalar(sqlx::AssertSqlSafe(query))
         .fetch_all(&mut scene.connect().await)
         .await
@@ -178,7 +178,7 @@ pub(crate) async fn texts(scene: &Scene, query: &str) -> Vec<String> {
 }
 
 /// Waits until a table or filtered table in the product's schema has this many rows.
-pub(crate) async fn rows(scene: &Scene, from: &str, count: usize) {
+pub async fn rows(scene: &Scene, from: &str, count: usize) {
     let query = format!("SELECT '' FROM countersign.{from}");
     eventually(&format!("{count} rows in {from}"), async || {
         (texts(scene, &query).await.len() == count).then_some(())
@@ -187,7 +187,7 @@ pub(crate) async fn rows(scene: &Scene, from: &str, count: usize) {
 }
 
 /// The details of an action's audit rows.
-pub(crate) async fn audited(scene: &Scene, action: &str) -> Vec<Value> {
+pub async fn audited(scene: &Scene, action: &str) -> Vec<Value> {
     let query = format!(
         "SELECT details FROM countersign.outbox_audit WHERE act = '{action}' ORDER BY number"
     );
@@ -199,7 +199,7 @@ pub(crate) async fn audited(scene: &Scene, action: &str) -> Vec<Value> {
 }
 
 /// Runs the runbook's statement that resends missed events.
-pub(crate) async fn resend_missed(scene: &Scene) {
+pub async fn resend_missed(scene: &Scene) {
     let (_, sql) = include_str!("../../../../runbooks/TOPIC_RECREATED.md")
         .rsplit_once("```sql")
         .unwrap();

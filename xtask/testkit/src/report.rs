@@ -1,27 +1,25 @@
 //! The figures of a run, as lines and as JSON.
 
-use std::path::Path;
-
 /// What was measured, in order.
 #[derive(Default)]
-pub(crate) struct Report(serde_json::Map<String, serde_json::Value>);
+pub struct Report(serde_json::Map<String, serde_json::Value>);
 
 impl Report {
     /// Keeps a figure and shows it, so that a run that fails later has said what it measured.
-    pub(crate) fn value(&mut self, name: &str, value: f64, unit: &str) {
+    pub fn value(&mut self, name: &str, value: f64, unit: &str) {
         println!("{name:<44} {value:>12.2} {unit}");
         let rounded = (value * 1_000.0).round() / 1_000.0;
         self.0.insert(name.to_owned(), rounded.into());
     }
 
     /// A figure that is a ratio by its name.
-    pub(crate) fn ratio(&mut self, name: &str, ratio: f64) {
+    pub fn ratio(&mut self, name: &str, ratio: f64) {
         self.value(name, ratio, "x");
     }
 
     /// Writes `target/bench/NAME.json`.
-    pub(crate) fn write(self, name: &str) {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/bench");
+    pub fn write(self, name: &str) {
+        let folder = crate::root().join("target/bench");
         std::fs::create_dir_all(&folder).expect("a folder for the figures");
         let text = serde_json::to_string_pretty(&self.0).expect("figures are JSON");
         std::fs::write(folder.join(format!("{name}.json")), text).expect("the figures are written");

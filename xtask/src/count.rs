@@ -1,0 +1,137 @@
+//! Test results, read from the output of nextest and of Rust's own test harness.
+
+/// Tests by result.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Count {
+    pub(crate) passed: u64,
+    pub(crate) failed: u64,
+    pub(crate) ignored: u64,
+    /// The names of those that passed, as far as a harness tells them.
+    pub(crate) successes: Vec<String>,
+    pub(crate) failures: Vec<String>,
+    pub(crate) skipped: Vec<String>,
+}
+
+impl Count {
+    /// One check without a harness.
+    pub(crate) fn of_check(passed: bool) -> Self {
+        Self {
+            passed: u64::from(passed),
+            failed: u64::from(!passed),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn add(&mut self, other: Self) {
+        self.passed += other.passed;
+        self.failed += other.failed;
+        self.ignored += other.ignored;
+        self.successes.extend(other.successes);
+        self.failures.extend(other.failures);
+        self.skipped.extend(other.skipped);
+    }
+
+    /// Takes a line of output; `true` if it came from a test runner that counts.
+    pub(crate) fn read(&mut self, line: &str) -> bool {
+        self.read_nextest(line).is_some() || self.read_harness(line)
+    }
+
+    /// Reads a line such as `PASS [ 0.012s] ( 3/80) package::binary module::test`.
+    fn read_nextest(&mut self, line: &str) -> Option<()> {
+        let (status, rest) = line.trim_start().split_once(" [")?;
+        let name = rest.split_once("s] (")?.1.rsplit(' ').next()?.to_owned();
+        match status {
+            "PASS" | "LEAK" => {
+                self.passed += 1;
+                self.successes.push(name);
+            }
+            "SLOW" | "TERMINATING" => {}
+            _ => {
+                self.failed += 1;
+                self.failures.push(name);
+            }
+        }
+        Some(())
+    }
+
+    fn read_harness(&mut self, line: &str) -> bool {
+        match line
+            .strip_prefix("test ")
+            .and_then(|rest| rest.split_once(" ... "))
+        {
+            Some((name, "FAILED")) => self.failures.push(name.to_owned()),
+            Some((name, result)) if result.starts_with("ignored") => {
+                self.skipped.push(name.to_owned())
+            }
+            // Output of a child process can displace the result. A failure still shows in the harness's total.
+            Some((name, _)) => self.successes.push(name.to_owned()),
+            None => {}
+        }
+        let Some((_, counts)) = line
+            .strip_prefix("test result: ")
+            .and_then(|rest| rest.split_once(". "))
+        else {
+            return false;
+        };
+        for count in counts.split("; ") {
+            match count
+                .split_once(' ')
+                .map(|(number, what)| (number.parse::<u64>(), what))
+            {
+                Some((Ok(number), "passed")) => self.passed += number,
+                Some((Ok(number), "failed")) => self.failed += number,
+                Some((Ok(number), "ignored")) => self.ignored += number,
+                _ => {}
+            }
+        }
+        true
+    }
+
+    pub(crate) fn line(&self) -> String {
+        let mut line = format!("{} passed, {} failed", self.passed, self.failed);
+        if self.ignored > 0 {
+            line += &format!(", {} skipped", self.ignored);
+        }
+        line
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_tests_are_named() {
+        let mut count = Count::default();
+        assert!(!count.read("test a::b ... FAILED"));
+        assert!(!count.read("test a::c ... ok"));
+        assert!(count.read("test result: FAILED. 4 passed; 1 failed; 0 ignored"));
+        assert_eq!(
+            (count.line().as_str(), count.failures, count.successes),
+            (
+                "4 passed, 1 failed",
+                vec!["a::b".to_owned()],
+                vec!["a::c".to_owned()]
+            )
+        );
+    }
+
+    #[test]
+    fn reads_nextest_results_once() {
+        let mut count = Count::default();
+        for line in [
+            "        PASS [   0.012s] (1/4) store::it a::b",
+            "        SLOW [>120.000s] (───) store::it a::c",
+            "     TIMEOUT [ 600.003s] (2/4) store::it a::c",
+            "        FAIL [   1.200s] (3/4) store a::d",
+            "    test a::d ... FAILED",
+            "    test result: FAILED. 0 passed; 1 failed; 0 ignored",
+            "     Summary [ 601.215s] 3 tests run: 1 passed, 2 failed",
+        ] {
+            count.read(line);
+        }
+        assert_eq!(count.line(), "1 passed, 2 failed");
+        assert_eq!(count.successes, ["a::b"]);
+        assert_eq!(count.failures, ["a::c", "a::d"]);
+    }
+}

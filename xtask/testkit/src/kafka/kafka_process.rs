@@ -1,0 +1,37 @@
+//! Kafka's command-line tools, and shared brokers with settings of their own.
+
+use crate::shared::Shared;
+use std::process::{Command, Stdio};
+
+/// Runs one of Kafka's tools and returns its output.
+pub fn tool(class: &str, arguments: &[&str]) -> String {
+    let classpath = crate::environment("COUNTERSIGN_TEST_KAFKA_CLASSPATH");
+    let output = Command::new("java")
+        .arg(format!(
+            "@{}",
+            crate::root()
+                .join("xtask/services/short-lived.jvm")
+                .display()
+        ))
+        .arg(format!(
+            "-XX:SharedArchiveFile={}.jsa",
+            classpath.trim_end_matches("/*")
+        ))
+        .args(["-cp", &classpath, class])
+        .args(arguments)
+        .stdin(Stdio::null())
+        .output()
+        .expect("java");
+    let [stdout, stderr] =
+        [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert!(output.status.success(), "{class}: {stdout}{stderr}");
+    stdout.into_owned()
+}
+
+/// Starts a broker in the subfolder `server`, which is also its working directory. It has answered once it listens
+/// on `port`. `scram_users` are credentials in the form that `kafka-storage.sh --add-scram` takes.
+pub fn start(shared: &Shared, server: &str, port: u16, properties: &str, scram_users: &[String]) {
+    shared.write(&format!("{server}/server.properties"), properties);
+    shared.write(&format!("{server}/scram-users"), &scram_users.join("\n"));
+    shared.spawn(server, "kafka", port, &[]);
+}

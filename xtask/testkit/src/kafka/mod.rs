@@ -1,0 +1,6 @@
+//! Kafka clusters with special listeners, and the tools that administer them.
+
+pub mod brokers;
+pub mod kafka_process;
+pub mod rights;
+mod severing;

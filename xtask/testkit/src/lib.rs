@@ -1,0 +1,71 @@
+//! Servers, databases, fixtures and waits for the workspace's tests and benchmarks.
+//!
+//! Invariant: a missing service fails the test, and no server outlives the test run. Fixtures work both with one
+//! process per test (nextest) and with one process per test binary (`cargo test`).
+#![forbid(unsafe_code)]
+#![expect(clippy::unwrap_used, reason = "a fixture fails by panicking")]
+#![expect(missing_docs, reason = "no API is offered outside the workspace")]
+#![allow(
+    clippy::new_without_default,
+    reason = "creating a fixture has side effects"
+)]
+
+pub mod authority;
+#[cfg(feature = "product")]
+pub mod debezium;
+#[cfg(feature = "kafka")]
+pub mod kafka;
+pub mod line;
+#[cfg(feature = "kafka")]
+pub mod log;
+pub mod nats;
+#[cfg(feature = "plant")]
+pub mod plant;
+pub mod ports;
+pub mod postgres;
+pub mod report;
+pub mod server;
+#[cfg(feature = "product")]
+pub mod service;
+pub mod shared;
+pub mod wait;
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// The workspace's folder.
+pub fn root() -> &'static Path {
+    let manifest = Path::new(env!("CARGO_MANIFEST_DIR"));
+    manifest.ancestors().nth(2).unwrap()
+}
+
+/// A path in the build folder of the running test, such as `target/debug`.
+pub fn built(name: &str) -> PathBuf {
+    let test = std::env::current_exe().unwrap();
+    test.ancestors().nth(2).unwrap().join(name)
+}
+
+/// A variable that `cargo xtask test` sets.
+pub fn environment(name: &str) -> String {
+    std::env::var(name)
+        .unwrap_or_else(|_| panic!("{name} is not set; `cargo xtask test` starts what is needed"))
+}
+
+/// A name for a database, topic or folder that no other test uses.
+pub fn unique_name(prefix: &str) -> String {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    // Process ids repeat during the life of a server, so the name also has the time.
+    let seconds = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() % 1_000_000;
+    let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+    format!("{prefix}_{process}_{seconds:x}_{number}")
+}
+
+/// Excludes other threads and processes that lock the same file, until the result is dropped.
+pub fn lock(path: &Path) -> File {
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    let file = File::options().create(true).append(true).open(path);
+    let file = file.unwrap();
+    file.lock().unwrap();
+    file
+}

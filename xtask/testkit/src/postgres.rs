@@ -1,0 +1,85 @@
+//! Databases on the shared PostgreSQL server.
+//!
+//! Invariant: a template is visible only once it is complete, and is built once for each content of the migrations.
+
+use outbound_persistence_postgres::PostgresStore;
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+
+/// The superuser's URL of the shared server.
+pub fn server() -> String {
+    crate::environment("COUNTERSIGN_TEST_POSTGRES_URL")
+}
+
+/// The URL of another database on the same server.
+pub fn url(server: &str, database: &str) -> String {
+    let (address, rest) = server.rsplit_once('/').unwrap();
+    let query = rest.find('?').map_or("", |start| &rest[start..]);
+    format!("{address}/{database}{query}")
+}
+
+/// Runs statements on a new connection.
+pub async fn execute(url: &str, sql: &str) {
+    let mut connection = PgConnection::connect(url).await.unwrap();
+    let result = connection.execute(AssertSqlSafe(sql)).await;
+    result.unwrap_or_else(|error| panic!("{sql}: {error}"));
+    connection.close().await.unwrap();
+}
+
+/// Creates a database as a copy of another.
+pub async fn create(server: &str, name: &str, template: &str) {
+    // The default strategy logs every page, and each running Debezium connector would have to decode them.
+    let create = format!("CREATE DATABASE {name} TEMPLATE {template} STRATEGY FILE_COPY");
+    execute(server, &create).await;
+}
+
+/// Creates a migrated database on the shared server.
+pub async fn create_migrated(name: &str) {
+    create_from_template(name, "migrated", async |url| {
+        let store = PostgresStore::new(url.parse().unwrap(), 1);
+        store.migrate().await.unwrap();
+        store.close().await;
+    })
+    .await;
+}
+
+/// Creates a database on the shared server as a copy of a template.
+///
+/// `fill` is given the URL of an empty database if there is no template for `key` yet. It must close its connections.
+/// A copy gets a store id of its own, as a newly migrated database would.
+pub async fn create_from_template(name: &str, key: impl Hash, fill: impl AsyncFnOnce(&str)) {
+    let (server, template) = (server(), template_name(key));
+    let mut connection = PgConnection::connect(&server).await.unwrap();
+    // The lock ends with the connection.
+    let lock = sqlx::query("SELECT pg_advisory_lock(hashtext($1))").bind(&template);
+    lock.execute(&mut connection).await.unwrap();
+    let exists = sqlx::query("SELECT FROM pg_database WHERE datname = $1").bind(&template);
+    if exists.fetch_all(&mut connection).await.unwrap().is_empty() {
+        let draft = crate::unique_name("draft");
+        create(&server, &draft, "template1").await;
+        fill(&url(&server, &draft)).await;
+        let publish = format!(
+            "ALTER DATABASE {draft} ALLOW_CONNECTIONS false; ALTER DATABASE {draft} RENAME TO {template}"
+        );
+        execute(&server, &publish).await;
+    }
+    connection.close().await.unwrap();
+    create(&server, name, &template).await;
+    execute(&url(&server, name), NEW_STORE_ID).await;
+}
+
+const NEW_STORE_ID: &str =
+    "SET session_replication_role = replica; UPDATE countersign.outbox_gate SET store_id = DEFAULT";
+
+fn template_name(key: impl Hash) -> String {
+    let folder = crate::root().join("adapters/outbound/persistence-postgres/migrations");
+    let files = std::fs::read_dir(folder).unwrap();
+    let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
+    files.sort();
+    let mut hasher = DefaultHasher::new();
+    key.hash(&mut hasher);
+    for file in files {
+        std::fs::read(file).unwrap().hash(&mut hasher);
+    }
+    format!("countersign_template_{:x}", hasher.finish())
+}

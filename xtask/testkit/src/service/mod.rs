@@ -1,0 +1,6 @@
+//! A service that runs the `countersign` binary, and the programs around it.
+
+pub mod billing;
+pub mod receiver;
+pub mod scene;
+pub mod second_operator;

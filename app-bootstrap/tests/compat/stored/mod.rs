@@ -6,6 +6,7 @@ mod adoption;
 mod cdc;
 mod consumers;
 mod erasure;
+mod nats;
 mod snapshot;
 
 use crate::interface::Interface;

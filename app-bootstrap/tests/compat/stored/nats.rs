@@ -1,0 +1,237 @@
+//! NATS operations in SQLite and in PostgreSQL: one succeeded, one cancelled, and a pipeline that needs one more vote.
+//!
+//! They continue on an empty NATS server, so the first vote can only come from the store. The executor is embedded,
+//! because every command checks the bundle again, which is slow in a debug build.
+
+use super::snapshot::{restore, save};
+use super::{assert_fields_remain, save_fields, scenario};
+use crate::interface::Interface;
+use crate::release::{copy_directory, read, root};
+use crate::scene::{Scene, eventually};
+use crate::service::words;
+use crate::{postgres, sqlite};
+use countersign_operations::{Attestation, Config, Invocation, Operations, PostgresStore, Store};
+use domain_core::hashing::Sha256Digest;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use testkit::nats::{Nats, VERSIONS};
+
+const FILE: &str = "operations.db";
+
+/// The executor of one store, on its own NATS server.
+struct Executor {
+    operations: Operations,
+    nats: Nats,
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nats_operations_resume_in_both_stores() {
+    scenario("nats", record, resume).await;
+}
+
+async fn record(output: &Path) {
+    let scene = Scene::ready().await;
+    single_node_bundle(&scene);
+    copy_directory(&scene.path().join("plant"), &output.join("plant"));
+    let mut interface = Interface::default();
+    for store in stores(&scene) {
+        let executor = Executor::open(&scene, store).await;
+        let [succeeded, cancelled, pipeline] = executor.start_all().await;
+        let work = async {
+            executor.vote(&succeeded, "ada").await;
+            executor.vote(&succeeded, "bob").await;
+            executor.operations.cancel(&cancelled).await.unwrap();
+            let step = executor.first_step(&pipeline).await;
+            executor.vote(&step, "ada").await;
+            executor
+                .until(&succeeded, |it| it["state"] == "SUCCEEDED")
+                .await;
+        };
+        executor.run_during(work).await;
+        executor
+            .report([&succeeded, &cancelled, &pipeline], &mut interface)
+            .await;
+    }
+    let copy = format!("VACUUM INTO '{}'", output.join(FILE).display());
+    sqlite::column(&mut sqlite::connect(&scene.path().join(FILE)).await, &copy).await;
+    save_fields(&interface, output);
+    save(&scene, &[], output).await;
+}
+
+async fn resume(fixture: &Path) {
+    let scene = restore(fixture).await;
+    let now = "SELECT (extract(epoch FROM now()) * 1000)::bigint::text";
+    let now = postgres::column(&scene, now).await[0].parse().unwrap();
+    let entries = postgres::column(&scene, "SELECT entry FROM countersign.interaction_entry").await;
+    postgres::execute(
+        &scene,
+        &format!("SET search_path = countersign; {}", redate(&entries, now)),
+    )
+    .await;
+    let mut file = sqlite::connect(&scene.path().join(FILE)).await;
+    let entries = sqlite::column(&mut file, "SELECT entry FROM interaction_entry").await;
+    sqlite::column(&mut file, &redate(&entries, now)).await;
+
+    let mut interface = Interface::default();
+    for store in stores(&scene) {
+        let executor = Executor::open(&scene, store).await;
+        // New operations would be running, so the released keys have returned the released ones.
+        let [succeeded, cancelled, pipeline] = executor.start_all().await;
+        for (id, state) in [
+            (&succeeded, "SUCCEEDED"),
+            (&cancelled, "CANCELLED"),
+            (&pipeline, "RUNNING"),
+        ] {
+            assert_eq!(executor.show(id).await["state"], state);
+        }
+        executor
+            .report([&succeeded, &cancelled, &pipeline], &mut interface)
+            .await;
+
+        let step = executor.first_step(&pipeline).await;
+        let work = async {
+            executor.vote(&step, "cyd").await;
+            executor
+                .until(&pipeline, |it| it["state"] == "SUCCEEDED")
+                .await;
+        };
+        executor.run_during(work).await;
+        for id in [&succeeded, &step] {
+            assert_eq!(executor.show(id).await["output"], json!({"approvals": 2}));
+        }
+    }
+    assert_fields_remain(&interface, fixture);
+}
+
+fn stores(scene: &Scene) -> [Store; 2] {
+    [
+        Store::Sqlite(scene.path().join(FILE)),
+        Store::Postgres(PostgresStore::new(scene.url.parse().unwrap(), 4)),
+    ]
+}
+
+impl Executor {
+    async fn open(scene: &Scene, store: Store) -> Self {
+        let nats = Nats::start(VERSIONS[1], 1);
+        words(
+            scene,
+            &format!(
+                "bundle provision plant --apply --value peer=ada --server {}",
+                nats.url()
+            ),
+        );
+        let mut config = Config::new(scene.path().join("plant"), store);
+        config.nats.servers = vec![nats.url()];
+        config.policy.attestation = Attestation::TrustSubjects;
+        let peers = ["ada", "bob", "cyd"].map(str::to_owned);
+        config.policy.groups.insert("day".to_owned(), peers.into());
+        let operations = Operations::open(config).await.unwrap();
+        Self { operations, nats }
+    }
+
+    async fn run_during(&self, work: impl Future<Output = ()>) {
+        let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+        let running = self.operations.run_until(async { stopped.await.unwrap() });
+        let working = async {
+            work.await;
+            stop.send(()).unwrap();
+        };
+        tokio::join!(running, working);
+    }
+
+    async fn start_all(&self) -> [String; 3] {
+        let start = async |name, key| {
+            let invocation = Invocation::new(name, key, json!({"crew": "day", "site": "hall"}));
+            self.operations.start(&invocation).await.unwrap()
+        };
+        [
+            start("inspect", "succeeded").await,
+            start("inspect", "cancelled").await,
+            start("approveSite", "running").await,
+        ]
+    }
+
+    /// The document that `operation show --json` prints.
+    async fn show(&self, id: &str) -> Value {
+        json!(self.operations.show(id).await.unwrap().unwrap())
+    }
+
+    async fn first_step(&self, pipeline: &str) -> String {
+        let step = |it: &Value| it["steps"][0]["operation"].as_str().map(str::to_owned);
+        self.until(pipeline, |it| step(it).is_some()).await;
+        step(&self.show(pipeline).await).unwrap()
+    }
+
+    async fn until(&self, id: &str, holds: impl Fn(&Value) -> bool) {
+        eventually("the operation advances", async || {
+            let operation = self.operations.show(id).await.unwrap()?;
+            holds(&json!(operation)).then_some(())
+        })
+        .await;
+    }
+
+    /// Approves as a peer, and waits until the vote is stored.
+    async fn vote(&self, id: &str, peer: &str) {
+        let is = |operation: &Value, state: &str| {
+            let mut branches = operation["branches"].as_array().into_iter().flatten();
+            branches.any(|branch| branch["id"] == peer && branch["state"] == state)
+        };
+        self.until(id, |it| is(it, "DISPATCHED")).await;
+        let answer = json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "approved": true});
+        self.nats
+            .request(&format!("crew.{peer}.answer"), &answer.to_string());
+        self.until(id, |it| is(it, "SUCCEEDED")).await;
+    }
+
+    async fn report(&self, ids: [&str; 3], interface: &mut Interface) {
+        for id in ids {
+            interface.add_json("operation show", &[self.show(id).await]);
+        }
+    }
+}
+
+/// Copies the example bundle with one replica per stream. Each edit changes a hash in the next file.
+fn single_node_bundle(scene: &Scene) {
+    let bundle = scene.path().join("plant");
+    copy_directory(&root().join("examples/plant"), &bundle);
+    let mut edits = vec![(" 3,".to_owned(), " 1,".to_owned())];
+    for file in [
+        "shared/streams.json",
+        "worker/asyncapi/asyncapi.yaml",
+        "planner/asyncapi/asyncapi.yaml",
+    ] {
+        let old = read(bundle.join(file));
+        let new = edits
+            .iter()
+            .fold(old.clone(), |text, (from, to)| text.replace(from, to));
+        fs::write(bundle.join(file), &new).unwrap();
+        edits.push(
+            [old, new]
+                .map(|text| Sha256Digest::of(text.as_bytes()).to_hex())
+                .into(),
+        );
+    }
+    words(scene, "bundle lock plant");
+}
+
+/// Statements that move all times forward by the age of the first admission, so that no deadline has passed.
+fn redate(entries: &[String], now: u64) -> String {
+    // Times are Unix milliseconds, and the only numbers of 13 digits.
+    let values = entries
+        .iter()
+        .flat_map(|entry| entry.split([':', ',', '}']));
+    let times: BTreeSet<u64> = values
+        .filter(|it| it.len() == 13)
+        .flat_map(str::parse)
+        .collect();
+    let age = now.saturating_sub(*times.first().unwrap());
+    let entry = times.iter().rev().fold("entry".to_owned(), |entry, time| {
+        format!("replace({entry}, ':{time}', ':{}')", time + age)
+    });
+    format!(
+        "UPDATE interaction_entry SET entry = {entry};
+         UPDATE interaction_operation SET created_ms = created_ms + {age}, updated_ms = updated_ms + {age}, due_ms = due_ms + {age}"
+    )
+}

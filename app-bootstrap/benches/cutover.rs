@@ -45,8 +45,3 @@ async fn main() {
     }
     report.write("cutover");
 }
-
-async fn pass(time: Duration) {
-    let never = std::future::pending::<()>();
-    assert!(tokio::time::timeout(time, never).await.is_err());
-}

@@ -126,7 +126,7 @@ impl Suite {
                 let xtask = "clippy -p xtask --all-targets --all-features -- -D warnings";
                 let deployed = "clippy -p app-bootstrap --no-default-features -- -D warnings";
                 vec![
-                    step("clippy", all, "--all-targets -- -D warnings"),
+                    step("clippy", all, "--all-targets --keep-going -- -D warnings"),
                     step("clippy of xtask", cargo(), xtask),
                     step("clippy of what is deployed", cargo(), deployed),
                 ]
@@ -146,7 +146,7 @@ impl Suite {
                 step(
                     "licences, bans, sources",
                     cargo(),
-                    "deny check bans licenses sources",
+                    "deny check --hide-inclusion-graph bans licenses sources",
                 ),
                 Step::new("advisories", shell(ADVISORIES)),
             ],

@@ -51,6 +51,8 @@ pub(crate) enum Suite {
     Api,
     /// Soak tests, older releases and their client suites, and the NATS tests on every server version.
     Releases,
+    /// Lints with feature sets that need a build of their own.
+    Features,
     /// Ten minutes of fault injection, and the NATS fault tests on clusters.
     Faults,
 }
@@ -90,7 +92,7 @@ impl Suite {
             | Self::Docs
             | Self::Deployment
             | Self::Api => Tier::Ci,
-            Self::Benches | Self::Releases | Self::Faults => Tier::Release,
+            Self::Features | Self::Benches | Self::Releases | Self::Faults => Tier::Release,
         }
     }
 
@@ -123,12 +125,28 @@ impl Suite {
             Self::Clippy => {
                 // The same packages as in the test build, whose macros and build scripts are then reused.
                 let all = nextest::on_build("clippy");
-                let xtask = "clippy -p xtask --all-targets --all-features -- -D warnings";
-                let deployed = "clippy -p app-bootstrap --no-default-features -- -D warnings";
+                let mut deployed = cargo();
+                deployed.arg("clippy").args(nextest::WORKSPACE);
                 vec![
                     step("clippy", all, "--all-targets --keep-going -- -D warnings"),
-                    step("clippy of xtask", cargo(), xtask),
-                    step("clippy of what is deployed", cargo(), deployed),
+                    step(
+                        "clippy of what is deployed",
+                        deployed,
+                        "--no-default-features --bin countersign --examples -- -D warnings",
+                    ),
+                    step(
+                        "clippy of xtask",
+                        cargo(),
+                        "clippy -p xtask --all-targets -- -D warnings",
+                    ),
+                ]
+            }
+            Self::Features => {
+                let deployed = "clippy -p app-bootstrap --no-default-features -- -D warnings";
+                let containers = "clippy -p xtask --all-features -- -D warnings";
+                vec![
+                    step("the binary with only its own features", cargo(), deployed),
+                    step("xtask with containers", cargo(), containers),
                 ]
             }
             Self::Rustdoc => {

@@ -85,14 +85,17 @@ impl Suite {
             | Self::Rustdoc
             | Self::Lint
             | Self::Deny
-            | Self::Interleavings
             | Self::Clients
             | Self::Console
             | Self::Demo
             | Self::Docs
             | Self::Deployment
             | Self::Api => Tier::Ci,
-            Self::Features | Self::Benches | Self::Releases | Self::Faults => Tier::Release,
+            Self::Interleavings
+            | Self::Features
+            | Self::Benches
+            | Self::Releases
+            | Self::Faults => Tier::Release,
         }
     }
 

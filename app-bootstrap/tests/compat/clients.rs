@@ -24,7 +24,13 @@ pub(crate) fn run_suite(commit: &str, language: &str) {
     // The suites look for the binary in their own tree.
     fs::create_dir(tree.join("target")).unwrap();
     std::os::unix::fs::symlink(testkit::built(""), tree.join("target/debug")).unwrap();
-    let test = || run(Command::new("sh").arg(tree.join(&client).join("test.sh")));
+    let git = |arguments: &[&str]| run(Command::new("git").args(arguments).current_dir(&tree));
+    git(&["init", "--quiet"]);
+    let test = || {
+        // The packaging tests copy the files that Git tracks.
+        git(&["add", "--all"]);
+        run(Command::new("sh").arg(tree.join(&client).join("test.sh")))
+    };
     test();
 
     let is_library = |file: &&str| {

@@ -1,6 +1,6 @@
 //! The process's own clock, timer and randomness, behind the core's ports.
 
-use application_core::ports::{Clock, Timer};
+use application_core::clock::{Clock, Timer};
 use domain_core::identity::ClaimToken;
 use domain_core::instant::MonotonicInstant;
 use std::time::{Duration, Instant};

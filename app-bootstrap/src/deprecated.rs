@@ -8,8 +8,9 @@ pub mod health {
         About, Finding, LaneReport, Level, Line, Reason, Report, Role,
     };
 
+    use application_core::clock::Clock;
     use application_core::health::{HealthMonitor, HealthState};
-    use application_core::ports::{Broker, Clock};
+    use application_core::relay::ports::Broker;
     use application_core::relay::{Observation, Observer};
     use domain_core::failure::Failure;
     use domain_core::instant::MonotonicInstant;

@@ -1,7 +1,7 @@
 //! Keeps production profiles away from a database that `countersign dev` has marked.
 
 use crate::config::{Environment, Profile};
-use application_core::ports::StoreError;
+use application_core::store::StoreError;
 use outbound_persistence_postgres::PostgresStore;
 
 const REJECTED: &str = "`countersign dev` marked this database as a development database, which a production profile \

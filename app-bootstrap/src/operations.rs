@@ -5,7 +5,7 @@ use crate::config::{Environment, Nats, Secret};
 use crate::runtime::Supervisor;
 use crate::signals::Signals;
 use anyhow::Context as _;
-use application_core::ports::Timer as _;
+use application_core::clock::Timer as _;
 use countersign_operations::{
     Attestation, Config, Operations, Policy, PostgresStore, Settings, Store,
 };

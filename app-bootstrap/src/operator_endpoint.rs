@@ -6,9 +6,10 @@ use crate::chain;
 use crate::config::{self, Profile};
 use anyhow::Context as _;
 use application_core::health::{HealthMonitor, Reason};
-use application_core::operate::{Operators, Principal};
-use application_core::ports::{AuditFilter, OperatorStore as _, OperatorView as _};
-use application_core::session::{self, Host};
+use application_core::operator::ports::{AuditFilter, OperatorStore as _, OperatorView as _};
+use application_core::operator::{Operators, Principal};
+use application_core::sessions;
+use application_core::sessions::Host;
 use domain_core::audit::AuditEntry;
 use domain_core::identity::OperatorId;
 use inbound_operator_http::api::findings::{Finding, Findings};
@@ -33,7 +34,7 @@ pub(crate) async fn start(
         store: store.clone(),
         view: store.clone(),
     };
-    let commands = Host::new(store.clone(), [session::operators()]);
+    let commands = Host::new(store.clone(), [sessions::operators()]);
     let (authenticator, token) = authenticator(configured)?;
     let routes =
         inbound_operator_http::surface(operators, commands, authenticator, findings(health));

@@ -10,7 +10,7 @@ use crate::cards::Tuple;
 use crate::compose::webhook::{callback, unknown};
 use crate::compose::{DATABASE, check_topics, decider, store, wall_clock};
 use crate::config::{Environment, Profile, Secret, Value};
-use application_core::ports::StoreError;
+use application_core::store::StoreError;
 use contracts::load;
 use domain_core::instant::DatabaseInstant;
 use inbound_cli::{Exit, say};

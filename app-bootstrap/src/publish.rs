@@ -3,7 +3,8 @@
 use crate::compose::kafka;
 use crate::config::{self, Environment, Profile};
 use anyhow::Context as _;
-use application_core::ports::{Catalog as _, Publication, StoreError};
+use application_core::relay::ports::{Catalog as _, Publication};
+use application_core::store::StoreError;
 use application_core::wire::Formats;
 use contracts::Contract;
 use domain_core::identity::LogicalDestinationId;

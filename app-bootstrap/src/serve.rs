@@ -17,7 +17,8 @@ use crate::status_endpoints::StatusEndpoints;
 use crate::subscriptions;
 use anyhow::Context as _;
 use application_core::health::HealthMonitor;
-use application_core::maintenance::{self, BackgroundJobs};
+use application_core::jobs;
+use application_core::jobs::BackgroundJobs;
 use application_core::relay::{Relay, Settings};
 use domain_core::lane::Limits;
 use outbound_telemetry::{Metrics, ProducerUsage, log_health};
@@ -112,7 +113,7 @@ pub(crate) async fn serve(
         timer: Arc::new(IntervalTimer),
         health: health.clone(),
         observer: metrics.clone(),
-        settings: maintenance::Settings {
+        settings: jobs::Settings {
             retention: profile.keep,
             truncate: profile.truncate(),
             backlog: profile.backlog,

@@ -3,8 +3,9 @@
 use crate::compose::login::connection;
 use crate::compose::{Parts, kafka};
 use crate::config::{Profile, Subscription};
-use application_core::maintenance::TopicWatch;
-use application_core::ports::{PartitionOffsets, StoreError, TopicInspector};
+use application_core::jobs::TopicWatch;
+use application_core::jobs::ports::{PartitionOffsets, TopicInspector};
+use application_core::store::StoreError;
 use domain_core::topic::TopicIdentity;
 use inbound_messaging_kafka::Inspector;
 use outbound_persistence_postgres::PostgresStore;

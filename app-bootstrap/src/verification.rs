@@ -3,7 +3,7 @@
 use crate::compose::{Parts, login};
 use crate::config::Profile;
 use crate::runtime::intervals::IntervalTimer;
-use application_core::reconcile::Verifier;
+use application_core::history::reconcile::Verifier;
 use outbound_messaging_kafka::KafkaTopicReader;
 use outbound_persistence_postgres::PostgresStore;
 use outbound_telemetry::Metrics;

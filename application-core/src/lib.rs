@@ -5,25 +5,23 @@
 //! under a simulator.
 #![forbid(unsafe_code)]
 
-pub mod adopt;
 mod advice;
-pub mod best_effort;
-pub mod cdc;
-pub mod consume;
-pub mod cutover;
+pub mod clock;
+pub mod debezium;
 mod deprecated;
 pub mod health;
-pub mod interaction;
-pub mod maintenance;
-pub mod operate;
-pub mod ports;
-pub mod reconcile;
+pub mod history;
+pub mod inbox;
+pub mod jobs;
+pub mod nats;
+pub mod operator;
 pub mod relay;
-pub mod replay;
-pub mod session;
+pub mod sessions;
+pub mod store;
 pub mod wire;
 
 pub use advice::{advice, advice_for};
+pub use deprecated::*;
 
 /// The cause of a technical error, as its adapter saw it. Adapters keep secrets and payloads out.
 pub type Cause = Box<dyn std::error::Error + Send + Sync + 'static>;

@@ -27,9 +27,9 @@ tuples:
       - "kafka-dead-letter-acknowledged.v1"
       - "messaging-best-effort-publish.v1"
     interactionScenarios:
-      - "app-bootstrap/tests/it/serve.rs::what_any_client_appended_is_in_the_topic"
-      - "app-bootstrap/tests/it/outage.rs::a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing"
-      - "app-bootstrap/tests/it/outage.rs::a_database_that_is_away_is_said_and_waited_for"
+      - "app-bootstrap/tests/it/relay/serve.rs::what_any_client_appended_is_in_the_topic"
+      - "app-bootstrap/tests/it/relay/outage.rs::a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing"
+      - "app-bootstrap/tests/it/relay/outage.rs::a_database_that_is_away_is_said_and_waited_for"
   - tupleId: "secured-kafka-development.v1"
     environment: "development"
     cards:

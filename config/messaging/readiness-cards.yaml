@@ -43,7 +43,7 @@ cards:
       - "shared-contract/clients/rust/tests/it/append.rs::a_row_and_its_event_commit_together"
       - "shared-contract/clients/rust/tests/it/append.rs::who_ignores_a_refusal_commits_nothing"
       - "application-core/conformance/tests/it/simulation.rs::nothing_is_lost_invented_stuck_or_out_of_order"
-      - "app-bootstrap/tests/it/serve.rs::an_event_in_trouble_holds_back_its_aggregate_alone_and_says_so"
+      - "app-bootstrap/tests/it/relay/serve.rs::an_event_in_trouble_holds_back_its_aggregate_alone_and_says_so"
     runbookIds: ["TROUBLE", "TOO_OLD", "BACKLOG_AGE", "BACKLOG_BYTES", "BACKLOG_EVENTS", "BACKLOG_GROWTH", "DOWN"]
     owner: "application-core"
 
@@ -118,7 +118,7 @@ cards:
       - "that a worker stops sending as soon as its lease expires"
     resourceBounds: ["relay.window-records"]
     requiredScenarios:
-      - "app-bootstrap/tests/it/serve.rs::a_relay_killed_without_a_word_is_replaced_within_seconds"
+      - "app-bootstrap/tests/it/relay/serve.rs::a_relay_killed_without_a_word_is_replaced_within_seconds"
       - "adapters/outbound/persistence-postgres/tests/it/relay.rs::a_transaction_with_many_events_is_relayed_in_order"
       - "adapters/outbound/persistence-postgres/tests/it/together.rs::a_lease_expires_by_the_database_clock"
       - "application-core/conformance/tests/it/simulation.rs::nothing_is_lost_invented_stuck_or_out_of_order"
@@ -136,7 +136,7 @@ cards:
     resourceBounds: ["1048576 bytes of envelope"]
     requiredScenarios:
       - "shared-contract/clients/rust/tests/it/golden.rs::every_valid_append_makes_its_bytes"
-      - "app-bootstrap/tests/it/serve.rs::an_event_in_trouble_holds_back_its_aggregate_alone_and_says_so"
+      - "app-bootstrap/tests/it/relay/serve.rs::an_event_in_trouble_holds_back_its_aggregate_alone_and_says_so"
     runbookIds: ["INVALID_CONTRACT", "INVALID_PAYLOAD", "NOTHING_PUBLISHED", "RECORD_INTEGRITY"]
     owner: "library-contracts"
 
@@ -151,7 +151,7 @@ cards:
     requiredScenarios:
       - "adapters/outbound/messaging-kafka/tests/it/faults.rs::a_limit_that_is_lowered_for_a_while_exhausts_nothing"
       - "adapters/outbound/messaging-kafka/tests/it/faults.rs::a_topic_that_grows_or_is_made_anew_is_gone_on_with"
-      - "app-bootstrap/tests/it/outage.rs::a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing"
+      - "app-bootstrap/tests/it/relay/outage.rs::a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing"
     runbookIds: ["DESTINATION_CHANGED", "DESTINATION_MISMATCH", "DESTINATION_MISSING", "EVIDENCE_REFUSED"]
     owner: "outbound-messaging-kafka"
 
@@ -199,7 +199,7 @@ cards:
       - "gap detection with the default sequence, which is the event's position in the outbox"
     requiredScenarios:
       - "application-core/conformance/tests/it/simulation.rs::nothing_is_lost_invented_stuck_or_out_of_order"
-      - "app-bootstrap/tests/it/scale.rs::batches_a_busy_aggregate_like_many_and_serves_other_partitions"
+      - "app-bootstrap/tests/it/relay/scale.rs::batches_a_busy_aggregate_like_many_and_serves_other_partitions"
     runbookIds: ["TROUBLE", "DESTINATION_CHANGED"]
     owner: "application-core"
 
@@ -229,10 +229,10 @@ cards:
       - "an action is applied once per idempotency key and is audited"
     explicitNonGuarantees: ["TLS: a proxy on the same host must terminate it"]
     requiredScenarios:
-      - "app-bootstrap/tests/it/operators.rs::the_night_call"
-      - "app-bootstrap/tests/it/operator_tokens.rs::accepts_only_valid_jwts_and_audits_their_subject"
-      - "adapters/inbound/operator-http/tests/it/api.rs::who_may_see_an_event_learns_what_is_missing_and_others_learn_nothing"
-      - "adapters/inbound/operator-http/tests/it/api.rs::fifty_equal_decisions_at_once_act_once_and_get_one_answer"
+      - "app-bootstrap/tests/it/operator/actions.rs::the_night_call"
+      - "app-bootstrap/tests/it/operator/tokens.rs::accepts_only_valid_jwts_and_audits_their_subject"
+      - "adapters/inbound/operator-http/tests/it/operator/api.rs::who_may_see_an_event_learns_what_is_missing_and_others_learn_nothing"
+      - "adapters/inbound/operator-http/tests/it/operator/api.rs::fifty_equal_decisions_at_once_act_once_and_get_one_answer"
     runbookIds: ["NO_TOKEN", "TOKEN_KEYS_AWAY"]
     owner: "app-bootstrap"
 
@@ -248,7 +248,7 @@ cards:
     requiredScenarios:
       - "shared-contract/clients/consumer/tests/it/applying.rs::effects_come_once_in_order_and_before_their_offset"
       - "shared-contract/clients/consumer/tests/it/trouble.rs::a_poisoned_key_is_held_until_an_operator_acts"
-      - "app-bootstrap/tests/it/subscriptions.rs::a_service_is_handed_every_event_and_a_refused_one_is_held"
+      - "app-bootstrap/tests/it/inbox/subscriptions.rs::a_service_is_handed_every_event_and_a_refused_one_is_held"
     runbookIds: ["CONSUMER_WAITS", "RECORDS_HELD"]
     owner: "application-core"
 

@@ -5,13 +5,13 @@ use crate::ambient::ProcessTimer;
 use crate::config::{self, Profile, Secret};
 use crate::{preflight, publish};
 use anyhow::{Context as _, bail, ensure};
-use application_core::adopt::{
+use application_core::debezium::adopt::{
     AdoptionQueue as _, CONTRACT_PREFIX, Capture as _, Handover, Lock, Plan, PollerTakeover, Ports,
     Revert, State, Status, TableInspector as _, Takeover, View,
 };
-use application_core::cutover::{CutoverStore, Procedure};
-use application_core::ports::ActionContext;
-use application_core::ports::connect::KafkaConnect;
+use application_core::debezium::cutover::{CutoverStore, Procedure};
+use application_core::debezium::ports::connect::KafkaConnect;
+use application_core::operator::ports::ActionContext;
 use inbound_cli::{
     AdoptAction, AdoptCommand, AdoptFiles, AdoptHandover, AdoptPlan, Database, Exit, complain, say,
 };

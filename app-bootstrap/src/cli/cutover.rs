@@ -4,9 +4,11 @@ use super::operator;
 use crate::ambient::{ProcessClock, ProcessTimer};
 use crate::config::{Profile, Secret};
 use crate::signals::Signals;
-use application_core::adopt::{PollerTakeover, Revert, Takeover};
-use application_core::cutover::publisher::{Switch, TO_CDC, TO_POLLING, ToCdc, ToPolling};
-use application_core::cutover::{Event, Observer, Procedure, Runner};
+use application_core::debezium::adopt::{PollerTakeover, Revert, Takeover};
+use application_core::debezium::cutover::publisher::{
+    Switch, TO_CDC, TO_POLLING, ToCdc, ToPolling,
+};
+use application_core::debezium::cutover::{Event, Observer, Procedure, Runner};
 use inbound_cli::{CutoverCommand, CutoverPrinter, CutoverSession, Database, Exit, complain};
 use outbound_messaging_kafka::KafkaWriteAccess;
 use outbound_persistence_postgres::PostgresStore;

@@ -4,7 +4,7 @@ use crate::ambient::{ProcessTimer, host};
 use crate::compose;
 use crate::config::{self, Profile, Secret};
 use anyhow::Context as _;
-use application_core::operate::{Operators, Principal};
+use application_core::operator::{Operators, Principal};
 use domain_core::identity::OperatorId;
 use inbound_cli::{Database, Endpoint, Session};
 use inbound_operator_http::{Caller, local};

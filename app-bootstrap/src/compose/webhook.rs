@@ -2,7 +2,7 @@
 
 use crate::config::{Profile, Secret, Subscription};
 use anyhow::Context as _;
-use application_core::ports::PublishedContract;
+use application_core::relay::ports::PublishedContract;
 use outbound_callback_http::Callback;
 use secrecy::ExposeSecret as _;
 use std::collections::BTreeSet;

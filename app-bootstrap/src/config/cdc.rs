@@ -1,9 +1,9 @@
 //! The `[cdc]` table of a profile.
 
 use super::{Profile, Secret, Values};
-use application_core::cdc::{EXTRA_PROPERTIES, Settings, is_extra_property};
-use application_core::ports::cdc::Policy;
-use application_core::ports::connect::ConnectorConfig;
+use application_core::debezium::cdc::{EXTRA_PROPERTIES, Settings, is_extra_property};
+use application_core::debezium::ports::cdc::Policy;
+use application_core::debezium::ports::connect::ConnectorConfig;
 use secrecy::ExposeSecret as _;
 
 const URL: &str = "cdc.connect-url";

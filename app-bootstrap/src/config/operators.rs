@@ -3,7 +3,7 @@
 //! Invariant: nobody is answered without a token; only development may go without an issuer.
 
 use super::{Value, Values};
-use application_core::operate::{Reach, Role};
+use application_core::operator::{Reach, Role};
 use domain_core::identity::{LogicalDestinationId, TenantId, TenantScope};
 use domain_core::permission::Permission;
 use inbound_operator_http::{Issuer, KeySource};

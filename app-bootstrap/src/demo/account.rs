@@ -1,7 +1,7 @@
 //! The account: each committed event, where the outbox says it stands, and whether the broker has it.
 
 use anyhow::Context as _;
-use application_core::ports::OperatorView;
+use application_core::operator::ports::OperatorView;
 use domain_core::identity::EventId;
 use domain_core::trouble::State;
 use portfolio::Business;

@@ -3,7 +3,7 @@
 //! Invariant: nothing is invented. The event is at the broker, only nobody knows; so it goes again, and the
 //! consumer's inbox has something to do.
 
-use application_core::ports::{Broker, End, Fault, Published, Shipment, TopicCheck};
+use application_core::relay::ports::{Broker, End, Fault, Published, Shipment, TopicCheck};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::lane::Lane;
 use futures_util::FutureExt as _;

@@ -1,7 +1,9 @@
 //! The part of the descriptor that is stored in the database and can change while the relay runs.
 
 use crate::evidence::digest;
-use application_core::ports::{OperatorView as _, PublishedContract, StoreError};
+use application_core::operator::ports::OperatorView as _;
+use application_core::relay::ports::PublishedContract;
+use application_core::store::StoreError;
 use outbound_persistence_postgres::PostgresStore;
 use serde::Serialize;
 use serde_json::{Value, json};

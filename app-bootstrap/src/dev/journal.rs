@@ -6,7 +6,7 @@
 //! Invariant: an event is acknowledged, printed and read only when its last record is on disk.
 
 use anyhow::Context as _;
-use application_core::ports::{Broker, OutboxEvent, Published, Shipment, TopicCheck};
+use application_core::relay::ports::{Broker, OutboxEvent, Published, Shipment, TopicCheck};
 use application_core::wire::WireRecords;
 use domain_core::failure::Failure;
 use domain_core::lane::Lane;

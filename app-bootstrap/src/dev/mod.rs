@@ -16,8 +16,9 @@ use crate::runtime::Supervisor;
 use crate::signals::Signals;
 use anyhow::{Context as _, bail, ensure};
 use application_core::health::HealthMonitor;
-use application_core::maintenance::{self, BackgroundJobs};
-use application_core::ports::Broker as _;
+use application_core::jobs;
+use application_core::jobs::BackgroundJobs;
+use application_core::relay::ports::Broker as _;
 use application_core::relay::{Relay, Settings};
 use domain_core::lane::Limits;
 use inbound_cli::{complain, say};
@@ -120,7 +121,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
         timer: Arc::new(ProcessTimer),
         health: health.clone(),
         observer: Arc::new(Metrics::new(health.clone())),
-        settings: maintenance::Settings {
+        settings: jobs::Settings {
             retention: profile.keep,
             truncate: profile.truncate(),
             backlog: profile.backlog,

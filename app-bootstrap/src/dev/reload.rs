@@ -5,7 +5,9 @@
 
 use crate::ambient::ProcessTimer;
 use crate::{config, publish};
-use application_core::ports::{Catalog as _, Contracts, PublishedContract, StoreError, Timer as _};
+use application_core::clock::Timer as _;
+use application_core::relay::ports::{Catalog as _, Contracts, PublishedContract};
+use application_core::store::StoreError;
 use contracts::{Findings, Published};
 use inbound_cli::complain;
 use outbound_persistence_postgres::PostgresStore;

@@ -1,8 +1,8 @@
 //! Checks the adopted tables. Only a problem that loses rows fails the preflight.
 
 use super::Findings;
-use application_core::adopt::AdoptionQueue as _;
-use application_core::maintenance::adoption_findings;
+use application_core::debezium::adopt::AdoptionQueue as _;
+use application_core::jobs::adoption_findings;
 use outbound_persistence_postgres::PostgresStore;
 
 const SUBJECT: &str = "adopted tables";

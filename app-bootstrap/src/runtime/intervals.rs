@@ -5,7 +5,7 @@
 
 use crate::ambient::ProcessTimer;
 use crate::card_files::QUALIFICATION;
-use application_core::ports::Timer;
+use application_core::clock::Timer;
 use std::sync::LazyLock;
 use std::time::Duration;
 

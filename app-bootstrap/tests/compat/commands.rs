@@ -1,6 +1,6 @@
 //! One completed and one pending session command, before and after an upgrade, on either store.
 
-use application_core::ports::{CommandStore, Receipt, Report, Reported};
+use application_core::operator::ports::{CommandStore, Receipt, Report, Reported};
 use domain_core::command::{Command, Session, UpdateKind};
 use domain_core::identity::{ActorId, ClaimToken, CommandId, CommandName, SessionId};
 use std::time::Duration;

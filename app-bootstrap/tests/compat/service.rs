@@ -2,7 +2,7 @@
 
 use crate::release::run;
 use crate::scene::{Scene, Serving, eventually};
-use application_core::operate::{Operators, Principal};
+use application_core::operator::{Operators, Principal};
 use domain_core::identity::OperatorId;
 use inbound_operator_http::{Caller, api::BASE};
 use outbound_persistence_sqlite::SqliteStore;

@@ -6,8 +6,8 @@
 use crate::adopt_fixture::{JSON, address, audited, empty_scene, execute, exits, router_config};
 use crate::connect::{CONNECT_LIMIT, Connect, read};
 use crate::scene::{Scene, within};
-use application_core::ports::connect::{ConnectorAction, KafkaConnect as _};
-use application_core::ports::topic_reader::{Offsets, ReadFrom, TopicRecord};
+use application_core::debezium::ports::connect::{ConnectorAction, KafkaConnect as _};
+use application_core::history::ports::topic_reader::{Offsets, ReadFrom, TopicRecord};
 
 /// Documents that exercise escapes, number formats, nulls, arrays and scalars. `None` is an SQL null.
 const DOCUMENTS: [Option<&str>; 17] = [

@@ -2,7 +2,7 @@
 
 use crate::connect::{Connect, source_config};
 use crate::scene::{Scene, eventually};
-use application_core::ports::connect::ConnectorConfig;
+use application_core::debezium::ports::connect::ConnectorConfig;
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 use std::process::{Command, Output};

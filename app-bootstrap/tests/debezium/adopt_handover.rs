@@ -6,7 +6,7 @@ use crate::adopt_fixture::{
 };
 use crate::connect::{CONNECT_LIMIT, Connect, records};
 use crate::scene::{PARTITIONS, Scene, consumer, eventually, within};
-use application_core::ports::connect::{ConnectorAction, KafkaConnect as _};
+use application_core::debezium::ports::connect::{ConnectorAction, KafkaConnect as _};
 use rdkafka::message::{Headers as _, Message as _};
 use serde_json::{Value, json};
 use sqlx::{Connection as _, PgConnection};

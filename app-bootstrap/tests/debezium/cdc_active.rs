@@ -4,8 +4,8 @@ use crate::cdc_fixture::{ALLOW, CdcOutbox, PAYLOAD, refusal};
 use crate::connect::{read, records};
 use crate::scene::eventually;
 use crate::second_operator::approve_erasure;
-use application_core::cdc::CdcStatus;
-use application_core::ports::topic_reader::ReadFrom;
+use application_core::debezium::cdc::CdcStatus;
+use application_core::history::ports::topic_reader::ReadFrom;
 use domain_core::cdc::ConnectorRole::Production;
 use sqlx::{AssertSqlSafe, Executor as _};
 

@@ -5,7 +5,7 @@ use crate::connect::{CONNECT_LIMIT, Connect, read, records, start_worker};
 use crate::cutover_acls::rights::Operation::{Describe, DescribeConfigs, Read, Write};
 use crate::cutover_acls::{broker, rights};
 use crate::scene::{Scene, within};
-use application_core::ports::topic_reader::ReadFrom;
+use application_core::history::ports::topic_reader::ReadFrom;
 use domain_core::cdc::ConnectorRole::Production;
 use rdkafka::admin::{AdminOptions, AlterConfig, ResourceSpecifier};
 use std::path::Path;

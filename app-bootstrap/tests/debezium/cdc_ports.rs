@@ -2,8 +2,10 @@
 
 use crate::connect::{CONNECT_LIMIT, Connect, read, reader, records, source_config};
 use crate::scene::{Scene, within};
-use application_core::ports::connect::{ConnectError, ConnectorAction, KafkaConnect as _};
-use application_core::ports::topic_reader::{ReadFrom, TopicReadError, TopicReader as _};
+use application_core::debezium::ports::connect::{
+    ConnectError, ConnectorAction, KafkaConnect as _,
+};
+use application_core::history::ports::topic_reader::{ReadFrom, TopicReadError, TopicReader as _};
 use outbound_kafka_connect::ConnectClient;
 use std::io::{BufRead as _, BufReader, Write as _};
 

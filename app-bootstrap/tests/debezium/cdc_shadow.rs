@@ -3,7 +3,7 @@
 use crate::cdc_fixture::{CdcOutbox, PAYLOAD};
 use crate::connect::{CONNECT_LIMIT, read, records};
 use crate::scene::within;
-use application_core::ports::topic_reader::{ReadFrom, TopicRecord};
+use application_core::history::ports::topic_reader::{ReadFrom, TopicRecord};
 use domain_core::cdc::ConnectorRole::Shadow;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};

@@ -3,8 +3,8 @@
 use crate::connect::{CONNECT_LIMIT, read};
 use crate::cutover_fixture::{Load, Outbox, id, is_from_connector, sentinel_topic};
 use crate::scene::within;
-use application_core::ports::connect::{ConnectorAction, KafkaConnect as _};
-use application_core::ports::topic_reader::ReadFrom;
+use application_core::debezium::ports::connect::{ConnectorAction, KafkaConnect as _};
+use application_core::history::ports::topic_reader::ReadFrom;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -3,35 +3,16 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
-mod background;
-mod bounds;
 mod commands;
-mod demo;
-mod dev;
-mod dev_frameworks;
-mod erasure;
-mod formats;
-mod formats_consumers;
-mod formats_sdks;
+mod debezium;
+mod health;
 mod history;
+mod inbox;
 mod journal;
-mod operator_tokens;
-mod operators;
-mod outage;
-mod poller;
-mod releases;
-mod republish;
-mod runbooks;
-mod scale;
-mod serve;
-mod subscriptions;
-#[cfg(feature = "qualification")]
-mod supervision;
-mod topics;
-mod verify;
-mod vouched;
-mod watched;
-mod webhooks;
+mod operator;
+mod relay;
+mod runtime;
+mod wire;
 
 use testkit::line;
 use testkit::service::{receiver, scene, second_operator};

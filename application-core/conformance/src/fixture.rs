@@ -1,6 +1,7 @@
 //! What is published in a store before a case runs: two destinations, three contracts.
 
-use application_core::ports::{Contracts, StoreError};
+use application_core::relay::ports::Contracts;
+use application_core::store::StoreError;
 use std::time::Duration;
 
 /// Each destination with its partitions. A store of one lane ignores the numbers.

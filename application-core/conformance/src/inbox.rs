@@ -5,10 +5,9 @@
 mod retries;
 
 use crate::time::Time;
-use application_core::ports::{
-    ApplyError, Consumer, Held, HeldRecord, Hold, Inbox, Later, Received, Record, Refusal,
-    ResumeRequest, StoreError,
-};
+use application_core::inbox::ports::{ApplyError, Consumer, Held, Inbox, Later, Received, Record};
+use application_core::operator::ports::{HeldRecord, Hold, Refusal, ResumeRequest};
+use application_core::store::StoreError;
 use domain_core::inbox::{Answer, Resume, Trouble, TroubleClass};
 use domain_core::instant::{DatabaseInstant, MonotonicInstant};
 use serde_json::Value;

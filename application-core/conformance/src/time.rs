@@ -1,6 +1,6 @@
 //! Time that a test moves.
 
-use application_core::ports::{Clock, Timer};
+use application_core::clock::{Clock, Timer};
 use domain_core::instant::MonotonicInstant;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;

@@ -16,7 +16,8 @@ pub use readiness::Role;
 pub use report::{LaneReport, Level, Line, Reason, Report};
 pub use state::HealthState;
 
-use crate::ports::{Broker, Clock};
+use crate::clock::Clock;
+use crate::relay::ports::Broker;
 use crate::relay::{Observation, Observer};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: what leaves the outbox is what its writer committed, and satisfies its schema.
 
-use crate::ports::{Contracts, OutboxEvent, WaitingEvent};
+use crate::relay::ports::{Contracts, OutboxEvent, WaitingEvent};
 use crate::wire::{EventFormat, WireRecord, render};
 use domain_core::envelope::Envelope;
 use domain_core::failure::{Certainty, Failure, FailureClass};
@@ -108,7 +108,7 @@ fn too_old(age: Duration) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ports::StoreError;
+    use crate::store::StoreError;
 
     const HORIZON: Duration = Duration::from_secs(4_000);
 

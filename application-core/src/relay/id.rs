@@ -1,6 +1,6 @@
 //! Typed identifiers. The ports carry them as plain integers and bytes.
 
-use crate::ports::{OutboxEvent, Revision};
+use crate::relay::ports::{OutboxEvent, Revision};
 use domain_core::identity::ClaimToken;
 
 /// A lane's number in the outbox.

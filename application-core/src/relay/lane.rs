@@ -8,7 +8,7 @@ mod state;
 pub(super) use state::LaneEvent;
 
 use super::id::{BatchId, Position};
-use crate::ports::{End, FetchRequest, Found, LaneRead, OutboxEvent, Published, Revision};
+use crate::relay::ports::{End, FetchRequest, Found, LaneRead, OutboxEvent, Published, Revision};
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::instant::MonotonicInstant;
 use domain_core::lane::{Ending, Lane, Limits, Next, Pace};

@@ -3,18 +3,21 @@
 //! Invariant: a batch is stored before its first record is sent, and an event stays pending until the broker
 //! acknowledges it or it is marked as failed. After an interruption, a lane restarts at its first pending event.
 
+pub mod best_effort;
 mod cadence;
 mod check;
 mod id;
 mod lane;
 mod observe;
+pub mod ports;
 mod worker;
 
 pub use cadence::Polling;
 pub use check::GIVE_UP_AFTER;
 pub use observe::{Observation, Observer, Times};
 
-use crate::ports::{Broker, Clock, Contracts, RelayStore, Timer};
+use crate::clock::{Clock, Timer};
+use crate::relay::ports::{Broker, Contracts, RelayStore};
 use domain_core::identity::ClaimToken;
 use domain_core::lane::Limits;
 use std::sync::Arc;

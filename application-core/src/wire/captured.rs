@@ -1,7 +1,7 @@
 //! The self-contained form in which a consumer keeps a record whose value is not an envelope.
 //!
 //! Such a record has part of its meaning in its headers. Holds, retries and dead letters keep only a
-//! [`Record`](crate::ports::Record)'s value, so the whole original is packed into that value.
+//! [`Record`](crate::inbox::ports::Record)'s value, so the whole original is packed into that value.
 //!
 //! Invariant: packing needs no configuration, so a held record can be retried after a subscription is corrected. The
 //! layout is stored in `inbox_hold` and never changes.

@@ -62,7 +62,7 @@ pub struct ContractFormat {
     pub tombstone: bool,
 }
 
-/// The wire settings that accompany a [`Publication`](crate::ports::Publication).
+/// The wire settings that accompany a [`Publication`](crate::relay::ports::Publication).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Formats {
     /// By destination. A destination that is absent keeps its published settings.

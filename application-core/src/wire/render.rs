@@ -2,7 +2,7 @@
 
 use super::metadata::{self, ATTRIBUTE_PREFIX, CONTENT_TYPE, Field, STRUCTURED};
 use super::{EventFormat, Format, KeySource, WireRecord, record};
-use crate::ports::OutboxEvent;
+use crate::relay::ports::OutboxEvent;
 use domain_core::envelope::Envelope;
 use domain_core::hashing::PartitionKey;
 use serde_json::Value;

@@ -1,8 +1,12 @@
 //! The consumer advances its offset only after a record is applied, dead-lettered or held.
 
 use crate::{outcome_unknown, refused, unavailable};
-use application_core::consume::{Consume, DeadLetters, Observation, Observer, Reading, Source};
-use application_core::ports::{ApplyError, Held, Inbox, Received, Record, StoreError, Timer};
+use application_core::clock::Timer;
+use application_core::inbox::consume::{
+    Consume, DeadLetters, Observation, Observer, Reading, Source,
+};
+use application_core::inbox::ports::{ApplyError, Held, Inbox, Received, Record};
+use application_core::store::StoreError;
 use async_trait::async_trait;
 use conformance::suite::inbox::event;
 use domain_core::inbox::{Answer, Tries, Trouble, TroubleClass};

@@ -4,7 +4,7 @@ mod consume;
 mod maintenance;
 mod operate;
 
-use application_core::ports::StoreError;
+use application_core::store::StoreError;
 
 fn unavailable() -> StoreError {
     StoreError::Unavailable("connection reset".into())

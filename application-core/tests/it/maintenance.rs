@@ -3,11 +3,12 @@
 use crate::operate::MockStore;
 use crate::{refused, unavailable};
 use application_core::health::HealthMonitor;
-use application_core::maintenance::{BackgroundJobs, Observation, Observer, Settings, TopicWatch};
-use application_core::ports::{
-    Depth, Handover, HandoverStore, MaintenanceStore, PartitionOffsets, StoreError, TopicInspector,
+use application_core::jobs::ports::{
+    Depth, Handover, HandoverStore, MaintenanceStore, PartitionOffsets, TopicInspector,
     TruncatePolicy,
 };
+use application_core::jobs::{BackgroundJobs, Observation, Observer, Settings, TopicWatch};
+use application_core::store::StoreError;
 use async_trait::async_trait;
 use conformance::store::FakeStore;
 use conformance::time::ManualTime;

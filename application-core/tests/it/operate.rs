@@ -1,10 +1,11 @@
 //! An operator action that is denied or fails is audited, and is never retried on the operator's behalf.
 
 use crate::{outcome_unknown, unavailable};
-use application_core::operate::{ActionRequest, Denial, Justification, Operators, Principal};
-use application_core::ports::{
-    ActionContext, ActionOutcome, OperatorAction, OperatorStore, Refusal, Retention, StoreError,
+use application_core::operator::ports::{
+    ActionContext, ActionOutcome, OperatorAction, OperatorStore, Refusal, Retention,
 };
+use application_core::operator::{ActionRequest, Denial, Justification, Operators, Principal};
+use application_core::store::StoreError;
 use async_trait::async_trait;
 use conformance::store::FakeStore;
 use conformance::time::ManualTime;

@@ -4,7 +4,7 @@
 //! often it is delivered.
 
 use crate::command::{Action, Command};
-use application_core::ports::Handler;
+use application_core::inbox::ports::Handler;
 use shared_contract::findings::Findings;
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{PgPool, Postgres, Sqlite, SqlitePool, Transaction};

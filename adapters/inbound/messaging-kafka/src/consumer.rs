@@ -7,11 +7,12 @@ use crate::membership::{Client, GRACE, Membership, lock};
 use crate::partition::{ByKey, Mode};
 use crate::session::Session;
 use crate::status::ConsumerStatus;
-use application_core::consume::{Consume, DeadLetters, Observer, chain};
-use application_core::ports::{
-    Clock, Consumer, Inbox, LONGEST_HORIZON, RetryStore, StoreError, Timer,
-};
-use application_core::replay::Plan;
+use application_core::clock::{Clock, Timer};
+use application_core::inbox::consume::{Consume, DeadLetters, Observer, chain};
+use application_core::inbox::ports::{Consumer, Inbox, RetryStore};
+use application_core::inbox::replay::Plan;
+use application_core::relay::ports::LONGEST_HORIZON;
+use application_core::store::StoreError;
 use contracts::Subscription;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::inbox::schedule::Policy;

@@ -6,8 +6,8 @@
 use crate::consumer::KafkaConsumer;
 use crate::membership::lock;
 use crate::session::Session;
-use application_core::consume::DeadLetters;
-use application_core::ports::{Consumer, Record};
+use application_core::inbox::consume::DeadLetters;
+use application_core::inbox::ports::{Consumer, Record};
 use domain_core::hashing::Sha256Digest;
 use domain_core::inbox::Trouble;
 use library_kafka::{Diagnostics, Security, cluster_id};
@@ -200,7 +200,7 @@ impl DeadLetters for DeadLetterTopic {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use application_core::ports::Headers;
+    use application_core::inbox::ports::Headers;
     use domain_core::identity::ConsumerId;
 
     #[test]

@@ -9,7 +9,7 @@ use crate::membership::{Client, Membership, Queue, lock};
 use crate::partition::copy;
 use crate::session::Session;
 use crate::status::ConsumerStatus;
-use application_core::ports::Record;
+use application_core::inbox::ports::Record;
 use domain_core::inbox::{Grant, Ownership};
 use rdkafka::Offset;
 use rdkafka::consumer::Consumer as _;

@@ -26,7 +26,7 @@ pub struct Inspector {
     offset_jobs: mpsc::Sender<Job>,
 }
 
-pub use application_core::ports::PartitionOffsets;
+pub use application_core::jobs::ports::PartitionOffsets;
 
 type Job = Box<dyn FnOnce(&Blocking) + Send>;
 

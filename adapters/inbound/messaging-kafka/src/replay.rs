@@ -8,9 +8,9 @@ use crate::configuration::Configuration;
 use crate::consumer::{KafkaConsumer, Sleep, Stopping, Uptime};
 use crate::log::report;
 use crate::status::ConsumerStatus;
-use application_core::consume::chain;
-use application_core::ports::{Inbox, Part, Replay};
-use application_core::replay::{
+use application_core::inbox::consume::chain;
+use application_core::inbox::ports::{Inbox, Part, Replay};
+use application_core::inbox::replay::{
     Bounds, Broker, Observation, Observer, Plan, Replays, Session, Stop, Tally,
 };
 use domain_core::topic::TopicIdentity;

@@ -4,7 +4,7 @@
 //! rejoins its group with a new client.
 
 use crate::membership::lock;
-use application_core::ports::TopicState;
+use application_core::inbox::ports::TopicState;
 use domain_core::topic::{Commit, OffsetStamp};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -4,7 +4,7 @@
 
 use crate::log::{Log, report};
 use crate::topic_status::TopicStatus;
-use application_core::consume::{Observation, Observer};
+use application_core::inbox::consume::{Observation, Observer};
 use domain_core::inbox::Answer;
 use library_kafka::Throttle;
 use std::collections::BTreeMap;

@@ -6,11 +6,13 @@ use crate::consumer::{ConsumerError, KafkaConsumer, Sleep};
 use crate::inspector::Inspector;
 use crate::membership::lock;
 use crate::session::Session;
-use application_core::consume::chain;
-use application_core::ports::{
-    Attached, MemberReport, PartitionReport, StoreError, Timer as _, TopicState, TopicStore,
+use application_core::clock::Timer as _;
+use application_core::inbox::consume::chain;
+use application_core::inbox::ports::{
+    Attached, MemberReport, PartitionReport, TopicState, TopicStore,
 };
-use application_core::replay::{Stage, pin_topic};
+use application_core::inbox::replay::{Stage, pin_topic};
+use application_core::store::StoreError;
 use domain_core::topic::{Commit, TopicIdentity};
 use std::collections::BTreeMap;
 use std::pin::pin;

@@ -5,7 +5,7 @@
 use crate::log::report;
 use crate::membership::lock;
 use crate::status::ConsumerStatus;
-use application_core::ports::TopicState;
+use application_core::inbox::ports::TopicState;
 use std::collections::BTreeSet;
 
 /// A change of the topic that an operator should know about.

@@ -7,15 +7,21 @@ pub(crate) mod root {
 }
 
 pub(crate) mod api {
+    pub use crate::history::api::{republish, search as history};
+    pub use crate::inbox::api::{attempts, bulk_records, records as inbox, replay, subscriptions};
+    pub use crate::operator::api::{
+        audit, bulk, causes, event_actions, findings, payload, throughput,
+    };
+
     /// Renamed to [`ApiError`](crate::api::ApiError).
     #[deprecated(note = "renamed to `ApiError`")]
     pub type No = crate::api::ApiError;
 }
 
 pub(crate) mod bulk {
-    /// Renamed to [`EventSelection`](crate::api::bulk::EventSelection).
+    /// Renamed to [`EventSelection`](crate::operator::api::bulk::EventSelection).
     #[deprecated(note = "renamed to `EventSelection`")]
-    pub type Selected = crate::api::bulk::EventSelection;
+    pub type Selected = crate::operator::api::bulk::EventSelection;
 }
 
 pub(crate) mod view {

@@ -2,13 +2,13 @@
 //!
 //! Invariant: no request reaches an API route without a principal. Requests without a valid token are counted, not stored.
 
-use crate::api::findings::Findings;
 use crate::api::{ApiError, Code, router};
 use crate::console;
 use crate::identity::Authenticator;
-use crate::session::{self, MESSAGE_BYTES, SESSIONS};
-use application_core::operate::{Operators, Principal};
-use application_core::session::Host;
+use crate::operator::api::findings::Findings;
+use crate::sessions::{MESSAGE_BYTES, SESSIONS};
+use application_core::operator::{Operators, Principal};
+use application_core::sessions::Host;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::header::AUTHORIZATION;
@@ -45,13 +45,16 @@ pub fn surface(
     let guard = Guard::new(authenticator, true);
     let api = router(operators).layer(Extension(findings));
     let console = console::router(api.clone().layer(from_fn(assign_request_id)), &guard);
-    let paths = api.merge(session::sessions(sessions));
+    let paths = api.merge(crate::sessions::sessions(sessions));
     behind(guard, paths).merge(console)
 }
 
 /// A service's own sessions, open to any valid token.
 pub fn sessions(host: Host, authenticator: Authenticator) -> Router {
-    behind(Guard::new(authenticator, false), session::sessions(host))
+    behind(
+        Guard::new(authenticator, false),
+        crate::sessions::sessions(host),
+    )
 }
 
 fn behind(guard: Arc<Guard>, paths: Router) -> Router {

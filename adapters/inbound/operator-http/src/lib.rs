@@ -10,12 +10,15 @@ mod client;
 mod console;
 mod deprecated;
 mod guard;
+mod history;
 mod identity;
+mod inbox;
 mod listener;
+mod operator;
 mod remote;
 mod request_scope;
 mod server;
-mod session;
+mod sessions;
 
 pub use application_core::advice;
 pub use caller::Caller;
@@ -28,4 +31,4 @@ pub use listener::OperatorServer;
 #[doc(hidden)]
 pub use request_scope::is_handling_request;
 pub use server::{Answer, Body, LocalServer, Page, pages};
-pub use session::{SESSIONS, work};
+pub use sessions::{SESSIONS, work};

@@ -4,7 +4,7 @@
 //! one event, such as the offset, the timestamp or the trace context.
 
 use crate::foreign::{TYPE_HEADERS, key_text, unwrap_converter};
-use application_core::ports::Record;
+use application_core::inbox::ports::Record;
 use application_core::wire::metadata::{self, ATTRIBUTE_PREFIX, CONTENT_TYPE, Field, STRUCTURED};
 use application_core::wire::{Captured, Content, RawHeader};
 use domain_core::envelope::Envelope;

@@ -4,7 +4,7 @@
 
 use crate::Findings;
 use crate::review::review;
-use application_core::ports::LONGEST_HORIZON;
+use application_core::relay::ports::LONGEST_HORIZON;
 use application_core::wire::ContractFormat;
 use domain_core::identity::{AggregateType, ContractId, LogicalDestinationId, PayloadVersion};
 use shared_contract::schema::{Schema, sha256};

@@ -4,7 +4,7 @@
 
 use crate::contract::parse_stem;
 use crate::{Event, Findings};
-use application_core::ports::Record;
+use application_core::inbox::ports::Record;
 use application_core::wire::Captured;
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{

@@ -4,7 +4,8 @@
 //! when the first payload is held against it.
 
 use crate::Contract;
-use application_core::ports::{Contracts, PublishedContract, StoreError};
+use application_core::relay::ports::{Contracts, PublishedContract};
+use application_core::store::StoreError;
 use futures_util::future::BoxFuture;
 use shared_contract::findings::Findings;
 use shared_contract::json;
@@ -55,7 +56,7 @@ impl Published {
     }
 
     /// Reads the contracts from a store's catalog.
-    pub fn from_catalog(catalog: Arc<dyn application_core::ports::Catalog>) -> Self {
+    pub fn from_catalog(catalog: Arc<dyn application_core::relay::ports::Catalog>) -> Self {
         Self::new(Box::new(move || {
             let catalog = Arc::clone(&catalog);
             Box::pin(async move { catalog.contracts().await })

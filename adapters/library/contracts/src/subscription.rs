@@ -5,8 +5,8 @@
 
 use crate::envelope::decode_with_payload;
 use crate::{Contract, Findings, Mapping};
-use application_core::consume::Reading;
-use application_core::ports::{Received, Record};
+use application_core::inbox::consume::Reading;
+use application_core::inbox::ports::{Received, Record};
 use application_core::wire::Content;
 use domain_core::inbox::{Trouble, TroubleClass};
 use serde_json::Value;
@@ -209,7 +209,7 @@ impl Subscription {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use application_core::ports::Headers;
+    use application_core::inbox::ports::Headers;
 
     fn record(contract: &str, version: u32, payload: &str) -> Record {
         let value = format!(

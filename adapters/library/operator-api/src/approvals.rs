@@ -7,7 +7,7 @@ use crate::audit::AuditPage;
 use crate::extended::extended;
 use crate::history::sort_orders;
 use crate::schema::parameters;
-use application_core::operate;
+use application_core::operator;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use utoipa::openapi::path::{Parameter, ParameterIn};
@@ -85,8 +85,8 @@ pub struct Approval {
     pub unverified_reference: Option<String>,
 }
 
-impl From<operate::Approval> for Approval {
-    fn from(approval: operate::Approval) -> Self {
+impl From<operator::Approval> for Approval {
+    fn from(approval: operator::Approval) -> Self {
         Self {
             number: approval.number,
             approved_by: approval.approved_by,
@@ -97,7 +97,7 @@ impl From<operate::Approval> for Approval {
 
 impl AuditResults {
     /// A page with the approvals of its rows.
-    pub fn new(base: AuditPage, approvals: Vec<operate::Approval>) -> Self {
+    pub fn new(base: AuditPage, approvals: Vec<operator::Approval>) -> Self {
         let approvals = approvals.into_iter().map(Approval::from).collect();
         let extra = Approvals { approvals };
         Self { base, extra }

@@ -1,7 +1,7 @@
 //! Records in backoff, and the failed attempts of a stored record.
 
 use crate::timestamp;
-use application_core::ports::PendingRetry;
+use application_core::operator::ports::PendingRetry;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -2,7 +2,7 @@
 
 use crate::timestamp;
 use crate::view::{EventFilter, classes, states};
-use application_core::ports::{BulkStatus, Filter};
+use application_core::operator::ports::{BulkStatus, Filter};
 use domain_core::identity::TenantScope;
 use serde::{Deserialize, Serialize};
 use std::fmt;

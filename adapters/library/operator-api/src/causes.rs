@@ -1,7 +1,7 @@
 //! Failed events, grouped by cause.
 
 use crate::timestamp;
-use application_core::ports::Group;
+use application_core::operator::ports::Group;
 use domain_core::failure::FailureClass;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -3,7 +3,7 @@
 use crate::schema::{one_of, parameters};
 use crate::timestamp;
 use crate::wire::{Reasons, requests};
-use application_core::ports::erasure as port;
+use application_core::history::ports::erasure as port;
 use domain_core::erasure::ErasureStep;
 use serde::{Deserialize, Serialize};
 use utoipa::openapi::path::{Parameter, ParameterIn};

@@ -1,6 +1,6 @@
 //! The operator actions that can succeed on an event.
 
-use application_core::operate::AvailableActions;
+use application_core::operator::AvailableActions;
 use domain_core::trouble::Disposition;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -7,10 +7,11 @@ use crate::extended::extended;
 use crate::schema::{one_of, parameters};
 use crate::timestamp;
 use crate::view::{EventDetails, HistoryEntry};
-use application_core::ports::history::{
+use application_core::history::ports::search::{
     ConsumerOutcome, ErasedEvents, FoundEvent, FoundPage, TailBatch,
 };
-use application_core::ports::{self, EventHistory};
+use application_core::operator::ports;
+use application_core::operator::ports::EventHistory;
 use domain_core::consumption::Consumption;
 use domain_core::identity::EventId;
 use domain_core::trouble::State;

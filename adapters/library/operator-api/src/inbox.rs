@@ -1,7 +1,7 @@
 //! Records that consumers hold.
 
 use crate::timestamp;
-use application_core::ports::Hold;
+use application_core::operator::ports::Hold;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -2,7 +2,7 @@
 
 use crate::extended::extended;
 use crate::wire::ReplayRequest;
-use application_core::ports::ReplayStatus;
+use application_core::inbox::ports::ReplayStatus;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -3,7 +3,7 @@
 use crate::bulk::describe_filter;
 use crate::timestamp;
 use crate::wire::{Reasons, requests};
-use application_core::ports::republish::RepublishStatus;
+use application_core::history::ports::republish::RepublishStatus;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use utoipa::ToSchema;

@@ -2,7 +2,7 @@
 
 use crate::attempts::RetryLine;
 use crate::timestamp;
-use application_core::ports::SubscriptionStatus;
+use application_core::operator::ports::SubscriptionStatus;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

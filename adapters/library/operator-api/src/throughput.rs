@@ -1,6 +1,6 @@
 //! Throughput and latency over the last hour.
 
-use application_core::ports::Minute;
+use application_core::operator::ports::Minute;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

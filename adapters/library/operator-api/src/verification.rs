@@ -3,7 +3,7 @@
 use crate::schema::parameters;
 use crate::timestamp;
 use crate::wire::{Reasons, requests};
-use application_core::ports::verification as port;
+use application_core::history::ports::verification as port;
 use serde::{Deserialize, Serialize};
 use utoipa::openapi::path::{Parameter, ParameterIn};
 use utoipa::{IntoParams, ToSchema};

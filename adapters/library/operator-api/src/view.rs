@@ -6,7 +6,10 @@ use crate::findings::Finding;
 use crate::schema::{one_of, parameters};
 use crate::timestamp;
 use application_core::advice_for;
-use application_core::ports::{self, Attempt, AttemptEnd, EventHistory, EventSummary, Fence, Page};
+use application_core::operator::ports;
+use application_core::operator::ports::{
+    Attempt, AttemptEnd, EventHistory, EventSummary, Fence, Page,
+};
 use domain_core::audit::AuditRow;
 use domain_core::failure::FailureClass;
 use domain_core::identity::EventId;

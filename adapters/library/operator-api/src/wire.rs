@@ -5,7 +5,7 @@
 use crate::bulk::EventSelection;
 use crate::bulk_records::RecordFilter;
 use crate::schema::one_of;
-use application_core::ports::DeliveryStatus;
+use application_core::operator::ports::DeliveryStatus;
 use domain_core::authority::Authority;
 use domain_core::bulk::BulkStep;
 use domain_core::inbox::Resume;

@@ -12,8 +12,8 @@ mod response;
 pub use headers::HeaderError;
 
 use application_core::Cause;
-use application_core::consume::chain;
-use application_core::ports::{ApplyError, Endpoint, FailedAttempt, Later, Received};
+use application_core::inbox::consume::chain;
+use application_core::inbox::ports::{ApplyError, Endpoint, FailedAttempt, Later, Received};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use domain_core::inbox::schedule::FailureKind;

@@ -1,6 +1,6 @@
 //! What an unsuccessful response means, following the Standard Webhooks specification.
 
-use application_core::ports::Response;
+use application_core::inbox::ports::Response;
 use domain_core::inbox::schedule::FailureKind;
 use http_body_util::BodyExt as _;
 use library_http::{Incoming, header};

@@ -5,11 +5,11 @@
 
 mod wire;
 
-use application_core::consume::chain;
-use application_core::ports::connect::{
+use application_core::debezium::ports::connect::{
     ConnectError, ConnectVersions, ConnectorAction, ConnectorConfig, ConnectorStatus, KafkaConnect,
     SourceOffset,
 };
+use application_core::inbox::consume::chain;
 use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,6 +1,8 @@
 //! The JSON documents of the Kafka Connect REST API.
 
-use application_core::ports::connect::{ConnectorConfig, ConnectorStatus, RunState, SourceOffset};
+use application_core::debezium::ports::connect::{
+    ConnectorConfig, ConnectorStatus, RunState, SourceOffset,
+};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;

@@ -10,7 +10,7 @@ use crate::configuration::{Configuration, ConfigurationError, Role, Setup};
 use crate::producer::{Producer, Record, headers_of};
 use crate::reports::{Landing, Trouble};
 use crate::usage::{Told, Usage};
-use application_core::ports::{Broker, End, Fault, Published, Shipment, TopicCheck};
+use application_core::relay::ports::{Broker, End, Fault, Published, Shipment, TopicCheck};
 use application_core::wire::WireRecords;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;

@@ -6,7 +6,7 @@
 use crate::cluster::ClusterStatus;
 use crate::configuration::{Role, Setup};
 use crate::reports::{Landing, Reports, Tag, Trouble};
-use application_core::ports::{OutboxEvent, Shipment};
+use application_core::relay::ports::{OutboxEvent, Shipment};
 use application_core::wire::{WireRecord, WireRecords};
 use domain_core::envelope::Envelope;
 use domain_core::failure::{Certainty, Failure, FailureClass};

@@ -3,7 +3,7 @@
 //! Invariant: each read has its own client on a blocking thread, which holds at most two batches and ends when its
 //! cursor is dropped.
 
-use application_core::ports::topic_reader::{
+use application_core::history::ports::topic_reader::{
     Offsets, ReadFrom, TopicCursor, TopicDescriber, TopicReadError, TopicReader, TopicRecord,
 };
 use async_trait::async_trait;

@@ -1,7 +1,7 @@
 //! The [`WriteAccess`] port on Kafka.
 
-use application_core::cutover::StepError;
-use application_core::cutover::publisher::WriteAccess;
+use application_core::debezium::cutover::StepError;
+use application_core::debezium::cutover::publisher::WriteAccess;
 use library_kafka::Connection;
 
 /// Reads write permissions with the relay's login.

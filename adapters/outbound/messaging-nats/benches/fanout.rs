@@ -5,10 +5,10 @@
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark fails by panicking")]
 
-use application_core::interaction::{
+use application_core::clock::{Clock, Timer};
+use application_core::nats::{
     Adapters, Directory, Executor, Identity, Invocation, MemoryStore, Setup,
 };
-use application_core::ports::{Clock, Timer};
 use async_nats::{Client, HeaderMap, Subscriber};
 use domain_core::instant::MonotonicInstant;
 use futures_util::StreamExt as _;

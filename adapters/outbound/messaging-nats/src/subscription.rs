@@ -3,8 +3,8 @@
 use crate::Connection;
 use crate::publish::TIMEOUT;
 use application_core::Cause;
-use application_core::interaction::definition::Consumer;
-use application_core::interaction::ports::{Disposition, Incoming, Subscription};
+use application_core::nats::definition::Consumer;
+use application_core::nats::ports::{Disposition, Incoming, Subscription};
 use async_nats::{Message, StatusCode, Subject, Subscriber};
 use async_trait::async_trait;
 use futures_util::{FutureExt as _, StreamExt as _};

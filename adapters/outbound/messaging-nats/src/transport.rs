@@ -4,8 +4,8 @@ use crate::Connection;
 use crate::publish::{Failure, PublishAck, TIMEOUT};
 use crate::subscription::{CoreSubscription, PullSubscription};
 use application_core::Cause;
-use application_core::interaction::definition::Consumer;
-use application_core::interaction::ports::{
+use application_core::nats::definition::Consumer;
+use application_core::nats::ports::{
     Outgoing, Published, Response, Source, Subscription, Transport,
 };
 use async_nats::Request;

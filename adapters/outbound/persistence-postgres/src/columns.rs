@@ -1,8 +1,8 @@
-//! Lets the shared decoders in [`application_core::ports::rows`] read this driver's rows.
+//! Lets the shared decoders in [`application_core::operator::ports::rows`] read this driver's rows.
 
 use crate::errors::Result;
-use application_core::ports::InvalidData;
-use application_core::ports::rows::{Column, Decoded, Row};
+use application_core::operator::ports::InvalidData;
+use application_core::operator::ports::rows::{Column, Decoded, Row};
 use sqlx::postgres::PgRow;
 use sqlx::{Decode, Postgres, Type};
 

@@ -4,9 +4,10 @@
 
 use crate::PostgresStore;
 use crate::errors::Fault;
-use crate::publish::{PUBLISH_CONTRACT, with_contract};
-use crate::session::Tx;
-use application_core::ports::{PublishedContract, StoreError};
+use crate::relay::catalog::{PUBLISH_CONTRACT, with_contract};
+use crate::store::Tx;
+use application_core::relay::ports::PublishedContract;
+use application_core::store::StoreError;
 use application_core::wire::Formats;
 use sqlx::{AssertSqlSafe, Row as _};
 

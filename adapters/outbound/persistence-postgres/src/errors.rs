@@ -4,8 +4,9 @@
 //! message is kept only where it cannot quote a value.
 
 use application_core::Cause;
-use application_core::cutover::Conflict;
-use application_core::ports::{InvalidData, StoreError};
+use application_core::debezium::cutover::Conflict;
+use application_core::operator::ports::InvalidData;
+use application_core::store::StoreError;
 use sqlx::postgres::{PgDatabaseError, PgSeverity};
 
 pub(crate) type Result<T, E = Fault> = std::result::Result<T, E>;

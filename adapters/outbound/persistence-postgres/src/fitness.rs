@@ -1,7 +1,7 @@
 //! Whether a database can carry an outbox, found out without changing anything.
 
 use crate::PostgresStore;
-use application_core::ports::StoreError;
+use application_core::store::StoreError;
 use domain_core::instant::DatabaseInstant;
 use sqlx::Row as _;
 

@@ -5,36 +5,27 @@
 //! `countersign.append` alone, in their writer's own transaction.
 #![forbid(unsafe_code)]
 
-mod adoption;
-mod cdc;
 mod columns;
-mod command_queue;
-mod commands;
 mod connection;
-mod cutover;
-mod depth;
+mod debezium;
 mod development;
-mod erasure;
 mod errors;
-mod first_placement;
 mod fitness;
 mod history;
 mod inbox;
-mod interactions;
-mod maintenance;
+mod jobs;
 mod migrate;
+mod nats;
 mod operator;
-mod publish;
 mod relay;
-mod session;
-mod topics;
-mod url;
-mod verification;
+mod sessions;
+mod store;
 
-pub use application_core::ports::{Depth, Destination, TruncatePolicy, Waiting};
-pub use command_queue::PostgresSessions;
+pub use application_core::jobs::ports::{Depth, TruncatePolicy, Waiting};
+pub use application_core::relay::ports::Destination;
+pub use connection::url::UrlError;
 pub use fitness::Fitness;
 pub use inbox::PostgresInbox;
 pub use migrate::{Layout1, Layout1Import, Platform, SCHEMA_VERSION, migration_script};
-pub use session::PostgresStore;
-pub use url::UrlError;
+pub use sessions::queue::PostgresSessions;
+pub use store::PostgresStore;

@@ -6,10 +6,12 @@ use crate::SqliteStore;
 use crate::columns::fetch;
 use crate::errors::{Fault, Result};
 use crate::store::commit;
-use application_core::ports::rows::{self, Column as _, Row as _};
-use application_core::ports::{
-    CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported, StoreError,
+use application_core::operator::ports::rows;
+use application_core::operator::ports::rows::{Column as _, Row as _};
+use application_core::operator::ports::{
+    CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported,
 };
+use application_core::store::StoreError;
 use domain_core::command::{Command, Session, Update, UpdateKind};
 use domain_core::identity::{ClaimToken, CommandId, CommandName, SessionId};
 use sqlx::{Row as _, SqliteConnection, SqliteExecutor};

@@ -3,7 +3,8 @@
 //! Invariant: an error is told apart by its result code, never by its words. SQLite's messages name tables,
 //! columns and rules, and quote no value.
 
-use application_core::ports::{InvalidData, StoreError};
+use application_core::operator::ports::InvalidData;
+use application_core::store::StoreError;
 
 pub(crate) type Result<T, E = Fault> = std::result::Result<T, E>;
 

@@ -5,10 +5,11 @@
 use crate::SqliteStore;
 use crate::errors::Fault;
 use crate::store::commit;
-use application_core::ports::{
-    ApplyError, Consumer, Handler, Headers, Held, Inbox, Later, Received, Record, StoreError,
-    call_handler,
+use application_core::inbox::ports::call_handler;
+use application_core::inbox::ports::{
+    ApplyError, Consumer, Handler, Headers, Held, Inbox, Later, Received, Record,
 };
+use application_core::store::StoreError;
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
 use sqlx::query::Query;
 use sqlx::sqlite::{SqliteArguments, SqliteRow};

@@ -2,10 +2,10 @@
 
 use crate::errors::{Fault, Result};
 use crate::store::{SqliteStore, commit};
-use application_core::interaction::ports::{
+use application_core::nats::ports::{
     Commit, Committed, InteractionStore, ListFilter, Loaded, Summary,
 };
-use application_core::ports::StoreError;
+use application_core::store::StoreError;
 use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
 use std::path::Path;

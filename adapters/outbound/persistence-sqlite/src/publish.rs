@@ -3,7 +3,8 @@
 use crate::SqliteStore;
 use crate::errors::Fault;
 use crate::store::commit;
-use application_core::ports::{Catalog, Publication, PublishedContract, StoreError};
+use application_core::relay::ports::{Catalog, Publication, PublishedContract};
+use application_core::store::StoreError;
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::TenantMode;
 use shared_contract::schema::identity;

@@ -6,10 +6,10 @@
 use crate::SqliteStore;
 use crate::errors::Fault;
 use crate::store::commit;
-use application_core::ports::{
-    Entry, FetchRequest, LaneRead, Lease, OutboxEvent, RelayStore, Revision, StoreError,
-    WaitingEvent, Written,
+use application_core::relay::ports::{
+    Entry, FetchRequest, LaneRead, Lease, OutboxEvent, RelayStore, Revision, WaitingEvent, Written,
 };
+use application_core::store::StoreError;
 use domain_core::failure::Failure;
 use domain_core::identity::{ClaimToken, LogicalDestinationId};
 use domain_core::lane::Lane;

@@ -3,7 +3,7 @@
 use crate::errors::{Fault, is_busy};
 use crate::layout1;
 use application_core::Cause;
-use application_core::ports::StoreError;
+use application_core::store::StoreError;
 use sqlx::migrate::{MigrateError, Migration, MigrationType, Migrator};
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous};
 use sqlx::{

@@ -1,7 +1,7 @@
 //! Writes health changes and the results of background jobs to the log.
 
 use application_core::health::{Level, Line};
-use application_core::maintenance::Observation;
+use application_core::jobs::Observation;
 
 /// Logs lines taken from a health monitor.
 pub fn log_health(lines: Vec<Line>) {

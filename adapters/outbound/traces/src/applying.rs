@@ -1,9 +1,10 @@
 //! The consumers' spans: from giving an event to its handler until the effect is committed, or not.
 
 use crate::spans::Spans;
-use application_core::ports::{
-    ApplyError, FailedAttempt, Held, Inbox, Received, Record, Replay, ReplayReport, StoreError,
+use application_core::inbox::ports::{
+    ApplyError, FailedAttempt, Held, Inbox, Received, Record, Replay, ReplayReport,
 };
+use application_core::store::StoreError;
 use domain_core::identity::CommandId;
 use domain_core::inbox::{Answer, Trouble};
 use opentelemetry::KeyValue;
@@ -75,7 +76,7 @@ impl Inbox for Applying {
         self.inbox.dead_lettered(record, trouble).await
     }
 
-    fn topics(&self) -> Option<&dyn application_core::ports::TopicStore> {
+    fn topics(&self) -> Option<&dyn application_core::inbox::ports::TopicStore> {
         self.inbox.topics()
     }
 

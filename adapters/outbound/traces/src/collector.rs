@@ -3,7 +3,7 @@
 //! Invariant: a collector that is away costs spans and nothing else, and is complained of once.
 
 use application_core::Cause;
-use application_core::consume::chain;
+use application_core::inbox::consume::chain;
 use library_http::Client;
 use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -11,7 +11,8 @@ mod sending;
 mod spans;
 
 use application_core::Cause;
-use application_core::ports::{Broker, Inbox};
+use application_core::inbox::ports::Inbox;
+use application_core::relay::ports::Broker;
 use applying::Applying;
 use collector::Collector;
 use domain_core::identity::LogicalDestinationId;

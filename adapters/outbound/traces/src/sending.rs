@@ -1,7 +1,7 @@
 //! The relay's spans: from handing a record over until the broker's answer.
 
 use crate::spans::Spans;
-use application_core::ports::{Broker, End, Published, Shipment, TopicCheck};
+use application_core::relay::ports::{Broker, End, Published, Shipment, TopicCheck};
 use application_core::wire::WireRecords;
 use domain_core::failure::Failure;
 use domain_core::identity::LogicalDestinationId;

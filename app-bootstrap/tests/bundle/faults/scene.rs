@@ -3,7 +3,7 @@
 use crate::ended;
 use crate::plant::Plant;
 use crate::server::{Nats, until, versions};
-use application_core::interaction::Invocation;
+use application_core::nats::Invocation;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use countersign_operations::{Attestation, Config, Operations, PostgresStore, Store};

@@ -3,7 +3,7 @@
 use crate::interface::Interface;
 use crate::service::{dispose, documents, export_audit};
 use crate::sqlite::{append, connect};
-use application_core::ports::{Consumer, Headers, Inbox as _, Record};
+use application_core::inbox::ports::{Consumer, Headers, Inbox as _, Record};
 use domain_core::identity::ConsumerId;
 use domain_core::inbox::{Trouble, TroubleClass};
 use outbound_persistence_sqlite::SqliteStore;

@@ -7,7 +7,7 @@ use super::{assert_fields_remain, reports, save_fields, scenario};
 use crate::postgres::{append, column, execute, until};
 use crate::scene::{PARTITIONS, Scene, environment};
 use crate::service::{Receiver, act, parse};
-use application_core::ports::connect::{ConnectorAction, KafkaConnect as _};
+use application_core::debezium::ports::connect::{ConnectorAction, KafkaConnect as _};
 use outbound_kafka_connect::ConnectClient;
 use serde_json::Value;
 use std::path::Path;

@@ -6,7 +6,7 @@
 use crate::postgres::{column, load, migrate_whole, produce};
 use crate::release::{copy_directory, read};
 use crate::scene::{LIMIT, PARTITIONS, Scene, eventually};
-use application_core::ports::topic_reader::{ReadFrom, TopicReader as _, TopicRecord};
+use application_core::history::ports::topic_reader::{ReadFrom, TopicReader as _, TopicRecord};
 use domain_core::topic::TopicIdentity;
 use outbound_messaging_kafka::{Connection, KafkaTopicReader};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};

@@ -1,7 +1,9 @@
 //! One process's side: producers, windows in order, batches sent until answered or given up.
 
 use super::cluster::{Batch, Cluster, NotTaken};
-use application_core::ports::{Broker, End, Fault, OutboxEvent, Published, Shipment, TopicCheck};
+use application_core::relay::ports::{
+    Broker, End, Fault, OutboxEvent, Published, Shipment, TopicCheck,
+};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::instant::MonotonicInstant;
 use domain_core::lane::Lane;

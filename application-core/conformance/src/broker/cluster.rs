@@ -2,7 +2,7 @@
 
 use crate::suite::Arrived;
 use crate::time::Time;
-use application_core::ports::OutboxEvent;
+use application_core::relay::ports::OutboxEvent;
 use domain_core::instant::MonotonicInstant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

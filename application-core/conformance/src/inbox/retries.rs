@@ -1,7 +1,8 @@
 //! The in-memory inbox as a retry store.
 
 use super::{FakeInbox, Stored};
-use application_core::ports::{DueRecord, Held, Record, Response, RetryStore, StoreError};
+use application_core::inbox::ports::{DueRecord, Held, Record, Response, RetryStore};
+use application_core::store::StoreError;
 use domain_core::inbox::schedule::Retry;
 use domain_core::inbox::{Trouble, TroubleClass};
 use domain_core::instant::DatabaseInstant;

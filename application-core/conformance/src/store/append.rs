@@ -3,7 +3,7 @@
 use super::{Event, FakeStore};
 use crate::fixture::{CONTRACTS, DESTINATIONS};
 use crate::suite::{Append, AppendError, Writer};
-use application_core::ports::OutboxEvent;
+use application_core::relay::ports::OutboxEvent;
 use domain_core::authority::Authority;
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{PartitionKey, envelope_sha256};

@@ -1,7 +1,7 @@
 //! Bulk actions.
 
 use super::operator::{Result, Tx};
-use application_core::ports::{
+use application_core::operator::ports::{
     ActionContext, BulkItem, BulkProgress, BulkStatus, BulkTransaction, DispositionRequest,
     EventSummary, RunningBulk, Selection, StoredBulk,
 };

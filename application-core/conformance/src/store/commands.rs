@@ -1,10 +1,11 @@
 //! Sessions and their commands.
 
 use super::{FakeStore, Tables};
-use application_core::ports::{
-    CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported, StoreError,
+use application_core::operator::ports::{
+    CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported,
 };
-use application_core::session::operators;
+use application_core::sessions::operators;
+use application_core::store::StoreError;
 use domain_core::command::{Command, Session, Update, UpdateKind};
 use domain_core::identity::{ClaimToken, CommandId, SessionId};
 use domain_core::instant::DatabaseInstant;

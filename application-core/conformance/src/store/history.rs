@@ -1,7 +1,7 @@
 //! What happened to one event.
 
 use super::FakeStore;
-use application_core::ports::{Attempt, AttemptEnd, EventHistory, Fence};
+use application_core::operator::ports::{Attempt, AttemptEnd, EventHistory, Fence};
 use domain_core::hashing::PartitionKey;
 use domain_core::identity::EventId;
 

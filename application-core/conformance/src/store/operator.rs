@@ -2,12 +2,13 @@
 
 use super::{FakeStore, StoreBug, Tables};
 use crate::fixture::{DESTINATIONS, HORIZON};
-use application_core::operate::execute;
-use application_core::ports::{
+use application_core::operator::execute;
+use application_core::operator::ports::{
     ActionContext, ActionOutcome, Applied, CommandTransaction, ControlTransaction, DeliveryStatus,
     EventTransaction, Fence, InboxTransaction, InvalidData, OperatorAction, OperatorStore, Receipt,
-    Refusal, ResumeRequest, Retention, StoreError, StoredEvent,
+    Refusal, ResumeRequest, Retention, StoredEvent,
 };
+use application_core::store::StoreError;
 use domain_core::audit::{AuditEntry, AuditRow};
 use domain_core::authority::{Authority, Epoch};
 use domain_core::command::{Command, Update, UpdateKind};

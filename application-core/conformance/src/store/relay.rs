@@ -1,10 +1,10 @@
 //! The relay's side: leases, readings, and what is written down.
 
 use super::{Delivery, Event, FakeStore, StoreBug, Tables, Window};
-use application_core::ports::{
-    Entry, FetchRequest, Found, LaneRead, Lease, RelayStore, Revision, StoreError, WaitingEvent,
-    Written,
+use application_core::relay::ports::{
+    Entry, FetchRequest, Found, LaneRead, Lease, RelayStore, Revision, WaitingEvent, Written,
 };
+use application_core::store::StoreError;
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::identity::ClaimToken;
 use domain_core::instant::DatabaseInstant;

@@ -3,11 +3,12 @@
 use super::bulk::Bulk;
 use super::{Event, FakeStore, Tables};
 use crate::fixture::{LOGIN, SENSITIVITY};
-use application_core::ports::{
+use application_core::inbox::ports::ReplayStatus;
+use application_core::operator::ports::{
     AuditFilter, BulkStatus, DeliveryStatus, EventDetails, EventHistory, EventSummary, Filter,
-    Group, Groups, HeldRecord, Hold, Minute, OperatorView, OutboxStatus, Page, ReplayStatus,
-    StoreError,
+    Group, Groups, HeldRecord, Hold, Minute, OperatorView, OutboxStatus, Page,
 };
+use application_core::store::StoreError;
 use domain_core::audit::AuditRow;
 use domain_core::capacity::BacklogSample;
 use domain_core::envelope::Envelope;

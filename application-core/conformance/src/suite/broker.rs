@@ -1,7 +1,7 @@
 //! What the relay relies on when it sends.
 
 use super::{Arrived, BrokerSubject};
-use application_core::ports::{Broker, End, OutboxEvent, Published, Shipment, TopicCheck};
+use application_core::relay::ports::{Broker, End, OutboxEvent, Published, Shipment, TopicCheck};
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{PartitionKey, envelope_sha256};
 use domain_core::lane::Lane;

@@ -1,6 +1,7 @@
 //! The rules of the [`Catalog`] port.
 
-use application_core::ports::{Catalog, Destination, Publication, PublishedContract, StoreError};
+use application_core::relay::ports::{Catalog, Destination, Publication, PublishedContract};
+use application_core::store::StoreError;
 use domain_core::identity::TenantMode;
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 
 use super::StoreSubject;
 use super::hand::command;
-use application_core::ports::{CommandStore, Receipt, Report, Reported};
+use application_core::operator::ports::{CommandStore, Receipt, Report, Reported};
 use domain_core::command::{Command, Session, UpdateKind};
 use domain_core::identity::{ActorId, ClaimToken, CommandId, CommandName, SessionId};
 use futures_util::future::join_all;

@@ -1,10 +1,11 @@
 //! A relay by hand: one call a step, so that a case can stand between any two of them.
 
 use super::{Append, StoreSubject};
-use application_core::ports::{
-    ActionContext, ActionOutcome, DeliveryStatus, DispositionRequest, Entry, EventDetails,
-    FetchRequest, LaneRead, Lease, OperatorAction, Refusal, Revision, Written,
+use application_core::operator::ports::{
+    ActionContext, ActionOutcome, DeliveryStatus, DispositionRequest, EventDetails, OperatorAction,
+    Refusal,
 };
+use application_core::relay::ports::{Entry, FetchRequest, LaneRead, Lease, Revision, Written};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::{
     ActReference, ClaimToken, CommandId, EventId, OperatorId, ReasonCode, ReasonText,

@@ -5,7 +5,8 @@ use super::hand::{
     story,
 };
 use super::{Append, StoreSubject};
-use application_core::ports::{AttemptEnd, Entry, EventHistory, Minute, OperatorAction, Written};
+use application_core::operator::ports::{AttemptEnd, EventHistory, Minute, OperatorAction};
+use application_core::relay::ports::{Entry, Written};
 use domain_core::identity::EventId;
 use domain_core::trouble::Disposition;
 use std::time::Duration;

@@ -2,9 +2,11 @@
 
 use super::InboxSubject;
 use super::hand::{act, command};
-use application_core::ports::{
-    ActionContext, ApplyError, AuditFilter, Consumer, Headers, Held, Hold, Inbox, OperatorAction,
-    Received, Record, Refusal, ResumeRequest,
+use application_core::inbox::ports::{
+    ApplyError, Consumer, Headers, Held, Inbox, Received, Record,
+};
+use application_core::operator::ports::{
+    ActionContext, AuditFilter, Hold, OperatorAction, Refusal, ResumeRequest,
 };
 use domain_core::hashing::envelope_sha256;
 use domain_core::identity::{

@@ -1,8 +1,6 @@
 //! The behaviour that every [`InteractionStore`] must have.
 
-use application_core::interaction::ports::{
-    Commit, Committed, InteractionStore, ListFilter, Summary,
-};
+use application_core::nats::ports::{Commit, Committed, InteractionStore, ListFilter, Summary};
 use futures_util::future::join_all;
 
 const HOUR_MS: u64 = 3_600_000;

@@ -16,9 +16,9 @@ pub mod relay_store;
 pub mod retries;
 pub mod unverified;
 
-use application_core::ports::{
-    Broker, CommandStore, Consumer, Inbox, OperatorStore, OperatorView, RelayStore,
-};
+use application_core::inbox::ports::{Consumer, Inbox};
+use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
+use application_core::relay::ports::{Broker, RelayStore};
 use domain_core::identity::TenantMode;
 use domain_core::lane::Lane;
 use std::pin::Pin;

@@ -5,10 +5,11 @@ use super::hand::{
     positions, refused, request, settle, story, trouble,
 };
 use super::{Append, AppendError, StoreSubject};
-use application_core::ports::{
+use application_core::operator::ports::{
     ActionContext, AuditFilter, DeliveryStatus, EventSummary, Fence, Filter, Groups,
-    OperatorAction, Refusal, Retention, Selection, Written,
+    OperatorAction, Refusal, Retention, Selection,
 };
+use application_core::relay::ports::Written;
 use domain_core::audit::{AuditCheck, AuditEntry};
 use domain_core::authority::{Authority, Epoch};
 use domain_core::bulk::{BulkState, BulkStep};

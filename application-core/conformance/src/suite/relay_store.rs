@@ -6,8 +6,8 @@ use super::hand::{
 };
 use super::{Append, StoreSubject};
 use crate::fixture::HORIZON;
-use application_core::ports::{Entry, LaneRead, Lease, Written};
 use application_core::relay::GIVE_UP_AFTER;
+use application_core::relay::ports::{Entry, LaneRead, Lease, Written};
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{PartitionKey, envelope_sha256};
 use domain_core::trouble::{Disposition, State};

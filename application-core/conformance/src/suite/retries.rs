@@ -1,7 +1,7 @@
 //! What the scheduler relies on in a retry store.
 
 use super::inbox::event;
-use application_core::ports::{ApplyError, Held, Inbox, Received, RetryStore};
+use application_core::inbox::ports::{ApplyError, Held, Inbox, Received, RetryStore};
 use domain_core::inbox::schedule::Retry;
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use super::hand::{
 use super::operator_store::{epoch, freeze};
 use super::{Append, StoreSubject};
 use crate::fixture::HORIZON;
-use application_core::ports::{
+use application_core::operator::ports::{
     ActionContext, Filter, OperatorAction, Refusal, Retention, Selection,
 };
 use domain_core::authority::Authority;

@@ -1,7 +1,9 @@
 //! The shipped use case that takes records, on fakes.
 
-use application_core::consume::{Consume, DeadLetters, Observation, Observer, Reading};
-use application_core::ports::{Received, Record, ResumeRequest, StoreError};
+use application_core::inbox::consume::{Consume, DeadLetters, Observation, Observer, Reading};
+use application_core::inbox::ports::{Received, Record};
+use application_core::operator::ports::ResumeRequest;
+use application_core::store::StoreError;
 use conformance::inbox::FakeInboxes;
 use conformance::suite::inbox::{consumer, event};
 use conformance::time::ManualTime;

@@ -1,12 +1,15 @@
 //! What a running relay makes of an operator's decision.
 
 use crate::times::relay;
-use application_core::ports::{
-    ActionContext, Broker, DispositionRequest, End, Entry, FetchRequest, LaneRead, Lease,
-    OperatorAction, OperatorStore as _, OperatorView as _, Published, RelayStore, Shipment,
-    StoreError, TopicCheck, Written,
+use application_core::operator::ports::{
+    ActionContext, DispositionRequest, OperatorAction, OperatorStore as _, OperatorView as _,
+};
+use application_core::relay::ports::{
+    Broker, End, Entry, FetchRequest, LaneRead, Lease, Published, RelayStore, Shipment, TopicCheck,
+    Written,
 };
 use application_core::relay::{Observation, Observer};
+use application_core::store::StoreError;
 use conformance::store::FakeStore;
 use conformance::suite::Append;
 use conformance::time::ManualTime;

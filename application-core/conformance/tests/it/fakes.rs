@@ -1,8 +1,8 @@
 //! The fakes pass the suites that everybody else has to pass.
 
-use application_core::ports::{
-    Broker, CommandStore, Consumer, Inbox, OperatorStore, OperatorView, RelayStore,
-};
+use application_core::inbox::ports::{Consumer, Inbox};
+use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
+use application_core::relay::ports::{Broker, RelayStore};
 use conformance::broker::{Cluster, FakeBroker, Faults, UNACCEPTABLE};
 use conformance::fixture::LOGIN;
 use conformance::store::FakeStore;

@@ -1,13 +1,16 @@
 //! The replay use case, on an in-memory topic and the fake inbox.
 
-use application_core::consume::{self, Consume, Reader, Reading};
-use application_core::ports::{
-    ApplyError, Attached, Clock as _, ContractFilter, Held, Inbox, MemberReport, Part, Received,
-    Record, Replay, ReplayReport, Scope, StoreError, TopicState, TopicStore,
+use application_core::clock::Clock as _;
+use application_core::inbox::consume;
+use application_core::inbox::consume::{Consume, Reader, Reading};
+use application_core::inbox::ports::{
+    ApplyError, Attached, ContractFilter, Held, Inbox, MemberReport, Part, Received, Record,
+    Replay, ReplayReport, Scope, TopicState, TopicStore,
 };
-use application_core::replay::{
+use application_core::inbox::replay::{
     Bounds, Broker, Observation, Observer, Plan, Replays, Session, Stage, Stop, Tally, pin_topic,
 };
+use application_core::store::StoreError;
 use conformance::inbox::FakeInboxes;
 use conformance::suite::inbox::{consumer, event};
 use conformance::time::ManualTime;

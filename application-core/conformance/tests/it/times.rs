@@ -1,10 +1,12 @@
 //! Where the relay says that the time of an event went, and what stood still meanwhile.
 
-use application_core::ports::{
-    Broker, Clock as _, End, Entry, Fault, FetchRequest, LaneRead, Lease, Published, RelayStore,
-    Shipment, StoreError, Timer as _, TopicCheck, Written,
+use application_core::clock::{Clock as _, Timer as _};
+use application_core::relay::ports::{
+    Broker, End, Entry, Fault, FetchRequest, LaneRead, Lease, Published, RelayStore, Shipment,
+    TopicCheck, Written,
 };
 use application_core::relay::{Observation, Observer, Relay, Settings, Times};
+use application_core::store::StoreError;
 use conformance::fixture::FixtureContracts;
 use conformance::store::FakeStore;
 use conformance::suite::Append;

@@ -4,7 +4,7 @@ use crate::checker::Checker;
 use crate::contract::inspect;
 use crate::scheduler::lock;
 use crate::world::{CREW, World, site};
-use application_core::interaction::Invocation;
+use application_core::nats::Invocation;
 use domain_core::interaction::{CompletionMode as Mode, Quorum};
 use serde_json::json;
 use std::sync::atomic::Ordering::Relaxed;

@@ -3,8 +3,8 @@
 use crate::scheduler::lock;
 use crate::world::{Bug, Shared};
 use application_core::Cause;
-use application_core::interaction::definition::Consumer;
-use application_core::interaction::ports::*;
+use application_core::nats::definition::Consumer;
+use application_core::nats::ports::*;
 use async_trait::async_trait;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

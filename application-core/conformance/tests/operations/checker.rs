@@ -2,7 +2,7 @@
 
 use crate::broker::Message;
 use crate::contract::SETTLEMENT_MS;
-use application_core::interaction::{BranchView, Operation};
+use application_core::nats::{BranchView, Operation};
 use domain_core::interaction::{BranchState, CompletionMode, Outcome, Quorum, Rule, Unit};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

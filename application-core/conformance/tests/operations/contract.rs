@@ -1,7 +1,7 @@
 //! A contract like `examples/plant`, which tests vary.
 
-use application_core::interaction::definition::*;
-use application_core::interaction::ports::Schemas;
+use application_core::nats::definition::*;
+use application_core::nats::ports::Schemas;
 use domain_core::interaction::{CompletionMode, Quorum, Rule, Unit};
 use domain_core::subject::{Alphabet, Domain, First, Shape};
 use serde_json::{Value, json};

@@ -3,10 +3,10 @@
 use crate::contract::*;
 use crate::scheduler::{EPOCH_MS, Time, lock};
 use crate::world::{CREW, World, answer, site, states};
-use application_core::interaction::adapters::Verdict;
-use application_core::interaction::definition::{AudienceKind, Dispatch};
-use application_core::interaction::ports::{InteractionStore as _, ListFilter};
-use application_core::interaction::{Error, Invocation, MemoryStore};
+use application_core::nats::adapters::Verdict;
+use application_core::nats::definition::{AudienceKind, Dispatch};
+use application_core::nats::ports::{InteractionStore as _, ListFilter};
+use application_core::nats::{Error, Invocation, MemoryStore};
 use domain_core::interaction::{BranchState::*, CompletionMode as Mode, Outcome, Quorum};
 use futures_executor::block_on;
 use serde_json::{Value, json};

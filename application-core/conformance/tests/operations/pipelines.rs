@@ -3,8 +3,8 @@
 use crate::contract::*;
 use crate::scheduler::lock;
 use crate::world::{World, site};
-use application_core::interaction::ports::Response;
-use application_core::interaction::{Invocation, Operation};
+use application_core::nats::ports::Response;
+use application_core::nats::{Invocation, Operation};
 use domain_core::interaction::CompletionMode as Mode;
 use serde_json::json;
 use std::sync::Arc;

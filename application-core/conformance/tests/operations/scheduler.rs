@@ -1,6 +1,6 @@
 //! Virtual time and a seeded, single-threaded scheduler.
 
-use application_core::ports::{Clock, Timer};
+use application_core::clock::{Clock, Timer};
 use domain_core::instant::MonotonicInstant;
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;

@@ -4,8 +4,8 @@
 use crate::contract::*;
 use crate::scheduler::{Scheduler, Time, lock};
 use crate::world::{Bug, CREW, World, answer, site};
-use application_core::interaction::definition::{Dispatch, Interaction};
-use application_core::interaction::{Invocation, Operation};
+use application_core::nats::definition::{Dispatch, Interaction};
+use application_core::nats::{Invocation, Operation};
 use domain_core::interaction::{CompletionMode as Mode, Quorum, Unit, operation_id};
 use serde_json::json;
 use std::collections::BTreeSet;

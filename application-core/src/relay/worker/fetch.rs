@@ -4,10 +4,10 @@
 
 use super::write::{FollowUp, Prepared};
 use super::{FailedEvent, Observation, Worker};
-use crate::ports::{Entry, LaneRead};
 use crate::relay::check::{unknown_contract, validate};
 use crate::relay::id::{BatchId, LaneId};
 use crate::relay::lane::{ActiveLane, Prefetched};
+use crate::relay::ports::{Entry, LaneRead};
 use crate::wire::{EventFormats, WireRecords};
 use domain_core::instant::MonotonicInstant;
 use futures_util::future::{Either, select};

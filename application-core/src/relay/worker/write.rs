@@ -3,10 +3,11 @@
 //! Invariant: a write is retried unchanged until the store answers, so the outcome of a commit is never guessed.
 
 use super::{Observation, Outcome, STORE_RETRY, Worker};
-use crate::ports::{End, Entry, OutboxEvent, Published, Revision, Shipment, StoreError, Written};
 use crate::relay::Times;
 use crate::relay::id::{BatchId, LaneId};
 use crate::relay::lane::{Batch, LaneEvent, Prefetched};
+use crate::relay::ports::{End, Entry, OutboxEvent, Published, Revision, Shipment, Written};
+use crate::store::StoreError;
 use crate::wire::WireRecords;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::instant::MonotonicInstant;

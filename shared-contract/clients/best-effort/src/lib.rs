@@ -27,7 +27,7 @@
 mod configuration;
 mod metadata;
 
-use application_core::best_effort::{BestEffortBroker as _, record};
+use application_core::relay::best_effort::{BestEffortBroker as _, record};
 use configuration::Routes;
 use domain_core::envelope::Envelope;
 use domain_core::identity::AggregateId;
@@ -40,7 +40,7 @@ use std::sync::Arc;
 use time::OffsetDateTime;
 use time::macros::format_description;
 
-pub use application_core::best_effort::Outcome;
+pub use application_core::relay::best_effort::Outcome;
 pub use application_core::wire::{Format, KeySource};
 pub use configuration::{Configuration, Destination};
 pub use domain_core::failure::Failure;

@@ -59,7 +59,7 @@
 
 mod deprecated;
 
-use application_core::ports::{Consumer as Identity, Handler, Received as Raw};
+use application_core::inbox::ports::{Consumer as Identity, Handler, Received as Raw};
 use contracts::{Check, Subscription};
 use domain_core::identity::ConsumerId;
 use outbound_persistence_postgres::{PostgresInbox, PostgresStore};
@@ -68,7 +68,7 @@ use sqlx::{PgPool, Postgres};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use application_core::ports::Later;
+pub use application_core::inbox::ports::Later;
 pub use contracts::Mapping;
 #[expect(deprecated, reason = "released names stay exported")]
 pub use deprecated::Standing;

@@ -1,8 +1,8 @@
 //! The process's clock, timer and log, behind the executor's ports.
 
+use application_core::clock::{Clock, Timer};
 use application_core::error_chain;
-use application_core::interaction::{Event, Observer};
-use application_core::ports::{Clock, Timer};
+use application_core::nats::{Event, Observer};
 use domain_core::instant::MonotonicInstant;
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};

@@ -1,6 +1,6 @@
 //! The evidence in force, which can be replaced while the executor runs.
 
-use application_core::interaction::ports::Evidence;
+use application_core::nats::ports::Evidence;
 use outbound_contract_asyncapi::runtime::{self, Runtime, Trust, WithoutEvidence};
 use std::sync::{PoisonError, RwLock};
 

@@ -28,8 +28,9 @@
 mod ambient;
 mod attestation;
 
-pub use application_core::interaction::ports::{self, ListFilter, Summary};
-pub use application_core::interaction::{
+pub use application_core::nats::ports;
+pub use application_core::nats::ports::{ListFilter, Summary};
+pub use application_core::nats::{
     Adapters, BranchView, Error, Event, Executor, Invocation, Observer, Operation, Setup, StepView,
     Votes, adapters, definition,
 };
@@ -39,8 +40,8 @@ pub use outbound_messaging_nats::Settings;
 pub use outbound_persistence_postgres::PostgresStore;
 
 use ambient::{Log, ProcessTime};
-use application_core::interaction::{Directory, Identity, MemoryStore};
-use application_core::ports::StoreError;
+use application_core::nats::{Directory, Identity, MemoryStore};
+use application_core::store::StoreError;
 use attestation::CurrentEvidence;
 use outbound_contract_asyncapi::{Bundle, Options, Refused, runtime};
 use outbound_messaging_nats::Connection;

@@ -5,8 +5,9 @@
 use crate::command::to_value;
 use crate::error::classify;
 use crate::{Command, Error, Evidence, Failure, OperatorId, Principal, Transaction};
-use application_core::ports::CommandRoute;
-use application_core::session::{self, CANCEL, CommandHandler, Refusal, Step};
+use application_core::sessions;
+use application_core::sessions::ports::CommandRoute;
+use application_core::sessions::{CANCEL, CommandHandler, Refusal, Step};
 use domain_core::command::{self, Session};
 use domain_core::identity::{ActorId, CommandName, SessionId};
 use futures_util::future::BoxFuture;
@@ -174,7 +175,7 @@ impl Actor {
     pub(crate) fn register(
         self,
         handlers: &mut BTreeMap<CommandRoute, CommandHandler<Transaction>>,
-    ) -> Result<Arc<dyn session::Actor>, Vec<String>> {
+    ) -> Result<Arc<dyn sessions::Actor>, Vec<String>> {
         let mut findings = self.findings;
         let id = ActorId::parse(&self.id).map_err(|error| findings.push(error.to_string()));
         let (mut checks, mut hooks) = (BTreeMap::new(), self.hooks);
@@ -236,7 +237,7 @@ struct Admission {
 }
 
 #[async_trait::async_trait]
-impl session::Actor for Admission {
+impl sessions::Actor for Admission {
     fn id(&self) -> &ActorId {
         &self.id
     }

@@ -1,7 +1,7 @@
 //! A command as its handler sees it.
 
 use crate::{Error, InvalidOutput, Principal};
-use application_core::session::Execution;
+use application_core::sessions::Execution;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;

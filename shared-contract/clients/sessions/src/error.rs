@@ -3,7 +3,7 @@
 //! Invariant: only a [`Failure`] reaches the client. Database messages may quote values, so they are not logged either.
 
 use crate::Later;
-use application_core::session::HandlerError;
+use application_core::sessions::HandlerError;
 
 /// A handler's error. [`Failure`], [`Cancelled`] and [`Later`] have their own meanings. Any other error is logged, so it
 /// should not contain payloads, and the command is tried up to five times.

@@ -49,8 +49,9 @@ mod error;
 mod service;
 
 pub use actor::{Access, Actor};
-pub use application_core::operate::{Principal, Reach, Role};
-pub use application_core::ports::{Later, StoreError};
+pub use application_core::inbox::ports::Later;
+pub use application_core::operator::{Principal, Reach, Role};
+pub use application_core::store::StoreError;
 pub use command::Command;
 pub use domain_core::identity::{OperatorId, TenantId, TenantScope};
 pub use domain_core::permission::Permission;
@@ -65,4 +66,4 @@ pub type Transaction = sqlx::Transaction<'static, sqlx::Postgres>;
 
 /// What a [reconciliation hook](Actor::reconcile) has established.
 pub type Evidence<Output = serde_json::Value> =
-    application_core::session::Evidence<Transaction, Output>;
+    application_core::sessions::Evidence<Transaction, Output>;

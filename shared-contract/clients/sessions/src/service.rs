@@ -3,8 +3,10 @@
 //! Invariant: all state is in the database, so any number of processes can serve and run the same sessions.
 
 use crate::{Actor, Authenticator, ConfigurationError, Server, StoreError, Transaction};
-use application_core::ports::{ClaimedCommand, Timer};
-use application_core::session::{self, Executed, Executor, Host, Refusal};
+use application_core::clock::Timer;
+use application_core::sessions;
+use application_core::sessions::ports::ClaimedCommand;
+use application_core::sessions::{Executed, Executor, Host, Refusal};
 use domain_core::identity::ClaimToken;
 use futures_util::FutureExt as _;
 use outbound_persistence_postgres::{PostgresSessions, PostgresStore};
@@ -83,7 +85,7 @@ impl Builder {
             findings.push("the timeout must be above zero and at most 24 hours".to_owned());
         }
         let mut handlers = BTreeMap::new();
-        let mut actors: Vec<Arc<dyn session::Actor>> = Vec::new();
+        let mut actors: Vec<Arc<dyn sessions::Actor>> = Vec::new();
         for actor in self.actors {
             match actor.register(&mut handlers) {
                 Ok(actor) if actors.iter().any(|other| other.id() == actor.id()) => {

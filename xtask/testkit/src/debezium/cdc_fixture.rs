@@ -2,10 +2,12 @@
 
 use super::connect::{CONNECT_LIMIT, Connect, read, records};
 use crate::service::scene::{Scene, within};
-use application_core::cdc::{Cdc, CdcStatus, Settings};
-use application_core::ports::cdc::Policy;
-use application_core::ports::connect::{ConnectorAction, ConnectorConfig, KafkaConnect as _};
-use application_core::ports::topic_reader::ReadFrom;
+use application_core::debezium::cdc::{Cdc, CdcStatus, Settings};
+use application_core::debezium::ports::cdc::Policy;
+use application_core::debezium::ports::connect::{
+    ConnectorAction, ConnectorConfig, KafkaConnect as _,
+};
+use application_core::history::ports::topic_reader::ReadFrom;
 use domain_core::cdc::ConnectorRole::Production;
 use outbound_persistence_postgres::PostgresStore;
 use serde_json::Value;

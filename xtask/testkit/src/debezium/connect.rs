@@ -5,10 +5,10 @@
 use crate::server::Server;
 use crate::service::scene::{Scene, environment, within};
 use crate::shared::Shared;
-use application_core::ports::connect::{
+use application_core::debezium::ports::connect::{
     ConnectError, ConnectorAction, ConnectorConfig, KafkaConnect as _,
 };
-use application_core::ports::topic_reader::{ReadFrom, TopicReader as _, TopicRecord};
+use application_core::history::ports::topic_reader::{ReadFrom, TopicReader as _, TopicRecord};
 use outbound_kafka_connect::ConnectClient;
 use outbound_messaging_kafka::{Connection, KafkaTopicReader};
 use sqlx::{Connection as _, PgConnection};

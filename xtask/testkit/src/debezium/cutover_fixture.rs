@@ -3,7 +3,7 @@
 use super::cdc_fixture::configure;
 use super::connect::{CONNECT_LIMIT, Connect, read};
 use crate::service::scene::{Scene, Serving, eventually, within};
-use application_core::ports::topic_reader::{ReadFrom, TopicRecord};
+use application_core::history::ports::topic_reader::{ReadFrom, TopicRecord};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, PgConnection};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
 //! An operator other than the local user, for actions that need two people.
 
 use crate::service::scene::Scene;
-use application_core::operate::{Justification, Operators, Principal};
-use application_core::ports::erasure::ErasureStepCommand;
+use application_core::history::ports::erasure::ErasureStepCommand;
+use application_core::operator::{Justification, Operators, Principal};
 use domain_core::erasure::ErasureStep;
 use outbound_persistence_postgres::PostgresStore;
 use std::sync::Arc;

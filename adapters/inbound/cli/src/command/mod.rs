@@ -6,8 +6,8 @@
 #[cfg(test)]
 mod tests;
 
-use crate::contract::ContractsCommand;
 use crate::operator::OperatorCommand;
+use crate::relay::contract::ContractsCommand;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 

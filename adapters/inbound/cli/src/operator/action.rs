@@ -30,14 +30,14 @@ pub struct Justification {
 
 impl Justification {
     /// The given idempotency key, or a new random one on each call.
-    pub(super) fn key(&self) -> String {
+    pub(crate) fn key(&self) -> String {
         self.key
             .clone()
             .unwrap_or_else(|| uuid::Uuid::new_v4().to_string())
     }
 
     /// A request with the audit fields set and all others at their defaults.
-    pub(super) fn request<T: From<Reasons>>(&self) -> T {
+    pub(crate) fn request<T: From<Reasons>>(&self) -> T {
         T::from(Reasons {
             reason_code: self.reason_code.clone(),
             reason: self.reason.clone(),
@@ -49,12 +49,12 @@ impl Justification {
 
 /// The idempotency key for one of a command's several requests. It is a hash, because `part` may be too long for a
 /// key or contain characters that keys do not allow.
-pub(super) fn derive_key(command_key: &str, part: &str) -> String {
+pub(crate) fn derive_key(command_key: &str, part: &str) -> String {
     Sha256Digest::of(format!("{command_key} {part}").as_bytes()).to_hex()
 }
 
 /// If the outcome is unknown, adds the arguments that make a retry idempotent to the error.
-pub(super) fn with_retry_hint<T>(
+pub(crate) fn with_retry_hint<T>(
     result: Result<T, CallError>,
     target: Option<&str>,
     key: &str,
@@ -71,7 +71,7 @@ pub(super) fn with_retry_hint<T>(
 }
 
 /// If a step of the bulk action or replay at `path` lacked a second operator, says what that person has to do.
-pub(super) async fn suggest_approval(
+pub(crate) async fn suggest_approval(
     session: &Session,
     result: &Result<Value, CallError>,
     path: &str,
@@ -90,7 +90,7 @@ pub(super) async fn suggest_approval(
 }
 
 /// Handles a failure to show the status after an accepted action, which must not be reported as a rejection.
-pub(super) fn after_acceptance(status: anyhow::Result<Exit>, command: &str, id: &str) -> Exit {
+pub(crate) fn after_acceptance(status: anyhow::Result<Exit>, command: &str, id: &str) -> Exit {
     status.unwrap_or_else(|error| {
         complain(format_args!(
             "the action was accepted, but its progress is unknown: {error:#}; check it with `countersign {command} {id}{SERVER}`"
@@ -102,7 +102,7 @@ pub(super) fn after_acceptance(status: anyhow::Result<Exit>, command: &str, id: 
 /// Applies an action to each target. A single target uses the command's key; several use keys derived from it.
 ///
 /// A destructive action takes a single target, so that discarding many always involves a second operator.
-pub(super) async fn apply_to_each<T>(
+pub(crate) async fn apply_to_each<T>(
     destructive: bool,
     why: &Justification,
     targets: &[T],
@@ -139,7 +139,7 @@ pub(super) async fn apply_to_each<T>(
 }
 
 /// The exit code for a rejection or an unknown outcome; `None` for any other error.
-pub(super) fn exit_for(error: &anyhow::Error) -> Option<Exit> {
+pub(crate) fn exit_for(error: &anyhow::Error) -> Option<Exit> {
     match error.downcast_ref::<CallError>()? {
         error if error.is_unknown() => Some(Exit::OutcomeUnknown),
         CallError::Refused(_) => Some(Exit::Rejected),

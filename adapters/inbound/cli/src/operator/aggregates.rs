@@ -32,7 +32,7 @@ pub struct Aggregate {
 }
 
 impl Aggregates {
-    pub(super) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
+    pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
         let (aggregate, paused) = match self {
             Self::List { limit } => {
                 let query = ScopeQuery::default();

@@ -51,7 +51,7 @@ pub enum Audit {
 }
 
 impl Audit {
-    pub(super) async fn run(
+    pub(crate) async fn run(
         self,
         connect: impl FnOnce() -> anyhow::Result<Session>,
     ) -> anyhow::Result<Exit> {

@@ -5,11 +5,12 @@
 use super::action::{
     Justification, after_acceptance, derive_key, suggest_approval, with_retry_hint,
 };
+use super::render;
 use super::session::{Session, segment};
 use super::suggestion::AUDIT_FLAGS;
-use super::{render, republish};
+use crate::history::republish;
 use crate::{Exit, complain};
-use application_core::maintenance::{BULK_STEP_EVENTS, BULK_STEP_PAUSE};
+use application_core::jobs::{BULK_STEP_EVENTS, BULK_STEP_PAUSE};
 use clap::{Args, Subcommand};
 use domain_core::bulk::{BulkState, BulkStep};
 use library_operator_api::CallError;
@@ -57,7 +58,7 @@ pub struct Step {
 }
 
 impl Bulk {
-    pub(super) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
+    pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
         let (Step { id, why }, step) = match self {
             Self::List => {
                 return session
@@ -83,7 +84,7 @@ impl Bulk {
 }
 
 /// Creates a bulk action by posting `request`, shows its preview, asks for confirmation, starts it and waits for it.
-pub(super) async fn create_and_apply(
+pub(crate) async fn create_and_apply(
     session: &Session,
     create_path: &str,
     request: &impl Serialize,

@@ -79,7 +79,7 @@ pub struct Filter {
 
 /// The change to make to each event.
 #[derive(Clone, Copy)]
-pub(super) enum Change<'a> {
+pub(crate) enum Change<'a> {
     /// A state change, with the compensating event's ID if there is one.
     State(Disposition, Option<&'a str>),
     /// Places or removes a legal hold.
@@ -94,12 +94,12 @@ struct EventRef {
     version: Option<(i64, i64)>,
 }
 
-pub(super) fn path(id: &str) -> String {
+pub(crate) fn path(id: &str) -> String {
     format!("outbox/{}", segment(id))
 }
 
 /// Prints an event, with those next steps that can succeed.
-pub(super) async fn show(session: &Session, id: &str) -> anyhow::Result<Exit> {
+pub(crate) async fn show(session: &Session, id: &str) -> anyhow::Result<Exit> {
     if session.json {
         return session.show(&path(id), Value::to_string).await;
     }
@@ -123,7 +123,7 @@ async fn requeue_obstacle(session: &Session, id: &str) -> Option<String> {
 }
 
 impl ByIdOrFilter {
-    pub(super) async fn run(
+    pub(crate) async fn run(
         self,
         session: &Session,
         disposition: Disposition,
@@ -145,7 +145,7 @@ impl ByIdOrFilter {
 }
 
 impl ById {
-    pub(super) async fn run(self, session: &Session, change: Change<'_>) -> anyhow::Result<Exit> {
+    pub(crate) async fn run(self, session: &Session, change: Change<'_>) -> anyhow::Result<Exit> {
         apply_to_each(
             matches!(change, Change::State(disposition, _) if disposition.is_destructive()),
             &self.why,

@@ -2,9 +2,9 @@
 
 use super::action::Justification;
 use super::event_action::{ById, ByIdOrFilter, Change, Filter, path};
-use super::history::{History, Tail};
 use super::render;
 use super::session::Session;
+use crate::history::search::{History, Tail};
 use crate::output::say_json;
 use crate::{Exit, complain, say};
 use clap::Subcommand;
@@ -48,7 +48,7 @@ pub enum Events {
     ///
     /// Each aggregate is sent from its first matching event through its latest, so that old state does not overwrite
     /// new. Past the requeue horizon, a second operator must approve.
-    Republish(super::republish::Republish),
+    Republish(crate::history::republish::Republish),
     /// Put events in HOLD, which blocks their aggregates until they are requeued, skipped or compensated
     Hold(ByIdOrFilter),
     /// Abandon delivery of a failed event, so that the events parked behind it are sent. Needs approval
@@ -64,7 +64,7 @@ pub enum Events {
     /// Mark a LEGACY_RECORDED_UNVERIFIED event as published, without sending it. Needs approval
     Accept(ByIdOrFilter),
     /// Preview the erasure of an aggregate's or a tenant's events and held records. Needs a second operator
-    Erase(super::erasures::Erase),
+    Erase(crate::history::erasures::Erase),
     /// Place a legal hold on events, so that retention does not delete them
     Keep(ById),
     /// Remove the legal hold from events; to send an event in HOLD, use `requeue`
@@ -72,7 +72,7 @@ pub enum Events {
 }
 
 impl Events {
-    pub(super) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
+    pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
         match self {
             Self::List { filter, limit } => list(session, &filter.into(), limit).await,
             Self::History(search) => search.run(session).await,

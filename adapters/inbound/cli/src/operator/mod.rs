@@ -3,27 +3,22 @@
 //! Each is a client of the operator API, served either by a running `serve` or in this process on the database.
 //! Both routes apply the same rules and write the same audit entries; nothing is decided here.
 
-mod action;
-mod aggregates;
-mod audit;
-mod bulk;
-mod erasures;
-mod event_action;
-mod events;
-mod history;
-mod inbox;
-mod outbox;
-mod render;
-mod replay;
-mod republish;
-mod session;
-mod subscriptions;
-mod suggestion;
-mod verify;
+pub(crate) mod action;
+pub(crate) mod aggregates;
+pub(crate) mod audit;
+pub(crate) mod bulk;
+pub(crate) mod event_action;
+pub(crate) mod events;
+pub(crate) mod outbox;
+pub(crate) mod render;
+pub(crate) mod session;
+pub(crate) mod suggestion;
 
 pub use session::Session;
 
 use crate::command::{Database, SecretRef};
+use crate::history::erasures;
+use crate::inbox::{records, replay, subscriptions};
 use crate::{Exit, complain};
 use clap::{Args, Subcommand};
 
@@ -45,7 +40,7 @@ pub enum OperatorCommand<S: SecretRef> {
     /// Show the outbox's status, pause delivery, or freeze appends
     Outbox(Group<outbox::Outbox, S>),
     /// Inspect, retry or skip records that consumers could not apply
-    Inbox(Group<inbox::Inbox, S>),
+    Inbox(Group<records::Inbox, S>),
     /// Show the state and lag of subscriptions, and recover from topic changes
     Subscriptions(Group<subscriptions::Subscriptions, S>),
     /// Approve, start and monitor bulk actions created with `events … --all`, `events republish` or `inbox … --all`

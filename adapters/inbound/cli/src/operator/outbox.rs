@@ -19,7 +19,7 @@ pub enum Outbox {
     #[command(alias = "lift")]
     Unpause(Pause),
     /// Read a topic and report delivered events that are missing or different; exits with 7 if there are any
-    Verify(super::verify::Verify),
+    Verify(crate::history::verify::Verify),
     /// Reassign pending events to the topic's current partitions, after partitions were added
     Rebind {
         /// Destination whose topic has new partitions
@@ -77,7 +77,7 @@ pub struct Wait {
 }
 
 impl Outbox {
-    pub(super) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
+    pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
         match self {
             Self::Status => session.show("standing", render::outbox_status).await,
             Self::Pause(pause) => pause.run(session, true).await,
@@ -105,7 +105,7 @@ impl Pause {
     }
 }
 
-pub(super) async fn set_paused(
+pub(crate) async fn set_paused(
     session: &Session,
     kind: &str,
     name: String,

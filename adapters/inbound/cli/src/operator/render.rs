@@ -25,7 +25,7 @@ use std::fmt::Write as _;
 const COUNT_LIMIT: u64 = 1_000;
 const INDENT: &str = "\n  ";
 
-pub(super) fn event(event: &EventLine) -> String {
+pub(crate) fn event(event: &EventLine) -> String {
     format!(
         "{}  {}  {}  {}  since {}{}",
         event.event_id,
@@ -38,7 +38,7 @@ pub(super) fn event(event: &EventLine) -> String {
 }
 
 /// Renders an event in any state, with one word for each subscription.
-pub(super) fn history_line(event: &HistoryLine) -> String {
+pub(crate) fn history_line(event: &HistoryLine) -> String {
     let mut text = format!(
         "{}  {}  {}  {} {}  {}",
         event.event_id,
@@ -73,12 +73,12 @@ fn timeline_entry(step: &TimelineEntry) -> String {
     }
 }
 
-pub(super) fn parked(events: u64) -> String {
+pub(crate) fn parked(events: u64) -> String {
     format!("{} parked", capped(events, COUNT_LIMIT))
 }
 
 /// Renders a blocked or paused aggregate, given its first pending event.
-pub(super) fn aggregate(first: &EventLine) -> String {
+pub(crate) fn aggregate(first: &EventLine) -> String {
     let (id, key) = (&first.event_id, &first.record_key);
     let (aggregate, since) = (&first.aggregate, &first.since);
     match State::from_name(&first.state) {
@@ -98,7 +98,7 @@ pub(super) fn aggregate(first: &EventLine) -> String {
     }
 }
 
-pub(super) fn cause(cause: &Cause) -> String {
+pub(crate) fn cause(cause: &Cause) -> String {
     format!(
         "{}  {} failed  {} parked  {}  {}  since {}  {}",
         cause.failure.as_deref().unwrap_or("HOLD"),
@@ -112,7 +112,7 @@ pub(super) fn cause(cause: &Cause) -> String {
 }
 
 /// `no_requeue` is the reason why a requeue cannot succeed, if the server gave one.
-pub(super) fn event_details(no_requeue: Option<&str>, event: &EventTimeline) -> String {
+pub(crate) fn event_details(no_requeue: Option<&str>, event: &EventTimeline) -> String {
     let appended = format!(
         "{}{} as {} v{}, sensitivity {}",
         event.appended_at,
@@ -211,7 +211,7 @@ fn next_steps(event: &EventDetails, no_requeue: Option<&str>) -> Option<String> 
     }
 }
 
-pub(super) fn outbox_status(status: &OutboxStatus) -> String {
+pub(crate) fn outbox_status(status: &OutboxStatus) -> String {
     let count = |events| capped(events, OutboxStatus::COUNTED);
     let findings = status.findings.iter().map(|finding| {
         format!(
@@ -253,7 +253,7 @@ pub(super) fn outbox_status(status: &OutboxStatus) -> String {
     lines.join("\n")
 }
 
-pub(super) fn pause_target(kind: &str, name: &str) -> String {
+pub(crate) fn pause_target(kind: &str, name: &str) -> String {
     match kind {
         "EVERYTHING" => "the whole outbox".to_owned(),
         "SCOPE" => format!("the aggregate with key {name}"),
@@ -262,7 +262,7 @@ pub(super) fn pause_target(kind: &str, name: &str) -> String {
 }
 
 /// The infinitive and past participle of an action on events.
-pub(super) fn verb(disposition: Disposition) -> (&'static str, &'static str) {
+pub(crate) fn verb(disposition: Disposition) -> (&'static str, &'static str) {
     match disposition {
         Disposition::Requeue => ("requeue", "requeued"),
         Disposition::Hold => ("hold", "put in HOLD"),
@@ -283,7 +283,7 @@ fn bulk_verb(bulk: &BulkDetails) -> (&str, &str) {
 }
 
 /// The effect of a bulk action, as a phrase that starts with its verb.
-pub(super) fn bulk_summary(bulk: &BulkDetails) -> String {
+pub(crate) fn bulk_summary(bulk: &BulkDetails) -> String {
     let ((verb, _), waiting) = (bulk_verb(bulk), bulk.waiting);
     if let Some(republish) = &bulk.extra.republish {
         let events = plural(bulk.matched, "event");
@@ -307,7 +307,7 @@ pub(super) fn bulk_summary(bulk: &BulkDetails) -> String {
     }
 }
 
-pub(super) fn bulk(bulk: &BulkDetails) -> String {
+pub(crate) fn bulk(bulk: &BulkDetails) -> String {
     let (id, state, (_, done)) = (&bulk.bulk_id, &bulk.state, bulk_verb(bulk));
     let mut lines = vec![format!("{id}  {state}  {}", bulk_summary(bulk))];
     // The summaries of the other kinds include their filters.
@@ -377,7 +377,7 @@ fn approval(approver: Option<&str>, state: &str) -> Option<String> {
     Some(format!("approved by {}{next}", approver?))
 }
 
-pub(super) fn replay(replay: &ReplayLine) -> String {
+pub(crate) fn replay(replay: &ReplayLine) -> String {
     let (id, state, consumer) = (&replay.id, &replay.state, &replay.consumer);
     let mut lines = vec![format!(
         "{id}  {state}  consumer {consumer}  topic {}",
@@ -406,7 +406,7 @@ pub(super) fn replay(replay: &ReplayLine) -> String {
     lines.join(INDENT) + &prefixed("\n  waiting for ", replay.waits_for.as_ref())
 }
 
-pub(super) fn held_record(held: &HeldLine) -> String {
+pub(crate) fn held_record(held: &HeldLine) -> String {
     let retrying = if held.released {
         "queued for retry  "
     } else {
@@ -421,7 +421,7 @@ pub(super) fn held_record(held: &HeldLine) -> String {
     )
 }
 
-pub(super) fn held_details(held: &HeldLine) -> String {
+pub(crate) fn held_details(held: &HeldLine) -> String {
     let record = &held.record;
     format!(
         "{}\n  event ID: {}\n\n\
@@ -433,14 +433,14 @@ pub(super) fn held_details(held: &HeldLine) -> String {
     )
 }
 
-pub(super) fn retrying_record(retry: &RetryLine) -> String {
+pub(crate) fn retrying_record(retry: &RetryLine) -> String {
     format!(
         "{}  {} failed attempts  next at {}",
         retry.record, retry.attempts, retry.retry_at
     )
 }
 
-pub(super) fn failed_attempt(attempt: &FailedAttempt) -> String {
+pub(crate) fn failed_attempt(attempt: &FailedAttempt) -> String {
     let status = attempt.status.map(|status| status.to_string());
     // Escaped, because a response may contain terminal control sequences.
     format!(
@@ -452,7 +452,7 @@ pub(super) fn failed_attempt(attempt: &FailedAttempt) -> String {
     )
 }
 
-pub(super) fn subscription(one: &SubscriptionLine) -> String {
+pub(crate) fn subscription(one: &SubscriptionLine) -> String {
     let mut lines = vec![format!(
         "{}  {}  {}  lag {} ({} unread in Kafka, {} stored in the database, of which {} held and {} retrying)  reported {}",
         one.name,
@@ -477,7 +477,7 @@ pub(super) fn subscription(one: &SubscriptionLine) -> String {
     lines.join(INDENT)
 }
 
-pub(super) fn audit_row(row: &AuditLine, approval: Option<&Approval>) -> String {
+pub(crate) fn audit_row(row: &AuditLine, approval: Option<&Approval>) -> String {
     let mut text = format!(
         "{}  {}  {}  {}  {}",
         row.number, row.acted_at, row.operator, row.act, row.subject
@@ -498,7 +498,7 @@ fn capped(count: u64, limit: u64) -> String {
     }
 }
 
-pub(super) fn plural(count: u64, noun: &str) -> String {
+pub(crate) fn plural(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 

@@ -3,8 +3,9 @@
 use super::action::{Justification, with_retry_hint};
 use crate::output::say_json;
 use crate::{Exit, complain, say};
-use application_core::ports::{OperatorStore, Timer};
-use application_core::reconcile::Verifier;
+use application_core::clock::Timer;
+use application_core::history::reconcile::Verifier;
+use application_core::operator::ports::OperatorStore;
 use library_operator_api::{BASE, CallError, Client};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -31,11 +32,11 @@ pub struct Session {
 
 // Paths are relative to `BASE`.
 impl Session {
-    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
         self.client.get(&format!("{BASE}/{path}")).await
     }
 
-    pub(super) async fn post(
+    pub(crate) async fn post(
         &self,
         path: &str,
         key: &str,
@@ -46,7 +47,7 @@ impl Session {
     }
 
     /// Executes an action and prints its outcome as JSON, or else `message`.
-    pub(super) async fn execute(
+    pub(crate) async fn execute(
         &self,
         path: &str,
         why: &Justification,
@@ -60,7 +61,7 @@ impl Session {
     }
 
     /// Prints an item as one line of JSON, or as text.
-    pub(super) fn print<T: Serialize>(
+    pub(crate) fn print<T: Serialize>(
         &self,
         item: &T,
         render: impl FnOnce(&T) -> String,
@@ -73,7 +74,7 @@ impl Session {
     }
 
     /// Prints one resource. JSON is passed through whole, because a newer server may send more fields.
-    pub(super) async fn show<T: DeserializeOwned>(
+    pub(crate) async fn show<T: DeserializeOwned>(
         &self,
         path: &str,
         render: fn(&T) -> String,
@@ -86,7 +87,7 @@ impl Session {
     }
 
     /// Prints up to `limit` items of a paginated list. `field` names the array in each page.
-    pub(super) async fn list<T: Serialize + DeserializeOwned>(
+    pub(crate) async fn list<T: Serialize + DeserializeOwned>(
         &self,
         path: &str,
         field: &str,
@@ -107,7 +108,7 @@ impl Session {
 
     /// Passes each page of a list to `print`, which returns its number of items, until there are `limit` items.
     /// Returns their number.
-    pub(super) async fn pages(
+    pub(crate) async fn pages(
         &self,
         path: &str,
         query: &impl Serialize,
@@ -136,12 +137,12 @@ impl Session {
 }
 
 /// Percent-encodes a path segment.
-pub(super) fn segment(text: &str) -> String {
+pub(crate) fn segment(text: &str) -> String {
     let text: String = form_urlencoded::byte_serialize(text.as_bytes()).collect();
     text.replace('+', "%20")
 }
 
-pub(super) fn query_string(query: &impl Serialize) -> anyhow::Result<String> {
+pub(crate) fn query_string(query: &impl Serialize) -> anyhow::Result<String> {
     let fields = serde_json::to_value(query)?;
     let mut query = form_urlencoded::Serializer::new(String::new());
     for (name, value) in fields.as_object().into_iter().flatten() {

@@ -10,11 +10,11 @@ use url::Url;
 static SERVER_URL: OnceLock<String> = OnceLock::new();
 
 /// Formats as ` --server URL` if this process was given that flag, and as nothing otherwise.
-pub(super) const SERVER: Flags = Flags("");
+pub(crate) const SERVER: Flags = Flags("");
 /// The required audit flags, followed by [`SERVER`].
-pub(super) const AUDIT_FLAGS: Flags = Flags("--reference INCIDENT --reason TEXT");
+pub(crate) const AUDIT_FLAGS: Flags = Flags("--reference INCIDENT --reason TEXT");
 
-pub(super) struct Flags(&'static str);
+pub(crate) struct Flags(&'static str);
 
 impl fmt::Display for Flags {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -25,7 +25,7 @@ impl fmt::Display for Flags {
 }
 
 /// Repeats `server` in suggested commands, without any credentials, unless the environment supplies it anyway.
-pub(super) fn remember_server(server: &str) {
+pub(crate) fn remember_server(server: &str) {
     let inherited = std::env::var("COUNTERSIGN_SERVER").is_ok_and(|value| value == server);
     if !inherited && let Ok(url) = Url::parse(server) {
         let origin = url.origin().ascii_serialization();

@@ -2,8 +2,9 @@
 
 use super::Partition;
 use crate::consumer::Uptime;
-use application_core::consume::{Consume, Feed, Keyed, Source as _};
-use application_core::ports::{Record, RetryStore, StoreError};
+use application_core::inbox::consume::{Consume, Feed, Keyed, Source as _};
+use application_core::inbox::ports::{Record, RetryStore};
+use application_core::store::StoreError;
 use domain_core::inbox::schedule::Policy;
 use std::sync::Arc;
 use tokio::sync::{Notify, oneshot};

@@ -4,8 +4,8 @@
 
 use crate::configuration::Configuration;
 use crate::partition::copy;
-use application_core::ports::{Part, Scope};
-use application_core::replay::{Bounds, Tally};
+use application_core::inbox::ports::{Part, Scope};
+use application_core::inbox::replay::{Bounds, Tally};
 use domain_core::identity::ConsumerId;
 use domain_core::instant::DatabaseInstant;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};

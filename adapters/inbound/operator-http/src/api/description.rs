@@ -1,9 +1,9 @@
 //! The OpenAPI 3.1 document, generated from the handlers. Parts common to all routes are added here.
 
-use super::history::{HistoryQuery, TailQuery};
 use super::paths;
 use super::view::{EventFilter, ScopeQuery};
 use super::wire::{Current, Problem};
+use crate::history::api::search::{HistoryQuery, TailQuery};
 use library_operator_api::approvals::AuditSearch;
 use utoipa::ToSchema;
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn};

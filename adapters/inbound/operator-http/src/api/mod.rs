@@ -3,28 +3,11 @@
 //! Invariant: handlers only translate, and every route declares the permissions it needs. Every request has a principal:
 //! from a token over HTTP, or the operating system user within this process.
 
-mod actions;
-pub mod attempts;
-pub mod audit;
-pub mod bulk;
-pub mod bulk_records;
-pub mod causes;
-mod description;
-mod erasure;
-pub mod event_actions;
-pub mod findings;
-pub mod history;
-pub mod inbox;
-pub mod payload;
-mod problem;
-mod reads;
-pub mod replay;
-pub mod republish;
-mod request;
-pub mod subscriptions;
-pub mod throughput;
-mod validate;
-mod verification;
+pub(crate) mod description;
+pub(crate) mod problem;
+pub(crate) mod request;
+mod routes;
+pub(crate) mod validate;
 
 /// Events and the status of the outbox.
 pub mod view {
@@ -43,75 +26,6 @@ pub use description::description;
 pub use library_operator_api::BASE;
 pub use problem::{ApiError, Code};
 
-use application_core::operate::Operators;
-use axum::middleware::from_fn;
-use axum::routing::get;
-use axum::{Json, Router};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
+pub(crate) use routes::{paths, router};
 
-type Api = Operators;
-
-/// All routes. The caller must put each request's principal into its extensions.
-pub(crate) fn router(operators: Operators) -> Router {
-    let (router, _) = paths().split_for_parts();
-    let description_page = get(async |_: request::Who| Json(description()));
-    router
-        .route(&format!("{BASE}/openapi.json"), description_page)
-        .route_layer(from_fn(problem::name_missing_object))
-        .fallback(async || {
-            ApiError::detailed(
-                Code::NOT_FOUND,
-                format!("No route has this path. `GET {BASE}/openapi.json` lists the routes."),
-            )
-        })
-        .method_not_allowed_fallback(async || ApiError::from(Code::NO_SUCH_METHOD))
-        .with_state(operators)
-}
-
-fn paths() -> OpenApiRouter<Api> {
-    OpenApiRouter::new()
-        .routes(routes!(reads::events))
-        .routes(routes!(reads::scopes))
-        .routes(routes!(reads::story))
-        .routes(routes!(history::search))
-        .routes(routes!(history::tail))
-        .routes(routes!(payload::payload))
-        .routes(routes!(event_actions::available_actions))
-        .routes(routes!(actions::dispose))
-        .routes(routes!(actions::legal_hold))
-        .routes(routes!(erasure::erasures, erasure::request_erasure))
-        .routes(routes!(erasure::erasure))
-        .routes(routes!(erasure::step_erasure))
-        .routes(routes!(erasure::erasure_offsets))
-        .routes(routes!(causes::causes))
-        .routes(routes!(bulk::list, bulk::select))
-        .routes(routes!(bulk::progress))
-        .routes(routes!(republish::republish))
-        .routes(routes!(bulk::step))
-        .routes(routes!(reads::standing))
-        .routes(routes!(throughput::throughput))
-        .routes(routes!(actions::fence))
-        .routes(routes!(actions::admission))
-        .routes(routes!(actions::epoch))
-        .routes(routes!(inbox::held))
-        .routes(routes!(inbox::record))
-        .routes(routes!(inbox::resume))
-        .routes(routes!(actions::rebind))
-        .routes(routes!(
-            verification::verifications,
-            verification::start_verification
-        ))
-        .routes(routes!(verification::verification))
-        .routes(routes!(verification::verification_items))
-        .routes(routes!(audit::audit))
-        .routes(routes!(replay::replays, replay::ask))
-        .routes(routes!(replay::standing))
-        .routes(routes!(replay::step))
-        .routes(routes!(attempts::retries))
-        .routes(routes!(attempts::attempts))
-        .routes(routes!(bulk_records::select_records))
-        .routes(routes!(subscriptions::subscriptions))
-        .routes(routes!(subscriptions::reset))
-        .routes(routes!(subscriptions::force_handover))
-}
+pub(crate) type Api = application_core::operator::Operators;

@@ -4,8 +4,9 @@
 //! principal may not see is indistinguishable from one that does not exist.
 
 use super::wire::{Current, Problem};
-use application_core::operate::Denial;
-use application_core::ports::{Refusal, StoreError};
+use application_core::operator::Denial;
+use application_core::operator::ports::Refusal;
+use application_core::store::StoreError;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
@@ -229,7 +230,7 @@ fn alternatives(allowed: impl Iterator<Item = impl ToString>) -> String {
 }
 
 /// Makes a generic `NOT_FOUND` name the kind of object that the route addresses.
-pub(super) async fn name_missing_object(request: Request, next: Next) -> Response {
+pub(crate) async fn name_missing_object(request: Request, next: Next) -> Response {
     let objects = [
         ("/outbox/", "event"),
         ("/bulk/", "bulk action"),
@@ -259,7 +260,9 @@ pub(super) async fn name_missing_object(request: Request, next: Next) -> Respons
 impl From<StoreError> for ApiError {
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::Unavailable(cause) if cause.is::<application_core::cutover::Conflict>() => {
+            StoreError::Unavailable(cause)
+                if cause.is::<application_core::debezium::cutover::Conflict>() =>
+            {
                 let mut error = Self::from(Code::NO_SUCH_STEP);
                 error.problem.detail = format!("Nothing was changed: {cause}.");
                 error

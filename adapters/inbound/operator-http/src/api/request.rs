@@ -4,8 +4,8 @@ use super::Api;
 use super::problem::{ApiError, Code};
 use super::validate::{self, TIMESTAMP};
 use super::wire::Reasons;
-use application_core::operate::{ActionRequest, Justification, Principal};
-use application_core::ports::OperatorAction;
+use application_core::operator::ports::OperatorAction;
+use application_core::operator::{ActionRequest, Justification, Principal};
 use axum::body::Bytes;
 use axum::extract::{FromRequest, FromRequestParts, Path, Request};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
@@ -20,22 +20,22 @@ use std::str::FromStr;
 use utoipa::ToSchema;
 
 /// A JSON body that is valid under its schema.
-pub(super) struct Body<T>(pub(super) T);
+pub(crate) struct Body<T>(pub(crate) T);
 
 /// A query string that is valid under its schema.
-pub(super) struct Query<T>(pub(super) T);
+pub(crate) struct Query<T>(pub(crate) T);
 
 /// The `Idempotency-Key` header.
-pub(super) struct Key(pub(super) CommandId);
+pub(crate) struct Key(pub(crate) CommandId);
 
 /// The id in the path. A malformed id is reported as not found.
-pub(super) struct PathId<T>(pub(super) T);
+pub(crate) struct PathId<T>(pub(crate) T);
 
 /// The authenticated principal.
-pub(super) struct Who(pub(super) Principal);
+pub(crate) struct Who(pub(crate) Principal);
 
 /// A request that carries the reason for an action.
-pub(super) trait Reasoned: Into<Reasons> {
+pub(crate) trait Reasoned: Into<Reasons> {
     fn why(self) -> Result<Justification, ApiError> {
         let reasons = self.into();
         Ok(Justification {
@@ -59,12 +59,12 @@ pub(super) trait Reasoned: Into<Reasons> {
 impl<T: Into<Reasons>> Reasoned for T {}
 
 /// Attributes a parse error to a field.
-pub(super) fn field<T>(name: &str, parsed: Result<T, IdentityError>) -> Result<T, ApiError> {
+pub(crate) fn field<T>(name: &str, parsed: Result<T, IdentityError>) -> Result<T, ApiError> {
     parsed.map_err(|error| ApiError::invalid(format!("/{name}: {error}")))
 }
 
 /// Attributes a parse error to an optional field.
-pub(super) fn optional<T>(
+pub(crate) fn optional<T>(
     name: &str,
     parsed: Option<Result<T, IdentityError>>,
 ) -> Result<Option<T>, ApiError> {
@@ -72,7 +72,7 @@ pub(super) fn optional<T>(
 }
 
 /// Parses one of an enum's values.
-pub(super) fn variant<T: Copy + ToString>(
+pub(crate) fn variant<T: Copy + ToString>(
     name: &str,
     all: &[T],
     text: &str,
@@ -85,7 +85,7 @@ pub(super) fn variant<T: Copy + ToString>(
 }
 
 /// Parses an optional timestamp. The schema's `date-time` format admits leap seconds that never occurred.
-pub(super) fn instant(name: &str, text: Option<&str>) -> Result<Option<DatabaseInstant>, ApiError> {
+pub(crate) fn instant(name: &str, text: Option<&str>) -> Result<Option<DatabaseInstant>, ApiError> {
     let invalid = || ApiError::invalid(format!("/{name}: must be {TIMESTAMP}"));
     text.map(|text| timestamp::parse(text).ok_or_else(invalid))
         .transpose()

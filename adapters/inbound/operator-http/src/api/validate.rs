@@ -17,7 +17,7 @@ use utoipa::ToSchema;
 const MAX_ERRORS: usize = 20;
 /// Characters of an unknown field's name that an error repeats.
 const MAX_NAME: usize = 64;
-pub(super) const TIMESTAMP: &str = "an RFC 3339 timestamp, such as 2026-01-31T03:00:00Z";
+pub(crate) const TIMESTAMP: &str = "an RFC 3339 timestamp, such as 2026-01-31T03:00:00Z";
 
 static COMPONENTS: LazyLock<Value> = LazyLock::new(|| json!(description())["components"].take());
 
@@ -40,7 +40,7 @@ fn validator(name: &str) -> &'static Validator {
 }
 
 /// Validates a value against `T`'s schema and deserializes it.
-pub(super) fn parse<T: ToSchema + DeserializeOwned>(value: &Value) -> Result<T, Findings> {
+pub(crate) fn parse<T: ToSchema + DeserializeOwned>(value: &Value) -> Result<T, Findings> {
     let name = T::name();
     let schema = &COMPONENTS["schemas"][&*name];
     if !value.is_object() {
@@ -80,12 +80,12 @@ pub(super) fn parse<T: ToSchema + DeserializeOwned>(value: &Value) -> Result<T, 
 }
 
 /// Whether `T`'s field of this name is an integer.
-pub(super) fn is_integer<T: ToSchema>(name: &str) -> bool {
+pub(crate) fn is_integer<T: ToSchema>(name: &str) -> bool {
     type_of(&COMPONENTS["schemas"][&*T::name()]["properties"][name]) == "integer"
 }
 
 /// The JSON pointer of a top-level field with a client-supplied name, escaped and truncated for display.
-pub(super) fn pointer_to(name: &str) -> String {
+pub(crate) fn pointer_to(name: &str) -> String {
     let name: String = name.chars().take(MAX_NAME).collect();
     format!("/{}", name.escape_debug())
 }

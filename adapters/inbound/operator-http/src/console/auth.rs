@@ -8,7 +8,7 @@
 use super::context::Params;
 use super::page::{self, ErrorPage};
 use crate::guard::{BODY_BYTES, Guard, read_body};
-use application_core::operate::Principal;
+use application_core::operator::Principal;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::header::{
@@ -29,7 +29,7 @@ const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; i
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 /// Rejects cross-origin form submissions, and adds security headers to every page.
-pub(super) async fn frame(request: Request, next: Next) -> Response {
+pub(crate) async fn frame(request: Request, next: Next) -> Response {
     let mut answer = match request.method() == Method::GET || is_ours(request.headers()) {
         true => next.run(request).await,
         false => ErrorPage::new(403, "The form was submitted from another site, so it was rejected. Nothing was changed; open the form in the console and submit it there.")
@@ -63,7 +63,7 @@ fn is_ours(headers: &HeaderMap) -> bool {
 }
 
 /// Authenticates the cookie. Without a valid one, shows the sign-in page, which returns to the requested URL.
-pub(super) async fn enter(
+pub(crate) async fn enter(
     State(guard): State<Arc<Guard>>,
     request: Request,
     next: Next,
@@ -99,7 +99,7 @@ async fn wanted(request: Request) -> String {
 }
 
 /// The signed-in principal, if any, for a page that does not need one.
-pub(super) async fn signed_in_user(guard: &Guard, headers: &HeaderMap) -> Option<Principal> {
+pub(crate) async fn signed_in_user(guard: &Guard, headers: &HeaderMap) -> Option<Principal> {
     guard.authenticator.recognize(&cookie(headers)?).await
 }
 
@@ -117,7 +117,7 @@ fn cookie(headers: &HeaderMap) -> Option<String> {
 }
 
 /// Verifies a submitted token and stores it in the cookie.
-pub(super) async fn sign_in(
+pub(crate) async fn sign_in(
     State(guard): State<Arc<Guard>>,
     body: Body,
 ) -> Result<Response, ErrorPage> {
@@ -135,7 +135,7 @@ pub(super) async fn sign_in(
 }
 
 /// The sign-in link that a development process prints. In production, a token in the URL is ignored.
-pub(super) async fn link(State(guard): State<Arc<Guard>>, params: Params) -> Response {
+pub(crate) async fn link(State(guard): State<Arc<Guard>>, params: Params) -> Response {
     let token = params
         .get("token")
         .filter(|_| guard.authenticator.is_for_development());
@@ -163,7 +163,7 @@ fn signed_in(guard: &Guard, token: &str, to: &str) -> Response {
 }
 
 /// Clears the cookie.
-pub(super) async fn sign_out() -> Response {
+pub(crate) async fn sign_out() -> Response {
     let cookie = format!("{NAME}=; Path=/console; Max-Age=0; HttpOnly; SameSite=Strict");
     ([(SET_COOKIE, cookie)], Redirect::to("/console")).into_response()
 }

@@ -3,7 +3,7 @@
 use super::page::ErrorPage;
 use crate::api::BASE;
 use crate::{CallError, Caller};
-use application_core::operate::Principal;
+use application_core::operator::Principal;
 use axum::body::to_bytes;
 use axum::extract::{FromRequest, FromRequestParts, RawQuery, Request};
 use axum::http::request::Parts;
@@ -16,8 +16,8 @@ use std::convert::Infallible;
 use url::form_urlencoded::{Serializer, byte_serialize, parse};
 
 /// The signed-in principal, and an API client that acts as it.
-pub(super) struct Context {
-    pub(super) who: Principal,
+pub(crate) struct Context {
+    pub(crate) who: Principal,
     caller: Caller,
 }
 
@@ -34,12 +34,12 @@ impl FromRequestParts<Router> for Context {
 
 impl Context {
     /// Reads a resource. `path` is relative to [`BASE`].
-    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ErrorPage> {
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ErrorPage> {
         Ok(self.caller.see(&format!("{BASE}{path}")).await?)
     }
 
     /// Reads a resource that may not exist.
-    pub(super) async fn find<T: DeserializeOwned>(
+    pub(crate) async fn find<T: DeserializeOwned>(
         &self,
         path: &str,
     ) -> Result<Option<T>, ErrorPage> {
@@ -50,7 +50,7 @@ impl Context {
     }
 
     /// Executes an action at most once per key.
-    pub(super) async fn post(
+    pub(crate) async fn post(
         &self,
         path: &str,
         key: &str,
@@ -77,41 +77,41 @@ impl From<CallError> for ErrorPage {
 }
 
 /// Percent-encodes a path segment.
-pub(super) fn segment(name: &str) -> String {
+pub(crate) fn segment(name: &str) -> String {
     let name: String = byte_serialize(name.as_bytes()).collect();
     name.replace('+', "%20")
 }
 
 /// A path with a query string.
-pub(super) fn url(path: &str, query: &[(&str, &str)]) -> String {
+pub(crate) fn url(path: &str, query: &[(&str, &str)]) -> String {
     let query = Serializer::new(String::new()).extend_pairs(query).finish();
     format!("{path}?{query}")
 }
 
 /// Query or form parameters. Blank values are omitted.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Params(BTreeMap<String, String>);
+pub(crate) struct Params(BTreeMap<String, String>);
 
 impl Params {
-    pub(super) fn read(text: &[u8]) -> Self {
+    pub(crate) fn read(text: &[u8]) -> Self {
         let params = parse(text).map(|(name, text)| (name.into_owned(), text.trim().to_owned()));
         Self(params.filter(|(_, text)| !text.is_empty()).collect())
     }
 
     /// The query's parameters, overridden by the submitted form's.
-    pub(super) fn of_form(address: &Uri, typed: &[u8]) -> Self {
+    pub(crate) fn of_form(address: &Uri, typed: &[u8]) -> Self {
         let filled = Self::read(address.query().unwrap_or_default().as_bytes());
         parse(typed).fold(filled, |params, (name, text)| {
             params.with(&name, Some(text.trim()).filter(|text| !text.is_empty()))
         })
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<&str> {
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
     }
 
     /// The parameters whose names start with `prefix`, without it, ordered by name.
-    pub(super) fn with_prefix<'p>(
+    pub(crate) fn with_prefix<'p>(
         &'p self,
         prefix: &'p str,
     ) -> impl Iterator<Item = (&'p str, &'p str)> {
@@ -120,7 +120,7 @@ impl Params {
     }
 
     /// The parameters that identify a form's target: all but those that are entered in its `fields`.
-    pub(super) fn target(&self, fields: &[&str]) -> Self {
+    pub(crate) fn target(&self, fields: &[&str]) -> Self {
         let mut params = self.clone();
         let entered = |name: &str| fields.contains(&name) || ["key", "seen"].contains(&name);
         params.0.retain(|name, _| !entered(name));
@@ -128,7 +128,7 @@ impl Params {
     }
 
     /// A copy with one parameter replaced or removed.
-    pub(super) fn with(&self, name: &str, text: Option<&str>) -> Self {
+    pub(crate) fn with(&self, name: &str, text: Option<&str>) -> Self {
         let mut params = self.clone();
         params.0.remove(name);
         if let Some(text) = text {
@@ -138,19 +138,19 @@ impl Params {
     }
 
     /// A copy with only these parameters.
-    pub(super) fn only(&self, names: &[&str]) -> Self {
+    pub(crate) fn only(&self, names: &[&str]) -> Self {
         let mut params = self.clone();
         params.0.retain(|name, _| names.contains(&name.as_str()));
         params
     }
 
     /// The reference and reason as a query string, to prefill the following steps.
-    pub(super) fn reasons(&self) -> String {
+    pub(crate) fn reasons(&self) -> String {
         self.only(&["reference", "reason"]).query()
     }
 
     /// As a query string.
-    pub(super) fn query(&self) -> String {
+    pub(crate) fn query(&self) -> String {
         Serializer::new(String::new())
             .extend_pairs(&self.0)
             .finish()
@@ -167,11 +167,11 @@ impl<S: Send + Sync> FromRequestParts<S> for Params {
 }
 
 /// A request to show a form, or its submission.
-pub(super) struct Form {
-    pub(super) sent: bool,
+pub(crate) struct Form {
+    pub(crate) sent: bool,
     /// The idempotency key, generated when the form is first shown.
-    pub(super) key: String,
-    pub(super) params: Params,
+    pub(crate) key: String,
+    pub(crate) params: Params,
 }
 
 impl<S: Send + Sync> FromRequest<S> for Form {

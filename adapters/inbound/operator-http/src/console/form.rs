@@ -6,15 +6,15 @@
 use super::action::{Action, Field, about_outbox as outbox_actions};
 use super::context::{Context, Form, Params, segment};
 use super::page::{ErrorPage, badge, command, count, missing, page};
-use crate::api::payload::Payload;
 use crate::api::view::{EventDetails, OutboxStatus};
+use crate::operator::api::payload::Payload;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 
 /// Each action's button with its effect, or with the reason why it is unavailable. `query` prefills the forms.
-pub(super) fn buttons(below: &str, query: &str, actions: &[Action]) -> Markup {
+pub(crate) fn buttons(below: &str, query: &str, actions: &[Action]) -> Markup {
     let mark = if query.is_empty() { "" } else { "?" };
     html! {
         @if !actions.is_empty() { ul.acts {
@@ -34,7 +34,7 @@ pub(super) fn buttons(below: &str, query: &str, actions: &[Action]) -> Markup {
     }
 }
 
-pub(super) async fn about_event(
+pub(crate) async fn about_event(
     context: Context,
     Path((id, word)): Path<(String, String)>,
     form: Form,
@@ -44,7 +44,7 @@ pub(super) async fn about_event(
         p.subject { a href={ "/console/events/" (id) } { (id) } " " (badge(&event.state))
             @if let Some(failure) = &event.failure { " " (failure) } }
     };
-    let actions = super::event::actions(&context, &event, &form.params).await?;
+    let actions = crate::operator::console::event::actions(&context, &event, &form.params).await?;
     let back = format!("/console/events/{id}");
     // The fragment highlights the newest history entry.
     handle(
@@ -59,7 +59,7 @@ pub(super) async fn about_event(
     .await
 }
 
-pub(super) async fn about_outbox(
+pub(crate) async fn about_outbox(
     context: Context,
     Path(word): Path<String>,
     form: Form,
@@ -79,7 +79,7 @@ pub(super) async fn about_outbox(
 }
 
 /// Executes a submitted form. Otherwise, or if the action is rejected, shows the form.
-pub(super) async fn handle(
+pub(crate) async fn handle(
     context: &Context,
     actions: Vec<Action>,
     word: &str,
@@ -130,7 +130,7 @@ fn shown(context: &Context, payload: &Payload, back: &str) -> Response {
 }
 
 /// An action's form, with the error of its last submission.
-pub(super) fn confirmation(
+pub(crate) fn confirmation(
     action: &Action,
     form: &Form,
     refused: Option<&ErrorPage>,
@@ -161,7 +161,7 @@ pub(super) fn confirmation(
 }
 
 /// Replaces the JSON pointer at the start of each validation error with the label of its form field.
-pub(super) fn label_errors(error: &mut ErrorPage, fields: &[Field]) {
+pub(crate) fn label_errors(error: &mut ErrorPage, fields: &[Field]) {
     for message in &mut error.0.errors {
         let Some((pointer, text)) = message.split_once(": ") else {
             continue;

@@ -3,29 +3,19 @@
 //! Invariant: pages read and act only through the routes of [`crate::api`], as the signed-in principal. Every page works
 //! without JavaScript, and its URL holds all of its state.
 
-mod action;
-mod aggregates;
-mod audit;
-mod auth;
-mod bulk;
-mod chart;
-mod context;
-mod erasures;
-mod event;
-mod events;
-mod form;
-mod history;
-mod inbox;
-mod overview;
-mod page;
-mod recovery;
-mod replays;
-mod runbooks;
-mod search;
-mod selected;
-mod table;
+pub(crate) mod action;
+pub(crate) mod auth;
+pub(crate) mod context;
+pub(crate) mod form;
+pub(crate) mod page;
+pub(crate) mod runbooks;
+pub(crate) mod search;
+pub(crate) mod table;
 
 use crate::guard::Guard;
+use crate::history::console::{erasures, recovery, search as history_search};
+use crate::inbox::console::{records, replays};
+use crate::operator::console::{aggregates, audit, bulk, event, events, overview, selected};
 use axum::Router;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::middleware::{from_fn, from_fn_with_state};
@@ -38,7 +28,7 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>) -> Router {
     let inside = Router::new()
         .route("/console", get(overview::overview))
         .route("/console/search", get(search::search))
-        .route("/console/history", get(history::list))
+        .route("/console/history", get(history_search::list))
         .route("/console/events", get(events::list))
         .route("/console/events/{id}", get(event::show))
         .route("/console/events/{id}/{act}", any(form::about_event))
@@ -51,9 +41,9 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>) -> Router {
         .route("/console/bulk/{id}", get(bulk::progress))
         .route("/console/bulk/{id}/{act}", any(bulk::step))
         .route("/console/outbox/{act}", any(form::about_outbox))
-        .route("/console/inbox", get(inbox::list))
-        .route("/console/inbox/{id}", get(inbox::record))
-        .route("/console/inbox/{id}/{act}", any(inbox::decide))
+        .route("/console/inbox", get(records::list))
+        .route("/console/inbox/{id}", get(records::record))
+        .route("/console/inbox/{id}/{act}", any(records::decide))
         .route("/console/replays", get(replays::list))
         .route("/console/replays/count", any(replays::ask))
         .route("/console/replays/{id}", get(replays::progress))

@@ -4,7 +4,7 @@ use super::context::Context;
 use super::runbooks;
 use crate::api::ApiError;
 use crate::api::wire::Problem;
-use application_core::operate::Principal;
+use application_core::operator::Principal;
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
@@ -26,12 +26,12 @@ const PLACES: &[(&str, &str)] = &[
 ];
 
 /// A page for the signed-in principal.
-pub(super) fn page(context: &Context, title: &str, body: &Markup) -> Response {
+pub(crate) fn page(context: &Context, title: &str, body: &Markup) -> Response {
     layout(Some(&context.who), title, body)
 }
 
 /// A page with the navigation.
-pub(super) fn layout(who: Option<&Principal>, title: &str, body: &Markup) -> Response {
+pub(crate) fn layout(who: Option<&Principal>, title: &str, body: &Markup) -> Response {
     let frame = frame(
         title,
         &html! {
@@ -83,7 +83,7 @@ fn frame(title: &str, body: &Markup) -> Markup {
 }
 
 /// The sign-in page. It redirects to `to` afterwards.
-pub(super) fn sign_in(to: &str, problem: Option<&str>) -> Response {
+pub(crate) fn sign_in(to: &str, problem: Option<&str>) -> Response {
     let frame = frame(
         "Sign in",
         &html! {
@@ -107,7 +107,7 @@ pub(super) fn sign_in(to: &str, problem: Option<&str>) -> Response {
 }
 
 /// A page that reloads itself.
-pub(super) fn again() -> Response {
+pub(crate) fn again() -> Response {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -119,7 +119,7 @@ pub(super) fn again() -> Response {
 }
 
 /// The page for an unknown URL.
-pub(super) async fn missing() -> ErrorPage {
+pub(crate) async fn missing() -> ErrorPage {
     ErrorPage::new(
         404,
         "This page does not exist, or its action is no longer available. Check the URL.",
@@ -128,7 +128,7 @@ pub(super) async fn missing() -> ErrorPage {
 
 /// An error, shown as its own page or within a form.
 #[derive(Debug)]
-pub(super) struct ErrorPage(pub(super) Box<Problem>);
+pub(crate) struct ErrorPage(pub(crate) Box<Problem>);
 
 impl From<ApiError> for ErrorPage {
     fn from(error: ApiError) -> Self {
@@ -162,7 +162,7 @@ impl IntoResponse for ErrorPage {
 
 impl ErrorPage {
     /// An error of the console itself, which has no API code.
-    pub(super) fn new(status: u16, detail: &str) -> Self {
+    pub(crate) fn new(status: u16, detail: &str) -> Self {
         let detail = detail.to_owned();
         Self(Box::new(Problem {
             status,
@@ -172,7 +172,7 @@ impl ErrorPage {
     }
 
     /// The error as part of a page.
-    pub(super) fn markup(&self) -> Markup {
+    pub(crate) fn markup(&self) -> Markup {
         let problem = &self.0;
         html! {
             div.refused role="alert" {
@@ -196,36 +196,36 @@ impl ErrorPage {
 }
 
 /// A message in which backticks mark code.
-pub(super) fn prose(text: &str) -> Markup {
+pub(crate) fn prose(text: &str) -> Markup {
     html! { @for (index, part) in text.split('`').enumerate() {
         @if index % 2 == 1 { code { (part) } } @else { (part) }
     } }
 }
 
 /// A formatted count and its noun, which is given in the plural.
-pub(super) fn quantity(count: &str, plural: &str) -> String {
+pub(crate) fn quantity(count: &str, plural: &str) -> String {
     let noun = plural.strip_suffix('s').filter(|_| count == "1");
     format!("{count} {}", noun.unwrap_or(plural))
 }
 
 /// A state's badge.
-pub(super) fn badge(state: &str) -> Markup {
+pub(crate) fn badge(state: &str) -> Markup {
     html! { span.state data-state=(state) { (state) } }
 }
 
 /// A time in UTC. The script appends the reader's local time.
-pub(super) fn timestamp(at: &str) -> Markup {
+pub(crate) fn timestamp(at: &str) -> Markup {
     let shown = at.get(..19).unwrap_or(at).replace('T', " ");
     html! { time datetime=(at) { (shown) " UTC" } }
 }
 
 /// The equivalent CLI command.
-pub(super) fn command(text: &str) -> Markup {
+pub(crate) fn command(text: &str) -> Markup {
     html! { div.command { span.fine { "CLI equivalent" } code { (text) } } }
 }
 
 /// The time between two timestamps, formatted by [`duration`].
-pub(super) fn age(from: &str, to: &str) -> String {
+pub(crate) fn age(from: &str, to: &str) -> String {
     let parse = |text| OffsetDateTime::parse(text, &Rfc3339);
     let (Ok(from), Ok(to)) = (parse(from), parse(to)) else {
         return String::new();
@@ -234,7 +234,7 @@ pub(super) fn age(from: &str, to: &str) -> String {
 }
 
 /// A duration in its two largest units.
-pub(super) fn duration(seconds: u64) -> String {
+pub(crate) fn duration(seconds: u64) -> String {
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
     match (days, hours, minutes) {
         (0, 0, 0) => format!("{seconds} s"),
@@ -245,7 +245,7 @@ pub(super) fn duration(seconds: u64) -> String {
 }
 
 /// A number with thousands separators.
-pub(super) fn count(number: u64) -> String {
+pub(crate) fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
     for (place, digit) in digits.chars().enumerate() {
@@ -258,7 +258,7 @@ pub(super) fn count(number: u64) -> String {
 }
 
 /// A count that stopped at `most`, marked with `+` if it got there.
-pub(super) fn at_least(number: u64, most: u64) -> String {
+pub(crate) fn at_least(number: u64, most: u64) -> String {
     let more = if number < most { "" } else { "+" };
     format!("{}{more}", count(number))
 }

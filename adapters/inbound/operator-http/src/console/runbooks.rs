@@ -31,7 +31,7 @@ struct Runbook {
 }
 
 /// Serves one runbook, or the index. `CODE.md` is accepted too, as the API's `runbook` field spells it.
-pub(super) async fn show(
+pub(crate) async fn show(
     State(guard): State<Arc<Guard>>,
     name: Option<Path<String>>,
     headers: HeaderMap,
@@ -56,12 +56,12 @@ pub(super) async fn show(
 }
 
 /// A link to the runbook for a code, or nothing if it has none.
-pub(super) fn link(code: &str) -> Markup {
+pub(crate) fn link(code: &str) -> Markup {
     html! { @if let Some(url) = url(code) { a.to-runbook href=(url) { "Runbook: " (code) } } }
 }
 
 /// A link to the runbook for an event that needs an operator. `failure` starts with the failure class.
-pub(super) fn link_for_event(state: &str, failure: Option<&str>) -> Markup {
+pub(crate) fn link_for_event(state: &str, failure: Option<&str>) -> Markup {
     match EventState::from_name(state) {
         Some(EventState::LegacyRecordedUnverified) => link("UNVERIFIED_EVENTS"),
         Some(EventState::Exhausted | EventState::Hold) => link_for_failure(failure),
@@ -70,7 +70,7 @@ pub(super) fn link_for_event(state: &str, failure: Option<&str>) -> Markup {
 }
 
 /// A link to the runbook of a failure's class, or else to the general one for failed events.
-pub(super) fn link_for_failure(failure: Option<&str>) -> Markup {
+pub(crate) fn link_for_failure(failure: Option<&str>) -> Markup {
     let class = failure.and_then(|failure| failure.split(':').next());
     link(
         class

@@ -21,7 +21,7 @@ const OBJECTS: &[(&str, &str, &str)] = &[
 type Match = (&'static str, String);
 
 /// Redirects to the only match, or lists several.
-pub(super) async fn search(context: Context, params: Params) -> Result<Response, ErrorPage> {
+pub(crate) async fn search(context: Context, params: Params) -> Result<Response, ErrorPage> {
     let text = params.get("q").unwrap_or_default();
     let mut matches = Vec::new();
     if !text.is_empty() {

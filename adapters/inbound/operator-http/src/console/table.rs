@@ -6,44 +6,44 @@
 use super::action::Action;
 use super::context::{Params, segment, url};
 use super::page::quantity;
-use super::selected::{MOST, PREFIX};
+use crate::operator::console::selected::{MOST, PREFIX};
 use maud::{Markup, html};
 
 /// A table with one header row.
-pub(super) fn table(label: &str, head: &Markup, rows: &Markup) -> Markup {
+pub(crate) fn table(label: &str, head: &Markup, rows: &Markup) -> Markup {
     html! { table.list aria-label=(label) { thead { tr { (head) } } tbody { (rows) } } }
 }
 
 /// A time for a column whose header names UTC. The script adds the reader's local time as a tooltip.
-pub(super) fn time(at: &str) -> Markup {
+pub(crate) fn time(at: &str) -> Markup {
     html! { time.brief datetime=(at) { (at.get(..19).unwrap_or(at).replace('T', " ")) } }
 }
 
 /// A link to an event's page.
-pub(super) fn event_link(id: &str) -> Markup {
+pub(crate) fn event_link(id: &str) -> Markup {
     html! { a.id href={ "/console/events/" (segment(id)) } title=(id) { (id) } }
 }
 
 /// A link to an aggregate's history. `aggregate` is its type, a space and its id.
-pub(super) fn aggregate_link(aggregate: &str) -> Markup {
+pub(crate) fn aggregate_link(aggregate: &str) -> Markup {
     let (kind, id) = aggregate.split_once(' ').unwrap_or(("", aggregate));
     html! { span.kind { (kind) " " } a href=(url("/console/history", &[("aggregate", id)])) title=(aggregate) { (id) } }
 }
 
 /// The header of the column of checkboxes. The script adds a checkbox that selects all rows.
-pub(super) fn select_header() -> Markup {
+pub(crate) fn select_header() -> Markup {
     html! { th.pick { span.unseen { "Select" } } }
 }
 
 /// A row's checkbox. It submits the version that the operator saw.
-pub(super) fn checkbox(id: &str, seen: &str) -> Markup {
+pub(crate) fn checkbox(id: &str, seen: &str) -> Markup {
     html! { input type="checkbox" name={ (PREFIX) (id) } value=(seen) aria-label={ "Select " (id) }; }
 }
 
 /// The buttons above a table: `selected` for the checked rows, and `all` for everything that matches `filter`.
 ///
 /// Each pair is the path of the actions' forms, and the actions. It must be inside the table's form.
-pub(super) fn toolbar(
+pub(crate) fn toolbar(
     filter: &Params,
     selected: (&str, &[Action]),
     all: (&str, &[Action]),
@@ -67,7 +67,7 @@ pub(super) fn toolbar(
 }
 
 /// A toolbar's link to an action's form, which is below `path`. `query` selects or prefills it.
-pub(super) fn link_button(path: &str, query: &str, action: &Action) -> Markup {
+pub(crate) fn link_button(path: &str, query: &str, action: &Action) -> Markup {
     let mark = if query.is_empty() { "" } else { "?" };
     html! {
         @if action.unavailable.is_some() {
@@ -87,7 +87,7 @@ fn hint(action: &Action) -> String {
 }
 
 /// A collapsed filter form, whose summary shows the values of `names` that are set.
-pub(super) fn filter(path: &str, params: &Params, names: &[&str], fields: &Markup) -> Markup {
+pub(crate) fn filter(path: &str, params: &Params, names: &[&str], fields: &Markup) -> Markup {
     let set = names
         .iter()
         .filter_map(|name| Some((name, params.get(name)?)));
@@ -103,17 +103,17 @@ pub(super) fn filter(path: &str, params: &Params, names: &[&str], fields: &Marku
 }
 
 /// A text field of a filter.
-pub(super) fn text_filter(params: &Params, name: &str, label: &str) -> Markup {
+pub(crate) fn text_filter(params: &Params, name: &str, label: &str) -> Markup {
     html! { label { (label) input name=(name) value=[params.get(name)] autocomplete="off"; } }
 }
 
 /// A timestamp field of a filter.
-pub(super) fn time_filter(params: &Params, name: &str, label: &str) -> Markup {
+pub(crate) fn time_filter(params: &Params, name: &str, label: &str) -> Markup {
     html! { label { (label) input name=(name) value=[params.get(name)] placeholder="2026-01-31T03:00:00Z" autocomplete="off"; } }
 }
 
 /// A drop-down field of a filter. `any` labels the empty choice.
-pub(super) fn choice_filter(
+pub(crate) fn choice_filter(
     params: &Params,
     name: &str,
     label: &str,
@@ -129,7 +129,7 @@ pub(super) fn choice_filter(
 }
 
 /// The number of rows shown, and links to the first and the next page. `noun` is in the plural.
-pub(super) fn pagination(params: &Params, shown: usize, noun: &str, next: Option<&str>) -> Markup {
+pub(crate) fn pagination(params: &Params, shown: usize, noun: &str, next: Option<&str>) -> Markup {
     html! {
         nav.turn aria-label="Pagination" {
             @if shown > 0 { span.fine { (quantity(&shown.to_string(), noun)) " on this page" } }

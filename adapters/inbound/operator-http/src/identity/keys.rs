@@ -4,7 +4,7 @@
 //! was there, and nobody more than a few seconds.
 
 use crate::remote;
-use application_core::consume::chain;
+use application_core::inbox::consume::chain;
 use jsonwebtoken::jwk::{Jwk, JwkSet, PublicKeyUse};
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};

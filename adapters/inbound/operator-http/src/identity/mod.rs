@@ -9,7 +9,7 @@ mod tests;
 
 pub use keys::KeySource;
 
-use application_core::operate::{Principal, Role};
+use application_core::operator::{Principal, Role};
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::OperatorId;
 use jsonwebtoken::{DecodingKey, Validation, decode, decode_header};

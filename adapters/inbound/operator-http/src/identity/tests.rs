@@ -1,5 +1,5 @@
 use super::*;
-use application_core::operate::Reach;
+use application_core::operator::Reach;
 use domain_core::permission::Permission;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};

@@ -1,7 +1,7 @@
 //! Records that consumers hold, and who may decide about them.
 
 use crate::world::{World, ask, get, order, post};
-use application_core::ports::Inbox as _;
+use application_core::inbox::ports::Inbox as _;
 use axum::http::StatusCode;
 use conformance::suite::inbox::{consumer, event};
 use domain_core::inbox::{Trouble, TroubleClass};

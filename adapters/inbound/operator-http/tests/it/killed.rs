@@ -1,7 +1,7 @@
 //! A service in a process of its own that is killed at each of its writes, and another that goes on with what is left.
 
-use crate::printing::{LIMIT, Place, Service, on_both};
-use crate::speaker::{Events, ask, begin, message, open, print};
+use crate::sessions::client::{Events, ask, begin, message, open, print};
+use crate::sessions::printing::{LIMIT, Place, Service, on_both};
 use inbound_operator_http::{SESSIONS, work};
 use serde_json::{Value, json};
 use std::future::pending;

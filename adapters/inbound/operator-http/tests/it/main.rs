@@ -2,18 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
-mod api;
-mod console;
-mod envelopes;
-mod following;
 mod inbox;
 mod killed;
 mod listener;
-mod many;
-mod messages;
-mod printing;
+mod operator;
 mod sessions;
-mod speaker;
 mod world;
 
 use inbound_operator_http::{Answer, Body, LocalServer, Page, fetch, sockets};

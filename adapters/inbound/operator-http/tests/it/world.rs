@@ -1,8 +1,10 @@
 //! The whole surface on a store in memory, with an event in trouble and two behind it.
 
-use application_core::operate::{Operators, Principal, Reach, Role};
-use application_core::ports::{Entry, FetchRequest, Lease, OperatorView as _, RelayStore as _};
-use application_core::session::{self, Host};
+use application_core::operator::ports::OperatorView as _;
+use application_core::operator::{Operators, Principal, Reach, Role};
+use application_core::relay::ports::{Entry, FetchRequest, Lease, RelayStore as _};
+use application_core::sessions;
+use application_core::sessions::Host;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, Response, StatusCode};
@@ -124,7 +126,7 @@ impl World {
 
     /// The same where the token is somebody's.
     pub(crate) fn guarded_for(&self, who: Principal) -> Router {
-        let acts = Host::new(self.store.clone(), [session::operators()]);
+        let acts = Host::new(self.store.clone(), [sessions::operators()]);
         let door = Authenticator::for_one(TOKEN, who);
         surface(self.operators(), acts, door, Arc::new(findings))
     }

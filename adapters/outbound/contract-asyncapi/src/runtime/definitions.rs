@@ -6,10 +6,11 @@ use crate::model::{Contract, Model, Of};
 use crate::profile::{self, DispatchMode, InputSource, InteractionSource, StageSource};
 use crate::rules::native;
 use crate::schema;
-use application_core::interaction::definition::{
-    self, Action, Adapter, Address, Audience, AudienceKind, Binding, Bindings, Cancellation,
-    Consumer, Correlation, Delivery, Dispatch, Input, Interaction, Ownership, PeerConsumer,
-    Receiver, Reply, Results, SchemaId, Sender, Step, Stream, Token,
+use application_core::nats::definition;
+use application_core::nats::definition::{
+    Action, Adapter, Address, Audience, AudienceKind, Binding, Bindings, Cancellation, Consumer,
+    Correlation, Delivery, Dispatch, Input, Interaction, Ownership, PeerConsumer, Receiver, Reply,
+    Results, SchemaId, Sender, Step, Stream, Token,
 };
 use domain_core::interaction::{CompletionMode, Quorum, Rule, Unit};
 use domain_core::subject::Domain;

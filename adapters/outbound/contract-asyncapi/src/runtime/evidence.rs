@@ -5,7 +5,7 @@
 
 use super::Runtime;
 use super::permissions::User;
-use application_core::interaction::ports;
+use application_core::nats::ports;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ring::signature::{ED25519, UnparsedPublicKey};

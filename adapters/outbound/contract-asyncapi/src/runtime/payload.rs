@@ -4,8 +4,8 @@
 
 use crate::documents::{Spot, reference};
 use crate::schema::Role;
-use application_core::interaction::definition::SchemaId;
-use application_core::interaction::ports::Schemas;
+use application_core::nats::definition::SchemaId;
+use application_core::nats::ports::Schemas;
 use serde_json::{Map, Value, json};
 use shared_contract::bounded::{Options, Validator};
 use std::collections::HashMap;

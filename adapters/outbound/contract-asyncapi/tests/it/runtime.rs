@@ -1,7 +1,7 @@
 //! Definitions, payload validation and evidence for the executor.
 
 use crate::plant::Plant;
-use application_core::interaction::ports::Evidence as _;
+use application_core::nats::ports::Evidence as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use domain_core::hashing::Sha256Digest;

@@ -7,7 +7,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use application_core::ports::{Broker, End, Fault, OutboxEvent, Published, Shipment, TopicCheck};
+use application_core::relay::ports::{
+    Broker, End, Fault, OutboxEvent, Published, Shipment, TopicCheck,
+};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::hashing::{PartitionKey, Sha256Digest};
 use domain_core::instant::OccurredAt;

@@ -4,7 +4,7 @@
 use super::{Kafka, closed};
 use crate::configuration::Role;
 use crate::producer::formatted_record;
-use application_core::best_effort::BestEffortBroker;
+use application_core::relay::best_effort::BestEffortBroker;
 use application_core::wire::WireRecord;
 use domain_core::failure::{Certainty, Failure};
 use domain_core::identity::LogicalDestinationId;

@@ -4,7 +4,7 @@ use crate::brokers::SOON;
 use crate::sending::event;
 use crate::shared_topic::{SharedTopic, batch, lane, probe_until};
 use crate::world::configuration;
-use application_core::ports::{Broker as _, End, TopicCheck};
+use application_core::relay::ports::{Broker as _, End, TopicCheck};
 use domain_core::failure::FailureClass;
 use outbound_messaging_kafka::{Kafka, Security, TopicBinding};
 use rdkafka::ClientConfig;

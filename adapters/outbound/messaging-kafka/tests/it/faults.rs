@@ -5,7 +5,7 @@ use crate::brokers::{Brokers, Door, SOON, Turn};
 use crate::sending::event;
 use crate::shared_topic::{batch, probe_until};
 use crate::world::{PARTITIONS, TIMEOUT, World, configuration, plain};
-use application_core::ports::{Broker as _, End};
+use application_core::relay::ports::{Broker as _, End};
 use domain_core::failure::FailureClass;
 use outbound_messaging_kafka::{Evidence, Kafka, Security, TopicBinding};
 use std::time::{Duration, Instant};
@@ -103,7 +103,7 @@ async fn an_outage_longer_than_every_deadline_costs_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_best_effort_send_to_brokers_that_hang_is_indeterminate() {
-    use application_core::best_effort::{BestEffortBroker as _, Outcome};
+    use application_core::relay::best_effort::{BestEffortBroker as _, Outcome};
     let (brokers, _turn, world) = at_work(everywhere).await;
     let kafka = outbound_messaging_kafka::Kafka::start(plain(brokers, Door::Plain, &world.topic))
         .expect("valid");

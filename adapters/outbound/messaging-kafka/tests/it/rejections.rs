@@ -2,8 +2,8 @@
 
 use crate::sending::event;
 use crate::shared_topic::{LOW_LIMIT, SharedTopic, batch, lane, probe_until};
-use application_core::best_effort::BestEffortBroker as _;
-use application_core::ports::{Broker as _, End, Shipment};
+use application_core::relay::best_effort::BestEffortBroker as _;
+use application_core::relay::ports::{Broker as _, End, Shipment};
 use application_core::wire::WireRecord;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 

@@ -2,7 +2,9 @@
 
 use crate::brokers::{Brokers, Door};
 use crate::world::configuration;
-use application_core::ports::{Broker as _, End, OutboxEvent, Published, Shipment, TopicCheck};
+use application_core::relay::ports::{
+    Broker as _, End, OutboxEvent, Published, Shipment, TopicCheck,
+};
 use domain_core::envelope::Envelope;
 use domain_core::failure::FailureClass;
 use domain_core::identity::LogicalDestinationId;

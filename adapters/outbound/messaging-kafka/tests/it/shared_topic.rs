@@ -2,7 +2,7 @@
 
 use crate::brokers::SOON;
 use crate::world::configuration;
-use application_core::ports::{OutboxEvent, Shipment};
+use application_core::relay::ports::{OutboxEvent, Shipment};
 use conformance::suite::Arrived;
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::hashing::envelope_sha256;

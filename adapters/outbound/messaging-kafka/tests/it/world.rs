@@ -4,7 +4,8 @@
 //! consumer with an inbox sees it.
 
 use crate::brokers::{Brokers, Door, SOON};
-use application_core::ports::{Broker as _, Clock, Timer};
+use application_core::clock::{Clock, Timer};
+use application_core::relay::ports::Broker as _;
 use application_core::relay::{Observation, Observer, Relay, Settings};
 use conformance::fixture::{DESTINATIONS, FixtureContracts};
 use conformance::store::FakeStore;

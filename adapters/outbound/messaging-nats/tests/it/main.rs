@@ -4,8 +4,8 @@
 mod transport;
 mod worker;
 
-use application_core::interaction::definition::Consumer;
-use application_core::interaction::ports::{Incoming, Outgoing, Subscription};
+use application_core::nats::definition::Consumer;
+use application_core::nats::ports::{Incoming, Outgoing, Subscription};
 use outbound_messaging_nats::{Connection, Settings};
 use serde_json::json;
 use server::Nats;

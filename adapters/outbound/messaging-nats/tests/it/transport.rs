@@ -2,7 +2,7 @@
 
 use crate::server::{Message, Nats, VERSIONS};
 use crate::{PATIENCE, consumer, eventually, message, prepare, receive_one};
-use application_core::interaction::ports::{
+use application_core::nats::ports::{
     Disposition, Outgoing, Published, Response, Source, Transport as _,
 };
 use outbound_messaging_nats::{Connection, Settings};

@@ -2,7 +2,7 @@
 
 use crate::server::{Nats, VERSIONS};
 use crate::{consumer, eventually, message, prepare, receive_one};
-use application_core::interaction::ports::{Source, Transport as _};
+use application_core::nats::ports::{Source, Transport as _};
 use outbound_messaging_nats::Worker;
 use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::sync::Notify;

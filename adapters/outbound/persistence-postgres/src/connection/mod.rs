@@ -11,6 +11,7 @@ mod recent;
 mod statements;
 mod tls;
 mod tunnel;
+pub(crate) mod url;
 
 use endpoint::Endpoint;
 pub(crate) use hosts::Hosts;

@@ -8,7 +8,7 @@ use super::hosts::{READ_ONLY, STANDBY, explain};
 use super::statements::{BACKEND, RESET, verify_backend};
 use super::{Hosts, RecentFirst};
 use crate::errors::Fault;
-use crate::session::{Tx, late};
+use crate::store::{Tx, late};
 use sqlx::postgres::PgPoolOptions;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -2,9 +2,12 @@
 
 use super::{DEADLINE, PostgresInbox};
 use crate::errors::{Fault, describe};
-use crate::session::{self, REPEATS, late};
+use crate::store;
+use crate::store::{REPEATS, late};
 use application_core::Cause;
-use application_core::ports::{ApplyError, Later, Received, StoreError, call_handler};
+use application_core::inbox::ports::call_handler;
+use application_core::inbox::ports::{ApplyError, Later, Received};
+use application_core::store::StoreError;
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
 use sqlx::postgres::PgRow;
 use sqlx::{Postgres, Row as _, Transaction};
@@ -57,7 +60,7 @@ pub(super) async fn apply(
     let (mut left, mut reconnects) = (REPEATS, RECONNECTS);
     loop {
         let begun = inbox.pool.begin(DEADLINE, &settings).await;
-        let reused_statements = begun.as_ref().is_ok_and(session::Tx::reuses_statements);
+        let reused_statements = begun.as_ref().is_ok_and(store::Tx::reuses_statements);
         let started = Instant::now();
         let result = match begun {
             Ok(tx) => try_once(tx, inbox, events, started + DEADLINE).await,
@@ -146,7 +149,7 @@ fn is_disconnect(error: &sqlx::Error) -> bool {
 
 /// A timeout counts against the handler only between the inserts and the commit.
 async fn try_once(
-    mut tx: session::Tx,
+    mut tx: store::Tx,
     inbox: &PostgresInbox,
     events: &[Arc<Received>],
     deadline: Instant,
@@ -216,7 +219,7 @@ async fn handle_all<'e>(
 
 /// Inserts the inbox rows of events that are new and have no hold before them; returns which.
 async fn take_in<'e>(
-    tx: &mut session::Tx,
+    tx: &mut store::Tx,
     inbox: &PostgresInbox,
     events: &'e [Arc<Received>],
 ) -> Result<HashSet<(&'e str, &'e str)>, Undone> {
@@ -233,7 +236,7 @@ async fn take_in<'e>(
         .map(|event| &event.envelope_sha256[..])
         .collect();
     let scopes: Vec<_> = events.iter().map(|event| event.record.scope()).collect();
-    let insert = sqlx::query(include_str!("../sql/take_in.sql"))
+    let insert = sqlx::query(include_str!("sql/take_in.sql"))
         .bind(inbox.consumer.id.as_str())
         .bind(inbox.consumer.effect_generation)
         .bind(&*first.record.topic)
@@ -288,7 +291,7 @@ async fn settle(
     event: &Arc<Received>,
 ) -> Result<(Tx, Answer), Undone> {
     let record = &event.record;
-    let standing = sqlx::query(include_str!("../sql/standing.sql"))
+    let standing = sqlx::query(include_str!("sql/standing.sql"))
         .bind(inbox.consumer.id.as_str())
         .bind(inbox.consumer.effect_generation)
         .bind(&*record.topic)

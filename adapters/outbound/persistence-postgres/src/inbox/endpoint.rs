@@ -5,8 +5,9 @@
 
 use super::{PostgresInbox, holds};
 use crate::errors::Fault;
-use crate::session::Tx;
-use application_core::ports::{ApplyError, Endpoint, FailedAttempt, Received, StoreError};
+use crate::store::Tx;
+use application_core::inbox::ports::{ApplyError, Endpoint, FailedAttempt, Received};
+use application_core::store::StoreError;
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
 use sqlx::postgres::PgArguments;
 use sqlx::query::Query;
@@ -148,7 +149,7 @@ async fn transact(
     if !screened.is_empty() {
         let rows = tx
             .all(with_events(
-                inbox.query(include_str!("../sql/screen.sql")),
+                inbox.query(include_str!("sql/screen.sql")),
                 group,
                 &screened,
             ))
@@ -183,7 +184,7 @@ async fn transact(
     }
     if !delivered.is_empty() {
         tx.change(with_events(
-            inbox.query(include_str!("../sql/delivered.sql")),
+            inbox.query(include_str!("sql/delivered.sql")),
             group,
             &delivered,
         ))

@@ -3,8 +3,8 @@
 
 use super::PostgresInbox;
 use crate::errors::Fault;
-use crate::session::Tx;
-use application_core::ports::{Headers, Held, Record};
+use crate::store::Tx;
+use application_core::inbox::ports::{Headers, Held, Record};
 use domain_core::inbox::Trouble;
 use sqlx::postgres::{PgArguments, PgRow};
 use sqlx::query::Query;
@@ -24,7 +24,7 @@ pub(super) fn store<'q>(
         traceparent,
         tracestate,
     } = &record.headers;
-    sqlx::query(include_str!("../sql/hold.sql"))
+    sqlx::query(include_str!("sql/hold.sql"))
         .bind(inbox.consumer.id.as_str())
         .bind(inbox.consumer.effect_generation)
         .bind(&*record.topic)
@@ -66,7 +66,7 @@ pub(super) async fn released(
     topic: &str,
     partition: i32,
 ) -> Result<Vec<Record>, Fault> {
-    let released = sqlx::query(include_str!("../sql/released.sql"))
+    let released = sqlx::query(include_str!("sql/released.sql"))
         .bind(inbox.consumer.id.as_str())
         .bind(inbox.consumer.effect_generation)
         .bind(topic)

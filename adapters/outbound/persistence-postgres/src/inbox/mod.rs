@@ -14,11 +14,12 @@ pub(crate) use replays::give_up;
 
 use crate::PostgresStore;
 use crate::connection::Pool;
-use crate::history::record_dead_letter;
-use application_core::ports::{
+use crate::history::search::record_dead_letter;
+use application_core::inbox::ports::{
     ApplyError, Consumer, Endpoint, FailedAttempt, Handler, Held, Inbox, Received, Record, Replay,
-    ReplayReport, StoreError,
+    ReplayReport,
 };
+use application_core::store::StoreError;
 use domain_core::identity::CommandId;
 use domain_core::inbox::{Answer, Trouble};
 use endpoint::Forwarder;
@@ -118,7 +119,7 @@ impl Inbox for PostgresInbox {
     async fn forget(&self, older_than: Duration, most: u32) -> Result<u64, StoreError> {
         self.store
             .run(async |mut tx| {
-                let forget = sqlx::query(include_str!("../sql/forget.sql"))
+                let forget = sqlx::query(include_str!("sql/forget.sql"))
                     .bind(self.consumer.id.as_str())
                     .bind(older_than.as_secs_f64())
                     .bind(i64::from(most));
@@ -138,7 +139,7 @@ impl Inbox for PostgresInbox {
         self.store.run(note).await
     }
 
-    fn topics(&self) -> Option<&dyn application_core::ports::TopicStore> {
+    fn topics(&self) -> Option<&dyn application_core::inbox::ports::TopicStore> {
         Some(self)
     }
 

@@ -2,8 +2,8 @@
 
 use super::PostgresInbox;
 use crate::errors::Fault;
-use crate::session::Tx;
-use application_core::ports::{Consumer, Part, Replay, ReplayReport, Scope};
+use crate::store::Tx;
+use application_core::inbox::ports::{Consumer, Part, Replay, ReplayReport, Scope};
 use domain_core::identity::CommandId;
 use serde_json::Value;
 use sqlx::Row as _;
@@ -34,7 +34,7 @@ pub(super) async fn running(
 ) -> Result<Option<Replay>, Fault> {
     // Somebody may have held more until he heard of the end.
     give_up(&mut tx, inbox.consumer.id.as_str()).await?;
-    let next = sqlx::query(include_str!("../sql/running_replay.sql"))
+    let next = sqlx::query(include_str!("sql/running_replay.sql"))
         .bind(inbox.consumer.id.as_str())
         .bind(topics);
     let next = tx.all(next).await?;

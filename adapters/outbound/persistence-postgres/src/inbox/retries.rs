@@ -1,7 +1,8 @@
 //! Records in backoff, stored in `inbox_hold` beside the held ones.
 
 use super::{PostgresInbox, holds};
-use application_core::ports::{DueRecord, Held, Record, Response, RetryStore, StoreError};
+use application_core::inbox::ports::{DueRecord, Held, Record, Response, RetryStore};
+use application_core::store::StoreError;
 use domain_core::inbox::Trouble;
 use domain_core::inbox::schedule::Retry;
 use sqlx::postgres::{PgArguments, PgRow};
@@ -45,7 +46,7 @@ impl RetryStore for PostgresInbox {
                 let hold = retry.is_none().then_some(trouble);
                 let stored = tx.change(holds::store(self, record, hold)).await?;
                 let note = self
-                    .record_query(include_str!("../sql/note_failure.sql"), record)
+                    .record_query(include_str!("sql/note_failure.sql"), record)
                     // After a hold, an operator's retry starts a new schedule.
                     .bind(retry.map_or(0, |retry| retry.attempts.cast_signed()))
                     .bind(retry.map(|retry| retry.delay.as_secs_f64()))
@@ -75,7 +76,7 @@ impl RetryStore for PostgresInbox {
         self.store
             .run(async |mut tx| {
                 let due = self
-                    .query(include_str!("../sql/due.sql"))
+                    .query(include_str!("sql/due.sql"))
                     .bind(topic)
                     .bind(partition)
                     .bind(except)
@@ -112,7 +113,7 @@ impl RetryStore for PostgresInbox {
         self.store
             .run(async |mut tx| {
                 let reopen = self
-                    .query(include_str!("../sql/reopen.sql"))
+                    .query(include_str!("sql/reopen.sql"))
                     .bind(topic)
                     .bind(outage.as_secs_f64());
                 tx.change(reopen).await?;

@@ -4,11 +4,12 @@
 
 use super::PostgresInbox;
 use crate::errors::Fault;
-use crate::session::Tx;
-use crate::topics::identity;
-use application_core::ports::{
-    Attached, ContractFilter, MemberReport, PartitionState, StoreError, TopicState, TopicStore,
+use crate::jobs::topics::identity;
+use crate::store::Tx;
+use application_core::inbox::ports::{
+    Attached, ContractFilter, MemberReport, PartitionState, TopicState, TopicStore,
 };
+use application_core::store::StoreError;
 use domain_core::identity::{CommandId, ContractId};
 use domain_core::topic::{OffsetStamp, TopicChange, TopicIdentity};
 use sqlx::postgres::{PgArguments, PgRow};
@@ -65,7 +66,7 @@ impl TopicStore for PostgresInbox {
         self.store
             .run(async |mut tx| {
                 let save = subscription
-                    .query(include_str!("../sql/checkpoint.sql"))
+                    .query(include_str!("sql/checkpoint.sql"))
                     .bind(group)
                     .bind(report.revision)
                     .bind(&reason)
@@ -90,7 +91,7 @@ impl TopicStore for PostgresInbox {
         let subscription = Subscription { inbox: self, topic };
         self.store
             .run(async |mut tx| {
-                let adopt = subscription.query(include_str!("../sql/adopt_offset.sql"));
+                let adopt = subscription.query(include_str!("sql/adopt_offset.sql"));
                 tx.change(adopt.bind(partition).bind(offset)).await?;
                 tx.commit().await
             })
@@ -185,14 +186,14 @@ impl Subscription<'_> {
         // Also runs without a change: a member that noticed one late may have stored into a partition that is gone.
         let origin = action.map(|_| known).unwrap_or_default();
         let rekey = self
-            .query(include_str!("../sql/rekey_holds.sql"))
+            .query(include_str!("sql/rekey_holds.sql"))
             .bind(partitions)
             .bind(action.is_some())
             .bind(origin.cluster_id)
             .bind(origin.topic_id);
         tx.change(rekey).await?;
         if let Some(action) = action {
-            let replace = self.query(include_str!("../sql/replace_topic.sql"));
+            let replace = self.query(include_str!("sql/replace_topic.sql"));
             tx.change(
                 replace
                     .bind(&observed.cluster_id)
@@ -214,7 +215,7 @@ impl Subscription<'_> {
     }
 
     async fn state(&self, tx: &mut Tx, group: &str) -> Result<TopicState, Fault> {
-        let state = self.query(include_str!("../sql/topic_state.sql"));
+        let state = self.query(include_str!("sql/topic_state.sql"));
         let rows = tx
             .all(
                 state

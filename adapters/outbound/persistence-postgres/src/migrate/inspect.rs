@@ -3,7 +3,7 @@
 use super::CATALOG_DIGEST;
 use super::source::{LATEST_VERSION, repeatable_digest};
 use crate::PostgresStore;
-use application_core::ports::StoreError;
+use application_core::store::StoreError;
 use sqlx::postgres::PgRow;
 use sqlx::{AssertSqlSafe, Row as _};
 

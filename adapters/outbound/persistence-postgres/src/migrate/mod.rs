@@ -15,7 +15,7 @@ pub use script::{SCHEMA_VERSION, migration_script};
 
 use crate::PostgresStore;
 use crate::errors::Fault;
-use application_core::ports::StoreError;
+use application_core::store::StoreError;
 use source::{LATEST_VERSION, REPEATABLE, VERSIONED, Versioned, repeatable_digest};
 use sqlx::postgres::PgRow;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};

@@ -1,14 +1,14 @@
 //! The audit. The database numbers and seals each row.
 
 use crate::errors::Result;
-use crate::session::Tx;
-use application_core::ports::{AuditFilter, rows};
+use crate::store::Tx;
+use application_core::operator::ports::{AuditFilter, rows};
 use domain_core::audit::{AuditEntry, AuditRow};
 use sqlx::QueryBuilder;
 
 /// Writes an entry down, last of all in its transaction: others wait from here on.
 pub(crate) async fn write(tx: &mut Tx, entry: &AuditEntry) -> Result<()> {
-    let audit = sqlx::query(include_str!("../sql/audit.sql"))
+    let audit = sqlx::query(include_str!("sql/audit.sql"))
         .bind(&entry.operator)
         .bind(&entry.permission)
         .bind(&entry.reason_code)
@@ -33,7 +33,7 @@ pub(super) async fn read(
         true => (" < ", " ORDER BY number DESC LIMIT ", i64::MAX),
         false => (" > ", " ORDER BY number LIMIT ", 0),
     };
-    let mut query = QueryBuilder::new(include_str!("../sql/read_audit.sql"));
+    let mut query = QueryBuilder::new(include_str!("../history/search/sql/read_audit.sql"));
     query.push(beyond).push_bind(from.unwrap_or(end));
     if let Some(subject) = &filter.subject {
         query.push(" AND subject = ").push_bind(subject);

@@ -3,17 +3,17 @@
 use super::{bulk_holds, view};
 use crate::columns::Columns;
 use crate::errors::Result;
-use crate::session::Tx;
-use application_core::ports::republish::RepublishApproval;
-use application_core::ports::rows::Column as _;
-use application_core::ports::{
+use crate::store::Tx;
+use application_core::history::ports::republish::RepublishApproval;
+use application_core::operator::ports::rows::Column as _;
+use application_core::operator::ports::{
     ActionContext, BulkItem, BulkProgress, BulkTransaction, RunningBulk, Selection, StoredBulk,
     rows,
 };
 use domain_core::bulk::{BulkState, BulkStep, SAVED_UP};
 use domain_core::identity::CommandId;
 
-pub(super) const CREATE: &str = "INSERT INTO countersign.outbox_bulk (bulk_id, disposition, filter, canary, rate, matched, scopes, waiting) \
+pub(crate) const CREATE: &str = "INSERT INTO countersign.outbox_bulk (bulk_id, disposition, filter, canary, rate, matched, scopes, waiting) \
      VALUES ($1, $2, $3, $4, $5, 0, 0, 0) ON CONFLICT DO NOTHING";
 
 #[async_trait::async_trait]
@@ -32,12 +32,12 @@ impl BulkTransaction for Tx {
         if self.change(create).await? == 0 {
             return Ok(None);
         }
-        let items = sqlx::query(include_str!("../sql/select_bulk.sql"));
+        let items = sqlx::query(include_str!("sql/select_bulk.sql"));
         let items = view::bind(items, &selection.filter)
             .bind(id.as_str())
             .bind(selection.includes_unverified());
         self.change(items).await?;
-        let counts = sqlx::query(include_str!("../sql/bulk_effect.sql")).bind(id.as_str());
+        let counts = sqlx::query(include_str!("sql/bulk_effect.sql")).bind(id.as_str());
         Ok(Some(rows::bulk_counts(Columns(&self.one(counts).await?))?))
     }
 
@@ -66,7 +66,7 @@ impl BulkTransaction for Tx {
         state: BulkState,
         context: &ActionContext,
     ) -> Result<()> {
-        let write = sqlx::query(include_str!("../sql/step_bulk.sql"))
+        let write = sqlx::query(include_str!("sql/step_bulk.sql"))
             .bind(id.as_str())
             .bind(state.as_str())
             .bind(step.as_str())
@@ -81,14 +81,14 @@ impl BulkTransaction for Tx {
     }
 
     async fn next_bulk(&mut self) -> Result<Option<RunningBulk>> {
-        let next = sqlx::query(include_str!("../sql/next_bulk.sql"));
+        let next = sqlx::query(include_str!("sql/next_bulk.sql"));
         self.fetch(next).await?.first(rows::running_bulk)
     }
 
     async fn next_items(&mut self, bulk: &RunningBulk, limit: u64) -> Result<Vec<(i64, BulkItem)>> {
         let items = sqlx::query(match bulk.of_held_records {
-            true => include_str!("../sql/next_holds.sql"),
-            false => include_str!("../sql/next_items.sql"),
+            true => include_str!("sql/next_holds.sql"),
+            false => include_str!("sql/next_items.sql"),
         });
         let items = items.bind(bulk.id.as_str()).bind(bulk.done_to);
         let items = self.fetch(items.bind(limit.cast_signed())).await?;

@@ -5,9 +5,10 @@
 use super::bulk;
 use crate::columns::Columns;
 use crate::errors::Result;
-use crate::session::Tx;
-use application_core::ports::rows::{self, Column as _, Decoded};
-use application_core::ports::{Applied, BulkItem, HoldSelection, Refusal, ResumeRequest};
+use crate::store::Tx;
+use application_core::operator::ports::rows;
+use application_core::operator::ports::rows::{Column as _, Decoded};
+use application_core::operator::ports::{Applied, BulkItem, HoldSelection, Refusal, ResumeRequest};
 use domain_core::identity::CommandId;
 use domain_core::inbox::Resume;
 use domain_core::trouble::Disposition;
@@ -33,7 +34,7 @@ pub(super) async fn select(
         // A concurrent command has this id; admission reports it.
         return Ok(Ok(None));
     }
-    let select = sqlx::query(include_str!("../sql/select_holds.sql"))
+    let select = sqlx::query(include_str!("sql/select_holds.sql"))
         .bind(id.as_str())
         .bind(selection.filter().to_string());
     let counts = tx.one(select).await?;

@@ -2,8 +2,8 @@
 
 use super::view;
 use crate::errors::Result;
-use crate::session::Tx;
-use application_core::ports::{DeliveryStatus, EventTransaction, StoredEvent};
+use crate::store::Tx;
+use application_core::operator::ports::{DeliveryStatus, EventTransaction, StoredEvent};
 use domain_core::identity::EventId;
 use sqlx::Row as _;
 
@@ -29,7 +29,7 @@ impl EventTransaction for Tx {
 
     async fn set_status(&mut self, event: &StoredEvent, status: DeliveryStatus) -> Result<()> {
         let details = &event.details;
-        let write = sqlx::query(include_str!("../sql/dispose.sql"))
+        let write = sqlx::query(include_str!("sql/dispose.sql"))
             .bind(event.lane)
             .bind(details.position)
             .bind(status.state.as_str())

@@ -4,9 +4,10 @@
 
 use crate::columns::Columns;
 use crate::errors::{Fault, Result};
-use crate::session::Tx;
-use application_core::ports::rows::{self, Row as _};
-use application_core::ports::{Applied, ControlTransaction, Fence, Refusal};
+use crate::store::Tx;
+use application_core::operator::ports::rows;
+use application_core::operator::ports::rows::Row as _;
+use application_core::operator::ports::{Applied, ControlTransaction, Fence, Refusal};
 use domain_core::authority::{Authority, Epoch};
 use domain_core::identity::{CommandId, LogicalDestinationId};
 use serde_json::json;
@@ -91,7 +92,7 @@ impl ControlTransaction for Tx {
     async fn rebind(&mut self, destination: &LogicalDestinationId) -> Result<Applied> {
         let destination = destination.as_str();
         self.change(sqlx::query(ALL_LANES)).await?;
-        let in_flight = sqlx::query(include_str!("../sql/old_flight.sql")).bind(destination);
+        let in_flight = sqlx::query(include_str!("sql/old_flight.sql")).bind(destination);
         if let Some(row) = self.all(in_flight).await?.first() {
             return Ok(Err(Refusal::InFlight(Columns(row).instant("until")?)));
         }

@@ -3,10 +3,12 @@
 use super::replays;
 use crate::columns::Columns;
 use crate::errors::{Fault, Result};
-use crate::session::{Statement, Tx};
-use application_core::ports::rows::{self, Row as _};
-use application_core::ports::{
-    ActionContext, Applied, HeldRecord, Hold, InboxTransaction, ReplayRequest, ResumeRequest,
+use crate::store::{Statement, Tx};
+use application_core::inbox::ports::ReplayRequest;
+use application_core::operator::ports::rows;
+use application_core::operator::ports::rows::Row as _;
+use application_core::operator::ports::{
+    ActionContext, Applied, HeldRecord, Hold, InboxTransaction, ResumeRequest,
 };
 use domain_core::bulk::BulkStep;
 use domain_core::hashing::Sha256Digest;
@@ -15,7 +17,7 @@ use domain_core::inbox::{Resume, TroubleClass};
 use sqlx::{QueryBuilder, Row as _};
 
 pub(super) async fn list(tx: Tx, only: Option<&HeldRecord>, limit: u32) -> Result<Vec<Hold>> {
-    let mut holds = QueryBuilder::new(include_str!("../sql/holds.sql"));
+    let mut holds = QueryBuilder::new(include_str!("sql/holds.sql"));
     if let Some(only) = only {
         let mut key = holds
             .push(" AND consumer_id = ")

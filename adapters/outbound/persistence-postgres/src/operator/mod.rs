@@ -3,27 +3,28 @@
 //! Invariant: locks are taken in the order gate, lanes, deliveries, operator session, audit log.
 
 pub(crate) mod audit;
-mod bulk;
+pub(crate) mod bulk;
 mod bulk_holds;
 mod dispose;
 pub(crate) mod gate;
 mod holds;
 mod replays;
-mod republish;
 mod retention;
 mod subscriptions;
 pub(crate) mod view;
 
 use crate::PostgresStore;
-use crate::commands;
 use crate::errors::{Fault, Result};
-use crate::session::Tx;
-use application_core::operate::execute;
-use application_core::ports::republish::Republisher;
-use application_core::ports::{
+use crate::history::republish;
+use crate::sessions::commands;
+use crate::store::Tx;
+use application_core::history::ports::republish::Republisher;
+use application_core::operator::execute;
+use application_core::operator::ports::{
     ActionContext, ActionOutcome, CommandTransaction, OperatorAction, OperatorStore, Receipt,
-    Refusal, Retention, StoreError, SubscriptionAdmin,
+    Refusal, Retention, SubscriptionAdmin,
 };
+use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::command::{Command, Update, UpdateKind};
 use domain_core::identity::{CommandId, EventId};
@@ -31,7 +32,7 @@ use sqlx::Row as _;
 use std::time::Duration;
 
 /// Extra time for the preview of a bulk action, which may store a million items.
-const SELECTING: Duration = Duration::from_secs(20);
+pub(crate) const SELECTING: Duration = Duration::from_secs(20);
 
 #[async_trait::async_trait]
 impl OperatorStore for PostgresStore {
@@ -54,11 +55,13 @@ impl OperatorStore for PostgresStore {
 
     fn verifications(
         &self,
-    ) -> Option<&dyn application_core::ports::verification::VerificationReports> {
+    ) -> Option<&dyn application_core::history::ports::verification::VerificationReports> {
         Some(self)
     }
 
-    fn erasure_store(&self) -> Option<&dyn application_core::ports::erasure::ErasureStore> {
+    fn erasure_store(
+        &self,
+    ) -> Option<&dyn application_core::history::ports::erasure::ErasureStore> {
         Some(self)
     }
 

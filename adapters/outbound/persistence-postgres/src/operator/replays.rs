@@ -3,11 +3,10 @@
 use crate::columns::Columns;
 use crate::errors::{Fault, Result};
 use crate::inbox::give_up;
-use crate::session::Tx;
-use application_core::ports::rows::Row as _;
-use application_core::ports::{
-    ActionContext, Applied, Consumer, Refusal, ReplayRequest, ReplayStatus,
-};
+use crate::store::Tx;
+use application_core::inbox::ports::{Consumer, ReplayRequest, ReplayStatus};
+use application_core::operator::ports::rows::Row as _;
+use application_core::operator::ports::{ActionContext, Applied, Refusal};
 use domain_core::bulk::{BulkState, BulkStep};
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::CommandId;

@@ -1,8 +1,8 @@
 //! Deletion of old events and bulk actions.
 
 use crate::errors::Result;
-use crate::session::Tx;
-use application_core::ports::Retention;
+use crate::store::Tx;
+use application_core::operator::ports::Retention;
 use sqlx::Row as _;
 
 pub(super) async fn remove_old(mut tx: Tx, retention: &Retention) -> Result<u64> {

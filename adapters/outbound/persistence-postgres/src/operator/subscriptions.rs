@@ -1,17 +1,20 @@
 //! Operator views and actions for subscriptions.
 
 use super::{audit, bulk_holds, finish, holds, replays};
+use crate::PostgresStore;
 use crate::columns::Columns;
 use crate::errors::{Fault, Result};
-use crate::session::Tx;
-use crate::topics::identity;
-use crate::{PostgresStore, commands};
-use application_core::operate::execute;
-use application_core::ports::rows::{self, Column as _, Row as _};
-use application_core::ports::{
+use crate::jobs::topics::identity;
+use crate::sessions::commands;
+use crate::store::Tx;
+use application_core::operator::execute;
+use application_core::operator::ports::rows;
+use application_core::operator::ports::rows::{Column as _, Row as _};
+use application_core::operator::ports::{
     ActionContext, ActionOutcome, Applied, ControlTransaction as _, HeldRecord, PendingRetry,
-    Refusal, StoreError, SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
+    Refusal, SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
 };
+use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::identity::CommandId;
 use serde_json::{Value, json};
@@ -45,7 +48,7 @@ impl SubscriptionAdmin for PostgresStore {
     async fn statuses(&self) -> Result<Vec<SubscriptionStatus>, StoreError> {
         self.run(async |mut tx| {
             let rows = tx
-                .all(sqlx::query(include_str!("../sql/subscriptions.sql")))
+                .all(sqlx::query(include_str!("sql/subscriptions.sql")))
                 .await?;
             let retries = retries(&mut tx, u32::MAX, 3).await?;
             tx.commit().await?;
@@ -120,7 +123,7 @@ async fn apply(
             if tx.all(sqlx::query(lock).bind(subject)).await?.is_empty() {
                 return Ok(Err(Refusal::NotHeld));
             }
-            ("topics", include_str!("../sql/reset_subscription.sql"))
+            ("topics", include_str!("sql/reset_subscription.sql"))
         }
         SubscriptionAction::ForceHandover(destination) => {
             if !tx.is_published(destination).await? {
@@ -153,7 +156,7 @@ fn json_of(row: Option<&PgRow>) -> Result<Value> {
 }
 
 async fn retries(tx: &mut Tx, limit: u32, per_subscription: u32) -> Result<Vec<PendingRetry>> {
-    let query = sqlx::query(include_str!("../sql/pending_retries.sql"))
+    let query = sqlx::query(include_str!("sql/pending_retries.sql"))
         .bind(i64::from(limit))
         .bind(i64::from(per_subscription));
     tx.fetch(query).await?.each(|row| {

@@ -6,15 +6,17 @@ use super::{audit, holds, replays};
 use crate::PostgresStore;
 use crate::columns::Columns;
 use crate::errors::Result;
-use crate::session::{Statement, Tx};
-use application_core::cutover::{Cutover, CutoverStore};
-use application_core::ports::history::{AuditCriteria, EventSearch, PageRequest};
-use application_core::ports::rows::{self, Row as _};
-use application_core::ports::{
+use crate::store::{Statement, Tx};
+use application_core::debezium::cutover::{Cutover, CutoverStore};
+use application_core::history::ports::search::{AuditCriteria, EventSearch, PageRequest};
+use application_core::inbox::ports::ReplayStatus;
+use application_core::operator::ports::rows;
+use application_core::operator::ports::rows::Row as _;
+use application_core::operator::ports::{
     AuditFilter, BulkStatus, ControlTransaction as _, EventDetails, EventHistory, EventSummary,
-    Filter, Groups, HeldRecord, Hold, Minute, OperatorView, OutboxStatus, Page, ReplayStatus,
-    StoreError, StoredEvent,
+    Filter, Groups, HeldRecord, Hold, Minute, OperatorView, OutboxStatus, Page, StoredEvent,
 };
+use application_core::store::StoreError;
 use domain_core::audit::AuditRow;
 use domain_core::failure::FailureClass;
 use domain_core::identity::{CommandId, EventId, LogicalDestinationId, TenantScope};
@@ -22,12 +24,12 @@ use domain_core::instant::DatabaseInstant;
 use sqlx::Row as _;
 
 const OFFSET: &str = concat!(
-    include_str!("../sql/around.sql"),
-    include_str!("../sql/offset.sql")
+    include_str!("sql/around.sql"),
+    include_str!("sql/offset.sql")
 );
 const ATTEMPTS: &str = concat!(
-    include_str!("../sql/around.sql"),
-    include_str!("../sql/attempts.sql")
+    include_str!("sql/around.sql"),
+    include_str!("sql/attempts.sql")
 );
 
 #[async_trait::async_trait]
@@ -53,7 +55,7 @@ impl OperatorView for PostgresStore {
 
     async fn events(&self, filter: &Filter, after: i64, limit: u32) -> Result<Page, StoreError> {
         self.run(async |tx| {
-            let find = bind(sqlx::query(include_str!("../sql/events.sql")), filter)
+            let find = bind(sqlx::query(include_str!("sql/events.sql")), filter)
                 .bind(after)
                 .bind(i64::from(limit))
                 .bind(i64::from(EventSummary::COUNTED));
@@ -70,7 +72,7 @@ impl OperatorView for PostgresStore {
         limit: u32,
     ) -> Result<Page, StoreError> {
         self.run(async |tx| {
-            let find = sqlx::query(include_str!("../sql/scopes.sql"))
+            let find = sqlx::query(include_str!("sql/scopes.sql"))
                 .bind(texts(destinations))
                 .bind(texts(tenants))
                 .bind(after)
@@ -87,7 +89,7 @@ impl OperatorView for PostgresStore {
             let fences =
                 "SELECT kind, name FROM countersign.outbox_fence ORDER BY kind, name LIMIT 1000";
             let fences = tx.fetch(sqlx::query(fences)).await?.each(rows::fence)?;
-            let sample = sqlx::query(include_str!("../sql/backlog.sql"))
+            let sample = sqlx::query(include_str!("sql/backlog.sql"))
                 .bind(i64::try_from(enough).unwrap_or(i64::MAX));
             let sample = tx.one(sample).await?;
             tx.commit().await?;
@@ -121,7 +123,7 @@ impl OperatorView for PostgresStore {
 
     async fn minutes(&self) -> Result<[Minute; Minute::TOLD], StoreError> {
         self.run(async |tx| {
-            let find = sqlx::query(include_str!("../sql/minutes.sql"));
+            let find = sqlx::query(include_str!("sql/minutes.sql"));
             Ok(rows::minutes(tx.fetch_and_commit(find).await?.iter())?)
         })
         .await
@@ -133,7 +135,7 @@ impl OperatorView for PostgresStore {
         tenants: Option<&[TenantScope]>,
     ) -> Result<Groups, StoreError> {
         self.run(async |tx| {
-            let find = sqlx::query(include_str!("../sql/groups.sql"))
+            let find = sqlx::query(include_str!("sql/groups.sql"))
                 .bind(texts(destinations))
                 .bind(texts(tenants));
             Ok(rows::groups(tx.fetch_and_commit(find).await?.iter())?)
@@ -187,7 +189,7 @@ impl OperatorView for PostgresStore {
         criteria: &AuditCriteria,
         page: PageRequest,
     ) -> Result<Vec<AuditRow>, StoreError> {
-        self.run(async |tx| crate::history::search_audit(tx, criteria, page).await)
+        self.run(async |tx| crate::history::search::search_audit(tx, criteria, page).await)
             .await
     }
 
@@ -206,7 +208,7 @@ impl OperatorView for PostgresStore {
 }
 
 pub(super) async fn event(tx: &mut Tx, id: &EventId) -> Result<Option<StoredEvent>> {
-    let query = sqlx::query(include_str!("../sql/status.sql")).bind(id.as_str());
+    let query = sqlx::query(include_str!("sql/status.sql")).bind(id.as_str());
     let Some(row) = tx.all(query).await?.pop() else {
         return Ok(None);
     };
@@ -227,13 +229,13 @@ async fn history(mut tx: Tx, id: &EventId) -> Result<EventHistory> {
         .bind(position)
         .bind(i64::from(EventHistory::MOST));
     let attempts = tx.fetch(attempts).await?;
-    let waits_for = sqlx::query(include_str!("../sql/waits_for.sql")).bind(position);
+    let waits_for = sqlx::query(include_str!("sql/waits_for.sql")).bind(position);
     let waits_for = tx.fetch(waits_for).await?;
-    let paused_by = sqlx::query(include_str!("../sql/fence_of_event.sql")).bind(position);
+    let paused_by = sqlx::query(include_str!("sql/fence_of_event.sql")).bind(position);
     let paused_by = tx.fetch(paused_by).await?;
     let filter = AuditFilter::for_event(id);
     let mut decisions = audit::read(&mut tx, &filter, None, EventHistory::MOST).await?;
-    let republish = sqlx::query(include_str!("../sql/republish_of_event.sql")).bind(position);
+    let republish = sqlx::query(include_str!("sql/republish_of_event.sql")).bind(position);
     let republish = tx.fetch_and_commit(republish).await?;
     decisions.extend(republish.first(|row| rows::audit(row, "acted_micros"))?);
     decisions.sort_by_key(|row| row.number);

@@ -3,7 +3,7 @@
 //! Invariant: an entry that stands already is done, whoever holds the lane now; anything else needs the
 //! lease, and what was read needs the revision it was read at (L2, L6, L8).
 
-use application_core::ports::{Entry, Revision, Written};
+use application_core::relay::ports::{Entry, Revision, Written};
 use domain_core::failure::Failure;
 use domain_core::lane::encode_positions;
 use std::collections::{HashMap, HashSet};

@@ -2,15 +2,16 @@
 //!
 //! Invariant: every write locks its lanes in one order and compares the lease after that.
 
+pub(crate) mod catalog;
 mod entries;
+mod first_placement;
 mod read;
 mod write;
 
 use crate::PostgresStore;
 use crate::errors::Fault;
-use application_core::ports::{
-    Entry, FetchRequest, LaneRead, Lease, RelayStore, StoreError, Written,
-};
+use application_core::relay::ports::{Entry, FetchRequest, LaneRead, Lease, RelayStore, Written};
+use application_core::store::StoreError;
 use application_core::wire::EventFormats;
 use domain_core::identity::{ClaimToken, LogicalDestinationId};
 use domain_core::lane::Lane;
@@ -31,14 +32,14 @@ impl RelayStore for PostgresStore {
         self.run(async |mut tx| {
             // Without a lease nothing is sent (L9).
             tx.simple("SELECT countersign.check_consistency()").await?;
-            let renew = sqlx::query(include_str!("../sql/renew_worker.sql"))
+            let renew = sqlx::query(include_str!("sql/renew_worker.sql"))
                 .bind(token)
                 .bind(&lease.worker)
                 .bind(lease.workers)
                 .bind(duration.as_secs_f64())
                 .bind(lease.leaving);
             tx.change(renew).await?;
-            let share = sqlx::query(include_str!("../sql/share_lanes.sql"))
+            let share = sqlx::query(include_str!("sql/share_lanes.sql"))
                 .bind(token)
                 .bind(&lease.busy)
                 .bind(lease.leaving);

@@ -4,8 +4,10 @@
 //! keeps them back before they are read raises the lane's revision (L6).
 
 use crate::errors::Fault;
-use crate::session::Tx;
-use application_core::ports::{FetchRequest, Found, LaneRead, OutboxEvent, Revision, WaitingEvent};
+use crate::store::Tx;
+use application_core::relay::ports::{
+    FetchRequest, Found, LaneRead, OutboxEvent, Revision, WaitingEvent,
+};
 use application_core::wire::{
     ContractFormat, DestinationFormat, EventFormat, EventFormats, Format, KeySource,
 };
@@ -39,7 +41,7 @@ pub(super) async fn read(
     let positions: Vec<i64> = wanted.iter().map(|(found, _)| found.position).collect();
     if !positions.is_empty() {
         let (first, last): (Vec<_>, Vec<_>) = runs(&positions).into_iter().unzip();
-        let query = sqlx::query(include_str!("../sql/read_events.sql"))
+        let query = sqlx::query(include_str!("sql/read_events.sql"))
             .bind(first)
             .bind(last)
             .bind(&positions);
@@ -102,7 +104,7 @@ async fn find<'a>(
     let seen = |part: fn((i64, i64)) -> i64| -> Vec<Option<i64>> {
         anew.iter().map(|ask| Some(part(ask.seen?.last))).collect()
     };
-    let query = sqlx::query(include_str!("../sql/read_lanes.sql"))
+    let query = sqlx::query(include_str!("sql/read_lanes.sql"))
         .bind(anew.iter().map(|ask| ask.lane).collect::<Vec<_>>())
         .bind(anew.iter().map(room).collect::<Vec<_>>())
         .bind(seen(|last| last.0))

@@ -2,8 +2,8 @@
 
 use super::entries::{Locked, Phase, Windows, evidence, reading, settle_verdicts, verdict};
 use crate::errors::Fault;
-use crate::session::Tx;
-use application_core::ports::{Entry, Written};
+use crate::store::Tx;
+use application_core::relay::ports::{Entry, Written};
 use domain_core::identity::ClaimToken;
 use sqlx::Row as _;
 use std::collections::{HashMap, HashSet};
@@ -32,7 +32,7 @@ pub(super) async fn write(
         }
     }
     if !windows.ids.is_empty() {
-        let write = sqlx::query(include_str!("../sql/write_windows.sql"))
+        let write = sqlx::query(include_str!("sql/write_windows.sql"))
             .bind(windows.ids)
             .bind(windows.phases)
             .bind(windows.lanes)
@@ -64,7 +64,7 @@ async fn lock(
         .iter()
         .filter_map(|entry| Some((entry.lane(), reading(entry)?.last)));
     let seen: HashSet<_> = seen.collect();
-    let query = sqlx::query(include_str!("../sql/lock_lanes.sql"))
+    let query = sqlx::query(include_str!("sql/lock_lanes.sql"))
         .bind(token.as_bytes().to_vec())
         .bind(lanes.into_iter().collect::<Vec<_>>())
         .bind(seen.iter().map(|(lane, _)| *lane).collect::<Vec<_>>())
@@ -86,7 +86,7 @@ async fn known_windows(
     tx: &mut Tx,
     windows: Vec<Vec<u8>>,
 ) -> Result<HashSet<([u8; 16], Phase)>, Fault> {
-    let query = sqlx::query(include_str!("../sql/known_windows.sql")).bind(windows);
+    let query = sqlx::query(include_str!("sql/known_windows.sql")).bind(windows);
     let known = tx.all(query).await?;
     let known = known.iter().map(|row| {
         let window: &[u8] = row.try_get("window_id")?;
@@ -112,7 +112,7 @@ async fn leave_lane(tx: &mut Tx, entry: &Entry) -> Result<(), Fault> {
             failure,
             ..
         } => {
-            let trouble = sqlx::query(include_str!("../sql/write_trouble.sql"))
+            let trouble = sqlx::query(include_str!("sql/write_trouble.sql"))
                 .bind(lane)
                 .bind(position)
                 .bind(state.as_str())
@@ -124,7 +124,7 @@ async fn leave_lane(tx: &mut Tx, entry: &Entry) -> Result<(), Fault> {
         Entry::Park {
             lane, positions, ..
         } => {
-            let park = sqlx::query(include_str!("../sql/park.sql"))
+            let park = sqlx::query(include_str!("sql/park.sql"))
                 .bind(lane)
                 .bind(positions);
             tx.change(park).await?;

@@ -2,7 +2,7 @@
 
 use crate::place::{Login, Place, run};
 use crate::relay::Worker;
-use application_core::ports::{FetchRequest, LaneRead, RelayStore as _, Written};
+use application_core::relay::ports::{FetchRequest, LaneRead, RelayStore as _, Written};
 use sqlx::Executor as _;
 
 const ONE: &str = "SELECT countersign.append('shop.order.placed', 'a', '{}')";

@@ -363,7 +363,7 @@ fn no_horizon_is_longer_than_an_inbox_remembers() {
         let mut owner = place.session(Login::Owner).await;
         let publish = "SELECT countersign.publish_contract('shop.order.kept', 1, 'shop-events', 'order', true,
                                                            $1 * interval '1 second', 'internal', '{}')";
-        let longest = application_core::ports::LONGEST_HORIZON.as_secs_f64();
+        let longest = application_core::relay::ports::LONGEST_HORIZON.as_secs_f64();
         let longer = sqlx::query(publish)
             .bind(longest + 1.0)
             .execute(&mut owner)

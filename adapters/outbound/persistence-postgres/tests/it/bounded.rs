@@ -25,11 +25,11 @@ fn ten_times_as_much_is_as_quick() {
         let mut owner = place.session(Login::Owner).await;
         let first = "SELECT countersign.append('shop.order.placed', 'a', '{}', event_id => 'e-1')";
         owner.execute(first).await.expect("appended");
-        let forget = include_str!("../../src/sql/forget.sql")
+        let forget = include_str!("../../src/inbox/sql/forget.sql")
             .replace("$1", "'a'")
             .replace("$2", "3600")
             .replace("$3", "100");
-        let holds = include_str!("../../src/sql/holds.sql");
+        let holds = include_str!("../../src/operator/sql/holds.sql");
         let statements = [
             ("forget", forget),
             (
@@ -45,20 +45,20 @@ fn ten_times_as_much_is_as_quick() {
             ),
             (
                 "troubles",
-                include_str!("../../src/sql/troubles.sql").replace("$1", "1000"),
+                include_str!("../../src/jobs/sql/troubles.sql").replace("$1", "1000"),
             ),
             (
                 "one event",
-                include_str!("../../src/sql/status.sql").replace("$1", "'e-1'"),
+                include_str!("../../src/operator/sql/status.sql").replace("$1", "'e-1'"),
             ),
             (
                 "a fence",
-                include_str!("../../src/sql/fence_of_event.sql")
+                include_str!("../../src/operator/sql/fence_of_event.sql")
                     .replace("$1", "(SELECT position FROM countersign.outbox_event)"),
             ),
             (
                 "kept back",
-                include_str!("../../src/sql/kept_back.sql").replace("$1", "1000"),
+                include_str!("../../src/jobs/sql/kept_back.sql").replace("$1", "1000"),
             ),
         ];
         let mut before = [u64::MAX / 2; 7];

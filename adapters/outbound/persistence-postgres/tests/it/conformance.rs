@@ -1,7 +1,8 @@
 //! The suites that every store passes.
 
 use crate::place::{Login, Place, destinations};
-use application_core::ports::{CommandStore, OperatorStore, OperatorView, RelayStore};
+use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
+use application_core::relay::ports::RelayStore;
 use conformance::fixture;
 use conformance::suite::{Append, AppendError, StoreCase, StoreSubject, Writer};
 use domain_core::hashing::Sha256Digest;

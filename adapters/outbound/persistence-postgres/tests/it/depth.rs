@@ -2,7 +2,7 @@
 
 use crate::place::{Login, run};
 use crate::relay::{Worker, append};
-use application_core::ports::Entry;
+use application_core::relay::ports::Entry;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::trouble::State;
 use sqlx::Executor as _;

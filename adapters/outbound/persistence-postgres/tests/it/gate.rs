@@ -1,7 +1,9 @@
 //! The gate against writers of every isolation level: nobody appends past a freeze or an epoch (A6).
 
 use crate::place::{Login, Place, run};
-use application_core::ports::{ActionContext, OperatorAction, OperatorStore as _, Refusal};
+use application_core::operator::ports::{
+    ActionContext, OperatorAction, OperatorStore as _, Refusal,
+};
 use domain_core::authority::Authority;
 use domain_core::identity::{
     ActReference, CommandId, OperatorId, ReasonCode, ReasonText, TenantMode,

@@ -1,10 +1,11 @@
 //! The inbox with a real handler: the suite that every one passes, and what only this database can show.
 
 use crate::place::{Login, Place};
-use application_core::ports::{
-    ApplyError, Consumer, Endpoint, FailedAttempt, Handler, Inbox, OperatorStore, OperatorView,
-    Received, StoreError,
+use application_core::inbox::ports::{
+    ApplyError, Consumer, Endpoint, FailedAttempt, Handler, Inbox, Received,
 };
+use application_core::operator::ports::{OperatorStore, OperatorView};
+use application_core::store::StoreError;
 use conformance::suite::inbox::{consumer, event};
 use conformance::suite::{InboxCase, InboxSubject};
 use domain_core::inbox::{Answer, TroubleClass};

@@ -1,8 +1,8 @@
 //! The store of NATS operations.
 
 use crate::place::{Login, run};
-use application_core::interaction::ports::InteractionStore as _;
-use application_core::ports::StoreError;
+use application_core::nats::ports::InteractionStore as _;
+use application_core::store::StoreError;
 use outbound_persistence_postgres::PostgresStore;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use crate::gate::{act, perform};
 use crate::place::{Login, run};
 use crate::relay::{Worker, append};
 use crate::together::add_partitions;
-use application_core::ports::{
+use application_core::operator::ports::{
     Filter, OperatorAction, OperatorStore as _, OperatorView as _, Retention, Selection,
 };
 use domain_core::bulk::{BulkState, BulkStep};
@@ -169,7 +169,7 @@ pub(crate) async fn blocks(session: &mut PgConnection, sql: &str) -> u64 {
 fn looking_at_trouble_is_bounded() {
     run(async |place| {
         let mut owner = place.session(Login::Owner).await;
-        let events = include_str!("../../src/sql/events.sql");
+        let events = include_str!("../../src/operator/sql/events.sql");
         let events = events
             .replace("$10", "1000")
             .replace("$9", "100")
@@ -181,7 +181,7 @@ fn looking_at_trouble_is_bounded() {
             let left_out = ["$3", "$4", "$5", "$6"].iter();
             left_out.fold(sql, |sql, parameter| sql.replace(parameter, "NULL"))
         });
-        let groups = include_str!("../../src/sql/groups.sql")
+        let groups = include_str!("../../src/operator/sql/groups.sql")
             .replace("$1", "NULL")
             .replace("$2", "NULL");
         let mut before = None;

@@ -3,7 +3,9 @@
 use crate::connection::{apply, inbox};
 use crate::place::{Login, run};
 use crate::relay::{Worker, append};
-use application_core::ports::{ApplyError, StoreError, Written};
+use application_core::inbox::ports::ApplyError;
+use application_core::relay::ports::Written;
+use application_core::store::StoreError;
 use domain_core::inbox::Answer;
 use outbound_persistence_postgres::PostgresStore;
 use std::net::SocketAddr;

@@ -3,7 +3,7 @@
 //! Invariant: a test touches no other database, and every part of the product works with the rights of its
 //! own role alone.
 
-use application_core::ports::PublishedContract;
+use application_core::relay::ports::PublishedContract;
 use conformance::fixture::{CONTRACTS, DESTINATIONS, HORIZON, SENSITIVITY};
 use domain_core::identity::TenantMode;
 use outbound_persistence_postgres::{Destination, PostgresStore};

@@ -2,7 +2,7 @@
 
 use crate::place::{Login, Place, run};
 use crate::relay::{Worker, append};
-use application_core::ports::{Endpoint, FailedAttempt, Handler, Inbox as _, Received};
+use application_core::inbox::ports::{Endpoint, FailedAttempt, Handler, Inbox as _, Received};
 use conformance::suite::inbox::{consumer, event};
 use domain_core::inbox::Answer;
 use outbound_persistence_postgres::PostgresStore;

@@ -1,10 +1,11 @@
 //! The relay's statements on a server: one way to run them, truncation beside others, new bindings.
 
 use crate::place::{Login, Place, run};
-use application_core::ports::{
-    AuditFilter, Entry, FetchRequest, LaneRead, Lease, OperatorView as _, RelayStore as _,
-    StoreError, Written,
+use application_core::operator::ports::{AuditFilter, OperatorView as _};
+use application_core::relay::ports::{
+    Entry, FetchRequest, LaneRead, Lease, RelayStore as _, Written,
 };
+use application_core::store::StoreError;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::{ClaimToken, TenantMode};
 use domain_core::trouble::State;

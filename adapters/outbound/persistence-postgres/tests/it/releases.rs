@@ -1,7 +1,7 @@
 //! The schema of one release under the program of another.
 
 use crate::place::{ADD_COLUMNS, Login, run};
-use application_core::ports::{AuditFilter, OperatorView as _};
+use application_core::operator::ports::{AuditFilter, OperatorView as _};
 use outbound_persistence_postgres::PostgresStore;
 use sqlx::Executor as _;
 

@@ -3,14 +3,15 @@
 use crate::gate::act;
 use crate::place::{Login, Place, run};
 use crate::relay::Worker;
-use application_core::operate::{Justification, Operators, Principal, Reach};
-use application_core::ports::republish::{
+use application_core::history::ports::republish::{
     RepublishFilter, RepublishRefusal, RepublishSelection, RepublishStatus, Republisher as _,
 };
-use application_core::ports::{
+use application_core::operator::ports::{
     ActionContext, BulkStatus, Filter, OperatorAction, OperatorStore as _, OperatorView as _,
-    Refusal, Written,
+    Refusal,
 };
+use application_core::operator::{Justification, Operators, Principal, Reach};
+use application_core::relay::ports::Written;
 use conformance::fixture::HORIZON;
 use domain_core::bulk::{BulkState, BulkStep};
 use domain_core::identity::{CommandId, OperatorId, TenantScope};

@@ -2,7 +2,7 @@
 
 use crate::place::{Login, Place, destinations, run};
 use crate::relay::{Worker, append};
-use application_core::ports::{OperatorStore as _, Retention};
+use application_core::operator::ports::{OperatorStore as _, Retention};
 use domain_core::identity::TenantMode;
 use sqlx::{Executor as _, Row as _};
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Each role may do its own work and nothing else.
 
 use crate::place::{Login, run};
-use application_core::ports::{AuditFilter, Fence, OperatorAction, OperatorView as _, StoreError};
+use application_core::operator::ports::{AuditFilter, Fence, OperatorAction, OperatorView as _};
+use application_core::store::StoreError;
 use domain_core::audit::{AuditCheck, AuditError};
 use domain_core::identity::EventId;
 use sqlx::{AssertSqlSafe, Executor as _};

@@ -3,10 +3,11 @@
 use crate::gate::{act, freeze, perform};
 use crate::place::{Login, Place, run};
 use crate::relay::{Worker, append, one};
-use application_core::ports::{
-    DispositionRequest, Entry, Fence, Filter, OperatorAction, OperatorStore as _,
-    OperatorView as _, Refusal, Retention, Selection, Written,
+use application_core::operator::ports::{
+    DispositionRequest, Fence, Filter, OperatorAction, OperatorStore as _, OperatorView as _,
+    Refusal, Retention, Selection,
 };
+use application_core::relay::ports::{Entry, Written};
 use domain_core::identity::{CommandId, EventId, TenantMode};
 use domain_core::trouble::Disposition;
 use outbound_persistence_postgres::{Destination, PostgresStore};

@@ -3,7 +3,7 @@
 use crate::SqliteStore;
 use crate::columns::Columns;
 use crate::errors::{Fault, Result};
-use application_core::ports::{AuditFilter, rows};
+use application_core::operator::ports::{AuditFilter, rows};
 use domain_core::audit::{AuditEntry, AuditRow};
 use domain_core::hashing::Sha256Digest;
 use domain_core::instant::DatabaseInstant;

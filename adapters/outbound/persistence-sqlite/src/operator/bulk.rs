@@ -3,7 +3,7 @@
 use super::{Tx, view};
 use crate::columns::{Columns, fetch};
 use crate::errors::Result;
-use application_core::ports::{
+use application_core::operator::ports::{
     ActionContext, BulkItem, BulkProgress, BulkTransaction, RunningBulk, Selection, StoredBulk,
     rows,
 };

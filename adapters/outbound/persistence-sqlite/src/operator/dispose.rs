@@ -2,7 +2,7 @@
 
 use super::{Tx, view};
 use crate::errors::Result;
-use application_core::ports::{DeliveryStatus, EventTransaction, StoredEvent};
+use application_core::operator::ports::{DeliveryStatus, EventTransaction, StoredEvent};
 use domain_core::identity::EventId;
 use sqlx::Row as _;
 

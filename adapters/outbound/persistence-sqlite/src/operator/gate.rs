@@ -6,7 +6,7 @@
 use super::Tx;
 use crate::columns::Columns;
 use crate::errors::Result;
-use application_core::ports::{ControlTransaction, Fence, rows};
+use application_core::operator::ports::{ControlTransaction, Fence, rows};
 use domain_core::authority::{Authority, Epoch};
 use domain_core::identity::LogicalDestinationId;
 

@@ -4,8 +4,12 @@ use super::Tx;
 use crate::SqliteStore;
 use crate::columns::{Columns, Statement, fetch};
 use crate::errors::Result;
-use application_core::ports::rows::{self, Row as _};
-use application_core::ports::{Applied, HeldRecord, Hold, InboxTransaction, Record, ResumeRequest};
+use application_core::inbox::ports::Record;
+use application_core::operator::ports::rows;
+use application_core::operator::ports::rows::Row as _;
+use application_core::operator::ports::{
+    Applied, HeldRecord, Hold, InboxTransaction, ResumeRequest,
+};
 use domain_core::inbox::{Resume, TroubleClass};
 use sqlx::{QueryBuilder, Row as _};
 
@@ -53,7 +57,7 @@ impl InboxTransaction for Tx<'_> {
         }
         let held = held.ok_or(sqlx::Error::RowNotFound)?;
         let value: &[u8] = held.try_get("record_value")?;
-        let sha256 = application_core::ports::Record::sha256_of(value);
+        let sha256 = application_core::inbox::ports::Record::sha256_of(value);
         let change = match request.how {
             Resume::Retry => {
                 let release = "UPDATE inbox_hold SET released = true, row_version = row_version + 1 \

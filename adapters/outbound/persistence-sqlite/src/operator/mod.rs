@@ -15,11 +15,12 @@ use crate::columns::Statement;
 use crate::commands;
 use crate::errors::{Fault, Result, is_busy};
 use crate::store::{WAIT, commit};
-use application_core::operate::execute;
-use application_core::ports::{
+use application_core::operator::execute;
+use application_core::operator::ports::{
     ActionContext, ActionOutcome, CommandTransaction, OperatorAction, OperatorStore, Receipt,
-    Refusal, Retention, StoreError,
+    Refusal, Retention,
 };
+use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::command::{Command, Update, UpdateKind};
 use domain_core::identity::{CommandId, EventId};

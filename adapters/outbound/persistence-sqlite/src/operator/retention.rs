@@ -3,7 +3,7 @@
 use crate::SqliteStore;
 use crate::errors::Result;
 use crate::store::commit;
-use application_core::ports::Retention;
+use application_core::operator::ports::Retention;
 
 pub(super) async fn remove_old(store: &SqliteStore, retention: &Retention) -> Result<u64> {
     let older_than = i64::try_from(retention.older_than.as_micros()).unwrap_or(i64::MAX);

@@ -6,12 +6,14 @@ use super::{Tx, audit, holds};
 use crate::SqliteStore;
 use crate::columns::{Columns, Statement, fetch};
 use crate::errors::{Fault, Result};
-use application_core::ports::rows::{self, Column as _, Row as _};
-use application_core::ports::{
+use application_core::inbox::ports::ReplayStatus;
+use application_core::operator::ports::rows;
+use application_core::operator::ports::rows::{Column as _, Row as _};
+use application_core::operator::ports::{
     AuditFilter, BulkStatus, ControlTransaction as _, EventDetails, EventHistory, EventSummary,
-    Filter, Groups, HeldRecord, Hold, Minute, OperatorView, OutboxStatus, Page, ReplayStatus,
-    StoreError, StoredEvent,
+    Filter, Groups, HeldRecord, Hold, Minute, OperatorView, OutboxStatus, Page, StoredEvent,
 };
+use application_core::store::StoreError;
 use domain_core::audit::AuditRow;
 use domain_core::failure::FailureClass;
 use domain_core::identity::{CommandId, EventId, LogicalDestinationId, TenantScope};

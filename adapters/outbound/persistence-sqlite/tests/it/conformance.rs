@@ -1,8 +1,9 @@
 //! The suites that every store passes.
 
 use crate::place::{self, Place};
-use application_core::ports::PublishedContract;
-use application_core::ports::{CommandStore, OperatorStore, OperatorView, RelayStore};
+use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
+use application_core::relay::ports::PublishedContract;
+use application_core::relay::ports::RelayStore;
 use conformance::fixture::{self, CONTRACTS, HORIZON, SENSITIVITY};
 use conformance::suite::{Append, AppendError, StoreCase, StoreSubject, Writer};
 use countersign::{Error, Writer as _};

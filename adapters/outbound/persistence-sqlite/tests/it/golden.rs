@@ -1,7 +1,7 @@
 //! The golden vectors, which hold every way into an outbox to the same bytes.
 
 use crate::place;
-use application_core::ports::PublishedContract;
+use application_core::relay::ports::PublishedContract;
 use countersign::{Append, Error, Writer as _};
 use serde_json::Value;
 use sqlx::SqlitePool;

@@ -1,7 +1,8 @@
 //! The suite that every inbox passes.
 
 use crate::place::{self, Place};
-use application_core::ports::{Consumer, Handler, Inbox, OperatorStore, OperatorView};
+use application_core::inbox::ports::{Consumer, Handler, Inbox};
+use application_core::operator::ports::{OperatorStore, OperatorView};
 use conformance::suite::{InboxCase, InboxSubject};
 use sqlx::{Sqlite, Transaction};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Looking at events however many are in trouble.
 
 use crate::place::run;
-use application_core::ports::OperatorView as _;
+use application_core::operator::ports::OperatorView as _;
 use sqlx::{AssertSqlSafe, Executor as _};
 
 /// Whoever has more events in trouble than can be looked at hears that there are more.

@@ -1,6 +1,6 @@
 //! A file of its own for each test.
 
-use application_core::ports::PublishedContract;
+use application_core::relay::ports::PublishedContract;
 use countersign::{Append, Contract};
 use domain_core::identity::TenantMode;
 use outbound_persistence_sqlite::SqliteStore;

@@ -4,7 +4,7 @@ use super::names::{
     CDC_LAG, CDC_OFFSET_AGE, CDC_RETAINED, CDC_STREAMING, CDC_UNCONFIRMED, Metric, ROLE,
 };
 use super::{Metrics, lock, own};
-use application_core::cdc::CdcStatus;
+use application_core::debezium::cdc::CdcStatus;
 use domain_core::cdc::ConnectorRole;
 
 pub(super) const CDC_GAUGES: [Metric; 5] = [

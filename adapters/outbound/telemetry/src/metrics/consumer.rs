@@ -2,7 +2,7 @@
 
 use super::names::{CONSUMER, ERROR, HELD, LAG, OUTCOME};
 use super::{Metrics, lock, own};
-use application_core::consume::{Observation, Observer};
+use application_core::inbox::consume::{Observation, Observer};
 use domain_core::inbox::Answer;
 use std::sync::Arc;
 

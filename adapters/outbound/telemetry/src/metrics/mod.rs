@@ -17,8 +17,8 @@ pub use nats::NatsMetrics;
 pub use producer::ProducerUsage;
 
 use application_core::health::HealthMonitor;
-use application_core::maintenance;
-use application_core::ports::Depth;
+use application_core::jobs;
+use application_core::jobs::ports::Depth;
 use application_core::relay::{Observation, Observer, Times};
 use domain_core::failure::Certainty;
 use names::{
@@ -259,10 +259,10 @@ impl Observer for Metrics {
     }
 }
 
-impl maintenance::Observer for Metrics {
-    fn observe(&self, observation: maintenance::Observation<'_>) {
+impl jobs::Observer for Metrics {
+    fn observe(&self, observation: jobs::Observation<'_>) {
         match observation {
-            maintenance::Observation::Backlog {
+            jobs::Observation::Backlog {
                 depth,
                 blocked_aggregates,
             } => self.set_backlog(depth, blocked_aggregates),

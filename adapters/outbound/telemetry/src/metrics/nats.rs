@@ -4,7 +4,7 @@ use super::names::{
     CODE, NAME, NATS_ERRORS, NATS_IGNORED, NATS_OPERATIONS, NATS_READY, OUTCOME, REASON_LABEL,
 };
 use super::{Counters, Metrics, lock, own};
-use application_core::interaction::{Event, Observer};
+use application_core::nats::{Event, Observer};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;

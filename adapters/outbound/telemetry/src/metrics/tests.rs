@@ -1,8 +1,10 @@
 use super::{ConsumerMetrics, Metrics, NatsMetrics, ProducerUsage};
-use application_core::consume::{self, Observation as Consumed};
+use application_core::clock::Clock;
 use application_core::health::HealthMonitor;
-use application_core::interaction;
-use application_core::ports::{Clock, Depth, Waiting};
+use application_core::inbox::consume;
+use application_core::inbox::consume::Observation as Consumed;
+use application_core::jobs::ports::{Depth, Waiting};
+use application_core::nats;
 use application_core::relay::{Observation, Observer as _, Times};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;
@@ -117,15 +119,15 @@ fn everything() -> Arc<Metrics> {
     let nats = NatsMetrics::default();
     metrics.include_nats(&nats);
     for event in [
-        interaction::Event::Decided {
+        nats::Event::Decided {
             id: "event-17",
             name: "inspect",
             outcome: domain_core::interaction::Outcome::Succeeded,
         },
-        interaction::Event::Ignored("late"),
-        interaction::Event::Failed(&interaction::Error::Unavailable("no answer".to_owned())),
+        nats::Event::Ignored("late"),
+        nats::Event::Failed(&nats::Error::Unavailable("no answer".to_owned())),
     ] {
-        interaction::Observer::observe(&nats, event);
+        nats::Observer::observe(&nats, event);
     }
     metrics
 }

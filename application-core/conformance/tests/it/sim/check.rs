@@ -1,7 +1,7 @@
 //! What must be true once everything has come to an end.
 
 use super::history::{Committed, History, scopes, world_key};
-use application_core::ports::OperatorView as _;
+use application_core::operator::ports::OperatorView as _;
 use conformance::store::FakeStore;
 use domain_core::identity::EventId;
 use domain_core::trouble::State;

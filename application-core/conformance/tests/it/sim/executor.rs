@@ -1,6 +1,6 @@
 //! Runs futures in an order that the seed decides; time moves on when nobody can go on.
 
-use application_core::ports::{Clock, Timer};
+use application_core::clock::{Clock, Timer};
 use domain_core::instant::MonotonicInstant;
 use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, VecDeque};

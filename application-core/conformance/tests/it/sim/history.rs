@@ -3,9 +3,10 @@
 use super::check;
 use super::executor::{Executor, World};
 use super::ports::{ContractsLink, Findings, INVALID, Notebook, StoreLink, WatchedBroker};
-use application_core::ports::{
+use application_core::clock::Timer as _;
+use application_core::operator::ports::{
     ActionContext, ActionOutcome, DispositionRequest, Fence, OperatorAction, OperatorStore as _,
-    OperatorView as _, Refusal, Timer as _,
+    OperatorView as _, Refusal,
 };
 use application_core::relay::{Polling, Relay, Settings};
 use conformance::broker::{BrokerBug, Cluster, FakeBroker, Faults, UNACCEPTABLE};

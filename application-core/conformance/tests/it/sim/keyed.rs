@@ -1,11 +1,13 @@
 //! The shipped keyed consumer in virtual time, against a simulated topic, receiver and database.
 
 use super::executor::{Executor, World};
-use application_core::consume::{Consume, Feed, Keyed, Observation, Observer, Reading};
-use application_core::ports::{
+use application_core::clock::Timer as _;
+use application_core::inbox::consume::{Consume, Feed, Keyed, Observation, Observer, Reading};
+use application_core::inbox::ports::{
     ApplyError, DueRecord, FailedAttempt, Held, Inbox, Later, Received, Record, Response,
-    RetryStore, StoreError, Timer as _,
+    RetryStore,
 };
+use application_core::store::StoreError;
 use conformance::inbox::{FakeInbox, FakeInboxes};
 use conformance::suite::inbox::{consumer, event};
 use domain_core::inbox::schedule::{FailureKind, Policy, Retry};

@@ -2,11 +2,12 @@
 
 use super::executor::World;
 use super::history::Bug;
-use application_core::ports::{
+use application_core::relay::ports::{
     Broker, Contracts, End, Entry, FetchRequest, LaneRead, Lease, Published, RelayStore, Shipment,
-    StoreError, TopicCheck, Written,
+    TopicCheck, Written,
 };
 use application_core::relay::{Observation, Observer};
+use application_core::store::StoreError;
 use conformance::broker::FakeBroker;
 use conformance::fixture::FixtureContracts;
 use conformance::store::FakeStore;

@@ -1,7 +1,7 @@
 //! A panic outside the handler.
 
 use crate::scene::{LIMIT, Scene, note};
-use application_core::consume::{Observation, Observer};
+use application_core::inbox::consume::{Observation, Observer};
 use countersign_consumer::{Consumer, ConsumerError};
 use std::sync::Arc;
 

@@ -1,12 +1,12 @@
 //! Parts of a topic that are taken once more.
 
 use crate::scene::{Scene, eventually};
-use application_core::operate::{
-    ActionRequest, Denial, Justification, Operators, Principal, Reach, Role,
+use application_core::inbox::ports::{Part, ReplayRequest, ReplayStatus, Scope};
+use application_core::operator::ports::{
+    OperatorAction, OperatorView as _, Refusal, ResumeRequest,
 };
-use application_core::ports::{
-    OperatorAction, OperatorView as _, Part, Refusal, ReplayRequest, ReplayStatus, ResumeRequest,
-    Scope,
+use application_core::operator::{
+    ActionRequest, Denial, Justification, Operators, Principal, Reach, Role,
 };
 use domain_core::bulk::{BulkState, BulkStep};
 use domain_core::identity::{

@@ -3,7 +3,7 @@
 pub(crate) use testkit::environment;
 pub(crate) use testkit::wait::{LIMIT, eventually};
 
-use application_core::ports::{
+use application_core::operator::ports::{
     ActionContext, ActionOutcome, Hold, OperatorAction, OperatorStore as _, OperatorView as _,
     Refusal, ResumeRequest,
 };

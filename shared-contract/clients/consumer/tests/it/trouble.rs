@@ -1,7 +1,7 @@
 //! Records that cannot be applied.
 
 use crate::scene::{LIMIT, Scene, document, eventually};
-use application_core::ports::{Hold, OperatorAction, Refusal, ResumeRequest};
+use application_core::operator::ports::{Hold, OperatorAction, Refusal, ResumeRequest};
 use domain_core::inbox::{Resume, TroubleClass};
 use rdkafka::admin::AdminOptions;
 use rdkafka::config::ClientConfig;

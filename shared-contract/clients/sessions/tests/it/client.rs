@@ -16,8 +16,9 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::{WebSocketStream, client_async};
 
 static REPLY: LazyLock<Schema> = LazyLock::new(|| {
-    let schema =
-        include_str!("../../../../../adapters/inbound/operator-http/src/session/reply.schema.json");
+    let schema = include_str!(
+        "../../../../../adapters/inbound/operator-http/src/sessions/reply.schema.json"
+    );
     Schema::compile(schema).unwrap()
 });
 

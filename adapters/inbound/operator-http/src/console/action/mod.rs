@@ -2,77 +2,73 @@
 //!
 //! Invariant: this module only describes actions. The API decides whether one is allowed.
 
-mod bulk;
-mod erasure;
-mod event;
-mod inbox;
-mod outbox;
-mod recovery;
-mod replay;
-mod selected;
-mod steps;
+pub(crate) mod steps;
 
-pub(super) use bulk::{FILTER, about_all_records, about_bulk, about_selection, is_futile, options};
-pub(super) use erasure::{about_erasure, about_new_erasure};
-pub(super) use event::about_event;
-pub(super) use inbox::about_record;
-pub(super) use outbox::about_outbox;
-pub(super) use recovery::{about_republish, about_verification};
-pub(super) use replay::{about_replay, about_topic};
-pub(super) use selected::{about_selected_events, about_selected_records};
+pub(crate) use crate::history::console::erasure_actions::{about_erasure, about_new_erasure};
+pub(crate) use crate::history::console::recovery_actions::{about_republish, about_verification};
+pub(crate) use crate::inbox::console::record_actions::about_record;
+pub(crate) use crate::inbox::console::replay_actions::{about_replay, about_topic};
+pub(crate) use crate::operator::console::bulk_actions::{
+    FILTER, about_all_records, about_bulk, about_selection, is_futile, options,
+};
+pub(crate) use crate::operator::console::event_actions::about_event;
+pub(crate) use crate::operator::console::outbox_actions::about_outbox;
+pub(crate) use crate::operator::console::selected_actions::{
+    about_selected_events, about_selected_records,
+};
 
 use super::context::Params;
-use application_core::operate::Principal;
+use application_core::operator::Principal;
 use domain_core::permission::Permission;
-pub(super) use library_operator_api::shell::quoted;
+pub(crate) use library_operator_api::shell::quoted;
 use serde_json::Value;
 
 /// An operator action, as the console presents it.
 #[derive(Debug)]
-pub(super) struct Action {
+pub(crate) struct Action {
     /// The last segment of its form's URL.
-    pub(super) word: &'static str,
+    pub(crate) word: &'static str,
     /// The button's label.
-    pub(super) name: &'static str,
+    pub(crate) name: &'static str,
     /// Its effect in the current state.
-    pub(super) effect: String,
+    pub(crate) effect: String,
     /// Why the current state or the principal's roles do not allow it.
-    pub(super) unavailable: Option<String>,
+    pub(crate) unavailable: Option<String>,
     /// Whether it cannot be undone, such as abandoning an event.
-    pub(super) destructive: bool,
+    pub(crate) destructive: bool,
     /// Whether the form asks for an approval ticket.
-    pub(super) approval: bool,
+    pub(crate) approval: bool,
     /// The version that the operator saw: an event's generation and row version, or the epoch.
-    pub(super) seen: String,
+    pub(crate) seen: String,
     /// The API route.
-    pub(super) path: String,
+    pub(crate) path: String,
     /// The fixed part of the request body.
-    pub(super) body: Value,
+    pub(crate) body: Value,
     /// The form's fields, besides the reference, reason and approval.
-    pub(super) fields: Vec<Field>,
+    pub(crate) fields: Vec<Field>,
     /// The equivalent CLI command, without the form's fields.
-    pub(super) command: String,
+    pub(crate) command: String,
 }
 
 /// A form field.
 #[derive(Debug, Clone)]
-pub(super) struct Field {
+pub(crate) struct Field {
     /// Its name in the request body.
-    pub(super) name: &'static str,
+    pub(crate) name: &'static str,
     /// The member of the request body that contains it, unless it is at the top level.
-    pub(super) parent: Option<&'static str>,
-    pub(super) label: &'static str,
-    pub(super) hint: &'static str,
+    pub(crate) parent: Option<&'static str>,
+    pub(crate) label: &'static str,
+    pub(crate) hint: &'static str,
     /// The CLI flag, or empty if it has none.
-    pub(super) option: &'static str,
+    pub(crate) option: &'static str,
     /// The allowed values with their labels. Empty for free text.
-    pub(super) choices: Vec<(&'static str, &'static str)>,
-    pub(super) optional: bool,
+    pub(crate) choices: Vec<(&'static str, &'static str)>,
+    pub(crate) optional: bool,
     /// Converts the input to its JSON value.
-    pub(super) read: fn(&str) -> Value,
+    pub(crate) read: fn(&str) -> Value,
 }
 
-const fn field(
+pub(crate) const fn field(
     name: &'static str,
     label: &'static str,
     hint: &'static str,
@@ -95,7 +91,7 @@ fn text(typed: &str) -> Value {
 }
 
 /// An optional integer field.
-fn number(
+pub(crate) fn number(
     name: &'static str,
     label: &'static str,
     hint: &'static str,
@@ -115,7 +111,7 @@ fn number(
 
 impl Action {
     /// All of the form's fields.
-    pub(super) fn all_fields(&self) -> Vec<Field> {
+    pub(crate) fn all_fields(&self) -> Vec<Field> {
         let mut fields = self.fields.clone();
         fields.push(field(
             "reference",
@@ -141,7 +137,7 @@ impl Action {
     }
 
     /// The request body, with the values entered in the form.
-    pub(super) fn request(&self, params: &Params) -> Value {
+    pub(crate) fn request(&self, params: &Params) -> Value {
         let mut request = self.body.clone();
         request["reasonCode"] = "OPERATOR".into();
         for field in self.all_fields() {
@@ -157,7 +153,7 @@ impl Action {
     }
 
     /// The equivalent CLI command, with the values entered so far.
-    pub(super) fn as_command(&self, params: &Params) -> String {
+    pub(crate) fn as_command(&self, params: &Params) -> String {
         let fields = self.all_fields();
         let options = fields.iter().filter(|field| {
             !field.option.is_empty() && (!field.optional || params.get(field.name).is_some())
@@ -172,7 +168,7 @@ impl Action {
 }
 
 /// Names the first of these permissions that the principal lacks.
-fn missing(who: &Principal, needed: &[Permission]) -> Option<String> {
+pub(crate) fn missing(who: &Principal, needed: &[Permission]) -> Option<String> {
     let missing = needed.iter().find(|one| !who.may(**one))?;
     Some(format!("you lack the permission {missing}"))
 }

@@ -1,35 +1,35 @@
 //! The steps that bulk actions and replays share: approve, start, pause, resume and cancel.
 
 use super::{Action, missing};
-use application_core::operate::Principal;
+use application_core::operator::Principal;
 use domain_core::bulk::{BulkState, BulkStep};
 use domain_core::permission::Permission;
 use serde_json::json;
 
 /// A bulk action or replay, as far as its buttons depend on it.
-pub(super) struct Steps<'c> {
-    pub(super) state: &'c str,
-    pub(super) needed: &'c [Permission],
+pub(crate) struct Steps<'c> {
+    pub(crate) state: &'c str,
+    pub(crate) needed: &'c [Permission],
     /// Whether a second operator must approve it.
-    pub(super) needs_approver: bool,
+    pub(crate) needs_approver: bool,
     /// Whether it came to need that approval after it started.
-    pub(super) approves_when_paused: bool,
+    pub(crate) approves_when_paused: bool,
     /// The effect of approving it.
-    pub(super) approve: &'c str,
+    pub(crate) approve: &'c str,
     /// The CLI subcommand that starts it, and the effect of starting it.
-    pub(super) begin: (&'static str, String),
+    pub(crate) begin: (&'static str, String),
     /// Why it can be neither approved nor started yet.
-    pub(super) uncounted: Option<String>,
+    pub(crate) uncounted: Option<String>,
     /// Why it can be approved but not started yet.
-    pub(super) unapproved: Option<String>,
-    pub(super) path: String,
+    pub(crate) unapproved: Option<String>,
+    pub(crate) path: String,
     /// The CLI command, and the id to pass to it.
-    pub(super) command: (&'static str, &'c str),
+    pub(crate) command: (&'static str, &'c str),
 }
 
 impl Steps<'_> {
     /// The steps that its state allows.
-    pub(super) fn actions(&self, who: &Principal) -> Vec<Action> {
+    pub(crate) fn actions(&self, who: &Principal) -> Vec<Action> {
         let state = BulkState::from_name(self.state);
         let late = self.approves_when_paused && state == Some(BulkState::Paused);
         let possible = |step: &&BulkStep| {

@@ -1,6 +1,6 @@
 //! The suite that every broker passes. A journal is one partition, so each lane has one of its own here.
 
-use application_core::ports::{Broker, Published, Shipment, TopicCheck};
+use application_core::relay::ports::{Broker, Published, Shipment, TopicCheck};
 use conformance::suite::{Arrived, BrokerCase, BrokerSubject};
 use domain_core::envelope::Envelope;
 use domain_core::failure::Failure;

@@ -6,7 +6,7 @@
 use super::{Step, Task, run, step_with_retries, texts};
 use crate::PostgresStore;
 use crate::errors::Fault;
-use application_core::ports::StoreError;
+use application_core::store::StoreError;
 use sqlx::{Connection as _, PgConnection, Row as _};
 use std::time::Duration;
 use tokio::time::Instant;

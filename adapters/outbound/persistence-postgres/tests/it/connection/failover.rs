@@ -4,7 +4,7 @@ use super::server::Server;
 use super::{apply, eventually, inbox, message};
 use crate::place::fill;
 use crate::relay::Worker;
-use application_core::ports::ApplyError;
+use application_core::inbox::ports::ApplyError;
 use domain_core::inbox::Answer;
 use outbound_persistence_postgres::{PostgresInbox, PostgresStore};
 use tokio::net::{TcpListener, TcpStream};

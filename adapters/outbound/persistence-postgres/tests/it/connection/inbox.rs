@@ -2,7 +2,7 @@
 
 use super::apply;
 use crate::place::{Login, run};
-use application_core::ports::{ApplyError, Handler};
+use application_core::inbox::ports::{ApplyError, Handler};
 use conformance::suite::inbox::consumer;
 use domain_core::inbox::Answer;
 use sqlx::{Executor as _, Postgres, Transaction};

@@ -6,7 +6,7 @@ pub(crate) mod server;
 mod tls;
 mod urls;
 
-use application_core::ports::{ApplyError, Inbox as _};
+use application_core::inbox::ports::{ApplyError, Inbox as _};
 use conformance::suite::inbox::{consumer, event};
 use domain_core::inbox::Answer;
 use outbound_persistence_postgres::{PostgresInbox, PostgresStore};

@@ -3,7 +3,7 @@
 use super::server::{Server, psql};
 use super::{apply, inbox, message, succeed};
 use crate::place::fill;
-use application_core::ports::Handler;
+use application_core::inbox::ports::Handler;
 use conformance::suite::inbox::consumer;
 use outbound_persistence_postgres::PostgresStore;
 use sqlx::{Postgres, Transaction};

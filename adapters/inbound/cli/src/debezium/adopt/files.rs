@@ -1,0 +1,152 @@
+//! The files of an adoption: the plan, one contract for each topic, and the profile's destinations.
+//!
+//! Invariant: only the plan file is ever overwritten. An existing profile is appended to.
+
+use anyhow::{Context as _, ensure};
+use application_core::debezium::adopt::{Plan, destination_of};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+/// The directory of plan files, beside the profile.
+const PLANS: &str = "adoptions";
+
+/// Where an adoption's files are.
+#[derive(Debug)]
+pub struct AdoptFiles {
+    /// The profile, which need not exist.
+    pub profile: PathBuf,
+    /// The directory of the contract files.
+    pub contracts: PathBuf,
+    /// The profile's destinations and their topics.
+    pub destinations: BTreeMap<String, String>,
+}
+
+/// The settings of a profile that does not exist yet.
+#[derive(Debug)]
+pub struct NewProfile<'a> {
+    /// The reference to the database URL.
+    pub database: &'a str,
+    /// The bootstrap servers.
+    pub brokers: &'a [String],
+}
+
+impl AdoptFiles {
+    /// The files beside a profile that does not exist yet.
+    pub fn without_profile(profile: &Path) -> Self {
+        Self {
+            profile: profile.to_owned(),
+            contracts: profile.with_file_name("messaging").join("contracts"),
+            destinations: BTreeMap::new(),
+        }
+    }
+
+    /// Reads a table's plan, if it has one.
+    ///
+    /// # Errors
+    /// The file is unreadable or invalid.
+    pub fn read_plan(&self, table: &str) -> anyhow::Result<Option<Plan>> {
+        let file = self.plan_file(table);
+        let text = match fs::read(&file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            text => text.with_context(|| format!("cannot read {}", file.display()))?,
+        };
+        let plan: Plan = serde_json::from_slice(&contracts::to_utf8(&text)).with_context(|| {
+            format!(
+                "{} is not a valid plan; delete it and plan again",
+                file.display()
+            )
+        })?;
+        ensure!(
+            plan.table == table,
+            "{} is the plan of table {}",
+            file.display(),
+            plan.table
+        );
+        Ok(Some(plan))
+    }
+
+    /// Writes a plan and whatever the profile and the contracts lack for it. Returns the changed files.
+    ///
+    /// # Errors
+    /// A file cannot be written.
+    pub fn write(&self, plan: &Plan, new: &NewProfile<'_>) -> anyhow::Result<Vec<PathBuf>> {
+        let mut written = Vec::new();
+        let mut sections = String::new();
+        let encoding = plan.mapping.encoding.as_ref();
+        let tombstones = encoding.is_some_and(|encoding| encoding["tombstone"] == true);
+        for (topic, contract) in &plan.mapping.topics {
+            let destination = destination_of(contract);
+            let terms = format!("destination = \"{destination}\"\naggregate = \"row\"\n");
+            for (extension, text) in [
+                ("toml", terms.as_str()),
+                ("schema.json", include_str!("record.schema.json")),
+            ] {
+                let file = self.contracts.join(format!("{contract}.v1.{extension}"));
+                if !file.exists() {
+                    write(&file, text, false)?;
+                    written.push(file);
+                }
+            }
+            if !self.destinations.contains_key(destination) {
+                sections += &format!(
+                    "\n[destinations.{destination}]\ntopic = \"{topic}\"\nformat = \"record\"\n"
+                );
+                if tombstones {
+                    sections += "compaction = \"allowed\"\n";
+                }
+            }
+        }
+        if !self.profile.exists() {
+            sections.insert_str(0, &new.text());
+        }
+        if !sections.is_empty() {
+            write(&self.profile, &sections, true)?;
+            written.push(self.profile.clone());
+        }
+        let file = self.plan_file(&plan.table);
+        write(&file, &(serde_json::to_string_pretty(plan)? + "\n"), false)?;
+        written.push(file);
+        Ok(written)
+    }
+
+    fn plan_file(&self, table: &str) -> PathBuf {
+        let name = table.replace('"', "");
+        let name = name.replace(
+            |letter: char| !letter.is_alphanumeric() && letter != '.',
+            "_",
+        );
+        self.profile.with_file_name(PLANS).join(name + ".json")
+    }
+}
+
+impl NewProfile<'_> {
+    fn text(&self) -> String {
+        format!(
+            "# For production, set environment = \"production\" and add the Kafka login and CA under [kafka].\n\
+             environment = \"development\"\n\
+             database = {}\n\
+             contracts = \"messaging/contracts\"\n\n\
+             [kafka]\n\
+             brokers = {}\n",
+            json!(self.database),
+            json!(self.brokers)
+        )
+    }
+}
+
+fn write(file: &Path, text: &str, append: bool) -> anyhow::Result<()> {
+    let write = || {
+        fs::create_dir_all(file.parent().unwrap_or(Path::new("")))?;
+        let mut options = fs::OpenOptions::new();
+        options
+            .create(true)
+            .write(true)
+            .append(append)
+            .truncate(!append);
+        options.open(file)?.write_all(text.as_bytes())
+    };
+    write().with_context(|| format!("cannot write {}", file.display()))
+}

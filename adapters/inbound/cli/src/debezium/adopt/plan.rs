@@ -1,0 +1,227 @@
+//! `countersign adopt plan`.
+
+use super::{AdoptFiles, NewProfile};
+use crate::{Exit, complain, say};
+use anyhow::{Context as _, bail};
+use application_core::clock::Timer;
+use application_core::debezium::adopt::{
+    Connector, Plan, Planner, Remark, Request, TableInspector, View,
+};
+use application_core::debezium::ports::connect::{ConnectError, ConnectorConfig, KafkaConnect};
+use clap::Args;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The arguments of `adopt plan`.
+#[derive(Debug, Args)]
+pub struct AdoptPlan {
+    /// The outbox table, such as public.outbox
+    table: String,
+    /// The connector: its REST address, such as http://connect:8083/connectors/outbox, or a file with its JSON
+    #[arg(long, value_name = "URL|FILE")]
+    connector: Option<String>,
+    /// For a table that a poller publishes: the view that declares each row's record and status
+    #[arg(long, conflicts_with = "connector")]
+    view: Option<String>,
+    /// With --view: the table's unique column that the view has as row_id or id
+    #[arg(long, value_name = "COLUMN", default_value = "id", requires = "view")]
+    id_column: String,
+    /// With --view: how long the table must go without updates before its poller counts as stopped
+    #[arg(long, value_name = "SECONDS", default_value_t = 15, requires = "view", value_parser = clap::value_parser!(u32).range(..=3600))]
+    quiet_seconds: u32,
+    /// Set a connector property; repeatable. Without --connector, router properties have no prefix
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_property)]
+    set: Vec<(String, String)>,
+    /// Accept the difference that is reported for this setting; repeatable
+    #[arg(long, value_name = "KEY")]
+    ignore: Vec<String>,
+    /// Allow a topic that neither the table's rows nor Kafka Connect show; repeatable
+    #[arg(long, value_name = "NAME")]
+    topic: Vec<String>,
+    /// Leave out a topic that is no longer used; repeatable
+    #[arg(long, value_name = "NAME")]
+    without_topic: Vec<String>,
+    /// Bootstrap servers for a new profile, separated by commas
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        value_delimiter = ',',
+        default_value = "localhost:9092"
+    )]
+    brokers: Vec<String>,
+}
+
+impl AdoptPlan {
+    /// Plans the adoption and writes its files. `database` is the reference that a new profile gets, and `connect`
+    /// opens a Kafka Connect cluster by its URL.
+    ///
+    /// # Errors
+    /// The table or the connector cannot be read, or a file cannot be written.
+    pub async fn run(
+        self,
+        tables: &dyn TableInspector,
+        connect: impl FnOnce(&str) -> anyhow::Result<Arc<dyn KafkaConnect>>,
+        timer: &dyn Timer,
+        files: &AdoptFiles,
+        database: &str,
+        json: bool,
+    ) -> anyhow::Result<Exit> {
+        let mut request = Request {
+            table: self.table,
+            topics: self.topic,
+            without_topics: self.without_topic,
+            ignored: self.ignore,
+            ..Request::default()
+        };
+        match self.connector {
+            Some(address) if address.contains("://") => {
+                let connector = parse_address(&address)?;
+                let (client, name) = (connect(&connector.url)?, &connector.name);
+                let config = fetch_config(client.as_ref(), name, timer).await?;
+                request.config = config
+                    .with_context(|| format!("Kafka Connect has no connector named {name}"))?;
+                match client.topics(name).await {
+                    Ok(topics) => request.active_topics = topics,
+                    Err(error) => complain(format_args!(
+                        "the connector's topics are unknown, so check the list below: {error}"
+                    )),
+                }
+                request.connector = Some(connector);
+            }
+            Some(file) => request.config = read_config(&file)?,
+            None => {}
+        }
+        request.config.0.extend(self.set);
+        if let Some(table) = tables.describe(&request.table).await? {
+            request.previous = files.read_plan(&table.name)?;
+        }
+        request.destinations = files.destinations.clone();
+        let view = self.view.map(|name| View {
+            name,
+            row_column: String::new(),
+            table_column: self.id_column,
+            quiet_seconds: self.quiet_seconds,
+        });
+        // New settings for a polled table apply to the view that it has.
+        let previous = request
+            .previous
+            .as_ref()
+            .filter(|_| !request.config.0.is_empty());
+        let draft = match view.or_else(|| previous?.mapping.view.clone()) {
+            Some(view) => Planner { tables }.plan_polled(request, view).await?,
+            None => Planner { tables }.plan(request).await?,
+        };
+        let brokers = &self.brokers;
+        let written = match &draft.plan {
+            Some(plan) => files.write(plan, &NewProfile { database, brokers })?,
+            None => Vec::new(),
+        };
+        if json {
+            say(json!({ "plan": draft.plan, "remarks": draft.remarks, "files": written }))?;
+        } else {
+            print(draft.plan.as_ref(), &draft.remarks, &written)?;
+        }
+        if draft.plan.is_some() {
+            return Ok(Exit::Done);
+        }
+        complain(
+            "nothing was written, because the settings marked `!` cannot be reproduced. Change them on the connector, \
+             override them with --set KEY=VALUE, or accept the difference with --ignore KEY",
+        );
+        Ok(Exit::Failed)
+    }
+}
+
+fn print(plan: Option<&Plan>, remarks: &[Remark], written: &[PathBuf]) -> std::io::Result<()> {
+    if let Some(Plan { table, mapping, .. }) = plan {
+        let headers: Vec<_> = mapping
+            .headers
+            .iter()
+            .map(|header| header.name.as_str())
+            .collect();
+        say(format_args!("table    {table}"))?;
+        say(format_args!("key      column {}", mapping.key.column))?;
+        say(format_args!("value    column {}", mapping.payload.column))?;
+        say(format_args!("headers  {}", headers.join(", ")))?;
+        for topic in mapping.topics.keys() {
+            say(format_args!("topic    {topic}"))?;
+        }
+    }
+    for remark in remarks {
+        let mark = if remark.blocking { '!' } else { '?' };
+        say(format_args!("{mark} {}: {}", remark.setting, remark.text))?;
+    }
+    for file in written {
+        say(format_args!("wrote {}", file.display()))?;
+    }
+    let Some(plan) = plan else {
+        return Ok(());
+    };
+    say("\nRows for any other topic will be quarantined; add it with --topic.")?;
+    if plan
+        .source
+        .as_ref()
+        .is_some_and(|source| source.connector.is_none())
+    {
+        say("The plan has no REST address, so `adopt apply` will ask you to stop the connector.")?;
+    }
+    say(
+        "Next: create any missing topic. Run `countersign migrate` and `countersign serve` if you have not yet, then `countersign adopt apply`.",
+    )
+}
+
+/// Retries ten times, because Kafka Connect rejects requests while its workers rebalance.
+async fn fetch_config(
+    client: &dyn KafkaConnect,
+    name: &str,
+    timer: &dyn Timer,
+) -> Result<Option<ConnectorConfig>, ConnectError> {
+    for _ in 0..10 {
+        match client.config(name).await {
+            Err(ConnectError::Unavailable(_)) => timer.sleep(Duration::from_secs(1)).await,
+            result => return result,
+        }
+    }
+    client.config(name).await
+}
+
+fn parse_property(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text.split_once('=').ok_or("must have the form KEY=VALUE")?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+fn parse_address(address: &str) -> anyhow::Result<Connector> {
+    let path = address.trim_end_matches('/');
+    let Some((url, name)) = path.rsplit_once("/connectors/") else {
+        bail!("--connector: the address must end in /connectors/NAME");
+    };
+    let name = name.strip_suffix("/config").unwrap_or(name);
+    Ok(Connector {
+        url: url.to_owned(),
+        name: name.replace("%20", " "),
+    })
+}
+
+/// Reads `{"name", "config"}` or the properties alone. Parsing into a `Value` keeps passwords out of errors.
+fn read_config(file: &str) -> anyhow::Result<ConnectorConfig> {
+    let text = std::fs::read(file).with_context(|| format!("--connector: cannot read {file}"))?;
+    let document = serde_json::from_slice(&contracts::to_utf8(&text))
+        .with_context(|| format!("{file}: expected the JSON that registers the connector"))?;
+    let Value::Object(mut properties) = document else {
+        bail!("{file}: expected a JSON object with the connector's properties");
+    };
+    if let Some(Value::Object(config)) = properties.remove("config") {
+        properties = config;
+    }
+    if !properties.contains_key("connector.class") {
+        bail!("{file} has no connector.class; expected the JSON that registers the connector");
+    }
+    let property = |(key, value)| match value {
+        Value::Null => None,
+        Value::String(text) => Some((key, text)),
+        other => Some((key, other.to_string())),
+    };
+    Ok(properties.into_iter().filter_map(property).collect())
+}

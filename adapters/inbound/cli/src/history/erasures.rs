@@ -1,0 +1,278 @@
+//! `countersign events erase` and `countersign erasures`: erases an aggregate or a tenant, with two operators.
+
+use crate::operator::action::{Justification, after_acceptance, with_retry_hint};
+use crate::operator::session::{Session, segment};
+use crate::operator::suggestion::{AUDIT_FLAGS, SERVER};
+use crate::{Exit, complain};
+use clap::{ArgGroup, Args, Subcommand};
+use domain_core::erasure::ErasureStep;
+use domain_core::identity::CommandId;
+use library_operator_api::erasure::{
+    EraseRequest, Erasure, ErasureCounts, ErasureList, ErasureOffset, ErasureStepRequest,
+};
+use library_operator_api::verification::PageQuery;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause between two steps, which lock every lane.
+const STEP_PAUSE: Duration = application_core::jobs::BULK_STEP_PAUSE;
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("subject").required(true).multiple(true)))]
+pub struct Erase {
+    /// Aggregate ID, without the aggregate type; it matches every type and tenant unless you name one
+    #[arg(long, value_name = "ID", group = "subject")]
+    aggregate: Option<String>,
+    /// Only the aggregate of this type
+    #[arg(long, value_name = "TYPE", requires = "aggregate")]
+    aggregate_type: Option<String>,
+    /// The whole tenant; with --aggregate, only that tenant's aggregate
+    #[arg(long, value_name = "ID", group = "subject")]
+    tenant: Option<String>,
+    #[command(flatten)]
+    why: Justification,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Erasures {
+    /// List the latest 100 erasures, newest first
+    List {
+        /// Only erasures of the aggregate with this ID
+        #[arg(long, value_name = "ID")]
+        aggregate: Option<String>,
+    },
+    /// Show an erasure's preview or result
+    Show {
+        /// Erasure ID
+        id: String,
+    },
+    /// Approve an erasure that another operator requested
+    Approve(Step),
+    /// Delete the data of an erasure that another operator approved, and wait until it is done. Cannot be undone
+    Apply(Step),
+    /// Cancel an erasure that has not been applied
+    Cancel(Step),
+    /// Wait for an erasure that is counting or running; without --server, also do its work
+    Follow {
+        /// Erasure ID
+        id: String,
+    },
+    /// List the topic records that an erasure could not delete
+    Offsets {
+        /// Erasure ID
+        id: String,
+        /// Maximum number of records to list [default: all]
+        #[arg(long, value_name = "COUNT")]
+        limit: Option<usize>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Step {
+    /// Erasure ID
+    id: String,
+    #[command(flatten)]
+    why: Justification,
+}
+
+impl Erase {
+    pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
+        let id = self.why.key();
+        let request = EraseRequest {
+            aggregate: self.aggregate,
+            aggregate_type: self.aggregate_type,
+            tenant: self.tenant,
+            ..self.why.request()
+        };
+        with_retry_hint(session.post("erasures", &id, &request).await, None, &id)?;
+        Ok(after_acceptance(
+            follow(session, &id).await,
+            "erasures follow",
+            &id,
+        ))
+    }
+}
+
+impl Erasures {
+    pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
+        match self {
+            Self::List { aggregate } => {
+                let query = aggregate.map(|id| format!("?aggregate={}", segment(&id)));
+                let list: ErasureList = session
+                    .get(&format!("erasures{}", query.unwrap_or_default()))
+                    .await?;
+                for erasure in &list.erasures {
+                    session.print(erasure, headline)?;
+                }
+                Ok(Exit::Done)
+            }
+            Self::Show { id } => session.show(&path(&id), details).await,
+            Self::Approve(step) => step.run(session, ErasureStep::Approve).await,
+            Self::Apply(step) => step.run(session, ErasureStep::Apply).await,
+            Self::Cancel(step) => step.run(session, ErasureStep::Cancel).await,
+            Self::Follow { id } => follow(session, &id).await,
+            Self::Offsets { id, limit } => {
+                let (path, limit) = (path(&id) + "/offsets", limit.unwrap_or(usize::MAX));
+                session
+                    .list(&path, "offsets", &PageQuery::default(), limit, offset)
+                    .await
+            }
+        }
+    }
+}
+
+impl Step {
+    async fn run(self, session: &Session, step: ErasureStep) -> anyhow::Result<Exit> {
+        let (path, key) = (path(&self.id) + "/steps", self.why.key());
+        let request = ErasureStepRequest {
+            step: step.to_string(),
+            ..self.why.request()
+        };
+        with_retry_hint(session.post(&path, &key, &request).await, None, &key)?;
+        Ok(after_acceptance(
+            follow(session, &self.id).await,
+            "erasures follow",
+            &self.id,
+        ))
+    }
+}
+
+fn path(id: &str) -> String {
+    format!("erasures/{}", segment(id))
+}
+
+/// Waits until the erasure needs an operator or has ended, and prints it.
+async fn follow(session: &Session, id: &str) -> anyhow::Result<Exit> {
+    let (store, mut reported) = (session.store.as_deref(), None);
+    loop {
+        let erasure: Erasure = session.get(&path(id)).await?;
+        if !matches!(erasure.state.as_str(), "COUNTING" | "RUNNING") {
+            session.print(&erasure, details)?;
+            return Ok(match erasure.erased.legal_holds {
+                0 => Exit::Done,
+                _ => Exit::PartlyApplied,
+            });
+        }
+        if let Some(cause) = erasure
+            .waiting_for
+            .filter(|cause| Some(cause) != reported.as_ref())
+        {
+            complain(format_args!("the erasure is waiting for {cause}"));
+            reported = Some(cause);
+        }
+        let more = match store.and_then(|store| store.erasure_store()) {
+            Some(store) => store.advance(Some(&CommandId::parse(id)?)).await?,
+            None => false,
+        };
+        session
+            .timer
+            .sleep(if more { STEP_PAUSE } else { POLL_INTERVAL })
+            .await;
+    }
+}
+
+fn headline(erasure: &Erasure) -> String {
+    let hash = erasure
+        .aggregate_sha256
+        .as_ref()
+        .map(|hash| format!("sha256:{hash:.12}"));
+    let aggregate = erasure.aggregate.clone().or(hash);
+    let subject = [
+        ("aggregate", &aggregate),
+        ("type", &erasure.aggregate_type),
+        ("tenant", &erasure.tenant),
+    ];
+    let subject =
+        subject.map(|(label, value)| value.as_ref().map(|value| format!("{label} {value}")));
+    let subject: Vec<_> = subject.into_iter().flatten().collect();
+    let Erasure {
+        erasure_id,
+        state,
+        reference,
+        ..
+    } = erasure;
+    format!(
+        "{erasure_id}  {state}  {}  ({reference})",
+        subject.join(", ")
+    )
+}
+
+fn details(erasure: &Erasure) -> String {
+    let (id, state) = (&erasure.erasure_id, erasure.state.as_str());
+    let mut lines = vec![
+        headline(erasure),
+        format!(
+            "  requested by {} at {}",
+            erasure.requested_by, erasure.requested_at
+        ),
+    ];
+    for (label, value) in [
+        ("approved by", &erasure.approved_by),
+        ("applied by", &erasure.applied_by),
+        ("finished at", &erasure.finished_at),
+        ("waiting for", &erasure.waiting_for),
+    ] {
+        lines.extend(value.iter().map(|value| format!("  {label} {value}")));
+    }
+    if matches!(state, "RUNNING" | "DONE") {
+        lines.push(format!("  erased {}", counts(&erasure.erased)));
+    } else {
+        lines.push(format!("  would erase {}", counts(&erasure.preview)));
+        lines.extend(erasure.matches.iter().map(|one| {
+            format!(
+                "{:>10}  events of type {}, tenant {}",
+                one.events, one.aggregate_type, one.tenant
+            )
+        }));
+    }
+    lines.extend(erasure.remaining.iter().map(|note| format!("! {note}")));
+    lines.extend(match state {
+        "PREVIEWED" => Some(format!(
+            "Nothing was deleted. A second operator must approve: countersign erasures approve {id} {AUDIT_FLAGS}"
+        )),
+        "APPROVED" => Some(format!(
+            "To delete, an operator other than the approver runs: countersign erasures apply {id} {AUDIT_FLAGS}"
+        )),
+        "DONE" if erasure.offsets > 0 => Some(format!("To list the records in Kafka: countersign erasures offsets {id}{SERVER}")),
+        _ => None,
+    });
+    lines.join("\n")
+}
+
+fn counts(counts: &ErasureCounts) -> String {
+    let ErasureCounts {
+        events,
+        undelivered,
+        held_records,
+        ..
+    } = counts;
+    let mut text =
+        format!("{events} events ({undelivered} undelivered), {held_records} held records");
+    if counts.source_rows > 0 {
+        text += &format!(
+            ", {} rows of adopted or imported tables",
+            counts.source_rows
+        );
+    }
+    if counts.legal_holds > 0 {
+        text += &format!("; {} events stay under a legal hold", counts.legal_holds);
+    }
+    text
+}
+
+fn offset(record: &ErasureOffset) -> String {
+    let known = |number: Option<i64>| {
+        number.map_or_else(|| "unknown".to_owned(), |number| number.to_string())
+    };
+    // A foreign record's id header may have any characters.
+    let event_id = record
+        .event_id
+        .as_deref()
+        .unwrap_or_default()
+        .escape_debug();
+    let (partition, offset) = (known(record.partition.map(i64::from)), known(record.offset));
+    format!(
+        "{}  partition {partition}  offset {offset}  {event_id}",
+        record.topic
+    )
+}

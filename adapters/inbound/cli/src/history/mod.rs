@@ -1,0 +1,6 @@
+//! Event history: search, verification, republishing and erasure.
+
+pub(crate) mod erasures;
+pub(crate) mod republish;
+pub(crate) mod search;
+pub(crate) mod verify;

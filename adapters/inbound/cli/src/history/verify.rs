@@ -1,0 +1,166 @@
+//! `countersign outbox verify`: compares a topic with the events recorded as delivered to it.
+
+use crate::operator::render::plural;
+use crate::operator::session::{Session, segment};
+use crate::operator::suggestion::{AUDIT_FLAGS, SERVER};
+use crate::{Exit, complain, say};
+use anyhow::bail;
+use clap::Args;
+use domain_core::identity::CommandId;
+use library_operator_api::verification::{
+    PageQuery, Verification, VerificationItem, VerifyRequest,
+};
+use std::fmt::Write as _;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Polls between two progress messages.
+const PROGRESS_POLLS: u32 = 20;
+
+#[derive(Debug, Args)]
+pub struct Verify {
+    /// Destination whose topic is read
+    #[arg(long, value_name = "NAME", required_unless_present = "report")]
+    destination: Option<String>,
+    /// Check only events appended at or after this time (RFC 3339)
+    #[arg(long, value_name = "TIME")]
+    since: Option<String>,
+    /// Show an earlier verification instead of starting one, and wait for it if it is unfinished
+    #[arg(long, value_name = "ID", conflicts_with_all = ["destination", "since"])]
+    report: Option<String>,
+    /// Maximum number of missing and different events to list
+    #[arg(long, value_name = "COUNT", default_value_t = 20)]
+    limit: usize,
+    /// Incident or change ticket, recorded in the audit log
+    #[arg(long, value_name = "ID", default_value = "routine")]
+    reference: String,
+    /// Reason for the verification, recorded in the audit log
+    #[arg(long, value_name = "TEXT", default_value = "topic verification")]
+    reason: String,
+}
+
+impl Verify {
+    pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
+        let id = (self.report).unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
+        if let Some(destination) = self.destination {
+            let request = VerifyRequest {
+                destination,
+                since: self.since,
+                reason_code: "OPERATOR".to_owned(),
+                reason: self.reason,
+                reference: self.reference,
+                approval: None,
+            };
+            session.post("verifications", &id, &request).await?;
+            complain(format_args!(
+                "verification started; if interrupted, continue with `countersign outbox verify --report {id}{SERVER}`"
+            ));
+        }
+        let path = format!("verifications/{}", segment(&id));
+        let report = wait(session, &path).await?;
+        if report.state == "FAILED" {
+            bail!(
+                "the verification failed: {}",
+                report.error.unwrap_or_default()
+            );
+        }
+        session.print(&report, summary)?;
+        if report.missing + report.different == 0 {
+            return Ok(Exit::Done);
+        }
+        let (path, query) = (format!("{path}/events"), PageQuery::default());
+        session
+            .list(&path, "events", &query, self.limit, item)
+            .await?;
+        if !session.json {
+            let destination = format!("--destination {} {AUDIT_FLAGS}", report.destination);
+            let create = match report.topic_exists {
+                true => "",
+                false => "\n  (create the topic again)",
+            };
+            say(format_args!(
+                "To restore these events ahead of new ones:\n  countersign outbox pause {destination}{create}\n  \
+                 countersign events republish --report {id} {AUDIT_FLAGS}\n  countersign outbox unpause {destination}"
+            ))?;
+        }
+        Ok(Exit::NotReady)
+    }
+}
+
+/// Waits until the verification has ended. Without a server, this process runs it unless another one does.
+async fn wait(session: &Session, path: &str) -> anyhow::Result<Verification> {
+    let (mut polls, mut last_error) = (0_u32, None);
+    loop {
+        let report: Verification = session.get(path).await?;
+        if matches!(report.state.as_str(), "DONE" | "FAILED") {
+            return Ok(report);
+        }
+        if let Some(error) = report
+            .error
+            .filter(|error| Some(error) != last_error.as_ref())
+        {
+            complain(format_args!("{error}; retrying"));
+            last_error = Some(error);
+        }
+        polls += 1;
+        if polls % PROGRESS_POLLS == 0 {
+            complain(match report.state.as_str() {
+                "PENDING" => {
+                    "waiting for a `countersign serve` process to start the verification".to_owned()
+                }
+                _ => format!(
+                    "{} events loaded, {} records read",
+                    report.events, report.records
+                ),
+            });
+        }
+        if let Some(verifier) = &session.verifier {
+            let id = CommandId::parse(report.report_id)?;
+            verifier()?.attempt(Some(&id)).await?;
+        }
+        session.timer.sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn summary(report: &Verification) -> String {
+    let mut text = format!(
+        "report {}: {} recorded as delivered to {}; ",
+        report.report_id,
+        plural(report.events, "event"),
+        report.destination
+    );
+    text += &match report.topic_exists {
+        true => format!(
+            "{} read from topic {}",
+            plural(report.records, "record"),
+            report.topic
+        ),
+        false => format!("topic {} does not exist", report.topic),
+    };
+    for (count, always, label) in [
+        (report.found, true, "found"),
+        (report.missing, true, "missing"),
+        (report.different, true, "different"),
+        (report.expired, false, "deleted by the topic's retention"),
+        (report.compacted, false, "deleted by the topic's compaction"),
+        (report.other_topic, false, "delivered to an earlier topic"),
+    ] {
+        if always || count > 0 {
+            // Writing to a string cannot fail.
+            let _ = write!(text, "\n{count:>10}  {label}");
+        }
+    }
+    text
+}
+
+fn item(item: &VerificationItem) -> String {
+    let place = item.partition.zip(item.offset).map(|(partition, offset)| {
+        format!("  acknowledged at partition {partition}, offset {offset}")
+    });
+    format!(
+        "{:<9}  {}{}",
+        item.problem,
+        item.event_id,
+        place.unwrap_or_default()
+    )
+}

@@ -1,0 +1,232 @@
+//! `countersign inbox`: records that consumers could not apply.
+
+use crate::operator::action::{Justification, apply_to_each, with_retry_hint};
+use crate::operator::session::Session;
+use crate::operator::{bulk, render};
+use crate::{Exit, complain};
+use clap::{Args, Subcommand};
+use domain_core::inbox::Resume;
+use library_operator_api::attempts::{FailedAttempts, RetryList};
+use library_operator_api::bulk_records::RecordFilter;
+use library_operator_api::inbox::{HeldLine, HeldRecords};
+use library_operator_api::wire::{ReasonRequest, RecordActionRequest, RecordSelectionRequest};
+use serde::Serialize;
+
+#[derive(Debug, Subcommand)]
+pub enum Inbox {
+    /// List held records, oldest first; each blocks its key until it is retried or skipped
+    List {
+        /// List records in backoff instead, which are retried automatically
+        #[arg(long)]
+        retrying: bool,
+    },
+    /// Show a stored record's failed attempts with response excerpts. Audited; needs outbox:payload
+    Attempts {
+        /// Record ID from `inbox list` (CONSUMER:TOPIC:PARTITION:OFFSET)
+        record: String,
+        #[command(flatten)]
+        why: Justification,
+    },
+    /// Show why a record is held, and the next steps
+    Show {
+        /// Record ID from `inbox list` (CONSUMER:TOPIC:PARTITION:OFFSET)
+        record: String,
+    },
+    /// Retry held records, followed by the later records of their keys
+    Retry(RecordAction),
+    /// Discard a held record, so that the later records of its key are applied. Needs approval
+    Skip(RecordAction),
+}
+
+#[derive(Debug, Args)]
+pub struct RecordAction {
+    /// Record IDs from `inbox list`. With RECORD@VERSION, the action is rejected if the record has changed since that
+    /// version
+    #[arg(
+        required_unless_present = "all",
+        conflicts_with = "Selection",
+        value_name = "RECORD"
+    )]
+    records: Vec<RecordRef>,
+    #[command(flatten)]
+    selection: Selection,
+    #[command(flatten)]
+    why: Justification,
+}
+
+#[derive(Debug, Args)]
+struct Selection {
+    /// Run a bulk action on every held record that matches the filters, after a preview
+    #[arg(long)]
+    all: bool,
+    /// Filter by subscription
+    #[arg(long, value_name = "NAME")]
+    subscription: Option<String>,
+    /// Filter by topic
+    #[arg(long)]
+    topic: Option<String>,
+    /// Filter by failure class, such as HANDLER_FAILED
+    #[arg(long, value_name = "CLASS")]
+    failure: Option<String>,
+    /// Filter by contract name
+    #[arg(long)]
+    contract: Option<String>,
+    /// Filter by tenant
+    #[arg(long)]
+    tenant: Option<String>,
+    /// Only records stored before this time, such as 2026-01-31T03:00:00Z
+    #[arg(long, value_name = "TIME")]
+    before: Option<String>,
+    /// With --all: pause after this many records, until `bulk resume`; 0 never pauses
+    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
+    canary: u32,
+    /// With --all: maximum records per second; 0 is unlimited
+    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
+    rate: u32,
+    /// With --all: only show the preview
+    #[arg(long)]
+    dry_run: bool,
+    /// With --all: do not ask for confirmation
+    #[arg(long)]
+    no_input: bool,
+}
+
+/// `RECORD` or `RECORD@VERSION`.
+#[derive(Debug, Clone)]
+struct RecordRef {
+    id: String,
+    /// The expected row version. If absent, the current one is fetched.
+    version: Option<i64>,
+}
+
+impl Inbox {
+    pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
+        match self {
+            Self::List { retrying: false } => {
+                let HeldRecords { records } = session.get("inbox").await?;
+                print_capped(session, &records, render::held_record)
+            }
+            Self::List { retrying: true } => {
+                let list: RetryList = session.get("inbox/retries").await?;
+                print_capped(session, &list.records, render::retrying_record)
+            }
+            Self::Attempts { record, why } => attempts(session, &record, &why).await,
+            Self::Show { record } => session.show(&path(&record), render::held_details).await,
+            Self::Retry(action) => action.run(session, Resume::Retry).await,
+            Self::Skip(action) => action.run(session, Resume::Skip).await,
+        }
+    }
+}
+
+impl RecordAction {
+    async fn run(self, session: &Session, action: Resume) -> anyhow::Result<Exit> {
+        if self.selection.all {
+            return self.selection.run(session, action, &self.why).await;
+        }
+        apply_to_each(
+            action == Resume::Skip,
+            &self.why,
+            &self.records,
+            |record| &record.id,
+            async |record, key| self.apply(session, record, key, action).await,
+        )
+        .await
+    }
+
+    async fn apply(
+        &self,
+        session: &Session,
+        record: &RecordRef,
+        key: &str,
+        action: Resume,
+    ) -> anyhow::Result<()> {
+        let id = &record.id;
+        let row_version = match record.version {
+            Some(version) => version,
+            None => session.get::<HeldLine>(&path(id)).await?.row_version,
+        };
+        let request = RecordActionRequest {
+            disposition: action.as_str().to_owned(),
+            row_version,
+            ..self.why.request()
+        };
+        let (path, target) = (path(id) + "/dispositions", format!("{id}@{row_version}"));
+        let outcome =
+            with_retry_hint(session.post(&path, key, &request).await, Some(&target), key)?;
+        session.print(&outcome, |_| match action {
+            Resume::Retry => {
+                format!("{id}: queued for retry; it stays listed until the consumer applies it")
+            }
+            Resume::Skip => format!("{id}: skipped; the later records of its key will be applied"),
+        })
+    }
+}
+
+impl Selection {
+    async fn run(
+        self,
+        session: &Session,
+        action: Resume,
+        why: &Justification,
+    ) -> anyhow::Result<Exit> {
+        let request = RecordSelectionRequest {
+            disposition: action.to_string(),
+            records: RecordFilter {
+                subscription: self.subscription,
+                topic: self.topic,
+                failure: self.failure,
+                contract: self.contract,
+                tenant: self.tenant,
+                before: self.before,
+            },
+            canary: self.canary,
+            rate: self.rate,
+            ..why.request()
+        };
+        let path = "inbox/selections";
+        bulk::create_and_apply(session, path, &request, why, self.dry_run, self.no_input).await
+    }
+}
+
+impl From<&str> for RecordRef {
+    fn from(text: &str) -> Self {
+        // A replay's consumer name contains `@` too, so only a numeric suffix is a version.
+        let (id, version) = text
+            .rsplit_once('@')
+            .and_then(|(id, version)| Some((id, Some(version.parse().ok()?))))
+            .unwrap_or((text, None));
+        let id = id.to_owned();
+        Self { id, version }
+    }
+}
+
+fn path(record: &str) -> String {
+    format!("inbox/{record}")
+}
+
+/// Prints a list that the server truncates instead of paginating.
+fn print_capped<T: Serialize>(
+    session: &Session,
+    records: &[T],
+    render: fn(&T) -> String,
+) -> anyhow::Result<Exit> {
+    for record in records {
+        session.print(record, render)?;
+    }
+    if records.len() >= HeldRecords::MOST as usize {
+        complain(format_args!(
+            "only the oldest {} records are listed; any others appear as these are resolved",
+            HeldRecords::MOST
+        ));
+    }
+    Ok(Exit::Done)
+}
+
+async fn attempts(session: &Session, record: &str, why: &Justification) -> anyhow::Result<Exit> {
+    let (path, request) = (path(record) + "/attempts", why.request::<ReasonRequest>());
+    let response = session.post(&path, &why.key(), &request).await?;
+    for attempt in serde_json::from_value::<FailedAttempts>(response)?.attempts {
+        session.print(&attempt, render::failed_attempt)?;
+    }
+    Ok(Exit::Done)
+}

@@ -1,0 +1,371 @@
+//! `countersign operation`: starts, shows, lists and cancels the operations of a NATS contract.
+
+use crate::{Exit, complain, say};
+use anyhow::Context as _;
+use application_core::nats::ports::ListFilter;
+use application_core::nats::{Error, Executor, Invocation, Operation};
+use application_core::store::StoreError;
+use clap::{Args, Subcommand};
+use domain_core::instant::DatabaseInstant;
+use domain_core::interaction::Outcome;
+use library_operator_api::timestamp;
+use serde_json::json;
+use std::io;
+
+const START_EXIT_CODES: &str = "\
+Exit codes:
+  0   SUCCEEDED, or still RUNNING with --no-wait
+  1   FAILED or CANCELLED, or NATS or the store is unavailable
+  10  the invocation was rejected, and nothing was started
+  11  INDETERMINATE: the work may or may not have been done
+  12  PARTIAL";
+
+const SHOW_EXIT_CODES: &str = "\
+Exit codes:
+  0   the operation was found, whatever its state
+  10  not found, because the ID is incomplete or malformed
+  11  there is no record of it";
+
+const CANCEL_EXIT_CODES: &str = "\
+Exit codes:
+  0   the operation is CANCELLED
+  10  it was already decided or belongs to another version of the bundle, or the ID is incomplete or malformed
+  11  there is no record of it";
+
+/// A subcommand of `operation`.
+#[derive(Debug, Subcommand)]
+#[non_exhaustive]
+pub enum OperationCommand {
+    /// Start an interaction, a pipeline or a request, and wait for its outcome
+    #[command(after_help = START_EXIT_CODES)]
+    Start(StartArgs),
+    /// Show an operation with its branches or steps
+    #[command(after_help = SHOW_EXIT_CODES)]
+    Show {
+        /// Operation ID
+        id: String,
+    },
+    /// List operations, newest first
+    List(ListArgs),
+    /// Cancel an undecided operation; work that peers have done is not undone
+    #[command(after_help = CANCEL_EXIT_CODES)]
+    Cancel {
+        /// Operation ID
+        id: String,
+    },
+}
+
+/// The arguments of `operation start`.
+#[derive(Debug, Args)]
+pub struct StartArgs {
+    /// Interaction, pipeline or sending operation of the profile's bundle
+    name: String,
+    /// Idempotency key; repeating it with the same input returns the existing operation
+    #[arg(long)]
+    key: String,
+    /// Arguments or payload: JSON, @FILE, or - for standard input
+    #[arg(
+        long,
+        value_name = "JSON",
+        default_value = "{}",
+        allow_hyphen_values = true
+    )]
+    input: String,
+    /// Subject parameter of a sending operation; repeatable
+    #[arg(long = "parameter", value_name = "NAME=VALUE", value_parser = parameter)]
+    parameters: Vec<(String, String)>,
+    /// Return once the operation is stored, and leave the rest to `countersign serve`
+    #[arg(long)]
+    no_wait: bool,
+}
+
+/// The arguments of `operation list`.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// Only operations in this state
+    #[arg(long, ignore_case = true, value_parser = ["RUNNING", "SUCCEEDED", "PARTIAL", "FAILED", "CANCELLED", "INDETERMINATE"])]
+    state: Option<String>,
+    /// Only operations that are undecided or have open branches
+    #[arg(long)]
+    unsettled: bool,
+    /// Page size
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    limit: u32,
+    /// Continue after this operation
+    #[arg(long, value_name = "ID")]
+    after: Option<String>,
+}
+
+impl OperationCommand {
+    /// Whether the command needs a NATS connection, and the executor running beside it.
+    pub fn starts(&self) -> bool {
+        matches!(self, Self::Start(_))
+    }
+
+    /// Runs the command and prints its result.
+    ///
+    /// # Errors
+    /// Any failure that has no exit code of its own.
+    pub async fn run(self, executor: &Executor, json: bool) -> anyhow::Result<Exit> {
+        let result = match self {
+            Self::Start(arguments) => arguments.run(executor, json).await,
+            Self::List(arguments) => arguments.run(executor, json).await,
+            Self::Show { id } => show(executor, &id, json).await,
+            Self::Cancel { id } => cancel(executor, &id, json).await,
+        };
+        result.or_else(|error| {
+            let exit = match error.downcast_ref::<Error>() {
+                Some(Error::Store(StoreError::OutcomeUnknown(_))) => {
+                    complain(format_args!("{error:#}; repeat the command unchanged"));
+                    return Ok(Exit::OutcomeUnknown);
+                }
+                Some(cause) if cause.is_rejection() => Exit::Rejected,
+                _ => return Err(error),
+            };
+            complain(format_args!("{error:#}"));
+            Ok(exit)
+        })
+    }
+}
+
+impl StartArgs {
+    async fn run(self, executor: &Executor, json: bool) -> anyhow::Result<Exit> {
+        let text = match (self.input.as_str(), self.input.strip_prefix('@')) {
+            ("-", _) => {
+                io::read_to_string(io::stdin()).context("--input: cannot read standard input")?
+            }
+            (_, Some(file)) => std::fs::read_to_string(file)
+                .with_context(|| format!("--input: cannot read {file}"))?,
+            _ => self.input,
+        };
+        let input = serde_json::from_str(&text)
+            .map_err(|error| Error::Input(format!("--input is not JSON: {error}")))?;
+        if self.no_wait && !executor.is_durable(&self.name) {
+            let why = format!(
+                "`{}` keeps state in memory, which would end with this command; remove --no-wait",
+                self.name
+            );
+            return Err(Error::Input(why).into());
+        }
+        let mut invocation = Invocation::new(self.name, self.key, input);
+        invocation.parameters.extend(self.parameters);
+        let announce = |id: &str| {
+            if !self.no_wait {
+                complain(format_args!("waiting for {id}"));
+            }
+        };
+        let id = executor.start_with(&invocation, announce).await?;
+        let operation = if self.no_wait {
+            executor.show(&id).await?
+        } else {
+            executor.wait(&id).await?
+        };
+        let Some(operation) = operation else {
+            return unknown(&id, json);
+        };
+        print_summary(executor, &operation, json).await?;
+        Ok(match operation.outcome {
+            None | Some(Outcome::Succeeded) => Exit::Done,
+            Some(Outcome::Failed | Outcome::Cancelled) => Exit::Failed,
+            Some(Outcome::Partial) => Exit::PartlyApplied,
+            Some(Outcome::Indeterminate) => Exit::OutcomeUnknown,
+        })
+    }
+}
+
+impl ListArgs {
+    async fn run(self, executor: &Executor, json: bool) -> anyhow::Result<Exit> {
+        let mut after = None;
+        if let Some(id) = self.after {
+            let known = executor
+                .show(&id)
+                .await?
+                .context("--after: there is no such operation")?;
+            after = Some((known.created_ms, id));
+        }
+        let state = self.state.map(|state| state.to_uppercase());
+        let mut rows = executor
+            .list(&ListFilter {
+                state,
+                unsettled: self.unsettled,
+                after,
+                limit: self.limit + 1,
+            })
+            .await?;
+        let more = rows.len() > self.limit as usize;
+        rows.truncate(self.limit as usize);
+        for row in &rows {
+            if json {
+                let settled = row.due_ms.is_none();
+                say(
+                    json!({"id": row.id, "name": row.name, "state": row.state, "settled": settled, "createdMs": row.created_ms}),
+                )?;
+            } else {
+                say(format_args!(
+                    "{}  {}  {:<13}  {}",
+                    row.id,
+                    time(row.created_ms),
+                    row.state,
+                    row.name
+                ))?;
+            }
+        }
+        match rows.last() {
+            Some(last) if more => complain(format_args!(
+                "there are more; continue with --after {}",
+                last.id
+            )),
+            None if !json => complain("no operations found"),
+            _ => {}
+        }
+        Ok(Exit::Done)
+    }
+}
+
+async fn show(executor: &Executor, id: &str, json: bool) -> anyhow::Result<Exit> {
+    let Some(operation) = executor.show(id).await? else {
+        return unknown(id, json);
+    };
+    print_summary(executor, &operation, json).await?;
+    if json {
+        return Ok(Exit::Done);
+    }
+    say(format_args!(
+        "  {} started by {} at {}",
+        operation.name,
+        operation.principal,
+        time(operation.created_ms)
+    ))?;
+    if let Some(deadline) = operation.deadline_ms {
+        say(format_args!("  deadline: {}", time(deadline)))?;
+    }
+    if let Some(parent) = &operation.parent {
+        say(format_args!("  pipeline: {parent}"))?;
+    }
+    for branch in &operation.branches {
+        let cancellation = branch
+            .cancellation
+            .as_ref()
+            .map(|state| format!(", cancellation {state}"));
+        say(format_args!(
+            "  branch {}: {}, peer {}, attempt {}, fence {}{}",
+            branch.id,
+            branch.state.as_str(),
+            branch.peer,
+            branch.attempt,
+            branch.fence,
+            cancellation.unwrap_or_default()
+        ))?;
+    }
+    for (reason, count) in &operation.ignored {
+        say(format_args!("  ignored results, {reason}: {count}"))?;
+    }
+    if let Some(error) = &operation.last_error {
+        say(format_args!("  last error: {error}"))?;
+    }
+    Ok(Exit::Done)
+}
+
+async fn cancel(executor: &Executor, id: &str, json: bool) -> anyhow::Result<Exit> {
+    let Some(operation) = executor.cancel(id).await? else {
+        return unknown(id, json);
+    };
+    print_summary(executor, &operation, json).await?;
+    if operation.outcome == Some(Outcome::Cancelled) {
+        return Ok(Exit::Done);
+    }
+    complain("the operation was already decided, so it cannot be cancelled");
+    Ok(Exit::Rejected)
+}
+
+async fn print_summary(
+    executor: &Executor,
+    operation: &Operation,
+    json: bool,
+) -> anyhow::Result<()> {
+    if json {
+        return Ok(say(serde_json::to_string(operation)?)?);
+    }
+    let reason = operation
+        .reason
+        .as_ref()
+        .map(|reason| format!("; {reason}"))
+        .unwrap_or_default();
+    say(format_args!(
+        "{}: {}{}{reason}",
+        operation.id,
+        operation.state(),
+        votes(operation)
+    ))?;
+    for (number, step) in (1..).zip(&operation.steps) {
+        let child = match &step.operation {
+            Some(id) => executor.show(id).await?,
+            None => None,
+        };
+        let detail = child
+            .map(|child| format!("{} ({})", votes(&child), child.id))
+            .unwrap_or_default();
+        say(format_args!(
+            "  step {number}, {}: {}{detail}",
+            step.name, step.state
+        ))?;
+    }
+    if let Some(invalid) = &operation.last_invalid_result {
+        say(format_args!("  last invalid result: {invalid}"))?;
+    }
+    if let Some(output) = &operation.output {
+        say(format_args!("  output: {output}"))?;
+    }
+    Ok(())
+}
+
+fn votes(operation: &Operation) -> String {
+    match &operation.votes {
+        None => String::new(),
+        Some(votes) if votes.needed == 0 => {
+            format!(", {} of {} succeeded", votes.succeeded, votes.units)
+        }
+        Some(votes) => format!(
+            ", {} of {} succeeded, {} needed",
+            votes.succeeded, votes.units, votes.needed
+        ),
+    }
+}
+
+/// A missing record does not show that the operation never ran.
+fn unknown(id: &str, json: bool) -> anyhow::Result<Exit> {
+    if !is_operation_id(id) {
+        complain(format_args!(
+            "operation {id:?} not found: an ID is `op` and 64 hex digits, and a prefix is not enough; `countersign operation list` prints full IDs"
+        ));
+        return Ok(Exit::Rejected);
+    }
+    let reason = "there is no record of it: the ID is wrong, its retention period is over, or another process kept it in memory";
+    if json {
+        say(json!({"id": id, "state": "INDETERMINATE", "reason": reason}))?;
+    } else {
+        say(format_args!(
+            "{}: INDETERMINATE; {reason}",
+            id.escape_debug()
+        ))?;
+    }
+    Ok(Exit::OutcomeUnknown)
+}
+
+fn is_operation_id(text: &str) -> bool {
+    let is_hex = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    text.strip_prefix("op")
+        .is_some_and(|digest| digest.len() == 64 && digest.bytes().all(is_hex))
+}
+
+fn time(epoch_ms: u64) -> String {
+    let seconds = i64::try_from(epoch_ms / 1000).unwrap_or_default();
+    timestamp::format(DatabaseInstant::from_epoch_micros(
+        seconds.saturating_mul(1_000_000),
+    ))
+}
+
+fn parameter(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
+}

@@ -1,0 +1,3 @@
+//! Commands for what the relay publishes.
+
+pub(crate) mod contract;

@@ -1,0 +1,78 @@
+//! The operator API's route table.
+
+use crate::api::{Api, ApiError, BASE, Code, description, problem, request};
+use crate::history::api::{erasure, republish, search, verification};
+use crate::inbox::api::{attempts, bulk_records, records, replay, subscriptions};
+use crate::operator::api::{
+    actions, audit, bulk, causes, event_actions, payload, reads, throughput,
+};
+use application_core::operator::Operators;
+use axum::middleware::from_fn;
+use axum::routing::get;
+use axum::{Json, Router};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+/// All routes. The caller must put each request's principal into its extensions.
+pub(crate) fn router(operators: Operators) -> Router {
+    let (router, _) = paths().split_for_parts();
+    let description_page = get(async |_: request::Who| Json(description()));
+    router
+        .route(&format!("{BASE}/openapi.json"), description_page)
+        .route_layer(from_fn(problem::name_missing_object))
+        .fallback(async || {
+            ApiError::detailed(
+                Code::NOT_FOUND,
+                format!("No route has this path. `GET {BASE}/openapi.json` lists the routes."),
+            )
+        })
+        .method_not_allowed_fallback(async || ApiError::from(Code::NO_SUCH_METHOD))
+        .with_state(operators)
+}
+
+pub(crate) fn paths() -> OpenApiRouter<Api> {
+    OpenApiRouter::new()
+        .routes(routes!(reads::events))
+        .routes(routes!(reads::scopes))
+        .routes(routes!(reads::story))
+        .routes(routes!(search::search))
+        .routes(routes!(search::tail))
+        .routes(routes!(payload::payload))
+        .routes(routes!(event_actions::available_actions))
+        .routes(routes!(actions::dispose))
+        .routes(routes!(actions::legal_hold))
+        .routes(routes!(erasure::erasures, erasure::request_erasure))
+        .routes(routes!(erasure::erasure))
+        .routes(routes!(erasure::step_erasure))
+        .routes(routes!(erasure::erasure_offsets))
+        .routes(routes!(causes::causes))
+        .routes(routes!(bulk::list, bulk::select))
+        .routes(routes!(bulk::progress))
+        .routes(routes!(republish::republish))
+        .routes(routes!(bulk::step))
+        .routes(routes!(reads::standing))
+        .routes(routes!(throughput::throughput))
+        .routes(routes!(actions::fence))
+        .routes(routes!(actions::admission))
+        .routes(routes!(actions::epoch))
+        .routes(routes!(records::held))
+        .routes(routes!(records::record))
+        .routes(routes!(records::resume))
+        .routes(routes!(actions::rebind))
+        .routes(routes!(
+            verification::verifications,
+            verification::start_verification
+        ))
+        .routes(routes!(verification::verification))
+        .routes(routes!(verification::verification_items))
+        .routes(routes!(audit::audit))
+        .routes(routes!(replay::replays, replay::ask))
+        .routes(routes!(replay::standing))
+        .routes(routes!(replay::step))
+        .routes(routes!(attempts::retries))
+        .routes(routes!(attempts::attempts))
+        .routes(routes!(bulk_records::select_records))
+        .routes(routes!(subscriptions::subscriptions))
+        .routes(routes!(subscriptions::reset))
+        .routes(routes!(subscriptions::force_handover))
+}

@@ -1,0 +1,147 @@
+//! Erasures: preview, approve, apply and monitor.
+
+use crate::api::Api;
+use crate::api::problem::{ApiError, Code};
+use crate::api::request::{Body, Key, PathId, Query, Reasoned as _, Who, optional, variant};
+use crate::api::wire::Current;
+use crate::operator::api::actions::respond;
+use application_core::history::ports::erasure::{ErasureStepCommand, ErasureSubject};
+use axum::Json;
+use axum::extract::State;
+use axum::response::Response;
+use domain_core::erasure::{ErasureState, ErasureStep, StepError};
+use domain_core::identity::{AggregateId, AggregateType, CommandId, SYSTEM_SCOPE, TenantScope};
+use library_operator_api::erasure::{
+    EraseRequest, Erasure, ErasureList, ErasureOffsets, ErasureQuery, ErasureStepRequest,
+};
+use library_operator_api::verification::PageQuery;
+
+/// Preview the erasure of an aggregate or a tenant
+///
+/// Counts the matching events and held records. Nothing is deleted until a second operator has approved the erasure and
+/// it is applied.
+#[utoipa::path(post, path = "/internal/operations/messaging/erasures", tag = "events", request_body = EraseRequest,
+    responses((status = OK, description = "Its `erasureId` is the `Idempotency-Key`", body = crate::api::wire::Outcome)),
+    security(("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
+pub(crate) async fn request_erasure(
+    State(api): State<Api>,
+    Who(who): Who,
+    Key(key): Key,
+    Body(request): Body<EraseRequest>,
+) -> Result<Response, ApiError> {
+    let subject = subject(request.clone())?;
+    Ok(respond(
+        api.request_erasure(&who, &key, request.why()?, &subject)
+            .await?,
+    ))
+}
+
+/// Approve, apply or cancel an erasure
+///
+/// The approver must be neither the requester nor the operator who applies it. `approval` is ignored. An applied
+/// erasure cannot be stopped or undone.
+#[utoipa::path(post, path = "/internal/operations/messaging/erasures/{erasureId}/steps", tag = "events",
+    params(("erasureId" = String, Path, description = "The erasure's id")), request_body = ErasureStepRequest,
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    security(("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
+pub(crate) async fn step_erasure(
+    State(api): State<Api>,
+    Who(who): Who,
+    PathId(erasure): PathId<CommandId>,
+    Key(key): Key,
+    Body(request): Body<ErasureStepRequest>,
+) -> Result<Response, ApiError> {
+    let step = variant("step", ErasureStep::ALL, &request.step)?;
+    let command = ErasureStepCommand { erasure, step };
+    let outcome = api
+        .step_erasure(&who, &key, request.why()?, &command)
+        .await?;
+    outcome.map(respond).map_err(rejection)
+}
+
+/// List the latest 100 erasures, including those awaiting approval
+#[utoipa::path(get, path = "/internal/operations/messaging/erasures", tag = "events", params(ErasureQuery),
+    responses((status = OK, description = "The erasures", body = ErasureList)), security(("token" = ["outbox:read"])))]
+pub(crate) async fn erasures(
+    State(api): State<Api>,
+    Who(who): Who,
+    Query(query): Query<ErasureQuery>,
+) -> Result<Json<ErasureList>, ApiError> {
+    let aggregate = optional("aggregate", query.aggregate.map(AggregateId::parse))?;
+    let erasures = api.erasures(&who, aggregate.as_ref()).await?;
+    let erasures = erasures.into_iter().map(Into::into).collect();
+    Ok(Json(ErasureList { erasures }))
+}
+
+/// Get an erasure's preview, progress and result
+#[utoipa::path(get, path = "/internal/operations/messaging/erasures/{erasureId}", tag = "events",
+    params(("erasureId" = String, Path, description = "The erasure's id")),
+    responses((status = OK, description = "The erasure", body = Erasure)), security(("token" = ["outbox:read"])))]
+pub(crate) async fn erasure(
+    State(api): State<Api>,
+    Who(who): Who,
+    PathId(id): PathId<CommandId>,
+) -> Result<Json<Erasure>, ApiError> {
+    Ok(Json(api.erasure(&who, &id).await?.into()))
+}
+
+/// List the topic records that an erasure could not delete
+#[utoipa::path(get, path = "/internal/operations/messaging/erasures/{erasureId}/offsets", tag = "events",
+    params(("erasureId" = String, Path, description = "The erasure's id"), PageQuery),
+    responses((status = OK, description = "A page of records", body = ErasureOffsets)), security(("token" = ["outbox:read"])))]
+pub(crate) async fn erasure_offsets(
+    State(api): State<Api>,
+    Who(who): Who,
+    PathId(id): PathId<CommandId>,
+    Query(page): Query<PageQuery>,
+) -> Result<Json<ErasureOffsets>, ApiError> {
+    let (after, limit) = page.bounds();
+    let records = api.erasure_offsets(&who, &id, after, limit).await?;
+    Ok(Json(ErasureOffsets::new(records, limit)))
+}
+
+fn subject(request: EraseRequest) -> Result<ErasureSubject, ApiError> {
+    let aggregate = optional("aggregate", request.aggregate.map(AggregateId::parse))?;
+    let aggregate_type = optional(
+        "aggregateType",
+        request.aggregate_type.map(AggregateType::parse),
+    )?;
+    let tenant = optional(
+        "tenant",
+        request.tenant.as_deref().map(TenantScope::from_stored),
+    )?;
+    match (aggregate, aggregate_type, tenant) {
+        (Some(id), aggregate_type, tenant) => Ok(ErasureSubject::Aggregate {
+            id,
+            aggregate_type,
+            tenant,
+        }),
+        (None, Some(_), _) => Err(ApiError::invalid("/aggregateType: requires `aggregate`")),
+        (None, None, None) => Err(ApiError::invalid(
+            "/aggregate: is required unless `tenant` is given",
+        )),
+        (None, None, Some(tenant)) if tenant.as_str() == SYSTEM_SCOPE => Err(ApiError::invalid(
+            "/tenant: `system` stands for all events without a tenant; name an aggregate as well",
+        )),
+        (None, None, Some(tenant)) => Ok(ErasureSubject::Tenant(tenant)),
+    }
+}
+
+fn rejection(error: StepError) -> ApiError {
+    let StepError::State(state) = error else {
+        let detail = "An erasure must be approved by a second person, who neither requested it nor applies it. \
+                      An approval reference does not count.";
+        return ApiError::detailed(Code::NO_APPROVAL, detail.to_owned());
+    };
+    let next = match state {
+        ErasureState::Counting => "Wait for its preview, or cancel it.",
+        ErasureState::Previewed => "Approve or cancel it.",
+        ErasureState::Approved => "Apply or cancel it.",
+        ErasureState::Running => "It continues until it is done.",
+        ErasureState::Done | ErasureState::Cancelled => "Request another erasure if you need one.",
+    };
+    let detail = format!("The step is not allowed for an erasure that is {state}. {next}");
+    let mut error = ApiError::detailed(Code::NO_SUCH_STEP, detail);
+    error.problem.current = Some(Current::in_state(state.as_str()));
+    error
+}

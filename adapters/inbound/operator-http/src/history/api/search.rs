@@ -1,0 +1,113 @@
+//! Event search in all states, and following new events.
+
+pub use library_operator_api::history::*;
+
+use crate::api::Api;
+use crate::api::problem::{ApiError, Code};
+use crate::api::request::{Query, Who, instant, optional};
+use application_core::history::ports::search::{EventQuery, PageRequest};
+use application_core::operator::{Denial, Principal};
+use axum::Json;
+use axum::extract::State;
+use domain_core::identity::{ContractId, EventId, LogicalDestinationId, TenantScope};
+use domain_core::tail::TailCursor;
+use domain_core::trouble::State as EventState;
+
+const DEFAULT_LIMIT: u32 = 100;
+const DEFAULT_LAST: u32 = 10;
+
+/// Search events in all states
+#[utoipa::path(get, path = "/internal/operations/messaging/history", tag = "events", params(HistoryQuery),
+    responses((status = OK, description = "A page of events", body = HistoryPage)), security(("token" = ["outbox:read"])))]
+pub(crate) async fn search(
+    State(api): State<Api>,
+    Who(who): Who,
+    Query(query): Query<HistoryQuery>,
+) -> Result<Json<HistoryPage>, ApiError> {
+    let page = PageRequest {
+        cursor: query.cursor.as_ref().and_then(|cursor| cursor.parse().ok()),
+        newest_first: query.first.as_deref() == Some("newest"),
+        limit: query.limit.unwrap_or(DEFAULT_LIMIT),
+    };
+    let filter = filter(query)?;
+    let found = api.search_events(&who, filter.clone(), page).await;
+    let found = found.map_err(unsupported)?;
+    let positions: Vec<_> = found.events.iter().map(|event| event.position).collect();
+    let outcomes = api.consumer_outcomes(&who, &positions).await?;
+    let erased = match page.cursor {
+        None => api.erased_events(&who, filter).await?,
+        Some(_) => Vec::new(),
+    };
+    Ok(Json(HistoryPage::new(found, &outcomes, erased)))
+}
+
+/// Poll for newly committed events
+#[utoipa::path(get, path = "/internal/operations/messaging/history/tail", tag = "events", params(TailQuery),
+    responses((status = OK, description = "The new events", body = TailPage)), security(("token" = ["outbox:read"])))]
+pub(crate) async fn tail(
+    State(api): State<Api>,
+    Who(who): Who,
+    Query(query): Query<TailQuery>,
+) -> Result<Json<TailPage>, ApiError> {
+    let invalid = || ApiError::invalid("/cursor: must be the `next_cursor` of a response");
+    let cursor = query.cursor.as_deref();
+    let cursor = cursor.map(|text| TailCursor::parse(text).ok_or_else(invalid));
+    let cursor = cursor.transpose()?;
+    let filter = filter(HistoryQuery {
+        aggregate: query.aggregate,
+        contract: query.contract,
+        destination: query.destination,
+        tenant: query.tenant,
+        ..HistoryQuery::default()
+    })?;
+    let last = query.last.unwrap_or(DEFAULT_LAST);
+    let batch = api.tail_events(&who, filter, cursor.as_ref(), last).await;
+    Ok(Json(batch.map_err(unsupported)?.into()))
+}
+
+/// The error for an event that was not found, which names the erasure if one removed it.
+pub(crate) async fn missing_event(api: &Api, who: &Principal, event_id: &EventId) -> ApiError {
+    let query = EventQuery {
+        aggregate: Some(event_id.to_string()),
+        or_event_id: true,
+        ..EventQuery::default()
+    };
+    let erased = api.erased_events(who, query).await.unwrap_or_default();
+    let Some(erasure) = erased.into_iter().next_back().map(ErasureNote::from) else {
+        return Denial::Unknown.into();
+    };
+    let (id, at) = (erasure.erasure_id, erasure.erased_at);
+    let detail = format!(
+        "{event_id} was erased at {at}. For details, run `countersign erasures show {id}`."
+    );
+    ApiError::detailed(Code::NOT_FOUND, detail)
+}
+
+fn filter(query: HistoryQuery) -> Result<EventQuery, ApiError> {
+    if query.id.is_some() && query.aggregate.is_some() {
+        let message = "/id: cannot be combined with `aggregate`; pass one of them";
+        return Err(ApiError::invalid(message));
+    }
+    let destination = query.destination.map(LogicalDestinationId::parse);
+    let tenant = query.tenant.as_deref().map(TenantScope::from_stored);
+    Ok(EventQuery {
+        or_event_id: query.id.is_some(),
+        aggregate: query.id.or(query.aggregate),
+        contract: optional("contract", query.contract.map(ContractId::parse))?,
+        destinations: optional("destination", destination)?.map(|one| vec![one]),
+        tenants: optional("tenant", tenant)?.map(|one| vec![one]),
+        state: query.state.and_then(|name| EventState::from_name(&name)),
+        since: instant("since", query.since.as_deref())?,
+        until: instant("until", query.until.as_deref())?,
+    })
+}
+
+fn unsupported(denial: Denial) -> ApiError {
+    match denial {
+        Denial::Unknown => ApiError::detailed(
+            Code::NOT_FOUND,
+            "Event search needs the PostgreSQL store. Get an event by its id instead.".to_owned(),
+        ),
+        other => other.into(),
+    }
+}

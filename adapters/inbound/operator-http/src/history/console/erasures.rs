@@ -1,0 +1,161 @@
+//! Erasures: their list, preview, approval and marker.
+
+use crate::console::action::{about_erasure, about_new_erasure};
+use crate::console::context::{Context, Form, Params, segment, url};
+use crate::console::form::{buttons, handle};
+use crate::console::page::{ErrorPage, badge, command, count, page, prose, quantity, timestamp};
+use crate::console::table::{pagination, table, time};
+use axum::extract::Path;
+use axum::response::Response;
+use library_operator_api::erasure::{Erasure, ErasureCounts, ErasureList, ErasureOffsets};
+use maud::{Markup, html};
+
+const LIST: &str = "/console/erasures";
+
+pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
+    let list: ErasureList = context.get("/erasures").await?;
+    let head = html! {
+        th { "Erasure" } th { "State" } th.number { "Events" } th { "Ticket" } th { "Operators" } th { "Requested (UTC)" }
+    };
+    let body = html! {
+        (buttons(LIST, "", &[about_new_erasure(&context.who)]))
+        @if list.erasures.is_empty() { p.empty { "No erasures yet." } }
+        @else { (table("Erasures", &head, &html! { @for one in &list.erasures { (row(one)) } })) }
+        (command("countersign erasures list"))
+    };
+    Ok(page(&context, "Erasures", &body))
+}
+
+fn row(erasure: &Erasure) -> Markup {
+    let counts = match has_started(erasure) {
+        true => &erasure.erased,
+        false => &erasure.preview,
+    };
+    html! {
+        tr {
+            td.name { a href={ (LIST) "/" (segment(&erasure.erasure_id)) } { (target(erasure)) } }
+            td { (badge(&erasure.state)) }
+            td.number data-prefix="events:" { (count(counts.events)) }
+            td { (erasure.reference) }
+            td.line.wrap { "requested by " (erasure.requested_by)
+                @if let Some(approver) = &erasure.approved_by { ", approved by " (approver) } }
+            td.when { (time(&erasure.requested_at)) }
+        }
+    }
+}
+
+fn has_started(erasure: &Erasure) -> bool {
+    matches!(erasure.state.as_str(), "RUNNING" | "DONE")
+}
+
+/// What is erased. Once the erasure has ended, only the hash of the aggregate's id is known.
+fn target(erasure: &Erasure) -> String {
+    let kind = erasure.aggregate_type.as_deref().unwrap_or("aggregate");
+    let aggregate = match (&erasure.aggregate, &erasure.aggregate_sha256) {
+        (Some(id), _) => Some(format!("{kind} {id}")),
+        (None, Some(hash)) => Some(format!(
+            "{kind} with SHA-256 {}…",
+            hash.get(..12).unwrap_or(hash)
+        )),
+        (None, None) => None,
+    };
+    let tenant = erasure.tenant.iter().map(|name| format!("tenant {name}"));
+    let parts: Vec<_> = aggregate.into_iter().chain(tenant).collect();
+    parts.join(" of ")
+}
+
+pub(crate) async fn preview(context: Context, form: Form) -> Result<Response, ErrorPage> {
+    let actions = vec![about_new_erasure(&context.who)];
+    let done = format!("{LIST}/{}?{}", segment(&form.key), form.params.reasons());
+    handle(&context, actions, "preview", form, LIST, &done, &html! {}).await
+}
+
+pub(crate) async fn show(
+    context: Context,
+    Path(id): Path<String>,
+    params: Params,
+) -> Result<Response, ErrorPage> {
+    let path = format!("/erasures/{}", segment(&id));
+    let erasure: Erasure = context.get(&path).await?;
+    let cursor = params.only(&["cursor"]).query();
+    let offsets: ErasureOffsets = context.get(&format!("{path}/offsets?{cursor}")).await?;
+    let actions = about_erasure(&context.who, &erasure);
+    let body = html! {
+        (summary(&erasure))
+        (buttons(&format!("/console{path}"), &params.reasons(), &actions))
+        @if !erasure.remaining.is_empty() {
+            h2 { "Where the data may remain" }
+            ul.bullets { @for place in &erasure.remaining { li { (prose(place)) } } }
+        }
+        @if !offsets.offsets.is_empty() {
+            h2 { (quantity(&count(erasure.offsets), "records")) " that cannot be erased from Kafka" }
+            (records(&offsets))
+            (pagination(&params, offsets.offsets.len(), "records", offsets.next_cursor.as_deref()))
+        }
+        (command(&format!("countersign erasures show {id}")))
+    };
+    Ok(page(&context, "Erasure", &body))
+}
+
+pub(crate) async fn step(
+    context: Context,
+    Path((id, word)): Path<(String, String)>,
+    form: Form,
+) -> Result<Response, ErrorPage> {
+    let erasure: Erasure = context.get(&format!("/erasures/{}", segment(&id))).await?;
+    let actions = about_erasure(&context.who, &erasure);
+    let back = format!("{LIST}/{}?{}", segment(&id), form.params.reasons());
+    let subject = summary(&erasure);
+    handle(&context, actions, &word, form, &back, &back, &subject).await
+}
+
+fn summary(erasure: &Erasure) -> Markup {
+    let started = has_started(erasure);
+    let counts = if started {
+        &erasure.erased
+    } else {
+        &erasure.preview
+    };
+    html! {
+        p.subject { strong { (target(erasure)) } " " (badge(&erasure.state)) }
+        @if let Some(what) = &erasure.waiting_for { p.notice { "Waiting for " (prose(what)) ". The erasure continues automatically." } }
+        @if counts.legal_holds > 0 {
+            p.notice { "Kept because of a legal hold: " (quantity(&count(counts.legal_holds), "events")) "." }
+        }
+        dl.facts {
+            @if erasure.state != "COUNTING" {
+                dt { @if started { "Erased" } @else { "Preview" } } dd { (extent(counts)) }
+            }
+            @if !erasure.matches.is_empty() {
+                dt { "Matches" } dd { @for one in &erasure.matches {
+                    div { (quantity(&count(one.events), "events")) " of type " (one.aggregate_type) ", tenant " (one.tenant) }
+                } }
+            }
+            dt { "Requested" } dd { "by " strong { (erasure.requested_by) } " under " (erasure.reference) ", " (timestamp(&erasure.requested_at)) }
+            @if let Some(approver) = &erasure.approved_by { dt { "Approved" } dd { "by " strong { (approver) } } }
+            @if let Some(operator) = &erasure.applied_by { dt { "Started" } dd { "by " strong { (operator) } } }
+            @if let Some(at) = &erasure.finished_at { dt { "Finished" } dd { (timestamp(at)) } }
+            dt { "Audit log" } dd { a.id href=(url("/console/audit", &[("subject", &erasure.erasure_id)])) { (erasure.erasure_id) } }
+        }
+    }
+}
+
+fn extent(counts: &ErasureCounts) -> Markup {
+    html! {
+        (quantity(&count(counts.events), "events")) " (" (count(counts.undelivered)) " undelivered), "
+        (quantity(&count(counts.held_records), "stored consumer records"))
+        @if counts.source_rows > 0 { ", " (quantity(&count(counts.source_rows), "rows")) " of adopted tables" }
+    }
+}
+
+fn records(offsets: &ErasureOffsets) -> Markup {
+    let head =
+        html! { th { "Topic" } th.number { "Partition" } th.number { "Offset" } th { "Event" } };
+    let rows = html! { @for one in &offsets.offsets { tr {
+        td.name title=[&one.topic_id] { (one.topic) }
+        td.number data-prefix="partition" { @match one.partition { Some(partition) => (partition), None => "unknown" } }
+        td.number data-prefix="offset" { @match one.offset { Some(offset) => (offset), None => "unknown" } }
+        td.line { @if let Some(event) = &one.event_id { span.id { (event) } } }
+    } } };
+    table("Records in Kafka", &head, &rows)
+}

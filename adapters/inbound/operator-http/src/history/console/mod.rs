@@ -1,0 +1,7 @@
+//! Console pages and their actions.
+
+pub(crate) mod erasure_actions;
+pub(crate) mod erasures;
+pub(crate) mod recovery;
+pub(crate) mod recovery_actions;
+pub(crate) mod search;

@@ -1,0 +1,137 @@
+//! Recovery after a topic has lost records: verify it, then republish.
+
+use crate::console::action::{about_republish, about_verification};
+use crate::console::context::{Context, Form, Params, segment};
+use crate::console::form::{buttons, handle};
+use crate::console::page::{ErrorPage, badge, command, count, page, prose, quantity, timestamp};
+use crate::console::table::{event_link, pagination, table, time};
+use axum::extract::Path;
+use axum::response::Response;
+use library_operator_api::verification::{Verification, VerificationItems, VerificationList};
+use maud::{Markup, html};
+
+pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
+    let list: VerificationList = context.get("/verifications").await?;
+    let actions = [
+        about_verification(&context.who),
+        about_republish(&context.who),
+    ];
+    let head = html! {
+        th { "Destination" } th { "State" } th.number { "Events" } th.number { "Missing" } th.number { "Different" }
+        th { "Requested by" } th { "Requested (UTC)" }
+    };
+    let body = html! {
+        (buttons("/console/recovery", "", &actions))
+        p.fine { "Republishes are listed with the " a href="/console/bulk" { "bulk actions" } "." }
+        h2 { "Verifications" }
+        @if list.verifications.is_empty() { p.empty { "No verifications yet." } }
+        @else { (table("Verifications", &head, &html! { @for one in &list.verifications { (row(one)) } })) }
+    };
+    Ok(page(&context, "Recovery", &body))
+}
+
+fn row(report: &Verification) -> Markup {
+    // Until it is done, a zero would read as a result.
+    let result = |events: u64| html! { @if report.state == "DONE" { span.blocks[events > 0] { (count(events)) } } };
+    html! {
+        tr {
+            td.name { a href={ "/console/verifications/" (segment(&report.report_id)) } { (report.destination) } }
+            td { (badge(&report.state)) }
+            td.number data-prefix="events:" { (count(report.events)) }
+            td.number data-label="missing" { (result(report.missing)) }
+            td.number data-label="different" { (result(report.different)) }
+            td.line { (report.requested_by) }
+            td.detail { (time(&report.requested_at)) }
+        }
+    }
+}
+
+pub(crate) async fn start(
+    context: Context,
+    Path(word): Path<String>,
+    form: Form,
+) -> Result<Response, ErrorPage> {
+    let actions = vec![
+        about_verification(&context.who),
+        about_republish(&context.who),
+    ];
+    let list = match word.as_str() {
+        "verify" => "/console/verifications",
+        _ => "/console/bulk",
+    };
+    let done = format!("{list}/{}?{}", segment(&form.key), form.params.reasons());
+    let back = "/console/recovery";
+    handle(&context, actions, &word, form, back, &done, &html! {}).await
+}
+
+pub(crate) async fn report(
+    context: Context,
+    Path(id): Path<String>,
+    params: Params,
+) -> Result<Response, ErrorPage> {
+    let path = format!("/verifications/{}", segment(&id));
+    let report: Verification = context.get(&path).await?;
+    let damaged = report.missing + report.different;
+    let mut items = None;
+    if report.state == "DONE" && damaged > 0 {
+        let cursor = params.only(&["cursor"]).query();
+        let path = format!("{path}/events?{cursor}");
+        items = Some(context.get::<VerificationItems>(&path).await?);
+    }
+    let next = params
+        .only(&["reference", "reason"])
+        .with("report", Some(&id));
+    let body = html! {
+        (summary(&report))
+        @if let Some(items) = &items {
+            (buttons("/console/recovery", &next.query(), &[about_republish(&context.who)]))
+            h2 { (quantity(&count(damaged), "missing or different events")) }
+            (events(items))
+            (pagination(&params, items.events.len(), "events", items.next_cursor.as_deref()))
+        }
+        (command(&format!("countersign outbox verify --report {id}")))
+    };
+    Ok(page(&context, "Verification", &body))
+}
+
+fn summary(report: &Verification) -> Markup {
+    let done = report.state == "DONE";
+    let excused = [
+        ("Deleted by the topic's retention", report.expired),
+        ("Deleted by the topic's compaction", report.compacted),
+        ("Delivered to an earlier topic", report.other_topic),
+    ];
+    html! {
+        p.subject { "Topic " strong { (report.topic) } " of destination " (report.destination) " " (badge(&report.state)) }
+        @if let Some(error) = report.error.as_ref().filter(|_| !done) {
+            p.refused { (prose(error)) @if report.state != "FAILED" { " The verification retries automatically." } }
+        }
+        @if report.state == "PENDING" { p.notice { "Waiting for a " code { "countersign serve" } " process to start it." } }
+        @if done && !report.topic_exists { p.refused { "The topic does not exist. Create it again before you republish." } }
+        @if done {
+            ul.figures {
+                @for (name, events, alarm) in [("Found", report.found, false), ("Missing", report.missing, true), ("Different", report.different, true)] {
+                    li data-still[alarm && events > 0] { div { span.name { (name) } strong { (count(events)) } } }
+                }
+            }
+        }
+        dl.facts {
+            dt { "Recorded as delivered" } dd { (quantity(&count(report.events), "events"))
+                @if let Some(since) = &report.since { ", appended at or after " (timestamp(since)) } }
+            dt { "Read from the topic" } dd { (quantity(&count(report.records), "records")) }
+            @for (name, events) in excused { @if events > 0 { dt { (name) } dd { (count(events)) } } }
+            dt { "Requested" } dd { "by " strong { (report.requested_by) } ", " (timestamp(&report.requested_at)) }
+            @if let Some(at) = &report.finished_at { dt { "Finished" } dd { (timestamp(at)) } }
+        }
+    }
+}
+
+fn events(items: &VerificationItems) -> Markup {
+    let head = html! { th { "Event" } th { "Problem" } th { "Acknowledged at" } };
+    let rows = html! { @for one in &items.events { tr {
+        td { (event_link(&one.event_id)) }
+        td { (badge(&one.problem)) }
+        td.line { @if let Some((partition, offset)) = one.partition.zip(one.offset) { "partition " (partition) ", offset " (offset) } }
+    } } };
+    table("Missing and different events", &head, &rows)
+}

@@ -1,0 +1,75 @@
+//! Starting a verification, and previewing a republish. The later steps of a republish are those of a bulk action.
+
+use crate::console::action::{Action, Field, field, missing};
+use crate::operator::console::bulk_actions::pacing;
+use application_core::operator::Principal;
+use domain_core::permission::Permission;
+use serde_json::json;
+
+pub(crate) fn about_verification(who: &Principal) -> Action {
+    let since = field(
+        "since",
+        "Appended at or after",
+        "Optional. A timestamp such as 2026-01-31T03:00:00Z.",
+        "--since",
+    );
+    Action {
+        word: "verify",
+        name: "Verify a topic",
+        effect: "Reads a destination's topic and reports delivered events that are missing from it or differ."
+            .to_owned(),
+        unavailable: missing(who, &[Permission::Dispose]),
+        destructive: false,
+        approval: false,
+        seen: String::new(),
+        path: "/verifications".to_owned(),
+        body: json!({}),
+        fields: vec![
+            field("destination", "Destination", "Its name in the profile and the contracts.", "--destination"),
+            Field { optional: true, ..since },
+        ],
+        command: "countersign outbox verify".to_owned(),
+    }
+}
+
+pub(crate) fn about_republish(who: &Principal) -> Action {
+    let filter = |name, label, hint, option| Field {
+        optional: true,
+        parent: Some("events"),
+        ..field(name, label, hint, option)
+    };
+    let mut fields = vec![
+        filter(
+            "report",
+            "Verification report",
+            "Only the events that this report lists as missing or different. Fill in at least one of the first six fields.",
+            "--report",
+        ),
+        filter("destination", "Destination", "", "--destination"),
+        filter("aggregate", "Aggregate id", "", "--aggregate"),
+        filter("tenant", "Tenant", "", "--tenant"),
+        filter(
+            "since",
+            "Appended at or after",
+            "A timestamp such as 2026-01-31T03:00:00Z.",
+            "--since",
+        ),
+        filter("until", "Appended before", "", "--until"),
+    ];
+    fields.extend(pacing());
+    Action {
+        word: "republish",
+        name: "Preview a republish",
+        effect: "Sends delivered events again with the same ids and bytes, for each aggregate from its first matching event \
+                 through its latest. You see a preview before anything is sent."
+            .to_owned(),
+        unavailable: missing(who, &[Permission::Dispose]),
+        destructive: false,
+        approval: false,
+        seen: String::new(),
+        path: "/republications".to_owned(),
+        body: json!({ "events": {} }),
+        fields,
+        command: "countersign events republish".to_owned(),
+    }
+}

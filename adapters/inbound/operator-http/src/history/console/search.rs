@@ -1,0 +1,145 @@
+//! Stored events in all states: an aggregate's history, a search, or the latest events.
+
+use crate::console::action::{about_new_erasure, about_republish, options};
+use crate::console::context::{Context, Params, segment};
+use crate::console::page::{ErrorPage, badge, command, count, page, quantity, timestamp};
+use crate::console::table;
+use crate::console::table::{
+    aggregate_link, choice_filter, event_link, link_button, pagination, table, text_filter, time,
+    time_filter,
+};
+use axum::response::Response;
+use domain_core::trouble::State;
+use library_operator_api::history::{ErasureNote, HistoryLine, HistoryPage, SubscriptionDelivery};
+use maud::{Markup, html};
+
+/// The filters, as the API and the CLI name them.
+const FILTER: [&str; 7] = [
+    "aggregate",
+    "contract",
+    "state",
+    "destination",
+    "tenant",
+    "since",
+    "until",
+];
+
+pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
+    let aggregate = params.get("aggregate");
+    // An aggregate reads best from its start. Anything else is a live tail, because the page refreshes.
+    let first = params.get("first");
+    let first = first.unwrap_or(aggregate.map_or("newest", |_| "oldest"));
+    let query = params.with("first", Some(first)).query();
+    let found = context
+        .get::<HistoryPage>(&format!("/history?{query}"))
+        .await;
+    let other = if first == "newest" {
+        "oldest"
+    } else {
+        "newest"
+    };
+    let reversed = params.with("cursor", None).with("first", Some(other));
+    let body = html! {
+        p.fine {
+            @match aggregate {
+                Some(id) => { "Stored events of aggregate " strong { (id) } }
+                None => "Stored events in all states",
+            }
+            ", " (first) " first. " a href={ "?" (reversed.query()) } { "Show " (other) " first" }
+        }
+        (filter(&params))
+        @match &found {
+            Err(refused) => (refused.markup()),
+            Ok(found) => {
+                @for erasure in &found.erasures { (marker(erasure)) }
+                @if found.events.is_empty() {
+                    p.empty {
+                        @if found.next_cursor.is_some() { "No matches on this page. Continue to the next one." }
+                        @else { "No stored events match. Retention deletes events some time after they are resolved." }
+                    }
+                } @else {
+                    (actions(&context, &params))
+                    (rows(&found.events))
+                }
+                (pagination(&params, found.events.len(), "events", found.next_cursor.as_deref()))
+            }
+        }
+        (command(&match options(&params, &FILTER) {
+            options if options.is_empty() => "countersign events tail".to_owned(),
+            options => format!("countersign events history{options}"),
+        }))
+    };
+    Ok(page(&context, "History", &body))
+}
+
+fn filter(params: &Params) -> Markup {
+    let states = State::ALL.iter().map(|state| state.as_str());
+    let fields = html! {
+        (text_filter(params, "aggregate", "Aggregate id"))
+        (text_filter(params, "contract", "Contract"))
+        (choice_filter(params, "state", "State", "any", states))
+        (text_filter(params, "destination", "Destination"))
+        (text_filter(params, "tenant", "Tenant"))
+        (time_filter(params, "since", "Appended at or after"))
+        (time_filter(params, "until", "Appended before"))
+    };
+    table::filter("/console/history", params, &FILTER, &fields)
+}
+
+/// The actions that can select exactly the events that the filter matches.
+fn actions(context: &Context, params: &Params) -> Markup {
+    let only = |names: &[&str]| {
+        let query = params.only(names).query();
+        (!query.is_empty() && query == params.only(&FILTER).query()).then_some(query)
+    };
+    let republish = only(&["aggregate", "destination", "tenant", "since", "until"]);
+    html! { div.toolbar { div {
+        @if let Some(query) = republish { (link_button("/console/recovery", &query, &about_republish(&context.who))) }
+        @if let Some(query) = only(&["aggregate", "tenant"]) { (link_button("/console/erasures", &query, &about_new_erasure(&context.who))) }
+    } } }
+}
+
+fn marker(erasure: &ErasureNote) -> Markup {
+    html! {
+        p.notice {
+            (badge("ERASED")) " Erasure "
+            a.id href={ "/console/erasures/" (segment(&erasure.erasure_id)) } { (erasure.erasure_id) }
+            " removed " (quantity(&count(erasure.events), "events")) " of this aggregate on " (timestamp(&erasure.erased_at))
+        }
+    }
+}
+
+fn rows(events: &[HistoryLine]) -> Markup {
+    let head = html! {
+        th { "Aggregate" } th.number.wide { "Sequence" } th { "Event" } th { "Contract" } th { "State" }
+        th { "Subscriptions or failure" } th { "Appended (UTC)" }
+    };
+    let body = html! { @for event in events { tr {
+        td.name { (aggregate_link(&format!("{} {}", event.aggregate_type, event.aggregate_id))) }
+        td.number.wide { (event.sequence) }
+        td.event { (event_link(&event.event_id)) }
+        td.detail title={ "to " (event.destination) } { (event.contract) }
+        td { (badge(&event.state)) @if event.parked { " parked" } }
+        @match event.failure.as_ref().filter(|_| event.state != State::DeliveryRecorded.as_str()) {
+            Some(failure) => td.line title=(failure) { (failure) },
+            None => td.line.wrap { @for one in &event.subscriptions { span.outcome { (consumer(one)) " " (outcome(one)) } " " } },
+        }
+        td.detail { (time(&event.appended_at)) }
+    } } };
+    table("History", &head, &body)
+}
+
+/// A subscription's name, with the effect generation of a replay that reprocesses events.
+pub(crate) fn consumer(delivery: &SubscriptionDelivery) -> Markup {
+    html! { (delivery.consumer) @if delivery.effect_generation > 0 { "@" (delivery.effect_generation) } }
+}
+
+/// An event's state at a subscription, linked to the record if it is held.
+pub(crate) fn outcome(delivery: &SubscriptionDelivery) -> Markup {
+    html! {
+        @match delivery.record.as_ref().filter(|_| delivery.state == "HELD") {
+            Some(record) => a href={ "/console/inbox/" (segment(record)) } { (badge(&delivery.state)) },
+            None => (badge(&delivery.state)),
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Bulk actions on held records. After the preview they use the routes of [`crate::operator::api::bulk`].
+
+pub use library_operator_api::bulk_records::*;
+
+use crate::api::Api;
+use crate::api::problem::ApiError;
+use crate::api::request::{Body, Key, Reasoned as _, Who, instant, optional, variant};
+use crate::api::wire::RecordSelectionRequest;
+use crate::operator::api::actions::respond;
+use application_core::operator::Principal;
+use application_core::operator::ports::{BulkStatus, HoldSelection, SubscriptionAction};
+use axum::extract::State;
+use axum::response::Response;
+use domain_core::identity::{ConsumerId, ContractId, TenantScope};
+use domain_core::inbox::{Resume, TroubleClass};
+use domain_core::instant::DatabaseInstant;
+use library_operator_api::timestamp;
+use serde_json::Value;
+
+pub(crate) async fn details(
+    api: &Api,
+    who: &Principal,
+    bulks: Vec<BulkStatus>,
+) -> Result<Vec<BulkDetails>, ApiError> {
+    let filters = api.hold_filters(who, &bulks).await?;
+    let mut republishes = api.republish_statuses(who, &bulks).await?;
+    let requests = api.bulk_requests(who, &bulks).await?;
+    let details = bulks.into_iter().map(|bulk| {
+        let mut extra = BulkTarget::from(filters.get(bulk.id.as_str()).map(stored_filter));
+        extra.republish = republishes.remove(bulk.id.as_str()).map(Into::into);
+        let request = requests
+            .iter()
+            .find(|row| row.entry.subject == bulk.id.as_str());
+        extra.requested = request.map(Into::into);
+        let base = bulk.into();
+        BulkDetails { base, extra }
+    });
+    Ok(details.collect())
+}
+
+fn stored_filter(stored: &Value) -> RecordFilter {
+    let text = |member: &str| stored[member].as_str().map(str::to_owned);
+    RecordFilter {
+        subscription: text("subscription"),
+        topic: text("topic"),
+        failure: text("failure"),
+        contract: text("contract"),
+        tenant: text("tenant"),
+        before: stored["before"]
+            .as_i64()
+            .map(DatabaseInstant::from_epoch_micros)
+            .map(timestamp::format),
+    }
+}
+
+/// Preview a bulk retry or skip of held records
+///
+/// Approve and apply it with `POST /bulk/{bulkId}/steps`.
+#[utoipa::path(post, path = "/internal/operations/messaging/inbox/selections", tag = "bulk", request_body = RecordSelectionRequest,
+    responses((status = OK, description = "The preview; its `bulkId` is the `Idempotency-Key`", body = crate::api::wire::Outcome)),
+    security(("token" = ["outbox:read", "outbox:disposition"]), ("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
+pub(crate) async fn select_records(
+    State(api): State<Api>,
+    Who(who): Who,
+    Key(key): Key,
+    Body(request): Body<RecordSelectionRequest>,
+) -> Result<Response, ApiError> {
+    let filter = request.records.clone();
+    let action = SubscriptionAction::Select(HoldSelection {
+        how: variant("disposition", Resume::ALL, &request.disposition)?,
+        consumer: optional(
+            "records/subscription",
+            filter.subscription.map(ConsumerId::parse),
+        )?,
+        topic: filter.topic,
+        class: filter
+            .failure
+            .map(|name| variant("records/failure", TroubleClass::ALL, &name))
+            .transpose()?,
+        contract: optional("records/contract", filter.contract.map(ContractId::parse))?,
+        tenant: optional(
+            "records/tenant",
+            filter.tenant.as_deref().map(TenantScope::from_stored),
+        )?,
+        before: instant("records/before", filter.before.as_deref())?,
+        canary: request.canary,
+        rate: request.rate,
+    });
+    Ok(respond(
+        api.administer(&who, &key, request.why()?, &action).await?,
+    ))
+}

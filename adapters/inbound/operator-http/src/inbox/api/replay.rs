@@ -1,0 +1,125 @@
+//! Replays: a consumer first counts part of a topic, then consumes it again when an operator starts the replay.
+
+pub use library_operator_api::replay::*;
+
+use crate::api::Api;
+use crate::api::problem::{ApiError, Code};
+use crate::api::request::{Body, Key, PathId, Reasoned as _, Who, field, instant, variant};
+use crate::api::wire::StepRequest;
+use crate::operator::api::actions::{perform, respond};
+use application_core::inbox::ports::{ContractFilter, Part, ReplayRequest, Scope};
+use application_core::operator::ports::{OperatorAction, SubscriptionAction};
+use axum::Json;
+use axum::extract::State;
+use axum::response::Response;
+use domain_core::bulk::BulkStep;
+use domain_core::identity::{CommandId, ConsumerId, ContractId, EventId};
+
+/// The maximum number of replays in a response.
+const MOST: u32 = 100;
+
+/// List the latest 100 replays
+#[utoipa::path(get, path = "/internal/operations/messaging/replays", tag = "inbox",
+    responses((status = OK, description = "The replays", body = Replays)), security(("token" = ["outbox:read"])))]
+pub(crate) async fn replays(
+    State(api): State<Api>,
+    Who(who): Who,
+) -> Result<Json<Replays>, ApiError> {
+    let replays = api.replays(&who, None, MOST).await?;
+    let replays = replays.into_iter().map(ReplayLine::from).collect();
+    Ok(Json(Replays { replays }))
+}
+
+/// Get a replay's progress
+#[utoipa::path(get, path = "/internal/operations/messaging/replays/{id}", tag = "inbox",
+    params(("id" = String, Path, description = "The replay's id")),
+    responses((status = OK, description = "The replay", body = ReplayLine)), security(("token" = ["outbox:read"])))]
+pub(crate) async fn standing(
+    State(api): State<Api>,
+    Who(who): Who,
+    PathId(replay): PathId<CommandId>,
+) -> Result<Json<ReplayLine>, ApiError> {
+    let found = api.replays(&who, Some(&replay), 1).await?.pop();
+    found
+        .map(|replay| Json(replay.into()))
+        .ok_or_else(|| Code::NOT_FOUND.into())
+}
+
+/// Preview a replay
+///
+/// The consumer counts the matching records. Nothing is applied until the replay is started.
+#[utoipa::path(post, path = "/internal/operations/messaging/replays", tag = "inbox", request_body = ReplayCount,
+    responses((status = OK, description = "The new replay; its id is the `Idempotency-Key`", body = crate::api::wire::Outcome)),
+    security(("token" = ["outbox:disposition"]), ("token" = ["outbox:disposition", "outbox:disposition:destructive"])))]
+pub(crate) async fn ask(
+    State(api): State<Api>,
+    Who(who): Who,
+    Key(key): Key,
+    Body(body): Body<ReplayCount>,
+) -> Result<Response, ApiError> {
+    let ReplayCount {
+        base: request,
+        extra,
+    } = body;
+    if extra.contract.is_none() && extra.payload_version.is_some() {
+        let missing = "/contract: missing; payloadVersion requires it";
+        return Err(ApiError::invalid(missing));
+    }
+    if request.partition.is_none() && (request.begin, request.end) != (0, None) {
+        let missing =
+            "/partition: missing; begin and end are offsets in one partition, so they require it";
+        return Err(ApiError::invalid(missing));
+    }
+    let events = request.events.iter().cloned().map(EventId::parse);
+    let replay = ReplayRequest {
+        consumer: field("consumer", ConsumerId::parse(request.consumer.clone()))?,
+        topic: request.topic.clone(),
+        scope: Scope {
+            since: instant("since", request.since.as_deref())?,
+            until: instant("until", request.until.as_deref())?,
+            part: request.partition.map(|partition| Part {
+                partition,
+                begin: request.begin,
+                end: request.end.unwrap_or(i64::MAX),
+            }),
+            events: field("events", events.collect())?,
+        },
+        anew: request.anew,
+        rate: request.rate,
+    };
+    let Some(contract) = extra.contract else {
+        return perform(
+            &api,
+            &who,
+            request.into_action(key, OperatorAction::Replay(replay))?,
+        )
+        .await;
+    };
+    let filter = ContractFilter {
+        contract: field("contract", ContractId::parse(contract))?,
+        version: extra.payload_version,
+    };
+    let action = SubscriptionAction::Replay(replay, filter);
+    Ok(respond(
+        api.administer(&who, &key, request.why()?, &action).await?,
+    ))
+}
+
+/// Approve, start (`APPLY`), pause, resume or cancel a replay
+#[utoipa::path(post, path = "/internal/operations/messaging/replays/{id}/steps", tag = "inbox",
+    params(("id" = String, Path, description = "The replay's id")), request_body = StepRequest,
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    security(("token" = ["outbox:disposition"]), ("token" = ["outbox:disposition", "outbox:disposition:destructive"])))]
+pub(crate) async fn step(
+    State(api): State<Api>,
+    Who(who): Who,
+    PathId(replay): PathId<CommandId>,
+    Key(key): Key,
+    Body(request): Body<StepRequest>,
+) -> Result<Response, ApiError> {
+    let action = OperatorAction::ReplayStep {
+        replay,
+        step: variant("step", BulkStep::ALL, &request.step)?,
+    };
+    crate::operator::api::actions::perform_step(&api, &who, request.into_action(key, action)?).await
+}

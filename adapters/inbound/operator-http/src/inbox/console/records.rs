@@ -1,0 +1,161 @@
+//! Subscriptions, held records, and actions on those records.
+
+use crate::console::action::{about_all_records, about_record, about_selected_records};
+use crate::console::context::{Context, Form, Params, segment, url};
+use crate::console::form::{buttons, handle};
+use crate::console::page::{ErrorPage, badge, command, count, page, quantity, timestamp};
+use crate::console::runbooks;
+use crate::console::table::{
+    checkbox, event_link, pagination, select_header, table, time, toolbar,
+};
+use crate::inbox::api::records::{HeldLine, HeldRecords};
+use crate::inbox::api::subscriptions::{SubscriptionLine, SubscriptionList};
+use crate::operator::console::selected::MOST;
+use axum::extract::Path;
+use axum::response::Response;
+use maud::{Markup, html};
+
+pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
+    let held: HeldRecords = context.get("/inbox").await?;
+    let list: SubscriptionList = context.get("/subscriptions").await?;
+    let head = html! {
+        th { "Subscription" } th { "State" } th.wide { "Topic" } th.number { "Lag" } th.number { "Unread" }
+        th.number { "Stored" } th.number { "Held" } th.number { "Retrying" } th { "Details" } th.wide { "Reported (UTC)" }
+    };
+    let body = html! {
+        h2 { "Subscriptions" }
+        @if list.subscriptions.is_empty() { p.empty { "No subscription has run yet." } }
+        @else { (table("Subscriptions", &head, &html! { @for one in &list.subscriptions { (subscription(one)) } })) }
+        (command("countersign subscriptions list"))
+        h2 #held { "Held records" }
+        (held_records(&context, &params, &held.records))
+        (command("countersign inbox list"))
+    };
+    Ok(page(&context, "Consumers", &body))
+}
+
+fn subscription(one: &SubscriptionLine) -> Markup {
+    let held = url("/console/inbox", &[("subscription", &one.name)]);
+    let runbook = match one.state.as_str() {
+        "STALLED" => "CONSUMER_WAITS",
+        state => state,
+    };
+    html! {
+        tr {
+            td.name { a href={ (held) "#held" } { (one.name) } }
+            td { (badge(&one.state)) }
+            td.wide { (one.topic) }
+            td.number data-label="lag" { strong { (count(one.lag)) } }
+            td.number data-label="unread" { (count(one.unread)) }
+            td.number data-label="stored" { (count(one.stored)) }
+            td.number data-label="held" { span.blocks[one.held > 0] { (count(one.held)) } }
+            td.number data-label="retrying" { (count(one.retrying)) }
+            td.line.wrap {
+                @if let Some(reason) = &one.reason { p { (reason) } }
+                @if let Some(loss) = &one.possible_loss { p { "Topic replaced: " (loss) } }
+                @for retry in &one.oldest_retries {
+                    p.fine { code { (retry.record) } " next attempt " (timestamp(&retry.retry_at)) }
+                }
+                (runbooks::link(runbook))
+            }
+            td.wide { @if let Some(at) = &one.reported_at { (time(at)) } }
+        }
+    }
+}
+
+/// One page of the records. The API has neither a filter nor a cursor for them, so both are applied here.
+fn held_records(context: &Context, params: &Params, all: &[HeldLine]) -> Markup {
+    let subscription = params.get("subscription");
+    let matching = all.iter().filter(|held| {
+        subscription.is_none_or(|name| {
+            let rest = held.record.strip_prefix(name);
+            rest.is_some_and(|rest| rest.starts_with([':', '@']))
+        })
+    });
+    let start = params.get("cursor").and_then(|cursor| cursor.parse().ok());
+    let start: usize = start.unwrap_or(0);
+    let mut rest = matching.skip(start);
+    let shown: Vec<_> = rest.by_ref().take(MOST).collect();
+    let next = rest.next().map(|_| (start + MOST).to_string());
+    let selected = about_selected_records(&context.who);
+    let every = about_all_records(&context.who, params);
+    let head = html! {
+        (select_header()) th { "Record" } th { "Event" } th { "Failure" } th.number { "Waiting" } th { "Since (UTC)" }
+    };
+    html! {
+        @if let Some(name) = subscription {
+            p.subject { "Subscription " strong { (name) } " · " a href="/console/inbox" { "Show all" } }
+        }
+        @if all.len() >= HeldRecords::MOST as usize {
+            p.fine { "Only the " (count(HeldRecords::MOST.into())) " oldest held records are listed. Retry all and Skip all include the others." }
+        }
+        @if shown.is_empty() { p.empty { "No records are held." } } @else {
+            p.fine.runbooks { (runbooks::link("RECORDS_HELD")) }
+            form.selectable action="/console/inbox" {
+                (toolbar(&params.only(&["subscription"]), ("/console/selected/records", &selected), ("/console/select-records", &every)))
+                (table("Held records", &head, &html! { @for held in &shown { (row(held)) } }))
+            }
+        }
+        (pagination(params, shown.len(), "records", next.as_deref()))
+    }
+}
+
+fn row(held: &HeldLine) -> Markup {
+    html! {
+        tr {
+            td.pick { (checkbox(&held.record, &held.row_version.to_string())) }
+            td.name { a.id href={ "/console/inbox/" (segment(&held.record)) } title=(held.record) { (held.record) } }
+            td.event { @if let Some(event) = &held.event_id { (event_link(event)) } }
+            td.line title=(held.trouble) { @if held.released { (badge("RETRYING")) " " } (held.trouble) }
+            td.number data-label="waiting" { @if held.blocks > 0 { span.blocks { (count(held.blocks)) } } }
+            td.when { (time(&held.since)) }
+        }
+    }
+}
+
+fn line(held: &HeldLine) -> Markup {
+    html! {
+        p.why { @if held.released { "Released and being retried. Previous failure: " } (held.trouble) }
+        p.fine { @if let Some(event) = &held.event_id { "event " (event_link(event)) ", " } "held since " (timestamp(&held.since))
+            " " (runbooks::link("RECORDS_HELD")) }
+        @if held.blocks > 0 { p.blocks { strong { (quantity(&count(held.blocks), "later records")) } " with the same key waiting" } }
+    }
+}
+
+pub(crate) async fn record(
+    context: Context,
+    Path(id): Path<String>,
+) -> Result<Response, ErrorPage> {
+    let held: HeldLine = context.get(&format!("/inbox/{}", segment(&id))).await?;
+    let actions = about_record(&context.who, &held, &Params::default());
+    let body = html! {
+        (line(&held))
+        section aria-labelledby="acts" {
+            h2 #acts { "Actions" }
+            (buttons(&format!("/console/inbox/{}", segment(&id)), "", &actions))
+        }
+        (command(&format!("countersign inbox show {id}")))
+    };
+    Ok(page(&context, &held.record, &body))
+}
+
+pub(crate) async fn decide(
+    context: Context,
+    Path((id, word)): Path<(String, String)>,
+    form: Form,
+) -> Result<Response, ErrorPage> {
+    let held: HeldLine = context.get(&format!("/inbox/{}", segment(&id))).await?;
+    let actions = about_record(&context.who, &held, &form.params);
+    let back = format!("/console/inbox/{}", segment(&id));
+    let subject = html! { p.subject { a href=(back) { (held.record) } } (line(&held)) };
+    handle(
+        &context,
+        actions,
+        &word,
+        form,
+        &back,
+        "/console/inbox",
+        &subject,
+    )
+    .await
+}

@@ -1,0 +1,104 @@
+//! Replay actions: the preview, and the steps after it.
+
+use crate::console::action::steps::Steps;
+use crate::console::action::{Action, Field, field, missing, number, quoted};
+use crate::console::context::{Params, segment};
+use crate::console::page::{count, quantity};
+use crate::inbox::api::replay::ReplayLine;
+use application_core::operator::Principal;
+use domain_core::permission::Permission;
+use domain_core::trouble::Disposition;
+use serde_json::{Value, json};
+
+/// Reprocessing needs the same permissions as skipping an event.
+fn needed(reprocess: bool) -> &'static [Permission] {
+    Permission::of(match reprocess {
+        true => Disposition::Skip,
+        false => Disposition::Requeue,
+    })
+}
+
+/// Previews a new replay.
+pub(crate) fn about_topic(who: &Principal, params: &Params) -> Action {
+    let reprocess = params.get("anew").is_some();
+    let events = params.get("events").unwrap_or_default();
+    let consumer = params.get("consumer");
+    let consumer = consumer.map_or_else(|| "CONSUMER".to_owned(), quoted);
+    let mut command = format!("countersign replay count {consumer}");
+    if reprocess {
+        command += " --reprocess";
+    }
+    for event in events.split_whitespace() {
+        command = format!("{command} --event {}", quoted(event));
+    }
+    let optional = |field| Field {
+        optional: true,
+        ..field
+    };
+    Action {
+        word: "count",
+        name: "Preview a replay",
+        effect: "The consumer counts the matching events without applying them. You can then start or cancel the replay."
+            .to_owned(),
+        unavailable: missing(who, needed(reprocess)),
+        destructive: false,
+        approval: false,
+        seen: String::new(),
+        path: "/replays".to_owned(),
+        body: json!({}),
+        fields: vec![
+            field("consumer", "Consumer", "Its name in the profile.", ""),
+            field("topic", "Topic", "The topic that it consumes, or its dead-letter topic.", "--topic"),
+            optional(field("since", "Written at or after", "Optional. A timestamp such as 2026-01-31T03:00:00Z.", "--since")),
+            optional(field("until", "Written before", "Optional.", "--until")),
+            optional(field("contract", "Contract", "Leave blank for all contracts.", "--contract")),
+            number("payloadVersion", "Payload version", "Optional. Requires a contract.", "--payload-version"),
+            number("partition", "Partition", "Leave blank for all partitions.", "--partition"),
+            number("begin", "Start offset", "Optional and inclusive. Requires a partition.", "--from"),
+            number("end", "End offset", "Optional and exclusive. Requires a partition.", "--to"),
+            Field {
+                read: |ids| ids.split_whitespace().collect::<Vec<_>>().into(),
+                ..optional(field("events", "Event ids", "Optional. Up to 100, separated by spaces.", ""))
+            },
+            Field {
+                choices: vec![
+                    ("", "Ignore them; apply only missing events"),
+                    ("true", "Reprocess them; needs a second operator's approval"),
+                ],
+                read: |_| Value::Bool(true),
+                ..optional(field("anew", "Events that were already applied", "", ""))
+            },
+            number("rate", "Rate limit", "Maximum records per second for each process. Leave blank for no limit.", "--rate"),
+        ],
+        command,
+    }
+}
+
+/// The next steps of a replay.
+pub(crate) fn about_replay(who: &Principal, replay: &ReplayLine) -> Vec<Action> {
+    // Only a reprocessing replay has its own effect generation.
+    let reprocess = replay.consumer.contains('@');
+    let unapproved = reprocess && replay.approver.is_none();
+    let waits = |what: Option<&String>| what.map(|what| format!("waiting for {what}"));
+    let uncounted = replay.matched.is_none();
+    let steps = Steps {
+        state: &replay.state,
+        needed: needed(reprocess),
+        needs_approver: reprocess,
+        approves_when_paused: false,
+        approve: "Approves reprocessing events that were already applied, as requested by another operator.",
+        begin: (
+            "begin",
+            format!(
+                "Makes {} consume {} again.",
+                replay.consumer,
+                quantity(&count(replay.matched.unwrap_or(0)), "events")
+            ),
+        ),
+        uncounted: waits(replay.waits_for.as_ref().filter(|_| uncounted)),
+        unapproved: waits(replay.waits_for.as_ref().filter(|_| unapproved)),
+        path: format!("/replays/{}/steps", segment(&replay.id)),
+        command: ("countersign replay", &replay.id),
+    };
+    steps.actions(who)
+}

@@ -1,0 +1,111 @@
+//! Replays: their list, preview and progress.
+
+use crate::console::action::{about_replay, about_topic};
+use crate::console::context::{Context, Form, Params, segment};
+use crate::console::form::{buttons, handle};
+use crate::console::page::{ErrorPage, badge, command, count, page, quantity};
+use crate::console::table::table;
+use crate::inbox::api::replay::{ReplayLine, Replays};
+use axum::extract::Path;
+use axum::response::Response;
+use maud::{Markup, html};
+
+pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
+    let Replays { replays } = context.get("/replays").await?;
+    let new = about_topic(&context.who, &Params::default());
+    let body = html! {
+        (buttons("/console/replays", "", &[new]))
+        @if replays.is_empty() { p.empty { "No replays yet. A replay makes a consumer read part of its topic again." } }
+        @else {
+            (table("Replays", &html! { th { "Replay" } th { "State" } th { "Progress" } }, &html! { @for one in &replays {
+                tr {
+                    td.name { a href={ "/console/replays/" (segment(&one.id)) } { (one.consumer) " replays " (one.topic) } }
+                    td { (badge(&one.state)) }
+                    td.line.wrap { (line(one)) }
+                }
+            } }))
+        }
+        (command("countersign replay list"))
+    };
+    Ok(page(&context, "Replays", &body))
+}
+
+/// A replay's progress.
+fn line(replay: &ReplayLine) -> Markup {
+    html! {
+        @if let Some(trouble) = &replay.trouble { p.why { (trouble) } }
+        @if let Some(waits_for) = &replay.waits_for { p { "Waiting for " (waits_for) "." } }
+        p.fine {
+            @match replay.matched { Some(matched) => { (quantity(&count(matched), "events")) }, None => "not counted yet" }
+            @if let Some(left) = replay.left { ", " (quantity(&count(left), "records")) " left" }
+            @if let Some(approver) = &replay.approver { ", approved by " (approver) }
+        }
+    }
+}
+
+/// The form that previews a new replay.
+pub(crate) async fn ask(context: Context, form: Form) -> Result<Response, ErrorPage> {
+    let actions = vec![about_topic(&context.who, &form.params)];
+    let done = format!(
+        "/console/replays/{}?{}",
+        segment(&form.key),
+        form.params.reasons()
+    );
+    handle(
+        &context,
+        actions,
+        "count",
+        form,
+        "/console/replays",
+        &done,
+        &html! {},
+    )
+    .await
+}
+
+pub(crate) async fn progress(
+    context: Context,
+    Path(id): Path<String>,
+    params: Params,
+) -> Result<Response, ErrorPage> {
+    let replay: ReplayLine = context.get(&format!("/replays/{}", segment(&id))).await?;
+    let actions = about_replay(&context.who, &replay);
+    let body = html! {
+        (summary(&replay))
+        (buttons(&format!("/console/replays/{}", segment(&id)), &params.reasons(), &actions))
+        (command(&format!("countersign replay show {id}")))
+    };
+    Ok(page(&context, "Replay", &body))
+}
+
+pub(crate) async fn step(
+    context: Context,
+    Path((id, word)): Path<(String, String)>,
+    form: Form,
+) -> Result<Response, ErrorPage> {
+    let replay: ReplayLine = context.get(&format!("/replays/{}", segment(&id))).await?;
+    let actions = about_replay(&context.who, &replay);
+    let back = format!(
+        "/console/replays/{}?{}",
+        segment(&id),
+        form.params.reasons()
+    );
+    handle(
+        &context,
+        actions,
+        &word,
+        form,
+        &back,
+        &back,
+        &summary(&replay),
+    )
+    .await
+}
+
+fn summary(replay: &ReplayLine) -> Markup {
+    html! {
+        p.subject { (replay.consumer) " replays " (replay.topic) " " (badge(&replay.state)) }
+        (line(replay))
+        @if let Some(sha256) = &replay.sha256 { p.fine { "SHA-256 of the matching events: " code { (sha256) } } }
+    }
+}

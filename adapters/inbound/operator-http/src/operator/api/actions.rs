@@ -1,0 +1,180 @@
+//! Actions on events and on the outbox. Repeating a request returns the same response and changes nothing.
+
+use crate::api::Api;
+use crate::api::problem::{ApiError, Code};
+use crate::api::request::{Body, Key, PathId, Reasoned as _, Who, field, optional, variant};
+use crate::api::wire::{
+    EpochRequest, EventActionRequest, FreezeRequest, LegalHoldRequest, PauseRequest, RebindRequest,
+};
+use application_core::operator::ports::{ActionOutcome, DispositionRequest, Fence, OperatorAction};
+use application_core::operator::{ActionRequest, Principal};
+use axum::extract::State;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use domain_core::authority::Authority;
+use domain_core::identity::{EventId, LogicalDestinationId};
+use domain_core::trouble::Disposition;
+use std::time::Duration;
+
+/// Requeue, hold, skip, compensate or accept an event
+#[utoipa::path(post, path = "/internal/operations/messaging/outbox/{eventId}/dispositions", tag = "events",
+    params(("eventId" = String, Path, description = "The event's id")), request_body = EventActionRequest,
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    security(("token" = ["outbox:read", "outbox:disposition"]), ("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
+pub(crate) async fn dispose(
+    State(api): State<Api>,
+    Who(who): Who,
+    PathId(event_id): PathId<EventId>,
+    Key(key): Key,
+    Body(request): Body<EventActionRequest>,
+) -> Result<Response, ApiError> {
+    let action = OperatorAction::Dispose(DispositionRequest {
+        event_id,
+        generation: request.delivery_generation,
+        row_version: request.row_version,
+        disposition: variant("disposition", Disposition::ALL, &request.disposition)?,
+        compensating_event: optional(
+            "compensatingEventId",
+            request.compensating_event_id.clone().map(EventId::parse),
+        )?,
+    });
+    perform(&api, &who, request.into_action(key, action)?).await
+}
+
+/// Place or remove an event's legal hold, which exempts it from retention
+#[utoipa::path(post, path = "/internal/operations/messaging/outbox/{eventId}/legal-hold", tag = "events",
+    params(("eventId" = String, Path, description = "The event's id")), request_body = LegalHoldRequest,
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    security(("token" = ["outbox:read", "outbox:control"])))]
+pub(crate) async fn legal_hold(
+    State(api): State<Api>,
+    Who(who): Who,
+    PathId(event_id): PathId<EventId>,
+    Key(key): Key,
+    Body(request): Body<LegalHoldRequest>,
+) -> Result<Response, ApiError> {
+    let held = request.held;
+    perform(
+        &api,
+        &who,
+        request.into_action(key, OperatorAction::LegalHold { event_id, held })?,
+    )
+    .await
+}
+
+/// Pause or unpause delivery for an aggregate, a destination or the whole outbox
+#[utoipa::path(post, path = "/internal/operations/messaging/fences", tag = "outbox", request_body = PauseRequest,
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    security(("token" = ["outbox:control"])))]
+pub(crate) async fn fence(
+    State(api): State<Api>,
+    Who(who): Who,
+    Key(key): Key,
+    Body(request): Body<PauseRequest>,
+) -> Result<Response, ApiError> {
+    let fence = Fence::from_parts(&request.kind, &request.name).ok_or_else(|| {
+        ApiError::invalid(match request.kind.as_str() {
+            "DESTINATION" => "/name: must be the name of a destination, such as shop-events",
+            "SCOPE" => "/name: must be an ordering key, as shown in the `recordKey` of an event",
+            _ => "/name: must be omitted when `kind` is EVERYTHING",
+        })
+    })?;
+    let raised = request.raised;
+    perform(
+        &api,
+        &who,
+        request.into_action(key, OperatorAction::Fence { fence, raised })?,
+    )
+    .await
+}
+
+/// Reassign pending events to the topic's current partitions
+///
+/// Each request moves a limited number of events. Repeat it with a new `Idempotency-Key` while the result has `more:
+/// true`.
+#[utoipa::path(post, path = "/internal/operations/messaging/rebindings", tag = "outbox", request_body = RebindRequest,
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    security(("token" = ["outbox:control"])))]
+pub(crate) async fn rebind(
+    State(api): State<Api>,
+    Who(who): Who,
+    Key(key): Key,
+    Body(request): Body<RebindRequest>,
+) -> Result<Response, ApiError> {
+    let destination = field(
+        "destination",
+        LogicalDestinationId::parse(request.destination.clone()),
+    )?;
+    perform(
+        &api,
+        &who,
+        request.into_action(key, OperatorAction::Rebind { destination })?,
+    )
+    .await
+}
+
+/// Freeze the outbox so that appends fail, or unfreeze it
+#[utoipa::path(post, path = "/internal/operations/messaging/admission", tag = "outbox", request_body = FreezeRequest,
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    security(("token" = ["outbox:control"])))]
+pub(crate) async fn admission(
+    State(api): State<Api>,
+    Who(who): Who,
+    Key(key): Key,
+    Body(request): Body<FreezeRequest>,
+) -> Result<Response, ApiError> {
+    let action = OperatorAction::Admission {
+        frozen: request.frozen,
+        wait: Duration::from_secs(request.wait_seconds.into()),
+    };
+    perform(&api, &who, request.into_action(key, action)?).await
+}
+
+/// Start a new epoch with another publishing authority
+#[utoipa::path(post, path = "/internal/operations/messaging/epoch", tag = "outbox", request_body = EpochRequest,
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    security(("token" = ["outbox:control"])))]
+pub(crate) async fn epoch(
+    State(api): State<Api>,
+    Who(who): Who,
+    Key(key): Key,
+    Body(request): Body<EpochRequest>,
+) -> Result<Response, ApiError> {
+    let action = OperatorAction::Epoch {
+        expected: request.expected,
+        authority: variant("authority", Authority::ALL, &request.authority)?,
+        wait: Duration::from_secs(request.wait_seconds.into()),
+    };
+    perform(&api, &who, request.into_action(key, action)?).await
+}
+
+pub(crate) async fn perform(
+    api: &Api,
+    who: &Principal,
+    request: ActionRequest,
+) -> Result<Response, ApiError> {
+    Ok(respond(api.act(who, request).await?))
+}
+
+pub(crate) fn respond(ActionOutcome { outcome, again }: ActionOutcome) -> Response {
+    let headers = [(CONTENT_TYPE, "application/json")];
+    // A repeated request gets the same body, so only this header identifies it.
+    let replayed = again.then_some([("idempotency-replayed", "true")]);
+    (headers, replayed, outcome).into_response()
+}
+
+/// Performs a step of a bulk action or replay, for which `NO_APPROVAL` always means a second operator's.
+pub(crate) async fn perform_step(
+    api: &Api,
+    who: &Principal,
+    request: ActionRequest,
+) -> Result<Response, ApiError> {
+    perform(api, who, request).await.map_err(|error| {
+        if error.problem.code != Code::NO_APPROVAL.as_str() {
+            return error;
+        }
+        let detail = "This needs two people: one operator approves it, and a different one starts it. \
+                      An approval reference does not count.";
+        ApiError::detailed(Code::NO_APPROVAL, detail.to_owned())
+    })
+}

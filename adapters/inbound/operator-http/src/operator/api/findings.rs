@@ -1,0 +1,54 @@
+//! Problems that this process detects, reported with the status of the outbox.
+//!
+//! Invariant: a principal whose roles are limited sees only global findings and those of its own destinations.
+
+pub use library_operator_api::findings::About;
+pub use library_operator_api::findings::Finding;
+
+use application_core::debezium::cutover::Cutover;
+use application_core::health;
+use application_core::operator::Principal;
+use std::sync::Arc;
+
+/// Returns the process's current findings.
+pub type Findings = Arc<dyn Fn() -> Vec<(About, Finding)> + Send + Sync>;
+
+/// The findings that a principal may see.
+pub(crate) fn visible_to(who: &Principal, findings: &Findings) -> Vec<Finding> {
+    let visible = findings().into_iter().filter(|(about, _)| match about {
+        About::Whole(_) => true,
+        About::Destination(destination) => who.destinations.covers(destination),
+        // A subscription's topic mixes destinations and tenants.
+        About::Subscription(_) => !who.is_limited(),
+    });
+    visible.map(|(_, finding)| finding).collect()
+}
+
+/// Replaces the finding about a stalled cutover with the current one, if there is any.
+pub(crate) fn set_cutover(findings: &mut Vec<Finding>, cutover: Option<&Cutover>) {
+    findings.retain(|finding| finding.code != "CUTOVER_STALLED");
+    findings.extend(cutover.and_then(|cutover| {
+        let found = health::Finding::cutover_stalled(cutover)?;
+        let about = About::Whole("outbox");
+        Some(Finding::new(
+            found.code,
+            &about,
+            found.text,
+            cutover.idle_seconds,
+        ))
+    }));
+}
+
+/// Adds the finding about a suspected CDC gap, unless the responding process has reported it.
+pub(crate) fn add_cdc_gap(findings: &mut Vec<Finding>, seconds: u64) {
+    const CODE: &str = "DATA_GAP_SUSPECTED";
+    if findings.iter().all(|finding| finding.code != CODE) {
+        let text = "the CDC connector may have missed events, which are not counted below; run `countersign cdc verify`";
+        findings.push(Finding::new(
+            CODE,
+            &About::Whole("outbox"),
+            text.to_owned(),
+            seconds,
+        ));
+    }
+}

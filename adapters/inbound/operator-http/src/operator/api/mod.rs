@@ -1,0 +1,11 @@
+//! Routes of the operator API.
+
+pub(crate) mod actions;
+pub mod audit;
+pub mod bulk;
+pub mod causes;
+pub mod event_actions;
+pub mod findings;
+pub mod payload;
+pub(crate) mod reads;
+pub mod throughput;

@@ -1,0 +1,36 @@
+//! Reading an event's payload.
+//!
+//! Invariant: this is the only response with a payload, and it must not be cached.
+
+pub use library_operator_api::payload::*;
+
+use crate::api::Api;
+use crate::api::problem::ApiError;
+use crate::api::request::{Body, Key, PathId, Reasoned as _, Who};
+use crate::api::wire::PayloadRequest;
+use axum::Json;
+use axum::extract::State;
+use axum::http::header::CACHE_CONTROL;
+use axum::response::IntoResponse;
+use domain_core::identity::EventId;
+
+/// Read an event's payload; each read is audited
+#[utoipa::path(post, path = "/internal/operations/messaging/outbox/{eventId}/payload", tag = "events",
+    params(("eventId" = String, Path, description = "The event's id")), request_body = PayloadRequest,
+    responses((status = OK, description = "The payload", body = Payload)),
+    security(("token" = ["outbox:read", "outbox:payload"])))]
+pub(crate) async fn payload(
+    State(api): State<Api>,
+    Who(who): Who,
+    PathId(event_id): PathId<EventId>,
+    Key(key): Key,
+    Body(request): Body<PayloadRequest>,
+) -> Result<impl IntoResponse, ApiError> {
+    let (story, payload) = api.payload(&who, &event_id, &key, request.why()?).await?;
+    let payload = Payload {
+        event_id: event_id.to_string(),
+        sensitivity: story.sensitivity,
+        payload,
+    };
+    Ok(([(CACHE_CONTROL, "no-store")], Json(payload)))
+}

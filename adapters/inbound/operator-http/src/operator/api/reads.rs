@@ -1,0 +1,95 @@
+//! Read-only routes for events and the status of the outbox.
+
+use super::findings::{Findings, visible_to};
+use crate::api::Api;
+use crate::api::problem::ApiError;
+use crate::api::request::{PathId, Query, Who};
+use crate::api::view::{EventFilter, Events, OutboxStatus, ScopeQuery};
+use crate::history::api::search::{EventTimeline, missing_event};
+use crate::inbox::api::records::HeldRecords;
+use application_core::operator::Denial;
+use axum::extract::State;
+use axum::{Extension, Json};
+use domain_core::identity::EventId;
+
+const DEFAULT_LIMIT: u32 = 100;
+
+/// List events that need an operator, or that an operator has resolved
+#[utoipa::path(get, path = "/internal/operations/messaging/outbox", tag = "events", params(EventFilter),
+    responses((status = OK, description = "A page of events", body = Events)), security(("token" = ["outbox:read"])))]
+pub(crate) async fn events(
+    State(api): State<Api>,
+    Who(who): Who,
+    Query(filter): Query<EventFilter>,
+) -> Result<Json<Events>, ApiError> {
+    let after = filter
+        .cursor
+        .as_ref()
+        .and_then(|cursor| cursor.parse().ok())
+        .unwrap_or(0);
+    let limit = filter.limit.unwrap_or(DEFAULT_LIMIT);
+    let filter = super::bulk::filter("", filter.into())?;
+    Ok(Json(api.events(&who, filter, after, limit).await?.into()))
+}
+
+/// List blocked and paused aggregates
+///
+/// Each aggregate is represented by its first undelivered event. If that event is `READY`, an operator has paused the
+/// aggregate.
+#[utoipa::path(get, path = "/internal/operations/messaging/scopes", tag = "events", params(ScopeQuery),
+    responses((status = OK, description = "A page of events", body = Events)), security(("token" = ["outbox:read"])))]
+pub(crate) async fn scopes(
+    State(api): State<Api>,
+    Who(who): Who,
+    Query(query): Query<ScopeQuery>,
+) -> Result<Json<Events>, ApiError> {
+    let after = query.cursor.and_then(|cursor| cursor.parse().ok());
+    let limit = query.limit.unwrap_or(DEFAULT_LIMIT);
+    let scopes = api.scopes(&who, after.unwrap_or(0), limit);
+    Ok(Json(scopes.await?.into()))
+}
+
+/// Get an event's state and timeline
+#[utoipa::path(get, path = "/internal/operations/messaging/outbox/{eventId}", tag = "events",
+    params(("eventId" = String, Path, description = "The event's id")),
+    responses((status = OK, description = "The event", body = EventTimeline)), security(("token" = ["outbox:read"])))]
+pub(crate) async fn story(
+    State(api): State<Api>,
+    Who(who): Who,
+    PathId(event_id): PathId<EventId>,
+) -> Result<Json<EventTimeline>, ApiError> {
+    let (story, history) = match api.told(&who, &event_id).await {
+        Err(Denial::Unknown) => return Err(missing_event(&api, &who, &event_id).await),
+        found => found?,
+    };
+    let approvals = api.approvals(&who, &history.decisions).await?;
+    let approvals: Vec<_> = approvals.into_iter().map(Into::into).collect();
+    let outcomes = api.consumer_outcomes(&who, &[story.position]).await?;
+    let timeline = EventTimeline::new(&event_id, story, history, &approvals, &outcomes);
+    Ok(Json(timeline))
+}
+
+/// Get the status of the outbox
+#[utoipa::path(get, path = "/internal/operations/messaging/standing", tag = "outbox",
+    responses((status = OK, description = "The status", body = OutboxStatus)), security(("token" = ["outbox:read"])))]
+pub(crate) async fn standing(
+    State(api): State<Api>,
+    Who(who): Who,
+    findings: Option<Extension<Findings>>,
+) -> Result<Json<OutboxStatus>, ApiError> {
+    let mut standing = OutboxStatus::from(api.standing(&who, OutboxStatus::COUNTED).await?);
+    // Some principals may not see held records, and a failure to read them must not hide the rest.
+    let held = api.held(&who, None, HeldRecords::MOST).await.ok();
+    standing.records_held = held.and_then(|held| held.len().try_into().ok());
+    if let Some(Extension(findings)) = findings {
+        standing.findings = visible_to(&who, &findings);
+    }
+    // Read now, because the caller may have no relay and a relay's finding may be outdated.
+    if let Ok(cutover) = api.view.cutover().await {
+        super::findings::set_cutover(&mut standing.findings, cutover.as_ref());
+    }
+    if let Ok(Some(seconds)) = api.view.cdc_gap_seconds().await {
+        super::findings::add_cdc_gap(&mut standing.findings, seconds);
+    }
+    Ok(Json(standing))
+}

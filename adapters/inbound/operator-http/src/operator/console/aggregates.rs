@@ -1,0 +1,75 @@
+//! Aggregates that are blocked by a failed event or paused by an operator.
+
+use crate::api::view::{EventLine, Events, PauseLine};
+use crate::console::context::{Context, Params, url};
+use crate::console::page::{ErrorPage, at_least, badge, command, page};
+use crate::console::runbooks;
+use crate::console::table::{aggregate_link, event_link, pagination, table, time};
+use axum::response::Response;
+use domain_core::trouble::State;
+use maud::{Markup, html};
+
+pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
+    let Events {
+        events,
+        next_cursor,
+    } = context.get(&format!("/scopes?{}", params.query())).await?;
+    let head = html! {
+        th { "Aggregate" } th { "State" } th { "Blocked by" } th { "Cause" } th.number { "Undelivered" }
+        th { "Since (UTC)" } th { "Next step" }
+    };
+    let body = html! {
+        @if events.is_empty() {
+            p.empty { @if next_cursor.is_some() { "No aggregates on this page. Continue to the next one." } @else { "No aggregates are blocked or paused." } }
+        } @else {
+            (table("Aggregates", &head, &html! { @for first in &events { (row(first)) } }))
+        }
+        (pagination(&params, events.len(), "aggregates", next_cursor.as_deref()))
+        (command("countersign aggregates list"))
+    };
+    Ok(page(&context, "Aggregates", &body))
+}
+
+/// An aggregate, represented by its first undelivered event.
+fn row(first: &EventLine) -> Markup {
+    // Only a pause holds back an event that is ready.
+    let paused = first.state == State::Ready.as_str();
+    html! {
+        tr {
+            td.name { (aggregate_link(&first.aggregate)) }
+            td { (badge(if paused { "PAUSED" } else { &first.state })) }
+            td.event { @if !paused { (event_link(&first.event_id)) } }
+            td.line title=[&first.failure] {
+                @if paused { "Paused by an operator." } @else if let Some(failure) = &first.failure { (failure) }
+            }
+            td.number data-label="undelivered" { span.blocks { (at_least(first.blocks + 1, 1_000)) } }
+            td.wide { (time(&first.since)) }
+            td {
+                @if paused { a href=(aggregate_pause_url("lift", &first.record_key)) { "Unpause" } " " (runbooks::link("FENCED")) }
+                @else { (runbooks::link_for_event(&first.state, first.failure.as_deref())) }
+            }
+        }
+    }
+}
+
+/// The URL of the form that pauses (`fence`) or unpauses (`lift`) an aggregate.
+pub(crate) fn aggregate_pause_url(word: &str, record_key: &str) -> String {
+    pause_url(word, "SCOPE", record_key)
+}
+
+/// The same for any target.
+pub(crate) fn pause_url(word: &str, kind: &str, name: &str) -> String {
+    url(
+        &format!("/console/outbox/{word}"),
+        &[("kind", kind), ("name", name)],
+    )
+}
+
+/// The target of a pause, in words.
+pub(crate) fn pause_target(pause: &PauseLine) -> Markup {
+    html! { @match pause.kind.as_str() {
+        "EVERYTHING" => "the whole outbox",
+        "SCOPE" => { "the aggregate with ordering key " code { (pause.name) } }
+        _ => { "destination " (pause.name) }
+    } }
+}

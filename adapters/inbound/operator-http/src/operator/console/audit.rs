@@ -1,0 +1,78 @@
+//! The audit log, newest first.
+
+use crate::console::action::options;
+use crate::console::context::{Context, Params, url};
+use crate::console::page::{ErrorPage, command, page};
+use crate::console::table;
+use crate::console::table::{pagination, table, text_filter, time, time_filter};
+use crate::operator::api::audit::AuditLine;
+use axum::response::Response;
+use library_operator_api::approvals::{Approval, AuditResults};
+use maud::{Markup, html};
+
+const FILTER: [&str; 6] = [
+    "action",
+    "reference",
+    "subject",
+    "operator",
+    "since",
+    "until",
+];
+
+pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
+    let query = params.with("first", Some("newest")).query();
+    let rows = context
+        .get::<AuditResults>(&format!("/audit?{query}"))
+        .await;
+    let fields = html! {
+        (text_filter(&params, "action", "Action"))
+        (text_filter(&params, "reference", "Incident or change"))
+        (text_filter(&params, "subject", "Subject"))
+        (text_filter(&params, "operator", "Operator"))
+        (time_filter(&params, "since", "At or after"))
+        (time_filter(&params, "until", "Before"))
+    };
+    let head = html! {
+        th.number.wide { "Row" } th { "Action" } th { "Subject" } th { "Operator" } th { "Ticket" }
+        th { "Reason" } th { "Approval" } th { "Time (UTC)" }
+    };
+    let body = html! {
+        (table::filter("/console/audit", &params, &FILTER, &fields))
+        @match &rows {
+            Err(refused) => (refused.markup()),
+            Ok(page) => {
+                @if page.rows.is_empty() { p.empty { "No audit rows match." } }
+                @else { (table("Audit", &head, &html! { @for one in &page.rows { (row(one, page.approval(one.number))) } })) }
+                (pagination(&params, page.rows.len(), "rows", page.next_cursor.as_deref()))
+            }
+        }
+        (command(&format!("countersign audit list{}", options(&params, &FILTER))))
+    };
+    Ok(page(&context, "Audit", &body))
+}
+
+fn row(row: &AuditLine, approved: Option<&Approval>) -> Markup {
+    let only = |name, text| url("/console/audit", &[(name, text)]);
+    html! {
+        tr {
+            td.number.wide { (row.number) }
+            td.name { a href=(only("action", &row.act)) { (row.act) } }
+            td.event { @if !row.subject.is_empty() { a.id href=(only("subject", &row.subject)) title=(row.subject) { (row.subject) } } }
+            td title=(row.operator) { (row.operator) }
+            td { @if let Some(reference) = &row.reference { a href=(only("reference", reference)) { (reference) } } }
+            td.line.wrap { @if let Some(reason) = &row.reason { (reason) } }
+            td.approved { @if let Some(approved) = approved { (approval(approved)) } }
+            td.detail { (time(&row.acted_at)) }
+        }
+    }
+}
+
+/// Shows an approval that a second operator gave differently from a reference that the acting operator typed.
+pub(crate) fn approval(approval: &Approval) -> Markup {
+    html! {
+        @if let Some(approver) = &approval.approved_by { span.approval.given { "approved by " (approver) } " " }
+        @if let Some(reference) = &approval.unverified_reference {
+            span.approval.typed { "unverified approval reference \"" (reference) "\"" }
+        }
+    }
+}

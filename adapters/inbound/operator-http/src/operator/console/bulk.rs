@@ -1,0 +1,156 @@
+//! Bulk actions: their list, preview and progress.
+
+use crate::console::action::{FILTER, about_all_records, about_bulk, about_selection};
+use crate::console::context::{Context, Form, Params, segment};
+use crate::console::form::{buttons, handle};
+use crate::console::page::{ErrorPage, badge, command, count, page, prose, quantity, timestamp};
+use crate::console::table::{event_link, table};
+use crate::inbox::api::bulk_records::{BulkDetails, BulkList};
+use axum::extract::Path;
+use axum::response::Response;
+use maud::{Markup, html};
+
+pub(crate) async fn select(
+    context: Context,
+    Path(word): Path<String>,
+    form: Form,
+) -> Result<Response, ErrorPage> {
+    let actions = about_selection(&context.who, &form.params, |_| true);
+    let chosen = FILTER
+        .iter()
+        .filter_map(|name| Some((name, form.params.get(name)?)));
+    let subject = html! {
+        p.subject { "All events that need an operator" @for (name, text) in chosen { ", " (name) " " code { (text) } } }
+    };
+    let list = format!("/console/events?{}", form.params.only(&FILTER).query());
+    let done = format!("/console/bulk/{}?{}", form.key, form.params.reasons());
+    handle(&context, actions, &word, form, &list, &done, &subject).await
+}
+
+pub(crate) async fn select_records(
+    context: Context,
+    Path(word): Path<String>,
+    form: Form,
+) -> Result<Response, ErrorPage> {
+    let actions = about_all_records(&context.who, &form.params);
+    let subject = html! {
+        p.subject { "All held records" @if let Some(name) = form.params.get("subscription") { " of subscription " code { (name) } } }
+    };
+    let list = format!(
+        "/console/inbox?{}",
+        form.params.only(&["subscription"]).query()
+    );
+    let done = format!("/console/bulk/{}?{}", form.key, form.params.reasons());
+    handle(&context, actions, &word, form, &list, &done, &subject).await
+}
+
+/// The latest bulk actions, including those awaiting approval.
+pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
+    let BulkList { selections } = context.get("/bulk").await?;
+    let head = html! { th { "Action" } th { "State" } th { "Filter" } th.number { "Applied" } th { "Requested" } th { "Approval" } };
+    let body = html! {
+        @if selections.is_empty() { p.empty { "No bulk actions yet. Start one from the Events or Consumers page." } }
+        @else { (table("Bulk actions", &head, &html! { @for one in &selections { (row(one)) } })) }
+        (command("countersign bulk list"))
+    };
+    Ok(page(&context, "Bulk actions", &body))
+}
+
+/// The action's name. The API reports a republish as a requeue.
+fn verb(bulk: &BulkDetails) -> &str {
+    match bulk.extra.republish {
+        Some(_) => "REPUBLISH",
+        None => &bulk.disposition,
+    }
+}
+
+fn row(bulk: &BulkDetails) -> Markup {
+    let chosen = bulk.filter();
+    html! {
+        tr {
+            td.name { a href={ "/console/bulk/" (segment(&bulk.bulk_id)) } { (verb(bulk)) " " (quantity(&count(bulk.matched), bulk.noun())) } }
+            td { (badge(&bulk.state)) }
+            td.line title=(chosen) { (chosen) }
+            td.number data-label="applied" { (count(bulk.applied)) }
+            td.detail { @if let Some(request) = &bulk.extra.requested { "by " (request.by) " for " (request.reference) } }
+            td { @if let Some(approver) = &bulk.approver { "approved by " (approver) } }
+        }
+    }
+}
+
+pub(crate) async fn progress(
+    context: Context,
+    Path(id): Path<String>,
+    params: Params,
+) -> Result<Response, ErrorPage> {
+    let progress: BulkDetails = context.get(&format!("/bulk/{}", segment(&id))).await?;
+    let actions = about_bulk(&context.who, &id, &progress);
+    let body = html! {
+        (summary(&progress))
+        (buttons(&format!("/console/bulk/{id}"), &params.reasons(), &actions))
+        @if !progress.refusals.is_empty() {
+            h2 { "Not applied" }
+            (table("Not applied", &html! { th { "Item" } th { "Cause" } }, &html! { @for one in &progress.refusals {
+                tr { td { (event_link(&one.event_id)) } td.line.wrap { (one.why) } }
+            } }))
+        }
+        (command(&format!("countersign bulk show {id}")))
+    };
+    Ok(page(&context, "Bulk action", &body))
+}
+
+pub(crate) async fn step(
+    context: Context,
+    Path((id, word)): Path<(String, String)>,
+    form: Form,
+) -> Result<Response, ErrorPage> {
+    let progress: BulkDetails = context.get(&format!("/bulk/{}", segment(&id))).await?;
+    let actions = about_bulk(&context.who, &id, &progress);
+    let back = format!("/console/bulk/{id}?{}", form.params.reasons());
+    handle(
+        &context,
+        actions,
+        &word,
+        form,
+        &back,
+        &back,
+        &summary(&progress),
+    )
+    .await
+}
+
+fn summary(bulk: &BulkDetails) -> Markup {
+    let republish = bulk.extra.republish.as_ref();
+    let done = bulk.applied + bulk.conflicted + bulk.failed;
+    let chosen = bulk.filter();
+    html! {
+        p.subject { (badge(verb(bulk))) " " (badge(&bulk.state))
+            @if let Some(approver) = &bulk.approver { " approved by " strong { (approver) } } }
+        @if let Some(why) = republish.and_then(|republish| republish.blocked_by.as_ref()) { p.notice { "Blocked: " (prose(why)) } }
+        progress max=(bulk.matched.max(1)) value=(done) aria-label="Progress" {}
+        dl.facts {
+            @if let Some(request) = &bulk.extra.requested {
+                dt { "Requested" } dd { "by " (request.by) " on " (timestamp(&request.at)) }
+                dt { "Reason" } dd { (request.reason) " (" (request.reference) ")" }
+            }
+            dt { "Selected" } dd { (quantity(&count(bulk.matched), bulk.noun())) " of " (quantity(&count(bulk.scopes), "aggregates")) ": "
+                @if chosen.is_empty() { "all that needed an operator" } @else { (chosen) } }
+            @if let Some(republish) = republish {
+                dt { "Matching the filter" } dd { (count(republish.selected))
+                    @if bulk.matched > republish.selected { "; later events of their aggregates follow, so that old state does not overwrite new" } }
+                dt { "Past the requeue horizon" } dd { (count(republish.past_horizon))
+                    @if republish.needs_approval { "; inboxes may have forgotten these events, so a second operator must approve" } }
+                dt { "Queued for the relay" } dd { (count(bulk.applied)) }
+            } @else {
+                @if let Some(filter) = bulk.list_filter() {
+                    @let query = filter.iter().fold(Params::default(), |all, (name, value)| all.with(name, Some(value))).query();
+                    dt { "Review" } dd { a href={ "/console/events?" (query) } { "List the matching events" } }
+                }
+                dt { "Parked behind them" } dd { (count(bulk.waiting)) }
+                dt { "Applied" } dd { (count(bulk.applied)) }
+            }
+            dt { "Changed since the preview" } dd { (count(bulk.conflicted)) }
+            dt { "Rejected" } dd { (count(bulk.failed)) }
+        }
+    }
+}

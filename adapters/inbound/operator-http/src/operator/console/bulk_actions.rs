@@ -1,0 +1,189 @@
+//! Bulk actions: the preview, and the steps after it.
+
+use crate::console::action::steps::Steps;
+use crate::console::action::{Action, Field, missing, number, quoted};
+use crate::console::context::Params;
+use crate::console::page::{count, quantity};
+use crate::inbox::api::bulk_records::BulkDetails;
+use application_core::operator::Principal;
+use domain_core::failure::FailureClass;
+use domain_core::inbox::Resume;
+use domain_core::permission::Permission;
+use domain_core::trouble::Disposition;
+use serde_json::{Map, Value, json};
+
+/// The event filters, as the API and the CLI name them.
+pub(crate) const FILTER: [&str; 7] = [
+    "state",
+    "failure",
+    "destination",
+    "contract",
+    "tenant",
+    "before",
+    "aggregate",
+];
+
+/// The filters that are set, as CLI flags.
+pub(crate) fn options(params: &Params, by: &[&str]) -> String {
+    let chosen = by.iter().filter_map(|name| Some((name, params.get(name)?)));
+    chosen
+        .map(|(name, text)| format!(" --{name} {}", quoted(text)))
+        .collect()
+}
+
+/// Whether it is a requeue that would fail in the same way. `failure` starts with the failure class.
+pub(crate) fn is_futile(disposition: Disposition, failure: Option<&str>) -> bool {
+    let class = failure.and_then(|failure| FailureClass::from_name(failure.split(':').next()?));
+    disposition == Disposition::Requeue && class.is_some_and(FailureClass::is_permanent)
+}
+
+/// The fields that pace a bulk action.
+pub(crate) fn pacing() -> Vec<Field> {
+    vec![
+        number(
+            "canary",
+            "Canary size",
+            "Pause after this many so that you can check the result. Leave blank for no pause.",
+            "--canary",
+        ),
+        number(
+            "rate",
+            "Rate limit",
+            "Maximum per second. Leave blank for no limit.",
+            "--rate",
+        ),
+    ]
+}
+
+/// The bulk actions for all events that match the filter, as far as `offered` holds.
+pub(crate) fn about_selection(
+    who: &Principal,
+    params: &Params,
+    offered: impl Fn(Disposition) -> bool,
+) -> Vec<Action> {
+    let chosen = FILTER
+        .iter()
+        .filter_map(|name| Some((*name, params.get(name)?)));
+    let events: Map<String, Value> = chosen
+        .map(|(name, text)| match name {
+            "destination" | "tenant" => (format!("{name}s"), json!([text])),
+            _ => (name.to_owned(), text.into()),
+        })
+        .collect();
+    let action = |(word, name, effect, disposition): (_, _, &str, Disposition)| Action {
+        word,
+        name,
+        effect: format!("{effect} You see a preview before anything changes."),
+        unavailable: match is_futile(disposition, params.get("failure")) {
+            true => Some("a requeue sends the same bytes, which would fail again".to_owned()),
+            false => missing(who, Permission::of(disposition)),
+        },
+        destructive: disposition.is_destructive(),
+        approval: false,
+        seen: String::new(),
+        path: "/bulk".to_owned(),
+        body: json!({ "disposition": disposition.as_str(), "events": events }),
+        fields: pacing(),
+        command: format!(
+            "countersign events {word} --all{}",
+            options(params, &FILTER)
+        ),
+    };
+    let all = [
+        (
+            "requeue",
+            "Requeue all",
+            "Sends the matching events again, unchanged.",
+            Disposition::Requeue,
+        ),
+        (
+            "hold",
+            "Hold all",
+            "Puts the matching events on hold until an operator resolves them.",
+            Disposition::Hold,
+        ),
+        (
+            "skip",
+            "Skip all",
+            "Abandons the matching events permanently. A second operator must approve.",
+            Disposition::Skip,
+        ),
+    ];
+    let all = all
+        .into_iter()
+        .filter(|(.., disposition)| offered(*disposition));
+    all.map(action).collect()
+}
+
+/// The bulk actions for all held records, or for those of the subscription in `params`.
+pub(crate) fn about_all_records(who: &Principal, params: &Params) -> Vec<Action> {
+    let records = match params.get("subscription") {
+        Some(name) => json!({ "subscription": name }),
+        None => json!({}),
+    };
+    let action = |(word, name, effect, how): (_, _, &str, Resume)| Action {
+        word,
+        name,
+        effect: format!("{effect} You see a preview before anything changes."),
+        unavailable: missing(who, crate::inbox::console::record_actions::needed(how)),
+        destructive: how == Resume::Skip,
+        approval: false,
+        seen: String::new(),
+        path: "/inbox/selections".to_owned(),
+        body: json!({ "disposition": how.as_str(), "records": records }),
+        fields: pacing(),
+        command: format!(
+            "countersign inbox {word} --all{}",
+            options(params, &["subscription"])
+        ),
+    };
+    let all = [
+        (
+            "retry",
+            "Retry all",
+            "Retries the matching held records.",
+            Resume::Retry,
+        ),
+        (
+            "skip",
+            "Skip all",
+            "Abandons the matching held records permanently. A second operator must approve.",
+            Resume::Skip,
+        ),
+    ];
+    all.map(action).into()
+}
+
+/// The next steps of a bulk action.
+pub(crate) fn about_bulk(who: &Principal, id: &str, progress: &BulkDetails) -> Vec<Action> {
+    let disposition = Disposition::from_name(&progress.disposition);
+    let unapproved = progress.needs_approval() && progress.approver.is_none();
+    let items = quantity(&count(progress.matched), progress.noun());
+    let (approve, begin) = match progress.extra.republish {
+        Some(_) => (
+            "Approves sending events that are past their requeue horizon. Inboxes may have forgotten their ids and apply them twice.",
+            format!("Sends {items} again, ahead of new events of their aggregates."),
+        ),
+        None => (
+            "Approves permanently abandoning the selected items, as requested by another operator.",
+            format!(
+                "Applies {} to {items}, with {} more parked behind.",
+                progress.disposition,
+                count(progress.waiting)
+            ),
+        ),
+    };
+    let steps = Steps {
+        state: &progress.state,
+        needed: disposition.map_or(&[][..], Permission::of),
+        needs_approver: progress.needs_approval(),
+        approves_when_paused: unapproved && progress.extra.republish.is_some(),
+        approve,
+        begin: ("apply", begin),
+        uncounted: None,
+        unapproved: unapproved.then(|| "a second operator must approve it first".to_owned()),
+        path: format!("/bulk/{id}/steps"),
+        command: ("countersign bulk", id),
+    };
+    steps.actions(who)
+}

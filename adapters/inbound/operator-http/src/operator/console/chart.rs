@@ -1,0 +1,122 @@
+//! Charts of throughput and latency over the last hour.
+//!
+//! Invariant: each chart has a text alternative.
+
+use crate::console::page::{count, duration};
+use crate::operator::api::throughput::MinuteLine;
+use maud::{Markup, html};
+
+/// Pixels from a chart's foot to its top.
+const HEIGHT: f64 = 80.0;
+
+/// Milliseconds that reach the top: a day. A time ten times as long is always drawn the same step higher, since 20 ms
+/// and an hour have to be seen beside each other.
+const LONGEST: u64 = 86_400_000;
+
+pub(crate) fn last_hour(minutes: &[MinuteLine]) -> Markup {
+    let sent = minutes.iter().map(|minute| minute.sent);
+    let took = minutes.iter().map(|minute| minute.took_milliseconds);
+    let (most, longest) = (
+        sent.clone().max().unwrap_or(0),
+        took.clone().flatten().max(),
+    );
+    let sent = sent.map(|sent| Bar {
+        height: sent as f64 / most.max(1) as f64,
+        value: count(sent),
+    });
+    let took = took.map(|took| Bar {
+        height: took.map_or(0.0, height),
+        value: took.map_or_else(|| "no data".to_owned(), time),
+    });
+    let longest = longest.map_or_else(|| "no data".to_owned(), time);
+    let marks = [("1 s", 1_000), ("1 min", 60_000), ("1 h", 3_600_000)];
+    html! {
+        section.charts aria-label="The last hour" {
+            (chart("Events delivered per minute", &count(most), &[], &sent.collect::<Vec<_>>()))
+            (chart("Latency from append to acknowledgement", &longest, &marks, &took.collect::<Vec<_>>()))
+        }
+    }
+}
+
+/// One minute of a chart.
+struct Bar {
+    /// Its share of the chart's height.
+    height: f64,
+    value: String,
+}
+
+/// Places are shares of the width, whatever that is, so that letters keep their size.
+fn chart(name: &str, most: &str, marks: &[(&str, u64)], bars: &[Bar]) -> Markup {
+    let now = bars.last().map_or("no data", |bar| bar.value.as_str());
+    let every_ten = bars.iter().rev().step_by(10).map(|bar| bar.value.as_str());
+    let every_ten = every_ten.collect::<Vec<_>>().join(", ");
+    let y = |height: f64| format!("{:.1}", HEIGHT * (1.0 - height));
+    html! {
+        figure {
+            figcaption { span.name { (name) } " " strong { (now) } " now" @if !bars.iter().all(|bar| bar.value == most) { ", peak " (most) } }
+            svg role="img" aria-label={ (name) ". Values at ten-minute intervals, newest first: " (every_ten) } {
+                @for (place, bar) in bars.iter().enumerate().filter(|(_, bar)| bar.height > 0.0) {
+                    rect x={ (format!("{:.2}", place as f64 / 0.6)) "%" } y=(y(bar.height)) width="1.3%"
+                        height=(format!("{:.1}", HEIGHT * bar.height)) { title { (bar.value) } }
+                }
+                @for (name, millis) in marks {
+                    line x2="100%" y1=(y(height(*millis))) y2=(y(height(*millis))) {}
+                    text y=(y(height(*millis))) dy="-3" { (name) }
+                }
+            }
+            p.fine { span { "60 min ago" } span { "now" } }
+        }
+    }
+}
+
+/// How high a time stands, as a share of the chart.
+fn height(millis: u64) -> f64 {
+    // A millisecond is still seen.
+    ((millis as f64 + 1.0).ln() / (LONGEST as f64).ln()).min(1.0)
+}
+
+/// A time in one or two units.
+fn time(millis: u64) -> String {
+    match millis {
+        0..1_000 => format!("{millis} ms"),
+        _ => duration(millis / 1_000),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn drawn(minutes: &[(u64, Option<u64>)]) -> String {
+        let minutes = minutes.iter().map(|(sent, took)| MinuteLine {
+            sent: *sent,
+            took_milliseconds: *took,
+        });
+        last_hour(&minutes.collect::<Vec<_>>()).into_string()
+    }
+
+    #[test]
+    fn the_last_hour_is_drawn_and_told() {
+        let mut minutes = [(0, None); 60];
+        minutes[49] = (1_500, Some(7_200_000));
+        minutes[59] = (3_000, Some(20));
+        let page = drawn(&minutes);
+        for part in [
+            "<strong>3,000</strong> now, peak 3,000",
+            "<strong>20 ms</strong> now, peak 2 h 0 min",
+            "Values at ten-minute intervals, newest first: 3,000, 1,500, 0, 0, 0, 0",
+            r#"<rect x="81.67%" y="40.0" width="1.3%" height="40.0"><title>1,500</title>"#,
+        ] {
+            assert!(page.contains(part), "{part} is not in {page}");
+        }
+        assert_eq!(page.matches("<rect").count(), 4);
+        assert!(!drawn(&[(0, None); 60]).contains("<rect"));
+    }
+
+    #[test]
+    fn every_time_has_its_height() {
+        let heights = [0, 1, 20, 1_000, 60_000, LONGEST, u64::MAX].map(height);
+        assert!(heights.is_sorted() && heights[1] > 0.0, "{heights:?}");
+        assert!(heights[5] >= 0.99 && heights[6] <= 1.0, "{heights:?}");
+    }
+}

@@ -1,0 +1,150 @@
+//! Actions on one event.
+
+use crate::api::view::EventDetails;
+use crate::console::action::{Action, field, missing};
+use crate::console::context::Params;
+use crate::console::page::at_least;
+use application_core::operator::Principal;
+use domain_core::permission::Permission;
+use domain_core::trouble::{Disposition, State};
+use serde_json::json;
+
+pub(crate) fn about_event(who: &Principal, event: &EventDetails, params: &Params) -> Vec<Action> {
+    let seen = params.get("seen").map(str::to_owned);
+    let seen =
+        seen.unwrap_or_else(|| format!("{}.{}", event.delivery_generation, event.row_version));
+    let state = State::from_name(&event.state);
+    let decisions = Disposition::ALL.iter().filter(|one| {
+        // Accept applies only to unverified events, so it is hidden for all others.
+        **one != Disposition::AcceptLegacy || state == Some(State::LegacyRecordedUnverified)
+    });
+    let decisions = decisions.map(|one| decision(who, event, state, *one, &seen));
+    decisions
+        .chain([true, false].map(|held| legal_hold(who, event, held)))
+        .chain([payload(who, event)])
+        .collect()
+}
+
+fn payload(who: &Principal, event: &EventDetails) -> Action {
+    Action {
+        word: "payload",
+        name: "Read payload",
+        effect: format!(
+            "Shows the payload, which its contract classifies as {}. The read is recorded in the audit log.",
+            event.sensitivity
+        ),
+        unavailable: missing(who, &[Permission::Payload]),
+        destructive: false,
+        approval: false,
+        seen: String::new(),
+        path: format!("/outbox/{}/payload", event.event_id),
+        body: json!({}),
+        fields: Vec::new(),
+        command: format!("countersign events payload {}", event.event_id),
+    }
+}
+
+fn decision(
+    who: &Principal,
+    event: &EventDetails,
+    state: Option<State>,
+    decision: Disposition,
+    seen: &str,
+) -> Action {
+    let behind = match event.blocks {
+        0 => String::new(),
+        1 => " and releases the event parked behind it".to_owned(),
+        some => format!(
+            " and releases the {} events parked behind it",
+            at_least(some, 1_000)
+        ),
+    };
+    let (word, name, effect) = match decision {
+        Disposition::Requeue => (
+            "requeue",
+            "Requeue",
+            format!("Sends the same event again{behind}. Consumers may receive a duplicate."),
+        ),
+        Disposition::Hold => (
+            "hold",
+            "Hold",
+            "Stops this event and the later events of its aggregate until an operator resolves it."
+                .to_owned(),
+        ),
+        Disposition::Skip => (
+            "skip",
+            "Skip",
+            format!("Abandons this event permanently{behind}."),
+        ),
+        Disposition::Compensate => (
+            "compensate",
+            "Compensate",
+            format!("Replaces this event with another{behind}."),
+        ),
+        Disposition::AcceptLegacy => (
+            "accept",
+            "Accept",
+            "Marks this event as published, although no acknowledgement was recorded.".to_owned(),
+        ),
+    };
+    let compensating = field(
+        "compensatingEventId",
+        "Replacement event id",
+        "An event in this outbox whose causation_id is this event's id.",
+        "--with",
+    );
+    let (generation, row_version) = seen.split_once('.').unwrap_or_default();
+    let number = |text: &str| text.parse::<i64>().unwrap_or(-1);
+    let possible = state.and_then(|state| state.after(decision)).is_some();
+    Action {
+        word,
+        name,
+        effect,
+        unavailable: match possible {
+            true => missing(who, Permission::of(decision)),
+            false => Some(format!("the event is in state {}", event.state)),
+        },
+        destructive: decision.is_destructive(),
+        approval: decision.is_destructive(),
+        seen: seen.to_owned(),
+        path: format!("/outbox/{}/dispositions", event.event_id),
+        body: json!({
+            "disposition": decision.as_str(),
+            "deliveryGeneration": number(generation),
+            "rowVersion": number(row_version),
+        }),
+        fields: match decision {
+            Disposition::Compensate => vec![compensating],
+            _ => Vec::new(),
+        },
+        command: format!("countersign events {word} {}@{seen}", event.event_id),
+    }
+}
+
+fn legal_hold(who: &Principal, event: &EventDetails, held: bool) -> Action {
+    let (word, name, effect) = match held {
+        true => (
+            "keep",
+            "Place legal hold",
+            "Exempts this event from deletion by retention.",
+        ),
+        false => (
+            "release",
+            "Remove legal hold",
+            "Allows retention to delete this event once it is old enough.",
+        ),
+    };
+    Action {
+        word,
+        name,
+        effect: effect.to_owned(),
+        unavailable: missing(who, &[Permission::Control]),
+        destructive: false,
+        approval: false,
+        seen: String::new(),
+        path: format!("/outbox/{}/legal-hold", event.event_id),
+        body: json!({ "held": held }),
+        fields: Vec::new(),
+        command: format!("countersign events {word} {}", event.event_id),
+    }
+}

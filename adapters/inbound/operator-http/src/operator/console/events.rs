@@ -1,0 +1,174 @@
+//! The list of events that need an operator, or that an operator has resolved.
+
+use crate::api::view::{EventLine, Events, LISTED, OutboxStatus};
+use crate::console::action::{FILTER, about_selected_events, about_selection, is_futile, options};
+use crate::console::context::{Context, Params};
+use crate::console::page::{ErrorPage, at_least, badge, command, count, page};
+use crate::console::runbooks;
+use crate::console::table;
+use crate::console::table::{
+    aggregate_link, checkbox, choice_filter, event_link, pagination, select_header, table,
+    text_filter, time, time_filter, toolbar,
+};
+use axum::response::Response;
+use domain_core::failure::FailureClass;
+use domain_core::trouble::{Disposition, State};
+use maud::{Markup, html};
+
+/// The status does not count the other states, so they are counted by listing up to this many events.
+const LISTED_TO_COUNT: usize = 100;
+
+pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
+    let events = context
+        .get::<Events>(&format!("/outbox?{}", params.query()))
+        .await;
+    let counts = state_counts(&context).await?;
+    let body = html! {
+        (tabs(&counts, params.get("state")))
+        (filter(&params))
+        @match &events {
+            Err(refused) => (refused.markup()),
+            Ok(page) => {
+                @if page.events.is_empty() {
+                    p.empty {
+                        @if page.next_cursor.is_some() { "No matches on this page. Continue to the next one." } @else { "No events match." }
+                        " Pending and delivered events are in the "
+                        a href={ "/console/history?" (params.only(&["aggregate", "contract", "destination", "tenant"]).query()) } { "history" } "."
+                    }
+                } @else {
+                    (rows(&context, &params, page))
+                }
+                (pagination(&params, page.events.len(), "events", page.next_cursor.as_deref()))
+            }
+        }
+        (command(&format!("countersign events list{}", options(&params, &FILTER))))
+    };
+    Ok(page(&context, "Events", &body))
+}
+
+/// The number of events in a state.
+struct StateCount {
+    state: State,
+    events: u64,
+    /// Whether counting stopped at a limit.
+    more: bool,
+}
+
+async fn state_counts(context: &Context) -> Result<Vec<StateCount>, ErrorPage> {
+    let status: OutboxStatus = context.get("/standing").await?;
+    let mut counts = Vec::new();
+    for state in LISTED {
+        let (events, more) = match state {
+            State::Exhausted => (status.exhausted, status.exhausted >= OutboxStatus::COUNTED),
+            State::Hold => (status.held, status.held >= OutboxStatus::COUNTED),
+            _ => {
+                let path = format!("/outbox?state={state}&limit={LISTED_TO_COUNT}");
+                let page: Events = context.get(&path).await?;
+                (page.events.len() as u64, page.next_cursor.is_some())
+            }
+        };
+        counts.push(StateCount {
+            state,
+            events,
+            more,
+        });
+    }
+    Ok(counts)
+}
+
+/// A link for each state, with its count. The counts ignore the filter, and so do the links.
+fn tabs(counts: &[StateCount], current: Option<&str>) -> Markup {
+    let tab = |label: &str, state: Option<&str>, events: u64, more: bool, alarm: bool| {
+        html! {
+            a href={ "/console/events" @if let Some(state) = state { "?state=" (state) } }
+                aria-current=[(state == current).then_some("true")] {
+                (label) " " span.count data-still[alarm && events > 0] { (count(events)) @if more { "+" } }
+            }
+        }
+    };
+    let open = || counts.iter().filter(|one| one.state.is_trouble());
+    html! {
+        nav.tabs aria-label="Event states" {
+            (tab("Needs an operator", None, open().map(|one| one.events).sum(), open().any(|one| one.more), true))
+            @for one in counts {
+                @let (label, common) = match one.state {
+                    State::Exhausted => ("Exhausted", true),
+                    State::Hold => ("On hold", true),
+                    State::Skipped => ("Skipped", true),
+                    State::Compensated => ("Compensated", true),
+                    State::LegacyRecordedUnverified => ("Unverified", false),
+                    _ => ("Accepted", false),
+                };
+                @if common || one.events > 0 || current == Some(one.state.as_str()) {
+                    (tab(label, Some(one.state.as_str()), one.events, one.more, one.state.is_trouble()))
+                }
+            }
+        }
+    }
+}
+
+fn filter(params: &Params) -> Markup {
+    let states = LISTED.iter().map(|one| one.as_str());
+    let classes = FailureClass::ALL.iter().map(|one| one.as_str());
+    let fields = html! {
+        (choice_filter(params, "state", "State", "needs an operator", states))
+        (choice_filter(params, "failure", "Failure class", "any", classes))
+        (text_filter(params, "aggregate", "Aggregate id"))
+        (text_filter(params, "destination", "Destination"))
+        (text_filter(params, "contract", "Contract"))
+        (text_filter(params, "tenant", "Tenant"))
+        (time_filter(params, "before", "In this state since before"))
+    };
+    table::filter("/console/events", params, &FILTER, &fields)
+}
+
+/// The table, below the actions that apply to at least one of its events.
+fn rows(context: &Context, params: &Params, page: &Events) -> Markup {
+    let on_page = |disposition| page.events.iter().any(|event| applies(event, disposition));
+    let selected = about_selected_events(&context.who, on_page);
+    let all = about_selection(&context.who, params, on_page);
+    let selectable = !selected.is_empty();
+    let head = html! {
+        @if selectable { (select_header()) }
+        th { "Aggregate" } th { "Event" } th { "State" } th { "Failure" } th.wide { "Contract" }
+        th.number { "Parked" } th { "Since (UTC)" }
+    };
+    let body = html! { @for event in &page.events { (row(event, selectable)) } };
+    let mut runbooks: Vec<_> = page.events.iter().map(runbook).collect();
+    runbooks.sort_by(|left, right| left.0.cmp(&right.0));
+    runbooks.dedup_by(|left, right| left.0 == right.0);
+    html! {
+        p.fine.runbooks { @for link in &runbooks { (link) } }
+        form.selectable action="/console/events" {
+            @if selectable {
+                (toolbar(&params.only(&FILTER), ("/console/selected/events", &selected), ("/console/select", &all)))
+            }
+            (table("Events", &head, &body))
+        }
+    }
+}
+
+fn runbook(event: &EventLine) -> Markup {
+    runbooks::link_for_event(&event.state, event.failure.as_deref())
+}
+
+fn applies(event: &EventLine, disposition: Disposition) -> bool {
+    State::from_name(&event.state).is_some_and(|state| state.after(disposition).is_some())
+        && !is_futile(disposition, event.failure.as_deref())
+}
+
+fn row(event: &EventLine, selectable: bool) -> Markup {
+    let seen = format!("{}.{}", event.delivery_generation, event.row_version);
+    html! {
+        tr {
+            @if selectable { td.pick { (checkbox(&event.event_id, &seen)) } }
+            td.name { (aggregate_link(&event.aggregate)) }
+            td.event { (event_link(&event.event_id)) }
+            td { (badge(&event.state)) }
+            td.line title=[&event.failure] { @if let Some(failure) = &event.failure { (failure) } }
+            td.wide title={ "to " (event.destination) } { (event.contract) }
+            td.number data-label="parked" { @if event.blocks > 0 { span.blocks { (at_least(event.blocks, 1_000)) } } }
+            td.when { (time(&event.since)) }
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Console pages and their actions.
+
+pub(crate) mod aggregates;
+pub(crate) mod audit;
+pub(crate) mod bulk;
+pub(crate) mod bulk_actions;
+pub(crate) mod chart;
+pub(crate) mod event;
+pub(crate) mod event_actions;
+pub(crate) mod events;
+pub(crate) mod outbox_actions;
+pub(crate) mod overview;
+pub(crate) mod selected;
+pub(crate) mod selected_actions;

@@ -1,0 +1,130 @@
+//! The overview: current problems, key figures and the status of the outbox.
+
+use super::aggregates::{pause_target, pause_url};
+use super::chart::last_hour;
+use crate::advice;
+use crate::api::view::OutboxStatus;
+use crate::console::action::about_outbox;
+use crate::console::context::{Context, Params};
+use crate::console::form::buttons;
+use crate::console::page::{
+    ErrorPage, age, at_least, badge, command, duration, page, prose, quantity, timestamp,
+};
+use crate::console::runbooks;
+use crate::inbox::api::records::HeldRecords;
+use crate::operator::api::causes::{Cause, Causes};
+use crate::operator::api::findings::Finding;
+use crate::operator::api::throughput::Throughput;
+use axum::response::Response;
+use domain_core::failure::FailureClass;
+use maud::{Markup, html};
+use url::form_urlencoded::Serializer;
+
+pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
+    let status: OutboxStatus = context.get("/standing").await?;
+    let Causes { causes, more } = context.get("/causes").await?;
+    let Throughput { minutes } = context.get("/throughput").await?;
+    let body = html! {
+        @if !status.findings.is_empty() {
+            section aria-labelledby="findings" {
+                h2 #findings { "Current problems" }
+                ol.events { @for one in &status.findings { li data-still { (finding(one)) } } }
+            }
+        }
+        (figures(&status))
+        (last_hour(&minutes))
+        @if !causes.is_empty() {
+            section aria-labelledby="causes" {
+                h2 #causes { "Failed events by cause" }
+                ol.events { @for one in &causes { li { (cause(one)) } } }
+                @if more { p.fine { "The scan reached its limit, so there may be more causes and more events than shown." } }
+            }
+        }
+        h2 { "Status" }
+        (facts(&status))
+        section aria-labelledby="acts" {
+            h2 #acts { "Outbox actions" }
+            (buttons("/console/outbox", "", &about_outbox(&context.who, &status, &Params::default())))
+            (command("countersign outbox status"))
+        }
+    };
+    Ok(page(&context, "Outbox", &body))
+}
+
+fn figures(status: &OutboxStatus) -> Markup {
+    let oldest = status.oldest.as_ref().map(|oldest| age(oldest, &status.at));
+    // An event in flight is only seconds old, which is no reason for alarm.
+    let old = oldest.as_ref().is_some_and(|age| !age.ends_with(" s"));
+    html! {
+        ul.figures {
+            (figure("Oldest undelivered", "/console/events", old, &html! { (oldest.as_deref().unwrap_or("none")) }))
+            (figure("Blocked aggregates", "/console/scopes", status.aggregates > 0, &html! { (at_least(status.aggregates, 1_000)) }))
+            (figure("Exhausted events", "/console/events?state=EXHAUSTED", status.exhausted > 0, &html! { (at_least(status.exhausted, OutboxStatus::COUNTED)) }))
+            (figure("Events on hold", "/console/events?state=HOLD", status.held > 0, &html! { (at_least(status.held, OutboxStatus::COUNTED)) }))
+            @if let Some(records) = status.records_held {
+                (figure("Held consumer records", "/console/inbox", records > 0, &html! { (at_least(records, HeldRecords::MOST.into())) }))
+            }
+        }
+        @if status.aggregates > 0 {
+            p.fine.note { "An aggregate is blocked while its later events are parked behind a failed event (exhausted or on hold). Operator pauses are listed separately below." }
+        }
+    }
+}
+
+/// A problem that this process detects, as in `countersign describe`.
+fn finding(finding: &Finding) -> Markup {
+    html! {
+        div.first {
+            strong { (finding.code) }
+            span { (finding.about) }
+            span.fine { "for " (duration(finding.seconds)) }
+        }
+        p { (prose(&finding.text)) }
+        p.fine { (runbooks::link(&finding.code)) }
+    }
+}
+
+/// A group of failed events, linked to their list.
+fn cause(cause: &Cause) -> Markup {
+    let class = cause.failure.as_deref().and_then(FailureClass::from_name);
+    let advised = class.map(advice);
+    let alike = match &cause.failure {
+        Some(failure) => ("failure", failure.as_str()),
+        None => ("state", "HOLD"),
+    };
+    let alike = [
+        alike,
+        ("destination", &cause.destination),
+        ("contract", &cause.contract),
+    ];
+    let alike = Serializer::new(String::new()).extend_pairs(alike).finish();
+    html! {
+        div.first {
+            a href={ "/console/events?" (alike) } { (cause.failure.as_deref().unwrap_or("Held by an operator")) }
+            strong { (quantity(&at_least(cause.events, 1_000), "events")) }
+            @if cause.blocks > 0 { span.blocks { (at_least(cause.blocks, cause.blocks_counted_to())) " more parked behind them" } }
+        }
+        p.fine { (cause.contract) " to " (cause.destination) ", first failure " (timestamp(&cause.first)) }
+        @if let Some(advice) = advised { p { (prose(advice)) } }
+        p.fine { (runbooks::link_for_failure(cause.failure.as_deref())) }
+    }
+}
+
+fn figure(name: &str, to: &str, alarm: bool, value: &Markup) -> Markup {
+    html! { li data-still[alarm] { a href=(to) { span.name { (name) } strong { (value) } } } }
+}
+
+fn facts(status: &OutboxStatus) -> Markup {
+    html! {
+        dl.facts {
+            dt { "Authority" } dd { (status.authority) ", epoch " (status.epoch) }
+            dt { "Appends" } dd { @if status.frozen { (badge("FROZEN")) " appends fail " (runbooks::link("FROZEN")) } @else { "allowed" } }
+            dt { "Backlog" } dd { (quantity(&at_least(status.unresolved, OutboxStatus::COUNTED), "events"))
+                @if let Some(oldest) = &status.oldest { ", oldest appended " (timestamp(oldest)) } }
+            dt { "Operator pauses" } dd {
+                @if status.fences.is_empty() { "none" }
+                @for fence in &status.fences { div { (badge("PAUSED")) " " (pause_target(fence)) " " a href=(pause_url("lift", &fence.kind, &fence.name)) { "Unpause" } } }
+            }
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! One action on several selected events or held records.
+//!
+//! Invariant: each row is its own API request, with the version that the operator saw and an idempotency key derived
+//! from the form's. Submitting the form twice acts once, and a row that has changed is left alone.
+
+use crate::api::Code;
+use crate::api::view::EventDetails;
+use crate::console::action::{
+    Action, FILTER, about_selected_events, about_selected_records, quoted,
+};
+use crate::console::context::{Context, Form, Params, segment};
+use crate::console::form::{confirmation, label_errors};
+use crate::console::page::{ErrorPage, badge, missing, page, prose, quantity};
+use crate::console::table::{aggregate_link, event_link, table};
+use crate::inbox::api::records::HeldLine;
+use axum::extract::Path;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use maud::{Markup, html};
+use serde_json::{Value, json};
+
+/// A selected row is the parameter with this prefix and its id. The value is the version that the operator saw.
+pub(crate) const PREFIX: &str = "row.";
+/// The largest selection. It keeps the URL within the 8 KB that proxies commonly allow.
+pub(crate) const MOST: usize = 100;
+
+/// A selected row.
+struct Row {
+    id: String,
+    seen: String,
+    /// The request members that carry `seen`.
+    version: Value,
+    /// Its cells in the table.
+    cells: Markup,
+    /// Why the action does not apply to it.
+    excluded: Option<String>,
+}
+
+/// The list that the rows were selected from.
+struct Source {
+    url: String,
+    /// In the plural.
+    noun: &'static str,
+    head: Markup,
+}
+
+pub(crate) async fn events(
+    context: Context,
+    Path(word): Path<String>,
+    form: Form,
+) -> Result<Response, ErrorPage> {
+    let mut actions = about_selected_events(&context.who, |_| true).into_iter();
+    let Some(action) = actions.find(|action| action.word == word) else {
+        return Err(missing().await);
+    };
+    let mut rows = Vec::new();
+    for (id, seen) in selection(&form.params)? {
+        let path = format!("/outbox/{}", segment(id));
+        let event: Option<EventDetails> = context.find(&path).await?;
+        let (generation, row_version) = seen.split_once('.').unwrap_or_default();
+        let (generation, row_version) = (number(generation), number(row_version));
+        // A changed event is left to the API, which recognizes a repeated request.
+        let unchanged = event.as_ref().filter(|event| {
+            (event.delivery_generation, event.row_version) == (generation, row_version)
+        });
+        let mut excluded = None;
+        if let Some(event) = unchanged {
+            let own = super::event::actions(&context, event, &Params::default()).await?;
+            excluded = match own.into_iter().find(|own| own.word == word) {
+                Some(own) => own.unavailable,
+                None => Some(format!("the event is in state {}", event.state)),
+            };
+        }
+        rows.push(Row {
+            id: id.to_owned(),
+            seen: seen.to_owned(),
+            version: json!({ "deliveryGeneration": generation, "rowVersion": row_version }),
+            cells: html! {
+                td.name { @if let Some(event) = &event { (aggregate_link(&event.aggregate)) } }
+                td.event { (event_link(id)) }
+            },
+            excluded,
+        });
+    }
+    let source = Source {
+        url: format!("/console/events?{}", form.params.only(&FILTER).query()),
+        noun: "events",
+        head: html! { th { "Aggregate" } th { "Event" } },
+    };
+    handle(&context, action, &form, &source, &rows).await
+}
+
+pub(crate) async fn records(
+    context: Context,
+    Path(word): Path<String>,
+    form: Form,
+) -> Result<Response, ErrorPage> {
+    let mut actions = about_selected_records(&context.who).into_iter();
+    let Some(action) = actions.find(|action| action.word == word) else {
+        return Err(missing().await);
+    };
+    let mut rows = Vec::new();
+    for (id, seen) in selection(&form.params)? {
+        let held: Option<HeldLine> = context.find(&format!("/inbox/{}", segment(id))).await?;
+        rows.push(Row {
+            id: id.to_owned(),
+            seen: seen.to_owned(),
+            version: json!({ "rowVersion": number(seen) }),
+            cells: html! {
+                td.name { span.id title=(id) { (id) } }
+                td.event { @if let Some(event) = held.and_then(|held| held.event_id) { (event_link(&event)) } }
+            },
+            excluded: None,
+        });
+    }
+    let source = Source {
+        url: format!(
+            "/console/inbox?{}",
+            form.params.only(&["subscription"]).query()
+        ),
+        noun: "records",
+        head: html! { th { "Record" } th { "Event" } },
+    };
+    handle(&context, action, &form, &source, &rows).await
+}
+
+/// The id and version of each selected row.
+fn selection(params: &Params) -> Result<Vec<(&str, &str)>, ErrorPage> {
+    let rows: Vec<_> = params.with_prefix(PREFIX).collect();
+    let problem = match rows.len() {
+        0 => "No rows are selected. Go back and select at least one.".to_owned(),
+        1..=MOST => return Ok(rows),
+        selected => format!(
+            "{selected} rows are selected, but the limit is {MOST}. Select fewer, or filter the list and apply the action to all matches."
+        ),
+    };
+    Err(ErrorPage::new(400, &problem))
+}
+
+/// A malformed version becomes one that the API rejects.
+fn number(text: &str) -> i64 {
+    text.parse().unwrap_or(-1)
+}
+
+async fn handle(
+    context: &Context,
+    mut action: Action,
+    form: &Form,
+    source: &Source,
+    rows: &[Row],
+) -> Result<Response, ErrorPage> {
+    let mut refused = None;
+    if form.sent {
+        match apply(context, &action, form, rows).await {
+            Ok(results) => return Ok(page(context, action.name, &report(source, rows, &results))),
+            Err(mut error) => {
+                label_errors(&mut error, &action.all_fields());
+                refused = Some(error);
+            }
+        }
+    }
+    let included: Vec<_> = rows.iter().filter(|row| row.excluded.is_none()).collect();
+    for row in &included {
+        action.command += &format!(" {}", quoted(&format!("{}@{}", row.id, row.seen)));
+    }
+    if included.is_empty() && action.unavailable.is_none() {
+        action.unavailable = Some(format!(
+            "it applies to none of the selected {}",
+            source.noun
+        ));
+    }
+    let subject = html! {
+        p.subject { (quantity(&rows.len().to_string(), source.noun)) " selected"
+            @if included.len() < rows.len() { "; the action applies to " (included.len()) } }
+    };
+    let body = html! { @for row in rows { tr {
+        (row.cells)
+        td.line.wrap { @if let Some(why) = &row.excluded { "Left out: " (why) "." } }
+    } } };
+    let body = html! {
+        (confirmation(&action, form, refused.as_ref(), &source.url, &subject))
+        h2 { "Selection" }
+        (table("Selection", &html! { (source.head) th { "Note" } }, &body))
+    };
+    let status = refused.as_ref().map_or(200, |error| error.0.status);
+    let status = StatusCode::from_u16(status).unwrap_or_default();
+    Ok((status, page(context, action.name, &body)).into_response())
+}
+
+/// The result for each row. Fails, having changed nothing, if the API rejects the form's own fields.
+async fn apply(
+    context: &Context,
+    action: &Action,
+    form: &Form,
+    rows: &[Row],
+) -> Result<Vec<Result<(), String>>, ErrorPage> {
+    let mut results: Vec<Result<(), String>> = Vec::new();
+    for (index, row) in rows.iter().enumerate() {
+        if let Some(why) = &row.excluded {
+            results.push(Err(format!("Left out: {why}.")));
+            continue;
+        }
+        let mut request = action.request(&form.params);
+        for (name, value) in row.version.as_object().into_iter().flatten() {
+            request[name] = value.clone();
+        }
+        let path = format!("{}/{}/dispositions", action.path, segment(&row.id));
+        let key = format!("{}.{index}", form.key);
+        results.push(match context.post(&path, &key, &request).await {
+            Ok(_) => Ok(()),
+            Err(error) if is_about_form(&error) && results.iter().all(Result::is_err) => {
+                return Err(error);
+            }
+            Err(error) => Err(format!("{} `{}`", error.0.detail, error.0.code)),
+        });
+    }
+    Ok(results)
+}
+
+fn is_about_form(error: &ErrorPage) -> bool {
+    error.0.status == 400 || error.0.code == Code::NO_APPROVAL.as_str()
+}
+
+fn report(source: &Source, rows: &[Row], results: &[Result<(), String>]) -> Markup {
+    let applied = results.iter().filter(|result| result.is_ok()).count();
+    let mut outcomes: Vec<_> = rows.iter().zip(results).collect();
+    outcomes.sort_by_key(|(_, result)| result.is_ok());
+    let body = html! { @for (row, result) in outcomes { tr {
+        (row.cells)
+        td.line.wrap { @match result { Ok(()) => (badge("APPLIED")), Err(why) => (prose(why)) } }
+    } } };
+    html! {
+        p.subject.refused[applied < rows.len()] role="status" data-no-refresh {
+            "Applied to " (applied) " of " (quantity(&rows.len().to_string(), source.noun)) ". "
+            a href=(source.url) { "Back to the list" }
+        }
+        (table("Results", &html! { (source.head) th { "Result" } }, &body))
+    }
+}

@@ -1,0 +1,91 @@
+//! Actions on the rows that an operator has selected in a list.
+//!
+//! `path` is the collection that the rows belong to, and `command` lacks their ids.
+
+use crate::console::action::{Action, missing};
+use application_core::operator::Principal;
+use domain_core::inbox::Resume;
+use domain_core::permission::Permission;
+use domain_core::trouble::Disposition;
+use serde_json::json;
+
+/// The actions on selected events for which `offered` holds.
+pub(crate) fn about_selected_events(
+    who: &Principal,
+    offered: impl Fn(Disposition) -> bool,
+) -> Vec<Action> {
+    let all = [
+        (
+            Disposition::Requeue,
+            "requeue",
+            "Requeue selected",
+            "Sends the selected events again, unchanged. Consumers may receive duplicates.",
+        ),
+        (
+            Disposition::Hold,
+            "hold",
+            "Hold selected",
+            "Stops the selected events and the later events of their aggregates until an operator resolves them.",
+        ),
+        (
+            Disposition::Skip,
+            "skip",
+            "Skip selected",
+            "Abandons the selected events permanently and releases the events parked behind them.",
+        ),
+        (
+            Disposition::AcceptLegacy,
+            "accept",
+            "Accept selected",
+            "Marks the selected events as published, although no acknowledgement was recorded.",
+        ),
+    ];
+    all.into_iter()
+        .filter(|(disposition, ..)| offered(*disposition))
+        .map(|(disposition, word, name, effect)| Action {
+            word,
+            name,
+            effect: effect.to_owned(),
+            unavailable: missing(who, Permission::of(disposition)),
+            destructive: disposition.is_destructive(),
+            approval: disposition.is_destructive(),
+            seen: String::new(),
+            path: "/outbox".to_owned(),
+            body: json!({ "disposition": disposition.as_str() }),
+            fields: Vec::new(),
+            command: format!("countersign events {word}"),
+        })
+        .collect()
+}
+
+/// The actions on selected held records.
+pub(crate) fn about_selected_records(who: &Principal) -> Vec<Action> {
+    let all = [
+        (
+            Resume::Retry,
+            "retry",
+            "Retry selected",
+            "Retries the selected records, then the later records with the same keys.",
+        ),
+        (
+            Resume::Skip,
+            "skip",
+            "Skip selected",
+            "Abandons the selected records permanently and releases the later records with the same keys.",
+        ),
+    ];
+    let action = |(how, word, name, effect): (Resume, _, _, &str)| Action {
+        word,
+        name,
+        effect: effect.to_owned(),
+        unavailable: missing(who, crate::inbox::console::record_actions::needed(how)),
+        destructive: how == Resume::Skip,
+        approval: how == Resume::Skip,
+        seen: String::new(),
+        path: "/inbox".to_owned(),
+        body: json!({ "disposition": how.as_str() }),
+        fields: Vec::new(),
+        command: format!("countersign inbox {word}"),
+    };
+    all.map(action).into()
+}

@@ -1,0 +1,4 @@
+//! Operator actions and queries.
+
+pub(crate) mod api;
+pub(crate) mod console;

@@ -1,0 +1,270 @@
+//! Following sessions as they go on.
+//!
+//! Invariant: who follows gets every update after the one where it began, in order, until the connection ends. Updates
+//! are read from the store when the client can take them, so that a slow one costs a place for a bounded time and no
+//! memory; nothing overflows. Whom the profile lets in is asked each time. A connection ends after a while, and with it
+//! what a token allowed that has expired.
+
+use super::Endpoint;
+use super::message::{self, Operation};
+use crate::api::{ApiError, Code};
+use application_core::operator::Principal;
+use application_core::sessions::Refusal;
+use axum::Extension;
+use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
+use axum::extract::{Path, State};
+use axum::http::HeaderMap;
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse as _, Response};
+use domain_core::identity::SessionId;
+use futures_util::stream;
+use serde_json::Value;
+use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout};
+
+/// Between two looks at a session where nothing happens.
+const LOOK: Duration = Duration::from_secs(1);
+/// A WebSocket's first poll of a session after activity there. The interval doubles up to [`LOOK`].
+const FIRST_LOOK: Duration = Duration::from_millis(25);
+/// Sessions that one WebSocket can follow. Each costs a poll.
+const SESSIONS: usize = 256;
+/// After so long a client comes again, with a token that is still valid.
+const LONGEST: Duration = Duration::from_secs(10 * 60);
+/// What a client may take to accept one message.
+const SEND: Duration = Duration::from_secs(10);
+/// Updates that are read at once.
+const PART: u32 = 20;
+/// Messages that are taken from a client each second.
+const MESSAGES: u32 = 50;
+
+/// The updates of one session from the beginning, or after `Last-Event-ID`, and then as they come.
+pub(super) async fn follow(
+    State(endpoint): State<Endpoint>,
+    Extension(who): Extension<Principal>,
+    Path(session): Path<String>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let session = SessionId::parse(session).map_err(|_| ApiError::from(Code::NOT_FOUND))?;
+    let after = match headers.get("last-event-id") {
+        None => 0,
+        Some(id) => {
+            let id = id.to_str().ok().and_then(|id| id.parse().ok());
+            id.filter(|id| *id >= 0).ok_or_else(|| {
+                ApiError::invalid("Last-Event-ID: must be the id of the last update received, an integer of at least 0")
+            })?
+        }
+    };
+    let place = endpoint.place()?;
+    let events = endpoint.events(&who, &session, after, PART).await?;
+    let follower = Follower {
+        endpoint,
+        who,
+        session,
+        after,
+        read: events.into(),
+        look: looks(),
+        end: Instant::now() + LONGEST,
+        _place: place,
+    };
+    let events = stream::unfold(follower, async |mut follower| {
+        let event = follower.next().await?;
+        Some((Ok::<_, Infallible>(event), follower))
+    });
+    let events = Sse::new(events).keep_alive(KeepAlive::default());
+    Ok(events.into_response())
+}
+
+struct Follower {
+    endpoint: Endpoint,
+    who: Principal,
+    session: SessionId,
+    after: i64,
+    read: VecDeque<(i64, Value)>,
+    look: Interval,
+    end: Instant,
+    _place: OwnedSemaphorePermit,
+}
+
+impl Follower {
+    /// The next update, or the end, after which a client begins again where it was.
+    async fn next(&mut self) -> Option<Event> {
+        loop {
+            if let Some((sequence, event)) = self.read.pop_front() {
+                self.after = sequence;
+                let event = event.to_string();
+                return Some(Event::default().id(self.after.to_string()).data(event));
+            }
+            if Instant::now() > self.end {
+                return None;
+            }
+            let read = self
+                .endpoint
+                .events(&self.who, &self.session, self.after, PART);
+            let read = read.await.inspect_err(super::log);
+            self.read = read.ok()?.into();
+            if self.read.is_empty() {
+                self.look.tick().await;
+            }
+        }
+    }
+}
+
+/// Messages both ways. A session that is opened here is followed from its last update on.
+pub(super) async fn talk(
+    State(endpoint): State<Endpoint>,
+    Extension(who): Extension<Principal>,
+    upgrade: WebSocketUpgrade,
+) -> Result<Response, ApiError> {
+    let place = endpoint.place()?;
+    let talk = Talk {
+        endpoint,
+        who,
+        followed: BTreeMap::new(),
+    };
+    let upgrade = upgrade.max_message_size(super::MESSAGE_BYTES);
+    Ok(upgrade.on_upgrade(async move |socket| {
+        crate::request_scope::scope(talk.run(socket)).await;
+        drop(place);
+    }))
+}
+
+struct Talk {
+    endpoint: Endpoint,
+    who: Principal,
+    followed: BTreeMap<SessionId, Attachment>,
+}
+
+/// A session that a WebSocket follows. Each has its own schedule, so activity in one does not poll the others.
+struct Attachment {
+    /// The last update that was sent.
+    sent: i64,
+    due: Instant,
+    pause: Duration,
+}
+
+impl Attachment {
+    /// An outcome usually follows soon after its admission.
+    fn poll_soon(&mut self) {
+        (self.due, self.pause) = (Instant::now(), FIRST_LOOK);
+    }
+}
+
+impl Talk {
+    async fn run(mut self, mut socket: WebSocket) {
+        let end = Instant::now() + LONGEST;
+        let (mut second, mut taken) = (looks(), 0);
+        let why = loop {
+            let due = self.followed.values().map(|one| one.due).min();
+            let messages = tokio::select! {
+                () = sleep_until(end) => break (close_code::AWAY, "the connection reached its 10-minute limit; reconnect"),
+                _ = second.tick() => {
+                    taken = 0;
+                    continue;
+                }
+                () = sleep_until(due.unwrap_or(end)) => match self.news().await {
+                    Ok(news) => news,
+                    Err(refusal) => {
+                        super::log(&refusal);
+                        break (close_code::AWAY, "cannot read session updates; reconnect");
+                    }
+                },
+                message = socket.recv(), if taken < MESSAGES => match message {
+                    Some(Ok(Message::Text(text))) => {
+                        taken += 1;
+                        match self.answer(text.as_bytes()).await {
+                            Some(reply) => vec![reply],
+                            None => break (close_code::POLICY, "each message must be one JSON document with a requestid"),
+                        }
+                    }
+                    Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
+                    Some(Ok(Message::Binary(_))) => break (close_code::UNSUPPORTED, "binary frames are not supported; send text frames"),
+                    Some(Ok(Message::Close(_)) | Err(_)) | None => return,
+                },
+            };
+            for message in messages {
+                let sent = socket.send(Message::text(message.to_string()));
+                if !matches!(timeout(SEND, sent).await, Ok(Ok(()))) {
+                    return;
+                }
+            }
+        };
+        let (code, reason) = why;
+        let reason = reason.into();
+        // Whether the client hears it is its matter.
+        let _ = timeout(
+            SEND,
+            socket.send(Message::Close(Some(CloseFrame { code, reason }))),
+        )
+        .await;
+    }
+
+    async fn answer(&mut self, message: &[u8]) -> Option<Value> {
+        let (request, mut operation) = message::read(message).ok()?;
+        if let Ok(Operation::Open { session_id, .. }) = &operation
+            && self.followed.len() >= SESSIONS
+            && !self.followed.keys().any(|id| id.as_str() == session_id)
+        {
+            operation = Err(Refusal::Declined {
+                code: "limit_exceeded",
+                message: format!(
+                    "a connection can follow at most {SESSIONS} sessions; open another connection"
+                ),
+            });
+        }
+        let reply = self.endpoint.answer(&self.who, &request, operation).await;
+        if let Some((session, head)) = reply.opened {
+            // Who follows already goes on from where it is.
+            self.followed.entry(session).or_insert(Attachment {
+                sent: head,
+                due: Instant::now() + LOOK,
+                pause: LOOK,
+            });
+        }
+        let data = &reply.message["data"];
+        if data["disposition"] == "accepted"
+            && let Some(session) = data["session_id"]
+                .as_str()
+                .and_then(|id| id.parse::<SessionId>().ok())
+            && let Some(attachment) = self.followed.get_mut(&session)
+        {
+            attachment.poll_soon();
+        }
+        Some(reply.message)
+    }
+
+    /// Polls the session that is due first.
+    async fn news(&mut self) -> Result<Vec<Value>, Refusal> {
+        let first = self.followed.iter_mut().min_by_key(|(_, one)| one.due);
+        let Some((session, attachment)) = first else {
+            return Ok(Vec::new());
+        };
+        let events = self
+            .endpoint
+            .events(&self.who, session, attachment.sent, PART)
+            .await?;
+        if let Some((last, _)) = events.last() {
+            attachment.sent = *last;
+            attachment.poll_soon();
+        } else {
+            attachment.due = Instant::now() + attachment.pause;
+            attachment.pause = LOOK.min(attachment.pause * 2);
+        }
+        Ok(events.into_iter().map(|(_, event)| event).collect())
+    }
+}
+
+impl Endpoint {
+    fn place(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        let place = self.places.clone().try_acquire_owned();
+        place.map_err(|_| Code::TOO_MANY.into())
+    }
+}
+
+fn looks() -> Interval {
+    let mut looks = interval(LOOK);
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    looks
+}

@@ -1,0 +1,225 @@
+//! Parses and validates a request: one CloudEvent, within the limits of the DASP draft.
+//!
+//! Invariant: ambiguous JSON is rejected before schema validation. Every other error is reported under the request's id.
+
+use application_core::sessions::{Refusal, payload};
+use domain_core::identity::CommandId;
+use serde::Deserialize;
+use serde_json::Value;
+use shared_contract::findings::Findings;
+use shared_contract::json;
+use shared_contract::schema::Schema;
+use std::sync::LazyLock;
+
+/// Bytes of one message.
+pub(crate) const MESSAGE_BYTES: usize = 1024 * 1024;
+/// Nesting levels of a command's input, and of the message and its data around it.
+const LEVELS: usize = payload::MAX_DEPTH + 2;
+
+static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
+    Schema::compile(include_str!("request.schema.json")).expect("the schema is ours")
+});
+
+/// What is asked, by the names of the draft.
+#[derive(Debug, PartialEq, Deserialize)]
+#[serde(tag = "type", content = "data")]
+pub(super) enum Operation {
+    #[serde(rename = "dasp.v1.session.open")]
+    Open {
+        session_id: String,
+        actor_id: String,
+        profile: ProfileName,
+    },
+    #[serde(rename = "dasp.v1.command")]
+    Command {
+        session_id: String,
+        command_id: String,
+        name: String,
+        input: Value,
+    },
+    #[serde(rename = "dasp.v1.view.read")]
+    View { session_id: String },
+    #[serde(rename = "dasp.v1.updates.read")]
+    Updates {
+        session_id: String,
+        after: i64,
+        limit: u32,
+    },
+    #[serde(rename = "dasp.v1.outcome.read")]
+    Outcome {
+        session_id: String,
+        command_id: String,
+    },
+}
+
+#[derive(Debug, PartialEq, Deserialize)]
+pub(super) struct ProfileName {
+    pub(super) id: String,
+    pub(super) version: String,
+}
+
+/// The request's id, and what it asks.
+///
+/// # Errors
+/// Why the message has no id to answer to.
+pub(super) fn read(message: &[u8]) -> Result<(String, Result<Operation, Refusal>), Findings> {
+    let value = json::read(message, json::MAXIMUM_DEPTH)
+        .map_err(|error| Findings::from(format!("message: invalid JSON: {error}")))?;
+    let id = value["requestid"].as_str();
+    // Request ids have the grammar of command ids. A reply that repeated any other would itself be invalid.
+    let id = id.filter(|id| CommandId::parse(*id).is_ok());
+    let id = id.ok_or_else(|| {
+        Findings::from(
+            "/requestid: must be a string of 1 to 128 characters from A-Z a-z 0-9 . _ : -"
+                .to_owned(),
+        )
+    })?;
+    Ok((id.to_owned(), ask(value)))
+}
+
+fn ask(message: Value) -> Result<Operation, Refusal> {
+    let kind = message["type"].as_str();
+    if kind.is_some_and(|kind| !kind.starts_with("dasp.v1.")) {
+        return Err(Refusal::UnsupportedVersion);
+    }
+    let invalid = |findings: Findings| Refusal::InvalidMessage(findings.to_string());
+    let violations = Findings(payload::violations(&message, LEVELS));
+    violations.or(()).map_err(invalid)?;
+    SCHEMA.check(&message).map_err(invalid)?;
+    check_attributes(&message).map_err(|rule| Refusal::InvalidMessage(rule.to_owned()))?;
+    serde_json::from_value(message).map_err(|error| Refusal::InvalidMessage(error.to_string()))
+}
+
+/// The envelope rules that the schema does not express.
+fn check_attributes(message: &Value) -> Result<(), &'static str> {
+    let subject = message.get("subject");
+    if subject.is_some_and(|subject| *subject != message["data"]["session_id"]) {
+        return Err("/subject: must equal /data/session_id, or be omitted");
+    }
+    let forbidden = |c: char| {
+        c.is_control() || ('\u{fdd0}'..='\u{fdef}').contains(&c) || u32::from(c) & 0xfffe == 0xfffe
+    };
+    let mut attributes = message.as_object().into_iter().flatten();
+    if attributes.any(|(_, value)| value.as_str().is_some_and(|text| text.contains(forbidden))) {
+        return Err(
+            "CloudEvents attributes must not contain control characters or Unicode noncharacters",
+        );
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use domain_core::command::Session;
+    use serde_json::json;
+
+    fn message(data: &Value) -> Value {
+        json!({
+            "specversion": "1.0", "id": "1", "source": "urn:test", "type": "dasp.v1.command",
+            "datacontenttype": "application/json", "requestid": "r1", "data": data,
+        })
+    }
+
+    fn command(input: &Value) -> Value {
+        message(&json!({ "session_id": "s", "command_id": "c", "name": "print", "input": input }))
+    }
+
+    fn refusal(message: &Value) -> Refusal {
+        let (id, ask) = read(message.to_string().as_bytes()).expect("it has an id");
+        assert_eq!(id, "r1");
+        ask.expect_err("it is refused")
+    }
+
+    #[test]
+    fn a_command_is_taken_as_it_is() {
+        let input = json!({ "b": [null, "", {}], "a": Session::LARGEST });
+        let mut said = command(&input);
+        said["traceparent"] = json!("00-1");
+        let (_, ask) = read(said.to_string().as_bytes()).expect("it has an id");
+        assert!(matches!(ask, Ok(Operation::Command { input: taken, .. }) if taken == input));
+    }
+
+    #[test]
+    fn what_is_too_large_or_could_be_rounded_is_refused_with_its_place() {
+        let deep = (1..16).fold(json!({}), |inner, _| json!({ "a": inner }));
+        assert!(ask(command(&deep)).is_ok());
+        let members: Vec<_> = (0..1_025).collect();
+        for (input, part) in [
+            (
+                json!({ "a": 1.5 }),
+                "/data/input/…: a number must be an integer",
+            ),
+            (json!({ "a": 1.0 }), "a number must be an integer"),
+            (
+                json!({ "a": Session::LARGEST + 1 }),
+                "a number must be an integer",
+            ),
+            (json!({ "a": members }), "1,024 items"),
+            (json!({ "a": "x".repeat(65_537) }), "65,536 bytes"),
+            (json!({ "x".repeat(65_537): 1 }), "a key must have"),
+            (json!({ "a": deep }), "16 levels"),
+            (json!([]), "/data/input"),
+        ] {
+            let refusal = refusal(&command(&input));
+            assert_eq!(refusal.code(), "invalid_message");
+            assert!(refusal.to_string().contains(part), "{part}: {refusal}");
+        }
+    }
+
+    #[test]
+    fn enforces_the_envelope_rules() {
+        let with = |name: &str, value: Value| {
+            let mut message = command(&json!({}));
+            message[name] = value;
+            ask(message).map(drop).map_err(|refusal| refusal.code())
+        };
+        for (name, valid, invalid) in [
+            ("subject", json!("s"), json!("another")),
+            ("id", json!("ä 1"), json!("a\nb")),
+            ("id", json!("1"), json!("")),
+            ("source", json!("urn:a"), json!("/relative")),
+            ("time", json!("2026-01-02T03:04:05Z"), json!("yesterday")),
+            ("dataschema", json!("urn:a"), json!("a b")),
+            (
+                "datacontenttype",
+                json!("application/json"),
+                json!("text/json"),
+            ),
+            ("priority", json!(i32::MAX), json!(i64::from(i32::MAX) + 1)),
+            ("priority", json!(i32::MIN), json!(i64::from(i32::MIN) - 1)),
+            ("label", json!(true), json!({})),
+            ("label", json!("\u{fffd}"), json!("\u{1ffff}")),
+        ] {
+            assert_eq!(with(name, valid), Ok(()), "{name}");
+            assert_eq!(with(name, invalid), Err("invalid_message"), "{name}");
+        }
+        for name in ["data_base64", "Label"] {
+            assert_eq!(with(name, json!("e30=")), Err("invalid_message"), "{name}");
+        }
+    }
+
+    #[test]
+    fn everything_that_is_wrong_is_told_at_once_and_nothing_that_was_sent() {
+        let mut wrong = command(&json!({}));
+        wrong["specversion"] = json!("0.3");
+        wrong["data"]["session_id"] = json!("hunter 2");
+        wrong["data"]["extra"] = json!(1);
+        let said = refusal(&wrong).to_string();
+        for part in ["/specversion", "/data/session_id", "/data"] {
+            assert!(said.contains(part), "{part}: {said}");
+        }
+        assert!(!said.contains("hunter"), "{said}");
+        wrong["type"] = json!("dasp.v2.command");
+        assert_eq!(refusal(&wrong).code(), "unsupported_version");
+        for text in [
+            "",
+            "{\"requestid\":\"a\",\"requestid\":\"a\"}",
+            "{\"requestid\":1}",
+            "{\"requestid\":\"a b\"}",
+            "[]",
+        ] {
+            assert!(read(text.as_bytes()).is_err(), "{text}");
+        }
+    }
+}

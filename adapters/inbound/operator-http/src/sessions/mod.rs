@@ -1,0 +1,273 @@
+//! Sessions over HTTP: messages of the draft of DASP, Server-Sent Events and WebSocket.
+//!
+//! Invariant: every binding asks the one host in the same words, so that they cannot differ. Whoever gets this far has
+//! been recognized.
+
+mod live;
+mod message;
+mod reply;
+mod worker;
+
+pub(crate) use message::MESSAGE_BYTES;
+pub use worker::work;
+
+use crate::api::{ApiError, Code};
+use application_core::operator::Principal;
+use application_core::sessions::{Host, Refusal, payload};
+use application_core::store::StoreError;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Extension, Router};
+use domain_core::command::Command;
+use domain_core::identity::{ActorId, CommandId, CommandName, IdentityError, SessionId};
+use message::Operation;
+use serde_json::{Value, json};
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::Semaphore;
+
+/// Where messages are posted. Below it each session has its events; a WebSocket is opened here.
+pub const SESSIONS: &str = "/internal/operations/messaging/sessions";
+/// Who may follow at once; each asks the store about once a second.
+const FOLLOWERS: usize = 64;
+/// Bytes of the updates in one page; one update always is there.
+const PAGE_BYTES: usize = message::MESSAGE_BYTES - 64 * 1024;
+
+/// The paths of a service's sessions, for whoever was recognized.
+pub(crate) fn sessions(host: Host) -> Router {
+    let endpoint = Endpoint {
+        host,
+        places: Arc::new(Semaphore::new(FOLLOWERS)),
+        last_source: Arc::new(Mutex::new(Host::UNIDENTIFIED.to_owned())),
+    };
+    Router::new()
+        .route(SESSIONS, post(take).get(live::talk))
+        .route(&format!("{SESSIONS}/{{session}}"), get(live::follow))
+        .with_state(endpoint)
+}
+
+#[derive(Clone)]
+struct Endpoint {
+    host: Host,
+    places: Arc<Semaphore>,
+    /// For the `failure` that reports an unavailable store.
+    last_source: Arc<Mutex<String>>,
+}
+
+/// A reply, and where a session stood when it was opened by it.
+struct Reply {
+    message: Value,
+    opened: Option<(SessionId, i64)>,
+}
+
+async fn take(
+    State(endpoint): State<Endpoint>,
+    Extension(who): Extension<Principal>,
+    message: Bytes,
+) -> Result<Response, ApiError> {
+    let (request, operation) = message::read(&message)?;
+    let reply = endpoint.answer(&who, &request, operation).await;
+    let kind = [(CONTENT_TYPE, "application/cloudevents+json")];
+    Ok((kind, reply.message.to_string()).into_response())
+}
+
+impl Endpoint {
+    async fn answer(
+        &self,
+        who: &Principal,
+        request: &str,
+        operation: Result<Operation, Refusal>,
+    ) -> Reply {
+        let mut opened = None;
+        let (source, operation) = match self.source().await {
+            Ok(source) => (source, operation),
+            Err(unavailable) => {
+                let last = self.last_source.lock();
+                let last = last.unwrap_or_else(PoisonError::into_inner).clone();
+                (last, operation.and(Err(unavailable)))
+            }
+        };
+        let answer = match operation {
+            Ok(operation) => self.ask(who, &source, operation, &mut opened).await,
+            Err(refusal) => Err(refusal),
+        };
+        let (kind, data) = answer.unwrap_or_else(|refusal| {
+            log(&refusal);
+            ("failure", json!({ "error": reply::error(&refusal) }))
+        });
+        let message = reply::message(&source, kind, request, &data);
+        Reply { message, opened }
+    }
+
+    /// Read for each reply, because the database can be replaced under a running process.
+    async fn source(&self) -> Result<String, Refusal> {
+        let source = self.host.source().await?;
+        let last = self.last_source.lock();
+        last.unwrap_or_else(PoisonError::into_inner)
+            .clone_from(&source);
+        Ok(source)
+    }
+
+    /// The next updates of a followed session, with their sequences.
+    async fn events(
+        &self,
+        who: &Principal,
+        session: &SessionId,
+        after: i64,
+        limit: u32,
+    ) -> Result<Vec<(i64, Value)>, Refusal> {
+        let (updates, _) = self.host.updates(who, session, after, limit).await?;
+        if updates.is_empty() {
+            return Ok(Vec::new());
+        }
+        let source = self.source().await?;
+        let events = updates.iter();
+        let events =
+            events.map(|update| (update.sequence, reply::update(&source, session, update)));
+        Ok(events.collect())
+    }
+
+    async fn ask(
+        &self,
+        who: &Principal,
+        source: &str,
+        ask: Operation,
+        opened: &mut Option<(SessionId, i64)>,
+    ) -> Result<(&'static str, Value), Refusal> {
+        match ask {
+            Operation::Open {
+                session_id,
+                actor_id,
+                profile,
+            } => {
+                let session = known(SessionId::parse(session_id))?;
+                let actor = known(ActorId::parse(actor_id))?;
+                let name = format!("{}#{}", profile.id, profile.version);
+                let head = self.host.open(who, &session, &actor, &name).await?;
+                let data = json!({
+                    "session_id": session.as_str(),
+                    "actor_id": actor.as_str(),
+                    "profile": { "id": profile.id, "version": profile.version },
+                    "cursor": head,
+                });
+                *opened = Some((session, head));
+                Ok(("session.opened", data))
+            }
+            Operation::Command {
+                session_id,
+                command_id,
+                name,
+                mut input,
+            } => {
+                input.sort_all_objects();
+                let command = Command {
+                    id: known(CommandId::parse(command_id))?,
+                    session: known(SessionId::parse(session_id))?,
+                    name: known(CommandName::parse(name))?,
+                    input: input.to_string(),
+                };
+                let (disposition, sequence, error) = match self.host.admit(who, &command).await {
+                    Ok(one) if one.again => ("duplicate", Some(one.sequence), None),
+                    Ok(one) => ("accepted", Some(one.sequence), None),
+                    // Nobody has decided about the command.
+                    Err(refusal @ (Refusal::NotFound | Refusal::Unavailable(_))) => {
+                        return Err(refusal);
+                    }
+                    Err(refusal) => ("rejected", None, Some(reply::error(&refusal))),
+                };
+                let data = json!({
+                    "session_id": command.session.as_str(),
+                    "command_id": command.id.as_str(),
+                    "disposition": disposition,
+                    "admission_sequence": sequence,
+                    "error": error,
+                });
+                Ok(("receipt", data))
+            }
+            Operation::View { session_id } => {
+                let session = known(SessionId::parse(session_id))?;
+                let view = self.host.view(who, &session).await?;
+                let profile = &view.session.profile;
+                let (id, version) = profile.rsplit_once('#').unwrap_or((profile, ""));
+                let data = json!({
+                    "session_id": session.as_str(),
+                    "actor_id": view.session.actor.as_str(),
+                    "profile": { "id": id, "version": version },
+                    "cursor": view.cursor,
+                    "state": payload::readable(&view.state),
+                });
+                Ok(("view", data))
+            }
+            Operation::Updates {
+                session_id,
+                after,
+                limit,
+            } => {
+                let session = known(SessionId::parse(session_id))?;
+                let (updates, head) = self.host.updates(who, &session, after, limit).await?;
+                let (mut events, mut next, mut bytes) = (Vec::new(), after, 0);
+                for update in &updates {
+                    let event = reply::update(source, &session, update);
+                    bytes += event.to_string().len();
+                    if bytes > PAGE_BYTES && !events.is_empty() {
+                        break;
+                    }
+                    next = update.sequence;
+                    events.push(event);
+                }
+                let data = json!({
+                    "session_id": session.as_str(),
+                    "after": after,
+                    "next": next,
+                    "head": head,
+                    "events": events,
+                });
+                Ok(("updates", data))
+            }
+            Operation::Outcome {
+                session_id,
+                command_id,
+            } => {
+                let session = known(SessionId::parse(session_id))?;
+                let command = known(CommandId::parse(command_id))?;
+                let standing = self.host.standing(who, &session, &command).await?;
+                let ended = standing.outcome.as_ref();
+                let data = json!({
+                    "session_id": session.as_str(),
+                    "command_id": command.as_str(),
+                    "state": if ended.is_some() { "settled" } else { "pending" },
+                    "sequence": ended.map(|update| update.sequence),
+                    "outcome": ended.map(reply::outcome),
+                });
+                Ok(("outcome", data))
+            }
+        }
+    }
+}
+
+/// The schema has seen the identity; its own grammar decides.
+fn known<T>(identity: Result<T, IdentityError>) -> Result<T, Refusal> {
+    identity.map_err(|error| Refusal::InvalidMessage(error.to_string()))
+}
+
+fn log(refusal: &Refusal) {
+    if let Refusal::Unavailable(StoreError::Refused { what, .. }) = refusal {
+        tracing::error!(
+            code = "STORE_REFUSED",
+            error = what,
+            "the database rejected a session request"
+        );
+    }
+}
+
+impl From<Refusal> for ApiError {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Unavailable(error) => error.into(),
+            Refusal::NotFound => Code::NOT_FOUND.into(),
+            other => shared_contract::findings::Findings::from(other.to_string()).into(),
+        }
+    }
+}

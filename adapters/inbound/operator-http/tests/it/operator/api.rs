@@ -1,0 +1,750 @@
+//! Every kind of request has its status and its code.
+
+use crate::world::{BASE, OUTBOX, TOKEN, World, answer, ask, decision, get, order, post};
+use application_core::operator::{Principal, Reach, Role};
+use axum::body::Body;
+use axum::http::{Request, StatusCode};
+use conformance::fixture::LOGIN;
+use conformance::suite::Append;
+use domain_core::identity::{LogicalDestinationId, OperatorId};
+use domain_core::permission::Permission;
+use inbound_operator_http::api::{Code, description};
+use serde_json::{Value, json};
+
+fn path(event: &str, below: &str) -> String {
+    format!("{OUTBOX}/{event}{below}")
+}
+
+#[tokio::test]
+async fn bad_requests_have_their_code_and_change_nothing() {
+    let world = World::new().await;
+    let router = world.guarded();
+    let dispositions = path(&world.event, "/dispositions");
+    let acts = world.store.acts();
+    let without = |name: &str| {
+        let mut order = decision("HOLD");
+        order.as_object_mut().unwrap().remove(name);
+        order
+    };
+    let with = |name: &str, value: Value| {
+        let mut order = decision("HOLD");
+        order[name] = value;
+        order
+    };
+    let act = |body: &Value| post(&dispositions, "k", body);
+    let raw = |kind: &str, body: String| {
+        Request::post(&dispositions)
+            .header("authorization", format!("Bearer {TOKEN}"))
+            .header("content-type", kind)
+            .header("idempotency-key", "k")
+            .body(Body::from(body))
+            .unwrap()
+    };
+    let list = |query: &str| get(&format!("{OUTBOX}?{query}"));
+    let json = "application/json";
+    let mut zipped = raw(json, "{}".to_owned());
+    zipped
+        .headers_mut()
+        .insert("content-encoding", "gzip".parse().unwrap());
+    let replay = json!({ "consumer": "billing", "topic": "shop.events", "begin": 7, "anew": false, "rate": 0,
+                         "reasonCode": "TEST", "reason": "a test", "reference": "INC-1" });
+    for (request, code, named) in [
+        (
+            post(&format!("{BASE}/replays"), "k", &replay),
+            Code::INVALID_REQUEST,
+            "/partition",
+        ),
+        (
+            list("before=2026-05-10T23:59:60Z"),
+            Code::INVALID_REQUEST,
+            "/before",
+        ),
+        (
+            act(&without("reference")),
+            Code::INVALID_REQUEST,
+            "reference",
+        ),
+        (
+            act(&without("rowVersion")),
+            Code::INVALID_REQUEST,
+            "rowVersion",
+        ),
+        (
+            act(&without("deliveryGeneration")),
+            Code::INVALID_REQUEST,
+            "deliveryGeneration",
+        ),
+        (
+            act(&with("disposition", json!("DELETE"))),
+            Code::INVALID_REQUEST,
+            "/disposition",
+        ),
+        (
+            act(&with("rowVersion", json!("1"))),
+            Code::INVALID_REQUEST,
+            "/rowVersion",
+        ),
+        (
+            act(&with("rowVersion", json!(-1))),
+            Code::INVALID_REQUEST,
+            "/rowVersion",
+        ),
+        (
+            act(&with("rowVersion", json!(1.5))),
+            Code::INVALID_REQUEST,
+            "/rowVersion",
+        ),
+        (
+            act(&with("rowVersion", json!(9_223_372_036_854_775_808_u64))),
+            Code::INVALID_REQUEST,
+            "range",
+        ),
+        (
+            act(&with("reason", json!("a\r\nSet-Cookie: b"))),
+            Code::INVALID_REQUEST,
+            "/reason",
+        ),
+        (
+            act(&with("reason", json!("\u{1b}[31mred"))),
+            Code::INVALID_REQUEST,
+            "/reason",
+        ),
+        (
+            act(&with("reason", json!("  "))),
+            Code::INVALID_REQUEST,
+            "/reason",
+        ),
+        (
+            act(&with("reason", json!("x".repeat(1_001)))),
+            Code::INVALID_REQUEST,
+            "/reason",
+        ),
+        (
+            act(&with("reason", json!("ä".repeat(501)))),
+            Code::INVALID_REQUEST,
+            "1002 bytes",
+        ),
+        (
+            act(&with("horizon", json!("9999d"))),
+            Code::INVALID_REQUEST,
+            "horizon",
+        ),
+        (act(&json!([])), Code::INVALID_REQUEST, "object"),
+        (raw(json, String::new()), Code::INVALID_REQUEST, "body"),
+        (
+            raw(json, "{\"a\":1,\"\\u0061\":1}".to_owned()),
+            Code::INVALID_REQUEST,
+            "twice",
+        ),
+        (raw(json, "[".repeat(100_000)), Code::TOO_LARGE, ""),
+        (raw(json, "[".repeat(10_000)), Code::INVALID_REQUEST, "deep"),
+        (raw("text/plain", "{}".to_owned()), Code::NOT_JSON, ""),
+        (zipped, Code::NOT_JSON, ""),
+        (
+            post(&dispositions, "", &decision("HOLD")),
+            Code::KEY_MISSING,
+            "",
+        ),
+        (
+            post(&dispositions, "a b", &decision("HOLD")),
+            Code::KEY_MISSING,
+            "",
+        ),
+        (
+            post(&dispositions, &"k".repeat(129), &decision("HOLD")),
+            Code::KEY_MISSING,
+            "",
+        ),
+        (list("limit=-1"), Code::INVALID_REQUEST, "/limit"),
+        (list("limit=0"), Code::INVALID_REQUEST, "/limit"),
+        (list("state=READY"), Code::INVALID_REQUEST, "/state"),
+        (
+            list("state=DELIVERY_RECORDED"),
+            Code::INVALID_REQUEST,
+            "/state",
+        ),
+        (
+            list("limit=9223372036854775808"),
+            Code::INVALID_REQUEST,
+            "/limit",
+        ),
+        (list("limit=1&limit=2"), Code::INVALID_REQUEST, "twice"),
+        (
+            list("sort=1;DROP%20TABLE%20x"),
+            Code::INVALID_REQUEST,
+            "sort",
+        ),
+        (list("state=EXHAUSTED'--"), Code::INVALID_REQUEST, "/state"),
+        (list("cursor=-1"), Code::INVALID_REQUEST, "/cursor"),
+        (list("before=yesterday"), Code::INVALID_REQUEST, "/before"),
+        (get(&path("nobody", "")), Code::NOT_FOUND, ""),
+        (
+            get(&path("..%2f..%2fetc%2fpasswd", "")),
+            Code::NOT_FOUND,
+            "",
+        ),
+        (get(&path("%ff", "")), Code::NOT_FOUND, ""),
+        (get(&path("%00", "")), Code::NOT_FOUND, ""),
+        (
+            get(&format!("{BASE}/inbox/a:b%00:1:1")),
+            Code::NOT_FOUND,
+            "",
+        ),
+        (
+            get(&format!("{BASE}/audit?operator=%00")),
+            Code::INVALID_REQUEST,
+            "/operator",
+        ),
+        (
+            get(&format!("{BASE}/audit?subject=a%1b")),
+            Code::INVALID_REQUEST,
+            "/subject",
+        ),
+        (
+            get("/internal/operations/messaging/other"),
+            Code::NOT_FOUND,
+            "",
+        ),
+        (get("/"), Code::NOT_FOUND, ""),
+        (get(&dispositions), Code::NO_SUCH_METHOD, ""),
+        (post(OUTBOX, "k", &json!({})), Code::NO_SUCH_METHOD, ""),
+    ] {
+        let asked = format!("{} {}", request.method(), request.uri());
+        let (status, problem) = ask(&router, request).await;
+        let found = (status, problem["code"].as_str().unwrap_or_default());
+        assert_eq!(
+            found,
+            (code.status(), code.as_str()),
+            "{asked} {named}: {problem}"
+        );
+        assert!(
+            problem["errors"].to_string().contains(named),
+            "{asked} {named}: {problem}"
+        );
+        assert_eq!(problem["request_id"].as_str().unwrap().len(), 32);
+    }
+    assert_eq!(world.store.acts(), acts);
+    // Everything that is wrong, at once.
+    let wrong = json!({ "disposition": "x", "rowVersion": -1, "reason": "", "more": 1 });
+    let (_, problem) = ask(&router, act(&wrong)).await;
+    assert_eq!(problem["errors"].as_array().unwrap().len(), 7, "{problem}");
+}
+
+#[tokio::test]
+async fn nobody_gets_in_without_a_token() {
+    let world = World::new().await;
+    let router = world.guarded();
+    let plain = || Request::get(OUTBOX);
+    for request in [
+        plain(),
+        plain().header("authorization", "Bearer "),
+        plain().header("authorization", "Bearer other"),
+        plain().header("authorization", format!("Basic {TOKEN}")),
+        plain().header("authorization", TOKEN),
+        plain()
+            .header("authorization", format!("Bearer {TOKEN}"))
+            .header("authorization", "Bearer other"),
+        Request::get("/no/such/path"),
+        Request::post(OUTBOX),
+    ] {
+        let answer = answer(&router, request.body(Body::empty()).unwrap()).await;
+        assert_eq!(answer.status(), StatusCode::UNAUTHORIZED);
+        assert_eq!(answer.headers()["www-authenticate"], "Bearer");
+        assert_eq!(answer.headers()["content-type"], "application/problem+json");
+    }
+}
+
+#[tokio::test]
+async fn a_token_without_a_role_leaves_no_trace_in_the_audit() {
+    let world = World::new().await;
+    let nobody = Principal::with_roles(OperatorId::parse("grace").unwrap(), []);
+    let router = world.guarded_for(nobody);
+    let act = post(&path(&world.event, "/dispositions"), "k", &decision("HOLD"));
+    assert_eq!(ask(&router, act).await.0, StatusCode::UNAUTHORIZED);
+    let (_, audit) = ask(&world.owner("ada"), get(&format!("{BASE}/audit"))).await;
+    assert_eq!(audit["rows"], json!([]), "{audit}");
+}
+
+#[tokio::test]
+async fn what_the_outbox_does_not_allow_says_how_it_stands() {
+    let world = World::new().await;
+    let router = world.guarded();
+    let dispositions = path(&world.event, "/dispositions");
+    let with = |disposition: &str, name: &str, value: Value| {
+        let mut order = decision(disposition);
+        order[name] = value;
+        order
+    };
+    for (order, code, at, value) in [
+        (
+            with("HOLD", "rowVersion", json!(7)),
+            Code::CHANGED,
+            "/current/rowVersion",
+            json!(1),
+        ),
+        (
+            with("HOLD", "deliveryGeneration", json!(2)),
+            Code::CHANGED,
+            "/current/deliveryGeneration",
+            json!(1),
+        ),
+        (
+            decision("ACCEPT_LEGACY"),
+            Code::NO_SUCH_STEP,
+            "/current/state",
+            json!("EXHAUSTED"),
+        ),
+        (
+            with("SKIP_WITH_GAP", "approval", Value::Null),
+            Code::NO_APPROVAL,
+            "/permission",
+            Value::Null,
+        ),
+        (
+            decision("COMPENSATE"),
+            Code::NO_COMPENSATION,
+            "/permission",
+            Value::Null,
+        ),
+        (
+            with("COMPENSATE", "compensatingEventId", json!(world.event)),
+            Code::NO_COMPENSATION,
+            "/permission",
+            Value::Null,
+        ),
+    ] {
+        let (status, problem) = ask(&router, post(&dispositions, "k", &order)).await;
+        assert_eq!(
+            (status, &problem["code"]),
+            (code.status(), &json!(code.as_str())),
+            "{problem}"
+        );
+        assert_eq!(
+            *problem.pointer(at).unwrap_or(&Value::Null),
+            value,
+            "{problem}"
+        );
+    }
+    // A refused act leaves its key free; an equal one later gets the saved answer, another one a conflict.
+    let (status, first) = ask(
+        &router,
+        post(&dispositions, "k", &decision("REMEDIATE_AND_REQUEUE")),
+    )
+    .await;
+    assert_eq!((status, &first["state"]), (StatusCode::OK, &json!("READY")));
+    let again = answer(
+        &router,
+        post(&dispositions, "k", &decision("REMEDIATE_AND_REQUEUE")),
+    )
+    .await;
+    assert_eq!(
+        (again.body(), &again.headers()["idempotency-replayed"]),
+        (&first, &"true".parse().unwrap())
+    );
+    let (status, _) = ask(
+        &router,
+        post(&dispositions, "k", &decision("SKIP_WITH_GAP")),
+    )
+    .await;
+    assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY);
+    // What is being sent says until when.
+    world.send(&world.event).await;
+    let order = with("HOLD", "deliveryGeneration", json!(2));
+    let answer = answer(&router, post(&dispositions, "k2", &order)).await;
+    assert_eq!(answer.status(), StatusCode::CONFLICT, "{}", answer.body());
+    assert!(answer.headers().contains_key("retry-after"));
+    assert!(answer.body()["current"]["inFlightUntil"].is_string());
+}
+
+#[tokio::test]
+async fn fifty_equal_decisions_at_once_act_once_and_get_one_answer() {
+    let world = World::new().await;
+    let router = world.guarded();
+    let (path, order) = (
+        path(&world.event, "/dispositions"),
+        decision("SKIP_WITH_GAP"),
+    );
+    let acts = world.store.acts();
+    let asked = (0..50).map(|_| {
+        let (router, request) = (router.clone(), post(&path, "once", &order));
+        tokio::spawn(async move { ask(&router, request).await })
+    });
+    let asked: Vec<_> = asked.collect();
+    let mut answers = Vec::new();
+    for one in asked {
+        answers.push(one.await.unwrap());
+    }
+    assert_eq!(answers[0].0, StatusCode::OK, "{}", answers[0].1);
+    assert!(answers.iter().all(|one| *one == answers[0]));
+    assert_eq!(world.store.acts(), acts + 1);
+}
+
+#[tokio::test]
+async fn who_may_see_an_event_learns_what_is_missing_and_others_learn_nothing() {
+    let world = World::new().await;
+    let dispositions = path(&world.event, "/dispositions");
+    let act = |disposition: &str| post(&dispositions, "k", &decision(disposition));
+    let reader = world.with(&[Permission::Read], None);
+    let (status, problem) = ask(&reader, act("HOLD")).await;
+    assert_eq!(
+        (status, &problem["permission"]),
+        (StatusCode::FORBIDDEN, &json!("outbox:disposition"))
+    );
+    let on_call = world.with(&[Permission::Read, Permission::Dispose], None);
+    let (status, problem) = ask(&on_call, act("SKIP_WITH_GAP")).await;
+    assert_eq!(
+        (status, &problem["permission"]),
+        (
+            StatusCode::FORBIDDEN,
+            &json!("outbox:disposition:destructive")
+        )
+    );
+    let everything = Permission::ALL;
+    let unknown = ask(&world.with(everything, None), get(&path("nobody", ""))).await;
+    for stranger in [
+        world.with(&[Permission::Dispose, Permission::Destroy], None),
+        world.with(everything, Some("mail")),
+        world.of_tenant("acme"),
+    ] {
+        for request in [act("HOLD"), get(&path(&world.event, ""))] {
+            let (status, mut problem) = ask(&stranger, request).await;
+            problem["request_id"] = unknown.1["request_id"].clone();
+            assert_eq!((status, problem), unknown);
+        }
+    }
+    let other = world.with(everything, Some("mail"));
+    let (_, events) = ask(&other, get(OUTBOX)).await;
+    assert_eq!(events["events"], json!([]));
+    let (status, _) = ask(
+        &other,
+        get(&format!(
+            "{OUTBOX}?destination=shop-events&limit=7&failure=TOO_OLD"
+        )),
+    )
+    .await;
+    assert_eq!(status, StatusCode::OK);
+    // Nobody who is limited decides for all.
+    let freeze = order(&json!({ "frozen": true }));
+    let (status, problem) = ask(
+        &other,
+        post("/internal/operations/messaging/admission", "k", &freeze),
+    )
+    .await;
+    assert_eq!(
+        (status, &problem["code"]),
+        (StatusCode::FORBIDDEN, &json!("BEYOND_ROLE"))
+    );
+}
+
+/// Whoever may see an event still says why, each time, before its payload is shown; and nothing else has it.
+#[tokio::test]
+async fn a_payload_is_shown_to_whoever_may_and_says_why() {
+    let world = World::new().await;
+    let mut append = Append::order("b");
+    append.payload = r#"{"customer":"hunter2", "total": 1.50}"#.to_owned();
+    let mut transaction = world.store.begin();
+    let event = transaction.append(&append).unwrap();
+    transaction.commit().unwrap();
+    let read = |order: &Value| post(&path(&event, "/payload"), "k", order);
+    let why = order(&json!({}));
+
+    let on_call = world.with(&[Permission::Read, Permission::Dispose], None);
+    let (status, problem) = ask(&on_call, read(&why)).await;
+    assert_eq!(
+        (status, &problem["permission"]),
+        (StatusCode::FORBIDDEN, &json!("outbox:payload"))
+    );
+    for stranger in [
+        world.with(&[Permission::Payload], None),
+        world.of_tenant("acme"),
+    ] {
+        assert_eq!(ask(&stranger, read(&why)).await.0, StatusCode::NOT_FOUND);
+    }
+    let owner = world.owner("ada");
+    let (_, problem) = ask(&owner, read(&json!({ "reasonCode": "TEST" }))).await;
+    assert_eq!(problem["code"], "INVALID_REQUEST");
+    let acts = world.store.acts();
+    for times in 1..3 {
+        let answer = answer(&owner, read(&why)).await;
+        assert_eq!(answer.headers()["cache-control"], "no-store");
+        let shown =
+            json!({ "eventId": event, "sensitivity": "internal", "payload": append.payload });
+        assert_eq!(*answer.body(), shown);
+        assert_eq!(world.store.acts(), acts + times);
+    }
+    for other in [path(&event, ""), format!("{BASE}/audit"), OUTBOX.to_owned()] {
+        let (_, seen) = ask(&owner, get(&other)).await;
+        assert!(!seen.to_string().contains("hunter2"), "{seen}");
+        assert_eq!(
+            seen.to_string().contains("read_payload"),
+            other != OUTBOX,
+            "{seen}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn fences_are_shown_as_far_as_a_role_reaches() {
+    let world = World::new().await;
+    let owner = world.owner("ada");
+    let (_, story) = ask(&owner, get(&path(&world.event, ""))).await;
+    let scope = story["recordKey"].as_str().unwrap();
+    for (kind, name) in [
+        ("EVERYTHING", ""),
+        ("DESTINATION", "shop-events"),
+        ("SCOPE", scope),
+    ] {
+        let fence = order(&json!({ "kind": kind, "name": name, "raised": true }));
+        let (status, problem) = ask(&owner, post(&format!("{BASE}/fences"), kind, &fence)).await;
+        assert_eq!(status, StatusCode::OK, "{problem}");
+    }
+    for (router, shown) in [
+        (owner, 3),
+        (world.with(Permission::ALL, Some("shop-events")), 2),
+        (world.with(Permission::ALL, Some("mail")), 1),
+        (world.of_tenant("acme"), 2),
+    ] {
+        let (_, standing) = ask(&router, get(&format!("{BASE}/standing"))).await;
+        assert_eq!(standing["fences"].as_array().unwrap().len(), shown);
+    }
+}
+
+#[tokio::test]
+async fn an_aggregate_that_stands_still_is_told_to_whom_it_concerns() {
+    let world = World::new().await;
+    for (router, told) in [
+        (world.owner("ada"), json!([world.event])),
+        (
+            world.with(Permission::ALL, Some("shop-events")),
+            json!([world.event]),
+        ),
+        (world.with(Permission::ALL, Some("mail")), json!([])),
+        (world.of_tenant("acme"), json!([])),
+    ] {
+        let (_, scopes) = ask(&router, get(&format!("{BASE}/scopes"))).await;
+        let events = scopes["events"].as_array().unwrap();
+        let events: Vec<_> = events.iter().map(|event| &event["eventId"]).collect();
+        assert_eq!(json!(events), told);
+    }
+}
+
+#[tokio::test]
+async fn an_event_beyond_a_role_takes_no_place() {
+    let world = World::new().await;
+    let mut transaction = world.store.begin();
+    let mut append = Append::order("b");
+    append.tenant_id = Some("acme".to_owned());
+    let event = transaction.append(&append).unwrap();
+    append.causation_id = Some(event.clone());
+    let other = transaction.append(&append).unwrap();
+    transaction.commit().unwrap();
+    let acme = world.of_tenant("acme");
+    let mut codes = Vec::new();
+    for compensating in ["nobody", &world.event, &other] {
+        let mut order = decision("COMPENSATE");
+        order["compensatingEventId"] = json!(compensating);
+        let (_, problem) = ask(&acme, post(&path(&event, "/dispositions"), "k", &order)).await;
+        codes.push(problem["code"].clone());
+    }
+    // The last one could, if the event were in trouble.
+    assert_eq!(codes[..2], ["NO_COMPENSATION"; 2]);
+    assert_ne!(codes[2], "NO_COMPENSATION");
+}
+
+#[tokio::test]
+async fn a_compensated_event_names_the_one_in_its_place() {
+    let world = World::new().await;
+    let owner = world.owner("ada");
+    let mut transaction = world.store.begin();
+    let mut append = Append::order("b");
+    append.causation_id = Some(world.event.clone());
+    let other = transaction.append(&append).unwrap();
+    transaction.commit().unwrap();
+    let mut order = decision("COMPENSATE");
+    order["compensatingEventId"] = json!(other);
+    let act = post(&path(&world.event, "/dispositions"), "k", &order);
+    assert_eq!(ask(&owner, act).await.0, StatusCode::OK);
+    let (_, story) = ask(&owner, get(&path(&world.event, ""))).await;
+    assert_eq!(story["compensatingEventId"], json!(other));
+    assert_eq!(story["appendedBy"], LOGIN);
+}
+
+#[tokio::test]
+async fn events_are_found_by_the_id_of_their_aggregate() {
+    let world = World::new().await;
+    let owner = world.owner("ada");
+    for (aggregate, found) in [("a", 1), ("b", 0)] {
+        let list = get(&format!("{OUTBOX}?aggregate={aggregate}"));
+        let (_, page) = ask(&owner, list).await;
+        assert_eq!(page["events"].as_array().unwrap().len(), found);
+    }
+}
+
+#[tokio::test]
+async fn how_the_outbox_stands_is_counted_no_further_than_needed() {
+    let world = World::new().await;
+    let mut transaction = world.store.begin();
+    for _ in 0..10_000 {
+        transaction.append(&Append::order("b")).unwrap();
+    }
+    transaction.commit().unwrap();
+    let (_, standing) = ask(&world.owner("ada"), get(&format!("{BASE}/standing"))).await;
+    assert_eq!(standing["unresolved"], 10_000);
+}
+
+/// An outage is told first to everybody whom it concerns, also where no event is in trouble yet.
+#[tokio::test]
+async fn what_the_process_finds_is_told_with_how_the_outbox_stands() {
+    let world = World::new().await;
+    let path = format!("{BASE}/standing");
+    let ada = world.guarded();
+    let (_, standing) = ask(&ada, get(&path)).await;
+    assert_eq!(
+        standing["findings"][0],
+        json!({
+            "code": "BROKER_UNAVAILABLE", "about": "brokers", "text": "brokers is away", "seconds": 190,
+            "runbook": "runbooks/BROKER_UNAVAILABLE.md",
+        })
+    );
+    assert_eq!(standing["findings"].as_array().unwrap().len(), 3);
+    assert_eq!(standing["recordsHeld"], 0);
+    // Whoever is limited hears of what is theirs.
+    let role = Role {
+        permissions: [Permission::Read].into(),
+        destinations: Reach::Only([LogicalDestinationId::parse("shop-events").unwrap()].into()),
+        tenants: Reach::All,
+    };
+    let grace = Principal::with_roles(OperatorId::parse("grace").unwrap(), [&role]);
+    let (_, standing) = ask(&world.guarded_for(grace), get(&path)).await;
+    let findings = standing["findings"].as_array().unwrap();
+    assert_eq!(findings.len(), 1, "{standing}");
+    assert_eq!(findings[0]["about"], "brokers");
+    assert_eq!(standing.get("recordsHeld"), None);
+    // A command that works on the store itself knows of no process.
+    let (_, standing) = ask(&world.owner("ada"), get(&path)).await;
+    assert_eq!(standing["findings"], json!([]));
+}
+
+#[tokio::test]
+async fn too_many_requests_are_told_when_to_go_on() {
+    let world = World::new().await;
+    let router = world.guarded();
+    for _ in 0..1_000 {
+        let answer = answer(&router, get("/internal/operations/messaging/other")).await;
+        if answer.status() == StatusCode::TOO_MANY_REQUESTS {
+            assert!(answer.headers().contains_key("retry-after"));
+            return;
+        }
+    }
+    panic!("nothing was refused");
+}
+
+/// Fails when a path appears, goes, or asks for another permission.
+#[test]
+fn every_path_declares_its_permission() {
+    let description = serde_json::to_value(description()).unwrap();
+    let mut declared = Vec::new();
+    for (path, item) in description["paths"].as_object().unwrap() {
+        for (method, operation) in item.as_object().unwrap() {
+            let ways = operation["security"]
+                .as_array()
+                .unwrap_or_else(|| panic!("{path} declares none"));
+            let scopes = ways.last().unwrap()["token"].as_array().unwrap();
+            let scopes: Vec<_> = scopes.iter().map(|scope| scope.as_str().unwrap()).collect();
+            assert!(
+                scopes
+                    .iter()
+                    .all(|scope| Permission::from_name(scope).is_some()),
+                "{path} {scopes:?}"
+            );
+            assert!(!scopes.is_empty(), "{path}");
+            let path = path.strip_prefix("/internal/operations/messaging").unwrap();
+            declared.push(format!("{method} {path}: {}", scopes.join(" ")));
+        }
+    }
+    declared.sort();
+    assert_eq!(
+        declared,
+        [
+            "get /audit: outbox:audit",
+            "get /bulk/{bulkId}: outbox:read",
+            "get /bulk: outbox:read",
+            "get /causes: outbox:read",
+            "get /erasures/{erasureId}/offsets: outbox:read",
+            "get /erasures/{erasureId}: outbox:read",
+            "get /erasures: outbox:read",
+            "get /history/tail: outbox:read",
+            "get /history: outbox:read",
+            "get /inbox/retries: outbox:read",
+            "get /inbox/{record}: outbox:read",
+            "get /inbox: outbox:read",
+            "get /outbox/{eventId}/actions: outbox:read",
+            "get /outbox/{eventId}: outbox:read",
+            "get /outbox: outbox:read",
+            "get /replays/{id}: outbox:read",
+            "get /replays: outbox:read",
+            "get /scopes: outbox:read",
+            "get /standing: outbox:read",
+            "get /subscriptions: outbox:read",
+            "get /throughput: outbox:read",
+            "get /verifications/{reportId}/events: outbox:read",
+            "get /verifications/{reportId}: outbox:read",
+            "get /verifications: outbox:read",
+            "post /admission: outbox:control",
+            "post /bulk/{bulkId}/steps: outbox:read outbox:disposition outbox:disposition:destructive",
+            "post /bulk: outbox:read outbox:disposition outbox:disposition:destructive",
+            "post /epoch: outbox:control",
+            "post /erasures/{erasureId}/steps: outbox:read outbox:disposition outbox:disposition:destructive",
+            "post /erasures: outbox:read outbox:disposition outbox:disposition:destructive",
+            "post /fences: outbox:control",
+            "post /handovers/{destination}/force: outbox:control",
+            "post /inbox/selections: outbox:read outbox:disposition outbox:disposition:destructive",
+            "post /inbox/{record}/attempts: outbox:read outbox:payload",
+            "post /inbox/{record}/dispositions: outbox:disposition outbox:disposition:destructive",
+            "post /outbox/{eventId}/dispositions: outbox:read outbox:disposition outbox:disposition:destructive",
+            "post /outbox/{eventId}/legal-hold: outbox:read outbox:control",
+            "post /outbox/{eventId}/payload: outbox:read outbox:payload",
+            "post /rebindings: outbox:control",
+            "post /replays/{id}/steps: outbox:disposition outbox:disposition:destructive",
+            "post /replays: outbox:disposition outbox:disposition:destructive",
+            "post /republications: outbox:read outbox:disposition",
+            "post /subscriptions/{name}/reset: outbox:control",
+            "post /verifications: outbox:read outbox:disposition",
+        ]
+    );
+}
+
+#[test]
+fn the_page_lists_the_codes_as_they_are() {
+    let page = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../../docs/reference/operator-codes.md"
+    );
+    let mut now = "# Operator error codes\n\n\
+        The operator API, the CLI and the console report these codes. A code never changes its meaning, but the message\n\
+        (`detail`) can be more specific than the one below. Over HTTP, an error is an RFC 9457 `application/problem+json`\n\
+        document, with these members where they apply:\n\n\
+        | Member | Content |\n|---|---|\n\
+        | `errors` | Validation errors, each starting with the offending field, query parameter or header |\n\
+        | `permission` | The missing permission |\n\
+        | `current` | The object's current state and version |\n\
+        | `request_id` | The request's id in the server's log |\n\n\
+        Errors that are worth retrying have a `Retry-After` header.\n\n\
+        | Code | HTTP status | Message |\n|---|---|---|\n"
+        .to_owned();
+    for code in Code::ALL {
+        now += &format!(
+            "| `{}` | {} | {} |\n",
+            code.as_str(),
+            code.status().as_u16(),
+            code.about()
+        );
+    }
+    if std::env::var_os("COUNTERSIGN_UPDATE").is_some() {
+        return std::fs::write(page, &now).unwrap();
+    }
+    assert!(
+        std::fs::read_to_string(page).unwrap_or_default() == now,
+        "docs/reference/operator-codes.md is out of date: COUNTERSIGN_UPDATE=1 cargo test -p inbound-operator-http writes it"
+    );
+}

@@ -1,0 +1,192 @@
+//! What concerns many events at once: causes, selections, the audit.
+
+use crate::world::{BASE, World, ask, get, order, post};
+use application_core::operator::ports::OperatorStore as _;
+use axum::Router;
+use axum::http::StatusCode;
+use domain_core::audit::AuditCheck;
+use domain_core::permission::Permission;
+use inbound_operator_http::api::audit::AuditPage;
+use serde_json::{Value, json};
+
+/// Selects; returns the status and the answer.
+async fn select(router: &Router, id: &str, members: &Value) -> (StatusCode, Value) {
+    ask(router, post(&format!("{BASE}/bulk"), id, &order(members))).await
+}
+
+async fn step(router: &Router, id: &str, step: &str, key: &str) -> (StatusCode, Value) {
+    let path = format!("{BASE}/bulk/{id}/steps");
+    ask(router, post(&path, key, &order(&json!({ "step": step })))).await
+}
+
+async fn see(router: &Router, path: &str) -> Value {
+    let (status, seen) = ask(router, get(&format!("{BASE}{path}"))).await;
+    assert_eq!(status, StatusCode::OK, "{path}: {seen}");
+    seen
+}
+
+#[tokio::test]
+async fn causes_name_what_to_do_and_a_filter_that_finds_them() {
+    let world = World::new().await;
+    let causes = see(&world.owner("ada"), "/causes").await;
+    let cause = &causes["causes"][0];
+    assert_eq!(causes["more"], false);
+    assert_eq!(causes["causes"].as_array().unwrap().len(), 1);
+    assert_eq!((&cause["events"], &cause["blocks"]), (&json!(1), &json!(0)));
+    assert_eq!(cause["runbook"], "runbooks/RECORD_TOO_LARGE.md");
+    let text = |name: &str| cause[name].as_str().unwrap();
+    let (failure, destination, contract) = (text("failure"), text("destination"), text("contract"));
+    let found = format!("/outbox?failure={failure}&destination={destination}&contract={contract}");
+    let found = see(&world.owner("ada"), &found).await;
+    assert_eq!(found["events"][0]["eventId"], json!(world.event));
+    let elsewhere = world.with(Permission::ALL, Some("mail"));
+    assert_eq!(see(&elsewhere, "/causes").await["causes"], json!([]));
+}
+
+#[tokio::test]
+async fn many_events_are_looked_at_and_then_decided_about() {
+    let world = World::new().await;
+    let on_call = world.with(
+        &[Permission::Read, Permission::Dispose],
+        Some("shop-events"),
+    );
+    let requeue = json!({ "disposition": "REMEDIATE_AND_REQUEUE", "events": { "failure": "RECORD_TOO_LARGE" } });
+    let (status, selected) = select(&on_call, "one", &requeue).await;
+    assert_eq!((status, &selected["matched"]), (StatusCode::OK, &json!(1)));
+    let progress = see(&on_call, "/bulk/one").await;
+    assert_eq!(progress["state"], "PREVIEWED");
+    assert_eq!(
+        see(&on_call, "/bulk").await["selections"],
+        json!([progress])
+    );
+    // What was asked for is narrowed to what they may see.
+    assert_eq!(progress["events"]["destinations"], json!(["shop-events"]));
+
+    // Others see a selection only when all of it is within their reach.
+    let elsewhere = world.with(Permission::ALL, Some("mail"));
+    assert_eq!(see(&elsewhere, "/bulk").await["selections"], json!([]));
+    assert_eq!(
+        step(&elsewhere, "one", "APPLY", "k").await.0,
+        StatusCode::NOT_FOUND
+    );
+    assert_eq!(
+        select(&elsewhere, "none", &requeue).await.0,
+        StatusCode::NOT_FOUND
+    );
+    let reader = world.with(&[Permission::Read], None);
+    let (status, problem) = step(&reader, "one", "APPLY", "k").await;
+    assert_eq!(
+        (status, &problem["permission"]),
+        (StatusCode::FORBIDDEN, &json!("outbox:disposition"))
+    );
+
+    assert_eq!(
+        step(&on_call, "one", "APPLY", "two").await.0,
+        StatusCode::OK
+    );
+    assert_eq!(
+        step(&on_call, "one", "APPLY", "two").await.0,
+        StatusCode::OK,
+        "the same again"
+    );
+    let (status, problem) = step(&on_call, "one", "APPLY", "three").await;
+    assert_eq!(
+        (status, &problem["current"]["state"]),
+        (StatusCode::CONFLICT, &json!("RUNNING"))
+    );
+    while world.store.advance(10).await.unwrap() > 0 {}
+    let progress = see(&on_call, "/bulk/one").await;
+    assert_eq!(
+        (&progress["state"], &progress["applied"]),
+        (&json!("DONE"), &json!(1))
+    );
+}
+
+#[tokio::test]
+async fn two_people_give_up_many_events() {
+    let world = World::new().await;
+    let (ada, eve) = (world.owner("ada"), world.owner("eve"));
+    let skip = json!({ "disposition": "SKIP_WITH_GAP" });
+    assert_eq!(select(&ada, "one", &skip).await.0, StatusCode::OK);
+    let on_call = world.with(&[Permission::Read, Permission::Dispose], None);
+    for (router, what, code) in [
+        (&ada, "APPLY", "NO_APPROVAL"),
+        (&on_call, "APPROVE", "MISSING_PERMISSION"),
+        (&ada, "APPROVE", ""),
+        (&ada, "APPLY", "NO_APPROVAL"),
+        (&eve, "APPROVE", ""),
+        (&ada, "APPLY", ""),
+    ] {
+        let key = format!("{}{}", what, world.store.acts());
+        let (_, answer) = step(router, "one", what, &key).await;
+        assert_eq!(
+            answer["code"].as_str().unwrap_or_default(),
+            code,
+            "{answer}"
+        );
+    }
+    while world.store.advance(10).await.unwrap() > 0 {}
+    let story = see(&ada, &format!("/outbox/{}", world.event)).await;
+    assert_eq!(story["state"], "SKIPPED");
+    assert!(
+        story["history"].to_string().contains("approved by eve"),
+        "{story}"
+    );
+    let skips = see(&ada, "/audit?action=skip&reference=INC-1").await;
+    let number = &skips["rows"][0]["number"];
+    assert_eq!(
+        skips["approvals"],
+        json!([{ "number": number, "approvedBy": "eve" }])
+    );
+    for other in ["reference=INC-2", "since=2999-01-01T00:00:00Z"] {
+        let none = see(&ada, &format!("/audit?action=skip&{other}")).await;
+        assert_eq!(none["rows"], json!([]), "{other}");
+    }
+}
+
+#[tokio::test]
+async fn the_audit_is_read_page_by_page_and_can_be_verified() {
+    let world = World::new().await;
+    let ada = world.owner("ada");
+    let reader = world.with(&[Permission::Read], None);
+    let freeze = |frozen: bool| order(&json!({ "frozen": frozen }));
+    for number in 0..5 {
+        let (path, key) = (format!("{BASE}/admission"), format!("k{number}"));
+        assert_eq!(
+            ask(&ada, post(&path, &key, &freeze(number % 2 == 0)))
+                .await
+                .0,
+            StatusCode::OK
+        );
+        assert_eq!(
+            ask(&reader, post(&path, &key, &freeze(true))).await.0,
+            StatusCode::FORBIDDEN
+        );
+    }
+    let (mut check, mut next) = (AuditCheck::default(), Some("0".to_owned()));
+    while let Some(cursor) = next {
+        let page = see(&ada, &format!("/audit?limit=3&cursor={cursor}")).await;
+        let page: AuditPage = serde_json::from_value(page).unwrap();
+        for line in page.rows {
+            check.next(&line.row().unwrap(), None).unwrap();
+        }
+        next = page.next_cursor;
+    }
+    assert_eq!(check.end(None), Ok(10), "denials too");
+    let last = see(
+        &ada,
+        "/audit?first=newest&operator=ada&subject=outbox&limit=1",
+    )
+    .await;
+    assert_eq!(last["rows"][0]["number"], 9);
+    for (router, code) in [
+        (&reader, "MISSING_PERMISSION"),
+        (
+            &world.with(Permission::ALL, Some("shop-events")),
+            "BEYOND_ROLE",
+        ),
+    ] {
+        let (_, problem) = ask(router, get(&format!("{BASE}/audit"))).await;
+        assert_eq!(problem["code"], code);
+    }
+}

@@ -1,0 +1,583 @@
+//! The console's pages, over the whole router: who gets in, what is shown, and that acts go the API's own way.
+
+use crate::world::{TOKEN, World};
+use application_core::inbox::ports::Inbox as _;
+use application_core::operator::ports::OperatorView as _;
+use application_core::operator::{Principal, Reach, Role};
+use axum::Router;
+use axum::body::{Body, to_bytes};
+use axum::http::{Request, Response, StatusCode, request};
+use conformance::suite::Append;
+use conformance::suite::inbox::{consumer, event};
+use domain_core::identity::{EventId, LogicalDestinationId, OperatorId};
+use domain_core::inbox::{Trouble, TroubleClass};
+use domain_core::permission::Permission;
+use domain_core::trouble::State;
+use tower::ServiceExt as _;
+
+const FORM: &str = "key=k&seen=1.1&reference=INC-1&reason=it+is+a+test";
+
+async fn answer(router: &Router, request: request::Builder, body: &str) -> Response<String> {
+    let request = request.body(Body::from(body.to_owned())).unwrap();
+    let (head, body) = router.clone().oneshot(request).await.unwrap().into_parts();
+    let body = to_bytes(body, usize::MAX).await.unwrap();
+    Response::from_parts(head, String::from_utf8(body.to_vec()).unwrap())
+}
+
+fn signed_in(request: request::Builder) -> request::Builder {
+    request
+        .header("cookie", format!("other=x; countersign={TOKEN}"))
+        .header("sec-fetch-site", "same-origin")
+}
+
+async fn see(router: &Router, path: &str) -> String {
+    let answer = answer(router, signed_in(Request::get(path)), "").await;
+    assert_eq!(answer.status(), StatusCode::OK, "{path}: {}", answer.body());
+    answer.into_body()
+}
+
+#[tokio::test]
+async fn every_page_shows_what_the_api_says() {
+    let world = World::new().await;
+    let router = world.guarded();
+    let event = &world.event;
+    for (path, parts) in [
+        (
+            "/console".to_owned(),
+            vec![
+                "Oldest undelivered",
+                "POLLING_V2",
+                "/console/outbox/freeze",
+                "BROKER_UNAVAILABLE",
+                "subscription billing is away",
+                "for 3 min",
+                "href=\"/console/runbooks/CONSUMER_WAITS\"",
+                "href=\"/console/runbooks/RECORD_TOO_LARGE\"",
+                "Blocked aggregates</span><strong>1<",
+                "<dt>Operator pauses</dt><dd>none<",
+                "Held consumer records",
+            ],
+        ),
+        (
+            "/console/events?state=&limit=1".to_owned(),
+            vec![event, "EXHAUSTED", "/console/runbooks/RECORD_TOO_LARGE"],
+        ),
+        (
+            "/console/events?state=SKIPPED".to_owned(),
+            vec!["No events match."],
+        ),
+        (
+            "/console/events?before=yesterday".to_owned(),
+            vec!["INVALID_REQUEST", "/before"],
+        ),
+        (
+            format!("/console/events/{event}"),
+            vec![
+                "Timeline",
+                "/console/runbooks/RECORD_TOO_LARGE",
+                "/skip\"",
+                "countersign events show",
+            ],
+        ),
+        (
+            format!("/console/events/{event}/skip"),
+            vec![
+                "Abandons this event permanently.",
+                "value=\"1.1\"",
+                "--approval APPROVAL",
+            ],
+        ),
+        (
+            "/console/outbox/fence?kind=SCOPE&name=a%20%3Cb%3E".to_owned(),
+            vec!["aggregates hold 'a &lt;b&gt;'"],
+        ),
+        (
+            "/console/outbox/epoch".to_owned(),
+            vec!["freeze appends first"],
+        ),
+        (
+            "/console/select/skip?failure=RECORD_TOO_LARGE&tenant=".to_owned(),
+            vec!["countersign events skip --all --failure RECORD_TOO_LARGE --reference REFERENCE"],
+        ),
+        ("/console/inbox".to_owned(), vec!["No records are held."]),
+        (
+            "/console/scopes".to_owned(),
+            vec![
+                event,
+                "EXHAUSTED",
+                "Blocked by",
+                "/console/runbooks/RECORD_TOO_LARGE",
+            ],
+        ),
+        (
+            "/console/bulk".to_owned(),
+            vec!["No bulk actions yet", "countersign bulk list"],
+        ),
+        (
+            "/console/replays".to_owned(),
+            vec!["No replays yet", "/console/replays/count\""],
+        ),
+        (
+            "/console/replays/count?consumer=billing&anew=true&events=e-1++e-2&partition=3"
+                .to_owned(),
+            vec![
+                "replay count billing --reprocess --event e-1 --event e-2 --topic TOPIC --partition 3 --reference",
+                "<option value=\"true\" selected>",
+            ],
+        ),
+        (
+            "/console/audit?operator=nobody".to_owned(),
+            vec!["No audit rows match."],
+        ),
+    ] {
+        let page = see(&router, &path).await;
+        for part in parts {
+            assert!(page.contains(part), "{path} lacks {part}\n{page}");
+        }
+        // The policy would keep the browser from minding any.
+        assert!(
+            !page.contains(" style=") && !page.contains("<script>"),
+            "{path}\n{page}"
+        );
+    }
+    for path in [
+        "/console/nothing",
+        "/console/runbooks/NOTHING",
+        "/console/runbooks/..%2FREADME.md",
+        "/console/events/nobody",
+        "/console/events/a%20b%2Fc",
+        "/console/bulk/none",
+        "/console/replays/none",
+        "/console/replays/%3Cb%3E/begin",
+        "/console/bulk/%3Cb%3E%00",
+        "/console/bulk/%3Cb%3E/approve",
+        "/console/outbox/delete",
+    ] {
+        let answer = answer(&router, signed_in(Request::get(path)), "").await;
+        assert_eq!(answer.status(), StatusCode::NOT_FOUND, "{path}");
+        assert!(answer.body().contains("<h1>"), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_token_opens_a_session_and_is_asked_for_without_one() {
+    let world = World::new().await;
+    let router = world.guarded();
+    let wanted = "/console/events?state=HOLD";
+    let asked = answer(&router, Request::get(wanted), "").await;
+    assert_eq!(asked.status(), StatusCode::UNAUTHORIZED);
+    assert!(
+        asked
+            .body()
+            .contains(&format!("name=\"to\" value=\"{wanted}\"")),
+        "{}",
+        asked.body()
+    );
+    let policy = asked.headers()["content-security-policy"].to_str().unwrap();
+    assert!(policy.starts_with("default-src 'none'") && !policy.contains("unsafe"));
+    let sign_in = |token: &str, to: &str| {
+        let form = format!("token={token}&to={to}");
+        let request = Request::post("/console/sign-in").header("sec-fetch-site", "same-origin");
+        let router = router.clone();
+        async move { answer(&router, request, &form).await }
+    };
+    assert_eq!(
+        sign_in("other", wanted).await.status(),
+        StatusCode::UNAUTHORIZED
+    );
+    for (to, place) in [
+        ("/console/events?state=HOLD", wanted),
+        ("https://elsewhere.example/console", "/console"),
+        ("//elsewhere.example/console", "/console"),
+        ("/console%0d%0aSet-Cookie:a=b", "/console"),
+        ("", "/console"),
+    ] {
+        let answer = sign_in(TOKEN, to).await;
+        assert_eq!(answer.status(), StatusCode::SEE_OTHER, "{to}");
+        assert_eq!(answer.headers()["location"], place, "{to}");
+        let cookie = answer.headers()["set-cookie"].to_str().unwrap();
+        assert!(cookie.contains("HttpOnly; SameSite=Strict"), "{cookie}");
+    }
+    // What was typed before the session ended is not lost.
+    let late = Request::post("/console/outbox/freeze").header("sec-fetch-site", "same-origin");
+    let late = answer(&router, late, FORM).await;
+    assert!(
+        late.body().contains("reason=it+is+a+test"),
+        "{}",
+        late.body()
+    );
+    let few = "/console/select/requeue?failure=RECORD_TOO_LARGE";
+    let late = Request::post(few).header("sec-fetch-site", "same-origin");
+    let late = answer(&router, late, FORM).await;
+    assert!(
+        late.body().contains("failure=RECORD_TOO_LARGE"),
+        "{}",
+        late.body()
+    );
+    // A link from elsewhere arrives without the cookie: the page asks for itself once more.
+    let link = Request::get(wanted).header("sec-fetch-site", "cross-site");
+    assert!(
+        answer(&router, link, "")
+            .await
+            .body()
+            .contains("http-equiv=\"refresh\"")
+    );
+    // The API takes no cookie.
+    let api = signed_in(Request::get("/internal/operations/messaging/outbox"));
+    assert_eq!(
+        answer(&router, api, "").await.status(),
+        StatusCode::UNAUTHORIZED
+    );
+}
+
+#[tokio::test]
+async fn an_act_is_done_once_and_on_what_was_seen() {
+    let world = World::new().await;
+    let router = world.guarded();
+    let event = EventId::parse(&world.event).unwrap();
+    let act = |word: &str| signed_in(Request::post(format!("/console/events/{event}/{word}")));
+    let state = async || {
+        world
+            .store
+            .story(&event)
+            .await
+            .unwrap()
+            .unwrap()
+            .standing
+            .state
+    };
+    // From another site, or from nobody knows where, nothing is done.
+    for (name, value) in [
+        ("sec-fetch-site", "same-site"),
+        ("origin", "http://other.example"),
+        ("x-no", "site"),
+    ] {
+        let other = Request::post(format!("/console/events/{event}/hold"))
+            .header("cookie", format!("countersign={TOKEN}"))
+            .header("host", "here.example")
+            .header(name, value);
+        assert_eq!(
+            answer(&router, other, FORM).await.status(),
+            StatusCode::FORBIDDEN
+        );
+    }
+    let refused = answer(&router, act("skip"), FORM).await;
+    assert_eq!(refused.status(), StatusCode::UNPROCESSABLE_ENTITY);
+    for kept in [
+        "NO_APPROVAL",
+        "value=\"it is a test\"",
+        "value=\"k\"",
+        "--reason 'it is a test'",
+    ] {
+        assert!(refused.body().contains(kept), "{kept}\n{}", refused.body());
+    }
+    let unheard = answer(&router, act("hold"), &FORM.replace("key=k", "key=%01")).await;
+    assert_eq!(unheard.status(), StatusCode::BAD_REQUEST);
+    assert_eq!(state().await, State::Exhausted);
+    let acts = world.store.acts();
+    for _ in 0..2 {
+        let done = answer(&router, act("hold"), FORM).await;
+        assert_eq!(done.status(), StatusCode::SEE_OTHER, "{}", done.body());
+        assert_eq!(
+            done.headers()["location"],
+            format!("/console/events/{event}#latest")
+        );
+    }
+    assert_eq!((state().await, world.store.acts()), (State::Hold, acts + 1));
+    // Somebody who still looks at the page of before is told what changed.
+    let stale = answer(&router, act("requeue"), &FORM.replace("key=k", "key=other")).await;
+    assert_eq!(stale.status(), StatusCode::PRECONDITION_FAILED);
+    assert!(
+        stale.body().contains("generation 1, version 2"),
+        "{}",
+        stale.body()
+    );
+    let page = see(&router, &format!("/console/events/{event}")).await;
+    assert!(
+        page.contains("it is a test (INC-1)") && page.contains("id=\"latest\""),
+        "{page}"
+    );
+}
+
+/// Whoever narrowed a decision to a few events sees and keeps that on every page until it is done.
+#[tokio::test]
+async fn a_decision_about_many_stays_about_those_that_were_chosen() {
+    let world = World::new().await;
+    let router = world.guarded();
+    let few = "/console/select/requeue?failure=RECORD_TOO_LARGE";
+    let refused = format!("{FORM}&canary=ten");
+    let refused = answer(&router, signed_in(Request::post(few)), &refused).await;
+    assert_eq!(refused.status(), StatusCode::BAD_REQUEST);
+    let again = "href=\"?failure=RECORD_TOO_LARGE\"";
+    assert!(refused.body().contains(again), "{}", refused.body());
+    let selected = answer(&router, signed_in(Request::post(few)), FORM).await;
+    let selection = selected.headers()["location"].to_str().unwrap();
+    let page = see(&router, selection).await;
+    assert!(
+        page.contains("1 aggregate: failure RECORD_TOO_LARGE"),
+        "{page}"
+    );
+}
+
+#[tokio::test]
+async fn a_payload_is_shown_once_its_reader_says_why() {
+    let world = World::new().await;
+    let router = world.guarded();
+    let event = &world.event;
+    let story = see(&router, &format!("/console/events/{event}")).await;
+    assert!(
+        story.contains("Read payload") && !story.contains("<pre"),
+        "{story}"
+    );
+    assert!(
+        story.contains("appended by <strong>shop</strong>"),
+        "{story}"
+    );
+    let place = format!("/console/events/{event}/payload");
+    let form = see(&router, &place).await;
+    assert!(
+        form.contains("classifies as internal") && !form.contains("<pre"),
+        "{form}"
+    );
+    let unsaid = answer(&router, signed_in(Request::post(&place)), "key=k").await;
+    assert_eq!(unsaid.status(), StatusCode::BAD_REQUEST);
+    let shown = answer(&router, signed_in(Request::post(&place)), FORM).await;
+    assert_eq!(shown.status(), StatusCode::OK);
+    assert_eq!(shown.headers()["cache-control"], "no-store");
+    assert!(shown.body().contains("<pre>{}</pre>"), "{}", shown.body());
+    let story = see(&router, &format!("/console/events/{event}")).await;
+    assert!(story.contains("read_payload"), "{story}");
+}
+
+#[tokio::test]
+async fn a_form_error_names_and_marks_its_field() {
+    let world = World::new().await;
+    let form = signed_in(Request::post("/console/select/requeue"));
+    let response = answer(
+        &world.guarded(),
+        form,
+        "key=k&reference=INC+1&reason=test&canary=ten",
+    )
+    .await;
+    assert_eq!(response.status(), StatusCode::BAD_REQUEST);
+    let page = response.body();
+    for error in [
+        "Canary size: must be an integer of at least 0",
+        "Incident or change: must be 1 to 128 letters, digits or",
+    ] {
+        assert!(page.contains(error), "{error}\n{page}");
+    }
+    assert_eq!(page.matches("aria-invalid").count(), 2, "{page}");
+}
+
+#[tokio::test]
+async fn serves_every_runbook_with_working_links() {
+    let router = World::new().await.guarded();
+    let index = see(&router, "/console/runbooks").await;
+    assert!(index.contains("Sign out"), "{index}");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../runbooks");
+    for file in std::fs::read_dir(folder).unwrap() {
+        // The API's `runbook` field has this form. No cookie is sent: signing in may be what is broken.
+        let path = format!("/console/runbooks/{}", file.unwrap().file_name().display());
+        let response = answer(&router, Request::get(&path), "").await;
+        assert_eq!(response.status(), StatusCode::OK, "{path}");
+        let policy = response.headers()["content-security-policy"]
+            .to_str()
+            .unwrap();
+        assert!(policy.starts_with("default-src 'none'"), "{path}");
+        let page = response.body();
+        assert!(
+            !page.contains(" style=") && !page.contains("Sign out"),
+            "{page}"
+        );
+        assert_eq!(page.matches("<h1").count(), 1, "{path}");
+        let article = page.split_once("<article").unwrap().1;
+        for link in article.split("href=\"").skip(1) {
+            let link = link.split_once('"').unwrap().0;
+            if link.starts_with("https://") {
+                continue;
+            }
+            let (target, anchor) = link.split_once('#').unwrap_or((link, "main"));
+            let target = see(&router, if target.is_empty() { &path } else { target }).await;
+            assert!(
+                target.contains(&format!("id=\"{anchor}\"")),
+                "{path} links to {link}"
+            );
+        }
+    }
+}
+
+/// Fails the first event of another aggregate, and returns its id.
+async fn fail_another(world: &World, aggregate: &str) -> String {
+    let mut transaction = world.store.begin();
+    let event = transaction.append(&Append::order(aggregate)).unwrap();
+    transaction.commit().unwrap();
+    world.give_up(&event).await;
+    event
+}
+
+async fn state_of(world: &World, event: &str) -> State {
+    let event = EventId::parse(event).unwrap();
+    let details = world.store.story(&event).await.unwrap().unwrap();
+    details.standing.state
+}
+
+#[tokio::test]
+async fn lists_aggregate_ids_and_state_counts_below_the_actions() {
+    let world = World::new().await;
+    fail_another(&world, "<b>&co").await;
+    let page = see(&world.guarded(), "/console/events?failure=RECORD_TOO_LARGE").await;
+    for part in [
+        "href=\"/console/history?aggregate=%3Cb%3E%26co\"",
+        ">&lt;b&gt;&amp;co</a>",
+        "Exhausted <span class=\"count\" data-still>2<",
+        "Skipped <span class=\"count\">0<",
+        &format!("name=\"row.{}\" value=\"1.1\"", world.event),
+    ] {
+        assert!(page.contains(part), "{part}\n{page}");
+    }
+    let above = page.split_once("<table").unwrap().0;
+    for action in [
+        "/console/selected/events/requeue\"",
+        "/console/select/skip?failure=RECORD_TOO_LARGE\"",
+    ] {
+        assert!(above.contains(action), "{action}\n{above}");
+    }
+}
+
+#[tokio::test]
+async fn applies_an_action_once_to_the_selected_events_only() {
+    let world = World::new().await;
+    let router = world.guarded();
+    let stale = fail_another(&world, "b").await;
+    let unselected = fail_another(&world, "c").await;
+    let form = format!(
+        "/console/selected/events/skip?row.{}=1.1&row.{stale}=1.7&row.gone=1.1",
+        world.event
+    );
+    let page = see(&router, &form).await;
+    assert!(page.contains(&format!(" {}@1.1", world.event)), "{page}");
+
+    let submit = async |body: &str| answer(&router, signed_in(Request::post(&form)), body).await;
+    let unapproved = submit(FORM).await;
+    assert_eq!(unapproved.status(), StatusCode::UNPROCESSABLE_ENTITY);
+    assert!(unapproved.body().contains("value=\"it is a test\""));
+    assert_eq!(state_of(&world, &world.event).await, State::Exhausted);
+
+    for _ in 0..2 {
+        let page = submit(&format!("{FORM}&approval=CHG-1")).await.into_body();
+        for part in ["Applied to 1 of 3 events", "CHANGED", "NOT_FOUND"] {
+            assert!(page.contains(part), "{part}\n{page}");
+        }
+    }
+    assert_eq!(state_of(&world, &world.event).await, State::Skipped);
+    assert_eq!(state_of(&world, &stale).await, State::Exhausted);
+    assert_eq!(state_of(&world, &unselected).await, State::Exhausted);
+}
+
+#[tokio::test]
+async fn rejects_an_empty_or_oversized_selection() {
+    let router = World::new().await.guarded();
+    let too_many: String = (0..101).map(|n| format!("row.e-{n}=1.1&")).collect();
+    for (query, problem) in [
+        ("", "No rows are selected"),
+        (too_many.as_str(), "limit is 100"),
+    ] {
+        let path = format!("/console/selected/events/requeue?{query}");
+        let response = answer(&router, signed_in(Request::post(path)), FORM).await;
+        assert_eq!(response.status(), StatusCode::BAD_REQUEST);
+        assert!(response.body().contains(problem), "{}", response.body());
+    }
+}
+
+#[tokio::test]
+async fn pages_held_records_and_retries_the_selected_ones() {
+    let world = World::new().await;
+    let router = world.guarded();
+    let inbox = world.store.inboxes.inbox(&consumer("revenue"), 1_000);
+    let failure = Trouble::new(TroubleClass::HandlerFailed, "no stock");
+    for offset in 1..=101 {
+        let record = event(&format!("e-{offset}"), &format!("k-{offset}"), offset).record;
+        inbox.hold(&record, &failure).await.unwrap();
+    }
+    for (query, rows) in [
+        ("", 100),
+        ("cursor=100", 1),
+        ("subscription=revenue", 100),
+        ("subscription=rev", 0),
+    ] {
+        let page = see(&router, &format!("/console/inbox?{query}")).await;
+        assert_eq!(page.matches("type=\"checkbox\"").count(), rows, "{query}");
+    }
+    let form = "/console/selected/records/retry?row.revenue:shop.events:0:1=1&row.revenue:shop.events:0:2=1";
+    let page = answer(&router, signed_in(Request::post(form)), FORM).await;
+    assert!(
+        page.body().contains("Applied to 2 of 2 records"),
+        "{page:?}"
+    );
+    let mut released = 0;
+    for query in ["", "cursor=100"] {
+        let page = see(&router, &format!("/console/inbox?{query}")).await;
+        released += page.matches("data-state=\"RETRYING\"").count();
+    }
+    assert_eq!(released, 2);
+}
+
+#[tokio::test]
+async fn search_opens_the_only_match_and_lists_several() {
+    let world = World::new().await;
+    let router = world.guarded();
+    let event = &world.event;
+    let preview = signed_in(Request::post("/console/select/requeue"));
+    answer(&router, preview, FORM).await;
+    let details = world.store.story(&EventId::parse(event).unwrap()).await;
+    let ordering_key = details.unwrap().unwrap().key;
+    for (text, page) in [
+        (event.as_str(), format!("/console/events/{event}")),
+        ("+a+", "/console/events?aggregate=a".to_owned()),
+        ("order+a", "/console/events?aggregate=a".to_owned()),
+        (
+            ordering_key.as_str(),
+            "/console/events?aggregate=a".to_owned(),
+        ),
+        ("k", "/console/bulk/k".to_owned()),
+        ("INC-1", "/console/audit?reference=INC-1".to_owned()),
+    ] {
+        let search = signed_in(Request::get(format!("/console/search?q={text}")));
+        let found = answer(&router, search, "").await;
+        assert_eq!(found.status(), StatusCode::SEE_OTHER, "{text}");
+        assert_eq!(found.headers()["location"], page, "{text}");
+    }
+    fail_another(&world, "k").await;
+    let several = see(&router, "/console/search?q=k").await;
+    assert!(several.contains(">Aggregate</a>") && several.contains(">Bulk action</a>"));
+    for text in [
+        "retries",
+        "%3Cb%3E",
+        "..%2Faudit",
+        "%00",
+        &"x".repeat(2_000),
+    ] {
+        let page = see(&router, &format!("/console/search?q={text}")).await;
+        assert!(
+            page.contains("Nothing has the id") && !page.contains("<b>"),
+            "{page}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn search_by_a_limited_role_reveals_nothing() {
+    let world = World::new().await;
+    let role = Role {
+        permissions: [Permission::Read].into(),
+        destinations: Reach::Only([LogicalDestinationId::parse("mail").unwrap()].into()),
+        tenants: Reach::All,
+    };
+    let limited = Principal::with_roles(OperatorId::parse("grace").unwrap(), [&role]);
+    let router = world.guarded_for(limited);
+    for text in ["a", &world.event, "revenue:shop.events:0:1", "INC-1"] {
+        let page = see(&router, &format!("/console/search?q={text}")).await;
+        assert!(page.contains("Nothing has the id"), "{page}");
+    }
+}

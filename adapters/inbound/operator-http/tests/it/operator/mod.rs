@@ -1,0 +1,6 @@
+//! Operator actions and queries.
+
+mod api;
+mod bulk;
+mod console;
+mod messages;

@@ -1,0 +1,204 @@
+//! Who speaks to a service's sessions.
+
+use crate::sessions::printing::LIMIT;
+use crate::world::TOKEN;
+use futures_util::{SinkExt as _, StreamExt as _};
+use inbound_operator_http::{Caller, SESSIONS};
+use serde_json::{Value, json};
+use shared_contract::schema::Schema;
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::LazyLock;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
+use tokio_tungstenite::{WebSocketStream, client_async};
+
+static REPLY: LazyLock<Schema> = LazyLock::new(|| {
+    Schema::compile(include_str!("../../../src/sessions/reply.schema.json")).unwrap()
+});
+
+pub(crate) fn caller(address: SocketAddr) -> Caller {
+    Caller::There {
+        server: format!("http://{address}"),
+        token: TOKEN.into(),
+    }
+}
+
+pub(crate) fn message(kind: &str, request: &str, data: &Value) -> Value {
+    json!({
+        "specversion": "1.0", "id": request, "source": "urn:test", "type": format!("dasp.v1.{kind}"),
+        "datacontenttype": "application/json", "requestid": request, "data": data,
+    })
+}
+
+/// Asks by `POST`; returns the reply's kind and data.
+pub(crate) async fn ask(address: SocketAddr, kind: &str, data: Value) -> (String, Value) {
+    let message = message(kind, "r1", &data);
+    let answer = caller(address).act(SESSIONS, "unused", &message).await;
+    let mut reply = answer.unwrap();
+    assert_eq!(reply["requestid"], "r1");
+    REPLY.check(&reply).unwrap();
+    let kind = reply["type"].as_str().unwrap().to_owned();
+    (kind.replace("dasp.v1.", ""), reply["data"].take())
+}
+
+pub(crate) fn open(session: &str) -> Value {
+    let profile = json!({ "id": "https://example.org/printing", "version": "1" });
+    json!({ "session_id": session, "actor_id": "printer", "profile": profile })
+}
+
+pub(crate) fn print(id: &str, pages: u32) -> Value {
+    json!({ "session_id": "printing", "command_id": id, "name": "print", "input": { "pages": pages } })
+}
+
+pub(crate) fn page(after: usize, limit: usize) -> Value {
+    json!({ "session_id": "printing", "after": after, "limit": limit })
+}
+
+/// How a command was received: the disposition, and the place of its admission or the reason.
+pub(crate) async fn give(at: SocketAddr, command: Value) -> (String, Value) {
+    let (kind, mut data) = ask(at, "command", command).await;
+    assert_eq!(kind, "receipt", "{data}");
+    let why = match data["error"].is_null() {
+        true => data["admission_sequence"].take(),
+        false => data["error"]["code"].take(),
+    };
+    (data["disposition"].as_str().unwrap().to_owned(), why)
+}
+
+pub(crate) async fn failure(at: SocketAddr, kind: &str, data: Value) -> Value {
+    let (kind, mut data) = ask(at, kind, data).await;
+    assert_eq!(kind, "failure", "{data}");
+    data["error"]["code"].take()
+}
+
+pub(crate) async fn outcome(at: SocketAddr, session: &str, command: &str) -> Value {
+    let of = json!({ "session_id": session, "command_id": command });
+    ask(at, "outcome.read", of).await.1
+}
+
+/// The same command with something else in it.
+pub(crate) fn but(mut command: Value, member: &str, value: Value) -> Value {
+    command[member] = value;
+    command
+}
+
+/// A request whose answer is read as it comes.
+pub(crate) async fn begin(
+    address: SocketAddr,
+    method: &str,
+    path: &str,
+    header: &str,
+    body: &str,
+) -> BufReader<TcpStream> {
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    let head = format!(
+        "{method} {path} HTTP/1.1\r\nhost: test\r\nauthorization: Bearer {TOKEN}\r\n{header}\r\n\
+         content-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    stream.write_all(head.as_bytes()).await.unwrap();
+    BufReader::new(stream)
+}
+
+pub(crate) async fn status(at: SocketAddr, path: &str, header: &str) -> u16 {
+    let mut answer = begin(at, "GET", path, header, "").await;
+    let mut head = [0; 12];
+    answer.read_exact(&mut head).await.unwrap();
+    std::str::from_utf8(&head[9..]).unwrap().parse().unwrap()
+}
+
+/// Server-Sent Events of a session.
+pub(crate) struct Events(BufReader<TcpStream>);
+
+impl Events {
+    pub(crate) async fn of(address: SocketAddr, session: &str, after: u32) -> Self {
+        let after = format!("last-event-id: {after}");
+        Self(begin(address, "GET", &format!("{SESSIONS}/{session}"), &after, "").await)
+    }
+
+    /// The next one; `None` once the stream has ended.
+    pub(crate) async fn next(&mut self) -> Option<Value> {
+        let read = async {
+            let mut line = String::new();
+            while self.0.read_line(&mut line).await.unwrap() > 0 {
+                if let Some(event) = line.strip_prefix("data: ") {
+                    return serde_json::from_str(event).unwrap();
+                }
+                // The last chunk; the connection itself stays open for a while.
+                if line == "0\r\n" {
+                    break;
+                }
+                line.clear();
+            }
+            None
+        };
+        timeout(LIMIT, read).await.unwrap()
+    }
+}
+
+/// A WebSocket's client, which keeps what was not asked for.
+pub(crate) struct Line {
+    socket: WebSocketStream<TcpStream>,
+    pushed: VecDeque<Value>,
+    asked: u32,
+}
+
+impl Line {
+    pub(crate) async fn connect(address: SocketAddr) -> Self {
+        let mut request = format!("ws://{address}{SESSIONS}")
+            .into_client_request()
+            .unwrap();
+        let token = format!("Bearer {TOKEN}").parse().unwrap();
+        request.headers_mut().insert("authorization", token);
+        let stream = TcpStream::connect(address).await.unwrap();
+        let (socket, _) = client_async(request, stream).await.unwrap();
+        Self {
+            socket,
+            pushed: VecDeque::new(),
+            asked: 0,
+        }
+    }
+
+    pub(crate) async fn ask(&mut self, kind: &str, data: Value) -> Value {
+        self.asked += 1;
+        let request = self.asked.to_string();
+        let said = message(kind, &request, &data).to_string();
+        self.socket.send(Message::text(said)).await.unwrap();
+        loop {
+            let mut heard = self.hear().await.unwrap();
+            if heard["requestid"] == *request {
+                return heard["data"].take();
+            }
+            self.pushed.push_back(heard);
+        }
+    }
+
+    /// Repeats a request without reading any reply, until the server closes the connection.
+    pub(crate) async fn stall(&mut self, kind: &str, data: &Value) {
+        let request = Message::text(message(kind, "unread", data).to_string());
+        let repeat = async { while self.socket.send(request.clone()).await.is_ok() {} };
+        timeout(LIMIT, repeat)
+            .await
+            .expect("the server closes the connection");
+    }
+
+    /// The next message that nobody asked for; `None` once the connection was closed.
+    pub(crate) async fn pushed(&mut self) -> Option<Value> {
+        match self.pushed.pop_front() {
+            Some(message) => Some(message),
+            None => self.hear().await,
+        }
+    }
+
+    async fn hear(&mut self) -> Option<Value> {
+        let message = timeout(LIMIT, self.socket.next()).await.unwrap();
+        match message.unwrap().unwrap() {
+            Message::Text(text) => Some(serde_json::from_str(&text).unwrap()),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! The host's identity, views and payload rules of declared sessions, on both stores.
+
+use crate::sessions::client::{
+    Events, ask, but, caller, give, message, open, outcome, page, print,
+};
+use crate::sessions::printing::{LIMIT, Service, on_both};
+use application_core::operator::ports::{CommandStore as _, Report};
+use domain_core::command::UpdateKind;
+use domain_core::identity::ClaimToken;
+use inbound_operator_http::SESSIONS;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
+#[tokio::test]
+async fn replies_and_updates_share_the_source_of_their_store() {
+    let sources = Mutex::new(BTreeSet::new());
+    on_both(async |place| {
+        let (first, second) = (Service::start(place).await, Service::start(place).await);
+        let opening = message("session.open", "r1", &open("printing"));
+        let reply = caller(first.address())
+            .act(SESSIONS, "unused", &opening)
+            .await
+            .unwrap();
+        let source = reply["source"].as_str().unwrap();
+        assert!(source.starts_with("urn:countersign:host:"), "{source}");
+
+        let at = second.address();
+        ask(at, "session.open", open("copies")).await;
+        for session in ["printing", "copies"] {
+            give(at, but(print(session, 1), "session_id", json!(session))).await;
+            let event = Events::of(at, session, 0).await.next().await.unwrap();
+            assert_eq!(event["source"], source);
+            assert_eq!(event["id"], format!("{session}:1"));
+        }
+        sources.lock().unwrap().insert(source.to_owned());
+    })
+    .await;
+    assert_eq!(sources.into_inner().unwrap().len(), 2);
+}
+
+#[tokio::test]
+async fn a_view_has_the_session_and_its_cursor() {
+    on_both(async |place| {
+        let service = Service::start(place).await;
+        let at = service.address();
+        ask(at, "session.open", open("printing")).await;
+        give(at, print("c1", 1)).await;
+        let (kind, view) = ask(at, "view.read", json!({ "session_id": "printing" })).await;
+        let expected = but(
+            but(open("printing"), "cursor", json!(1)),
+            "state",
+            json!({}),
+        );
+        assert_eq!((&*kind, view), ("view", expected));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn outputs_are_made_portable_before_they_are_saved() {
+    on_both(async |place| {
+        let service = Service::start(place).await;
+        let at = service.address();
+        ask(at, "session.open", open("printing")).await;
+        for (id, pages) in [("fraction", 15), ("array", 16)] {
+            give(at, print(id, pages)).await;
+            service.work().await;
+        }
+        let (session, command) = ("printing".parse().unwrap(), "fraction".parse().unwrap());
+        let saved = service.gate.standing(&session, &command).await.unwrap();
+        assert_eq!(saved.unwrap().outcome.unwrap().data, r#"{"price":"1.50"}"#);
+        let array = outcome(at, "printing", "array").await["outcome"].take();
+        assert_eq!(array["status"], "uncertain");
+        assert_eq!(array["error"]["code"], "invalid_output");
+    })
+    .await;
+}
+
+/// The first release saved whatever a profile returned.
+#[tokio::test]
+async fn pages_with_unportable_saved_outcomes_are_readable() {
+    on_both(async |place| {
+        let service = Service::start(place).await;
+        let at = service.address();
+        ask(at, "session.open", open("printing")).await;
+        let long =
+            json!({ "code": "PAPER JAM", "message": "x".repeat(70_000), "retryable": false });
+        let (session, worker) = (
+            "printing".parse().unwrap(),
+            ClaimToken::from_random([1; 16]),
+        );
+        for (id, kind, data) in [
+            ("c1", UpdateKind::Completed, r#"{"price":1.5}"#.to_owned()),
+            ("c2", UpdateKind::Completed, "done".to_owned()),
+            ("c3", UpdateKind::Failed, long.to_string()),
+        ] {
+            give(at, print(id, 1)).await;
+            service
+                .gate
+                .dispatch(&session, worker, LIMIT)
+                .await
+                .unwrap();
+            let report = Report {
+                kind,
+                name: None,
+                data,
+            };
+            service
+                .gate
+                .report(worker, &id.parse().unwrap(), &report)
+                .await
+                .unwrap();
+        }
+        let events = ask(at, "updates.read", page(0, 100)).await.1["events"].take();
+        let payload = |index: usize| &events[index]["data"]["payload"];
+        assert_eq!(payload(1)["output"], json!({ "price": "1.5" }));
+        assert_eq!(payload(3)["output"], json!({ "unportable_json": "done" }));
+        assert_eq!(payload(5)["error"]["code"], "paper_jam");
+        assert!(events[5].to_string().len() <= 65_536);
+        assert_eq!(outcome(at, "printing", "c1").await["outcome"], *payload(1));
+        assert_eq!(
+            Events::of(at, "printing", 1).await.next().await.unwrap(),
+            events[1]
+        );
+    })
+    .await;
+}

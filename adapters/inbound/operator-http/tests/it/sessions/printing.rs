@@ -1,0 +1,322 @@
+//! A service with sessions of its own, on a real store, behind a real listener.
+//!
+//! Invariant: what was printed outlives the service, on paper. Whoever takes a step to or from the store can be held
+//! there, so that a race or a death happens where a test wants it.
+
+use crate::world::TOKEN;
+use application_core::clock::Timer;
+use application_core::operator::ports::{
+    CommandStatus, CommandStore, Dispatched, OperatorStore, OperatorView, Receipt, Report, Reported,
+};
+use application_core::operator::{Operators, Principal, Reach};
+use application_core::sessions;
+use application_core::sessions::{Host, Outcome, Profile, Refusal};
+use application_core::store::StoreError;
+use domain_core::command::{Command, Session, Update};
+use domain_core::identity::{ActorId, ClaimToken, CommandId, OperatorId, SessionId};
+use domain_core::permission::Permission;
+use inbound_operator_http::{Authenticator, OperatorServer, surface};
+use outbound_persistence_postgres::PostgresStore;
+use outbound_persistence_sqlite::SqliteStore;
+use sqlx::postgres::PgConnectOptions;
+use sqlx::{AssertSqlSafe, ConnectOptions as _, Executor as _};
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+pub(crate) const LIMIT: Duration = Duration::from_secs(60);
+
+/// What a service leaves when it ends. Without a database it keeps its sessions in a file of the folder.
+#[derive(Debug, Clone)]
+pub(crate) struct Place {
+    pub(crate) folder: PathBuf,
+    pub(crate) database: String,
+}
+
+/// Runs a case on PostgreSQL and on SQLite.
+pub(crate) async fn on_both(case: impl AsyncFn(&Place)) {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    let number = NEXT.fetch_add(1, Ordering::Relaxed);
+    let database = format!("sessions_{}_{number}", std::process::id());
+    let mut server = server().connect().await.unwrap();
+    let create = AssertSqlSafe(format!("CREATE DATABASE {database}"));
+    server.execute(create).await.unwrap();
+    let drop = AssertSqlSafe(format!("DROP DATABASE {database} WITH (FORCE)"));
+    for database in [database, String::new()] {
+        let folder = tempfile::tempdir().unwrap();
+        let place = Place {
+            folder: folder.path().to_owned(),
+            database,
+        };
+        println!("{place:?}");
+        case(&place).await;
+    }
+    server.execute(drop).await.unwrap();
+}
+
+fn server() -> PgConnectOptions {
+    let url = std::env::var("COUNTERSIGN_TEST_POSTGRES_URL")
+        .expect("COUNTERSIGN_TEST_POSTGRES_URL is set; `cargo xtask test` starts what is needed");
+    let server: PgConnectOptions = url.parse().unwrap();
+    server.disable_statement_logging()
+}
+
+impl Place {
+    async fn store(&self) -> (Arc<dyn CommandStore>, Operators) {
+        fn parts(
+            store: impl CommandStore + OperatorStore + OperatorView + 'static,
+        ) -> (Arc<dyn CommandStore>, Operators) {
+            let store = Arc::new(store);
+            let operators = Operators {
+                store: store.clone(),
+                view: store.clone(),
+            };
+            (store, operators)
+        }
+        if self.database.is_empty() {
+            let file = self.folder.join("sessions.db");
+            return parts(SqliteStore::open(file).await.unwrap());
+        }
+        // Fifty at once share the connections, however slow the machine.
+        let options = server().database(&self.database);
+        let store = PostgresStore::with_deadline(options, 8, Duration::from_mins(1));
+        store.migrate().await.unwrap();
+        parts(store)
+    }
+
+    /// How often a command was printed.
+    pub(crate) fn printed(&self, command: &str) -> usize {
+        let paper = std::fs::read_to_string(self.folder.join("paper")).unwrap_or_default();
+        paper.lines().filter(|line| *line == command).count()
+    }
+}
+
+struct Printer {
+    place: Place,
+    closed: Arc<AtomicBool>,
+}
+
+#[async_trait::async_trait]
+impl Profile for Printer {
+    fn lets_in(&self, who: &Principal) -> bool {
+        who.may(Permission::Read) && !self.closed.load(Ordering::Relaxed)
+    }
+
+    fn judge(&self, _: &Principal, command: &Command) -> Result<(), Refusal> {
+        match (command.name.as_str(), command.input.as_str()) {
+            ("print" | "copy", "{}") => Err(Refusal::Declined {
+                code: "no_pages",
+                message: "there is nothing to print".to_owned(),
+            }),
+            ("print" | "copy", _) if self.place.folder.join("empty").exists() => {
+                Err(Refusal::Declined {
+                    code: "no_paper",
+                    message: "there is nothing to print on".to_owned(),
+                })
+            }
+            ("print" | "copy", _) => Ok(()),
+            _ => Err(Refusal::UnsupportedCommand),
+        }
+    }
+
+    async fn perform(&self, command: &Command) -> Outcome {
+        match command.input.as_str() {
+            r#"{"pages":0}"# => return Outcome::failed("jammed", "the paper is jammed"),
+            r#"{"pages":13}"# => panic!("on fire"),
+            r#"{"pages":14}"# => std::future::pending().await,
+            r#"{"pages":15}"# => return Outcome::Completed(r#"{"price":1.50}"#.to_owned()),
+            r#"{"pages":16}"# => return Outcome::Completed("[]".to_owned()),
+            _ => {}
+        }
+        let mut paper = std::fs::OpenOptions::new();
+        let paper = paper.create(true).append(true);
+        let mut paper = paper.open(self.place.folder.join("paper")).unwrap();
+        writeln!(paper, "{}", command.id).unwrap();
+        Outcome::Completed(command.input.clone())
+    }
+}
+
+/// The store, where whoever comes to a step that is closed waits.
+pub(crate) struct Gate {
+    store: Arc<dyn CommandStore>,
+    closed: watch::Sender<String>,
+    waiting: watch::Sender<usize>,
+}
+
+impl Gate {
+    pub(crate) fn close(&self, step: &str) {
+        self.closed.send_replace(step.to_owned());
+    }
+
+    /// Once so many wait.
+    pub(crate) async fn reached(&self, by: usize) {
+        let mut waiting = self.waiting.subscribe();
+        let reached = waiting.wait_for(|waiting| *waiting >= by);
+        timeout(LIMIT, reached).await.unwrap().unwrap();
+    }
+
+    pub(crate) fn open(&self) {
+        self.waiting.send_replace(0);
+        self.closed.send_replace(String::new());
+    }
+
+    async fn pass(&self, step: &str) {
+        let mut closed = self.closed.subscribe();
+        if *closed.borrow() == step {
+            self.waiting.send_modify(|waiting| *waiting += 1);
+        }
+        closed.wait_for(|closed| closed != step).await.unwrap();
+    }
+}
+
+#[async_trait::async_trait]
+impl CommandStore for Gate {
+    async fn identity(&self) -> Result<Option<String>, StoreError> {
+        self.store.identity().await
+    }
+
+    async fn open(&self, session: &Session) -> Result<Option<i64>, StoreError> {
+        self.store.open(session).await
+    }
+
+    async fn admit(&self, command: &Command) -> Result<Receipt, StoreError> {
+        self.pass("admission").await;
+        let receipt = self.store.admit(command).await;
+        self.pass("admitted").await;
+        receipt
+    }
+
+    async fn dispatch(
+        &self,
+        session: &SessionId,
+        worker: ClaimToken,
+        lease: Duration,
+    ) -> Result<Option<Dispatched>, StoreError> {
+        let next = self.store.dispatch(session, worker, lease).await?;
+        if next.is_some() {
+            self.pass("dispatched").await;
+        }
+        Ok(next)
+    }
+
+    async fn report(
+        &self,
+        worker: ClaimToken,
+        command: &CommandId,
+        report: &Report,
+    ) -> Result<Reported, StoreError> {
+        self.pass("printed").await;
+        let reported = self.store.report(worker, command, report).await;
+        self.pass("ended").await;
+        reported
+    }
+
+    async fn updates(
+        &self,
+        session: &SessionId,
+        after: i64,
+        limit: u32,
+    ) -> Result<Option<(Vec<Update>, i64)>, StoreError> {
+        self.store.updates(session, after, limit).await
+    }
+
+    async fn standing(
+        &self,
+        session: &SessionId,
+        command: &CommandId,
+    ) -> Result<Option<CommandStatus>, StoreError> {
+        self.store.standing(session, command).await
+    }
+}
+
+struct Never;
+
+#[async_trait::async_trait]
+impl Timer for Never {
+    async fn sleep(&self, _: Duration) {
+        panic!("the store answers");
+    }
+}
+
+pub(crate) struct Service {
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) host: Host,
+    /// Lets nobody into its own sessions any more.
+    pub(crate) closed: Arc<AtomicBool>,
+    operators: Operators,
+    server: OperatorServer,
+}
+
+impl Service {
+    /// Its sessions are `printing`, and `copies` with room for two commands.
+    pub(crate) async fn start(place: &Place) -> Self {
+        let (store, operators) = place.store().await;
+        let gate = Arc::new(Gate {
+            store,
+            closed: watch::Sender::default(),
+            waiting: watch::Sender::default(),
+        });
+        let closed = Arc::new(AtomicBool::new(false));
+        let own = [("printing", Session::LARGEST), ("copies", 4)].map(|(id, capacity)| {
+            let session = Session {
+                id: SessionId::parse(id).unwrap(),
+                actor: ActorId::parse("printer").unwrap(),
+                profile: "https://example.org/printing#1".to_owned(),
+                capacity,
+            };
+            let printer = Printer {
+                place: place.clone(),
+                closed: closed.clone(),
+            };
+            (session, Arc::new(printer) as Arc<dyn Profile>)
+        });
+        let followed = [sessions::operators()];
+        let host = Host::new(gate.clone(), own.into_iter().chain(followed));
+        let ada = Principal::owner(OperatorId::parse("ada").unwrap());
+        Self {
+            server: serve(&operators, &host, ada).await,
+            gate,
+            host,
+            closed,
+            operators,
+        }
+    }
+
+    /// The same for somebody who may do this alone.
+    pub(crate) async fn seen_with(&self, permission: Permission) -> OperatorServer {
+        let grace = Principal {
+            name: OperatorId::parse("grace").unwrap(),
+            permissions: [permission].into(),
+            destinations: Reach::All,
+            tenants: Reach::All,
+        };
+        serve(&self.operators, &self.host, grace).await
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.server.address()
+    }
+
+    /// Does the next command, once there is one.
+    pub(crate) async fn work(&self) {
+        let worker = ClaimToken::from_random([7; 16]);
+        let work = async { while !self.host.work(worker, LIMIT, &Never).await.unwrap() {} };
+        timeout(LIMIT, work).await.unwrap();
+    }
+}
+
+async fn serve(operators: &Operators, host: &Host, who: Principal) -> OperatorServer {
+    let paths = surface(
+        operators.clone(),
+        host.clone(),
+        Authenticator::for_one(TOKEN, who),
+        Arc::new(Vec::new),
+    );
+    let server = OperatorServer::start(([127, 0, 0, 1], 0).into(), paths).await;
+    server.unwrap()
+}

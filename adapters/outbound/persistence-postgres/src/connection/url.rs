@@ -1,0 +1,208 @@
+//! From a URL to a store.
+//!
+//! Invariant: no error or warning shows the URL, which holds a password.
+
+use crate::PostgresStore;
+use crate::connection::parse;
+use application_core::Cause;
+use application_core::store::StoreError;
+use sqlx::{Connection as _, Row as _};
+
+/// Why a URL cannot be used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum UrlError {
+    /// Not a URL of this database.
+    #[error(
+        "not a URL such as postgres://USER:PASSWORD@HOST:5432/DATABASE; check the ports, hostaddr and sslmode (disable, \
+         allow, prefer, require, verify-ca or verify-full), give one port or one \
+         for each host, and percent-encode special characters in the password"
+    )]
+    Malformed,
+    /// A connection that could go without TLS.
+    #[error(
+        "sslmode is weaker than \"require\", which production allows only for Unix sockets and loopback addresses; \
+         remove sslmode to use \"verify-full\""
+    )]
+    Unprotected,
+}
+
+impl PostgresStore {
+    /// The store at a URL; connections are made when they are needed.
+    ///
+    /// With `protected`, `sslmode` defaults to `verify-full`, and only Unix sockets and loopback addresses may omit TLS.
+    ///
+    /// # Errors
+    /// [`UrlError`].
+    pub fn at(url: &str, protected: bool, connections: u32) -> Result<Self, UrlError> {
+        Ok(Self::with_hosts(
+            parse(url, protected)?,
+            connections,
+            Self::DEADLINE,
+        ))
+    }
+
+    /// One message for each parameter of the current URL that is not honoured as written. They contain no values.
+    pub fn url_warnings(&self) -> Vec<String> {
+        self.pool.hosts().warnings.clone()
+    }
+
+    /// The database's name.
+    pub fn database(&self) -> String {
+        let hosts = self.pool.hosts();
+        let options = &hosts.endpoints[0].options;
+        options.get_database().unwrap_or("postgres").to_owned()
+    }
+
+    /// What tells this outbox from those in other databases of the same name. It stays when the database is moved.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn store_id(&self) -> Result<String, StoreError> {
+        self.run(async |mut tx| {
+            let id = "SELECT left(store_id::text, 8) AS id FROM countersign.outbox_gate";
+            let rows = tx.all(sqlx::query(id)).await?;
+            tx.commit().await?;
+            Ok(rows
+                .first()
+                .ok_or(sqlx::Error::RowNotFound)?
+                .try_get("id")?)
+        })
+        .await
+    }
+
+    /// Whether the server at a URL lets its user in.
+    ///
+    /// # Errors
+    /// Why not, without the URL.
+    pub async fn try_out(url: &str, protected: bool) -> Result<(), Cause> {
+        let (_, connection) = parse(url, protected)?.connect(Self::DEADLINE).await?;
+        Ok(connection.close().await?)
+    }
+
+    /// Goes on with another URL, as after a password was changed; what is under way ends with the old one.
+    ///
+    /// # Errors
+    /// [`UrlError`]; then nothing changes.
+    pub fn renew(&self, url: &str, protected: bool) -> Result<(), UrlError> {
+        self.pool.set_hosts(parse(url, protected)?);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sqlx::postgres::PgSslMode;
+
+    #[test]
+    fn parses_host_lists() {
+        for (url, expected) in [
+            ("u:p,q@a:1,b:2,[::1]:3/x", "a:1 b:2 [::1]:3"),
+            ("u@a,[::1]/x?port=7", "a:7 [::1]:7"),
+            ("u:p@/x?host=a,b&port=1,2", "a:1 b:2"),
+            ("u@a:1/x?host=/cloudsql/p:r:i", "/cloudsql/p:r:i/.s.PGSQL.1"),
+            ("%2Frun%2Fpg:1,b:2", "/run/pg/.s.PGSQL.1 b:2"),
+            ("a:1,b:2?hostaddr=,127.0.0.2", "a:1 127.0.0.2:2"),
+            (":1?hostaddr=127.0.0.1,::1", "127.0.0.1:1 [::1]:1"),
+            ("u:p@ss@a:1\n", "a:1"),
+        ] {
+            let hosts = parse(&format!("postgresql://{url}"), false).expect(url);
+            let found: Vec<_> = hosts.endpoints.iter().map(ToString::to_string).collect();
+            assert_eq!(found.join(" "), expected);
+        }
+        for url in [
+            "a,b?port=1,2,3",
+            "a,b?hostaddr=::1",
+            "a?hostaddr=b",
+            "a:1,b:65536",
+            "[::1",
+            "a?sslmode=on",
+        ] {
+            let error = parse(&format!("postgres://{url}"), false).err();
+            assert_eq!(error, Some(UrlError::Malformed), "{url}");
+        }
+    }
+
+    #[test]
+    fn production_allows_plaintext_only_if_every_host_is_local() {
+        let error = |url| parse(&format!("postgres://{url}sslmode=disable"), true).err();
+        for url in [
+            "localhost?",
+            "127.0.0.2,[::1]?",
+            "?host=/run/pg&",
+            "db?hostaddr=::1&",
+        ] {
+            assert_eq!(error(url), None, "{url}");
+        }
+        for url in [
+            "localhost,db?",
+            "localhost?host=db&",
+            "localhost.example?",
+            "localhost?hostaddr=192.0.2.1&",
+            "?host=/run/pg&hostaddr=192.0.2.1&",
+        ] {
+            assert_eq!(error(url), Some(UrlError::Unprotected), "{url}");
+        }
+    }
+
+    #[test]
+    fn warns_by_name_without_showing_secrets() {
+        for (query, name) in [
+            ("sslmode=require&channel_binding=require", "channel_binding"),
+            ("schema=hunter2&pgbouncer=true", "schema"),
+            ("sslpassword=hunter2", "sslpassword"),
+            ("password=a&hunter2=b", "number 2"),
+            ("password=hunter2&password=hunter2", "password"),
+            ("target_session_attrs=standby", "target_session_attrs"),
+            ("connect_timeout=0", "connect_timeout"),
+            ("sslmode=allow", "sslmode"),
+            ("sslmode=require&sslrootcert=system", "sslmode"),
+            ("sslmode=require&host=/run/pg,b", "sslmode"),
+            ("sslmode=require&sslrootcert=/hunter2", "sslrootcert"),
+            ("sslmode=prefer&sslrootcert=/", "sslrootcert"),
+            ("sslmode=verify-full&sslcrl=/hunter2", "sslcrl"),
+            ("sslmode=disable&sslkey=hunter2", "sslkey"),
+        ] {
+            let store = PostgresStore::at(&format!("postgres://u:hunter2@a,b/x?{query}"), false, 1);
+            let warnings = store.expect(query).url_warnings();
+            let [warning] = &warnings[..] else {
+                panic!("{query}: {warnings:?}")
+            };
+            assert!(
+                warning.starts_with(&format!("URL parameter {name} ")),
+                "{warning}"
+            );
+            assert!(!warning.contains("hunter2"), "{warning}");
+        }
+    }
+
+    #[test]
+    fn production_never_goes_without_tls() {
+        let mode = |url: &str, protected| {
+            parse(url, protected).map(|hosts| hosts.endpoints[0].options.get_ssl_mode() as u8)
+        };
+        let full = Ok(PgSslMode::VerifyFull as u8);
+        assert_eq!(mode("postgres://u:p@db/x", true), full);
+        assert_eq!(mode("postgres://u:p@db/x?sslmode=verify-full", true), full);
+        assert_eq!(
+            mode("postgres://u:p@db/x?sslmode=require", true),
+            Ok(PgSslMode::Require as u8)
+        );
+        assert_eq!(
+            mode("postgres://u:p@db/x?sslmode=prefer", true),
+            Err(UrlError::Unprotected)
+        );
+        assert_eq!(
+            mode("postgres://u:p@db/x?sslmode=disable", false),
+            Ok(PgSslMode::Disable as u8)
+        );
+        for bad in [
+            "",
+            "db",
+            "mysql://u:hunter2@db/x",
+            "postgres://u:hunter2@db:port/x",
+        ] {
+            assert_eq!(mode(bad, false), Err(UrlError::Malformed), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! Installs and removes the trigger, and manages the connector's replication slot.
+//!
+//! Invariant: the table is locked only to create or drop the trigger, and writers queue behind a lock request for at
+//! most [`LOCK_WAIT`] at a time.
+
+use super::DEFAULT_PLANS;
+use super::queue::retry_all;
+use crate::PostgresStore;
+use crate::debezium::cutover;
+use crate::errors::{Fault, Result};
+use crate::operator::audit;
+use crate::store::{Statement, Tx};
+use application_core::debezium::adopt::{Capture, Lock, Plan, Published, Slot, Slots, Undelivered};
+use application_core::debezium::cutover::Ticket;
+use application_core::operator::ports::ActionContext;
+use application_core::store::StoreError;
+use serde_json::json;
+use sqlx::postgres::PgRow;
+use sqlx::{AssertSqlSafe, Row as _};
+use std::time::Duration;
+
+/// Longer than the second after which autovacuum yields its lock.
+const LOCK_WAIT: Duration = Duration::from_millis(1500);
+/// How long decoding a slot may take. Its connector may have been down for days.
+const DECODE_DEADLINE: Duration = Duration::from_secs(6 * 3600);
+/// How long creating a slot may wait for the server's open transactions.
+const CREATE_DEADLINE: Duration = Duration::from_secs(60);
+
+/// Deletes the rows that were queued while the slot still holds them too.
+const DISCARD_HELD: &str = "DELETE FROM countersign.outbox_adopted_row WHERE adoption = $1 AND EXISTS ( \
+    SELECT FROM countersign.outbox_adoption a JOIN pg_replication_slots s ON s.slot_name = a.source ->> 'slot' \
+     WHERE a.name = $1 AND a.state = 'HOLDING' AND s.wal_status <> 'lost')";
+const DELETE_IF_EMPTY: &str = "DELETE FROM countersign.outbox_adoption WHERE name = $1 AND state <> 'ACTIVE' \
+    AND NOT EXISTS (SELECT FROM countersign.outbox_adopted_row WHERE adoption = $1)";
+
+#[async_trait::async_trait]
+impl Capture for PostgresStore {
+    async fn obstacles(&self, plan: &Plan, reads_slot: bool) -> Result<Vec<String>, StoreError> {
+        let check = || sqlx::query(include_str!("obstacles.sql")).bind(json!(plan).to_string());
+        let rows = self.statement(|| check().bind(reads_slot)).await?;
+        let reasons = rows.iter().map(|row| row.try_get(0));
+        Ok(reasons.collect::<sqlx::Result<_>>().map_err(Fault::from)?)
+    }
+
+    async fn relay_is_running(&self) -> Result<bool, StoreError> {
+        let running =
+            "SELECT FROM countersign.outbox_worker WHERE lease_until > clock_timestamp() LIMIT 1";
+        Ok(!self.statement(|| sqlx::query(running)).await?.is_empty())
+    }
+
+    async fn install(&self, plan: &Plan, ticket: Ticket) -> Result<Lock, StoreError> {
+        self.run(async |mut tx| {
+            cutover::enter(&mut tx, ticket).await?;
+            let Some(barrier) = with_lock(&mut tx, install(plan)).await? else {
+                return busy(tx).await;
+            };
+            // The connector may have run since an earlier attempt, so the slot is the only record of what it missed.
+            tx.change(sqlx::query(DISCARD_HELD).bind(&plan.table))
+                .await?;
+            let adopt = sqlx::query(
+                "INSERT INTO countersign.outbox_adoption \
+                 VALUES ($1, CASE WHEN $3::jsonb IS NULL THEN 'ACTIVE' ELSE 'HOLDING' END, $2::jsonb, $3::jsonb, $4::pg_lsn) \
+                 ON CONFLICT (name) DO UPDATE SET (state, mapping, source, barrier) \
+                                                = (excluded.state, excluded.mapping, excluded.source, excluded.barrier)",
+            )
+            .bind(&plan.table)
+            .bind(json!(plan.mapping).to_string())
+            .bind(plan.source.as_ref().map(|source| json!(source).to_string()))
+            .bind(barrier);
+            tx.change(adopt).await?;
+            if plan.source.is_none() {
+                cutover::commit(&mut tx, ticket).await?;
+            }
+            tx.commit().await.map(|()| Lock::Acquired)
+        })
+        .await
+    }
+
+    async fn uninstall(&self, table: &str) -> Result<Lock, StoreError> {
+        self.run(async |mut tx| {
+            let held = "SELECT FROM countersign.outbox_adoption WHERE name = $1 AND state = 'HOLDING' FOR UPDATE";
+            if !tx.all(sqlx::query(held).bind(table)).await?.is_empty() {
+                if with_lock(&mut tx, remove(table)).await?.is_none() {
+                    return busy(tx).await;
+                }
+                // Rows that the slot has lost stay queued, for the relay to publish.
+                let returning = "UPDATE countersign.outbox_adoption SET state = 'RETURNING' WHERE name = $1";
+                for change in [DISCARD_HELD, DELETE_IF_EMPTY, returning] {
+                    tx.change(sqlx::query(change).bind(table)).await?;
+                }
+            }
+            tx.commit().await.map(|()| Lock::Acquired)
+        })
+        .await
+    }
+
+    async fn activate(
+        &self,
+        table: &str,
+        published: Published,
+        ticket: Ticket,
+    ) -> Result<u64, StoreError> {
+        let lsn = |lsn: Option<u64>| lsn.map(|lsn| lsn.to_string());
+        self.run_for(DECODE_DEADLINE, async |mut tx| {
+            // Decoding reads only flushed WAL, and the barrier's commit may have been asynchronous.
+            let flushed = "SELECT FROM countersign.outbox_adoption WHERE name = $1 AND barrier > pg_current_wal_flush_lsn()";
+            if !tx.all(sqlx::query(flushed).bind(table)).await?.is_empty() {
+                return Err(Fault::Unavailable("the WAL is not flushed yet".to_owned()));
+            }
+            let queue = sqlx::query(
+                "SELECT countersign.queue_unpublished_rows($1, '0/0'::pg_lsn + $2::numeric, $3, '0/0'::pg_lsn + $4::numeric, $5)",
+            )
+            .bind(table)
+            .bind(lsn(published.commit_lsn))
+            .bind(published.transaction)
+            .bind(lsn(published.lsn))
+            .bind(published.rows_at_lsn);
+            let queued: i64 = tx.one(queue).await?.try_get(0)?;
+            let activate = "UPDATE countersign.outbox_adoption SET state = 'ACTIVE' WHERE name = $1";
+            tx.change(sqlx::query(activate).bind(table)).await?;
+            cutover::commit(&mut tx, ticket).await?;
+            tx.commit().await.map(|()| queued.unsigned_abs())
+        })
+        .await
+    }
+
+    async fn update(&self, plan: &Plan, action: &ActionContext) -> Result<Lock, StoreError> {
+        self.run(async |mut tx| {
+            let enabled = "SELECT FROM countersign.adoption_triggers($1) HAVING bool_and(enabled)";
+            let enabled = tx.all(sqlx::query(enabled).bind(&plan.table)).await?;
+            let repaired = enabled.is_empty();
+            if repaired && with_lock(&mut tx, install(plan)).await?.is_none() {
+                return busy(tx).await;
+            }
+            let retried = retry_all(&mut tx, &plan.table).await?;
+            let mapping = json!(plan.mapping);
+            let update = "UPDATE countersign.outbox_adoption SET mapping = $2::jsonb WHERE name = $1 AND state = 'ACTIVE'";
+            let update = sqlx::query(update).bind(&plan.table).bind(mapping.to_string());
+            if tx.change(update).await? == 0 {
+                return Err(Fault::Refused(format!("table {} is no longer adopted", plan.table)));
+            }
+            let details = json!({ "mapping": mapping, "triggerRepaired": repaired, "retried": retried });
+            audit::write(&mut tx, &action.entry("update_adoption", &plan.table, &details)).await?;
+            tx.commit().await.map(|()| Lock::Acquired)
+        })
+        .await
+    }
+
+    async fn retire(&self, table: &str, ticket: Ticket) -> Result<Lock, StoreError> {
+        self.run(async |mut tx| {
+            let Some(barrier) = with_lock(&mut tx, remove(table)).await? else {
+                return busy(tx).await;
+            };
+            let retire = "UPDATE countersign.outbox_adoption SET state = 'RETURNING', barrier = $2::pg_lsn \
+                           WHERE name = $1 AND state = 'ACTIVE'";
+            tx.change(sqlx::query(retire).bind(table).bind(barrier)).await?;
+            cutover::commit(&mut tx, ticket).await?;
+            tx.commit().await.map(|()| Lock::Acquired)
+        })
+        .await
+    }
+
+    async fn undelivered(&self, table: &str) -> Result<Undelivered, StoreError> {
+        let undelivered = || sqlx::query(include_str!("undelivered.sql")).bind(table);
+        let rows = self.statement(undelivered).await?;
+        let has = |column| rows[0].try_get::<bool, usize>(column).map_err(Fault::from);
+        Ok(Undelivered {
+            pending: has(0)?,
+            failed: has(1)?,
+        })
+    }
+
+    async fn forget(&self, table: &str) -> Result<(), StoreError> {
+        self.statement(|| sqlx::query(DELETE_IF_EMPTY).bind(table))
+            .await
+            .map(drop)
+    }
+}
+
+#[async_trait::async_trait]
+impl Slots for PostgresStore {
+    async fn check_privilege(&self) -> Result<bool, StoreError> {
+        self.run(async |mut tx| {
+            // Managed services grant this through their own roles, so only a call can tell. The privilege is checked
+            // before the slot is looked up, and no slot can have this name.
+            let probe = tx
+                .simple("SELECT pg_replication_slot_advance('-', '0/1')")
+                .await;
+            let code = match &probe {
+                Err(error) => error.as_database_error().and_then(|error| error.code()),
+                Ok(()) => None,
+            };
+            match code.as_deref() {
+                Some("42501") => Ok(false),
+                Some("42704") => Ok(true),
+                _ => Ok(probe.map(|()| true)?),
+            }
+        })
+        .await
+    }
+
+    async fn slot(&self, name: &str) -> Result<Slot, StoreError> {
+        let slot = "SELECT active FROM pg_replication_slots WHERE slot_name = $1 AND database = current_database()";
+        let rows = self.statement(|| sqlx::query(slot).bind(name)).await?;
+        let active = rows.first().map(|row| row.try_get(0)).transpose();
+        Ok(match active.map_err(Fault::from)? {
+            None => Slot::Missing,
+            Some(false) => Slot::Idle,
+            Some(true) => Slot::InUse,
+        })
+    }
+
+    async fn create_slot(&self, name: &str) -> Result<(), StoreError> {
+        self.run_for(CREATE_DEADLINE, async |mut tx| {
+            let create = "SELECT FROM pg_create_logical_replication_slot($1::name, 'pgoutput')";
+            tx.all(sqlx::query(create).bind(name)).await?;
+            tx.commit().await
+        })
+        .await
+    }
+
+    async fn advance_slot(&self, name: &str, table: &str) -> Result<u64, StoreError> {
+        self.run_for(DECODE_DEADLINE, async |mut tx| {
+            let advance = sqlx::query(
+                "SELECT (barrier - '0/0')::bigint, \
+                        (pg_replication_slot_advance(slot_name, greatest(barrier, confirmed_flush_lsn))).end_lsn >= barrier \
+                   FROM countersign.outbox_adoption, pg_replication_slots WHERE name = $2 AND slot_name = $1",
+            );
+            let Some(row) = tx.all(advance.bind(name).bind(table)).await?.pop() else {
+                return Err(Fault::Refused(format!("replication slot {name} was dropped")));
+            };
+            tx.commit().await?;
+            match row.try_get(1)? {
+                true => Ok(row.try_get::<i64, _>(0)?.unsigned_abs()),
+                false => Err(Fault::Unavailable("the WAL is not flushed yet".to_owned())),
+            }
+        })
+        .await
+    }
+
+    async fn drop_slot(&self, name: &str) -> Result<(), StoreError> {
+        let remove = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
+                       WHERE slot_name = $1 AND database = current_database()";
+        self.statement(|| sqlx::query(remove).bind(name))
+            .await
+            .map(drop)
+    }
+}
+
+impl PostgresStore {
+    /// Runs one statement in its own transaction.
+    async fn statement<'q>(
+        &self,
+        statement: impl Fn() -> Statement<'q> + Sync,
+    ) -> Result<Vec<PgRow>, StoreError> {
+        self.run(async |mut tx| {
+            tx.simple(DEFAULT_PLANS).await?;
+            let rows = tx.all(statement()).await?;
+            tx.commit().await.map(|()| rows)
+        })
+        .await
+    }
+}
+
+fn install(plan: &Plan) -> Statement<'_> {
+    if plan.mapping.view.is_some() {
+        return super::polled::install(plan);
+    }
+    sqlx::query("SELECT countersign.install_capture($1, $2)::text")
+        .bind(&plan.table)
+        .bind(&plan.mapping.key.column)
+}
+
+fn remove(table: &str) -> Statement<'_> {
+    sqlx::query("SELECT countersign.remove_polled_capture($1, keep_fence => true)::text")
+        .bind(table)
+}
+
+/// Runs a statement that locks the table, and returns its barrier; `None` if the lock was not granted in time.
+pub(super) async fn with_lock(tx: &mut Tx, statement: Statement<'_>) -> Result<Option<String>> {
+    let limit = format!("SET LOCAL lock_timeout = {}", LOCK_WAIT.as_millis());
+    tx.simple(AssertSqlSafe(limit)).await?;
+    match tx.one(statement).await {
+        Err(error) if Fault::is_timeout(&error) => Ok(None),
+        row => Ok(Some(row?.try_get(0)?)),
+    }
+}
+
+/// Ends a failed attempt, and leaves the writers that queued behind it some time before the next one.
+pub(super) async fn busy(mut tx: Tx) -> Result<Lock> {
+    tx.simple("ROLLBACK; SELECT pg_sleep(1)").await?;
+    tx.release();
+    Ok(Lock::Busy)
+}

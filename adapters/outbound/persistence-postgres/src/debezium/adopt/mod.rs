@@ -1,0 +1,69 @@
+//! Adopted tables: inspection, the queue of their rows, and the handover from and to a connector.
+
+mod handover;
+mod polled;
+mod queue;
+
+use crate::PostgresStore;
+use crate::errors::{Fault, Result};
+use application_core::debezium::adopt::{Route, Table, TableInspector};
+use application_core::store::StoreError;
+use sqlx::postgres::PgRow;
+use sqlx::{AssertSqlSafe, Row as _};
+use std::time::Duration;
+
+/// How long the search for a table's topics may take.
+const SCAN_DEADLINE: Duration = Duration::from_secs(120);
+
+#[async_trait::async_trait]
+impl TableInspector for PostgresStore {
+    async fn describe(&self, table: &str) -> Result<Option<Table>, StoreError> {
+        self.run(async |mut tx| {
+            tx.simple(DEFAULT_PLANS).await?;
+            let describe = sqlx::query(include_str!("describe.sql")).bind(table);
+            let rows = tx.all(describe).await?;
+            tx.commit().await?;
+            let table = |row| serde_json::from_str(text(row)?).map_err(undecodable);
+            rows.first().map(table).transpose()
+        })
+        .await
+    }
+
+    async fn routed_topics(&self, table: &Table, route: &Route) -> Result<Vec<String>, StoreError> {
+        let column = route.field.column.replace('"', "\"\"");
+        // The server quoted the table's name.
+        let topics = format!(
+            "SELECT DISTINCT CASE WHEN value ~ ('^(?:' || $1 || ')$') THEN regexp_replace(value, $1, $2) ELSE value END \
+               FROM (SELECT DISTINCT \"{column}\"::text FROM (SELECT \"{column}\" FROM {} LIMIT 1000000) AS sample) AS seen (value) \
+              WHERE value IS NOT NULL LIMIT 1000",
+            table.name
+        );
+        self.run_for(SCAN_DEADLINE, async |mut tx| {
+            tx.simple(DEFAULT_PLANS).await?;
+            // An empty table would not show that the expression is invalid.
+            tx.all(sqlx::query("SELECT '' ~ $1").bind(&route.pattern))
+                .await?;
+            let topics = sqlx::query(AssertSqlSafe(topics.as_str()))
+                .bind(&route.pattern)
+                .bind(&route.replacement);
+            let rows = tx.all(topics).await?;
+            tx.commit().await?;
+            rows.iter().map(|row| Ok(row.try_get(0)?)).collect()
+        })
+        .await
+    }
+}
+
+/// The store's planner settings suit lookups by key, not catalog queries and scans.
+const DEFAULT_PLANS: &str = "SET LOCAL enable_seqscan = on; SET LOCAL enable_hashjoin = on; \
+                             SET LOCAL enable_material = on";
+
+fn text(row: &PgRow) -> Result<&str> {
+    Ok(row.try_get(0)?)
+}
+
+fn undecodable(error: serde_json::Error) -> Fault {
+    Fault::Refused(format!(
+        "an adoption's stored plan cannot be read ({error}); use the release that applied it"
+    ))
+}

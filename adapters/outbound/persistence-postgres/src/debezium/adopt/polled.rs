@@ -1,0 +1,186 @@
+//! Imports a polled table through its view. The rows never leave the server.
+//!
+//! Invariant: every change holds one lock and the runner's ticket, so a killed runner's last transaction cannot overlap
+//! its successor's.
+
+use super::handover::{busy, with_lock};
+use super::{DEFAULT_PLANS, text, undecodable};
+use crate::PostgresStore;
+use crate::debezium::cutover;
+use crate::errors::Result;
+use crate::store::{Statement, Tx};
+use application_core::debezium::adopt::{Lock, Pass, Plan, PolledRows};
+use application_core::debezium::cutover::Ticket;
+use application_core::store::StoreError;
+use serde_json::json;
+use sqlx::Row as _;
+use sqlx::postgres::PgRow;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+/// How long a statement that reads the whole table may take.
+const SCAN_DEADLINE: Duration = Duration::from_hours(6);
+/// Row hashes are those of the rows' text, which must not depend on the session.
+const STABLE_TEXT: &str = "SET LOCAL DateStyle = 'ISO'; SET LOCAL TimeZone = 'UTC'; SET LOCAL bytea_output = 'hex'; \
+                           SET LOCAL IntervalStyle = 'postgres'; SET LOCAL extra_float_digits = 1";
+
+#[async_trait::async_trait]
+impl PolledRows for PostgresStore {
+    async fn view_obstacles(&self, plan: &Plan) -> Result<Vec<String>, StoreError> {
+        self.run_for(SCAN_DEADLINE, async |mut tx| {
+            tx.simple(DEFAULT_PLANS).await?;
+            let rows = tx
+                .all(of_plan(
+                    "SELECT countersign.polled_obstacles($1::jsonb)",
+                    plan,
+                ))
+                .await?;
+            tx.commit().await?;
+            rows.iter().map(|row| Ok(text(row)?.to_owned())).collect()
+        })
+        .await
+    }
+
+    async fn activity(&self, table: &str) -> Result<(Duration, u64), StoreError> {
+        self.run(async |mut tx| {
+            let activity = sqlx::query(
+                "SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint, \
+                        sum(pg_stat_get_tuples_updated(relid) + pg_stat_get_tuples_deleted(relid))::bigint \
+                   FROM (SELECT $1::regclass UNION SELECT relid FROM pg_partition_tree($1::regclass)) AS part (relid)",
+            );
+            let row = tx.one(activity.bind(table)).await?;
+            tx.commit().await?;
+            Ok((Duration::from_millis(count(&row, 0)?), count(&row, 1)?))
+        })
+        .await
+    }
+
+    async fn plan_rows(&self, plan: &Plan, pass: Pass, ticket: Ticket) -> Result<u64, StoreError> {
+        self.run_for(SCAN_DEADLINE, async |mut tx| {
+            enter(&mut tx, ticket).await?;
+            let planned = of_plan("SELECT countersign.plan_polled_rows($1::jsonb, $2)", plan);
+            let planned = tx.one(planned.bind(pass == Pass::History)).await?;
+            tx.commit().await?;
+            count(&planned, 0)
+        })
+        .await
+    }
+
+    async fn import_rows(
+        &self,
+        plan: &Plan,
+        pass: Pass,
+        numbers: RangeInclusive<u64>,
+        ticket: Ticket,
+    ) -> Result<(), StoreError> {
+        self.run_for(SCAN_DEADLINE, async |mut tx| {
+            enter(&mut tx, ticket).await?;
+            // Every lookup is by key, in tables that grow faster than their statistics.
+            tx.simple("SET LOCAL enable_seqscan = off").await?;
+            let import = of_plan(
+                "SELECT countersign.import_polled_rows($1::jsonb, $2, $3, $4)",
+                plan,
+            )
+            .bind(pass == Pass::History)
+            .bind(numbers.start().cast_signed())
+            .bind(numbers.end().cast_signed());
+            tx.all(import).await?;
+            tx.commit().await
+        })
+        .await
+    }
+
+    async fn set_fence(
+        &self,
+        plan: &Plan,
+        raised: bool,
+        ticket: Ticket,
+    ) -> Result<Lock, StoreError> {
+        self.run_for(SCAN_DEADLINE, async |mut tx| {
+            enter(&mut tx, ticket).await?;
+            let held = "SELECT FROM countersign.outbox_adoption WHERE name = $1 AND state = 'HOLDING'";
+            let held = !tx.all(sqlx::query(held).bind(&plan.table)).await?.is_empty();
+            if held != raised {
+                let change = match raised {
+                    true => install(plan),
+                    false => sqlx::query("SELECT countersign.remove_polled_capture($1, false)::text").bind(&plan.table),
+                };
+                if with_lock(&mut tx, change).await?.is_none() {
+                    return busy(tx).await;
+                }
+                // The queued rows are still in the table, pending, where the poller finds them.
+                let record = match raised {
+                    true => "INSERT INTO countersign.outbox_adoption (name, state, mapping) \
+                             VALUES ($1::jsonb ->> 'table', 'HOLDING', $1::jsonb -> 'mapping')",
+                    false => "WITH queued AS (DELETE FROM countersign.outbox_adopted_row WHERE adoption = $1::jsonb ->> 'table') \
+                              DELETE FROM countersign.outbox_adoption WHERE name = $1::jsonb ->> 'table'",
+                };
+                tx.change(of_plan(record, plan)).await?;
+            }
+            tx.commit().await.map(|()| Lock::Acquired)
+        })
+        .await
+    }
+
+    async fn switch(
+        &self,
+        plan: &Plan,
+        ticket: Ticket,
+    ) -> Result<BTreeMap<String, u64>, StoreError> {
+        self.run_for(SCAN_DEADLINE, async |mut tx| {
+            enter(&mut tx, ticket).await?;
+            let counts = tx
+                .one(of_plan(
+                    "SELECT countersign.switch_polled_table($1::jsonb)::text",
+                    plan,
+                ))
+                .await?;
+            cutover::commit(&mut tx, ticket).await?;
+            tx.commit().await?;
+            serde_json::from_str(text(&counts)?).map_err(undecodable)
+        })
+        .await
+    }
+
+    async fn clear(&self, ticket: Ticket) -> Result<u64, StoreError> {
+        self.run_for(SCAN_DEADLINE, async |mut tx| {
+            enter(&mut tx, ticket).await?;
+            tx.simple("SET LOCAL enable_seqscan = off").await?;
+            let some = "SELECT countersign.drop_polled_rows(ARRAY( \
+                            SELECT row_id FROM countersign.outbox_polled_row ORDER BY row_id LIMIT 10000))";
+            let dropped = count(&tx.one(sqlx::query(some)).await?, 0)?;
+            if dropped == 0 {
+                tx.simple("DELETE FROM countersign.outbox_polled_plan").await?;
+            }
+            tx.commit().await.map(|()| dropped)
+        })
+        .await
+    }
+}
+
+/// Installs or repairs the fence and the trigger, and returns the barrier.
+pub(super) fn install(plan: &Plan) -> Statement<'static> {
+    of_plan(
+        "SELECT countersign.install_polled_capture($1::jsonb)::text",
+        plan,
+    )
+}
+
+async fn enter(tx: &mut Tx, ticket: Ticket) -> Result<()> {
+    tx.simple(
+        "SELECT pg_advisory_xact_lock('countersign.outbox_polled_row'::regclass::oid::integer, 0)",
+    )
+    .await?;
+    cutover::enter(tx, ticket).await?;
+    tx.simple(DEFAULT_PLANS).await?;
+    Ok(tx.simple(STABLE_TEXT).await?)
+}
+
+fn of_plan(sql: &'static str, plan: &Plan) -> Statement<'static> {
+    sqlx::query(sql).bind(json!(plan).to_string())
+}
+
+fn count(row: &PgRow, column: usize) -> Result<u64> {
+    Ok(row.try_get::<i64, _>(column)?.unsigned_abs())
+}

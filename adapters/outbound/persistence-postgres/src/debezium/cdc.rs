@@ -1,0 +1,370 @@
+//! Managed connectors: their rows, publications, replication slots and unconfirmed events.
+//!
+//! Invariant: a slot is created only for a connector that has never had one.
+
+use crate::PostgresStore;
+use crate::errors::{Fault, Result};
+use crate::operator::audit;
+use crate::store::Statement;
+use application_core::debezium::ports::cdc::{
+    CdcStore, Connector, ExpectedConfig, Gap, NewConnector, Policy, Slot, Survey,
+};
+use application_core::history::ports::topic_reader::Offsets;
+use application_core::history::reconcile::{Comparison, ExpectedEvents, Resent, Sighting};
+use application_core::operator::ports::ActionContext;
+use application_core::store::StoreError;
+use async_trait::async_trait;
+use domain_core::cdc::{ConnectorRole, GapCause, Lsn};
+use domain_core::instant::DatabaseInstant;
+use serde_json::json;
+use sqlx::postgres::PgRow;
+use sqlx::{Row as _, query};
+use std::time::Duration;
+
+/// Unconfirmed events are counted up to this number.
+const COUNT_LIMIT: i64 = 100_000;
+/// Events that one transaction resends. It locks every lane.
+const RESEND_BATCH: i32 = 500;
+/// The deadline of a statement that waits for open transactions.
+const WRITER_WAIT: Duration = Duration::from_secs(60);
+
+/// The events that one connector must publish.
+struct Pending {
+    store: PostgresStore,
+    connector: i32,
+    name: String,
+}
+
+impl PostgresStore {
+    async fn cdc_rows<'q>(
+        &self,
+        deadline: Duration,
+        statement: impl Fn() -> Statement<'q> + Sync,
+    ) -> Result<Vec<PgRow>, StoreError> {
+        let run = async |tx: crate::store::Tx| Ok(tx.fetch_and_commit(statement()).await?.0);
+        self.run_for(deadline, run).await
+    }
+
+    async fn cdc_call<'q>(
+        &self,
+        statement: impl Fn() -> Statement<'q> + Sync,
+    ) -> Result<(), StoreError> {
+        self.cdc_rows(self.deadline, statement).await.map(drop)
+    }
+
+    /// Runs a statement with a connector's id that may wait for open transactions.
+    async fn cdc_step(&self, sql: &'static str, connector: &Connector) -> Result<(), StoreError> {
+        let statement = || query(sql).bind(connector.id);
+        self.cdc_rows(WRITER_WAIT, statement).await.map(drop)
+    }
+
+    async fn cdc_decode<'q, T>(
+        &self,
+        statement: impl Fn() -> Statement<'q> + Sync,
+        decode: impl Fn(&PgRow) -> Result<T>,
+    ) -> Result<Vec<T>, StoreError> {
+        let rows = self.cdc_rows(self.deadline, statement).await?;
+        Ok(rows.iter().map(decode).collect::<Result<_>>()?)
+    }
+}
+
+#[async_trait]
+impl CdcStore for PostgresStore {
+    async fn survey(
+        &self,
+        prefix: &str,
+        role: ConnectorRole,
+        policy: Policy,
+    ) -> Result<Survey, StoreError> {
+        let statement = || {
+            query(include_str!("sql/cdc_survey.sql"))
+                .bind(prefix)
+                .bind(role.as_str())
+                .bind(policy.allow_ordered)
+                .bind(policy.allow_unvalidated)
+        };
+        let decode = |row: &PgRow| {
+            let destinations: Vec<String> = row.try_get("destinations")?;
+            let topics: Vec<String> = row.try_get("topics")?;
+            Ok(Survey {
+                name: row.try_get("name")?,
+                publication: row.try_get("publication")?,
+                logical: row.try_get("logical")?,
+                wal_bounded: row.try_get("wal_bounded")?,
+                other_slots: row.try_get("other_slots")?,
+                routes: destinations.into_iter().zip(topics).collect(),
+                blockers: row.try_get("blockers")?,
+            })
+        };
+        Ok(self.cdc_decode(statement, decode).await?.remove(0))
+    }
+
+    async fn connector(&self, role: ConnectorRole) -> Result<Option<Connector>, StoreError> {
+        let statement = || {
+            query(include_str!("sql/cdc_connector.sql"))
+                .bind(role.as_str())
+                .bind(COUNT_LIMIT)
+        };
+        Ok(self
+            .cdc_decode(statement, |row| connector(row, role))
+            .await?
+            .pop())
+    }
+
+    async fn current_lsn(&self) -> Result<Lsn, StoreError> {
+        let statement = || query("SELECT pg_current_wal_insert_lsn()::text");
+        Ok(self
+            .cdc_decode(statement, |row| lsn(row.try_get(0)?))
+            .await?
+            .remove(0))
+    }
+
+    async fn register(&self, new: &NewConnector) -> Result<(), StoreError> {
+        let topics = new.topics.iter().map(|(topic, destination, offsets)| {
+            json!({"topic": topic, "destination": destination, "offsets": offsets})
+        });
+        let topics = topics.collect::<serde_json::Value>().to_string();
+        self.cdc_call(|| {
+            query(
+                "SELECT countersign.cdc_register($1, $2, $3::text::jsonb, $4, $5, $6::text::jsonb)",
+            )
+            .bind(&new.name)
+            .bind(new.role.as_str())
+            .bind(json!(new.config).to_string())
+            .bind(new.policy.allow_ordered)
+            .bind(new.policy.allow_unvalidated)
+            .bind(&topics)
+        })
+        .await
+    }
+
+    async fn create_slot(&self, connector: &Connector) -> Result<(), StoreError> {
+        let missing = "SELECT name FROM countersign.outbox_cdc_connector c \
+                        WHERE id = $1 AND start_lsn IS NULL AND NOT retiring \
+                          AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = c.name)";
+        let names = self
+            .cdc_decode(
+                || query(missing).bind(connector.id),
+                |row| Ok(row.try_get::<String, _>(0)?),
+            )
+            .await?;
+        for name in &names {
+            // A statement of its own: a transaction that has written cannot create a slot, and one that scans a table
+            // meanwhile can fail with "buffer is not owned by resource owner".
+            let create = "SELECT FROM pg_create_logical_replication_slot($1::name, 'pgoutput')";
+            self.cdc_rows(WRITER_WAIT, || query(create).bind(name))
+                .await
+                .map_err(explain_replication)?;
+        }
+        self.cdc_step("SELECT countersign.cdc_record_slot($1)", connector)
+            .await
+    }
+
+    async fn reconfigure(
+        &self,
+        connector: &Connector,
+        config: &ExpectedConfig,
+        policy: Policy,
+    ) -> Result<(), StoreError> {
+        self.cdc_call(|| {
+            query("SELECT countersign.cdc_reconfigure($1, $2::text::jsonb, $3, $4)")
+                .bind(connector.id)
+                .bind(json!(config).to_string())
+                .bind(policy.allow_ordered)
+                .bind(policy.allow_unvalidated)
+        })
+        .await
+    }
+
+    async fn checkpoint(
+        &self,
+        connector: &Connector,
+        connect: Lsn,
+        slot: Lsn,
+    ) -> Result<(), StoreError> {
+        self.cdc_call(|| {
+            query("SELECT countersign.cdc_checkpoint($1, $2::text::pg_lsn, $3::text::pg_lsn)")
+                .bind(connector.id)
+                .bind(connect.to_string())
+                .bind(slot.to_string())
+        })
+        .await
+    }
+
+    async fn report_gap(&self, connector: &Connector, cause: GapCause) -> Result<(), StoreError> {
+        let report = "SELECT countersign.cdc_report_gap($1, $2)";
+        self.cdc_call(|| query(report).bind(connector.id).bind(cause.as_str()))
+            .await
+    }
+
+    async fn begin_retirement(&self, connector: &Connector) -> Result<(), StoreError> {
+        self.cdc_step("SELECT countersign.cdc_begin_retirement($1)", connector)
+            .await
+    }
+
+    async fn finish_retirement(&self, connector: &Connector) -> Result<(), StoreError> {
+        let drop = "SELECT pg_drop_replication_slot(s.slot_name) FROM countersign.outbox_cdc_connector c \
+                      JOIN pg_replication_slots s ON s.slot_name = c.name AND s.database = current_database() \
+                     WHERE c.id = $1 AND c.retiring";
+        self.cdc_step(drop, connector)
+            .await
+            .map_err(explain_replication)?;
+        self.cdc_step("SELECT countersign.cdc_finish_retirement($1)", connector)
+            .await
+    }
+
+    fn pending(&self, connector: &Connector) -> Box<dyn ExpectedEvents> {
+        Box::new(Pending {
+            store: self.clone(),
+            connector: connector.id,
+            name: connector.name.clone(),
+        })
+    }
+}
+
+#[async_trait]
+impl ExpectedEvents for Pending {
+    async fn topics(&self, rewind: bool) -> Result<Vec<(String, Offsets)>, StoreError> {
+        let statement = || {
+            query(include_str!("sql/cdc_topics.sql"))
+                .bind(self.connector)
+                .bind(rewind)
+        };
+        let decode = |row: &PgRow| {
+            let offsets = serde_json::from_str(row.try_get("offsets")?);
+            Ok((
+                row.try_get("topic")?,
+                offsets.map_err(|_| invalid("offsets"))?,
+            ))
+        };
+        self.store.cdc_decode(statement, decode).await
+    }
+
+    async fn mark_found(
+        &self,
+        topic: &str,
+        sightings: &[Sighting],
+        next: &Offsets,
+    ) -> Result<(), StoreError> {
+        let ids: Vec<_> = sightings.iter().map(|one| one.event_id.as_str()).collect();
+        let keys: Vec<_> = sightings.iter().map(|one| one.key.as_deref()).collect();
+        let hashes: Vec<&[u8]> = sightings
+            .iter()
+            .map(|one| &one.value_sha256.as_bytes()[..])
+            .collect();
+        let statement = || {
+            query("SELECT countersign.cdc_confirm($1, $2, $3, $4, $5, $6::text::jsonb)")
+                .bind(self.connector)
+                .bind(topic)
+                .bind(&ids)
+                .bind(&keys)
+                .bind(&hashes)
+                .bind(json!(next).to_string())
+        };
+        self.store.cdc_call(statement).await
+    }
+
+    async fn resend_missing(&self, context: &ActionContext) -> Result<Resent, StoreError> {
+        let resend = async |mut tx: crate::store::Tx| {
+            let backfill = query("SELECT taken, resent FROM countersign.cdc_backfill($1, $2, $3)")
+                .bind(self.connector)
+                .bind(RESEND_BATCH)
+                .bind(context.approval.is_some());
+            let row = tx.one(backfill).await?;
+            let (taken, resent) = (count(&row, "taken")?, count(&row, "resent")?);
+            let batch = Resent {
+                resent,
+                lost: taken - resent,
+                finished: taken < u64::from(RESEND_BATCH.unsigned_abs()),
+            };
+            let details = json!({"resent": resent, "lost": batch.lost, "finished": batch.finished});
+            audit::write(
+                &mut tx,
+                &context.entry("cdc_backfill", &self.name, &details),
+            )
+            .await?;
+            tx.commit().await?;
+            Ok(batch)
+        };
+        self.store.run(resend).await
+    }
+}
+
+fn connector(row: &PgRow, role: ConnectorRole) -> Result<Connector> {
+    let optional_lsn = |column| row.try_get::<Option<&str>, _>(column)?.map(lsn).transpose();
+    let age = |column| -> Result<Duration> {
+        let seconds = row.try_get::<Option<f64>, _>(column)?;
+        Ok(Duration::try_from_secs_f64(seconds.unwrap_or_default()).unwrap_or_default())
+    };
+    let gap = |cause| -> Result<Gap> {
+        Ok(Gap {
+            cause: GapCause::from_name(cause).ok_or_else(|| invalid("gap_cause"))?,
+            detected_at: DatabaseInstant::from_epoch_micros(row.try_get("gap_detected_at")?),
+            resolved: row.try_get("gap_resolved")?,
+        })
+    };
+    let slot = |active| -> Result<Slot> {
+        Ok(Slot {
+            active,
+            lost: row.try_get::<Option<bool>, _>("slot_lost")? == Some(true),
+            confirmed_lsn: optional_lsn("slot_lsn")?,
+            retained_bytes: count(row, "retained_bytes")?,
+        })
+    };
+    Ok(Connector {
+        id: row.try_get("id")?,
+        name: row.try_get("name")?,
+        role,
+        config: serde_json::from_str(row.try_get("config")?).map_err(|_| invalid("config"))?,
+        epoch: row.try_get("epoch")?,
+        active: row.try_get("active")?,
+        retiring: row.try_get("retiring")?,
+        start_lsn: optional_lsn("start_lsn")?,
+        server_changed: row.try_get("server_changed")?,
+        gap: row
+            .try_get::<Option<&str>, _>("gap_cause")?
+            .map(gap)
+            .transpose()?,
+        slot: row
+            .try_get::<Option<bool>, _>("slot_active")?
+            .map(slot)
+            .transpose()?,
+        drift: row.try_get("drift")?,
+        comparison: Comparison {
+            matched: count(row, "matched")?,
+            mismatched: count(row, "mismatched")?,
+            missing: count(row, "missing")?,
+        },
+        unconfirmed: Option::zip(row.try_get("oldest")?, row.try_get("newest")?),
+        overdue: row.try_get("overdue")?,
+        lag: age("lag")?,
+        offset_age: age("offset_age")?,
+    })
+}
+
+fn count(row: &PgRow, column: &str) -> Result<u64> {
+    Ok(u64::try_from(row.try_get::<i64, _>(column)?).unwrap_or_default())
+}
+
+fn lsn(text: &str) -> Result<Lsn> {
+    text.parse().map_err(|_| invalid("lsn"))
+}
+
+fn invalid(column: &str) -> Fault {
+    Fault::Refused(format!(
+        "column {column} of a CDC connector has an unexpected value"
+    ))
+}
+
+/// No role can grant access to slots, so the usual advice for a missing privilege does not apply.
+fn explain_replication(error: StoreError) -> StoreError {
+    match error {
+        StoreError::Refused { unready: true, .. } => StoreError::Refused {
+            what: "creating and dropping replication slots needs a database user with the REPLICATION attribute; \
+                   pass one with --database"
+                .to_owned(),
+            unready: true,
+        },
+        other => other,
+    }
+}

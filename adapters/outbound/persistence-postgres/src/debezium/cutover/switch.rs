@@ -1,0 +1,116 @@
+//! Statements for the switch between the relay and CDC.
+//!
+//! Invariant: the new epoch, its sentinel, its audit entry and the cutover's point of no return commit together.
+
+use super::{commit, enter, enter_gate};
+use crate::PostgresStore;
+use crate::errors::Result;
+use crate::operator::audit;
+use crate::store::Tx;
+use application_core::debezium::cutover::Ticket;
+use application_core::debezium::cutover::publisher::{
+    OutboxFacts, SENTINEL_CONTRACT, SENTINEL_DESTINATION, Sentinel, SwitchStore,
+};
+use application_core::operator::ports::{ActionContext, ControlTransaction as _};
+use application_core::store::StoreError;
+use domain_core::authority::Authority;
+use serde_json::json;
+use sqlx::Row as _;
+
+const SENTINEL_SCHEMA: &str = r#"{"$schema":"https://json-schema.org/draft/2020-12/schema","type":"object","additionalProperties":false,"required":["cutover"],"properties":{"cutover":{"type":"integer","minimum":1,"maximum":9007199254740991}}}"#;
+
+#[async_trait::async_trait]
+impl SwitchStore for PostgresStore {
+    async fn outbox_facts(&self) -> Result<OutboxFacts, StoreError> {
+        self.run(async |mut tx| {
+            let read = sqlx::query(include_str!("facts.sql")).bind(SENTINEL_DESTINATION);
+            let (row, epoch) = (tx.one(read).await?, tx.epoch().await?);
+            tx.commit().await?;
+            Ok(OutboxFacts {
+                epoch,
+                pending: row.try_get("pending")?,
+                blocked: row.try_get("blocked")?,
+                paused: row.try_get("paused")?,
+                relay_running: row.try_get("relay_running")?,
+                topics: row.try_get("topics")?,
+                sentinel_topic: row.try_get("sentinel_topic")?,
+            })
+        })
+        .await
+    }
+
+    async fn publish_sentinel_contract(&self) -> Result<(), StoreError> {
+        self.run(async |mut tx| {
+            let publish = "SELECT countersign.publish_contract($1, 1, $2, 'cutover', false, '7 days', 'internal', $3) \
+                            WHERE NOT EXISTS (SELECT FROM countersign.outbox_contract WHERE contract_id = $1)";
+            let publish = sqlx::query(publish)
+                .bind(SENTINEL_CONTRACT)
+                .bind(SENTINEL_DESTINATION)
+                .bind(SENTINEL_SCHEMA);
+            tx.all(publish).await?;
+            tx.commit().await
+        })
+        .await
+    }
+
+    async fn append_sentinel(&self, ticket: Ticket, event_id: &str) -> Result<(), StoreError> {
+        self.run(async |mut tx| {
+            enter(&mut tx, ticket).await?;
+            append(&mut tx, ticket, event_id).await?;
+            tx.commit().await
+        })
+        .await
+    }
+
+    async fn sentinel(&self, event_id: &str) -> Result<Option<Sentinel>, StoreError> {
+        self.run(async |mut tx| {
+            let read = sqlx::query("SELECT * FROM countersign.sentinel_status($1)").bind(event_id);
+            let row = tx.all(read).await?.pop();
+            tx.commit().await?;
+            let Some(row) = row else { return Ok(None) };
+            Ok(Some(Sentinel {
+                state: row.try_get("state")?,
+                envelope_sha256: row.try_get("envelope_sha256")?,
+                earlier_pending: row.try_get("earlier_pending")?,
+            }))
+        })
+        .await
+    }
+
+    async fn switch(
+        &self,
+        ticket: Ticket,
+        action: &ActionContext,
+        to: Authority,
+        sentinel: &str,
+    ) -> Result<bool, StoreError> {
+        self.run_for(self.deadline * 2, async |mut tx| {
+            enter_gate(&mut tx, ticket, self.deadline).await?;
+            let before = tx.epoch().await?.number;
+            if !tx.switch_epoch(before, to).await? {
+                return tx.rollback().await.map(|()| false);
+            }
+            if to == Authority::Cdc {
+                tx.all(sqlx::query("SELECT countersign.cdc_activate()"))
+                    .await?;
+            }
+            append(&mut tx, ticket, sentinel).await?;
+            commit(&mut tx, ticket).await?;
+            let details = json!({
+                "before": before,
+                "authority": to.as_str(),
+                "cutover": ticket.id,
+                "sentinel": sentinel,
+            });
+            audit::write(&mut tx, &action.entry("switch_epoch", "outbox", &details)).await?;
+            tx.commit().await.map(|()| true)
+        })
+        .await
+    }
+}
+
+async fn append(tx: &mut Tx, ticket: Ticket, event_id: &str) -> Result<()> {
+    let append = sqlx::query("SELECT countersign.append_sentinel($1, $2)");
+    tx.all(append.bind(ticket.id).bind(event_id)).await?;
+    Ok(())
+}

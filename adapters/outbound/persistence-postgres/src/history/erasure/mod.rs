@@ -1,0 +1,243 @@
+//! Erasure requests and their steps. `R__5_erasure.sql` does the counting and deleting.
+//!
+//! Invariant: an erasure's row is locked before the lanes and the audit log.
+
+use crate::PostgresStore;
+use crate::columns::Columns;
+use crate::errors::{Fault, Result};
+use crate::operator::finish;
+use crate::sessions::commands;
+use crate::store::Tx;
+use application_core::history::ports::erasure::{
+    Erasure, ErasureOffset, ErasureRefusal, ErasureStepCommand, ErasureStore, ErasureSubject,
+};
+use application_core::operator::execute;
+use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
+use application_core::operator::ports::{ActionContext, ActionOutcome, InvalidData, Refusal};
+use application_core::store::StoreError;
+use domain_core::erasure::{ErasureState, StepError};
+use domain_core::identity::{AggregateId, CommandId, TenantScope};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The limit for one step, which may scan an adopted table or events that are not indexed yet.
+const STEP_DEADLINE: Duration = Duration::from_secs(120);
+
+#[async_trait::async_trait]
+impl ErasureStore for PostgresStore {
+    async fn request(
+        &self,
+        id: &CommandId,
+        context: &ActionContext,
+        subject: &ErasureSubject,
+    ) -> Result<Result<ActionOutcome, Refusal>, StoreError> {
+        let (command, (aggregate, aggregate_type)) =
+            (subject.command(id, context), subject.aggregate());
+        let result = self.run(async |mut tx| {
+            let known = commands::known(&mut tx, &command).await?;
+            if known.is_none() {
+                let insert = sqlx::query(include_str!("request.sql"))
+                    .bind(id.as_str())
+                    .bind(aggregate.map(|one| one.as_str()))
+                    .bind(aggregate_type.map(|one| one.as_str()))
+                    .bind(subject.tenant().map(|one| one.as_str()))
+                    .bind(context.operator.as_str())
+                    .bind(context.reference.as_str());
+                tx.change(insert).await?;
+            }
+            let outcome = Ok(subject.outcome(id));
+            let result =
+                execute::conclude(&mut tx, &command, known, context, id.as_str(), outcome).await?;
+            finish(tx, result).await
+        });
+        let result = result.await?;
+        if result.as_ref().is_ok_and(|outcome| !outcome.again) {
+            // Most previews need only this step. If it fails, the background job repeats it.
+            drop(self.advance_erasure(Some(id), self.deadline).await);
+        }
+        Ok(result)
+    }
+
+    async fn step(
+        &self,
+        id: &CommandId,
+        context: &ActionContext,
+        request: &ErasureStepCommand,
+    ) -> Result<Result<ActionOutcome, ErasureRefusal>, StoreError> {
+        let (command, subject) = (request.command(id, context), request.erasure.as_str());
+        self.run(async |mut tx| {
+            let known = commands::known(&mut tx, &command).await?;
+            let (applied, error) = match known {
+                Some(_) => (Ok(Value::Null), None),
+                None => match take_step(&mut tx, context, request).await? {
+                    Ok(outcome) => (Ok(outcome), None),
+                    // The command is still admitted, because a concurrent duplicate may be the cause.
+                    Err(error) => (Err(Refusal::Unchanged), Some(error)),
+                },
+            };
+            let result =
+                execute::conclude(&mut tx, &command, known, context, subject, applied).await?;
+            Ok(finish(tx, result)
+                .await?
+                .map_err(|refusal| match (refusal, error) {
+                    (Refusal::Unchanged, Some(error)) => ErasureRefusal::Step(error),
+                    (refusal, _) => ErasureRefusal::Other(refusal),
+                }))
+        })
+        .await
+    }
+
+    async fn advance(&self, id: Option<&CommandId>) -> Result<bool, StoreError> {
+        self.advance_erasure(id, STEP_DEADLINE).await
+    }
+
+    async fn erasures(
+        &self,
+        id: Option<&CommandId>,
+        aggregate: Option<&AggregateId>,
+    ) -> Result<Vec<Erasure>, StoreError> {
+        self.run(async |tx| {
+            let query = sqlx::query(include_str!("erasures.sql"))
+                .bind(id.map(|id| id.as_str()))
+                .bind(aggregate.map(|id| id.as_str()));
+            tx.fetch_and_commit(query).await?.each(erasure)
+        })
+        .await
+    }
+
+    async fn offsets(
+        &self,
+        id: &CommandId,
+        after: i64,
+        limit: u32,
+    ) -> Result<Vec<ErasureOffset>, StoreError> {
+        let offsets = "SELECT number, topic, topic_id, partition, record_offset, event_id FROM countersign.outbox_erased_offset \
+                        WHERE erasure_id = $1 AND number > $2 ORDER BY number LIMIT $3";
+        self.run(async |tx| {
+            let query = sqlx::query(offsets)
+                .bind(id.as_str())
+                .bind(after)
+                .bind(i64::from(limit));
+            tx.fetch_and_commit(query).await?.each(|row| {
+                Ok(ErasureOffset {
+                    number: row.get("number")?,
+                    topic: row.get("topic")?,
+                    topic_id: row.get("topic_id")?,
+                    partition: row.get("partition")?,
+                    offset: row.offset("record_offset")?,
+                    event_id: row.get("event_id")?,
+                })
+            })
+        })
+        .await
+    }
+}
+
+impl PostgresStore {
+    /// Sets the retention period of each contract version, by id and version. `None` restores the profile's period.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn publish_retention(
+        &self,
+        periods: &BTreeMap<(String, u32), Option<Duration>>,
+    ) -> Result<(), StoreError> {
+        let publish = "SELECT countersign.publish_retention($1, $2, ARRAY(SELECT unnest($3::float8[]) * interval '1 second'))";
+        let (contracts, versions): (Vec<_>, Vec<_>) = periods
+            .keys()
+            .map(|(id, version)| (id.as_str(), version.cast_signed()))
+            .unzip();
+        let seconds: Vec<_> = periods
+            .values()
+            .map(|period| period.map(|period| period.as_secs_f64()))
+            .collect();
+        self.run(async |tx| {
+            let publish = sqlx::query(publish)
+                .bind(&contracts)
+                .bind(&versions)
+                .bind(&seconds);
+            tx.fetch_and_commit(publish).await.map(drop)
+        })
+        .await
+    }
+
+    async fn advance_erasure(
+        &self,
+        id: Option<&CommandId>,
+        deadline: Duration,
+    ) -> Result<bool, StoreError> {
+        self.run_for(deadline, async |mut tx| {
+            // Every relay polls here, and a refused statement would be an error in the server's log.
+            let allowed = "SELECT WHERE has_function_privilege('countersign.advance_erasure(text)', 'EXECUTE')";
+            if tx.all(sqlx::query(allowed)).await?.is_empty() {
+                tx.commit().await?;
+                let missing = "the database user lacks the role countersign_operator";
+                return Err(Fault::Unready(missing.to_owned()));
+            }
+            let advance = sqlx::query("SELECT countersign.advance_erasure($1) AS more");
+            let rows = tx.fetch_and_commit(advance.bind(id.map(|id| id.as_str()))).await?;
+            Ok(rows.first(|row| row.get("more"))? == Some(true))
+        })
+        .await
+    }
+}
+
+async fn take_step(
+    tx: &mut Tx,
+    context: &ActionContext,
+    request: &ErasureStepCommand,
+) -> Result<Result<Value, StepError>> {
+    let (id, operator) = (request.erasure.as_str(), context.operator.as_str());
+    let lock = "SELECT state, requested_by, approved_by FROM countersign.outbox_erasure WHERE erasure_id = $1 FOR NO KEY UPDATE";
+    let row = tx.one(sqlx::query(lock).bind(id)).await?;
+    let row = Columns(&row);
+    let before = row.variant("state", ErasureState::from_name)?;
+    let state = match before.after(
+        request.step,
+        operator,
+        row.text("requested_by")?,
+        row.get("approved_by")?,
+    ) {
+        Ok(state) => state.as_str(),
+        Err(error) => return Ok(Err(error)),
+    };
+    let step = sqlx::query(include_str!("step.sql"))
+        .bind(id)
+        .bind(state)
+        .bind(operator);
+    tx.change(step).await?;
+    Ok(Ok(json!({ "erasureId": id, "state": state })))
+}
+
+fn erasure(row: Columns<'_>) -> Decoded<Erasure> {
+    let invalid = |error| InvalidData(format!("table outbox_erasure has invalid counts: {error}"));
+    let counts = |column| serde_json::from_str(row.text(column)?).map_err(invalid);
+    let matches: BTreeMap<String, u64> =
+        serde_json::from_str(row.text("matches")?).map_err(invalid)?;
+    let matches = matches.iter().filter_map(|(name, events)| {
+        let (tenant, aggregate_type) = name.split_once(' ')?;
+        Some((tenant.to_owned(), aggregate_type.to_owned(), *events))
+    });
+    let tenant: Option<&str> = row.get("tenant_scope")?;
+    Ok(Erasure {
+        id: row.id("erasure_id")?,
+        state: row.variant("state", ErasureState::from_name)?,
+        aggregate: row.get("aggregate_id")?,
+        aggregate_sha256: row.get("aggregate_sha256")?,
+        aggregate_type: row.get("aggregate_type")?,
+        tenant: tenant.map(TenantScope::from_stored).transpose()?,
+        requested_by: row.get("requested_by")?,
+        requested_at: row.instant("requested_at")?,
+        reference: row.get("reference")?,
+        approved_by: row.get("approved_by")?,
+        applied_by: row.get("applied_by")?,
+        finished_at: row.optional_instant("finished_at")?,
+        waiting_for: row.get("waiting_for")?,
+        matches: matches.collect(),
+        preview: counts("preview")?,
+        erased: counts("erased")?,
+        offsets: row.count("offsets")?,
+        remaining: row.get("remaining")?,
+    })
+}

@@ -1,0 +1,190 @@
+//! Statements for republishing. `R__5_republish.sql` has the selection and the work per ordering key.
+//!
+//! Invariant: a batch commits with its progress and its audit entry, so work resumes after a crash with the next event.
+
+use crate::PostgresStore;
+use crate::columns::Columns;
+use crate::errors::Result;
+use crate::operator::{SELECTING, audit, bulk, finish};
+use crate::sessions::commands;
+use crate::store::Tx;
+use application_core::history::ports::republish::{
+    RepublishRefusal, RepublishSelection, RepublishStatus, Republisher,
+};
+use application_core::operator::execute;
+use application_core::operator::ports::rows;
+use application_core::operator::ports::rows::{Column as _, Row as _};
+use application_core::operator::ports::{
+    ActionContext, ActionOutcome, BulkProgress, BulkTransaction as _, ControlTransaction as _,
+    Refusal,
+};
+use application_core::store::StoreError;
+use domain_core::audit::AuditEntry;
+use domain_core::authority::Authority;
+use domain_core::identity::CommandId;
+use domain_core::trouble::Disposition;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+/// How many republished events cost as much as one item of another bulk action, which needs several statements.
+const EVENTS_PER_ITEM: u32 = 40;
+
+#[async_trait::async_trait]
+impl Republisher for PostgresStore {
+    async fn preview(
+        &self,
+        id: &CommandId,
+        context: &ActionContext,
+        selection: &RepublishSelection,
+    ) -> Result<Result<ActionOutcome, RepublishRefusal>, StoreError> {
+        let command = selection.command(id, context);
+        self.run_for(self.deadline + SELECTING, async |mut tx| {
+            let known = commands::known(&mut tx, &command).await?;
+            let selected = match known {
+                Some(_) => Ok(Value::Null),
+                None => select(&mut tx, id, selection).await?,
+            };
+            // A rejected selection is admitted too, which reveals a concurrent duplicate.
+            let applied = selected.clone().map_err(|_| Refusal::NoEvent);
+            let result =
+                execute::conclude(&mut tx, &command, known, context, id.as_str(), applied).await?;
+            Ok(match (finish(tx, result).await?, selected) {
+                (Err(Refusal::NoEvent), Err(refusal)) => Err(refusal),
+                (result, _) => result.map_err(RepublishRefusal::from),
+            })
+        })
+        .await
+    }
+
+    async fn statuses(
+        &self,
+        bulks: &[&str],
+    ) -> Result<BTreeMap<String, RepublishStatus>, StoreError> {
+        self.run(async |tx| {
+            let find = sqlx::query(include_str!("sql/republish_status.sql")).bind(bulks);
+            let found = tx.fetch_and_commit(find).await?;
+            let found =
+                found.each(|row| Ok((row.get("bulk_id")?, RepublishStatus::from_row(row)?)));
+            Ok(BTreeMap::from_iter(found?))
+        })
+        .await
+    }
+}
+
+/// Stores the selection and returns its preview.
+async fn select(
+    tx: &mut Tx,
+    id: &CommandId,
+    selection: &RepublishSelection,
+) -> Result<Result<Value, RepublishRefusal>> {
+    if tx.epoch().await?.authority != Authority::PollingV2 {
+        return Ok(Err(RepublishRefusal::NotPolling));
+    }
+    if let Some([destination]) = selection.filter.events.destinations.as_deref()
+        && !tx.is_published(destination).await?
+    {
+        return Ok(Err(Refusal::NoDestination.into()));
+    }
+    let create = sqlx::query(bulk::CREATE)
+        .bind(id.as_str())
+        .bind(Disposition::Requeue.as_str())
+        .bind(selection.filter.facts().to_string())
+        .bind(i64::from(selection.canary))
+        .bind(i64::from(selection.rate));
+    if tx.change(create).await? == 0 {
+        return Ok(Err(Refusal::Conflict.into()));
+    }
+    let select = sqlx::query("SELECT * FROM countersign.select_republish($1)").bind(id.as_str());
+    let counts = tx.one(select).await?;
+    let counts = Columns(&counts);
+    let selected: Option<i64> = counts.get("selected")?;
+    match selected {
+        None => return Ok(Err(RepublishRefusal::NoReport)),
+        Some(0) => return Ok(Err(RepublishRefusal::NoEvents)),
+        Some(..0) => return Ok(Err(RepublishRefusal::TimedOut)),
+        Some(_) => {}
+    }
+    let mut outcome = selection.arguments();
+    outcome["bulkId"] = id.as_str().into();
+    for (member, column) in [
+        ("selected", "selected"),
+        ("matched", "matched"),
+        ("scopes", "scopes"),
+        ("pastHorizon", "past_horizon"),
+    ] {
+        outcome[member] = counts.count(column)?.into();
+    }
+    Ok(Ok(outcome))
+}
+
+/// Whether [`advance`] may have work. An idle process asks this in a transaction that it needs anyway.
+pub(crate) async fn any_active(tx: &mut Tx) -> Result<bool> {
+    let active = "SELECT FROM countersign.outbox_republish r JOIN countersign.outbox_bulk b USING (bulk_id) \
+                   WHERE NOT r.finished AND b.state <> 'PREVIEWED' LIMIT 1";
+    Ok(!tx.all(sqlx::query(active)).await?.is_empty())
+}
+
+/// Runs one batch of a republish, and returns the number of events that it processed, or 1 for other progress.
+pub(crate) async fn advance(store: &PostgresStore, items: u32) -> Result<u32, StoreError> {
+    let started = Instant::now();
+    let processed = store
+        .run(async |mut tx| {
+            let processed = run_batch(&mut tx, items.saturating_mul(EVENTS_PER_ITEM)).await?;
+            tx.commit().await.map(|()| processed)
+        })
+        .await?;
+    if processed > 0 {
+        // The batch locked every lane and invalidated the relay's fetches. `next_batch_at` keeps other processes out
+        // of this gap.
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "a pause in proportion to how long the locks were held"
+        )]
+        tokio::time::sleep(started.elapsed() / 2).await;
+    }
+    Ok(processed)
+}
+
+async fn run_batch(tx: &mut Tx, limit: u32) -> Result<u32> {
+    let next = sqlx::query(include_str!("sql/next_republish.sql"));
+    let next = tx.fetch(next).await?;
+    let next = next.first(|row| Ok((rows::bulk(row)?, rows::running_bulk(row)?)))?;
+    let Some((stored, bulk)) = next else {
+        return Ok(0);
+    };
+    let allowed = bulk.pace.part(limit);
+    if allowed == 0 {
+        return Ok(0);
+    }
+    let batch = sqlx::query("SELECT * FROM countersign.republish_batch($1, $2)")
+        .bind(bulk.id.as_str())
+        .bind(allowed.cast_signed());
+    let batch = tx.one(batch).await?;
+    let batch = Columns(&batch);
+    let (queued, finished) = (batch.count("queued")?, batch.get("finished")?);
+    let progress = BulkProgress {
+        state: bulk.pace.after_republish(stored.state, queued, finished),
+        done_to: batch.get("started_to")?,
+        applied: queued.cast_signed(),
+        conflicted: batch.get("dropped")?,
+        failed: 0,
+    };
+    tx.save_progress(&bulk.id, &progress).await?;
+    if queued > 0 {
+        let details = json!({
+            "events": queued,
+            "firstPosition": batch.count("first_position")?,
+            "lastPosition": batch.count("last_position")?,
+        });
+        let entry = AuditEntry {
+            command: Some(bulk.id.to_string()),
+            act: "republish".to_owned(),
+            subject: bulk.id.to_string(),
+            details: details.to_string(),
+            ..bulk.audit
+        };
+        audit::write(tx, &entry).await?;
+    }
+    Ok(u32::try_from(batch.count("work")?).unwrap_or(u32::MAX))
+}

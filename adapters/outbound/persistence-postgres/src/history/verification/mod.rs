@@ -1,0 +1,108 @@
+//! Verification requests and reports.
+
+mod run;
+
+use crate::PostgresStore;
+use crate::columns::Columns;
+use crate::operator::finish;
+use crate::sessions::commands;
+use application_core::history::ports::verification::{
+    Verification, VerificationItem, VerificationReports, VerificationRequest,
+};
+use application_core::operator::execute;
+use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
+use application_core::operator::ports::{
+    ActionContext, ActionOutcome, ControlTransaction as _, Refusal,
+};
+use application_core::store::StoreError;
+use domain_core::identity::CommandId;
+use domain_core::instant::DatabaseInstant;
+use domain_core::verification::{Absence, VerificationState};
+use serde_json::json;
+
+#[async_trait::async_trait]
+impl VerificationReports for PostgresStore {
+    async fn request(
+        &self,
+        id: &CommandId,
+        context: &ActionContext,
+        request: &VerificationRequest,
+    ) -> Result<Result<ActionOutcome, Refusal>, StoreError> {
+        let (command, destination) = (request.command(id, context), request.destination.as_str());
+        self.run(async |mut tx| {
+            let known = commands::known(&mut tx, &command).await?;
+            let mut applied = Err(Refusal::NoDestination);
+            if known.is_none() && tx.is_published(&request.destination).await? {
+                let insert = sqlx::query(include_str!("request.sql"))
+                    .bind(id.as_str())
+                    .bind(destination)
+                    .bind(request.since.map(DatabaseInstant::epoch_micros))
+                    .bind(context.operator.as_str());
+                tx.change(insert).await?;
+                applied = Ok(json!({ "reportId": id.as_str(), "destination": destination }));
+            }
+            let result =
+                execute::conclude(&mut tx, &command, known, context, destination, applied).await?;
+            finish(tx, result).await
+        })
+        .await
+    }
+
+    async fn reports(&self, id: Option<&CommandId>) -> Result<Vec<Verification>, StoreError> {
+        self.run(async |tx| {
+            let query = sqlx::query(include_str!("reports.sql")).bind(id.map(|id| id.as_str()));
+            tx.fetch_and_commit(query).await?.each(report)
+        })
+        .await
+    }
+
+    async fn items(
+        &self,
+        id: &CommandId,
+        after: i64,
+        limit: u32,
+    ) -> Result<Vec<VerificationItem>, StoreError> {
+        let items = "SELECT position, problem, coalesce(event_id, '') AS event_id, partition, record_offset \
+                       FROM countersign.outbox_verification_item \
+                      WHERE report_id = $1 AND position > $2 ORDER BY position LIMIT $3";
+        self.run(async |tx| {
+            let query = sqlx::query(items)
+                .bind(id.as_str())
+                .bind(after)
+                .bind(i64::from(limit));
+            tx.fetch_and_commit(query).await?.each(|row| {
+                Ok(VerificationItem {
+                    position: row.get("position")?,
+                    event_id: row.get("event_id")?,
+                    problem: row.variant("problem", Absence::from_name)?,
+                    partition: row.get("partition")?,
+                    offset: row.offset("record_offset")?,
+                })
+            })
+        })
+        .await
+    }
+}
+
+fn report(row: Columns<'_>) -> Decoded<Verification> {
+    Ok(Verification {
+        id: row.id("report_id")?,
+        state: row.variant("state", VerificationState::from_name)?,
+        destination: row.id("destination")?,
+        topic: row.get("topic")?,
+        topic_exists: row.get("topic_exists")?,
+        since: row.optional_instant("since")?,
+        requested_by: row.get("requested_by")?,
+        requested_at: row.instant("requested_at")?,
+        finished_at: row.optional_instant("finished_at")?,
+        error: row.get("error")?,
+        events: row.count("events")?,
+        records: row.count("records")?,
+        found: row.count("found")?,
+        missing: row.count("missing")?,
+        different: row.count("different")?,
+        expired: row.count("expired")?,
+        compacted: row.count("compacted")?,
+        other_topic: row.count("other_topic")?,
+    })
+}

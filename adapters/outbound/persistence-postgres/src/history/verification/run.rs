@@ -1,0 +1,293 @@
+//! One attempt at a verification. Its expected set is a table, so the process needs memory for one page only.
+//!
+//! Invariant: every transaction first renews the lease, which locks the report and fences a run that was replaced.
+
+use crate::PostgresStore;
+use crate::columns::{Columns, Rows};
+use crate::errors::{Fault, Result};
+use crate::store::Statement;
+use application_core::history::ports::verification::{
+    ClaimedVerification, DeliveredEvent, ObservedRecord, RecordDigest, RunEnd, VerificationQueue,
+    VerificationRun,
+};
+use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
+use application_core::relay::ports::OutboxEvent;
+use application_core::store::StoreError;
+use application_core::wire::{ContractFormat, DestinationFormat, EventFormat, Format, KeySource};
+use domain_core::identity::CommandId;
+use domain_core::instant::DatabaseInstant;
+use domain_core::topic::TopicIdentity;
+use domain_core::verification::{Absence, UnmatchedEvent, VerificationState};
+use std::time::Duration;
+
+/// Longer than any wait for a broker between two transactions.
+const LEASE: Duration = Duration::from_secs(90);
+/// The limit for one page. Only the report's row is locked meanwhile.
+const PAGE_DEADLINE: Duration = Duration::from_secs(60);
+
+struct Run {
+    store: PostgresStore,
+    report: String,
+    number: i64,
+    /// The last position that `next_delivered` has passed.
+    delivered_to: i64,
+    /// The last position that `next_unmatched` has returned.
+    unmatched_to: i64,
+}
+
+#[async_trait::async_trait]
+impl VerificationQueue for PostgresStore {
+    async fn claim(
+        &self,
+        id: Option<&CommandId>,
+    ) -> Result<Option<ClaimedVerification>, StoreError> {
+        let claimed = self.run(async |tx| {
+            let claim = sqlx::query(include_str!("claim.sql"))
+                .bind(id.map(|id| id.as_str()))
+                .bind(LEASE.as_secs_f64());
+            tx.fetch_and_commit(claim).await?.first(|row| {
+                let run = Run {
+                    store: self.clone(),
+                    report: row.get("report_id")?,
+                    number: row.get("run")?,
+                    delivered_to: row.get("start_after")?,
+                    unmatched_to: 0,
+                };
+                Ok((
+                    run,
+                    row.get("topic")?,
+                    row.get("attempts").map(i32::unsigned_abs)?,
+                ))
+            })
+        });
+        let Some((run, topic, attempt)) = claimed.await? else {
+            return Ok(None);
+        };
+        run.discard().await?;
+        let run = Box::new(run);
+        Ok(Some(ClaimedVerification {
+            topic,
+            attempt,
+            run,
+        }))
+    }
+}
+
+#[async_trait::async_trait]
+impl VerificationRun for Run {
+    async fn next_delivered(&mut self) -> Result<Option<Vec<DeliveredEvent>>, StoreError> {
+        let page = || {
+            sqlx::query(include_str!("delivered.sql"))
+                .bind(&self.report)
+                .bind(self.delivered_to)
+        };
+        let (_, page) = self.step(page).await?;
+        let Some(last) = page.iter().next_back() else {
+            return Ok(None);
+        };
+        self.delivered_to = last.get("position")?;
+        Ok(Some(page.each(delivered)?.into_iter().flatten().collect()))
+    }
+
+    async fn expect(&mut self, events: &[(i64, RecordDigest)]) -> Result<(), StoreError> {
+        let insert = || {
+            (self.query(include_str!("expect.sql")))
+                .bind(column(events, |(position, _)| *position))
+                .bind(column(events, |(_, digest)| content_hash(digest)))
+                .bind(column(events, |(_, digest)| key_hash(digest)))
+                .bind(column(events, |(_, digest)| digest.tombstone))
+                .bind(column(events, |(_, digest)| digest.timestamp))
+        };
+        self.step(insert).await.map(drop)
+    }
+
+    async fn locate(&mut self) -> Result<(), StoreError> {
+        let since = "SELECT coalesce((extract(epoch FROM since - interval '1 minute') * 1000000)::bigint, 0) AS since \
+                       FROM countersign.outbox_verification WHERE report_id = $1 AND run = $2";
+        let (now, since) = self.step(|| self.query(since)).await?;
+        let mut after: Option<i64> = since.first(|row| row.get("since"))?;
+        while after.is_some() {
+            let page = || {
+                self.query(include_str!("locate.sql"))
+                    .bind(after)
+                    .bind(now.epoch_micros())
+            };
+            let (_, page) = self.step(page).await?;
+            after = page.first(|row| row.get("last"))?.flatten();
+        }
+        Ok(())
+    }
+
+    async fn observe(
+        &mut self,
+        records: &[ObservedRecord],
+        compacted: bool,
+    ) -> Result<(), StoreError> {
+        let remove = || {
+            (self.query(include_str!("match.sql")))
+                .bind(column(records, |one| content_hash(&one.digest)))
+                .bind(column(records, |one| {
+                    one.event_id.as_ref().map(|id| id.as_str())
+                }))
+        };
+        self.step(remove).await?;
+        if compacted {
+            let supersede = || {
+                sqlx::query(include_str!("supersede.sql"))
+                    .bind(self.number)
+                    .bind(column(records, |one| key_hash(&one.digest)))
+                    .bind(column(records, |one| one.partition))
+                    .bind(column(records, |one| one.offset))
+                    .bind(column(records, |one| one.digest.timestamp))
+            };
+            self.step(supersede).await?;
+        }
+        Ok(())
+    }
+
+    async fn next_unmatched(
+        &mut self,
+    ) -> Result<(DatabaseInstant, Vec<UnmatchedEvent>), StoreError> {
+        let page = || {
+            self.query(include_str!("unmatched.sql"))
+                .bind(self.unmatched_to)
+        };
+        let (now, page) = self.step(page).await?;
+        let events = page.each(unmatched)?;
+        self.unmatched_to = events
+            .last()
+            .map_or(self.unmatched_to, |last| last.position);
+        Ok((now, events))
+    }
+
+    async fn record(&mut self, absences: &[(i64, Absence)]) -> Result<(), StoreError> {
+        let record = || {
+            (self.query(include_str!("record.sql")))
+                .bind(column(absences, |(position, _)| *position))
+                .bind(column(absences, |(_, absence)| absence.as_str()))
+        };
+        self.step(record).await.map(drop)
+    }
+
+    async fn end(&mut self, end: RunEnd<'_>) -> Result<(), StoreError> {
+        let (state, error, topic_exists) = match end {
+            RunEnd::Done { topic_exists } => (VerificationState::Done, None, topic_exists),
+            RunEnd::Retry(error) => (VerificationState::Running, Some(error), true),
+            RunEnd::Failed(error) => (VerificationState::Failed, Some(error), true),
+        };
+        let end = || {
+            (self.query(include_str!("end.sql")))
+                .bind(state.as_str())
+                .bind(error)
+                .bind(topic_exists)
+        };
+        self.step(end).await?;
+        self.discard().await
+    }
+}
+
+impl Run {
+    /// A statement whose first parameters are the report and the run.
+    fn query(&self, sql: &'static str) -> Statement<'_> {
+        sqlx::query(sql).bind(&self.report).bind(self.number)
+    }
+
+    /// Renews the lease and runs one statement. Returns the database's time and the statement's rows.
+    async fn step<'q>(
+        &self,
+        statement: impl Fn() -> Statement<'q> + Sync,
+    ) -> Result<(DatabaseInstant, Rows), StoreError> {
+        let renew = "UPDATE countersign.outbox_verification SET lease_until = clock_timestamp() + $3 * interval '1 second' \
+                      WHERE report_id = $1 AND run = $2 \
+                  RETURNING (extract(epoch FROM clock_timestamp()) * 1000000)::bigint AS now";
+        self.store
+            .run_for(PAGE_DEADLINE, async |mut tx| {
+                let renewed = tx
+                    .fetch(self.query(renew).bind(LEASE.as_secs_f64()))
+                    .await?;
+                let Some(now) = renewed.first(|row| row.instant("now"))? else {
+                    tx.rollback().await?;
+                    let cause = "another process has taken over the verification";
+                    return Err(Fault::Unavailable(cause.to_owned()));
+                };
+                Ok((now, tx.fetch_and_commit(statement()).await?))
+            })
+            .await
+    }
+
+    /// Deletes the working rows that failed and interrupted runs have left.
+    async fn discard(&self) -> Result<(), StoreError> {
+        loop {
+            let deleted = self.store.run_for(PAGE_DEADLINE, async |tx| {
+                let rows = tx
+                    .fetch_and_commit(self.query(include_str!("discard.sql")))
+                    .await?;
+                rows.first(|row| row.get("deleted"))
+            });
+            if deleted.await? != Some(true) {
+                return Ok(());
+            }
+        }
+    }
+}
+
+fn column<'a, T, V>(items: &'a [T], value: impl Fn(&'a T) -> V) -> Vec<V> {
+    items.iter().map(value).collect()
+}
+
+fn content_hash(digest: &RecordDigest) -> &[u8] {
+    &digest.content.as_bytes()[..16]
+}
+
+fn key_hash(digest: &RecordDigest) -> Option<&[u8]> {
+    digest.key.as_ref().map(|key| &key.as_bytes()[..8])
+}
+
+fn delivered(row: Columns<'_>) -> Decoded<Option<DeliveredEvent>> {
+    let wanted: bool = row.get("wanted")?;
+    if !wanted {
+        return Ok(None);
+    }
+    let key = match row.get("has_own_key")? {
+        true => KeySource::AggregateId,
+        false => KeySource::Hash,
+    };
+    let contract = ContractFormat {
+        event_type: row.get("event_type")?,
+        tombstone: row.get("tombstone")?,
+    };
+    let format = row.optional_variant("wire_format", Format::from_name)?;
+    Ok(Some(DeliveredEvent {
+        event: OutboxEvent {
+            position: row.get("position")?,
+            event_id: row.get("event_id")?,
+            key: row.get("partition_key_text")?,
+            envelope: row.get("envelope")?,
+            envelope_sha256: row.get("envelope_sha256")?,
+            traceparent: row.get("traceparent")?,
+            tracestate: row.get("tracestate")?,
+        },
+        format: format.map(|format| EventFormat {
+            destination: DestinationFormat { format, key },
+            contract,
+        }),
+    }))
+}
+
+fn unmatched(row: Columns<'_>) -> Decoded<UnmatchedEvent> {
+    let topic: Option<String> = row.get("topic")?;
+    let identity = TopicIdentity {
+        cluster_id: row.get("cluster_id")?,
+        topic_id: row.get("topic_id")?,
+    };
+    Ok(UnmatchedEvent {
+        position: row.get("position")?,
+        delivered_to: topic.map(|topic| (topic, identity)),
+        partition: row.get("partition")?,
+        offset: row.offset("record_offset")?,
+        timestamp: row.get("timestamp")?,
+        id_found: row.get("id_found")?,
+        superseded: row.get("superseded")?,
+        tombstone_timestamp: row.get("tombstone_timestamp")?,
+    })
+}

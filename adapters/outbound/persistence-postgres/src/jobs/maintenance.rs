@@ -1,0 +1,46 @@
+//! Background maintenance that a process runs beside the relay, once a second.
+//!
+//! Invariant: each call does a bounded amount of work, and any number of processes may call at once.
+
+use crate::PostgresStore;
+use application_core::jobs::ports::{Depth, MaintenanceStore, TruncatePolicy};
+use application_core::store::StoreError;
+
+#[async_trait::async_trait]
+impl MaintenanceStore for PostgresStore {
+    async fn maintain(&self, truncate: TruncatePolicy) -> Result<(), StoreError> {
+        let may_truncate = match truncate {
+            TruncatePolicy::Auto => None,
+            TruncatePolicy::Always => Some(true),
+            TruncatePolicy::Never => Some(false),
+        };
+        self.run(async |mut tx| {
+            let maintain = sqlx::query("SELECT countersign.maintain($1)").bind(may_truncate);
+            tx.all(maintain).await?;
+            tx.commit().await
+        })
+        .await
+    }
+
+    async fn depth(&self) -> Result<Depth, StoreError> {
+        PostgresStore::depth(self).await
+    }
+
+    async fn index_history(&self) -> Result<bool, StoreError> {
+        self.run(crate::history::search::index).await
+    }
+
+    fn adoptions(&self) -> Option<&dyn application_core::debezium::adopt::AdoptionQueue> {
+        Some(self)
+    }
+}
+
+impl PostgresStore {
+    /// [`MaintenanceStore::maintain`] with the default policy.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn tidy(&self) -> Result<(), StoreError> {
+        self.maintain(TruncatePolicy::default()).await
+    }
+}

@@ -1,0 +1,188 @@
+//! NATS operations in PostgreSQL, which executors on several machines can share.
+//!
+//! Invariant: the operation's row is written first. Its lock orders the entries, and its revision
+//! decides which of two concurrent commits is saved.
+
+use crate::PostgresStore;
+use application_core::nats::ports::{
+    Commit, Committed, InteractionStore, ListFilter, Loaded, Summary,
+};
+use application_core::store::StoreError;
+use sqlx::Row as _;
+use sqlx::postgres::PgRow;
+
+/// A subquery, so that it is evaluated once and can bound an index scan.
+macro_rules! now_ms {
+    () => {
+        "(SELECT floor(extract(epoch FROM clock_timestamp()) * 1000)::bigint)"
+    };
+}
+
+const INSERT: &str = "
+    INSERT INTO countersign.interaction_operation
+           (operation_id, invocation, name, closure_digest, state, revision, created_ms, updated_ms, due_ms)
+    VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9) ON CONFLICT DO NOTHING";
+
+/// If another transaction takes the invocation concurrently, the unique index makes this one repeat.
+const UPDATE: &str = "
+    UPDATE countersign.interaction_operation
+       SET invocation = $2, name = $3, closure_digest = $4, state = $5, revision = $6,
+           created_ms = $7, updated_ms = $8, due_ms = $9
+     WHERE operation_id = $1 AND revision = $6 - 1
+       AND NOT EXISTS (SELECT FROM countersign.interaction_operation WHERE invocation = $2 AND operation_id <> $1)";
+
+#[async_trait::async_trait]
+impl InteractionStore for PostgresStore {
+    async fn load(&self, id: &str, after: u64) -> Result<Loaded, StoreError> {
+        self.run(async |mut tx| {
+            let load = sqlx::query(concat!(
+                "SELECT ", now_ms!(), ", coalesce(o.revision, 0), e.entry
+                   FROM (SELECT) one
+                   LEFT JOIN countersign.interaction_operation o ON o.operation_id = $1
+                   LEFT JOIN countersign.interaction_entry e ON e.operation_id = $1 AND e.revision > $2
+                  ORDER BY e.revision"
+            ));
+            let rows = tx.all(load.bind(id).bind(signed(after))).await?;
+            tx.rollback().await?;
+            let first = rows.first().ok_or(sqlx::Error::RowNotFound)?;
+            let entries = rows.iter().filter_map(|row| row.try_get(2).transpose());
+            Ok(Loaded { now_ms: unsigned(first, 0)?, revision: unsigned(first, 1)?, entries: entries.collect::<Result<_, _>>()? })
+        })
+        .await
+    }
+
+    async fn commit(&self, commit: &Commit) -> Result<Committed, StoreError> {
+        self.run(async |mut tx| {
+            let (row, revision) = (&commit.summary, signed(commit.expected) + 1);
+            let write = sqlx::query(if commit.expected == 0 { INSERT } else { UPDATE })
+                .bind(&row.id)
+                .bind(&commit.invocation)
+                .bind(&row.name)
+                .bind(&row.closure_digest)
+                .bind(&row.state)
+                .bind(revision)
+                .bind(signed(row.created_ms))
+                .bind(signed(row.updated_ms))
+                .bind(row.due_ms.map(signed));
+            if tx.change(write).await? == 0 {
+                return tx.rollback().await.map(|()| Committed::Conflict);
+            }
+            if commit.snapshot && commit.expected > 0 {
+                let delete = sqlx::query("DELETE FROM countersign.interaction_entry WHERE operation_id = $1");
+                tx.change(delete.bind(&row.id)).await?;
+            }
+            let append = sqlx::query("INSERT INTO countersign.interaction_entry (operation_id, revision, entry) VALUES ($1, $2, $3)");
+            tx.change(append.bind(&row.id).bind(revision).bind(&commit.entry)).await?;
+            tx.commit().await.map(|()| Committed::Saved)
+        })
+        .await
+    }
+
+    async fn take_due(
+        &self,
+        closure_digest: &str,
+        limit: u32,
+        postpone_ms: u64,
+    ) -> Result<Vec<String>, StoreError> {
+        self.run(async |mut tx| {
+            let take = sqlx::query(concat!(
+                "WITH due AS (
+                     SELECT operation_id, due_ms FROM countersign.interaction_operation
+                      WHERE closure_digest = $1 AND due_ms <= ",
+                now_ms!(),
+                "
+                      ORDER BY due_ms LIMIT $2 FOR NO KEY UPDATE SKIP LOCKED
+                 ), postponed AS (
+                     UPDATE countersign.interaction_operation o SET due_ms = ",
+                now_ms!(),
+                " + $3
+                       FROM due WHERE o.operation_id = due.operation_id
+                 )
+                 SELECT operation_id FROM due ORDER BY due_ms"
+            ));
+            let rows = tx
+                .all(
+                    take.bind(closure_digest)
+                        .bind(i64::from(limit))
+                        .bind(signed(postpone_ms)),
+                )
+                .await?;
+            tx.commit().await?;
+            Ok(rows
+                .iter()
+                .map(|row| row.try_get(0))
+                .collect::<Result<_, _>>()?)
+        })
+        .await
+    }
+
+    async fn list(&self, filter: &ListFilter) -> Result<Vec<Summary>, StoreError> {
+        macro_rules! list {
+            ($source:literal) => {
+                concat!(
+                    "WITH source AS ", $source, "
+                     SELECT operation_id, name, closure_digest, state, created_ms, updated_ms, due_ms FROM source
+                      WHERE (created_ms, operation_id) < ($1, $2) AND name <> '' AND ($3::text IS NULL OR state = $3)
+                      ORDER BY created_ms DESC, operation_id DESC LIMIT $4"
+                )
+            };
+        }
+        // Few operations are unsettled, and they have an index of their own.
+        let sql = match filter.unsettled {
+            true => list!(
+                "MATERIALIZED (SELECT * FROM countersign.interaction_operation WHERE due_ms IS NOT NULL)"
+            ),
+            false => list!("(SELECT * FROM countersign.interaction_operation)"),
+        };
+        self.run(async |mut tx| {
+            let (created_ms, id) = filter.after.clone().unwrap_or((u64::MAX, String::new()));
+            let list = sqlx::query(sql)
+                .bind(signed(created_ms))
+                .bind(id)
+                .bind(&filter.state)
+                .bind(i64::from(filter.limit));
+            let rows = tx.all(list).await?;
+            tx.rollback().await?;
+            Ok(rows.iter().map(summary).collect::<Result<_, _>>()?)
+        })
+        .await
+    }
+
+    async fn purge(&self, age_ms: u64, limit: u32) -> Result<u64, StoreError> {
+        self.run(async |mut tx| {
+            let purge = sqlx::query(concat!(
+                "DELETE FROM countersign.interaction_operation WHERE operation_id = ANY (ARRAY(
+                     SELECT operation_id FROM countersign.interaction_operation
+                      WHERE due_ms IS NULL AND updated_ms <= ",
+                now_ms!(),
+                " - $1
+                      LIMIT $2 FOR UPDATE SKIP LOCKED))"
+            ));
+            let purged = tx
+                .change(purge.bind(signed(age_ms)).bind(i64::from(limit)))
+                .await?;
+            tx.commit().await.map(|()| purged)
+        })
+        .await
+    }
+}
+
+fn summary(row: &PgRow) -> sqlx::Result<Summary> {
+    Ok(Summary {
+        id: row.try_get(0)?,
+        name: row.try_get(1)?,
+        closure_digest: row.try_get(2)?,
+        state: row.try_get(3)?,
+        created_ms: unsigned(row, 4)?,
+        updated_ms: unsigned(row, 5)?,
+        due_ms: row.try_get::<Option<i64>, _>(6)?.map(i64::unsigned_abs),
+    })
+}
+
+fn signed(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
+}
+
+fn unsigned(row: &PgRow, column: usize) -> sqlx::Result<u64> {
+    row.try_get(column).map(i64::unsigned_abs)
+}

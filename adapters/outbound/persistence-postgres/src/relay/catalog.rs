@@ -1,0 +1,213 @@
+//! The catalog of contracts and destinations that appends are checked against.
+
+use crate::PostgresStore;
+use crate::columns::Columns;
+use crate::store::Statement;
+use application_core::operator::ports::rows::Row as _;
+use application_core::relay::ports::{Catalog, Destination, Publication, PublishedContract};
+use application_core::store::StoreError;
+use application_core::wire::{DestinationFormat, Format, Formats, KeySource};
+use domain_core::identity::TenantMode;
+use sqlx::Row as _;
+use sqlx::postgres::PgRow;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+pub(crate) const PUBLISH_CONTRACT: &str = "SELECT countersign.publish_contract_as($1, $2, $3, $4, $5, $6 * interval '1 second', $7, $8, $9, $10)";
+
+/// Binds a contract to a statement whose parameters are those of [`PUBLISH_CONTRACT`].
+pub(crate) fn with_contract<'q>(
+    sql: &'static str,
+    contract: &'q PublishedContract,
+    formats: &'q Formats,
+) -> Statement<'q> {
+    let format = formats
+        .contracts
+        .get(&(contract.name.clone(), contract.version));
+    sqlx::query(sql)
+        .bind(&contract.name)
+        .bind(contract.version.cast_signed())
+        .bind(&contract.destination)
+        .bind(&contract.aggregate)
+        .bind(contract.ordered)
+        .bind(contract.requeue_horizon.as_secs_f64())
+        .bind(&contract.sensitivity)
+        .bind(&contract.schema)
+        .bind(format.and_then(|one| one.event_type.as_deref()))
+        .bind(format.is_some_and(|one| one.tombstone))
+}
+
+#[async_trait::async_trait]
+impl Catalog for PostgresStore {
+    async fn publish(&self, publication: &Publication) -> Result<(), StoreError> {
+        self.publish_formatted(publication, &Formats::default())
+            .await
+    }
+
+    async fn publish_formatted(
+        &self,
+        publication: &Publication,
+        formats: &Formats,
+    ) -> Result<(), StoreError> {
+        let Publication {
+            destinations,
+            contracts,
+            handover_groups: groups,
+            wait,
+        } = publication;
+        self.run_for(*wait, async |mut tx| {
+            for one in destinations {
+                let before = "SELECT topic, partitions FROM countersign.outbox_destination WHERE destination = $1";
+                let before = tx.all(sqlx::query(before).bind(&one.name)).await?.pop();
+                let format = formats.destinations.get(&one.name);
+                let publish = sqlx::query("SELECT countersign.publish_binding($1, $2, $3, $4, $5, $6, $7)")
+                    .bind(&one.name)
+                    .bind(&one.topic)
+                    .bind(one.partitions)
+                    .bind(one.maximum_payload_bytes)
+                    .bind(one.tenants.as_str())
+                    .bind(format.map(|one| one.format.as_str()))
+                    .bind(format.map(|one| one.key.as_str()));
+                tx.all(publish).await?;
+                if let Some(before) = before {
+                    let handover = sqlx::query(include_str!("sql/begin_handover.sql"))
+                        .bind(&one.name)
+                        .bind(before.try_get::<&str, _>("topic")?)
+                        .bind(before.try_get::<i32, _>("partitions")?)
+                        .bind(groups.get(&one.name).cloned().unwrap_or_default());
+                    tx.change(handover).await?;
+                }
+            }
+            for one in contracts {
+                tx.all(with_contract(PUBLISH_CONTRACT, one, formats)).await?;
+            }
+            tx.commit().await
+        })
+        .await
+    }
+
+    async fn contracts(&self) -> Result<Vec<PublishedContract>, StoreError> {
+        PostgresStore::contracts(self).await
+    }
+}
+
+impl PostgresStore {
+    /// [`Catalog::publish`] without consumer groups to wait for.
+    ///
+    /// # Errors
+    /// [`StoreError::Refused`] for a change to a published contract, or to a binding that still has pending events.
+    /// Nothing is published then.
+    pub async fn publish(
+        &self,
+        destinations: &[Destination],
+        contracts: &[PublishedContract],
+        wait: Duration,
+    ) -> Result<(), StoreError> {
+        let publication = Publication {
+            destinations: destinations.to_vec(),
+            contracts: contracts.to_vec(),
+            handover_groups: BTreeMap::new(),
+            wait,
+        };
+        Catalog::publish(self, &publication).await
+    }
+
+    /// Every published contract.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn contracts(&self) -> Result<Vec<PublishedContract>, StoreError> {
+        self.run(async |mut tx| {
+            let contracts = sqlx::query(
+                "SELECT contract_id, payload_version, destination, aggregate_type, ordered, \
+                        extract(epoch FROM requeue_horizon)::float8 AS requeue_horizon, sensitivity, schema \
+                   FROM countersign.outbox_contract",
+            );
+            let rows = tx.all(contracts).await?;
+            tx.commit().await?;
+            let contract = |row: &PgRow| {
+                Ok(PublishedContract {
+                    name: row.try_get("contract_id")?,
+                    version: row.try_get::<i32, _>("payload_version")?.unsigned_abs(),
+                    destination: row.try_get("destination")?,
+                    aggregate: row.try_get("aggregate_type")?,
+                    ordered: row.try_get("ordered")?,
+                    requeue_horizon: Duration::from_secs_f64(row.try_get("requeue_horizon")?),
+                    sensitivity: row.try_get("sensitivity")?,
+                    schema: row.try_get("schema")?,
+                })
+            };
+            rows.iter().map(contract).collect()
+        })
+        .await
+    }
+
+    /// Every destination as it is bound now.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn destinations(&self) -> Result<Vec<Destination>, StoreError> {
+        self.run(async |mut tx| {
+            let bound = "SELECT destination, topic, partitions, maximum_payload_bytes, tenants \
+                           FROM countersign.outbox_destination";
+            let rows = tx.all(sqlx::query(bound)).await?;
+            tx.commit().await?;
+            let destination = |row: &PgRow| {
+                Ok(Destination {
+                    name: row.try_get("destination")?,
+                    topic: row.try_get("topic")?,
+                    partitions: row.try_get("partitions")?,
+                    maximum_payload_bytes: row.try_get("maximum_payload_bytes")?,
+                    tenants: Columns(row).variant("tenants", TenantMode::from_name)?,
+                })
+            };
+            rows.iter().map(destination).collect()
+        })
+        .await
+    }
+
+    /// The published format and key of each destination.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn destination_formats(
+        &self,
+    ) -> Result<BTreeMap<String, DestinationFormat>, StoreError> {
+        self.run(async |mut tx| {
+            let query =
+                "SELECT destination, format, key_source FROM countersign.outbox_destination";
+            let rows = tx.all(sqlx::query(query)).await?;
+            tx.commit().await?;
+            let entry = |row: &PgRow| {
+                let format = DestinationFormat {
+                    format: Columns(row).variant("format", Format::from_name)?,
+                    // The `record` format has no key setting.
+                    key: KeySource::from_name(row.try_get("key_source")?).unwrap_or_default(),
+                };
+                Ok((row.try_get("destination")?, format))
+            };
+            rows.iter().map(entry).collect()
+        })
+        .await
+    }
+
+    /// The current binding revision of each published destination.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn binding_revisions(&self) -> Result<BTreeMap<String, i32>, StoreError> {
+        self.run(async |mut tx| {
+            let query = "SELECT destination, binding_revision FROM countersign.outbox_destination";
+            let rows = tx.all(sqlx::query(query)).await?;
+            tx.commit().await?;
+            let revision = |row: &PgRow| {
+                Ok((
+                    row.try_get("destination")?,
+                    row.try_get("binding_revision")?,
+                ))
+            };
+            rows.iter().map(revision).collect()
+        })
+        .await
+    }
+}

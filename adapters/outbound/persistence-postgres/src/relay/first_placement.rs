@@ -1,0 +1,35 @@
+//! Moves events that were appended under an assumed partition count to their real partitions.
+//!
+//! Invariant: the newest events move first, and new lanes wait for the old ones, so stopping anywhere keeps the order.
+
+use crate::PostgresStore;
+use application_core::store::StoreError;
+use sqlx::Row as _;
+
+/// Events moved per transaction.
+const BATCH: i64 = 5_000;
+
+impl PostgresStore {
+    /// Reassigns a destination's pending events to its current partitions, unless a relay has sent any of its events.
+    ///
+    /// # Errors
+    /// [`StoreError`]. Events that were not moved are delivered to the partition that they had.
+    pub async fn place_unsent_events(&self, destination: &str) -> Result<(), StoreError> {
+        let step = async |mut tx: crate::store::Tx| {
+            // Waits for a batch that is being opened, and invalidates what a relay has fetched.
+            let lock =
+                "UPDATE countersign.outbox_lane SET revision = revision + 1 WHERE destination = $1";
+            tx.change(sqlx::query(lock).bind(destination)).await?;
+            let rebind = "SELECT countersign.rebind($1, $2) WHERE NOT EXISTS ( \
+                            SELECT FROM countersign.outbox_lane l JOIN countersign.outbox_window w ON w.lane = l.lane \
+                             WHERE l.destination = $1)";
+            let rows = tx
+                .all(sqlx::query(rebind).bind(destination).bind(BATCH))
+                .await?;
+            tx.commit().await?;
+            Ok(rows.first().map_or(Ok(0_i64), |row| row.try_get(0))?)
+        };
+        while self.run(step).await? == BATCH {}
+        Ok(())
+    }
+}

@@ -1,0 +1,260 @@
+//! Commands that are done once, however often they are asked for.
+//!
+//! Invariant: a unique key decides who was first. Whoever comes later reads what was saved then.
+
+use crate::PostgresStore;
+use crate::columns::Columns;
+use crate::errors::{Fault, Result};
+use crate::store::Tx;
+use application_core::operator::ports::rows;
+use application_core::operator::ports::rows::{Column as _, Row as _};
+use application_core::operator::ports::{
+    CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported,
+};
+use application_core::store::StoreError;
+use domain_core::command::{Command, Session, Update, UpdateKind};
+use domain_core::identity::{ClaimToken, CommandId, CommandName, SessionId};
+use sqlx::Row as _;
+use std::time::Duration;
+
+/// What an update is read back from.
+const UPDATE: &str = "SELECT sequence, command_id, kind, name, data, \
+                             (extract(epoch FROM written_at) * 1000000)::bigint AS written_at \
+                        FROM countersign.command_update ";
+
+#[async_trait::async_trait]
+impl CommandStore for PostgresStore {
+    async fn identity(&self) -> Result<Option<String>, StoreError> {
+        self.run(async |tx| {
+            let identity = "SELECT replace(id::text, '-', '') AS id FROM countersign.command_host";
+            let identity = tx.fetch_and_commit(sqlx::query(identity)).await?;
+            let identity = identity.first(|row| row.get("id"))?;
+            identity.map(Some).ok_or_else(|| {
+                Fault::Unready("table command_host is empty; run `countersign migrate`".to_owned())
+            })
+        })
+        .await
+    }
+
+    async fn open(&self, session: &Session) -> Result<Option<i64>, StoreError> {
+        self.run(async |mut tx| {
+            let open = "INSERT INTO countersign.command_session (session, actor, profile, capacity) \
+                        VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING";
+            let open = sqlx::query(open)
+                .bind(session.id.as_str())
+                .bind(session.actor.as_str())
+                .bind(&session.profile)
+                .bind(session.capacity);
+            tx.change(open).await?;
+            let head = "SELECT head FROM countersign.command_session \
+                         WHERE session = $1 AND actor = $2 AND profile = $3";
+            let head = sqlx::query(head)
+                .bind(session.id.as_str())
+                .bind(session.actor.as_str())
+                .bind(&session.profile);
+            let head = tx.fetch_and_commit(head).await?;
+            head.first(|row| row.get("head"))
+        })
+        .await
+    }
+
+    async fn admit(&self, command: &Command) -> Result<Receipt, StoreError> {
+        self.run(async |mut tx| {
+            let receipt = admit(&mut tx, command).await?;
+            let Receipt::Accepted(sequence) = receipt else {
+                return tx.rollback().await.map(|()| receipt);
+            };
+            let pending = "INSERT INTO countersign.command_pending (session, sequence, command_id) VALUES ($1, $2, $3)";
+            let pending = sqlx::query(pending)
+                .bind(command.session.as_str())
+                .bind(sequence)
+                .bind(command.id.as_str());
+            tx.change(pending).await?;
+            tx.commit().await?;
+            Ok(receipt)
+        })
+        .await
+    }
+
+    async fn dispatch(
+        &self,
+        session: &SessionId,
+        worker: ClaimToken,
+        lease: Duration,
+    ) -> Result<Option<Dispatched>, StoreError> {
+        self.run(async |mut tx| {
+            let renew = "UPDATE countersign.command_pending \
+                            SET owned_until = clock_timestamp() + $3 * interval '1 second' \
+                          WHERE session = $1 AND owner = $2 AND owned_until > clock_timestamp()";
+            let dispatch = include_str!("sql/dispatch_command.sql");
+            let [renew, dispatch] = [renew, dispatch].map(|sql| {
+                sqlx::query(sql)
+                    .bind(session.as_str())
+                    .bind(&worker.as_bytes()[..])
+                    .bind(lease.as_secs_f64())
+            });
+            tx.change(renew).await?;
+            let next = tx.fetch_and_commit(dispatch).await?;
+            next.first(|row| rows::dispatched(row, session))
+        })
+        .await
+    }
+
+    async fn report(
+        &self,
+        worker: ClaimToken,
+        command: &CommandId,
+        report: &Report,
+    ) -> Result<Reported, StoreError> {
+        self.run(async |mut tx| {
+            // Whoever takes it over waits for this transaction, and the other way round.
+            let held = "SELECT session, sequence, owner = $2 AS held \
+                          FROM countersign.command_pending WHERE command_id = $1 FOR UPDATE";
+            let held = sqlx::query(held)
+                .bind(command.as_str())
+                .bind(&worker.as_bytes()[..]);
+            let held = tx.all(held).await?;
+            let reported = match held.first() {
+                None => outcome(&mut tx, command).await?.map(Reported::Ended),
+                Some(row) if row.try_get::<Option<bool>, _>("held")? != Some(true) => None,
+                Some(row) => {
+                    let session: SessionId = Columns(row).id("session")?;
+                    let name = report.name.as_ref();
+                    let saved = append(&mut tx, &session, command, report.kind, name, &report.data);
+                    let Some(sequence) = saved.await? else {
+                        return tx.rollback().await.map(|()| Reported::Full);
+                    };
+                    if report.kind.is_outcome() {
+                        let end = "DELETE FROM countersign.command_pending WHERE command_id = $1";
+                        tx.change(sqlx::query(end).bind(command.as_str())).await?;
+                    }
+                    Some(Reported::Saved(sequence))
+                }
+            };
+            tx.commit().await?;
+            Ok(reported.unwrap_or(Reported::NotYours))
+        })
+        .await
+    }
+
+    async fn updates(
+        &self,
+        session: &SessionId,
+        after: i64,
+        limit: u32,
+    ) -> Result<Option<(Vec<Update>, i64)>, StoreError> {
+        self.run(async |mut tx| {
+            let head = "SELECT head FROM countersign.command_session WHERE session = $1";
+            let head = tx.all(sqlx::query(head).bind(session.as_str())).await?;
+            let Some(head) = head.first() else {
+                return tx.commit().await.map(|()| None);
+            };
+            let head: i64 = head.try_get("head")?;
+            let updates = format!(
+                "{UPDATE} WHERE session = $1 AND sequence > $2 AND sequence <= $3 ORDER BY sequence LIMIT $4"
+            );
+            let updates = sqlx::query(sqlx::AssertSqlSafe(updates))
+                .bind(session.as_str())
+                .bind(after)
+                .bind(head)
+                .bind(i64::from(limit));
+            let updates = tx.fetch_and_commit(updates).await?;
+            Ok(Some((updates.each(rows::update)?, head)))
+        })
+        .await
+    }
+
+    async fn standing(
+        &self,
+        session: &SessionId,
+        command: &CommandId,
+    ) -> Result<Option<CommandStatus>, StoreError> {
+        self.run(async |mut tx| {
+            let accepted =
+                format!("{UPDATE} WHERE session = $1 AND command_id = $2 AND kind = 'ACCEPTED'");
+            let accepted = sqlx::query(sqlx::AssertSqlSafe(accepted))
+                .bind(session.as_str())
+                .bind(command.as_str());
+            let accepted = tx.all(accepted).await?;
+            let standing = match accepted.first() {
+                None => None,
+                Some(row) => Some(CommandStatus {
+                    accepted: rows::update(Columns(row))?,
+                    outcome: outcome(&mut tx, command).await?,
+                }),
+            };
+            tx.commit().await?;
+            Ok(standing)
+        })
+        .await
+    }
+}
+
+/// Writes an admission down, unless the command is known. The session is locked from here on: whoever gives an equal
+/// one at the same time waits for this transaction.
+pub(crate) async fn admit(tx: &mut Tx, command: &Command) -> Result<Receipt> {
+    let lock = "SELECT FROM countersign.command_session WHERE session = $1 FOR NO KEY UPDATE";
+    let lock = sqlx::query(lock).bind(command.session.as_str());
+    if tx.all(lock).await?.is_empty() {
+        return Ok(Receipt::NoSession);
+    }
+    if let Some(known) = known(tx, command).await? {
+        return Ok(known);
+    }
+    let (kind, name) = (UpdateKind::Accepted, Some(&command.name));
+    let admitted = append(
+        tx,
+        &command.session,
+        &command.id,
+        kind,
+        name,
+        &command.input,
+    )
+    .await?;
+    Ok(match admitted {
+        Some(sequence) => Receipt::Accepted(sequence),
+        // Somebody was quicker in another session, or there is no room.
+        None => known(tx, command).await?.unwrap_or(Receipt::Full),
+    })
+}
+
+/// The receipt of a command that was admitted before.
+pub(crate) async fn known(tx: &mut Tx, command: &Command) -> Result<Option<Receipt>> {
+    let known = "SELECT sequence, (session, name, data) = ($2, $3, $4) AS equal \
+                   FROM countersign.command_update WHERE command_id = $1 AND kind = 'ACCEPTED'";
+    let known = sqlx::query(known)
+        .bind(command.id.as_str())
+        .bind(command.session.as_str())
+        .bind(command.name.as_str())
+        .bind(&command.input);
+    tx.fetch(known).await?.first(rows::receipt)
+}
+
+/// A command's last update, once it has ended.
+pub(crate) async fn outcome(tx: &mut Tx, command: &CommandId) -> Result<Option<Update>> {
+    let outcome = format!(
+        "{UPDATE} WHERE command_id = $1 AND kind IN ('COMPLETED', 'FAILED', 'CANCELLED', 'UNCERTAIN')"
+    );
+    let outcome = sqlx::query(sqlx::AssertSqlSafe(outcome)).bind(command.as_str());
+    tx.fetch(outcome).await?.first(rows::update)
+}
+
+/// Writes the session's next update. `None`, after which the transaction must be taken back, when there is no room
+/// for it or another was quicker.
+pub(crate) async fn append(
+    tx: &mut Tx,
+    session: &SessionId,
+    command: &CommandId,
+    kind: UpdateKind,
+    name: Option<&CommandName>,
+    data: &str,
+) -> Result<Option<i64>> {
+    let append = sqlx::query(include_str!("sql/append_update.sql"))
+        .bind(session.as_str())
+        .bind(command.as_str())
+        .bind(kind.as_str())
+        .bind(name.map(|name| name.as_str()))
+        .bind(data)
+        .bind(kind.room());
+    tx.fetch(append).await?.first(|row| row.get("sequence"))
+}

@@ -1,0 +1,4 @@
+//! Idempotent commands.
+
+pub(crate) mod commands;
+pub(crate) mod queue;

@@ -1,0 +1,343 @@
+//! Sessions that are created on demand, and the queue of their commands.
+//!
+//! Invariant: a transaction that locks both locks the session before the pending command. No row is locked while a
+//! handler runs, so its session keeps admitting commands, cancellations included.
+
+use crate::PostgresStore;
+use crate::columns::Columns;
+use crate::connection::Pool;
+use crate::errors::{Fault, Result};
+use crate::sessions::commands::{admit, append};
+use crate::store::{Statement, Tx, late};
+use application_core::operator::ports::Receipt;
+use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
+use application_core::sessions::ports::{
+    ClaimedCommand, CommandLease, CommandQueue, CommandRetry, CommandRoute, CommandSettled,
+    CommandSettlement, SessionStore, StoredSession,
+};
+use application_core::store::StoreError;
+use domain_core::command::{Command, Session, UpdateKind};
+use domain_core::identity::{ClaimToken, CommandId, OperatorId, SessionId};
+use serde_json::json;
+use sqlx::postgres::PgRow;
+use sqlx::{Postgres, Row as _, Transaction};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+const SESSION: &str = "SELECT session, actor, profile, capacity, creator, head, state \
+                         FROM countersign.command_session WHERE session = $1";
+
+type HandlerTx = Transaction<'static, Postgres>;
+
+/// The store of a session host. Its database user needs the role `countersign_session`.
+pub struct PostgresSessions {
+    store: PostgresStore,
+    handlers: Pool,
+    submitted: Notify,
+}
+
+impl PostgresSessions {
+    /// Uses the store's database, with up to `connections` more for handlers.
+    pub fn new(store: &PostgresStore, connections: u32) -> Self {
+        Self {
+            store: store.clone(),
+            handlers: store.pool.for_handlers(connections),
+            submitted: Notify::new(),
+        }
+    }
+
+    /// Returns when this process has admitted a command, so that its worker need not wait for the next poll.
+    pub async fn submitted(&self) {
+        self.submitted.notified().await;
+    }
+
+    /// After a pooler has mixed up prepared statements, the next attempt does without them.
+    fn store_error(&self, fault: Fault) -> StoreError {
+        if matches!(fault, Fault::Pooled(_)) {
+            self.handlers.hosts().statements.stop_reusing();
+        }
+        fault.into()
+    }
+
+    async fn commit(&self, mut tx: HandlerTx, settle: Statement<'_>) -> Result<CommandSettled> {
+        let deadline = self.store.deadline;
+        // This fails if the handler ignored a failed statement, where COMMIT would silently roll back.
+        let row = timeout(deadline, settle.persistent(false).fetch_one(&mut *tx)).await;
+        let settled = settled(&row.unwrap_or_else(|_| Err(late()))?)?;
+        if settled == CommandSettled::Saved {
+            let committed = timeout(deadline, tx.commit()).await;
+            let committed = committed.unwrap_or_else(|_| Err(late()));
+            committed.map_err(Fault::of_commit)?;
+        }
+        Ok(settled)
+    }
+}
+
+#[async_trait::async_trait]
+impl SessionStore for PostgresSessions {
+    async fn session(&self, id: &SessionId) -> Result<Option<StoredSession>, StoreError> {
+        let read = async |tx: Tx| {
+            let session = sqlx::query(SESSION).bind(id.as_str());
+            tx.fetch_and_commit(session).await?.first(stored_session)
+        };
+        self.store.run(read).await
+    }
+
+    async fn create(
+        &self,
+        session: &Session,
+        creator: &OperatorId,
+    ) -> Result<StoredSession, StoreError> {
+        let create = async |mut tx: Tx| {
+            let insert = "INSERT INTO countersign.command_session (session, actor, profile, capacity, creator) \
+                          VALUES ($1, $2, $3, $4, $5) ON CONFLICT DO NOTHING";
+            let insert = sqlx::query(insert)
+                .bind(session.id.as_str())
+                .bind(session.actor.as_str())
+                .bind(&session.profile)
+                .bind(session.capacity)
+                .bind(creator.as_str());
+            tx.change(insert).await?;
+            let row = tx
+                .one(sqlx::query(SESSION).bind(session.id.as_str()))
+                .await?;
+            tx.commit().await?;
+            Ok(stored_session(Columns(&row))?)
+        };
+        self.store.run(create).await
+    }
+
+    async fn submit(&self, command: &Command, submitter: &str) -> Result<Receipt, StoreError> {
+        let submit = async |mut tx: Tx| {
+            let receipt = admit(&mut tx, command).await?;
+            let Receipt::Accepted(sequence) = receipt else {
+                return tx.rollback().await.map(|()| receipt);
+            };
+            // A command with a predecessor becomes due in `dequeue_command`.
+            let queue = "INSERT INTO countersign.command_pending (session, sequence, command_id, submitter, due_at) \
+                         VALUES ($1, $2, $3, $4, CASE WHEN EXISTS (SELECT FROM countersign.command_pending WHERE session = $1) \
+                                                      THEN 'infinity' ELSE now() END)";
+            let queue = sqlx::query(queue)
+                .bind(command.session.as_str())
+                .bind(sequence)
+                .bind(command.id.as_str())
+                .bind(submitter);
+            tx.fetch_and_commit(queue).await?;
+            self.submitted.notify_one();
+            Ok(receipt)
+        };
+        self.store.run(submit).await
+    }
+
+    async fn cancel(&self, command: &Command, target: &CommandId) -> Result<Receipt, StoreError> {
+        let cancel = async |mut tx: Tx| {
+            let receipt = admit(&mut tx, command).await?;
+            if !matches!(receipt, Receipt::Accepted(_)) {
+                return tx.rollback().await.map(|()| receipt);
+            }
+            let session = &command.session;
+            let request = "UPDATE countersign.command_pending SET cancel_requested = true \
+                            WHERE session = $1 AND command_id = $2 RETURNING owner IS NULL AND NOT in_doubt AS idle";
+            let request = sqlx::query(request)
+                .bind(session.as_str())
+                .bind(target.as_str());
+            let result = match tx.fetch(request).await?.first(|row| row.get("idle"))? {
+                None => "already_settled",
+                Some(false) => "requested",
+                Some(true) => {
+                    let dequeue = sqlx::query("SELECT countersign.dequeue_command($1, $2)")
+                        .bind(session.as_str())
+                        .bind(target.as_str());
+                    tx.change(dequeue).await?;
+                    append_outcome(&mut tx, session, target, UpdateKind::Cancelled, "{}").await?;
+                    "cancelled"
+                }
+            };
+            let output = json!({ "result": result }).to_string();
+            append_outcome(
+                &mut tx,
+                session,
+                &command.id,
+                UpdateKind::Completed,
+                &output,
+            )
+            .await?;
+            tx.commit().await.map(|()| receipt)
+        };
+        self.store.run(cancel).await
+    }
+}
+
+#[async_trait::async_trait]
+impl CommandQueue<HandlerTx> for PostgresSessions {
+    async fn claim(
+        &self,
+        routes: &[CommandRoute],
+        worker: ClaimToken,
+        lease: Duration,
+    ) -> Result<Option<ClaimedCommand>, StoreError> {
+        let key =
+            |route: &CommandRoute| format!("{} {} {}", route.actor, route.name, route.profile);
+        let routes: Vec<_> = routes.iter().map(key).collect();
+        let claim = async |tx: Tx| {
+            let claim = sqlx::query(include_str!("sql/claim_command.sql"))
+                .bind(&routes)
+                .bind(&worker.as_bytes()[..])
+                .bind(lease.as_secs_f64());
+            let rows = tx.fetch_and_commit(claim).await?;
+            rows.first(|row| claimed(row, worker))
+        };
+        self.store.run(claim).await
+    }
+
+    async fn renew(
+        &self,
+        claim: &ClaimedCommand,
+        lease: Duration,
+    ) -> Result<CommandLease, StoreError> {
+        let renew = async |tx: Tx| {
+            let renew = "UPDATE countersign.command_pending SET owned_until = clock_timestamp() + $3 * interval '1 second' \
+                          WHERE command_id = $1 AND owner = $2 RETURNING cancel_requested";
+            let renew = leased(renew, claim).bind(lease.as_secs_f64());
+            let rows = tx.fetch_and_commit(renew).await?;
+            Ok(match rows.first(|row| row.get("cancel_requested"))? {
+                None => CommandLease::Lost,
+                Some(false) => CommandLease::Held,
+                Some(true) => CommandLease::CancelRequested,
+            })
+        };
+        self.store.run(renew).await
+    }
+
+    async fn release(&self, claim: &ClaimedCommand, retry: CommandRetry) -> Result<(), StoreError> {
+        let release = async |tx: Tx| {
+            // A command that only remains to be cancelled skips its backoff.
+            let release = "UPDATE countersign.command_pending \
+                              SET owner = NULL, owned_until = NULL, failures = failures + $3::integer, in_doubt = $4, \
+                                  due_at = now() + CASE WHEN cancel_requested AND NOT $4 THEN 0 ELSE $5 END * interval '1 second' \
+                            WHERE command_id = $1 AND owner = $2";
+            let release = leased(release, claim)
+                .bind(retry.failed)
+                .bind(retry.in_doubt)
+                .bind(retry.delay.as_secs_f64());
+            tx.fetch_and_commit(release).await.map(drop)
+        };
+        self.store.run(release).await
+    }
+
+    async fn begin(&self, limit: Duration) -> Result<HandlerTx, StoreError> {
+        // The executor enforces the limit first. These free the locks of a process that has stopped responding.
+        let millis = limit.saturating_add(Duration::from_secs(1)).as_millis();
+        let millis = i32::try_from(millis).unwrap_or(i32::MAX);
+        let settings = format!(
+            "SET LOCAL statement_timeout = {millis}; SET LOCAL idle_in_transaction_session_timeout = {millis}"
+        );
+        let begun = async {
+            let tx = self.handlers.begin(self.store.deadline, &settings).await?;
+            Ok(tx.into_transaction().await?)
+        };
+        begun.await.map_err(|fault| self.store_error(fault))
+    }
+
+    async fn settle(
+        &self,
+        tx: Option<HandlerTx>,
+        claim: &ClaimedCommand,
+        settlement: &CommandSettlement,
+    ) -> Result<CommandSettled, StoreError> {
+        if let Some(tx) = tx {
+            let committed = self.commit(tx, settle(claim, settlement)).await;
+            return committed.map_err(|fault| self.store_error(fault));
+        }
+        let alone = async |mut tx: Tx| {
+            let row = tx.one(settle(claim, settlement)).await?;
+            tx.commit().await?;
+            settled(&row)
+        };
+        self.store.run(alone).await
+    }
+}
+
+/// A statement whose first parameters are the command and its worker.
+fn leased<'q>(sql: &'static str, claim: &'q ClaimedCommand) -> Statement<'q> {
+    sqlx::query(sql)
+        .bind(claim.command.id.as_str())
+        .bind(&claim.worker.as_bytes()[..])
+}
+
+fn settle<'q>(claim: &'q ClaimedCommand, settlement: &'q CommandSettlement) -> Statement<'q> {
+    let (mut kinds, mut names, mut documents) = (Vec::new(), Vec::new(), Vec::new());
+    for update in &settlement.updates {
+        kinds.push(update.kind.as_str());
+        names.push(update.name.as_ref().map(|name| name.as_str()));
+        documents.push(update.data.as_str());
+    }
+    let settle = "SELECT countersign.settle_command($3, $1, $2, $4, $5, $6, $7, $8)";
+    leased(settle, claim)
+        .bind(claim.command.session.as_str())
+        .bind(settlement.cancellable)
+        .bind(kinds)
+        .bind(names)
+        .bind(documents)
+        .bind(settlement.state.as_deref())
+}
+
+fn settled(row: &PgRow) -> Result<CommandSettled> {
+    match row.try_get(0)? {
+        "SAVED" => Ok(CommandSettled::Saved),
+        "CANCEL_REQUESTED" => Ok(CommandSettled::CancelRequested),
+        "FULL" => Ok(CommandSettled::Full),
+        "LOST" => Ok(CommandSettled::Lost),
+        other => Err(Fault::Refused(format!("settle_command returned {other}"))),
+    }
+}
+
+async fn append_outcome(
+    tx: &mut Tx,
+    session: &SessionId,
+    command: &CommandId,
+    kind: UpdateKind,
+    data: &str,
+) -> Result<i64> {
+    let sequence = append(tx, session, command, kind, None, data).await?;
+    sequence.ok_or_else(|| Fault::Refused(format!("pending command {command} has an outcome")))
+}
+
+fn stored_session(row: Columns<'_>) -> Decoded<StoredSession> {
+    let creator: Option<&str> = row.get("creator")?;
+    Ok(StoredSession {
+        session: Session {
+            id: row.id("session")?,
+            actor: row.id("actor")?,
+            profile: row.get("profile")?,
+            capacity: row.get("capacity")?,
+        },
+        creator: creator.map(str::parse).transpose()?,
+        head: row.get("head")?,
+        state: row.get("state")?,
+    })
+}
+
+fn claimed(row: Columns<'_>, worker: ClaimToken) -> Decoded<ClaimedCommand> {
+    Ok(ClaimedCommand {
+        worker,
+        route: CommandRoute {
+            actor: row.id("actor")?,
+            profile: row.get("profile")?,
+            name: row.id("name")?,
+        },
+        command: Command {
+            id: row.id("command_id")?,
+            session: row.id("session")?,
+            name: row.id("name")?,
+            input: row.get("data")?,
+        },
+        submitter: row.get("submitter")?,
+        state: row.get("state")?,
+        attempt: row.get("attempts").map(i32::unsigned_abs)?,
+        failures: row.get("failures").map(i32::unsigned_abs)?,
+        in_doubt: row.get("in_doubt")?,
+        cancel_requested: row.get("cancel_requested")?,
+    })
+}

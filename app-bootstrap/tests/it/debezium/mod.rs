@@ -1,0 +1,3 @@
+//! Working with Debezium: adopted tables, CDC and cutovers.
+
+mod poller;

@@ -1,0 +1,315 @@
+//! Recovery with one decision: a lost topic is republished, and a bad deploy's events are skipped.
+
+use crate::inbox::topics::fixture::{REASON, operate, recreate, rows, texts};
+use crate::operator::actions::{door, scene};
+use crate::scene::{PARTITIONS, Scene, eventually, within};
+use countersign::{Contract, Event};
+use countersign_consumer::{Configuration, Connection, Consumer, Error, Received, Transaction};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use sqlx::postgres::PgConnectOptions;
+use sqlx::{AssertSqlSafe, ConnectOptions as _, Executor as _, PgPool};
+use std::time::Duration;
+
+const VALID: &str = r#"'{"customer":"A","total":"1","lines":[]}'"#;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct OrderPlaced {}
+
+impl Event for OrderPlaced {
+    fn contract() -> &'static Contract {
+        static CONTRACT: Contract = Contract::new("shop.order.placed", 1, "{}");
+        &CONTRACT
+    }
+}
+
+/// Has no unique key, so that an event that is applied twice leaves two rows.
+async fn apply(mut tx: Transaction, order: Received<OrderPlaced>) -> Result<Transaction, Error> {
+    let position = order.event.order.sequence().value();
+    let insert = sqlx::query("INSERT INTO effect (position) VALUES ($1)").bind(position);
+    insert.execute(&mut *tx).await?;
+    Ok(tx)
+}
+
+async fn sql(scene: &Scene, statement: &str) {
+    let mut connection = scene.connect().await;
+    connection.execute(AssertSqlSafe(statement)).await.unwrap();
+}
+
+async fn wait_until(scene: &Scene, condition: &str) {
+    let query = format!("SELECT '' WHERE {condition}");
+    let mut connection = scene.connect().await;
+    within(Duration::from_mins(10), condition, async || {
+        let found = connection.fetch_optional(AssertSqlSafe(query.as_str()));
+        found.await.unwrap()
+    })
+    .await;
+}
+
+/// Appends events of 1,000 aggregates, and waits until they are delivered.
+async fn deliver(scene: &Scene, events: u32) {
+    let append = format!(
+        "SELECT count(countersign.append(contract_id, 'order-' || n % 1000, {VALID}, schema_sha256 => schema_sha256))
+           FROM countersign.outbox_contract, generate_series(1, {events}) AS n WHERE contract_id = 'shop.order.placed'"
+    );
+    sql(scene, &append).await;
+    wait_until(scene, "NOT EXISTS (SELECT FROM countersign.outbox_waiting)").await;
+}
+
+/// Runs the subscriber until it has applied this many events.
+async fn subscribe(scene: &Scene, events: u32) {
+    let database: PgConnectOptions = scene.url.parse().unwrap();
+    let pool = PgPool::connect_lazy_with(database.disable_statement_logging());
+    let brokers = Connection::plaintext(&[scene.brokers.as_str()]);
+    let mut configuration = Configuration::new(brokers, &scene.topic);
+    configuration.group = Some(scene.topic.clone());
+    let consumer = Consumer::new("billing", &pool).on(apply);
+    let applied = format!(
+        "(SELECT max(number) FROM effect) >= {events} AND (SELECT count(*) FROM effect) >= {events}"
+    );
+    let consumer = consumer.subscribe(configuration).unwrap();
+    consumer.run(wait_until(scene, &applied)).await.unwrap();
+}
+
+/// The first line of a command's JSON output.
+fn json(scene: &Scene, exit: i32, command: &str) -> Value {
+    let arguments = command.split(' ').chain(REASON).chain(["--json"]);
+    let output = scene.output(&arguments.collect::<Vec<_>>());
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(exit), "{command}: {errors}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    serde_json::from_str(text.lines().next().unwrap()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_republish_restores_a_deleted_topic() {
+    assert_one_republish_restores::<6_000>().await;
+}
+
+mod soak {
+    #[tokio::test(flavor = "multi_thread")]
+    async fn one_republish_restores_a_deleted_topic_of_100_000_events() {
+        super::assert_one_republish_restores::<100_000>().await;
+    }
+}
+
+async fn assert_one_republish_restores<const EVENTS: u32>() {
+    const APPLIED_BEFORE: u32 = 2_000;
+    let scene = Scene::ready().await;
+    let effect = "CREATE TABLE effect (number bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, position bigint)";
+    sql(&scene, effect).await;
+    let _relay = scene.serve();
+    deliver(&scene, APPLIED_BEFORE).await;
+    subscribe(&scene, APPLIED_BEFORE).await;
+    deliver(&scene, EVENTS - APPLIED_BEFORE).await;
+    recreate(&scene, PARTITIONS).await;
+
+    let report = json(&scene, 7, "outbox verify --destination shop-events");
+    assert_eq!(report["missing"], EVENTS, "{report}");
+    let report = report["reportId"].as_str().unwrap();
+    let republish = format!("events republish --report {report} --no-input");
+    let done = json(&scene, 0, &republish);
+    assert!(
+        done["state"] == "DONE" && done["applied"] == EVENTS,
+        "{done}"
+    );
+
+    subscribe(&scene, EVENTS).await;
+    // The inbox stores each envelope's hash, so the last count shows that ids and bytes are unchanged.
+    let effects = "
+        SELECT format('%s effects of %s events, %s out of order, %s unchanged', count(*), count(DISTINCT position),
+                      count(*) FILTER (WHERE position < previous),
+                      (SELECT count(*) FROM countersign.inbox_consumption JOIN countersign.outbox_event USING (event_id, envelope_sha256)))
+          FROM (SELECT position, lag(position) OVER (PARTITION BY partition_key_text ORDER BY number) AS previous
+                  FROM effect JOIN countersign.outbox_event USING (position)) AS applied";
+    assert_eq!(
+        texts(&scene, effects).await,
+        [format!(
+            "{EVENTS} effects of {EVENTS} events, 0 out of order, {EVENTS} unchanged"
+        )]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_canary() {
+    let scene = scene().await;
+    let relay = scene.serve();
+    let server = door(&relay).await;
+    scene.append([1, 2, 1, 2, 3].into_iter()).await;
+    rows(&scene, "outbox_waiting", 0).await;
+    let age =
+        "UPDATE countersign.outbox_event SET created_at = created_at - interval '29 days 23 hours'";
+    sql(&scene, age).await;
+
+    let command = "events republish --destination shop-events --canary 1 --key lost --no-input";
+    let preview = json(&scene, 10, command);
+    assert_eq!(preview["republish"]["pastHorizon"], 5, "{preview}");
+    assert_eq!(preview["requested"]["reference"], REASON[1], "{preview}");
+    let text = scene.run(&["bulk", "show", "lost"]);
+    assert!(
+        text.contains("republish 5 events of 3 aggregates: 5 matching destination shop-events"),
+        "{text}"
+    );
+    let mut approve = scene.command(&[&["bulk", "approve", "lost"][..], &REASON].concat());
+    assert!(approve.envs(server).output().unwrap().status.success());
+    let canary = json(&scene, 12, "bulk apply lost");
+    assert!(
+        canary["state"] == "PAUSED" && canary["applied"] == 2,
+        "{canary}"
+    );
+    operate(&scene, "bulk resume lost");
+
+    let mut records: Vec<_> = (scene.records(10).await.iter().map(Value::to_string)).collect();
+    records.sort();
+    assert!(records.chunks(2).all(|pair| pair[0] == pair[1]));
+
+    rows(&scene, "outbox_waiting", 0).await;
+    let first = "SELECT event_id FROM countersign.outbox_event ORDER BY position LIMIT 1";
+    let first = &texts(&scene, first).await[0];
+    let shown: Value =
+        serde_json::from_str(&scene.run(&["--json", "events", "show", first])).unwrap();
+    let steps = shown["timeline"].as_array().unwrap().iter();
+    let steps: Vec<_> = steps
+        .filter(|step| !step["what"].to_string().contains("deferred"))
+        .collect();
+    let stages: Vec<_> = steps.iter().map(|step| &step["stage"]).collect();
+    assert_eq!(
+        stages,
+        ["append", "publish", "operator", "publish"],
+        "{shown}"
+    );
+    assert!(
+        steps[2]["what"] == "republish" && steps[2]["approval"]["approvedBy"] == "developer",
+        "{shown}"
+    );
+    let latest = format!(
+        "sent; acknowledged by the broker at offset {}",
+        shown["offset"]
+    );
+    assert!(
+        steps[3]["what"] == latest && steps[1]["what"] != latest,
+        "{shown}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
+    let scene = scene().await;
+    let relay = scene.serve();
+    let server = door(&relay).await;
+    // Each aggregate has three invalid events, and a valid one between them.
+    let append = format!(
+        "SELECT count(countersign.append('shop.order.placed', 'order-' || n % 100,
+                                         CASE n / 100 WHEN 2 THEN {VALID} ELSE '{{}}' END, event_id => 'e-' || n))
+           FROM generate_series(0, 399) AS n"
+    );
+    sql(&scene, &append).await;
+    rows(&scene, "outbox_parked", 400).await;
+    let causes = scene.run(&["events", "causes"]);
+    assert!(
+        causes.starts_with("INVALID_PAYLOAD  300 failed  at least 100 parked"),
+        "{causes}"
+    );
+    let history = scene.run(&["events", "history", "--aggregate", "order-7"]);
+    let parked: Vec<_> = history
+        .lines()
+        .map(|line| line.contains("  parked"))
+        .collect();
+    assert_eq!(parked, [false, false, true, false], "{history}");
+    let misused = String::from_utf8(scene.output(&["events", "show", "order-7"]).stderr).unwrap();
+    assert!(misused.contains("events history --aggregate"), "{misused}");
+
+    let shown = scene.run(&["events", "show", "e-399"]);
+    assert!(
+        shown.contains("events skip e-399") && !shown.contains("events requeue"),
+        "{shown}"
+    );
+    let dry_run = [&["events", "requeue", "e-399", "--dry-run"][..], &REASON].concat();
+    let warning = String::from_utf8(scene.output(&dry_run).stderr).unwrap();
+    assert!(warning.contains("would fail again"), "{warning}");
+
+    let skip = "events skip --all --failure INVALID_PAYLOAD --key deploy --no-input";
+    let preview = json(&scene, 10, skip);
+    assert_eq!(
+        ["matched", "scopes", "waiting"].map(|count| &preview[count]),
+        [300, 100, 100]
+    );
+    let typed = [
+        &["bulk", "apply", "deploy", "--approval", "bob"][..],
+        &REASON,
+    ]
+    .concat();
+    let typed = String::from_utf8(scene.output(&typed).stderr).unwrap();
+    assert!(
+        typed.contains("An approval reference does not count"),
+        "{typed}"
+    );
+
+    // The approver has no profile, so the suggested command must name the server too.
+    let (_, url) = server
+        .iter()
+        .find(|(name, _)| name == "COUNTERSIGN_SERVER")
+        .unwrap();
+    let mut list = scene.command(&["bulk", "list", "--server", url]);
+    let list = list
+        .envs(server.clone())
+        .env_remove("COUNTERSIGN_SERVER")
+        .output();
+    let list = String::from_utf8(list.unwrap().stdout).unwrap();
+    for part in [
+        "filter: failure INVALID_PAYLOAD",
+        "requested by local:",
+        &format!("{} ({})", REASON[3], REASON[1]),
+        &format!("audit list --subject deploy --server {url}"),
+    ] {
+        assert!(list.contains(part), "{part}\n{list}");
+    }
+    let review = list
+        .lines()
+        .find_map(|line| line.strip_prefix("  review: countersign "));
+    let review = review
+        .unwrap()
+        .split(" --server")
+        .next()
+        .unwrap()
+        .split(' ');
+    let review: Vec<_> = review.chain(["--limit", "1000"]).collect();
+    assert_eq!(scene.run(&review).lines().count(), 300);
+    let as_approver = |step| {
+        let mut command = scene.command(&[&["bulk", step, "deploy"][..], &REASON].concat());
+        command.envs(server.clone()).output().unwrap()
+    };
+    assert!(as_approver("approve").status.success());
+    let alone = String::from_utf8(as_approver("apply").stderr).unwrap();
+    assert!(
+        alone.contains("developer approved it, so a different operator must start it"),
+        "{alone}"
+    );
+    assert_eq!(json(&scene, 0, "bulk apply deploy")["applied"], 300);
+
+    assert_eq!(scene.records(100).await.len(), 100);
+    eventually("nothing is unresolved", async || {
+        let status = scene.run(&["outbox", "status"]);
+        status.contains("unresolved events: 0").then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shows_the_preview_without_a_terminal_and_notes_its_aggregate_after_an_erasure() {
+    let scene = Scene::ready().await;
+    let _relay = scene.serve();
+    deliver(&scene, 1).await;
+    let preview = json(&scene, 10, "events republish --aggregate order-1");
+    assert!(
+        preview["state"] == "PREVIEWED" && preview["matched"] == 1,
+        "{preview}"
+    );
+    let erased = crate::history::erasure::erase(&scene, "--aggregate order-1").await;
+    assert!(
+        erased["remaining"]
+            .to_string()
+            .contains("A bulk action selected this aggregate"),
+        "{erased}"
+    );
+}

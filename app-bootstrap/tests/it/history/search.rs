@@ -1,0 +1,479 @@
+//! "What happened to order X": event search, timelines, tail, approvals and audit filters, through the binary.
+
+use crate::operator::actions::door;
+use crate::receiver::{Receiver, append};
+use crate::scene::{Scene, eventually};
+use application_core::history::ports::search::{EventQuery, PageRequest};
+use application_core::operator::{Operators, Principal, Reach};
+use domain_core::identity::TenantScope;
+use domain_core::tail::TailCursor;
+use outbound_persistence_postgres::PostgresStore;
+use serde_json::{Value, json};
+use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
+use std::fs::File;
+use std::process::{Child, Command};
+use std::sync::Arc;
+use std::time::Duration;
+
+const PAYLOAD: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
+const WHY: &str = "--reference INC-1 --reason test";
+
+/// A command that does not outlive its test.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Runs a command with `--json`. Its arguments contain no spaces.
+fn rows(scene: &Scene, command: &str) -> Vec<Value> {
+    let output = run(scene, &format!("{command} --json"));
+    let lines = output.lines();
+    lines
+        .map(|row| serde_json::from_str(row).unwrap())
+        .collect()
+}
+
+fn run(scene: &Scene, command: &str) -> String {
+    scene.run(&command.split(' ').collect::<Vec<_>>())
+}
+
+fn column(rows: &[Value], name: &str) -> Vec<Value> {
+    rows.iter().map(|row| row[name].clone()).collect()
+}
+
+async fn append_one(database: &mut PgConnection, aggregate: &str, payload: &str) -> String {
+    let append = "SELECT countersign.append('shop.order.placed', $1, $2::text)";
+    let append = sqlx::query_scalar(append).bind(aggregate).bind(payload);
+    append.fetch_one(database).await.unwrap()
+}
+
+async fn number(database: &mut PgConnection, query: &'static str) -> i64 {
+    sqlx::query_scalar(query).fetch_one(database).await.unwrap()
+}
+
+/// Runs the index job's step until nothing is due, and returns the position below which all events are indexed.
+async fn index(database: &mut PgConnection) -> i64 {
+    while number(database, "SELECT countersign.index_history(2)::int::bigint").await == 1 {}
+    let progress = "SELECT indexed_below FROM countersign.outbox_history_progress";
+    number(database, progress).await
+}
+
+/// From here on, the scene's commands and relays have only these roles.
+async fn restrict(scene: &mut Scene, roles: &str) {
+    let name = &scene.topic;
+    let user = format!("CREATE ROLE {name} LOGIN PASSWORD 'test' IN ROLE {roles}");
+    let mut database = scene.connect().await;
+    database.execute(AssertSqlSafe(user)).await.unwrap();
+    let (_, server) = scene.url.split_once('@').unwrap();
+    scene.url = format!("postgres://{name}:test@{server}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn search_is_complete_before_during_and_after_indexing() {
+    let mut scene = Scene::ready().await;
+    let (mut database, mut slow) = (scene.connect().await, scene.connect().await);
+    append(&scene, "order", 1_000, 500).await;
+    assert_eq!(index(&mut database).await, 960);
+
+    // This event commits long after the range around it has filled up.
+    slow.execute("BEGIN").await.unwrap();
+    let late = append_one(&mut slow, "order-7", PAYLOAD).await;
+    let odd = r#"주문 "id":"7\"#;
+    let large = json!({ "customer": "Ada ".repeat(9_000), "total": "1", "lines": [] });
+    let odd_event = append_one(&mut database, odd, &large.to_string()).await;
+    let tenant =
+        "SELECT countersign.append('shop.order.placed', 'order-7', '{}', tenant_id => 'acme')";
+    database.execute(tenant).await.unwrap();
+    append(&scene, "order", 2_000, 500).await;
+    assert_eq!(index(&mut database).await, 960, "a writer is still open");
+    slow.execute("COMMIT").await.unwrap();
+    restrict(&mut scene, "countersign_operator").await;
+
+    let unindexed = rows(&scene, "events history --aggregate order-7");
+    let positions = [7, 507, 1_001, 1_003, 1_010, 1_510, 2_010, 2_510];
+    assert_eq!(column(&unindexed, "position"), positions);
+    assert_eq!(unindexed[2]["eventId"], late);
+    assert_eq!(index(&mut database).await, 2_880);
+    assert_eq!(rows(&scene, "events history order-7"), unindexed);
+    let found = "SELECT countersign.aggregate_positions('order-7')";
+    let found = sqlx::query_scalar::<_, Vec<i64>>(found).fetch_one(&mut database);
+    assert_eq!(found.await.unwrap(), positions);
+
+    let find = |filters: &str| {
+        column(
+            &rows(&scene, &format!("events history {filters}")),
+            "position",
+        )
+    };
+    assert_eq!(
+        find("--aggregate order-7 --newest-first --limit 2"),
+        [2_510, 2_010]
+    );
+    assert_eq!(find("--aggregate order-7 --tenant acme"), [1_003]);
+    assert_eq!(
+        find("--aggregate order-499 --newest-first --limit 2"),
+        [3_002, 2_502]
+    );
+    assert_eq!(find(&late), [1_001]);
+    assert!(find("--contract shop.order.paid").is_empty());
+    assert!(find("--state DELIVERY_RECORDED").is_empty());
+    let by_odd_id = scene.run(&["events", "history", "--aggregate", odd]);
+    assert!(by_odd_id.starts_with(&odd_event) && by_odd_id.contains(odd));
+
+    // More than one page, across the end of the index.
+    let at = |index: usize| unindexed[index]["appendedAt"].as_str().unwrap();
+    let contract = "--contract shop.order.placed --state READY --limit 5000";
+    let expected: Vec<_> = (1_510..=3_003).collect();
+    assert_eq!(find(&format!("{contract} --since {}", at(5))), expected);
+    let expected: Vec<_> = (507..2_010).rev().collect();
+    let period = format!("--since {} --until {}", at(1), at(6));
+    assert_eq!(
+        find(&format!("{contract} {period} --newest-first")),
+        expected
+    );
+
+    run(&scene, &format!("events hold {late} {WHY}"));
+    assert_eq!(find("--state HOLD"), [1_001]);
+    let bad = scene.output(&["events", "history", "--since", "yesterday"]);
+    assert!(String::from_utf8_lossy(&bad.stderr).contains("RFC 3339"));
+
+    // A search that runs out of time continues where it stopped.
+    let hurried = "SELECT next FROM countersign.search_events('{\"aggregate\": \"order-7\"}', 959, false, 99, '0 s')";
+    assert_eq!(number(&mut database, hurried).await, 1_919);
+
+    let expire = "DELETE FROM countersign.outbox_event WHERE position < 960; \
+                  UPDATE countersign.outbox_history_progress SET swept_at = swept_at - interval '1 hour'";
+    database.execute(expire).await.unwrap();
+    index(&mut database).await;
+    let first = "SELECT min(first_position) FROM countersign.outbox_history_index";
+    assert_eq!(number(&mut database, first).await, 960);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn erased_events_are_named_and_tenants_see_only_their_own() {
+    let mut scene = Scene::ready().await;
+    let setup = "SELECT countersign.append('shop.order.placed', 'order-1', '{}', tenant_id => tenant, event_id => tenant) \
+                   FROM unnest('{acme,globex}'::text[]) AS tenant; \
+                 INSERT INTO countersign.inbox_consumption VALUES ('billing', 0, 'acme', 'acme', ''); \
+                 SELECT countersign.receive('shipping', 'acme', '', 'acme'); \
+                 INSERT INTO countersign.outbox_erased_event \
+                 VALUES (0, 'gdpr-1', 'gone', sha256('order-1'), 'order', 'globex', 'shop-events', 'shop.order.placed', 1, \
+                         'DELIVERY_RECORDED', now())";
+    scene.connect().await.execute(setup).await.unwrap();
+    restrict(&mut scene, "countersign_operator").await;
+    for command in [["events", "history", "order-1"], ["events", "show", "gone"]] {
+        let said = String::from_utf8(scene.output(&command).stderr).unwrap();
+        assert!(
+            said.contains("erased at") && said.contains("gdpr-1"),
+            "{said}"
+        );
+    }
+    let listed = run(&scene, "events history acme");
+    assert!(
+        listed.ends_with("tenant acme  billing=APPLIED  shipping=APPLIED\n"),
+        "{listed}"
+    );
+
+    let store = Arc::new(PostgresStore::new(scene.url.parse().unwrap(), 1));
+    let operators = Operators {
+        store: store.clone(),
+        view: store,
+    };
+    let mut ada = Principal::owner("ada".parse().unwrap());
+    ada.tenants = Reach::Only([TenantScope::from_stored("acme").unwrap()].into());
+    let query = || EventQuery {
+        aggregate: Some("order-1".to_owned()),
+        ..EventQuery::default()
+    };
+    let page = PageRequest {
+        cursor: None,
+        newest_first: false,
+        limit: 10,
+    };
+    let found = operators
+        .search_events(&ada, query(), page)
+        .await
+        .unwrap()
+        .events;
+    assert_eq!((found.len(), found[0].tenant.as_str()), (1, "acme"));
+    let start = TailCursor::default();
+    assert_eq!(
+        operators
+            .tail_events(&ada, query(), Some(&start), 0)
+            .await
+            .unwrap()
+            .events,
+        found
+    );
+    assert_eq!(operators.erased_events(&ada, query()).await.unwrap(), []);
+    assert_eq!(
+        operators
+            .consumer_outcomes(&ada, &[found[0].position])
+            .await
+            .unwrap(),
+        []
+    );
+    ada.permissions.clear();
+    assert!(operators.search_events(&ada, query(), page).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn timeline_reaches_each_subscription() {
+    let mut scene = Scene::ready().await;
+    let dead = format!("{}.dead", scene.topic);
+    scene.create_topic(&dead, 1).await;
+    let dead_letters = format!("dead-letter-topic = \"{dead}\"");
+    let subscriptions = [
+        ("applies", "200 OK", ""),
+        ("discards", "422 No", dead_letters.as_str()),
+        ("holds", "422 No", ""),
+        ("retries", "500 Error", "retry-schedule = [\"1h\"]"),
+    ];
+    let receivers = subscriptions.map(|(name, status, settings)| {
+        let receiver = Receiver::start(Duration::ZERO);
+        receiver.answer(move |aggregate, _| {
+            if aggregate == "order-1" {
+                status
+            } else {
+                "200 OK"
+            }
+        });
+        receiver.subscribe(&scene, name, settings);
+        receiver
+    });
+    let mut database = scene.connect().await;
+    let roles = "countersign_operator, countersign_relay, countersign_consumer";
+    restrict(&mut scene, roles).await;
+    let _relay = scene.serve();
+    let first = append_one(&mut database, "order-1", PAYLOAD).await;
+    append_one(&mut database, "order-1", PAYLOAD).await;
+
+    let expected = [
+        ["APPLIED", "DEAD_LETTERED", "HELD", "RETRYING"],
+        ["APPLIED", "DEAD_LETTERED", "BLOCKED", "BLOCKED"],
+    ];
+    let states = |event: &Value| column(event["subscriptions"].as_array().unwrap(), "state");
+    let mut healthy = 0;
+    let events = eventually("every subscription has an outcome", async || {
+        // A failure counts against an event only while the receiver accepts others.
+        healthy += 1;
+        append_one(&mut database, &format!("good-{healthy}"), PAYLOAD).await;
+        let events = rows(&scene, "events history --aggregate order-1");
+        let delivered = column(&events, "state") == ["DELIVERY_RECORDED"; 2];
+        (delivered && events.iter().map(states).eq(expected)).then_some(events)
+    })
+    .await;
+    let record = events[0]["subscriptions"][2]["record"].as_str().unwrap();
+    // It has been held since its last attempt, not since it was first stored for a retry.
+    let attempts = rows(&scene, &format!("inbox attempts {record} {WHY}"));
+    let attempts: Vec<_> = attempts
+        .iter()
+        .map(|one| one["at"].as_str().unwrap())
+        .collect();
+    let later =
+        "SELECT count(*) FROM unnest($1::text[]) AS at WHERE at::timestamptz > $2::timestamptz";
+    let later = sqlx::query_scalar(later)
+        .bind(&attempts)
+        .bind(events[0]["subscriptions"][2]["at"].as_str());
+    let later: i64 = later.fetch_one(&mut database).await.unwrap();
+    assert!(
+        attempts.len() > 2 && later <= 1,
+        "{attempts:?}: {}",
+        events[0]
+    );
+    let shown = run(&scene, &format!("events show {first}"));
+    for text in [
+        "  appended by postgres",
+        "  sent; acknowledged by the broker at offset",
+        "  applies: applied",
+        "  discards: dead-lettered (",
+        "  holds: held (",
+        "  retries: retrying, attempt ",
+        &format!("countersign inbox show {record}"),
+    ] {
+        assert!(shown.contains(text), "{text}\n{shown}");
+    }
+    assert!(!shown.contains("private text"), "{shown}");
+    let listed = run(&scene, "events history --aggregate order-1 --limit 1");
+    assert!(
+        listed.contains("discards=DEAD_LETTERED  holds=HELD"),
+        "{listed}"
+    );
+
+    receivers[2].answer(|_, _| "200 OK");
+    run(
+        &scene,
+        &format!("inbox skip {record} {WHY} --approval CHG-1"),
+    );
+    let events = eventually("the later event is applied", async || {
+        let events = rows(&scene, "events history --aggregate order-1");
+        (states(&events[1])[2] == "APPLIED").then_some(events)
+    })
+    .await;
+    assert_eq!(
+        states(&events[0]),
+        ["APPLIED", "DEAD_LETTERED", "SKIPPED", "RETRYING"]
+    );
+
+    // The relay's own job indexes behind the writers.
+    let skip = "SELECT setval('countersign.outbox_position', 5000)";
+    number(&mut database, skip).await;
+    append_one(&mut database, "order-2", PAYLOAD).await;
+    let indexed = "SELECT count(*) FROM countersign.outbox_history_index";
+    eventually("the first range is indexed", async || {
+        (number(&mut database, indexed).await == 1).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tail_prints_events_that_commit_out_of_order() {
+    let mut scene = Scene::ready().await;
+    let (mut database, mut slow) = (scene.connect().await, scene.connect().await);
+    restrict(&mut scene, "countersign_operator").await;
+    append_one(&mut database, "order-1", PAYLOAD).await;
+    let mut expected = vec![append_one(&mut database, "order-1", PAYLOAD).await];
+    let file = scene.path().join("tail.log");
+    let mut tail = scene.command(&["events", "tail", "-n", "1", "--aggregate", "order-1"]);
+    tail.stdout(File::create(&file).unwrap());
+    let _tail = Running(tail.spawn().unwrap());
+    let printed = async |expected: &[String]| {
+        let text = eventually("the events are printed", async || {
+            let text = std::fs::read_to_string(&file).unwrap();
+            (text.matches('\n').count() >= expected.len()).then_some(text)
+        });
+        let text = text.await;
+        let ids = text.lines().map(|line| line.split(' ').next().unwrap());
+        assert_eq!(ids.collect::<Vec<_>>(), expected);
+    };
+    printed(&expected).await;
+
+    slow.execute("BEGIN").await.unwrap();
+    let late = append_one(&mut slow, "order-1", PAYLOAD).await;
+    for _ in 0..2 {
+        append_one(&mut database, "order-2", PAYLOAD).await;
+        expected.push(append_one(&mut database, "order-1", PAYLOAD).await);
+        printed(&expected).await;
+    }
+    slow.execute("COMMIT").await.unwrap();
+    expected.push(late);
+    printed(&expected).await;
+    expected.push(append_one(&mut database, "order-1", PAYLOAD).await);
+    printed(&expected).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_typed_approval_differs_from_one_that_was_given() {
+    let scene = crate::operator::actions::scene().await;
+    let mut database = scene.connect().await;
+    let typed = append_one(&mut database, "order-1", PAYLOAD).await;
+    let given = append_one(&mut database, "order-2", PAYLOAD).await;
+    run(&scene, &format!("events hold {typed} {given} {WHY}"));
+    std::fs::write(scene.path().join("old"), run(&scene, "audit export")).unwrap();
+
+    // The relay's token belongs to `developer`, who approves only the bulk action.
+    let relay = scene.serve();
+    run(
+        &scene,
+        &format!("events skip {typed} --reference INC-2 --reason test --approval developer"),
+    );
+    let preview = format!("events skip --all --key bulk-1 --dry-run {WHY}");
+    let bulk = rows(&scene, &preview)[0]["bulkId"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    let approve = format!("bulk approve {bulk} {WHY}");
+    let mut approve = scene.command(&approve.split(' ').collect::<Vec<_>>());
+    assert!(
+        approve
+            .envs(door(&relay).await)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    run(&scene, &format!("bulk apply {bulk} {WHY}"));
+
+    let skips = eventually("both are skipped", async || {
+        Some(rows(&scene, "audit list --action skip")).filter(|rows| rows.len() == 2)
+    })
+    .await;
+    assert_eq!(column(&skips, "subject"), [given.as_str(), typed.as_str()]);
+    assert_eq!(column(&skips, "approval"), ["developer"; 2]);
+    assert_eq!(
+        column(&skips, "approvedBy"),
+        [json!("developer"), Value::Null]
+    );
+    assert_eq!(
+        column(&skips, "unverifiedReference"),
+        [Value::Null, json!("developer")]
+    );
+    let words = [
+        "approved by developer",
+        "unverified approval reference \"developer\"",
+    ];
+    for (event, [shown, absent]) in [(&given, words), (&typed, [words[1], words[0]])] {
+        for command in ["events show", "audit list --subject"] {
+            let text = run(&scene, &format!("{command} {event}"));
+            assert!(text.contains(shown) && !text.contains(absent), "{text}");
+        }
+    }
+
+    // A payload read can reuse the bulk action's id as its key, and must not inherit its approval.
+    run(
+        &scene,
+        &format!("events payload {typed} {WHY} --key {bulk} --approval developer"),
+    );
+    let reads = rows(&scene, "audit list --action read_payload");
+    assert_eq!(column(&reads, "approvedBy"), [Value::Null]);
+
+    assert_eq!(rows(&scene, "audit list --reference INC-2"), skips[1..]);
+    let at = skips[0]["actedAt"].as_str().unwrap();
+    assert_eq!(
+        rows(&scene, &format!("audit list --action skip --since {at}")),
+        skips[..1]
+    );
+    assert_eq!(
+        rows(&scene, &format!("audit list --action skip --until {at}")),
+        skips[1..]
+    );
+    std::fs::write(scene.path().join("new"), run(&scene, "audit export")).unwrap();
+    assert!(run(&scene, "audit verify old new").contains("intact"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn payloads_are_escaped_only_on_a_terminal() {
+    let scene = Scene::ready().await;
+    let payload = "{\"customer\": \"\u{9b}2J\u{202e}Ada\u{7f}\",\r\"total\": \"1\", \"lines\": []}";
+    let event = append_one(&mut scene.connect().await, "order-1", payload).await;
+    let read = format!("events payload {event} {WHY}");
+    assert_eq!(run(&scene, &read), format!("{payload}\n"));
+
+    let on_terminal = |arguments: &str| {
+        let command = format!(
+            "'{}' {arguments} 2>/dev/null",
+            env!("CARGO_BIN_EXE_countersign")
+        );
+        let output = Command::new("script")
+            .args(["-qec", &command, "/dev/null"])
+            .current_dir(scene.path())
+            .env("DATABASE_URL", &scene.url)
+            .output()
+            .expect("util-linux `script` provides the terminal");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout)
+            .unwrap()
+            .trim_end()
+            .to_owned()
+    };
+    assert_eq!(
+        on_terminal(&read),
+        r#"{"customer": "\u009b2J\u202eAda\u007f",\u000d"total": "1", "lines": []}"#
+    );
+    let json = format!("{read} --json");
+    assert_eq!(on_terminal(&json), run(&scene, &json).trim_end());
+}

@@ -1,0 +1,109 @@
+//! A service in any language that is handed events.
+
+use crate::health::watch;
+use crate::scene::{Scene, eventually, get};
+use std::sync::{Arc, Mutex};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+/// Reads one request and answers it: 503 to the first of all, 422 for the aggregate `order-2`. Notes whom it accepted.
+async fn answer(mut stream: TcpStream, accepted: Arc<Mutex<Vec<String>>>, busy: bool) {
+    let (mut request, mut part) = (Vec::new(), [0; 4096]);
+    while !request.ends_with(b"}}") {
+        match stream.read(&mut part).await {
+            Ok(length) if length > 0 => request.extend_from_slice(&part[..length]),
+            _ => return,
+        }
+    }
+    let request = String::from_utf8(request).unwrap();
+    assert!(request.contains("webhook-signature: v1,"), "{request}");
+    let (_, id) = request.split_once("webhook-id: ").unwrap();
+    let status = match () {
+        () if busy => 503,
+        () if request.contains(r#""id":"order-2""#) => 422,
+        () => {
+            accepted
+                .lock()
+                .unwrap()
+                .push(id.lines().next().unwrap().to_owned());
+            204
+        }
+    };
+    let answer = format!("HTTP/1.1 {status} Any\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+    // Whoever was killed does not listen.
+    let _ = stream.write_all(answer.as_bytes()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_is_handed_every_event_and_a_refused_one_is_held() {
+    let scene = Scene::ready().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let subscription = format!(
+        "[subscriptions.{}]\ndestination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]\n\
+         url = \"http://{}/events\"\nsecret = \"MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw\"\n\n[destinations.shop-events]",
+        scene.topic.replace('_', "-"),
+        listener.local_addr().unwrap()
+    );
+    scene.edit("[destinations.shop-events]", &subscription);
+    let address = watch(&scene);
+    let accepted = Arc::new(Mutex::new(Vec::new()));
+    let noted = Arc::clone(&accepted);
+    tokio::spawn(async move {
+        let mut busy = true;
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(answer(stream, Arc::clone(&noted), busy));
+            busy = false;
+        }
+    });
+    let serving = scene.serve_fast();
+    scene.append(1..=5).await;
+    eventually("four events", async || {
+        (accepted.lock().unwrap().len() == 4).then_some(())
+    })
+    .await;
+    let held = eventually("the fifth is held", async || {
+        let described = scene.described();
+        let reasons = described.first()?["reasons"].as_array()?.clone();
+        reasons
+            .into_iter()
+            .find(|reason| reason["code"] == "RECORDS_HELD")
+    });
+    let held = held.await;
+    assert_eq!(held["stops"], serde_json::json!([]), "{held}");
+    let counted = eventually("it is counted", async || {
+        let page = get(&address, "/metrics")?;
+        let held = page
+            .lines()
+            .find(|line| line.starts_with("countersign_consumer_held_records"))?;
+        held.ends_with(" 1.0").then_some(page)
+    });
+    let counted = counted.await;
+    let applied = counted
+        .lines()
+        .find(|line| line.contains("outcome=\"APPLIED\""));
+    assert!(
+        applied.is_some_and(|line| line.ends_with(" 4")),
+        "{counted}"
+    );
+
+    let listed = scene.run(&["inbox", "list"]);
+    let (record, _) = listed.split_once(' ').unwrap();
+    let told = scene.run(&["inbox", "show", record]);
+    assert!(
+        told.contains(&format!("countersign inbox retry {record}")),
+        "{told}"
+    );
+    let why = ["--reference", "INC-1", "--reason", "nobody needs it"];
+    let skip = [&["inbox", "skip", record][..], &why].concat();
+    assert_eq!(
+        scene.output(&skip).status.code(),
+        Some(10),
+        "without an approval"
+    );
+    scene.run(&[&skip[..], &["--approval", "CHG-1"]].concat());
+    assert!(scene.run(&["inbox", "list"]).is_empty());
+    assert_eq!(serving.stop().await, Some(0));
+    let mut accepted = accepted.lock().unwrap().clone();
+    accepted.dedup();
+    assert_eq!(accepted.len(), 4, "each once, while nobody is killed");
+}

@@ -1,0 +1,436 @@
+//! Operating subscriptions: lag, bulk decisions, failed attempts and filtered replays.
+
+use super::fixture::{Billing, REASON, audited, listed, operate, rows, texts};
+use super::{client, scene};
+use crate::health::watch;
+use crate::scene::{LIMIT, Scene, eventually, get};
+use application_core::inbox::ports::{
+    Attached, Consumer, Headers, Inbox as _, Record, TopicStore as _,
+};
+use application_core::operator::ports::{OperatorAction, SubscriptionAction};
+use application_core::operator::{
+    ActionRequest, Denial, Justification, Operators, Principal, Reach,
+};
+use domain_core::bulk::BulkStep;
+use domain_core::inbox::{Trouble, TroubleClass};
+use domain_core::permission::Permission;
+use domain_core::topic::TopicIdentity;
+use outbound_persistence_postgres::{PostgresInbox, PostgresStore};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+
+fn store(scene: &Scene) -> PostgresStore {
+    PostgresStore::new(scene.url.parse().unwrap(), 2)
+}
+
+fn inbox(scene: &Scene, name: &str) -> PostgresInbox {
+    let consumer = Consumer {
+        id: name.parse().unwrap(),
+        effect_generation: 0,
+    };
+    store(scene).inbox(
+        consumer,
+        Arc::new(|tx, _| Box::pin(async { Ok(tx) })),
+        1,
+        100,
+    )
+}
+
+fn operators(scene: &Scene) -> (Operators, Principal, Justification) {
+    let store = Arc::new(store(scene));
+    let why = Justification {
+        reason_code: "TEST".parse().unwrap(),
+        reason: "a test".parse().unwrap(),
+        reference: "INC-1".parse().unwrap(),
+        approval: None,
+    };
+    (
+        Operators {
+            store: store.clone(),
+            view: store,
+        },
+        Principal::owner("grace".parse().unwrap()),
+        why,
+    )
+}
+
+/// Holds a record without a key in partition 1 of topic `t`.
+async fn hold(inbox: &PostgresInbox, offset: i64, value: &str, class: TroubleClass) {
+    let record = Record {
+        topic: "t".into(),
+        partition: 1,
+        offset,
+        key: None,
+        value: value.into(),
+        headers: Headers::default(),
+        timestamp: None,
+    };
+    inbox
+        .hold(&record, &Trouble::new(class, "rejected"))
+        .await
+        .unwrap();
+}
+
+fn envelope(id: &str, contract: &str, version: u32) -> String {
+    format!(
+        r#"{{"envelopeVersion":1,"eventId":"{id}","contractId":"{contract}","payloadVersion":{version},"logicalDestination":"shop-events","aggregate":{{"type":"order","id":"{id}","sequence":1,"eventIndex":0}},"occurredAt":"2026-07-28T05:10:30.123Z","correlationId":"{id}","contentType":"application/json","payload":{{}}}}"#
+    )
+}
+
+fn produce(producer: &BaseProducer, scene: &Scene, key: &str, value: &str) {
+    producer
+        .send(BaseRecord::to(&scene.topic).key(key).payload(value))
+        .unwrap();
+    producer.flush(LIMIT).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lag_counts_stored_records_but_no_markers_or_other_contracts() {
+    let scene = scene(1).await;
+    let billing = Billing::subscribe(&scene, "").await;
+    let address = watch(&scene);
+    let producer: BaseProducer = client(&scene)
+        .set("transactional.id", &scene.topic)
+        .create()
+        .unwrap();
+    producer.init_transactions(LIMIT).unwrap();
+    producer.begin_transaction().unwrap();
+    produce(&producer, &scene, "a", "not an event");
+    produce(
+        &producer,
+        &scene,
+        "a",
+        &envelope("behind", "shop.order.placed", 1),
+    );
+    produce(
+        &producer,
+        &scene,
+        "b",
+        &envelope("healthy", "shop.order.placed", 1),
+    );
+    produce(
+        &producer,
+        &scene,
+        "c",
+        &envelope("other", "shop.order.paid", 1),
+    );
+    producer.commit_transaction(LIMIT).unwrap();
+    producer.begin_transaction().unwrap();
+    produce(
+        &producer,
+        &scene,
+        "d",
+        &envelope("aborted", "shop.order.placed", 1),
+    );
+    producer.abort_transaction(LIMIT).unwrap();
+
+    let _serving = scene.serve();
+    rows(&scene, "inbox_partition WHERE next_offset = 7", 1).await;
+    listed(
+        &scene,
+        json!({"state": "ACTIVE", "unread": 0, "stored": 2, "held": 1, "lag": 2}),
+    )
+    .await;
+    let metric = "countersign_consumer_lag_records{messaging_consumer_group_name=\"billing\"} 2.0";
+    eventually(metric, async || {
+        get(&address, "/metrics")?.contains(metric).then_some(())
+    })
+    .await;
+    billing.receives(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lag_counts_a_record_stored_past_the_committed_offset_once() {
+    let scene = scene(1).await;
+    let receiver = crate::receiver::Receiver::start(Duration::ZERO);
+    receiver.subscribe(&scene, "billing", "timeout = \"60s\"");
+    receiver.stalled.send_replace(true);
+    let address = watch(&scene);
+    let producer: BaseProducer = client(&scene).create().unwrap();
+    produce(
+        &producer,
+        &scene,
+        "a",
+        &envelope("in-flight", "shop.order.placed", 1),
+    );
+    produce(&producer, &scene, "b", "not an event");
+
+    let _serving = scene.serve();
+    listed(&scene, json!({"unread": 1, "stored": 1, "lag": 2})).await;
+    let metric = "countersign_consumer_lag_records{messaging_consumer_group_name=\"billing\"} 2.0";
+    eventually(metric, async || {
+        get(&address, "/metrics")?.contains(metric).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_a_record_in_backoff_and_shows_its_attempts() {
+    let scene = scene(1).await;
+    Billing::subscribe(&scene, r#"retry-schedule = ["1h"]"#)
+        .await
+        .respond(|_| 500);
+    let serving = scene.serve();
+    scene.append([1, 1].into_iter()).await;
+    listed(
+        &scene,
+        json!({"retrying": 1, "held": 0, "stored": 2, "lag": 2}),
+    )
+    .await;
+    let record = format!("billing:{}:0:0", scene.topic);
+    assert!(
+        scene
+            .run(&["subscriptions", "list"])
+            .contains(&format!("retrying {record}, next"))
+    );
+    assert!(operate(&scene, &format!("inbox attempts {record}")).contains("  500  "));
+    serving.logged("DELIVERY_RETRIED").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replays_one_contract_version() {
+    let scene = scene(1).await;
+    Billing::subscribe(&scene, "").await;
+    let producer: BaseProducer = client(&scene).create().unwrap();
+    for (id, version) in [("a", 2), ("b", 1), ("c", 2)] {
+        produce(
+            &producer,
+            &scene,
+            id,
+            &envelope(id, "shop.order.placed", version),
+        );
+    }
+    let _serving = scene.serve();
+    rows(&scene, "inbox_partition WHERE next_offset = 3", 1).await;
+    for (key, filter, matched) in [
+        ("none", "paid", 0),
+        ("all", "placed", 3),
+        ("v2", "placed --payload-version 2", 2),
+    ] {
+        operate(
+            &scene,
+            &format!(
+                "replay count billing --topic {} --key {key} --contract shop.order.{filter}",
+                scene.topic
+            ),
+        );
+        rows(
+            &scene,
+            &format!("inbox_replay WHERE replay_id = '{key}' AND matched = {matched}"),
+            1,
+        )
+        .await;
+    }
+    texts(&scene, "DELETE FROM countersign.inbox_consumption").await;
+    operate(&scene, "replay begin v2");
+    rows(&scene, "inbox_replay WHERE state = 'DONE'", 1).await;
+    assert_eq!(
+        texts(
+            &scene,
+            "SELECT event_id FROM countersign.inbox_consumption ORDER BY 1"
+        )
+        .await,
+        ["a", "c"]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retries_and_skips_held_records_in_bulk() {
+    let scene = scene(1).await;
+    let (billing, mail) = (inbox(&scene, "billing"), inbox(&scene, "mail"));
+    for offset in 0..3 {
+        hold(&billing, offset, "a", TroubleClass::HandlerFailed).await;
+        hold(&mail, offset, "a", TroubleClass::HandlerFailed).await;
+    }
+    hold(&billing, 3, "a", TroubleClass::Unreadable).await;
+    let exit = |command: &str| {
+        scene
+            .output(&command.split(' ').chain(REASON).collect::<Vec<_>>())
+            .status
+            .code()
+    };
+    for filter in [
+        "topic other",
+        "contract shop.order.paid",
+        "tenant acme",
+        "before 2020-01-01T00:00:00Z",
+        "failure TYPO",
+    ] {
+        assert_eq!(
+            exit(&format!("inbox retry --all --no-input --{filter}")),
+            Some(10),
+            "{filter}"
+        );
+    }
+    assert_eq!(exit("inbox retry billing:t:1:0 --dry-run"), Some(2));
+
+    let preview = operate(
+        &scene,
+        "inbox retry --all --subscription billing --failure HANDLER_FAILED --dry-run --key r",
+    );
+    assert!(
+        preview.contains(
+            "retry 3 held records of 3 keys (subscription billing, failure HANDLER_FAILED)"
+        ),
+        "{preview}"
+    );
+    rows(&scene, "inbox_hold WHERE released", 0).await;
+    // One record fails again after the preview, and another arrives.
+    hold(&billing, 2, "a", TroubleClass::HandlerFailed).await;
+    hold(&billing, 4, "a", TroubleClass::HandlerFailed).await;
+    assert_eq!(exit("bulk apply r"), Some(12));
+    rows(&scene, "inbox_hold WHERE released", 2).await;
+    assert_eq!(audited(&scene, "retry_held_record").await.len(), 2);
+
+    assert_eq!(
+        exit(
+            "inbox skip --all --subscription mail --tenant system --no-input --approval CHG-1 --key s"
+        ),
+        Some(10)
+    );
+    operate(&scene, "bulk approve s");
+    assert_eq!(
+        exit("bulk apply s"),
+        Some(10),
+        "the approver must be another person"
+    );
+    let (operators, grace, why) = operators(&scene);
+    let limited = Principal {
+        tenants: Reach::Only(
+            [domain_core::identity::TenantScope::from_stored("system").unwrap()].into(),
+        ),
+        ..grace.clone()
+    };
+    assert!(operators.bulks(&limited).await.unwrap().is_empty());
+    let deed = OperatorAction::Bulk {
+        bulk: "s".parse().unwrap(),
+        step: BulkStep::Approve,
+    };
+    operators
+        .act(
+            &grace,
+            ActionRequest {
+                id: "approve".parse().unwrap(),
+                why,
+                deed,
+            },
+        )
+        .await
+        .unwrap();
+    operate(&scene, "bulk apply s");
+    assert_eq!(
+        texts(&scene, "SELECT consumer_id FROM countersign.inbox_hold").await,
+        ["billing"; 5]
+    );
+    assert_eq!(audited(&scene, "skip_held_record").await.len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_attempts_need_the_payload_permission_and_are_audited() {
+    let scene = scene(1).await;
+    hold(
+        &inbox(&scene, "billing"),
+        0,
+        "a",
+        TroubleClass::HandlerFailed,
+    )
+    .await;
+    inbox(&scene, "billing")
+        .attach("t", "g", &TopicIdentity::default(), 2)
+        .await
+        .unwrap();
+    let attempt = json!({"at": "2026-01-31T03:00:00Z", "status": 503, "reason": "unavailable", "excerpt": "Ada\u{1b}[2J"});
+    texts(&scene, &format!("UPDATE countersign.inbox_hold SET trouble = NULL, attempts = 1, retry_at = now(), failures = '[{attempt}]'")).await;
+    assert!(
+        scene
+            .run(&["inbox", "list", "--retrying"])
+            .starts_with("billing:t:1:0  1 failed")
+    );
+    let shown = operate(&scene, "--json inbox attempts billing:t:1:0");
+    assert_eq!(serde_json::from_str::<Value>(&shown).unwrap(), attempt);
+    assert!(operate(&scene, "inbox attempts billing:t:1:0").contains(r"Ada\u{1b}[2J"));
+    assert_eq!(audited(&scene, "read_failed_attempts").await.len(), 2);
+    rows(
+        &scene,
+        "failed_attempts('billing', 0, 't', 1, 0) AS unaudited WHERE unaudited IS NULL",
+        1,
+    )
+    .await;
+
+    let (operators, owner, why) = operators(&scene);
+    let reader = Principal {
+        permissions: [Permission::Read].into(),
+        ..owner.clone()
+    };
+    let limited = Principal {
+        destinations: Reach::Only([].into()),
+        ..owner
+    };
+    let (record, id) = ("billing:t:1:0".parse().unwrap(), "key".parse().unwrap());
+    let read = async |who| {
+        operators
+            .failed_attempts(who, &record, &id, why.clone())
+            .await
+    };
+    assert!(matches!(
+        read(&reader).await,
+        Err(Denial::Missing(Permission::Payload))
+    ));
+    assert!(matches!(read(&limited).await, Err(Denial::Beyond)));
+    for action in [
+        SubscriptionAction::Reset("billing".parse().unwrap()),
+        SubscriptionAction::ForceHandover("shop-events".parse().unwrap()),
+    ] {
+        let act = async |who| operators.administer(who, &id, why.clone(), &action).await;
+        assert!(matches!(
+            act(&reader).await,
+            Err(Denial::Missing(Permission::Control))
+        ));
+        assert!(matches!(act(&limited).await, Err(Denial::Beyond)));
+    }
+    assert_eq!(audited(&scene, "denied").await.len(), 6);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stored_records_survive_missing_ids_stale_metadata_and_fewer_partitions() {
+    let scene = scene(1).await;
+    let inbox = inbox(&scene, "billing");
+    let revision = async |topic_id: Option<&str>, partitions| {
+        let observed = TopicIdentity {
+            cluster_id: Some("c".to_owned()),
+            topic_id: topic_id.map(str::to_owned),
+        };
+        match inbox.attach("t", "g", &observed, partitions).await.unwrap() {
+            Attached::Ready(state) => Ok(state.stamp.revision),
+            other => Err(other),
+        }
+    };
+    for value in ["first", "second", "second"] {
+        hold(&inbox, 0, value, TroubleClass::Unreadable).await;
+    }
+    for topic_id in [None, Some("old"), None, Some("old")] {
+        assert_eq!(revision(topic_id, 2).await, Ok(0));
+    }
+    assert_eq!(revision(Some("new"), 1).await, Ok(1));
+    assert_eq!(revision(Some("old"), 2).await, Err(Attached::StaleMetadata));
+    assert_eq!(revision(Some("new"), 1).await, Ok(1));
+
+    operate(&scene, "inbox retry --all --no-input");
+    let released = inbox.released("t", 0).await.unwrap();
+    let values: Vec<_> = released.iter().map(|record| &record.value[..]).collect();
+    assert_eq!(values, [&b"first"[..], b"second"]);
+    let scopes: Vec<_> = released
+        .iter()
+        .map(|record| String::from_utf8(record.scope()).unwrap())
+        .collect();
+    assert_eq!(
+        texts(
+            &scene,
+            "SELECT encode(scope, 'escape') FROM countersign.inbox_hold ORDER BY came"
+        )
+        .await,
+        scopes
+    );
+}

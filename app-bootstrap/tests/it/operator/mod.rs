@@ -1,0 +1,5 @@
+//! Operator actions and queries.
+
+pub(crate) mod actions;
+mod runbooks;
+mod tokens;

@@ -1,0 +1,8 @@
+//! The relay.
+
+mod attested;
+mod bounds;
+mod outage;
+mod releases;
+mod scale;
+mod serve;

@@ -1,0 +1,353 @@
+//! Much of one kind: one aggregate, partitions, aggregates in trouble.
+
+use crate::operator::actions::{door, scene};
+use crate::scene::{LIMIT, PARTITIONS, Scene, consumer, eventually, within};
+use rdkafka::Message as _;
+use rdkafka::admin::{AdminOptions, NewPartitions};
+use sqlx::{AssertSqlSafe, Executor as _, Row as _};
+use std::collections::BTreeMap;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A release brings a destination while relays run: first the profile, then what is published.
+#[tokio::test(flavor = "multi_thread")]
+async fn running_relays_take_in_a_new_destination() {
+    let scene = Scene::ready().await;
+    let relay = scene.serve();
+    relay.logged("relay started").await;
+    let topic = format!("{}.stock", scene.topic);
+    scene.create_topic(&topic, 2).await;
+    let binding =
+        format!("[destinations.stock-events]\ntopic = \"{topic}\"\n\n[destinations.shop-events]");
+    scene.edit("[destinations.shop-events]", &binding);
+    std::fs::write(scene.path().join("sample.json"), "{\"sku\":\"tea\"}").unwrap();
+    let add = [
+        "contracts",
+        "add",
+        "--sample",
+        "sample.json",
+        "--name",
+        "shop.stock.changed",
+    ];
+    scene.run(&[&add[..], &["--to", "stock-events", "--aggregate", "item"]].concat());
+    scene.run(&["contracts", "publish"]);
+    let append = "SELECT countersign.append('shop.stock.changed', 'tea', '{\"sku\":\"tea\"}')";
+    sqlx::query(append)
+        .execute(&mut scene.connect().await)
+        .await
+        .unwrap();
+    eventually("it is sent", async || {
+        let status = scene.run(&["outbox", "status"]);
+        status.contains("\nunresolved events: 0\n").then_some(())
+    })
+    .await;
+    assert_eq!(relay.stop().await, Some(0));
+}
+
+/// Compares numbers of batches, which unlike times do not depend on the machine's load.
+#[tokio::test(flavor = "multi_thread")]
+async fn batches_a_busy_aggregate_like_many_and_serves_other_partitions() {
+    const EVENTS: i32 = 10_000;
+    const OTHERS: i32 = 100;
+    let scene = Scene::ready().await;
+    let _relay = scene.serve();
+    let mut connection = scene.connect().await;
+    // Appends in one transaction, the busy aggregate first. Returns the number of batches that delivered the events.
+    let mut deliver = async |busy: i32, others: i32| {
+        let append = "
+            SELECT countersign.append('shop.order.placed', CASE WHEN n <= $1 THEN 'busy' ELSE $1 || '-' || n END,
+                                      '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}', n)
+              FROM generate_series(1, $1 + $2) AS n";
+        let append = sqlx::query(append).bind(busy).bind(others);
+        append.execute(&mut connection).await.unwrap();
+        let batches = "
+            SELECT count(*) FROM countersign.outbox_window
+             WHERE phase = 'SETTLED' AND sent > 0 AND written_at > (SELECT max(created_at) FROM countersign.outbox_event)
+            HAVING NOT EXISTS (SELECT FROM countersign.outbox_waiting)";
+        eventually("every event is delivered", async || {
+            let batches = sqlx::query_scalar::<_, i64>(batches);
+            batches.fetch_optional(&mut connection).await.unwrap()
+        })
+        .await
+    };
+    let (many, busy) = (deliver(0, EVENTS).await, deliver(EVENTS, OTHERS).await);
+    println!("{many} batches for many aggregates, {busy} for a busy one");
+    assert!(
+        (1..=3 * many).contains(&busy),
+        "{busy} batches against {many}"
+    );
+    assert!(busy <= i64::from(EVENTS / 100), "{busy} batches");
+
+    // The other partitions' events were appended last, and do not wait for the busy aggregate's backlog.
+    let served = "
+        WITH batch AS (
+            SELECT * FROM countersign.outbox_window
+             WHERE phase = 'OPENED' AND written_at > (SELECT max(created_at) FROM countersign.outbox_event)
+        ), busy AS (
+            SELECT lane, max(written_at) AS last FROM batch GROUP BY lane ORDER BY count(*) DESC LIMIT 1
+        )
+        SELECT count(DISTINCT batch.lane) FROM batch, busy WHERE batch.lane <> busy.lane AND written_at < last";
+    let served: i64 = connection.fetch_one(served).await.unwrap().get(0);
+    assert_eq!(served, i64::from(PARTITIONS - 1));
+
+    let mut records = scene.records((2 * EVENTS + OTHERS) as usize).await;
+    records.retain(|record| record["aggregate"]["id"] == "busy");
+    let mut next = 1;
+    for record in &records {
+        let sequence = record["aggregate"]["sequence"].as_u64().unwrap();
+        assert!(sequence <= next, "{sequence} came before {next}");
+        next = next.max(sequence + 1);
+    }
+    assert!(next > 1, "the busy aggregate has no records");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_relay_carries_six_hundred_partitions() {
+    const PARTITIONS: i32 = 600;
+    let scene = Scene::migrated().await;
+    let wide = format!("{}_wide", scene.topic);
+    scene.create_topic(&wide, PARTITIONS).await;
+    scene.edit(&format!("\"{}\"", scene.topic), &format!("\"{wide}\""));
+    scene.prepare();
+    let _relay = scene.serve();
+    scene.append(0..3_000).await;
+    let mut connection = scene.connect().await;
+    eventually("everything is recorded, in every lane", async || {
+        let recorded = "
+            SELECT count(*), count(DISTINCT lane) FROM countersign.outbox_status WHERE state = 'DELIVERY_RECORDED'";
+        let recorded = connection.fetch_one(recorded).await.unwrap();
+        let (events, lanes): (i64, i64) = (recorded.get(0), recorded.get(1));
+        (events == 3_000 && lanes > 550).then_some(())
+    })
+    .await;
+    let held = scene.described()[0]["lanes"].as_array().map(Vec::len);
+    assert_eq!(held, usize::try_from(PARTITIONS).ok());
+}
+
+/// Writers and the relay go on. Each aggregate's records were sent in its order, whatever partition they went to.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_grows_under_load() {
+    const EVENTS: u32 = 3_000;
+    let scene = Arc::new(Scene::ready().await);
+    let _relay = scene.serve();
+    let writer = Arc::clone(&scene);
+    let writing = tokio::spawn(async move {
+        for _ in 0..EVENTS / 30 {
+            writer.append(0..30).await;
+        }
+    });
+    scene.records(300).await;
+    let (admin, more) = (scene.admin(), NewPartitions::new(&scene.topic, 9));
+    let grown = admin.create_partitions([&more], &AdminOptions::new()).await;
+    grown.unwrap().remove(0).unwrap();
+    eventually("the brokers know", async || {
+        let known = scene.output(&["contracts", "publish"]);
+        String::from_utf8_lossy(&known.stdout)
+            .contains("with 9 partitions")
+            .then_some(())
+    })
+    .await;
+    assert!(!writing.is_finished(), "too few events");
+    writing.await.unwrap();
+
+    let consumer = consumer(&scene.brokers, &scene.topic, 9);
+    let mut sent = BTreeMap::new();
+    let until = Instant::now() + LIMIT;
+    while sent.len() < EVENTS as usize {
+        assert!(Instant::now() < until, "{} records", sent.len());
+        let Some(Ok(record)) = consumer.poll(Duration::from_millis(100)) else {
+            continue;
+        };
+        let document: serde_json::Value =
+            serde_json::from_slice(record.payload().unwrap()).unwrap();
+        let aggregate = document["aggregate"]["id"].as_str().unwrap().to_owned();
+        let sequence = document["aggregate"]["sequence"].as_u64().unwrap();
+        let place = (
+            record.timestamp().to_millis().unwrap(),
+            record.partition(),
+            record.offset(),
+        );
+        sent.insert((aggregate, sequence), place);
+    }
+    let mut moved = 0;
+    for (((before, _), earlier), ((after, _), later)) in sent.iter().zip(sent.iter().skip(1)) {
+        if before == after {
+            assert!(earlier.0 <= later.0, "{after}: {earlier:?}, then {later:?}");
+            assert!(
+                earlier.1 != later.1 || earlier.2 < later.2,
+                "{after}: {earlier:?}, then {later:?}"
+            );
+            moved += i32::from(earlier.1 != later.1);
+        }
+    }
+    assert!(
+        (1..=30).contains(&moved),
+        "{moved} aggregates went to another partition, once each"
+    );
+}
+
+/// By hand, with `COUNTERSIGN_TEST_LARGE` set, there are a hundred thousand with ten behind each.
+#[tokio::test(flavor = "multi_thread")]
+async fn thousands_in_trouble_keep_nobody_else_back() {
+    let large = std::env::var_os("COUNTERSIGN_TEST_LARGE").is_some();
+    let (scopes, behind, limit) = match large {
+        true => (100_000, 10, Duration::from_hours(1)),
+        false => (2_000, 1, LIMIT),
+    };
+    let scene = Scene::ready().await;
+    let relay = scene.serve();
+    // Each has an event that must not be sent, and others behind it.
+    let append = "
+        SELECT countersign.append('shop.order.placed', 'broken-' || scope,
+                                  CASE place WHEN 0 THEN '{\"nonsense\": 1}'
+                                  ELSE '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}' END)
+          FROM generate_series(1, $1) AS scope, generate_series(0, $2) AS place";
+    let mut connection = scene.connect().await;
+    let append = sqlx::query(append).bind(scopes).bind(behind);
+    append.execute(&mut connection).await.unwrap();
+    let appended = Instant::now();
+    scene.append(0..200).await;
+    within(limit, "the others are kept back", async || {
+        let parked = "SELECT count(*) FROM countersign.outbox_parked";
+        let parked: i64 = connection.fetch_one(parked).await.unwrap().get(0);
+        (parked == i64::from(scopes * (1 + behind))).then_some(())
+    })
+    .await;
+    println!("out of the way after {:?}", appended.elapsed());
+    let late = Instant::now();
+    scene.append(200..220).await;
+    let records = scene.records(220).await;
+    println!("twenty more are read after {:?}", late.elapsed());
+    let innocent = |id: &str| id.starts_with("order-");
+    assert!(
+        records
+            .iter()
+            .all(|record| innocent(record["aggregate"]["id"].as_str().unwrap()))
+    );
+    eventually("it is told", async || {
+        let told = scene.described()[0]["inTrouble"].as_i64()?;
+        (told == i64::from(scopes.min(10_000))).then_some(())
+    })
+    .await;
+    relay.logged("ERROR").await;
+    // Many at once are few lines: one a second for each kind at most.
+    let errors = relay.log().matches("ERROR").count();
+    let most = 10 + usize::try_from(appended.elapsed().as_secs()).unwrap();
+    assert!((1..most).contains(&errors), "{errors} lines");
+}
+
+/// Copies of the one event that there is: recorded ones, in windows of the last hour, then ones in trouble, and last
+/// another one behind every tenth of these.
+const COPIES: &str = "
+    SET search_path = countersign, pg_temp;
+    SET synchronous_commit = off;
+    INSERT INTO outbox_event (position, aggregate_sequence, created_at, aggregate_event_index, lane, payload_version,
+                              vouched, contract_id, event_id, partition_key_text, envelope_sha256, envelope_bytes)
+    SELECT position + n, n, created_at, 0, lane, payload_version, vouched, contract_id, 'copy-' || n,
+           encode(sha256((CASE WHEN n <= RECORDED + TROUBLED THEN n ELSE (n - TROUBLED - RECORDED) * 10 + RECORDED END)
+                         ::text::bytea), 'hex'), envelope_sha256, envelope_bytes
+      FROM outbox_event, generate_series(1, RECORDED + TROUBLED * 11 / 10) AS n;
+    SELECT setval('outbox_position', max(position)) FROM outbox_event;
+    INSERT INTO outbox_window (window_id, phase, lane, first_position, last_position, positions, sent, written_at)
+    SELECT sha256(n::text::bytea), 'SETTLED', lane, n * 100, n * 100 + 99, '', 100,
+           clock_timestamp() - interval '1 hour' * (1 - n * 100.0 / RECORDED)
+      FROM (SELECT lane FROM outbox_event LIMIT 1) AS one, generate_series(1, RECORDED / 100) AS n;
+    INSERT INTO outbox_parked SELECT partition_key_text, position, true FROM outbox_event WHERE aggregate_sequence > RECORDED;
+    INSERT INTO outbox_delivery (position, state, certainty, failure_class, reason, contract_id, destination,
+                                 tenant_scope, aggregate_id)
+    SELECT position, CASE n % 9 WHEN 0 THEN 'HOLD' ELSE 'EXHAUSTED' END, 'NOT_ACCEPTED',
+           (ARRAY['RECORD_TOO_LARGE', 'RECORD_REFUSED', 'INVALID_PAYLOAD'])[1 + n % 3], 'no', contract_id, 'shop-events',
+           'tenant-' || n % 50, 'order-' || n
+      FROM (SELECT position, contract_id, aggregate_sequence AS n FROM outbox_event
+             WHERE aggregate_sequence > RECORDED AND aggregate_sequence <= RECORDED + TROUBLED) AS troubled";
+
+/// What a person looks at costs the same however much is in trouble. By hand, with `COUNTERSIGN_TEST_LARGE` set, a
+/// million events are, beside ten million that were recorded, and each answer has 300 ms.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_million_in_trouble_are_looked_at_page_by_page() {
+    let large = std::env::var_os("COUNTERSIGN_TEST_LARGE").is_some();
+    let (recorded, troubled, limit) = match large {
+        true => (10_000_000, 1_000_000, Duration::from_millis(300)),
+        false => (10_000, 20_000, Duration::from_secs(5)),
+    };
+    let scene = scene().await;
+    let relay = scene.serve();
+    let door = door(&relay).await;
+    scene.append(0..1).await;
+    scene.records(1).await;
+    let copies = COPIES.replace("RECORDED", &recorded.to_string());
+    let copies = copies.replace("TROUBLED", &troubled.to_string());
+    let mut connection = scene.connect().await;
+    connection.execute(AssertSqlSafe(copies)).await.unwrap();
+    connection.execute("VACUUM ANALYZE").await.unwrap();
+
+    let last = recorded + troubled - 1;
+    let mut slow = Vec::new();
+    for path in [
+        "/console".to_owned(),
+        "/console/events".to_owned(),
+        format!("/console/events?cursor={}", recorded + troubled / 2),
+        "/console/events?state=HOLD".to_owned(),
+        "/console/events?failure=RECORD_REFUSED&tenant=tenant-7".to_owned(),
+        "/console/events?failure=TOO_OLD".to_owned(),
+        format!("/console/events?aggregate=order-{last}"),
+        format!("/console/events/copy-{last}"),
+        "/console/events/copy-1".to_owned(),
+        "/console/scopes".to_owned(),
+        "/console/select/requeue?failure=RECORD_REFUSED".to_owned(),
+        "/internal/operations/messaging/outbox?limit=1000".to_owned(),
+        "/internal/operations/messaging/causes".to_owned(),
+        "/internal/operations/messaging/standing".to_owned(),
+        "/internal/operations/messaging/throughput".to_owned(),
+    ] {
+        let mut times = [(); 5].map(|()| {
+            let asked = Instant::now();
+            let answer = look(&door, &path);
+            assert!(answer.starts_with("HTTP/1.1 200"), "{path}: {answer}");
+            asked.elapsed()
+        });
+        times.sort();
+        println!("{path}: {times:?}");
+        if times[2] > limit {
+            slow.push(path);
+        }
+    }
+    assert!(slow.is_empty(), "more than {limit:?}: {slow:?}");
+
+    // Following the cursor yields every failed event once, oldest first.
+    let (mut expected, mut cursor) = (recorded + 1..=recorded + troubled, Some("0".to_owned()));
+    while let Some(after) = cursor {
+        let path = format!("/internal/operations/messaging/outbox?limit=1000&cursor={after}");
+        let response = eventually("the rate limit admits a request", async || {
+            Some(look(&door, &path)).filter(|response| !response.starts_with("HTTP/1.1 429"))
+        })
+        .await;
+        let (_, body) = response.split_once("\r\n\r\n").unwrap();
+        let page: serde_json::Value = serde_json::from_str(body).unwrap();
+        for event in page["events"].as_array().unwrap() {
+            assert_eq!(
+                event["eventId"],
+                format!("copy-{}", expected.next().unwrap())
+            );
+        }
+        cursor = page["next_cursor"].as_str().map(str::to_owned);
+    }
+    assert_eq!(expected.next(), None);
+}
+
+/// Asks for a page as whoever the token names.
+fn look(door: &[(String, String)], path: &str) -> String {
+    let (address, token) = (door[0].1.strip_prefix("http://").unwrap(), &door[1].1);
+    let mut stream = TcpStream::connect(address).unwrap();
+    write!(
+        stream,
+        "GET {path} HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {token}\r\nCookie: countersign={token}\r\n\
+         Sec-Fetch-Site: same-origin\r\nConnection: close\r\n\r\n"
+    )
+    .unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    answer
+}

@@ -1,0 +1,175 @@
+//! Runs the output of `migrate --sql` in the real tools, and docs/guides/development.md in real projects.
+
+use crate::runtime::dev::{Dev, assert_migrate_changes_nothing, count};
+use crate::scene::Scene;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::LazyLock;
+
+const TOOLS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/frameworks");
+
+fn checkout() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .unwrap()
+        .to_owned()
+}
+
+/// The `bin` directory of a virtual environment with Django and Alembic.
+static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
+    let environment = checkout().join("target/frameworks");
+    let _installing = testkit::lock(&environment.with_extension("lock"));
+    let install = r#"[ -x "$0/bin/python" ] || python3 -m venv "$0"; "$0/bin/python" -m pip install --quiet -r requirements.txt"#;
+    run(Command::new("sh")
+        .args(["-ec", install])
+        .arg(&environment)
+        .current_dir(TOOLS));
+    environment.join("bin")
+});
+
+fn run(command: &mut Command) {
+    let output = command.output().unwrap();
+    let printed = [output.stdout, output.stderr].concat();
+    // A failing driver quotes the whole script.
+    let printed = String::from_utf8_lossy(&printed[..printed.len().min(8_000)]);
+    assert!(output.status.success(), "{printed}");
+}
+
+/// A shell in the scene's `project` directory, with the binary, the Python tools and the database at hand.
+fn shell(scene: &Scene, script: &str) -> Command {
+    let project = scene.path().join("project");
+    fs::create_dir_all(&project).unwrap();
+    let binary = Path::new(env!("CARGO_BIN_EXE_countersign"))
+        .parent()
+        .unwrap();
+    let path = format!(
+        "{}:{}:{}",
+        binary.display(),
+        PYTHON.display(),
+        std::env::var("PATH").unwrap()
+    );
+    let url = url::Url::parse(&scene.url).unwrap();
+    let mut command = Command::new("sh");
+    command.args(["-ec", script]).current_dir(project).envs([
+        ("PATH", path.as_str()),
+        ("DATABASE_URL", &scene.url),
+        ("PGHOST", url.host_str().unwrap()),
+        ("PGPORT", &url.port().unwrap_or(5432).to_string()),
+        ("PGUSER", url.username()),
+        ("PGPASSWORD", url.password().unwrap_or_default()),
+        ("PGDATABASE", &url.path()[1..]),
+    ]);
+    command
+}
+
+async fn assert_migrates(tool: &str) {
+    let scene = Scene::new().await;
+    run(&mut shell(&scene, &format!("'{TOOLS}/migrate.sh' {tool}")));
+    assert_migrate_changes_nothing(&scene);
+    assert_eq!(
+        count(&scene, "public.after_countersign WHERE lock_timeout = '0'").await,
+        1
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn django_and_alembic_run_the_migration_script() {
+    for tool in [
+        "django",
+        "alembic psycopg",
+        "alembic psycopg2",
+        "alembic asyncpg",
+        "alembic-offline",
+    ] {
+        assert_migrates(tool).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn flyway_runs_the_migration_script() {
+    assert_migrates("flyway").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_django_test_appends_to_its_test_database_and_locks_nothing() {
+    let guide = fs::read_to_string(checkout().join("docs/guides/development.md")).unwrap();
+    let section = guide.split_once("\n## Test databases\n").unwrap().1;
+    let block = section.split_once("```python\n").unwrap().1;
+    let setup = block.split_once("```").unwrap().0;
+    let script = format!(
+        r#"'{TOOLS}/migrate.sh' django
+countersign init
+cat >shop/tests.py <<'PYTHON'
+{setup}
+from django.test import TestCase
+class Orders(TestCase):
+    def test_appends(self):
+        order = open("order.json").read()
+        connection.cursor().execute("SELECT countersign.append('shop.order.placed', 'order-1', %s)", [order])
+PYTHON
+python manage.py test shop.tests.Orders.test_appends"#
+    );
+    let scene = Scene::new().await;
+    run(&mut shell(&scene, &script));
+    let lock = "project/messaging/contracts/contracts.lock";
+    assert!(!scene.path().join(lock).exists());
+    assert_eq!(count(&scene, "countersign.outbox_contract").await, 0);
+}
+
+/// Creates a project with `existing`, and runs the commands of the guide's section in it.
+async fn assert_guide_shows_an_event(section: &str, existing: &str) {
+    let guide = fs::read_to_string(checkout().join("docs/guides/development.md")).unwrap();
+    let section = guide.split_once(&format!("\n### {section}\n")).unwrap().1;
+    let block = section
+        .split_once("```sh\n")
+        .unwrap()
+        .1
+        .split_once("\n```")
+        .unwrap()
+        .0;
+    let mut commands: Vec<String> = Vec::new();
+    for line in block.lines() {
+        match commands
+            .last_mut()
+            .filter(|last| last.matches('\'').count() % 2 == 1)
+        {
+            Some(unterminated) => unterminated.extend(["\n", line]),
+            None => commands.push(line.to_owned()),
+        }
+    }
+    assert!(commands.len() <= 5, "{commands:?}");
+
+    let scene = Scene::new().await;
+    run(&mut shell(&scene, existing));
+    let mut dev = None;
+    for command in commands {
+        // The binary is the one under test, and the project has its own virtual environment, if any.
+        let script = |command: &str| {
+            let mut shell = shell(&scene, &format!("PATH=$PWD/.venv/bin:$PATH\n{command}"));
+            shell.env("COUNTERSIGN_SOURCE", checkout());
+            shell
+        };
+        if command.starts_with("countersign dev") {
+            dev = Some(Dev::spawn(script("exec countersign dev --port 0"), scene.path()).await);
+        } else if !command.starts_with("cargo install") {
+            run(&mut script(&command));
+        }
+    }
+    assert!(dev.unwrap().console_page().await.contains("order-1"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_django_project_shows_its_first_event_after_five_commands() {
+    let existing = format!(
+        r#"python -m venv .venv && .venv/bin/pip install --quiet -c '{TOOLS}/requirements.txt' Django
+           .venv/bin/django-admin startproject config .
+           echo "DATABASES = {{'default': {{'ENGINE': 'django.db.backends.postgresql', 'NAME': '$PGDATABASE'}}}}" >>config/settings.py"#
+    );
+    assert_guide_shows_an_event("Django", &existing).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_project_shows_its_first_event_after_five_commands() {
+    assert_guide_shows_an_event("Node.js", "npm init --yes && npm install pg@8.23.1").await;
+}

@@ -1,0 +1,8 @@
+//! The processes: `serve`, `dev` and `demo`.
+
+mod background;
+mod demo;
+mod dev;
+mod dev_frameworks;
+#[cfg(feature = "qualification")]
+mod supervision;

@@ -1,0 +1,118 @@
+//! A task that dies stops `serve` and `dev` with its cause. The faults are those of `src/runtime/fault.rs`.
+
+use crate::health::watch;
+use crate::receiver::Receiver;
+use crate::runtime::dev::count;
+use crate::scene::{Scene, eventually, get, signal};
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+const SERVE: &[&str] = &["serve"];
+const DEV: &[&str] = &["dev", "--port", "0"];
+const OWNED_LANES: &str = "countersign.outbox_lane WHERE owner IS NOT NULL";
+
+/// A process with fault injection enabled. It does not outlive its test.
+struct Process {
+    child: Child,
+    fault: PathBuf,
+    log: PathBuf,
+}
+
+impl Process {
+    /// Starts the command and waits until its relay owns lanes.
+    async fn start(scene: &Scene, arguments: &[&str]) -> Self {
+        let (fault, log) = (scene.path().join("fault"), scene.path().join("log"));
+        fs::write(&fault, "").unwrap();
+        let mut command = scene.command(arguments);
+        command
+            .env("COUNTERSIGN_TEST_FAULT_FILE", &fault)
+            .stdout(Stdio::null())
+            .stderr(File::create(&log).unwrap());
+        let child = command.spawn().unwrap();
+        let process = Self { child, fault, log };
+        let owns_lanes = async || (count(scene, OWNED_LANES).await > 0).then_some(());
+        eventually("the relay owns lanes", owns_lanes).await;
+        process
+    }
+
+    /// Injects the fault, asserts that the process exits with 1 and names the task and cause, and returns its log.
+    async fn dies(mut self, fault: &str, task: &str, cause: &str) -> String {
+        fs::write(&self.fault, fault).unwrap();
+        assert_eq!(self.exit_code().await, Some(1));
+        let log = self.log();
+        let fields = format!("code=\"TASK_FAILED\" task=\"{task}\" cause=\"{cause}");
+        assert_eq!(log.matches(&fields).count(), 1, "{fields}");
+        let message = format!("countersign: {task} {cause}");
+        assert!(log.lines().last().unwrap().starts_with(&message));
+        log
+    }
+
+    async fn exit_code(&mut self) -> Option<i32> {
+        let exited = async || self.child.try_wait().unwrap();
+        eventually("the process exits", exited).await.code()
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(&self.log).unwrap()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        if std::thread::panicking() {
+            eprintln!("{}", self.log());
+        }
+    }
+}
+
+/// Injects each kind of fault into a new process, which must release its lanes and exit.
+async fn exits_for_each_fault(arguments: &[&str]) {
+    let scene = Scene::ready().await;
+    let receiver = Receiver::start(Duration::ZERO);
+    receiver.subscribe(&scene, "billing", "");
+    let panicked = "panicked at app-bootstrap/src/runtime/fault.rs:";
+    for (fault, task, cause) in [
+        ("panic:background jobs", "background jobs", panicked),
+        ("thread:relay", "thread detached", panicked),
+        (
+            "return:subscription billing",
+            "subscription billing",
+            "returned before shutdown",
+        ),
+    ] {
+        let process = Process::start(&scene, arguments).await;
+        let log = process.dies(fault, task, cause).await;
+        assert!(!log.contains(fault), "a panic's data was logged: {log}");
+        assert_eq!(count(&scene, OWNED_LANES).await, 0, "{log}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn serve_releases_its_lanes_and_exits_when_a_task_dies() {
+    exits_for_each_fault(SERVE).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dev_releases_its_lanes_and_exits_when_a_task_dies() {
+    exits_for_each_fault(DEV).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn serve_survives_a_panic_in_an_http_request() {
+    let scene = Scene::ready().await;
+    let address = watch(&scene);
+    let mut process = Process::start(&scene, SERVE).await;
+
+    assert_eq!(get(&address, "/panic").unwrap_or_default(), "");
+    assert!(process.log().contains("HTTP request panicked at "));
+
+    scene.append(0..1).await;
+    scene.records(1).await;
+    assert!(get(&address, "/livez").unwrap().starts_with("HTTP/1.0 200"));
+    signal(process.child.id(), "-TERM");
+    assert_eq!(process.exit_code().await, Some(0));
+}

@@ -1,0 +1,183 @@
+//! Wire formats, and the fixtures that their tests share.
+
+mod consumers;
+mod keys;
+mod records;
+mod sdks;
+mod settings;
+
+use crate::scene::{LIMIT, Scene, consumer, eventually, leaders};
+use domain_core::lane::partition_of;
+use rdkafka::message::{Headers as _, Message as _};
+use sqlx::{AssertSqlSafe, Executor as _};
+use std::time::{Duration, Instant};
+
+pub(crate) const PAYLOAD: &str = r#"{"customer": "Adä", "total": "1.50", "lines": []}"#;
+pub(crate) const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+pub(crate) const REASON: [&str; 6] = [
+    "--reference",
+    "INC-1",
+    "--reason",
+    "a test",
+    "--approval",
+    "CHG-1",
+];
+const DESTINATION: &str = "[destinations.shop-events]";
+const ANY_OBJECT: &str = r#"{"$schema": "https://json-schema.org/draft/2020-12/schema", "type": "object", "additionalProperties": true}"#;
+
+/// A record as a consumer without our libraries sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Sent {
+    pub(crate) partition: i32,
+    pub(crate) key: Option<String>,
+    pub(crate) value: Option<String>,
+    pub(crate) headers: Vec<(String, Option<String>)>,
+    pub(crate) timestamp: i64,
+}
+
+impl Sent {
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        let mut headers = self.headers.iter();
+        headers.find(|(other, _)| other == name)?.1.as_deref()
+    }
+
+    fn header_lines(&self) -> String {
+        let headers = self.headers.iter();
+        let lines =
+            headers.map(|(name, value)| format!("{name}={}", value.as_deref().unwrap_or("NULL")));
+        lines.collect::<Vec<_>>().join(" ")
+    }
+
+    fn assert_placed_by(&self, key: &str, partitions: i32) {
+        assert_eq!(
+            self.partition,
+            partition_of(key.as_bytes(), partitions),
+            "{self:?}"
+        );
+    }
+}
+
+/// Waits for `count` records of a topic. Each partition's records are in order.
+pub(crate) fn read(scene: &Scene, topic: &str, count: usize) -> Vec<Sent> {
+    let partitions = leaders(&scene.admin(), topic).unwrap().len();
+    let consumer = consumer(&scene.brokers, topic, partitions.try_into().unwrap());
+    let text = |bytes: Option<&[u8]>| bytes.map(|bytes| String::from_utf8(bytes.to_vec()).unwrap());
+    let (deadline, mut records) = (Instant::now() + LIMIT, Vec::new());
+    while records.len() < count {
+        assert!(Instant::now() < deadline, "expected {count}: {records:#?}");
+        let Some(Ok(message)) =
+            tokio::task::block_in_place(|| consumer.poll(Duration::from_millis(100)))
+        else {
+            continue;
+        };
+        let headers = message
+            .headers()
+            .into_iter()
+            .flat_map(|headers| headers.iter());
+        records.push(Sent {
+            partition: message.partition(),
+            key: text(message.key()),
+            value: text(message.payload()),
+            headers: headers
+                .map(|header| (header.key.to_owned(), text(header.value)))
+                .collect(),
+            timestamp: message.timestamp().to_millis().unwrap(),
+        });
+    }
+    records
+}
+
+pub(crate) fn configure(scene: &Scene, settings: &str) {
+    scene.edit(DESTINATION, &format!("{DESTINATION}\n{settings}"));
+}
+
+/// Adds and locks version 1 of a contract that accepts any object.
+pub(crate) fn add_contract(scene: &Scene, name: &str, terms: &str) {
+    let file = |ending| {
+        scene
+            .path()
+            .join(format!("messaging/contracts/{name}.v1.{ending}"))
+    };
+    let terms = format!("destination = \"shop-events\"\naggregate = \"appointment\"\n{terms}");
+    std::fs::write(file("toml"), terms).unwrap();
+    std::fs::write(file("schema.json"), ANY_OBJECT).unwrap();
+    scene.run(&["contracts", "lock"]);
+}
+
+pub(crate) async fn sql(scene: &Scene, statements: &str) {
+    let statements = AssertSqlSafe(statements.to_owned());
+    scene.connect().await.execute(statements).await.unwrap();
+}
+
+pub(crate) async fn wait_for(scene: &Scene, condition: &str) {
+    let mut connection = scene.connect().await;
+    eventually(condition, async || {
+        let query =
+            sqlx::query_scalar::<_, Option<bool>>(AssertSqlSafe(format!("SELECT {condition}")));
+        query
+            .fetch_one(&mut connection)
+            .await
+            .unwrap()
+            .filter(|holds| *holds)
+    })
+    .await;
+}
+
+pub(crate) async fn wait_until_delivered(scene: &Scene) {
+    wait_for(scene, "NOT EXISTS (SELECT FROM countersign.outbox_waiting)").await;
+}
+
+async fn wait_for_state(scene: &Scene, id: &str, state: &str) {
+    let status = format!(
+        "(SELECT state = '{state}' FROM countersign.outbox_status WHERE event_id = '{id}')"
+    );
+    wait_for(scene, &status).await;
+}
+
+pub(crate) async fn append(
+    scene: &Scene,
+    contract: &str,
+    id: &str,
+    aggregate: &str,
+    payload: &str,
+) {
+    let append = sqlx::query("SELECT countersign.append($1, $2, $3, event_id => $4)");
+    let append = append.bind(contract).bind(aggregate).bind(payload).bind(id);
+    append.execute(&mut scene.connect().await).await.unwrap();
+}
+
+/// Appends an event of `clinic.booked` with every optional field.
+pub(crate) async fn append_full(scene: &Scene, id: &str, sequence: u32) {
+    let append = format!(
+        "SELECT countersign.append('clinic.booked', 'a \"ö\"', '{PAYLOAD}', {sequence}, 2, event_id => '{id}', \
+         occurred_at => '2026-07-28T05:10:30.123Z', correlation_id => 'c-1', causation_id => 'e-0', tenant_id => 'acme', \
+         traceparent => '{TRACEPARENT}', tracestate => 'a=b')"
+    );
+    sql(scene, &append).await;
+}
+
+/// Switches the profile's format and publishes it once everything is delivered.
+pub(crate) async fn switch_format(scene: &Scene, from: &str, to: &str) {
+    wait_until_delivered(scene).await;
+    scene.edit(
+        &format!("format = \"{from}\""),
+        &format!("format = \"{to}\""),
+    );
+    scene.run(&["contracts", "publish"]);
+}
+
+fn assert_fails(scene: &Scene, arguments: &[&str], expected: &str) {
+    let output = scene.output(arguments);
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success() && message.contains(expected),
+        "{message}"
+    );
+}
+
+async fn resend(scene: &Scene, id: &str) {
+    let resend = format!(
+        "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event WHERE event_id = '{id}'"
+    );
+    sql(scene, &resend).await;
+}

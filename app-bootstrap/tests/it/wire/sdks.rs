@@ -1,0 +1,69 @@
+//! The `CloudEvents` SDKs for Python and Java read the relay's records from Kafka, in both content modes.
+
+use crate::scene::Scene;
+use crate::wire::{
+    PAYLOAD, TRACEPARENT, add_contract, append, append_full, configure, switch_format,
+};
+use serde_json::{Value, json};
+use std::process::Command;
+
+/// Runs a program in `tests/cloudevents`, which prints each event's attributes and data as a line of JSON.
+async fn assert_sdk_reads_both_modes(language: &str) {
+    let scene = Scene::migrated().await;
+    configure(
+        &scene,
+        "format = \"cloudevents\"\nkey = \"aggregate-id\"\ncompaction = \"allowed\"",
+    );
+    add_contract(
+        &scene,
+        "clinic.booked",
+        "event-type = \"AppointmentBooked\"",
+    );
+    add_contract(&scene, "clinic.erased", "tombstone = true");
+    scene.prepare();
+    let _relay = scene.serve();
+    append_full(&scene, "e-1", 1).await;
+    switch_format(&scene, "cloudevents", "cloudevents-structured").await;
+    append_full(&scene, "e-2", 2).await;
+    append(&scene, "clinic.erased", "e-3", "a \"ö\"", "{}").await;
+
+    let output = Command::new(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/cloudevents/read.sh"
+    ))
+    .args([language, &scene.brokers, &scene.topic, "3"])
+    .output()
+    .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    let events = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
+    let events: Vec<Value> = events.map(Result::unwrap).collect();
+    for (event, number) in events[..2].iter().zip(1..) {
+        let expected = json!({
+            "specversion": "1.0", "id": format!("e-{number}"), "source": "/shop-events", "type": "AppointmentBooked",
+            "subject": "a \"ö\"", "time": "2026-07-28T05:10:30.123Z", "datacontenttype": "application/json",
+            "contractid": "clinic.booked", "payloadversion": "1", "aggregatetype": "appointment",
+            "aggregatesequence": number.to_string(), "eventindex": "2", "correlationid": "c-1", "causationid": "e-0",
+            "tenantid": "acme", "traceparent": TRACEPARENT, "tracestate": "a=b",
+            "data": serde_json::from_str::<Value>(PAYLOAD).unwrap(),
+        });
+        assert_eq!(*event, expected);
+    }
+    assert_eq!(
+        (&events[2]["type"], &events[2]["data"]),
+        (&json!("clinic.erased"), &Value::Null)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_python_sdk_reads_both_modes() {
+    assert_sdk_reads_both_modes("python").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_java_sdk_reads_both_modes() {
+    assert_sdk_reads_both_modes("java").await;
+}

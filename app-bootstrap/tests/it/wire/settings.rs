@@ -1,0 +1,160 @@
+//! The rules for setting and changing a format, a key and an event type.
+
+use super::{
+    PAYLOAD, REASON, Sent, add_contract, append, assert_fails, configure, read, resend, sql,
+    wait_for, wait_for_state, wait_until_delivered,
+};
+use crate::scene::{PARTITIONS, Scene};
+use application_core::relay::ports::{Catalog as _, Publication};
+use application_core::wire::{DestinationFormat, Format, Formats};
+use outbound_persistence_sqlite::SqliteStore;
+use std::collections::BTreeMap;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() {
+    let publish = ["contracts", "publish"];
+    let scene = Scene::ready().await;
+    append(&scene, "shop.order.placed", "good", "o-1", PAYLOAD).await;
+    append(&scene, "shop.order.placed", "bad", "o-2", "{}").await;
+    configure(&scene, "format = \"payload\"");
+    assert_fails(&scene, &publish, "pending, parked or failed");
+    let preflight = String::from_utf8(scene.output(&["preflight"]).stdout).unwrap();
+    assert!(
+        preflight.contains("but is published with envelope and hash"),
+        "{preflight}"
+    );
+    let relay = scene.serve();
+    wait_for_state(&scene, "bad", "HOLD").await;
+    wait_until_delivered(&scene).await;
+    assert_fails(&scene, &publish, "pending, parked or failed");
+    scene.run(&[&["events", "skip", "bad"][..], &REASON].concat());
+
+    // This is how a relay of the previous release registers.
+    let old_relay = "INSERT INTO countersign.outbox_worker (token, worker, workers, lease_until, leaving) \
+                     VALUES ('old', 'old', 1, now() + interval '1 hour', false)";
+    sql(&scene, old_relay).await;
+    assert_fails(&scene, &publish, "a relay of an earlier release");
+    sql(
+        &scene,
+        "DELETE FROM countersign.outbox_worker WHERE worker = 'old'",
+    )
+    .await;
+    scene.run(&publish);
+    assert_eq!(relay.stop().await, Some(0));
+
+    configure(&scene, "key = \"aggregate-id\"");
+    assert_fails(&scene, &publish, "needs a new topic");
+    let topic = format!("{}_keyed", scene.topic);
+    scene.create_topic(&topic, PARTITIONS).await;
+    scene.edit(&scene.topic, &topic);
+    wait_for(
+        &scene,
+        "NOT EXISTS (SELECT FROM countersign.outbox_worker WHERE lease_until > now())",
+    )
+    .await;
+    scene.run(&publish);
+    // The released function keeps the format and key.
+    sql(
+        &scene,
+        &format!(
+            "SELECT countersign.publish_destination('shop-events', '{topic}', {PARTITIONS}, 5000)"
+        ),
+    )
+    .await;
+    append(&scene, "shop.order.placed", "new", "o-1", PAYLOAD).await;
+    resend(&scene, "good").await;
+    let _relay = scene.serve();
+    let records = read(&scene, &topic, 2).into_iter();
+    let records: BTreeMap<_, _> = records
+        .map(|one| (one.header("id").unwrap().to_owned(), one))
+        .collect();
+    let original = read(&scene, &scene.topic, 1).remove(0);
+    assert_eq!(
+        original,
+        Sent {
+            timestamp: original.timestamp,
+            ..records["good"].clone()
+        }
+    );
+    assert_eq!(records["new"].key.as_deref(), Some("o-1"));
+    assert_eq!(records["new"].value.as_deref(), Some(PAYLOAD));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wire_settings_of_a_locked_contract_cannot_change() {
+    let scene = Scene::new().await;
+    scene.run(&["contracts", "lock"]);
+    let lock =
+        std::fs::read_to_string(scene.path().join("messaging/contracts/contracts.lock")).unwrap();
+    assert!(
+        !lock.contains("event-type") && !lock.contains("tombstone"),
+        "{lock}"
+    );
+    add_contract(
+        &scene,
+        "clinic.booked",
+        "event-type = \"AppointmentBooked\"",
+    );
+    let file = scene
+        .path()
+        .join("messaging/contracts/clinic.booked.v1.toml");
+    let terms = std::fs::read_to_string(&file).unwrap();
+    for (replacement, expected) in [
+        ("", "event-type changed from AppointmentBooked to unset"),
+        (
+            "event-type = \"AppointmentBooked\"\ntombstone = true",
+            "tombstone changed from unset to true",
+        ),
+        ("event-type = \" \"", "`event-type`: must be 1 to 255 bytes"),
+        ("tombstone = \"yes\"", "`tombstone` must be true or false"),
+    ] {
+        std::fs::write(
+            &file,
+            terms.replace("event-type = \"AppointmentBooked\"", replacement),
+        )
+        .unwrap();
+        assert_fails(&scene, &["contracts", "check"], expected);
+    }
+    let order = scene
+        .path()
+        .join("messaging/contracts/shop.order.placed.v1.toml");
+    std::fs::write(
+        &order,
+        std::fs::read_to_string(&order).unwrap() + "tombstone = true",
+    )
+    .unwrap();
+    assert_fails(&scene, &["contracts", "check"], "must accept `{}`");
+    configure(&scene, "format = \"record\"\nkey = \"hash\"");
+    assert_fails(
+        &scene,
+        &["config", "check"],
+        "takes the key from the payload",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sqlite_rejects_other_formats() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = SqliteStore::open(&folder.path().join("outbox.db"))
+        .await
+        .unwrap();
+    let publish = async |format| {
+        let mut formats = Formats::default();
+        let settings = DestinationFormat {
+            format,
+            ..DestinationFormat::default()
+        };
+        formats
+            .destinations
+            .insert("shop-events".to_owned(), settings);
+        store
+            .publish_formatted(&Publication::default(), &formats)
+            .await
+    };
+    publish(Format::Envelope).await.unwrap();
+    let error = publish(Format::Payload).await.unwrap_err().to_string();
+    assert!(
+        error.contains("shop-events has format = \"payload\"") && error.contains("use PostgreSQL"),
+        "{error}"
+    );
+}

@@ -1,0 +1,203 @@
+//! Plans an adoption from a table and its connector's settings. It changes nothing.
+
+use super::{Connector, Plan, Remark, Settings, TableInspector, translate};
+use crate::debezium::ports::connect::ConnectorConfig;
+use crate::store::StoreError;
+use domain_core::hashing::Sha256Digest;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The start of the name of every contract that a plan creates.
+pub const CONTRACT_PREFIX: &str = "adopted.";
+
+/// Plans adoptions.
+pub struct Planner<'a> {
+    /// Reads the table.
+    pub tables: &'a dyn TableInspector,
+}
+
+/// What to plan.
+#[derive(Debug, Default)]
+pub struct Request {
+    /// The table, as SQL would name it.
+    pub table: String,
+    /// The connector's properties.
+    pub config: ConnectorConfig,
+    /// Its REST address.
+    pub connector: Option<Connector>,
+    /// The topics that Kafka Connect has seen it write to.
+    pub active_topics: Vec<String>,
+    /// Further topics to allow.
+    pub topics: Vec<String>,
+    /// Topics not to allow.
+    pub without_topics: Vec<String>,
+    /// The settings whose differences the operator accepts.
+    pub ignored: Vec<String>,
+    /// The table's earlier plan. Its topics are kept, and so is its mapping if there are no properties.
+    pub previous: Option<Plan>,
+    /// The destinations that exist already, and their topics.
+    pub destinations: BTreeMap<String, String>,
+}
+
+/// A plan and its differences from the connector.
+#[derive(Debug)]
+pub struct Draft {
+    /// The plan; `None` if a remark is blocking.
+    pub plan: Option<Plan>,
+    /// The differences.
+    pub remarks: Vec<Remark>,
+}
+
+/// Why nothing could be planned.
+#[derive(Debug, thiserror::Error)]
+pub enum PlanError {
+    /// There is no such table.
+    #[error("table {0} does not exist in this database")]
+    NoTable(String),
+    /// A requested topic has an invalid name.
+    #[error("{0:?} is not a valid topic name: use 1 to 249 characters of A-Z a-z 0-9 . _ -")]
+    Topic(String),
+    /// No topic was found.
+    #[error("the table is empty and no topic is known; name each topic with --topic")]
+    NoTopics,
+    /// The store failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl Planner<'_> {
+    /// Plans an adoption.
+    ///
+    /// # Errors
+    /// [`PlanError`].
+    pub async fn plan(&self, request: Request) -> Result<Draft, PlanError> {
+        let table = self.tables.describe(&request.table).await?;
+        let table = table.ok_or(PlanError::NoTable(request.table))?;
+        if let Some(invalid) = request.topics.iter().find(|topic| !is_topic(topic)) {
+            return Err(PlanError::Topic(invalid.clone()));
+        }
+        let mut topics: BTreeSet<_> = request.topics.into_iter().collect();
+        let (mut plan, remarks) = match request.previous {
+            Some(plan) if request.config.0.is_empty() => (plan, Vec::new()),
+            previous => {
+                let mut translation = translate(&table, Settings::new(request.config));
+                let had_source = previous.as_ref().is_some_and(|plan| plan.source.is_some());
+                if had_source && translation.source.is_none() {
+                    translation.remarks.push(Remark {
+                        setting: "connector.class".to_owned(),
+                        blocking: true,
+                        text: "the earlier plan has a connector's settings, which would be lost; pass --connector again"
+                            .to_owned(),
+                    });
+                }
+                for remark in &mut translation.remarks {
+                    remark.blocking &= !request.ignored.contains(&remark.setting);
+                }
+                if translation.remarks.iter().any(|remark| remark.blocking) {
+                    let remarks = translation.remarks;
+                    return Ok(Draft {
+                        plan: None,
+                        remarks,
+                    });
+                }
+                let routed = self
+                    .tables
+                    .routed_topics(&table, &translation.mapping.route)
+                    .await?;
+                let prefix = &translation.topic_prefix;
+                let active = request.active_topics.into_iter();
+                let active = active.filter(|topic| !is_connectors_own(topic, prefix));
+                let found = active.chain(routed).chain(translation.constant_topic);
+                topics.extend(found.filter(|topic| is_topic(topic)));
+                let mut plan = Plan {
+                    table: table.name,
+                    source: translation.source,
+                    mapping: translation.mapping,
+                };
+                if let Some(source) = &mut plan.source {
+                    source.connector = request.connector;
+                }
+                plan.mapping.topics = previous.map(|plan| plan.mapping.topics).unwrap_or_default();
+                (plan, translation.remarks)
+            }
+        };
+        let contracts = &mut plan.mapping.topics;
+        for topic in topics {
+            if !contracts.contains_key(&topic) {
+                let is_free = |name: &str| {
+                    !contracts
+                        .values()
+                        .any(|contract| destination_of(contract) == name)
+                        && request
+                            .destinations
+                            .get(name)
+                            .is_none_or(|other| *other == topic)
+                };
+                let contract = format!("{CONTRACT_PREFIX}{}", destination_name(&topic, is_free));
+                contracts.insert(topic, contract);
+            }
+        }
+        contracts.retain(|topic, _| !request.without_topics.contains(topic));
+        if contracts.is_empty() {
+            return Err(PlanError::NoTopics);
+        }
+        let plan = Some(plan);
+        Ok(Draft { plan, remarks })
+    }
+}
+
+/// The destination of a contract that a plan names.
+pub fn destination_of(contract: &str) -> &str {
+    contract.strip_prefix(CONTRACT_PREFIX).unwrap_or(contract)
+}
+
+fn is_topic(name: &str) -> bool {
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    (1..=249).contains(&name.len()) && name.bytes().all(allowed)
+}
+
+/// Whether a topic carries the connector's heartbeats, transaction metadata or logical decoding messages.
+fn is_connectors_own(topic: &str, prefix: &str) -> bool {
+    matches!(
+        topic.strip_prefix(prefix),
+        Some(".transaction" | ".message")
+    ) || topic.contains("heartbeat") && topic.ends_with(&format!(".{prefix}"))
+}
+
+/// A destination name that resembles the topic. Topics that differ only in case or punctuation get a hash as well.
+fn destination_name(topic: &str, is_free: impl Fn(&str) -> bool) -> String {
+    let mut name = topic.to_ascii_lowercase().replace(['.', '_'], "-");
+    if !name.starts_with(|first: char| first.is_ascii_lowercase()) {
+        name.insert_str(0, "topic-");
+    }
+    name.truncate(72);
+    if is_free(&name) {
+        return name;
+    }
+    format!(
+        "{name}-{}",
+        &Sha256Digest::of(topic.as_bytes()).to_hex()[..8]
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use domain_core::identity::{ContractId, LogicalDestinationId};
+
+    #[test]
+    fn every_topic_gets_a_valid_and_distinct_name() {
+        assert_eq!(
+            destination_name("outbox.event.Order_Line", |_| true),
+            "outbox-event-order-line"
+        );
+        assert_ne!(
+            destination_name("Order", |_| false),
+            destination_name("order", |_| false)
+        );
+        for topic in ["_a", "1", &"x".repeat(249)] {
+            let name = destination_name(topic, |_| false);
+            ContractId::parse(format!("{CONTRACT_PREFIX}{name}")).unwrap();
+            LogicalDestinationId::parse(name).unwrap();
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! The steps by which the relay takes a table over from a poller that tracks a status in it.
+//!
+//! Invariant: nothing that was imported is sent before the switch, and the table itself is never changed, so until then
+//! an abort leaves the poller exactly where it stopped.
+
+use super::takeover::locked;
+use super::{Handover, Lock, Plan, Ports, State};
+use crate::debezium::cutover::{Context, Outcome, Procedure, Step, StepError, Ticket};
+use crate::store::StoreError;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// Rows per transaction.
+const BATCH: u64 = 1_000;
+/// Batches between two lines of progress.
+const REPORT_EVERY: u64 = 10;
+
+/// Which rows an import takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pass {
+    /// The published rows, while the poller runs.
+    History,
+    /// All others, behind the fence, and again those that have changed since the first pass.
+    Final,
+}
+
+/// Imports a polled table through its view. Every method is one transaction and MUST be idempotent.
+#[async_trait::async_trait]
+pub trait PolledRows: Send + Sync {
+    /// Every reason why the view's rows cannot be imported without a guess.
+    async fn view_obstacles(&self, plan: &Plan) -> Result<Vec<String>, StoreError>;
+
+    /// The store's time, and a number that changes when rows of the table are updated or deleted.
+    async fn activity(&self, table: &str) -> Result<(Duration, u64), StoreError>;
+
+    /// Numbers the rows that are still to be imported from 1, in order, and returns their count.
+    async fn plan_rows(&self, plan: &Plan, pass: Pass, ticket: Ticket) -> Result<u64, StoreError>;
+
+    /// Imports a range of the numbered rows. It MUST refuse a row that it cannot map.
+    async fn import_rows(
+        &self,
+        plan: &Plan,
+        pass: Pass,
+        numbers: std::ops::RangeInclusive<u64>,
+        ticket: Ticket,
+    ) -> Result<(), StoreError>;
+
+    /// Rejects the poller's updates and queues new rows, or with `raised` false reverses that.
+    async fn set_fence(
+        &self,
+        plan: &Plan,
+        raised: bool,
+        ticket: Ticket,
+    ) -> Result<Lock, StoreError>;
+
+    /// Compares the counts and hashes of the view's rows and the imported ones, activates the table and commits the
+    /// cutover. Returns the number of rows by status.
+    async fn switch(
+        &self,
+        plan: &Plan,
+        ticket: Ticket,
+    ) -> Result<BTreeMap<String, u64>, StoreError>;
+
+    /// Deletes some of the import's working data and, before the switch, its events. Returns the number of rows, which
+    /// is zero once none is left.
+    async fn clear(&self, ticket: Ticket) -> Result<u64, StoreError>;
+}
+
+/// Takes a polled table over.
+pub struct PollerTakeover {
+    ports: Ports,
+    rows: Arc<dyn PolledRows>,
+    handover: Handover,
+    silence: Mutex<Silence>,
+}
+
+/// When the table's activity last changed, and its value since.
+#[derive(Default)]
+struct Silence(Option<(Duration, u64)>);
+
+impl Silence {
+    /// Takes a sample and returns how long the activity has not changed.
+    fn observe(&mut self, now: Duration, activity: u64) -> Duration {
+        let unchanged = self.0.filter(|(_, before)| *before == activity);
+        let (since, _) = self.0.insert(unchanged.unwrap_or((now, activity)));
+        now.saturating_sub(*since)
+    }
+}
+
+impl PollerTakeover {
+    /// The procedure's kind.
+    pub const KIND: &str = "adopt-polled-table";
+
+    /// A takeover of the plan's table through the plan's view.
+    pub fn new(ports: Ports, rows: Arc<dyn PolledRows>, handover: Handover) -> Self {
+        Self {
+            ports,
+            rows,
+            handover,
+            silence: Mutex::default(),
+        }
+    }
+
+    async fn import(&self, pass: Pass, cx: &Context<'_>) -> Result<Outcome, StepError> {
+        let plan = &self.handover.plan;
+        let total = self.rows.plan_rows(plan, pass, cx.ticket()).await?;
+        for batch in 0..total.div_ceil(BATCH) {
+            let last = total.min((batch + 1) * BATCH);
+            let numbers = batch * BATCH + 1..=last;
+            self.rows
+                .import_rows(plan, pass, numbers, cx.ticket())
+                .await?;
+            if batch % REPORT_EVERY == 0 || last == total {
+                cx.progress(format!("imported {last} of {total} rows"))
+                    .await?;
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// A poller cannot be kept from reading, and one that sends before it updates would repeat its sends behind the
+    /// fence. So the fence goes up only once the poller has been silent for a while.
+    async fn await_silence(&self) -> Result<Outcome, StepError> {
+        let Plan { table, mapping, .. } = &self.handover.plan;
+        let seconds = mapping.view.as_ref().map_or(0, |view| view.quiet_seconds);
+        let (now, activity) = self.rows.activity(table).await?;
+        let mut silence = self.silence.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(
+            match silence.observe(now, activity).as_secs() >= u64::from(seconds) {
+                true => Outcome::Done,
+                false => Outcome::NeedsPlatform(format!(
+                    "stop the poller and any cleanup job now; this continues once {table} has had no update or delete for {seconds} s"
+                )),
+            },
+        )
+    }
+
+    async fn clear(&self, cx: &Context<'_>) -> Result<Outcome, StepError> {
+        let mut total = 0;
+        for batch in 1_u64.. {
+            match self.rows.clear(cx.ticket()).await? {
+                0 => break,
+                rows => total += rows,
+            }
+            if batch % REPORT_EVERY == 0 {
+                cx.progress(format!("cleared {total} rows")).await?;
+            }
+        }
+        Ok(Outcome::Done)
+    }
+}
+
+#[async_trait::async_trait]
+impl Procedure for PollerTakeover {
+    fn kind(&self) -> &'static str {
+        Self::KIND
+    }
+
+    fn parameters(&self) -> Value {
+        json!(self.handover)
+    }
+
+    fn steps(&self) -> Vec<Step> {
+        let Handover { plan, deadline, .. } = &self.handover;
+        let fence = format!(
+            "lock {}, reject the poller's updates and queue new rows",
+            plan.table
+        );
+        vec![
+            Step::new("await-relay", "check that a relay is running"),
+            Step::new(
+                "import-history",
+                "import the PUBLISHED rows while the poller runs",
+            ),
+            Step::new("stop-poller", "wait until the poller has stopped")
+                .timeout(Duration::from_hours(2)),
+            Step::new("fence", fence).timeout(*deadline),
+            Step::new("import-rest", "import all other rows"),
+            Step::new("switch", "compare counts and hashes, and start publishing")
+                .point_of_no_return(),
+            Step::new(
+                "release-rows",
+                "append the rows that were queued during the import",
+            ),
+            Step::new("clean-up", "delete the import's working data"),
+        ]
+    }
+
+    async fn check(&self) -> Result<(), StepError> {
+        let plan = &self.handover.plan;
+        let mut problems = self.rows.view_obstacles(plan).await?;
+        if let Some(status) = self.ports.status(&plan.table).await? {
+            problems.push(match status.state {
+                State::Active => format!("table {} is already adopted", plan.table),
+                _ => format!(
+                    "table {} has an unfinished handover; see `countersign cutover status`",
+                    plan.table
+                ),
+            });
+        }
+        self.ports.check(&self.handover, false, problems).await
+    }
+
+    async fn run(&self, step: &str, cx: &Context<'_>) -> Result<Outcome, StepError> {
+        let plan = &self.handover.plan;
+        match step {
+            "await-relay" => Ok(match self.ports.capture.relay_is_running().await? {
+                true => Outcome::Done,
+                false => {
+                    Outcome::Waiting("no relay is running; start `countersign serve`".to_owned())
+                }
+            }),
+            "import-history" => self.import(Pass::History, cx).await,
+            "stop-poller" => self.await_silence().await,
+            "fence" => Ok(locked(
+                self.rows.set_fence(plan, true, cx.ticket()).await?,
+                &plan.table,
+            )),
+            "import-rest" => self.import(Pass::Final, cx).await,
+            "switch" => {
+                let counts = self.rows.switch(plan, cx.ticket()).await?;
+                cx.set("rows", &counts).await?;
+                let count = |status| counts.get(status).copied().unwrap_or(0);
+                cx.progress(format!(
+                    "verified {} rows: {} pending, {} EXHAUSTED, {} HOLD, {} LEGACY_RECORDED_UNVERIFIED",
+                    counts.values().sum::<u64>(),
+                    count("PENDING") + count("FAILED"),
+                    count("DEAD"),
+                    count("IN_FLIGHT"),
+                    count("PUBLISHED")
+                ))
+                .await?;
+                Ok(Outcome::Done)
+            }
+            "release-rows" => self.ports.release(cx).await,
+            "clean-up" => self.clear(cx).await,
+            _ => Err(StepError::Failed(format!("unknown step {step}"))),
+        }
+    }
+
+    async fn undo(&self, step: &str, cx: &Context<'_>) -> Result<Outcome, StepError> {
+        let plan = &self.handover.plan;
+        match step {
+            "fence" => Ok(locked(
+                self.rows.set_fence(plan, false, cx.ticket()).await?,
+                &plan.table,
+            )),
+            "import-history" => self.clear(cx).await,
+            _ => Ok(Outcome::Done),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_update_restarts_the_silence() {
+        let mut silence = Silence::default();
+        let lengths = [(100, 7), (110, 7), (111, 8), (125, 8)].map(|(now, activity)| {
+            silence
+                .observe(Duration::from_secs(now), activity)
+                .as_secs()
+        });
+        assert_eq!(lengths, [0, 10, 0, 14]);
+    }
+}

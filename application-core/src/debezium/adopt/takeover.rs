@@ -1,0 +1,303 @@
+//! The steps by which the relay takes a table over from its connector.
+//!
+//! Invariant: until the point of no return the slot holds every row, so undoing the steps and resuming the connector
+//! loses and repeats nothing.
+
+use super::connector::step_error;
+use super::{
+    AdoptionQueue, Capture, Connector, Lock, Plan, Published, RELEASE_BATCH, Slot, Slots, Source,
+    State, Status,
+};
+use crate::debezium::cutover::{Context, Outcome, Procedure, Step, StepError};
+use crate::debezium::ports::connect::{ConnectorAction, KafkaConnect, RunState};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a step waits for the operator to stop or start a connector.
+pub(super) const OPERATOR_WAIT: Duration = Duration::from_secs(15 * 60);
+
+/// The ports of a handover in either direction.
+#[derive(Clone)]
+pub struct Ports {
+    /// Changes the trigger.
+    pub capture: Arc<dyn Capture>,
+    /// Changes the slot.
+    pub slots: Arc<dyn Slots>,
+    /// Reads and releases the queue.
+    pub queue: Arc<dyn AdoptionQueue>,
+    /// The cluster of the plan's connector, if it has an address.
+    pub connect: Option<Arc<dyn KafkaConnect>>,
+}
+
+/// The stored parameters of a handover in either direction.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Handover {
+    /// The plan.
+    pub plan: Plan,
+    /// The source offset of a connector that the operator stopped.
+    pub offset: Option<Map<String, Value>>,
+    /// How long the handover may wait for the connector and the table lock. A resumed run may use another deadline.
+    #[serde(skip, default = "Handover::default_deadline")]
+    pub deadline: Duration,
+}
+
+/// Takes a table over.
+pub struct Takeover {
+    /// The ports.
+    pub ports: Ports,
+    /// The parameters.
+    pub handover: Handover,
+}
+
+impl Handover {
+    fn default_deadline() -> Duration {
+        Duration::from_secs(60)
+    }
+
+    /// The connector's address, if the plan has one.
+    pub fn connector(&self) -> Option<&Connector> {
+        self.plan.source.as_ref()?.connector.as_ref()
+    }
+}
+
+impl Ports {
+    pub(super) fn connector<'a>(
+        &'a self,
+        handover: &'a Handover,
+    ) -> Option<(&'a dyn KafkaConnect, &'a str)> {
+        Some((self.connect.as_deref()?, &handover.connector()?.name))
+    }
+
+    pub(super) async fn status(&self, table: &str) -> Result<Option<Status>, StepError> {
+        let statuses = self.queue.statuses().await?;
+        Ok(statuses.into_iter().find(|status| status.table == table))
+    }
+
+    /// Checks what both directions need, and adds the problems that the caller found.
+    pub(super) async fn check(
+        &self,
+        handover: &Handover,
+        reads_slot: bool,
+        mut problems: Vec<String>,
+    ) -> Result<(), StepError> {
+        problems.extend(self.capture.obstacles(&handover.plan, reads_slot).await?);
+        if handover.plan.source.is_some() && !self.slots.check_privilege().await? {
+            let text = "the database user needs the REPLICATION attribute, to read and change the connector's slot";
+            problems.push(text.to_owned());
+        }
+        if let Some((connect, name)) = self.connector(handover)
+            && connect.status(name).await.map_err(step_error)?.is_none()
+        {
+            problems.push(format!("Kafka Connect has no connector named {name}"));
+        }
+        match problems.is_empty() {
+            true => Ok(()),
+            false => Err(StepError::Failed(problems.join("\n"))),
+        }
+    }
+
+    /// Stops the connector. Its task commits its final offset before it closes the slot.
+    pub(super) async fn stop_connector(
+        &self,
+        handover: &Handover,
+        source: &Source,
+    ) -> Result<Outcome, StepError> {
+        let connector = self.connector(handover);
+        if let Some((connect, name)) = connector {
+            let status = connect.status(name).await.map_err(step_error)?;
+            if status
+                .as_ref()
+                .is_none_or(|status| status.connector != RunState::Stopped)
+            {
+                connect
+                    .apply(name, ConnectorAction::Stop)
+                    .await
+                    .map_err(step_error)?;
+            }
+            if !status.is_some_and(|status| status.is_stopped()) {
+                return Ok(Outcome::Waiting(format!("connector {name} is stopping")));
+            }
+        }
+        let slot = &source.slot;
+        Ok(match (self.slots.slot(slot).await?, connector) {
+            (Slot::InUse, Some(_)) => {
+                Outcome::Waiting(format!("replication slot {slot} is still in use"))
+            }
+            (Slot::InUse, None) => Outcome::NeedsPlatform(format!(
+                "stop the connector that reads replication slot {slot}, and keep it stopped"
+            )),
+            _ => Outcome::Done,
+        })
+    }
+}
+
+pub(super) fn locked(lock: Lock, table: &str) -> Outcome {
+    match lock {
+        Lock::Acquired => Outcome::Done,
+        Lock::Busy => Outcome::Waiting(format!(
+            "an open transaction holds a lock on {table}; find it in pg_locks. Inserts continue between attempts"
+        )),
+    }
+}
+
+impl Takeover {
+    /// The procedure's kind.
+    pub const KIND: &str = "adopt-table";
+
+    async fn published(&self) -> Result<Published, StepError> {
+        let offset = match self.ports.connector(&self.handover) {
+            Some((connect, name)) => {
+                let mut offsets = connect.offsets(name).await.map_err(step_error)?;
+                if offsets.len() > 1 {
+                    return Err(StepError::Failed(format!(
+                        "connector {name} has offsets for several values of topic.prefix; delete the old ones"
+                    )));
+                }
+                offsets.pop().map(|stored| stored.offset)
+            }
+            None => self.handover.offset.clone(),
+        };
+        Published::from_offset(&offset.unwrap_or_default()).map_err(StepError::Failed)
+    }
+}
+
+impl Ports {
+    pub(super) async fn release(&self, cx: &Context<'_>) -> Result<Outcome, StepError> {
+        let mut total = 0_u64;
+        for batch in 1_u64.. {
+            let released = self.queue.release().await?.unwrap_or(0);
+            total += u64::from(released);
+            if released < RELEASE_BATCH {
+                break;
+            }
+            if batch % 100 == 0 {
+                cx.progress(format!("released {total} queued rows")).await?;
+            }
+        }
+        Ok(Outcome::Done)
+    }
+}
+
+#[async_trait::async_trait]
+impl Procedure for Takeover {
+    fn kind(&self) -> &'static str {
+        Self::KIND
+    }
+
+    fn parameters(&self) -> Value {
+        json!(self.handover)
+    }
+
+    fn steps(&self) -> Vec<Step> {
+        let Handover { plan, deadline, .. } = &self.handover;
+        let relay = Step::new("await-relay", "check that a relay is running");
+        let install = Step::new(
+            "install-trigger",
+            format!("lock {} and install the trigger", plan.table),
+        );
+        let Some(Source {
+            slot, connector, ..
+        }) = &plan.source
+        else {
+            return vec![relay, install.blocking(*deadline).point_of_no_return()];
+        };
+        let stop = Step::new("stop-connector", "stop the connector");
+        // A failure undoes everything from the blocking step on, which resumes the connector if that is possible.
+        let (stop, install) = match connector {
+            Some(_) => (stop.blocking(*deadline), install),
+            None => (stop.timeout(OPERATOR_WAIT), install.blocking(*deadline)),
+        };
+        vec![
+            relay,
+            stop,
+            install,
+            Step::new(
+                "catch-up",
+                format!("read the unpublished rows from slot {slot}"),
+            )
+            .point_of_no_return(),
+            Step::new(
+                "drop-slot",
+                format!("drop slot {slot}, so that it retains no WAL"),
+            ),
+            Step::new(
+                "release-rows",
+                "append the rows that were queued during the handover",
+            ),
+        ]
+    }
+
+    async fn check(&self) -> Result<(), StepError> {
+        let plan = &self.handover.plan;
+        let mut problems = Vec::new();
+        let status = self.ports.status(&plan.table).await?;
+        if status.is_some_and(|status| status.state == State::Active) {
+            problems.push(format!("table {} is already adopted", plan.table));
+        }
+        if self.handover.offset.is_some() && self.handover.connector().is_some() {
+            problems.push(
+                "the offset is read from Kafka Connect for this plan; omit --offset".to_owned(),
+            );
+        }
+        self.ports
+            .check(&self.handover, plan.source.is_some(), problems)
+            .await
+    }
+
+    async fn run(&self, step: &str, cx: &Context<'_>) -> Result<Outcome, StepError> {
+        let (Ports { capture, slots, .. }, plan) = (&self.ports, &self.handover.plan);
+        match (step, &plan.source) {
+            ("await-relay", _) => Ok(match capture.relay_is_running().await? {
+                true => Outcome::Done,
+                false => {
+                    Outcome::Waiting("no relay is running; start `countersign serve`".to_owned())
+                }
+            }),
+            ("stop-connector", Some(source)) => {
+                self.ports.stop_connector(&self.handover, source).await
+            }
+            ("install-trigger", _) => Ok(locked(
+                capture.install(plan, cx.ticket()).await?,
+                &plan.table,
+            )),
+            ("catch-up", _) => {
+                let rows = capture
+                    .activate(&plan.table, self.published().await?, cx.ticket())
+                    .await?;
+                cx.set("unpublishedRows", &rows).await?;
+                cx.progress(format!(
+                    "queued {rows} rows that the connector had not published"
+                ))
+                .await?;
+                Ok(Outcome::Done)
+            }
+            ("drop-slot", Some(source)) => {
+                let stopped = self.ports.stop_connector(&self.handover, source).await?;
+                if stopped == Outcome::Done {
+                    slots.drop_slot(&source.slot).await?;
+                }
+                Ok(stopped)
+            }
+            ("release-rows", _) => self.ports.release(cx).await,
+            _ => Err(StepError::Failed(format!("unknown step {step}"))),
+        }
+    }
+
+    async fn undo(&self, step: &str, _: &Context<'_>) -> Result<Outcome, StepError> {
+        let table = &self.handover.plan.table;
+        match (step, self.ports.connector(&self.handover)) {
+            ("install-trigger", _) => Ok(locked(self.ports.capture.uninstall(table).await?, table)),
+            ("stop-connector", Some((connect, name))) => {
+                connect
+                    .apply(name, ConnectorAction::Resume)
+                    .await
+                    .map_err(step_error)?;
+                Ok(Outcome::Done)
+            }
+            _ => Ok(Outcome::Done),
+        }
+    }
+}

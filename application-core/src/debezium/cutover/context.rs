@@ -1,0 +1,146 @@
+//! The view that a step has of its cutover.
+
+use super::{Cutover, Event, Runner, StepError, Ticket};
+use crate::operator::ports::ActionContext;
+use crate::store::StoreError;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+/// The state, audit context and progress output of a running cutover.
+pub struct Context<'a> {
+    pub(super) runner: &'a Runner,
+    action: &'a ActionContext,
+    cutover: Mutex<Cutover>,
+    /// Undoing is the response to an interrupt, so it must not be interrupted.
+    undoing: AtomicBool,
+}
+
+impl<'a> Context<'a> {
+    pub(super) fn new(runner: &'a Runner, action: &'a ActionContext, cutover: Cutover) -> Self {
+        Self {
+            runner,
+            action,
+            cutover: Mutex::new(cutover),
+            undoing: AtomicBool::new(false),
+        }
+    }
+
+    /// The cutover's id.
+    pub fn id(&self) -> i64 {
+        self.ticket().id
+    }
+
+    /// The ticket for changes that only the current runner may make. Read it again for each change.
+    pub fn ticket(&self) -> Ticket {
+        self.cutover().ticket()
+    }
+
+    /// The operator and the references, for audit entries.
+    pub fn action(&self) -> &ActionContext {
+        self.action
+    }
+
+    /// Reads a value that a step has stored.
+    ///
+    /// # Errors
+    /// The value has another type.
+    pub fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, StepError> {
+        let value = self.cutover().data.remove(key).unwrap_or_default();
+        serde_json::from_value(value).map_err(|error| {
+            StepError::Failed(format!("the stored value `{key}` is invalid: {error}"))
+        })
+    }
+
+    /// Stores a value durably. It is shown to operators, so it MUST NOT contain secrets or payloads.
+    ///
+    /// # Errors
+    /// The store failed, or another runner has taken over.
+    pub async fn set<T: Serialize + Sync + ?Sized>(
+        &self,
+        key: &str,
+        value: &T,
+    ) -> Result<(), StepError> {
+        let value = serde_json::to_value(value).map_err(|error| {
+            StepError::Failed(format!("the value `{key}` cannot be stored: {error}"))
+        })?;
+        let mut cutover = self.cutover();
+        cutover.data.insert(key.to_owned(), value);
+        Ok(self.save(&cutover, None).await?)
+    }
+
+    /// Shows and stores the progress of a long step.
+    ///
+    /// # Errors
+    /// As [`set`](Self::set), or the operator has interrupted the run.
+    pub async fn progress(&self, text: impl Into<String>) -> Result<(), StepError> {
+        let text = text.into();
+        self.report(&text, Event::Progress(&text)).await
+    }
+
+    pub(super) async fn report(&self, text: &str, event: Event<'_>) -> Result<(), StepError> {
+        self.check_interrupt()?;
+        let mut cutover = self.cutover();
+        if cutover.progress.as_deref() != Some(text) {
+            self.runner.observer.observe(event);
+        }
+        // Saved even if unchanged, so that a runner that has been replaced notices.
+        cutover.progress = Some(text.to_owned());
+        Ok(self.save(&cutover, None).await?)
+    }
+
+    pub(super) fn check_interrupt(&self) -> Result<(), StepError> {
+        match self.runner.observer.is_interrupted() && !self.undoing.load(Ordering::Relaxed) {
+            true => Err(StepError::Failed("the run was interrupted".to_owned())),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn begin_undo(&self) {
+        self.undoing.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn cutover(&self) -> Cutover {
+        let cutover = self.cutover.lock();
+        cutover.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Applies a change and saves it with an audit entry.
+    pub(super) async fn record(
+        &self,
+        act: &str,
+        details: Value,
+        change: impl FnOnce(&mut Cutover),
+    ) -> Result<(), StoreError> {
+        let mut cutover = self.cutover();
+        cutover.progress = None;
+        change(&mut cutover);
+        self.save(&cutover, Some((act, details))).await
+    }
+
+    /// Reads the cutover again under a new ticket, after which no earlier transaction can commit it.
+    pub(super) async fn reclaim(&self) -> Result<(), StoreError> {
+        // Fails if another runner has taken over, whose ticket must stay valid.
+        self.save(&self.cutover(), None).await?;
+        if let Some(claimed) = self.runner.store.claim().await? {
+            self.replace(claimed);
+        }
+        Ok(())
+    }
+
+    async fn save(
+        &self,
+        cutover: &Cutover,
+        audit: Option<(&str, Value)>,
+    ) -> Result<(), StoreError> {
+        let entry = audit.map(|(act, details)| cutover.audit(self.action, act, &details));
+        self.replace(self.runner.store.save(cutover, entry.as_ref()).await?);
+        Ok(())
+    }
+
+    fn replace(&self, cutover: Cutover) {
+        *self.cutover.lock().unwrap_or_else(PoisonError::into_inner) = cutover;
+    }
+}

@@ -1,0 +1,6 @@
+//! Working with Debezium: adopted tables, CDC and cutovers.
+
+pub mod adopt;
+pub mod cdc;
+pub mod cutover;
+pub mod ports;

@@ -1,0 +1,4 @@
+//! The interfaces to replication slots and Kafka Connect.
+
+pub mod cdc;
+pub mod connect;

@@ -1,0 +1,16 @@
+//! Released paths and signatures. The crate root re-exports them, and no other module imports them.
+
+#[doc(hidden)]
+pub mod operate;
+#[doc(hidden)]
+pub mod ports;
+
+#[doc(hidden)]
+pub use crate::{
+    debezium::{adopt, cdc, cutover},
+    history::reconcile,
+    inbox::{consume, replay},
+    jobs as maintenance, nats as interaction,
+    relay::best_effort,
+    sessions as session,
+};

@@ -1,0 +1,4 @@
+//! Event history: search, verification, republishing and erasure.
+
+pub mod ports;
+pub mod reconcile;

@@ -1,0 +1,7 @@
+//! The interfaces to stored history and to topics.
+
+pub mod erasure;
+pub mod republish;
+pub mod search;
+pub mod topic_reader;
+pub mod verification;

@@ -1,0 +1,243 @@
+//! Republishing: a bulk action that sends delivered events again, with the same ids and bytes.
+//!
+//! Invariant: an ordering key is resent from its first selected event through its latest. A key that was started is
+//! finished even if the republish is paused or cancelled, so an old event is never a key's last record.
+
+use crate::operator::ports::{ActionContext, ActionOutcome, Filter, Refusal, StoredBulk};
+use crate::store::StoreError;
+use domain_core::bulk::{BulkState, BulkStep};
+use domain_core::command::Command;
+use domain_core::identity::{CommandId, CommandName, OperatorId};
+use domain_core::instant::DatabaseInstant;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// Selects delivered events.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RepublishFilter {
+    /// The destinations, tenants and aggregate. Its other members are ignored.
+    pub events: Filter,
+    /// Appended at or after this time.
+    pub since: Option<DatabaseInstant>,
+    /// Appended before this time.
+    pub until: Option<DatabaseInstant>,
+    /// Listed in this verification report.
+    pub report: Option<CommandId>,
+}
+
+/// The events and settings of a republish.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RepublishSelection {
+    /// Which events.
+    pub filter: RepublishFilter,
+    /// Pause after this many events, at the end of an ordering key; 0 for no pause.
+    pub canary: u32,
+    /// Maximum events per second; 0 for no limit.
+    pub rate: u32,
+}
+
+/// What a republish adds to its [`BulkStatus`](crate::operator::ports::BulkStatus).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RepublishStatus {
+    /// The filter.
+    pub filter: RepublishFilter,
+    /// Events that matched the filter, without the later events of their keys.
+    pub selected: u64,
+    /// Events that were past their requeue horizon at preview time.
+    pub past_horizon: u64,
+    /// Whether an event is past its requeue horizon now.
+    pub needs_approval: bool,
+    /// Keys that were started and are not finished. Their live events wait.
+    pub open_keys: u64,
+    /// Why it cannot make progress.
+    pub blocked_by: Option<RepublishRefusal>,
+}
+
+/// Why a republish was rejected. Nothing was changed, and its id can be used again.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RepublishRefusal {
+    /// No delivered event matches.
+    #[error(
+        "no delivered event matches the filter; pending, failed, skipped, compensated and deleted events are never republished"
+    )]
+    NoEvents,
+    /// The preview did not finish within the store's deadline.
+    #[error(
+        "the preview timed out; it reads every event since the first match, so split the filter by destination, aggregate or time, or retry when the database is less busy"
+    )]
+    TimedOut,
+    /// The report does not exist or is unfinished.
+    #[error("no finished verification report has this id; check the id, or verify the topic again")]
+    NoReport,
+    /// Another system publishes the outbox.
+    #[error(
+        "only the relay can republish events; switch the publication authority to POLLING_V2 first"
+    )]
+    NotPolling,
+    /// The events of another epoch would be missing from the selection.
+    #[error(
+        "the publication authority has changed since the preview; cancel this republish and create a new one"
+    )]
+    EpochChanged,
+    /// A reason that applies to every action.
+    #[error(transparent)]
+    Action(#[from] Refusal),
+}
+
+/// What decides whether a republish needs a second operator.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RepublishApproval {
+    /// Whether an event is past its requeue horizon now, so that inboxes may have forgotten it.
+    pub past_horizon: bool,
+    /// The operator who started it.
+    pub started_by: Option<String>,
+}
+
+/// Creates and describes republishes. [`OperatorAction::Bulk`](crate::operator::ports::OperatorAction::Bulk) approves and starts them,
+/// and [`OperatorStore::advance`](crate::operator::ports::OperatorStore::advance) runs them. Each method MAY fail with any [`StoreError`].
+#[async_trait::async_trait]
+pub trait Republisher: Send + Sync {
+    /// Stores the selection as the bulk action `id`, once. Repeating it returns the saved preview.
+    async fn preview(
+        &self,
+        id: &CommandId,
+        context: &ActionContext,
+        selection: &RepublishSelection,
+    ) -> Result<Result<ActionOutcome, RepublishRefusal>, StoreError>;
+
+    /// The details of those bulk actions that are republishes, by id.
+    async fn statuses(
+        &self,
+        bulks: &[&str],
+    ) -> Result<BTreeMap<String, RepublishStatus>, StoreError>;
+}
+
+impl RepublishFilter {
+    /// The filter as stored and audited. [`Filter::from_facts`] can read it too. Times are microseconds since 1970.
+    pub fn facts(&self) -> Value {
+        let mut facts = self.events.facts();
+        facts["republish"] = json!({
+            "since": self.since.map(DatabaseInstant::epoch_micros),
+            "until": self.until.map(DatabaseInstant::epoch_micros),
+            "report": self.report.as_ref().map(|id| id.as_str()),
+        });
+        facts
+    }
+
+    /// The inverse of [`facts`](Self::facts).
+    pub fn from_facts(text: &str) -> Option<Self> {
+        let facts: Value = serde_json::from_str(text).ok()?;
+        let facts = facts.get("republish")?;
+        let time = |name: &str| facts[name].as_i64().map(DatabaseInstant::from_epoch_micros);
+        Some(Self {
+            events: Filter::from_facts(text)?,
+            since: time("since"),
+            until: time("until"),
+            report: facts["report"].as_str().map(str::parse).transpose().ok()?,
+        })
+    }
+}
+
+impl RepublishSelection {
+    /// The name of the preview in the audit log.
+    pub const ACTION: &str = "select_republish";
+
+    /// The arguments, as audited.
+    pub fn arguments(&self) -> Value {
+        json!({ "events": self.filter.facts(), "canary": self.canary, "rate": self.rate })
+    }
+
+    /// The command by which a repetition is recognized.
+    pub fn command(&self, id: &CommandId, context: &ActionContext) -> Command {
+        let name = CommandName::parse(Self::ACTION).expect("a valid literal");
+        context.command(id, name, id.as_str(), &self.arguments())
+    }
+}
+
+impl RepublishStatus {
+    /// Decodes a row with the columns `filter`, `selected`, `past_horizon`, `needs_approval`, `open_keys` and `blocked`.
+    ///
+    /// # Errors
+    /// A column is missing or invalid.
+    pub fn from_row<'r>(
+        row: impl crate::operator::ports::rows::Row<'r>,
+    ) -> crate::operator::ports::rows::Decoded<Self> {
+        let invalid =
+            || crate::operator::ports::InvalidData("a republish has an invalid filter".to_owned());
+        let blocked: bool = row.get("blocked")?;
+        Ok(Self {
+            filter: RepublishFilter::from_facts(row.text("filter")?).ok_or_else(invalid)?,
+            selected: row.count("selected")?,
+            past_horizon: row.count("past_horizon")?,
+            needs_approval: row.get("needs_approval")?,
+            open_keys: row.count("open_keys")?,
+            blocked_by: blocked.then_some(RepublishRefusal::EpochChanged),
+        })
+    }
+}
+
+impl RepublishApproval {
+    /// The state of a republish after a step. The horizon can pass during a pause, so resuming is checked like
+    /// starting, and a paused republish can be approved.
+    ///
+    /// # Errors
+    /// [`Refusal`].
+    pub fn after(
+        &self,
+        step: BulkStep,
+        bulk: &StoredBulk,
+        operator: &OperatorId,
+    ) -> Result<BulkState, Refusal> {
+        if (bulk.state, step) == (BulkState::Paused, BulkStep::Approve) {
+            return Ok(BulkState::Paused);
+        }
+        let state = bulk.state.after(step);
+        let state = state.ok_or(Refusal::Bulk(Some(bulk.state)))?;
+        let starter = self.started_by.as_deref().unwrap_or(operator.as_str());
+        let approver = bulk.approver.as_deref();
+        let approved = approver.is_some_and(|name| !name.eq_ignore_ascii_case(starter));
+        match state == BulkState::Running && self.past_horizon && !approved {
+            true => Err(Refusal::NoApproval),
+            false => Ok(state),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use domain_core::trouble::Disposition;
+
+    #[test]
+    fn needs_a_second_operator_to_start_or_resume_past_the_horizon() {
+        use BulkState::{Cancelled, Paused, Previewed, Running};
+        use BulkStep::{Apply, Approve, Cancel, Resume};
+        let ada = OperatorId::parse("ada").unwrap();
+        let denied = || Err(Refusal::NoApproval);
+        for (past_horizon, state, started_by, approver, step, expected) in [
+            (false, Previewed, None, None, Apply, Ok(Running)),
+            (true, Previewed, None, None, Apply, denied()),
+            (true, Previewed, None, Some("Ada"), Apply, denied()),
+            (true, Previewed, None, Some("bob"), Apply, Ok(Running)),
+            (true, Paused, Some("bob"), None, Resume, denied()),
+            (true, Paused, Some("bob"), Some("bob"), Resume, denied()),
+            (true, Paused, Some("bob"), None, Approve, Ok(Paused)),
+            (true, Paused, Some("bob"), Some("ada"), Resume, Ok(Running)),
+            (true, Paused, Some("bob"), None, Cancel, Ok(Cancelled)),
+        ] {
+            let approval = RepublishApproval {
+                past_horizon,
+                started_by: started_by.map(str::to_owned),
+            };
+            let bulk = StoredBulk {
+                state,
+                disposition: Disposition::Requeue,
+                approver: approver.map(str::to_owned),
+            };
+            let after = approval.after(step, &bulk, &ada);
+            assert_eq!(after, expected, "{step} on {bulk:?}, {approval:?}");
+        }
+    }
+}

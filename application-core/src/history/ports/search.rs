@@ -1,0 +1,208 @@
+//! Ports for searching events in all states, following new events, and searching the audit log.
+//!
+//! Invariant: no call reads a payload.
+
+use crate::operator::ports::{AuditFilter, HeldRecord, OperatorView};
+use crate::store::StoreError;
+use domain_core::audit::AuditRow;
+use domain_core::consumption::Consumption;
+use domain_core::failure::Failure;
+use domain_core::identity::{ContractId, EventId, LogicalDestinationId, TenantScope};
+use domain_core::instant::DatabaseInstant;
+use domain_core::tail::TailCursor;
+use domain_core::trouble::State;
+
+/// Searches stored events. Each method MAY fail with any [`StoreError`].
+#[async_trait::async_trait]
+pub trait EventSearch: Send + Sync {
+    /// A page of matching events. The store MUST bound the call's duration, and MAY return a short page for that.
+    async fn search(&self, filter: &EventQuery, page: PageRequest)
+    -> Result<FoundPage, StoreError>;
+
+    /// What the consumers that use this store did with the events at these positions: one entry per event and consumer.
+    async fn outcomes(&self, positions: &[i64]) -> Result<Vec<ConsumerOutcome>, StoreError>;
+
+    /// The erasures that removed events with the query's aggregate or event id, oldest first. Only the query's ids,
+    /// destinations and tenants apply.
+    async fn erasures(&self, filter: &EventQuery) -> Result<Vec<ErasedEvents>, StoreError>;
+
+    /// The matching events that have committed since `cursor`. Without a cursor, the latest `last` of them.
+    async fn tail(
+        &self,
+        filter: &EventQuery,
+        cursor: Option<&TailCursor>,
+        last: u32,
+    ) -> Result<TailBatch, StoreError>;
+}
+
+/// A filter on stored events. An absent field matches every event.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct EventQuery {
+    /// The aggregate's id, whatever its type. Any text is allowed.
+    pub aggregate: Option<String>,
+    /// Whether an event also matches if `aggregate` is its event id.
+    pub or_event_id: bool,
+    /// The contract.
+    pub contract: Option<ContractId>,
+    /// One of these destinations.
+    pub destinations: Option<Vec<LogicalDestinationId>>,
+    /// One of these tenants.
+    pub tenants: Option<Vec<TenantScope>>,
+    /// The state.
+    pub state: Option<State>,
+    /// Appended at or after this time.
+    pub since: Option<DatabaseInstant>,
+    /// Appended before this time.
+    pub until: Option<DatabaseInstant>,
+}
+
+/// Selects a page of events, ordered by position, or of audit rows, ordered by number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PageRequest {
+    /// The position or number after which the page starts; `None` for the first page.
+    pub cursor: Option<i64>,
+    /// Whether to read backwards.
+    pub newest_first: bool,
+    /// The maximum page size.
+    pub limit: u32,
+}
+
+/// A page of search results.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FoundPage {
+    /// The events. A short or empty page is not necessarily the last.
+    pub events: Vec<FoundEvent>,
+    /// The cursor for the next page; `None` on the last.
+    pub next: Option<i64>,
+}
+
+/// Newly committed events.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TailBatch {
+    /// The events, ordered by position.
+    pub events: Vec<FoundEvent>,
+    /// The cursor for the next call.
+    pub cursor: TailCursor,
+    /// Whether more events can be read at once.
+    pub more: bool,
+}
+
+/// An event in any state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FoundEvent {
+    /// Its id.
+    pub event_id: EventId,
+    /// Its position in the outbox.
+    pub position: i64,
+    /// When it was appended.
+    pub appended_at: DatabaseInstant,
+    /// Its state.
+    pub state: State,
+    /// Whether it is pending behind a failed event, a pause or a republish of its aggregate.
+    pub parked: bool,
+    /// Why it failed, if it did.
+    pub failure: Option<Failure>,
+    /// Its contract.
+    pub contract: String,
+    /// Its destination. This and the following fields are empty or zero if its envelope is corrupt.
+    pub destination: String,
+    /// Its tenant.
+    pub tenant: String,
+    /// The aggregate's type.
+    pub aggregate_type: String,
+    /// The aggregate's id.
+    pub aggregate_id: String,
+    /// The aggregate's version.
+    pub sequence: u64,
+}
+
+/// The matching events that one erasure removed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ErasedEvents {
+    /// The erasure's id.
+    pub erasure_id: String,
+    /// When the last of them was erased.
+    pub erased_at: DatabaseInstant,
+    /// Their number.
+    pub events: u64,
+}
+
+/// An event's state at one consumer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConsumerOutcome {
+    /// The event's position.
+    pub position: i64,
+    /// The consumer's name.
+    pub consumer: String,
+    /// The effect generation; 0 for live delivery.
+    pub effect_generation: i64,
+    /// The state.
+    pub state: Consumption,
+    /// When the record was applied, stored, dead-lettered or skipped.
+    pub at: Option<DatabaseInstant>,
+    /// The failure, if the record is held or dead-lettered.
+    pub reason: Option<String>,
+    /// The stored record, if there is one.
+    pub record: Option<HeldRecord>,
+    /// Failed attempts of the stored record.
+    pub attempts: u32,
+    /// The time of the next attempt.
+    pub retry_at: Option<DatabaseInstant>,
+}
+
+/// A filter on the audit log. An absent field matches every row.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AuditCriteria {
+    /// One of these subjects.
+    pub subjects: Option<Vec<String>>,
+    /// The operator.
+    pub operator: Option<String>,
+    /// One of these actions.
+    pub actions: Option<Vec<String>>,
+    /// The incident or change ticket.
+    pub reference: Option<String>,
+    /// At or after this time.
+    pub since: Option<DatabaseInstant>,
+    /// Before this time.
+    pub until: Option<DatabaseInstant>,
+}
+
+impl AuditCriteria {
+    fn matches(&self, row: &AuditRow) -> bool {
+        let among =
+            |wanted: &Option<Vec<String>>, value| wanted.iter().all(|all| all.contains(value));
+        among(&self.subjects, &row.entry.subject)
+            && among(&self.actions, &row.entry.act)
+            && (self.reference.is_none() || self.reference == row.entry.reference)
+            && self.since.is_none_or(|since| row.acted_at >= since)
+            && self.until.is_none_or(|until| row.acted_at < until)
+    }
+
+    /// Searches a store that can filter only by subject and operator.
+    pub(crate) async fn scan<V: OperatorView + ?Sized>(
+        &self,
+        view: &V,
+        page: PageRequest,
+    ) -> Result<Vec<AuditRow>, StoreError> {
+        const BATCH: u32 = 1_000;
+        let filter = AuditFilter {
+            subject: match self.subjects.as_deref() {
+                Some([only]) => Some(only.clone()),
+                _ => None,
+            },
+            operator: self.operator.clone(),
+            newest_first: page.newest_first,
+        };
+        let (mut found, mut from, limit) = (Vec::new(), page.cursor, page.limit as usize);
+        loop {
+            let rows = view.audit(&filter, from, BATCH).await?;
+            let last = rows.len() < BATCH as usize;
+            from = rows.last().map(|row| row.number);
+            found.extend(rows.into_iter().filter(|row| self.matches(row)));
+            if last || found.len() >= limit {
+                found.truncate(limit);
+                return Ok(found);
+            }
+        }
+    }
+}

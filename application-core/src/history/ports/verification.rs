@@ -1,0 +1,216 @@
+//! Storage for verifications, which compare a topic with the events recorded as delivered to it.
+//!
+//! Invariant: each method is one transaction of bounded size. The set of expected events lives in the store.
+
+use crate::operator::ports::{ActionContext, ActionOutcome, Refusal};
+use crate::relay::ports::OutboxEvent;
+use crate::store::StoreError;
+use crate::wire::EventFormat;
+use async_trait::async_trait;
+use domain_core::command::Command;
+use domain_core::hashing::Sha256Digest;
+use domain_core::identity::{CommandId, CommandName, EventId, LogicalDestinationId};
+use domain_core::instant::DatabaseInstant;
+use domain_core::verification::{Absence, UnmatchedEvent, VerificationState};
+use serde_json::json;
+
+/// The operators' side. Each method MAY fail with any [`StoreError`].
+#[async_trait]
+pub trait VerificationReports: Send + Sync {
+    /// Creates a pending verification once per id, and audits it.
+    async fn request(
+        &self,
+        id: &CommandId,
+        context: &ActionContext,
+        request: &VerificationRequest,
+    ) -> Result<Result<ActionOutcome, Refusal>, StoreError>;
+
+    /// One verification, or the latest 100.
+    async fn reports(&self, id: Option<&CommandId>) -> Result<Vec<Verification>, StoreError>;
+
+    /// A report's missing and different events after a position.
+    async fn items(
+        &self,
+        id: &CommandId,
+        after: i64,
+        limit: u32,
+    ) -> Result<Vec<VerificationItem>, StoreError>;
+}
+
+/// The worker's side. It reads payloads, so it needs the relay's privileges.
+#[async_trait]
+pub trait VerificationQueue: Send + Sync {
+    /// Leases one verification, or the oldest, unless it is finished or leased. Every run starts from the beginning.
+    async fn claim(
+        &self,
+        id: Option<&CommandId>,
+    ) -> Result<Option<ClaimedVerification>, StoreError>;
+}
+
+/// One attempt at a verification. Each method renews the lease, and MUST fail if another run has taken over.
+#[async_trait]
+pub trait VerificationRun: Send + Sync {
+    /// The next delivered events in position order, or `None` after the last. A page may be empty.
+    async fn next_delivered(&mut self) -> Result<Option<Vec<DeliveredEvent>>, StoreError>;
+
+    /// Adds events to the expected set.
+    async fn expect(&mut self, events: &[(i64, RecordDigest)]) -> Result<(), StoreError>;
+
+    /// Looks up the latest acknowledgement of every expected event. It may take many transactions.
+    async fn locate(&mut self) -> Result<(), StoreError>;
+
+    /// Removes one expected event per identical record. Notes the ids of the other records and, if the topic is
+    /// `compacted`, the expected events that any of the records supersede.
+    async fn observe(
+        &mut self,
+        records: &[ObservedRecord],
+        compacted: bool,
+    ) -> Result<(), StoreError>;
+
+    /// The store's time and the next events left in the expected set. Empty after the last.
+    async fn next_unmatched(
+        &mut self,
+    ) -> Result<(DatabaseInstant, Vec<UnmatchedEvent>), StoreError>;
+
+    /// Counts the absent events by position, and adds the problems to the report.
+    async fn record(&mut self, absences: &[(i64, Absence)]) -> Result<(), StoreError>;
+
+    /// Ends the run and discards its expected set.
+    async fn end(&mut self, end: RunEnd<'_>) -> Result<(), StoreError>;
+}
+
+/// What to verify.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VerificationRequest {
+    /// The destination.
+    pub destination: LogicalDestinationId,
+    /// Only events appended at or after this time.
+    pub since: Option<DatabaseInstant>,
+}
+
+/// A verification's progress and result.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Verification {
+    /// Its id.
+    pub id: CommandId,
+    /// Its state.
+    pub state: VerificationState,
+    /// The destination.
+    pub destination: LogicalDestinationId,
+    /// The destination's topic at the time of the request.
+    pub topic: String,
+    /// Whether the topic existed.
+    pub topic_exists: bool,
+    /// The start of the checked period.
+    pub since: Option<DatabaseInstant>,
+    /// The requesting operator.
+    pub requested_by: String,
+    /// The time of the request.
+    pub requested_at: DatabaseInstant,
+    /// When the report was complete.
+    pub finished_at: Option<DatabaseInstant>,
+    /// The cause of the latest failure.
+    pub error: Option<String>,
+    /// Events recorded as delivered.
+    pub events: u64,
+    /// Records read.
+    pub records: u64,
+    /// Events found intact.
+    pub found: u64,
+    /// See [`Absence::Missing`].
+    pub missing: u64,
+    /// See [`Absence::Different`].
+    pub different: u64,
+    /// See [`Absence::Expired`].
+    pub expired: u64,
+    /// See [`Absence::Compacted`].
+    pub compacted: u64,
+    /// See [`Absence::OtherTopic`].
+    pub other_topic: u64,
+}
+
+/// A missing or different event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VerificationItem {
+    /// Its outbox position.
+    pub position: i64,
+    /// Its id.
+    pub event_id: String,
+    /// The problem.
+    pub problem: Absence,
+    /// The partition of its latest acknowledgement.
+    pub partition: Option<i32>,
+    /// The offset of its latest acknowledgement.
+    pub offset: Option<i64>,
+}
+
+/// A leased verification.
+pub struct ClaimedVerification {
+    /// The topic to read.
+    pub topic: String,
+    /// The number of this attempt, from 1.
+    pub attempt: u32,
+    /// Its storage.
+    pub run: Box<dyn VerificationRun>,
+}
+
+/// An event that is recorded as delivered.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeliveredEvent {
+    /// The event. Its envelope is loaded only if it has a `format`.
+    pub event: OutboxEvent,
+    /// Its wire format, unless it is a plain envelope with the hashed key.
+    pub format: Option<EventFormat>,
+}
+
+/// The hashes by which an event and a record are compared.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecordDigest {
+    /// The hash of the key, value and headers.
+    pub content: Sha256Digest,
+    /// The hash of the key, unless it is null.
+    pub key: Option<Sha256Digest>,
+    /// Whether the value is null.
+    pub tombstone: bool,
+    /// The record timestamp in Unix milliseconds. An event has one only if its payload sets it.
+    pub timestamp: Option<i64>,
+}
+
+/// A record of the topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ObservedRecord {
+    /// Its hashes.
+    pub digest: RecordDigest,
+    /// The event id that it carries.
+    pub event_id: Option<EventId>,
+    /// Its partition.
+    pub partition: i32,
+    /// Its offset.
+    pub offset: i64,
+}
+
+/// How a run ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RunEnd<'a> {
+    /// The report is complete.
+    Done {
+        /// Whether the topic existed.
+        topic_exists: bool,
+    },
+    /// It failed for this reason, and may be claimed again after a pause.
+    Retry(&'a str),
+    /// It failed permanently for this reason.
+    Failed(&'a str),
+}
+
+impl VerificationRequest {
+    /// The action's name in the audit log.
+    pub const ACTION: &'static str = "verify_topic";
+
+    /// The command by which a repetition is recognized.
+    pub fn command(&self, id: &CommandId, context: &ActionContext) -> Command {
+        let name = CommandName::parse(Self::ACTION).expect("a valid literal");
+        let arguments = json!({ "since": self.since.map(DatabaseInstant::epoch_micros) });
+        context.command(id, name, self.destination.as_str(), &arguments)
+    }
+}

@@ -1,0 +1,217 @@
+//! Runs verifications: reads a whole topic and reports the delivered events that are missing or different.
+//!
+//! Invariant: events are matched by content, never by offset, so every wire format and a mirrored topic can be
+//! verified. The expected set is fixed before the read begins, and memory use is one page of events or records.
+
+use super::ReconcileError;
+use crate::clock::Timer;
+use crate::history::ports::topic_reader::{ReadFrom, TopicDescriber, TopicReadError, TopicRecord};
+use crate::history::ports::verification::{
+    DeliveredEvent, ObservedRecord, RecordDigest, RunEnd, VerificationQueue, VerificationRun,
+};
+use crate::jobs::{FailureReporter, Observer};
+use crate::store::StoreError;
+use crate::wire::{metadata, render};
+use domain_core::envelope::Envelope;
+use domain_core::hashing::{Sha256Digest, envelope_sha256};
+use domain_core::identity::{CommandId, EventId};
+use domain_core::verification::{TopicFacts, TopicRead};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Attempts before an outage fails a verification.
+const ATTEMPTS: u32 = 3;
+const ENVELOPE_START: &str = r#"{"envelopeVersion":1,"eventId":""#;
+const STRUCTURED_START: &str = r#"{"specversion":"1.0","id":""#;
+
+/// The worker for verifications that operators have requested.
+pub struct Verifier {
+    /// The requests and their expected sets.
+    pub queue: Arc<dyn VerificationQueue>,
+    /// Reads the topics.
+    pub topics: Arc<dyn TopicDescriber>,
+}
+
+impl Verifier {
+    /// Runs requested verifications, one at a time, until the future is dropped.
+    pub async fn run(&self, timer: &dyn Timer, observer: &dyn Observer) {
+        let mut failures = FailureReporter::new("topic verification", observer);
+        loop {
+            failures.check(self.attempt(None).await);
+            timer.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Makes one attempt at a verification, or at the oldest one, unless another process has it. The report records
+    /// the result or the failure.
+    ///
+    /// # Errors
+    /// [`StoreError`] if the result could not be recorded. The verification is repeated when its lease expires.
+    pub async fn attempt(&self, id: Option<&CommandId>) -> Result<(), StoreError> {
+        let Some(mut claimed) = self.queue.claim(id).await? else {
+            return Ok(());
+        };
+        let error = match self.verify(&claimed.topic, claimed.run.as_mut()).await {
+            Ok(topic_exists) => return claimed.run.end(RunEnd::Done { topic_exists }).await,
+            Err(error) => error,
+        };
+        let is_permanent = matches!(
+            error,
+            ReconcileError::Store(StoreError::Refused { .. })
+                | ReconcileError::Topic(TopicReadError::Unauthorized(_))
+        );
+        let reason = crate::error_chain(&error);
+        let end = match is_permanent || claimed.attempt >= ATTEMPTS {
+            true => RunEnd::Failed(&reason),
+            false => RunEnd::Retry(&reason),
+        };
+        claimed.run.end(end).await
+    }
+
+    /// Returns whether the topic exists.
+    async fn verify(
+        &self,
+        topic: &str,
+        run: &mut dyn VerificationRun,
+    ) -> Result<bool, ReconcileError> {
+        let before = self.describe(topic).await?;
+        while let Some(page) = run.next_delivered().await? {
+            let expected = |one: &DeliveredEvent| (one.event.position, expected_digest(one));
+            run.expect(&page.iter().map(expected).collect::<Vec<_>>())
+                .await?;
+        }
+        run.locate().await?;
+        let mut first_timestamps = BTreeMap::new();
+        if let Some(before) = &before {
+            let mut cursor = self.topics.read(topic, ReadFrom::Beginning).await?;
+            while let Some(records) = cursor.next_batch().await? {
+                for record in &records {
+                    let timestamp = record.timestamp.unwrap_or_default();
+                    first_timestamps
+                        .entry(record.partition)
+                        .or_insert(timestamp);
+                }
+                let observed: Vec<_> = records.iter().map(observed).collect();
+                run.observe(&observed, before.cleanup.compacts).await?;
+            }
+        }
+        // Retention may have advanced during the read.
+        let after = self.describe(topic).await?;
+        if before.map(|facts| facts.identity).as_ref()
+            != after.as_ref().map(|facts| &facts.identity)
+        {
+            return Err(ReconcileError::Topic(TopicReadError::Unavailable {
+                topic: topic.to_owned(),
+                reason: "it was deleted or created during the verification".to_owned(),
+            }));
+        }
+        loop {
+            let (now, events) = run.next_unmatched().await?;
+            if events.is_empty() {
+                return Ok(after.is_some());
+            }
+            let read = TopicRead {
+                topic,
+                facts: after.as_ref(),
+                first_timestamps: &first_timestamps,
+                now: now.epoch_micros() / 1_000,
+            };
+            let absences = events
+                .iter()
+                .map(|event| (event.position, read.explain(event)));
+            run.record(&absences.collect::<Vec<_>>()).await?;
+        }
+    }
+
+    async fn describe(&self, topic: &str) -> Result<Option<TopicFacts>, TopicReadError> {
+        match self.topics.describe(topic).await {
+            Err(TopicReadError::Missing(_)) => Ok(None),
+            described => described.map(Some),
+        }
+    }
+}
+
+/// The digest of the record that the relay sends for an event. A damaged event gets that of a plain envelope.
+fn expected_digest(DeliveredEvent { event, format }: &DeliveredEvent) -> RecordDigest {
+    let rendered = format.as_ref().and_then(|format| {
+        let envelope = Envelope::read(std::str::from_utf8(&event.envelope).ok()?).ok()?;
+        render(event, &envelope, format).ok()
+    });
+    let Some(record) = rendered.map(|rendered| rendered.record) else {
+        let value = Sha256Digest::from_bytes(event.envelope_sha256);
+        return digest_of_parts(Some(event.key.as_bytes()), Some(value), [], None);
+    };
+    let headers = record.headers.iter();
+    let headers =
+        headers.map(|(name, value)| (name.as_str(), value.as_ref().map(String::as_bytes)));
+    digest(
+        record.key.as_deref(),
+        record.value.as_deref(),
+        headers,
+        record.timestamp,
+    )
+}
+
+fn observed(record: &TopicRecord) -> ObservedRecord {
+    let (key, value) = (record.key.as_deref(), record.value.as_deref());
+    let headers = record.headers.iter();
+    let headers = headers.map(|(name, value)| (name.as_str(), value.as_deref()));
+    let in_value = |start: &str| {
+        let rest = value?.strip_prefix(start.as_bytes())?;
+        std::str::from_utf8(rest.split(|byte| *byte == b'"').next()?).ok()
+    };
+    let event_id = (record.header(super::ID_HEADER))
+        .or_else(|| record.header("ce_id"))
+        .or_else(|| in_value(STRUCTURED_START))
+        .or_else(|| in_value(ENVELOPE_START));
+    ObservedRecord {
+        digest: digest(key, value, headers, record.timestamp),
+        event_id: event_id.and_then(|id| EventId::parse(id).ok()),
+        partition: record.partition,
+        offset: record.offset,
+    }
+}
+
+/// Leaves out trace headers, which differ between sends, and all headers of an envelope, which repeat its fields and
+/// depend on the publisher.
+fn digest<'a>(
+    key: Option<&[u8]>,
+    value: Option<&[u8]>,
+    headers: impl Iterator<Item = (&'a str, Option<&'a [u8]>)>,
+    timestamp: Option<i64>,
+) -> RecordDigest {
+    let is_envelope = value.is_some_and(|value| value.starts_with(ENVELOPE_START.as_bytes()));
+    let trace = [metadata::TRACEPARENT.header, metadata::TRACESTATE.header];
+    let headers = headers.filter(|(name, _)| !is_envelope && !trace.contains(name));
+    digest_of_parts(key, value.map(envelope_sha256), headers, timestamp)
+}
+
+fn digest_of_parts<'a>(
+    key: Option<&[u8]>,
+    value: Option<Sha256Digest>,
+    headers: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>)>,
+    timestamp: Option<i64>,
+) -> RecordDigest {
+    let mut bytes = Vec::new();
+    let mut add = |part: Option<&[u8]>| {
+        bytes.extend(
+            part.map_or(u64::MAX, |part| part.len() as u64)
+                .to_be_bytes(),
+        );
+        bytes.extend_from_slice(part.unwrap_or_default());
+    };
+    add(key);
+    add(value.as_ref().map(|value| &value.as_bytes()[..]));
+    for (name, value) in headers {
+        add(Some(name.as_bytes()));
+        add(value);
+    }
+    RecordDigest {
+        content: Sha256Digest::of(&bytes),
+        key: key.map(Sha256Digest::of),
+        tombstone: value.is_none(),
+        timestamp,
+    }
+}

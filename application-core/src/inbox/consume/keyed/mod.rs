@@ -1,0 +1,337 @@
+//! Drives the scheduler: feeds it each partition's fetched and stored records, and runs the tasks that it starts.
+//!
+//! Invariant: a partition's tasks run inside that partition's future, so dropping the future cancels exactly those.
+
+mod attempt;
+
+use super::{Consume, Observation, Reading};
+use crate::clock::Clock;
+use crate::inbox::ports::{DueRecord, Record, RetryStore};
+use crate::store::StoreError;
+use domain_core::inbox::schedule::{Assignment, Entry, Origin, Pause, Policy, Scheduler, Task};
+use domain_core::instant::MonotonicInstant;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+/// How often stored records are polled while none are being delivered, and while some are.
+const IDLE_POLL: Duration = Duration::from_secs(1);
+const BUSY_POLL: Duration = Duration::from_millis(50);
+
+/// One partition at the broker.
+#[async_trait::async_trait]
+pub trait Feed: Send + Sync {
+    /// Waits for the next records and returns up to `limit`. MUST lose none when cancelled.
+    async fn fetch(&self, limit: usize) -> Vec<Record>;
+
+    /// Everything before this offset is finished.
+    fn finished(&self, offset: i64);
+}
+
+/// Delivers one subscription's keys in parallel, across all partitions that the process owns.
+pub struct Keyed {
+    consume: Arc<Consume>,
+    retries: Arc<dyn RetryStore>,
+    clock: Arc<dyn Clock>,
+    shared: Mutex<Shared>,
+}
+
+struct Shared {
+    scheduler: Scheduler<Item>,
+    /// Tasks that were started for a partition and that its future has not picked up yet.
+    mailboxes: BTreeMap<Assignment, (Vec<Task<Item>>, Waker)>,
+    last_failure: String,
+    /// Partitions with an attempt that got no response since the last success. They are reported as stalled even if too
+    /// few keys have failed to open the circuit.
+    unanswered: BTreeSet<Assignment>,
+}
+
+struct Item {
+    reading: Reading,
+    /// How long it had been failing, and when that was read.
+    failing_for: (Duration, Duration),
+    released: bool,
+}
+
+/// The work in progress for one partition.
+struct Run<'a> {
+    keyed: &'a Keyed,
+    assignment: Assignment,
+    topic: &'a str,
+    partition: i32,
+    feed: &'a dyn Feed,
+    draining: bool,
+    fetch: Option<BoxFuture<'a, Vec<Record>>>,
+    load: Option<BoxFuture<'a, Result<Vec<DueRecord>, StoreError>>>,
+    next_load: Duration,
+    tasks: FuturesUnordered<BoxFuture<'a, Result<Duration, StoreError>>>,
+    alarm: Option<(Duration, BoxFuture<'a, ()>)>,
+    paused: bool,
+}
+
+impl Keyed {
+    /// `seed` drives jitter.
+    pub fn new(
+        consume: Arc<Consume>,
+        retries: Arc<dyn RetryStore>,
+        clock: Arc<dyn Clock>,
+        policy: Policy,
+        seed: u64,
+    ) -> Self {
+        let shared = Mutex::new(Shared {
+            scheduler: Scheduler::new(policy, consume.tries, seed),
+            mailboxes: BTreeMap::new(),
+            last_failure: String::new(),
+            unanswered: BTreeSet::new(),
+        });
+        Self {
+            consume,
+            retries,
+            clock,
+            shared,
+        }
+    }
+
+    /// Consumes one partition until `stop` completes and the attempts in flight have ended.
+    ///
+    /// # Errors
+    /// [`StoreError::Refused`] only; other store errors are retried.
+    pub async fn run(
+        &self,
+        topic: &str,
+        partition: i32,
+        feed: &dyn Feed,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), StoreError> {
+        let assignment = self.shared().scheduler.assign();
+        let mut run = Run {
+            keyed: self,
+            assignment,
+            topic,
+            partition,
+            feed,
+            draining: false,
+            fetch: None,
+            load: None,
+            next_load: Duration::ZERO,
+            tasks: FuturesUnordered::new(),
+            alarm: None,
+            paused: false,
+        };
+        let mut stop = pin!(stop);
+        poll_fn(|context| {
+            if !run.draining && stop.as_mut().poll(context).is_ready() {
+                (run.draining, run.fetch, run.load) = (true, None, None);
+                self.shared().scheduler.drain(assignment);
+            }
+            run.poll(context)
+        })
+        .await
+    }
+
+    fn shared(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn now(&self) -> Duration {
+        MonotonicInstant::since_origin(Duration::ZERO).until(self.clock.now())
+    }
+}
+
+impl Run<'_> {
+    /// One round of work. It asks for another round instead of looping, so that it cannot monopolize its thread.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StoreError>> {
+        let keyed = self.keyed;
+        keyed
+            .shared()
+            .mailboxes
+            .entry(self.assignment)
+            .or_insert_with(|| (Vec::new(), context.waker().clone()))
+            .1
+            .clone_from(context.waker());
+        while let Poll::Ready(Some(ended)) = self.tasks.poll_next_unpin(context) {
+            self.next_load = self.next_load.min(keyed.now() + ended?);
+        }
+        let mut progressed =
+            !self.draining && self.poll_fetch(context) | self.poll_load(context)?;
+
+        let (mut shared, now) = (keyed.shared(), keyed.now());
+        while let Some(task) = shared.scheduler.dispatch(now) {
+            if let Some((mailbox, waker)) = shared.mailboxes.get_mut(&task.assignment()) {
+                mailbox.push(task);
+                waker.wake_by_ref();
+            }
+        }
+        if let Some((mailbox, _)) = shared.mailboxes.get_mut(&self.assignment) {
+            progressed |= !mailbox.is_empty();
+            self.tasks
+                .extend(mailbox.drain(..).map(|task| keyed.execute(task).boxed()));
+        }
+        let offset = shared.scheduler.offset(self.assignment);
+        let pause = shared
+            .scheduler
+            .pause(self.assignment, now)
+            .map(|pause| explain(pause, &shared.last_failure))
+            .or_else(|| {
+                shared
+                    .unanswered
+                    .contains(&self.assignment)
+                    .then(|| shared.last_failure.clone())
+            });
+        let load = (!self.draining && self.load.is_none()).then_some(self.next_load);
+        let deadline = shared
+            .scheduler
+            .next_deadline()
+            .into_iter()
+            .chain(load)
+            .min();
+        drop(shared);
+
+        if let Some(offset) = offset {
+            self.feed.finished(offset);
+        }
+        let observer = &keyed.consume.observer;
+        match &pause {
+            Some(reason) => observer.observe(Observation::Waits(self.partition, reason)),
+            None if self.paused => observer.observe(Observation::Applied(self.partition, &[])),
+            None => {}
+        }
+        self.paused = pause.is_some();
+        if self.draining && self.tasks.is_empty() {
+            return Poll::Ready(Ok(()));
+        }
+        if let Some(deadline) = deadline
+            && self.alarm.as_ref().is_none_or(|(at, _)| deadline < *at)
+        {
+            self.alarm = Some((
+                deadline,
+                keyed.consume.timer.sleep(deadline.saturating_sub(now)),
+            ));
+        }
+        progressed |= self
+            .alarm
+            .take_if(|(_, sleep)| sleep.poll_unpin(context).is_ready())
+            .is_some();
+        if progressed {
+            context.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+
+    /// Returns whether records arrived from the broker.
+    fn poll_fetch(&mut self, context: &mut Context<'_>) -> bool {
+        let room = self
+            .keyed
+            .shared()
+            .scheduler
+            .room(self.assignment, Origin::Fetched);
+        if room == 0 {
+            return false;
+        }
+        let fetch = self.fetch.get_or_insert_with(|| self.feed.fetch(room));
+        let Poll::Ready(records) = fetch.poll_unpin(context) else {
+            return false;
+        };
+        self.fetch = None;
+        for record in records {
+            let untried = DueRecord {
+                record,
+                attempts: None,
+                failing_for: Duration::ZERO,
+                released: false,
+            };
+            self.push(Origin::Fetched, untried);
+        }
+        true
+    }
+
+    /// Returns whether a read of the stored records completed.
+    fn poll_load(&mut self, context: &mut Context<'_>) -> Result<bool, StoreError> {
+        let (keyed, topic, partition) = (self.keyed, self.topic, self.partition);
+        if self.load.is_none() && self.next_load <= keyed.now() {
+            self.next_load = keyed.now() + IDLE_POLL;
+            let scheduler = &keyed.shared().scheduler;
+            let (room, except) = (
+                scheduler.room(self.assignment, Origin::Stored),
+                scheduler.stored_keys(self.assignment),
+            );
+            self.load = (room > 0).then(|| {
+                async move { keyed.retries.due(topic, partition, &except, room).await }.boxed()
+            });
+        }
+        let Some(Poll::Ready(loaded)) = self.load.as_mut().map(|load| load.poll_unpin(context))
+        else {
+            return Ok(false);
+        };
+        self.load = None;
+        match loaded {
+            Ok(records) => records
+                .into_iter()
+                .for_each(|due| self.push(Origin::Stored, due)),
+            Err(error @ StoreError::Refused { .. }) => return Err(error),
+            // The next poll tries again, and attempts report the outage.
+            Err(_) => {}
+        }
+        Ok(true)
+    }
+
+    fn push(&self, origin: Origin, due: DueRecord) {
+        let DueRecord {
+            record,
+            attempts,
+            failing_for,
+            released,
+        } = due;
+        let (key, offset, bytes) = (record.scope(), record.offset, record.value.len());
+        let reading = (self.keyed.consume.reader)(record);
+        let scheduler = &mut self.keyed.shared().scheduler;
+        if origin == Origin::Fetched && matches!(reading, Reading::NotSubscribed(_)) {
+            return scheduler.skip(self.assignment, offset);
+        }
+        let item = Item {
+            reading,
+            failing_for: (failing_for, self.keyed.now()),
+            released,
+        };
+        scheduler.push(
+            self.assignment,
+            key,
+            Entry {
+                origin,
+                offset,
+                bytes,
+                attempts,
+                item,
+            },
+        );
+    }
+}
+
+impl Drop for Run<'_> {
+    fn drop(&mut self) {
+        self.tasks.clear();
+        let mut shared = self.keyed.shared();
+        shared.scheduler.revoke(self.assignment);
+        shared.mailboxes.remove(&self.assignment);
+        shared.unanswered.remove(&self.assignment);
+        // The other partitions take over the freed capacity and the next deadline.
+        shared
+            .mailboxes
+            .values()
+            .for_each(|(_, waker)| waker.wake_by_ref());
+    }
+}
+
+fn explain(pause: Pause, last_failure: &str) -> String {
+    match pause {
+        Pause::Throttled => format!("the receiver asked for a pause ({last_failure}); delivery resumes automatically"),
+        Pause::CircuitOpen => format!("the circuit breaker is open ({last_failure}); fix the receiver and delivery resumes automatically"),
+        Pause::StorageFull => "the limit of stored records is reached; fix the receiver or resolve held records (`countersign inbox list`)".to_owned(),
+    }
+}

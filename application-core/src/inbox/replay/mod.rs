@@ -1,0 +1,202 @@
+//! Replays: a consumer processes part of a topic again, in a consumer group of its own.
+//!
+//! Invariant: a replay processes the offset ranges that were counted, whichever members take part, and leaves the
+//! live group's offsets alone. It never guesses a replacement for offsets that the topic has lost.
+
+mod count;
+mod plan;
+mod port;
+
+pub use count::Tally;
+pub use plan::Plan;
+pub use port::{Bounds, Broker, Observation, Observer, Session, Stop};
+
+use crate::clock::{Clock, Timer};
+use crate::inbox::consume::{Reader, chain};
+use crate::inbox::ports::{Inbox, Part, Replay, ReplayReport};
+use domain_core::identity::CommandId;
+use domain_core::topic::TopicIdentity;
+use futures_util::future::join;
+use plan::Selector;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often requests are polled and progress is reported.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Counts and runs the replays that operators request for one consumer.
+pub struct Replays<'a> {
+    /// The live consumer's inbox, which stores the requests and their progress.
+    pub inbox: &'a dyn Inbox,
+    /// Reads the topics.
+    pub broker: &'a dyn Broker,
+    /// The consumer's topic, and its dead-letter topic if it has one.
+    pub topics: Vec<&'a str>,
+    /// Decodes records.
+    pub reader: Arc<Reader>,
+    /// The clock of the rate limit.
+    pub clock: Arc<dyn Clock>,
+    /// The timer for polls.
+    pub timer: &'a dyn Timer,
+    /// Receives observations for the log.
+    pub observer: &'a dyn Observer,
+}
+
+/// The stage that a replay is in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// Its events are being counted.
+    Counting,
+    /// Its events are being processed.
+    Running,
+}
+
+impl Replays<'_> {
+    /// Serves requests until the future is dropped. A long count and a long replay do not delay each other.
+    ///
+    /// Store errors while polling are not reported, because the live consumer meets and reports the same ones.
+    pub async fn run(&self) -> Infallible {
+        join(self.count_requests(), self.run_requests()).await.0
+    }
+
+    async fn count_requests(&self) -> Infallible {
+        loop {
+            if let Ok(Some(replay)) = self.inbox.uncounted(&self.topics).await {
+                let report = self.count(&replay).await.unwrap_or_else(|error| {
+                    ReplayReport::Uncounted(format!(
+                        "the replay's events could not be counted; retrying: {error}"
+                    ))
+                });
+                // If the report is lost, the replay is counted again.
+                let _ = self.inbox.report(&replay.id, &report).await;
+            }
+            self.timer.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn run_requests(&self) -> Infallible {
+        loop {
+            if let Ok(Some((replay, inbox))) = self.inbox.replay(&self.topics).await
+                && let Some(ranges) = &replay.parts
+                && let Err(error) = self.execute(&replay, ranges, inbox).await
+            {
+                self.observer
+                    .observe(Observation::Failed(&replay.id, &error));
+            }
+            self.timer.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn count(&self, replay: &Replay) -> Result<ReplayReport, String> {
+        let observed = self.broker.identify(&replay.topic).await?;
+        pin_topic(self.inbox, &replay.id, &observed, Stage::Counting).await?;
+        let selector = self.selector(replay).await?;
+        count::count(&*self.broker.open(replay)?, replay, selector).await
+    }
+
+    /// Consumes as a member of the replay's group until the replay finishes, is paused or is cancelled.
+    async fn execute(
+        &self,
+        replay: &Replay,
+        ranges: &[Part],
+        inbox: Arc<dyn Inbox>,
+    ) -> Result<(), String> {
+        let selector = self.selector(replay).await?;
+        let plan = Plan::new(replay, ranges, selector, Arc::clone(&self.clock));
+        let session = self.broker.open(replay)?;
+        self.observer.observe(Observation::Started(&replay.id));
+        let stop = Box::pin(self.report_until_over(replay, ranges, &*session));
+        session.consume(Arc::new(plan), inbox, stop).await
+    }
+
+    async fn report_until_over(&self, replay: &Replay, ranges: &[Part], session: &dyn Session) {
+        loop {
+            self.timer.sleep(POLL_INTERVAL).await;
+            if let Ok(report) = progress(session, &replay.topic, ranges).await {
+                // The next report replaces a lost one.
+                let _ = self.inbox.report(&replay.id, &report).await;
+            }
+            match self.inbox.replay(&self.topics).await {
+                Ok(Some((current, _))) if current.id == replay.id => {}
+                Ok(_) => return,
+                Err(_) => {}
+            }
+        }
+    }
+
+    async fn selector(&self, replay: &Replay) -> Result<Selector, String> {
+        let filter = match self.inbox.topics() {
+            Some(store) => store.replay_filter(&replay.id).await,
+            None => Ok(None),
+        };
+        Ok(Selector {
+            scope: replay.scope.clone(),
+            filter: filter.map_err(|error| chain(&error))?,
+            reader: Arc::clone(&self.reader),
+        })
+    }
+}
+
+/// Ties a replay to the observed incarnation of its topic, or cancels it if it was counted in another one.
+///
+/// # Errors
+/// The replay was cancelled, or the store failed. In both cases the topic must not be read.
+pub async fn pin_topic(
+    inbox: &dyn Inbox,
+    id: &CommandId,
+    observed: &TopicIdentity,
+    stage: Stage,
+) -> Result<(), String> {
+    let Some(store) = inbox.topics() else {
+        return Ok(());
+    };
+    let pinned = store.pin_replay(id, observed).await;
+    let pinned = pinned.map_err(|error| chain(&error))?;
+    if pinned.change_to(observed).is_none() {
+        return Ok(());
+    }
+    let reason = "the topic was replaced, so the counted offsets are lost; request a new replay";
+    let lost = ReplayReport::Lost {
+        running: stage == Stage::Running,
+        what: reason.to_owned(),
+    };
+    let reported = inbox.report(id, &lost).await;
+    reported.map_err(|error| chain(&error))?;
+    Err(reason.to_owned())
+}
+
+/// Measures the offsets that the group has left. If it is stalled, also checks that its next records still exist.
+async fn progress(
+    session: &dyn Session,
+    topic: &str,
+    ranges: &[Part],
+) -> Result<ReplayReport, String> {
+    let reasons = session.stall_reasons();
+    let trouble = (!reasons.is_empty()).then(|| reasons.join("; "));
+    let partitions = ranges.iter().map(|range| range.partition).collect();
+    let committed = session.committed(partitions).await?;
+    let mut records = 0;
+    for range in ranges {
+        let next = committed.get(&range.partition);
+        let next = next.map_or(range.begin, |next| (*next).clamp(range.begin, range.end));
+        if trouble.is_some() && next < range.end {
+            let start = session.log_start(range.partition).await?;
+            if next < start {
+                return Ok(truncated(topic, range.partition, start, Stage::Running));
+            }
+        }
+        records += (range.end - next).unsigned_abs();
+    }
+    Ok(ReplayReport::Left { records, trouble })
+}
+
+fn truncated(topic: &str, partition: i32, start: i64, stage: Stage) -> ReplayReport {
+    ReplayReport::Lost {
+        running: stage == Stage::Running,
+        what: format!(
+            "partition {partition} of {topic} begins at offset {start}, so earlier records are lost; \
+             request a replay from that offset"
+        ),
+    }
+}

@@ -1,0 +1,122 @@
+//! The records that a running replay processes, and its rate limit.
+//!
+//! Invariant: counting and running select records by the same rule.
+
+use crate::clock::Clock;
+use crate::inbox::consume::{Consume, Reader, Reading, Source};
+use crate::inbox::ports::{ContractFilter, Part, Record, Replay, Scope};
+use crate::store::StoreError;
+use domain_core::identity::CommandId;
+use domain_core::instant::MonotonicInstant;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// A running replay, shared by the partitions of one process.
+pub struct Plan {
+    id: CommandId,
+    ranges: BTreeMap<i32, Part>,
+    selector: Selector,
+    /// The interval between records; `None` without a rate limit.
+    interval: Option<Duration>,
+    next_slot: Mutex<MonotonicInstant>,
+    clock: Arc<dyn Clock>,
+}
+
+/// Decides which records of the ranges belong to a replay.
+pub(super) struct Selector {
+    pub(super) scope: Scope,
+    pub(super) filter: Option<ContractFilter>,
+    pub(super) reader: Arc<Reader>,
+}
+
+impl Plan {
+    pub(super) fn new(
+        replay: &Replay,
+        ranges: &[Part],
+        selector: Selector,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        Self {
+            id: replay.id.clone(),
+            ranges: ranges.iter().map(|one| (one.partition, *one)).collect(),
+            selector,
+            interval: Duration::from_secs(1).checked_div(replay.rate),
+            next_slot: Mutex::new(clock.now()),
+            clock,
+        }
+    }
+
+    /// The replay's id.
+    pub fn id(&self) -> &CommandId {
+        &self.id
+    }
+
+    /// The counted offsets of a partition; `None` if it has no selected record.
+    pub fn range(&self, partition: i32) -> Option<Part> {
+        self.ranges.get(&partition).copied()
+    }
+
+    /// Processes the selected ones among a partition's next records. Returns whether its range is finished.
+    ///
+    /// # Errors
+    /// As [`Consume::take`].
+    pub async fn take(
+        &self,
+        consume: &Consume,
+        mut records: Vec<Record>,
+        source: &dyn Source,
+    ) -> Result<bool, StoreError> {
+        let Some((partition, next)) = records.last().map(|last| (last.partition, last.offset + 1))
+        else {
+            return Ok(false);
+        };
+        let end = self.range(partition).map_or(0, |range| range.end);
+        // Without a filter, decoding is left to `consume`, which skips unsubscribed contracts itself.
+        let unfiltered = self.selector.scope.events.is_empty() && self.selector.filter.is_none();
+        records.retain(|record| {
+            record.offset < end && (unfiltered || self.selector.selects(record.clone()))
+        });
+        if let Some(delay) = self.reserve(records.len()) {
+            consume.timer.sleep(delay).await;
+        }
+        // `Source::more` is withheld, because its records would bypass the selection.
+        consume.take(records, &|next| source.passed(next)).await?;
+        source.passed(next);
+        Ok(next >= end)
+    }
+
+    /// Reserves a share of the rate limit and returns the delay until it starts.
+    fn reserve(&self, records: usize) -> Option<Duration> {
+        let records = u32::try_from(records).unwrap_or(u32::MAX);
+        let length = self.interval?.saturating_mul(records);
+        let now = self.clock.now();
+        let mut next_slot = (self.next_slot.lock()).unwrap_or_else(PoisonError::into_inner);
+        let start = (*next_slot).max(now);
+        *next_slot = start.plus(length);
+        Some(now.until(start))
+    }
+}
+
+impl Selector {
+    /// A record that cannot be decoded is selected by its headers.
+    pub(super) fn selects(&self, record: Record) -> bool {
+        let matches = |id: Option<&str>, contract: Option<&str>, version| {
+            let filter = self.filter.as_ref();
+            self.scope.wants(id) && filter.is_none_or(|filter| filter.matches(contract, version))
+        };
+        match (self.reader)(record) {
+            Reading::Event(event) => matches(
+                Some(event.event_id.as_str()),
+                Some(event.contract_id.as_str()),
+                Some(event.payload_version.value()),
+            ),
+            Reading::Unreadable(Record { headers, .. }, _) => matches(
+                headers.id.as_deref(),
+                headers.contract_id.as_deref(),
+                headers.payload_version.and_then(|text| text.parse().ok()),
+            ),
+            Reading::NotSubscribed(_) => false,
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Releases the queued rows of adopted tables, and reports what keeps their rows from being published.
+
+use super::BackgroundJobs;
+use crate::debezium::adopt::{AdoptionQueue, RELEASE_BATCH, State, Status};
+use crate::health::{About, Finding, Role};
+use std::time::Duration;
+
+/// This is the added latency of a writer above READ COMMITTED, whose rows are always queued.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(100);
+/// A key's new rows are queued as long as any of its rows is, so a busy key leaves the queue only if polls are frequent.
+const BUSY_INTERVAL: Duration = Duration::from_millis(5);
+/// While no table is adopted, or after a failure.
+const IDLE_INTERVAL: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Rows that wait longer than this are reported.
+const STALLED_SECONDS: u64 = 60;
+
+impl BackgroundJobs {
+    pub(super) async fn release_adopted_rows(&self, queue: &dyn AdoptionQueue) {
+        let mut failures = self.failures("adopted rows");
+        loop {
+            match failures.check(queue.release().await) {
+                Some(Some(RELEASE_BATCH..)) => {}
+                Some(Some(1..)) => self.timer.sleep(BUSY_INTERVAL).await,
+                Some(Some(0)) => self.timer.sleep(RELEASE_INTERVAL).await,
+                Some(None) | None => self.timer.sleep(IDLE_INTERVAL).await,
+            }
+        }
+    }
+
+    pub(super) async fn monitor_adoptions(&self, queue: &dyn AdoptionQueue) {
+        let mut failures = self.failures("adoption check");
+        loop {
+            if let Some(statuses) = failures.check(queue.statuses().await) {
+                self.health
+                    .set_findings("adoption", adoption_findings(&statuses));
+            }
+            self.timer.sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+/// What is wrong with the adopted tables: at most one finding for each code.
+pub fn adoption_findings(statuses: &[Status]) -> Vec<Finding> {
+    type Check = fn(&Status) -> Option<String>;
+    let checks: [(_, &[Role], Check); 3] = [
+        ("ADOPTION_TRIGGER", &[Role::Append], trigger),
+        ("ADOPTION_QUARANTINE", &[], quarantine),
+        ("ADOPTION_STALLED", &[], stalled),
+    ];
+    let findings = checks.into_iter().filter_map(|(code, stops, check)| {
+        let text = |status: &Status| Some(format!("{}: {}", status.table, check(status)?));
+        let texts: Vec<_> = statuses.iter().filter_map(text).collect();
+        (!texts.is_empty()).then(|| Finding {
+            code,
+            about: About::Whole("adopted tables"),
+            stops,
+            text: texts.join("; "),
+        })
+    });
+    findings.collect()
+}
+
+fn trigger(status: &Status) -> Option<String> {
+    (status.state == State::Active && !status.trigger_enabled).then(|| {
+        "the trigger is missing or disabled, so new rows are not published. Run `countersign adopt apply` to restore it"
+            .to_owned()
+    })
+}
+
+fn quarantine(status: &Status) -> Option<String> {
+    let Status {
+        quarantined,
+        blocked,
+        ..
+    } = status;
+    (*quarantined > 0).then(|| {
+        format!(
+            "{quarantined} rows are quarantined and block {blocked} later rows with the same keys. List them with \
+             `countersign adopt status`"
+        )
+    })
+}
+
+fn stalled(status: &Status) -> Option<String> {
+    match status.state {
+        State::Holding | State::Returning => {
+            Some("a handover is in progress, and new rows are not published until it ends. See `countersign cutover status`".to_owned())
+        }
+        State::Active if status.slot_exists => Some(
+            "the former connector's replication slot exists, so it retains WAL and the connector could publish rows twice. \
+             Stop the connector and drop the slot"
+                .to_owned(),
+        ),
+        State::Active => (status.waiting_seconds > STALLED_SECONDS).then(|| {
+            format!(
+                "{} rows are queued, the next for {} s. They are released automatically unless appends are frozen",
+                status.waiting, status.waiting_seconds
+            )
+        }),
+    }
+}

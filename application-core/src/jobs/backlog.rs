@@ -1,0 +1,154 @@
+//! Measures the backlog, and reports exceeded limits, pauses, freezes and unverified events.
+
+use super::{BackgroundJobs, Observation};
+use crate::health::{About, Finding, Role};
+use crate::jobs::ports::Depth;
+use crate::operator::ports::Fence;
+use domain_core::capacity::{BacklogQuota, BacklogSample, CapacityBreach, breaches};
+use domain_core::trouble::State;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_secs(15);
+
+impl BackgroundJobs {
+    pub(super) async fn monitor_backlog(&self) {
+        let mut failures = self.failures("backlog check");
+        let limits = &self.settings.backlog;
+        let mut previous = None;
+        loop {
+            // Counting one event past the limit shows whether it is exceeded.
+            let outbox = self.view.outbox(limits.unresolved.saturating_add(1)).await;
+            let outbox = failures.check(outbox);
+            let mut by_cutover = false;
+            if let Ok(cutover) = self.view.cutover().await {
+                by_cutover = cutover.as_ref().is_some_and(|cutover| cutover.frozen);
+                let stalled = cutover.iter().filter_map(Finding::cutover_stalled);
+                self.health.set_findings("cutover", stalled.collect());
+            }
+            if let Some(outbox) = &outbox {
+                let failed = usize::try_from(outbox.in_trouble()).unwrap_or(usize::MAX);
+                self.health.set_failed_events(failed);
+                let findings = breaches(limits, &outbox.backlog, previous.as_ref())
+                    .into_iter()
+                    .map(|breach| limit_exceeded(breach, limits, &outbox.backlog))
+                    .chain(outbox.epoch.frozen.then(|| appends_frozen(by_cutover)))
+                    .chain(outbox.fences.iter().filter_map(paused));
+                self.health.set_findings("backlog", findings.collect());
+                previous = Some(outbox.backlog);
+            }
+            let depth = match &self.queue {
+                Some(queue) => queue.depth().await.ok(),
+                None => None,
+            };
+            if let Some(depth) = &depth {
+                self.health
+                    .set_findings("unverified", unverified(depth).into_iter().collect());
+            }
+            self.observer.observe(Observation::Backlog {
+                depth: depth.as_ref(),
+                blocked_aggregates: outbox.map(|outbox| outbox.scopes),
+            });
+            self.timer.sleep(INTERVAL).await;
+        }
+    }
+}
+
+/// Appends still succeed beyond a limit. The size limits make the append role unready, so that callers can shed load.
+fn limit_exceeded(breach: CapacityBreach, limits: &BacklogQuota, now: &BacklogSample) -> Finding {
+    let (code, stops, text): (_, &[Role], _) = match breach {
+        CapacityBreach::Unresolved => (
+            "BACKLOG_EVENTS",
+            &[Role::Append],
+            format!(
+                "more than {} events are unresolved (backlog.maximum-events)",
+                limits.unresolved
+            ),
+        ),
+        CapacityBreach::OldestAge => (
+            "BACKLOG_AGE",
+            &[],
+            format!(
+                "the oldest unresolved event is older than {:?} (backlog.maximum-age)",
+                limits.oldest_age
+            ),
+        ),
+        CapacityBreach::Growth => (
+            "BACKLOG_GROWTH",
+            &[],
+            format!(
+                "the backlog grows by more than {} events per second (backlog.maximum-growth)",
+                limits.growth_per_second
+            ),
+        ),
+        CapacityBreach::StoreBytes => (
+            "BACKLOG_BYTES",
+            &[Role::Append],
+            format!(
+                "the outbox tables use {} bytes, above the limit of {} (backlog.maximum-bytes)",
+                now.store_bytes, limits.store_bytes
+            ),
+        ),
+    };
+    Finding {
+        code,
+        about: About::Whole("backlog"),
+        stops,
+        text: format!(
+            "{text}. Appends are still accepted; run `countersign outbox status` to find the cause"
+        ),
+    }
+}
+
+fn unverified(depth: &Depth) -> Option<Finding> {
+    let state = State::LegacyRecordedUnverified.as_str();
+    let groups = depth
+        .troubles
+        .iter()
+        .filter(|(_, other, ..)| other == state);
+    let events: u64 = groups.map(|(.., events)| events).sum();
+    (events > 0).then(|| Finding {
+        code: "UNVERIFIED_EVENTS",
+        about: About::Whole("outbox"),
+        stops: &[],
+        text: format!(
+            "{events} or more events were appended under another publication authority and have no proof of \
+             publication; list them with `countersign events list --state {state}`, then requeue or accept them"
+        ),
+    })
+}
+
+fn appends_frozen(by_cutover: bool) -> Finding {
+    let text = match by_cutover {
+        true => "a cutover has frozen appends, so they fail; see `countersign cutover status`",
+        false => {
+            "an operator has frozen appends, so they fail; committed events are still delivered. To allow appends, run \
+             `countersign outbox unfreeze`"
+        }
+    };
+    Finding {
+        code: "FROZEN",
+        about: About::Whole("outbox"),
+        stops: &[Role::Append],
+        text: text.to_owned(),
+    }
+}
+
+fn paused(pause: &Fence) -> Option<Finding> {
+    let (about, flag) = match pause {
+        Fence::Everything => (About::Whole("outbox"), "--all".to_owned()),
+        Fence::Destination(destination) => (
+            About::Destination(destination.clone()),
+            format!("--destination {destination}"),
+        ),
+        // A paused aggregate affects no other.
+        Fence::Scope(_) => return None,
+    };
+    Some(Finding {
+        code: "FENCED",
+        about,
+        stops: &[],
+        text: format!(
+            "an operator has paused delivery; to end the pause, run `countersign outbox unpause {flag}`"
+        ),
+    })
+}

@@ -1,0 +1,25 @@
+//! Counts and runs the erasures that operators have requested.
+
+use super::{BULK_REFUSED_INTERVAL, BULK_STEP_PAUSE, BackgroundJobs};
+use crate::history::ports::erasure::ErasureStore;
+use crate::store::StoreError;
+use std::time::Duration;
+
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+
+impl BackgroundJobs {
+    pub(super) async fn run_erasures(&self, store: &dyn ErasureStore) {
+        let mut failures = self.failures("erasure");
+        loop {
+            let pause = match store.advance(None).await {
+                // The job for bulk actions reports a user without an operator's privileges.
+                Err(StoreError::Refused { unready: true, .. }) => BULK_REFUSED_INTERVAL,
+                step => match failures.check(step) {
+                    Some(true) => BULK_STEP_PAUSE,
+                    _ => IDLE_INTERVAL,
+                },
+            };
+            self.timer.sleep(pause).await;
+        }
+    }
+}

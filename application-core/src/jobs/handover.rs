@@ -1,0 +1,125 @@
+//! Records the incarnations of the relay's topics and completes handovers to added partitions.
+//!
+//! Invariant: a handover completes only when every group is seen at the old end offsets. Any error keeps it waiting.
+
+use super::{BackgroundJobs, Observation};
+use crate::health::{About, Finding};
+use crate::jobs::ports::{Handover, HandoverStore, PartitionOffsets, TopicInspector};
+use crate::store::StoreError;
+use domain_core::topic::TopicIdentity;
+use std::sync::Arc;
+use std::time::Duration;
+
+const IDENTITY_INTERVAL: Duration = Duration::from_secs(5);
+const HANDOVER_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The ports for watching the relay's topics.
+pub struct TopicWatch {
+    /// Stores topic ids and handovers.
+    pub store: Arc<dyn HandoverStore>,
+    /// Reads them from the broker.
+    pub inspector: Arc<dyn TopicInspector>,
+}
+
+impl BackgroundJobs {
+    pub(super) async fn record_topic_ids(&self, watch: &TopicWatch) {
+        let mut failures = self.failures("recording topic ids");
+        loop {
+            for (destination, topic) in &watch.inspector.topics() {
+                // The relay reports unavailable brokers and missing topics.
+                if let Some(identity) = watch.inspector.identify(topic).await {
+                    failures.check(
+                        watch
+                            .store
+                            .record_topic(destination, topic, &identity)
+                            .await,
+                    );
+                }
+            }
+            self.timer.sleep(IDENTITY_INTERVAL).await;
+        }
+    }
+
+    pub(super) async fn complete_handovers(&self, watch: &TopicWatch) {
+        let mut failures = self.failures("partition handovers");
+        loop {
+            if let Some(due) = failures.check(watch.store.due_handovers().await) {
+                if due.is_empty() {
+                    watch.inspector.disconnect();
+                }
+                let mut findings = Vec::new();
+                for mut handover in due {
+                    match watch.complete(&mut handover).await {
+                        Ok(()) => self
+                            .observer
+                            .observe(Observation::HandoverCompleted(&handover.destination)),
+                        Err(reason) => findings.push(waiting(&handover.destination, &reason)),
+                    }
+                }
+                self.health.set_findings("handovers", findings);
+            }
+            self.timer.sleep(HANDOVER_INTERVAL).await;
+        }
+    }
+}
+
+impl TopicWatch {
+    /// Completes a handover, or returns what it waits for.
+    async fn complete(&self, handover: &mut Handover) -> Result<(), String> {
+        let not_saved = |error: StoreError| error.to_string();
+        let mut behind = Vec::new();
+        for group in handover.groups.clone() {
+            let (identity, offsets) = self
+                .inspector
+                .group_offsets(&handover.topic, &group, handover.old_partitions)
+                .await
+                .map_err(|error| format!("group {group}: {error}"))?;
+            if handover.end_offsets.is_none() || handover.identity.change_to(&identity).is_some() {
+                handover.end_offsets =
+                    Some(offsets.iter().map(|partition| partition.end).collect());
+                handover.identity = identity;
+                self.store
+                    .save_handover(handover)
+                    .await
+                    .map_err(not_saved)?;
+            }
+            let targets = offsets.iter().zip(handover.end_offsets.iter().flatten());
+            let left: i64 = targets
+                .map(|(offsets, target)| remaining(offsets, *target, &handover.identity))
+                .sum();
+            if left > 0 {
+                behind.push(format!("group {group} has {left} records left"));
+            }
+        }
+        if !behind.is_empty() {
+            return Err(behind.join(", "));
+        }
+        self.store
+            .complete_handover(handover)
+            .await
+            .map_err(not_saved)
+    }
+}
+
+/// The records below `target` that are still in the log and that the group has not committed.
+fn remaining(offsets: &PartitionOffsets, target: i64, identity: &TopicIdentity) -> i64 {
+    let committed = offsets
+        .commit
+        .as_ref()
+        .and_then(|commit| commit.offset_in(identity, 0));
+    (target.min(offsets.end) - committed.unwrap_or(0).max(offsets.start)).max(0)
+}
+
+fn waiting(destination: &str, reason: &str) -> Finding {
+    Finding {
+        code: "HANDOVER_WAITS",
+        about: destination
+            .parse()
+            .map_or(About::Whole("outbox"), About::Destination),
+        stops: &[],
+        text: format!(
+            "new events wait until consumers finish the old partitions: {reason}. \
+             `countersign subscriptions force-handover {destination}` sends them now, possibly out of order"
+        ),
+    }
+}

@@ -1,0 +1,23 @@
+//! Keeps the index for event search close behind the writers.
+
+use super::BackgroundJobs;
+use crate::jobs::ports::MaintenanceStore;
+use std::time::Duration;
+
+/// Searches scan the events that are not indexed yet, so this bounds their cost on a busy outbox.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The pause between steps while existing events are indexed, which leaves the database time for other work.
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
+
+impl BackgroundJobs {
+    pub(super) async fn index_history(&self, store: &dyn MaintenanceStore) {
+        let mut failures = self.failures("history index");
+        loop {
+            let pause = match failures.check(store.index_history().await) {
+                Some(true) => CATCH_UP_PAUSE,
+                Some(false) | None => INTERVAL,
+            };
+            self.timer.sleep(pause).await;
+        }
+    }
+}

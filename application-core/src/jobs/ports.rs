@@ -1,0 +1,163 @@
+//! Ports for the background jobs: queue maintenance, topic tracking and handovers to added partitions.
+
+use crate::store::StoreError;
+use domain_core::topic::{Commit, TopicIdentity};
+use std::time::Duration;
+
+/// A store whose pending queue needs regular maintenance.
+#[async_trait::async_trait]
+pub trait MaintenanceStore: Send + Sync {
+    /// Continues large releases of parked events and reclaims queue space. Each call MUST do a bounded amount of work,
+    /// and several processes MAY call it at once.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    async fn maintain(&self, truncate: TruncatePolicy) -> Result<(), StoreError>;
+
+    /// Measures the backlog. The cost MUST be bounded by the number of lanes.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    async fn depth(&self) -> Result<Depth, StoreError>;
+
+    /// Does a bounded step of indexing events for search, and returns whether another is due at once.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    async fn index_history(&self) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
+    /// The queue of adopted tables, if the store supports them.
+    fn adoptions(&self) -> Option<&dyn crate::debezium::adopt::AdoptionQueue> {
+        None
+    }
+}
+
+/// The relay's record of topic incarnations and handovers.
+#[async_trait::async_trait]
+pub trait HandoverStore: Send + Sync {
+    /// Records which incarnation of its topic a destination's events go to now.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    async fn record_topic(
+        &self,
+        destination: &str,
+        topic: &str,
+        identity: &TopicIdentity,
+    ) -> Result<(), StoreError>;
+
+    /// The handovers that wait only for their consumer groups.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    async fn due_handovers(&self) -> Result<Vec<Handover>, StoreError>;
+
+    /// Saves a handover's end offsets and their incarnation.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    async fn save_handover(&self, handover: &Handover) -> Result<(), StoreError>;
+
+    /// Opens a handover's lanes.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    async fn complete_handover(&self, handover: &Handover) -> Result<(), StoreError>;
+}
+
+/// Reads topic ids and consumer group offsets from the broker.
+#[async_trait::async_trait]
+pub trait TopicInspector: Send + Sync {
+    /// Each destination with its topic. The list changes when the profile is reloaded.
+    fn topics(&self) -> Vec<(String, String)>;
+
+    /// The topic's current incarnation; `None` while the topic or the broker is unavailable.
+    async fn identify(&self, topic: &str) -> Option<TopicIdentity>;
+
+    /// The topic's incarnation, and a group's offsets in the first `partitions` partitions, in partition order.
+    ///
+    /// # Errors
+    /// A description of the failure, without secrets.
+    async fn group_offsets(
+        &self,
+        topic: &str,
+        group: &str,
+        partitions: i32,
+    ) -> Result<(TopicIdentity, Vec<PartitionOffsets>), String>;
+
+    /// Closes the connections that [`group_offsets`](Self::group_offsets) opened.
+    fn disconnect(&self);
+}
+
+/// When drained partitions of the pending queue are truncated. `TRUNCATE` keeps polling fast beside long transactions,
+/// but stalls replay and cancels queries on a physical standby.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum TruncatePolicy {
+    /// Unless the server has a physical standby.
+    #[default]
+    Auto,
+    /// Even with a standby.
+    Always,
+    /// Leave dead rows to autovacuum.
+    Never,
+}
+
+/// The size of the backlog. Large counts are capped.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Depth {
+    /// Pending events by destination.
+    pub destinations: Vec<Waiting>,
+    /// Failed events: destination, state, failure class and count.
+    pub troubles: Vec<(String, String, String, u64)>,
+    /// Events parked behind a failed event.
+    pub parked: u64,
+    /// Requeued events that retention has not removed yet.
+    pub requeued: u64,
+    /// All appends, including rolled-back ones; `None` while the outbox is empty.
+    pub appends: Option<u64>,
+}
+
+/// The pending events of one destination.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Waiting {
+    /// The destination.
+    pub destination: String,
+    /// The count; a lower bound if `uncounted` is not zero.
+    pub events: u64,
+    /// Lanes whose count was capped.
+    pub uncounted: u64,
+    /// The age of the oldest event; zero if there is none.
+    pub age: Duration,
+}
+
+/// New lanes that wait for consumer groups to finish the old partitions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Handover {
+    /// The destination.
+    pub destination: String,
+    /// The binding whose lanes wait.
+    pub binding_revision: i32,
+    /// The topic.
+    pub topic: String,
+    /// The partition count of the previous binding.
+    pub old_partitions: i32,
+    /// The consumer groups.
+    pub groups: Vec<String>,
+    /// The incarnation in which the end offsets were measured.
+    pub identity: TopicIdentity,
+    /// The offsets that every group must commit, by partition, once measured.
+    pub end_offsets: Option<Vec<i64>>,
+}
+
+/// A partition's log bounds and a group's position.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartitionOffsets {
+    /// The first retained offset.
+    pub start: i64,
+    /// The high watermark.
+    pub end: i64,
+    /// The group's commit.
+    pub commit: Option<Commit>,
+}

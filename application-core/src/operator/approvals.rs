@@ -1,0 +1,129 @@
+//! Audit search, and how each audited action was approved.
+//!
+//! Invariant: a second operator is named as approver only if the audit log has that operator's own approval. The
+//! `approval` column cannot tell: it holds either an approver's name or whatever the acting operator typed.
+
+use super::look::may_read;
+use super::{Denial, Operators, Principal, authorize};
+use crate::history::ports::search::{AuditCriteria, PageRequest};
+use crate::operator::ports::BulkStatus;
+use domain_core::audit::AuditRow;
+use domain_core::permission::Permission;
+use std::collections::BTreeSet;
+
+/// The actions by which an operator approves the bulk action, replay or erasure that is their subject.
+const APPROVING: [&str; 3] = ["approve_bulk", "approve_replay", "approve_erasure"];
+
+/// The actions that create the bulk action that is their subject.
+const SELECTING: [&str; 3] = ["select_bulk", "select_held_records", "select_republish"];
+
+/// How an audited action was approved. At least one of the two kinds is present.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Approval {
+    /// The number of the action's audit row.
+    pub number: i64,
+    /// The second operator, who approved in a request of their own.
+    pub approved_by: Option<String>,
+    /// The text that the acting operator typed.
+    pub unverified_reference: Option<String>,
+}
+
+impl Operators {
+    /// Searches the audit log.
+    ///
+    /// # Errors
+    /// [`Denial`]; a principal limited to some tenants or destinations cannot read the log.
+    pub async fn search_audit(
+        &self,
+        who: &Principal,
+        criteria: &AuditCriteria,
+        page: PageRequest,
+    ) -> Result<Vec<AuditRow>, Denial> {
+        authorize(who, !who.is_limited(), &[Permission::Audit])?;
+        Ok(self.view.search_audit(criteria, page).await?)
+    }
+
+    /// The approvals of audit rows that the principal has read.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    pub async fn approvals(
+        &self,
+        who: &Principal,
+        rows: &[AuditRow],
+    ) -> Result<Vec<Approval>, Denial> {
+        if !who.may(Permission::Audit) {
+            may_read(who)?;
+        }
+        let subjects: BTreeSet<_> = rows.iter().filter_map(approved_subject).collect();
+        let given = self.rows_about(subjects, APPROVING).await?;
+        let approvals = rows.iter().filter_map(|row| approval(row, &given));
+        Ok(approvals.collect())
+    }
+
+    /// The audit rows of the requests for bulk actions that the principal has read, so that an approver sees who asked and why.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    pub async fn bulk_requests(
+        &self,
+        who: &Principal,
+        bulks: &[BulkStatus],
+    ) -> Result<Vec<AuditRow>, Denial> {
+        may_read(who)?;
+        let ids = bulks.iter().map(|bulk| bulk.id.as_str());
+        self.rows_about(ids.collect(), SELECTING).await
+    }
+
+    /// Newest first.
+    async fn rows_about(
+        &self,
+        subjects: BTreeSet<&str>,
+        actions: [&str; 3],
+    ) -> Result<Vec<AuditRow>, Denial> {
+        if subjects.is_empty() {
+            return Ok(Vec::new());
+        }
+        let criteria = AuditCriteria {
+            subjects: Some(subjects.into_iter().map(str::to_owned).collect()),
+            actions: Some(actions.map(str::to_owned).into()),
+            ..AuditCriteria::default()
+        };
+        let all = PageRequest {
+            cursor: None,
+            newest_first: true,
+            limit: u32::MAX,
+        };
+        Ok(self.view.search_audit(&criteria, all).await?)
+    }
+}
+
+/// The id of the bulk action or replay that a row may be carrying out.
+fn approved_subject(row: &AuditRow) -> Option<&str> {
+    let entry = &row.entry;
+    if entry.act.starts_with("apply_") {
+        return Some(&entry.subject);
+    }
+    // An item has its bulk action's id as its command. No other action can reuse that id, but a payload read can.
+    let is_read = entry.permission.as_deref() == Some(Permission::Payload.as_str());
+    let command = entry.command.as_deref();
+    command.filter(|_| entry.approval.is_some() && !is_read)
+}
+
+/// `given` holds the approving rows, newest first.
+fn approval(row: &AuditRow, given: &[AuditRow]) -> Option<Approval> {
+    let (entry, subject) = (&row.entry, approved_subject(row));
+    let approver = given
+        .iter()
+        .find(|one| one.number < row.number && Some(one.entry.subject.as_str()) == subject)
+        .map(|one| &one.entry.operator);
+    let approved_by = approver.filter(|name| !name.eq_ignore_ascii_case(&entry.operator));
+    let typed = entry.approval.as_ref();
+    let typed = typed.filter(|text| Some(*text) != approver);
+    (approved_by.is_some() || typed.is_some()).then(|| Approval {
+        number: row.number,
+        approved_by: approved_by.cloned(),
+        unverified_reference: typed.cloned(),
+    })
+}

@@ -1,0 +1,196 @@
+//! Applies operator actions inside a store's transaction. Stores implement
+//! [`OperatorStore`](crate::operator::ports::OperatorStore) with these functions; callers use [`Operators`](super::Operators).
+//!
+//! Invariant: an action, its audit entry and its saved outcome commit together. A rejected or repeated action leaves
+//! no trace, because the store rolls back unless [`should_commit`] is true.
+
+mod bulk;
+
+pub use bulk::advance_bulk;
+
+use crate::operator::ports::{
+    ActionContext, ActionOutcome, Applied, BulkTransaction, CommandTransaction, ControlTransaction,
+    DispositionRequest, EventTransaction, Fence, InboxTransaction, InvalidData, OperatorAction,
+    Receipt, Refusal,
+};
+use domain_core::authority::Authority;
+use domain_core::command::Command;
+use domain_core::identity::CommandId;
+use domain_core::trouble::Disposition;
+use serde_json::Value;
+
+/// A transaction that supports every operator action.
+pub trait ActionTransaction:
+    ControlTransaction + EventTransaction + InboxTransaction + BulkTransaction
+{
+}
+
+impl<T: ControlTransaction + EventTransaction + InboxTransaction + BulkTransaction>
+    ActionTransaction for T
+{
+}
+
+/// Applies and audits an action, or returns the saved outcome if `command` repeats an earlier one.
+///
+/// `receipt` is the result of the store's own lookup or admission of the command. With `None`, the command is admitted
+/// after the action, so that the lock that serializes operator actions is taken last.
+///
+/// # Errors
+/// The store's error; inside, why the action was rejected.
+pub async fn perform<T: ActionTransaction>(
+    tx: &mut T,
+    command: &Command,
+    receipt: Option<Receipt>,
+    context: &ActionContext,
+    action: &OperatorAction,
+) -> Result<Result<ActionOutcome, Refusal>, T::Error> {
+    let applied = match receipt {
+        None | Some(Receipt::Accepted(_)) => apply(tx, &command.id, context, action).await?,
+        Some(_) => Ok(None),
+    };
+    let applied = applied.map(|outcome| outcome.unwrap_or_else(|| action.facts()));
+    let subject = action.subject(&command.id);
+    conclude(tx, command, receipt, context, &subject, applied).await
+}
+
+/// The second half of [`perform`], for an action that the store has applied itself.
+///
+/// # Errors
+/// As [`perform`].
+pub async fn conclude<T: CommandTransaction>(
+    tx: &mut T,
+    command: &Command,
+    receipt: Option<Receipt>,
+    context: &ActionContext,
+    subject: &str,
+    applied: Result<Value, Refusal>,
+) -> Result<Result<ActionOutcome, Refusal>, T::Error> {
+    let id = &command.id;
+    // A rejected action is admitted too: the rejection may be the effect of a concurrent duplicate.
+    let receipt = match receipt {
+        Some(receipt) => receipt,
+        None => tx.admit(command).await?,
+    };
+    let outcome = match (receipt, applied) {
+        (Receipt::Accepted(_), Ok(outcome)) => outcome,
+        (Receipt::Accepted(_), Err(refusal)) => return Ok(Err(refusal)),
+        (Receipt::Conflict, _) => return Ok(Err(Refusal::Conflict)),
+        (Receipt::Duplicate(_), _) => {
+            let missing = || InvalidData(format!("operator action {id} has no saved outcome"));
+            let outcome = tx.saved_outcome(id).await?.ok_or_else(missing)?.data;
+            return Ok(Ok(ActionOutcome {
+                outcome,
+                again: true,
+            }));
+        }
+        (Receipt::NoSession | Receipt::Full, _) => {
+            let problem =
+                "the row \"operators\" in table command_session is missing or at its capacity";
+            return Err(InvalidData(problem.to_owned()).into());
+        }
+    };
+    let mut entry = context.entry(command.name.as_str(), subject, &outcome);
+    entry.command = Some(id.to_string());
+    tx.audit(entry).await?;
+    let outcome = outcome.to_string();
+    tx.complete(command, &outcome).await?;
+    Ok(Ok(ActionOutcome {
+        outcome,
+        again: false,
+    }))
+}
+
+/// Whether the transaction that produced `result` must be committed rather than rolled back.
+pub fn should_commit(result: &Result<ActionOutcome, Refusal>) -> bool {
+    result.as_ref().is_ok_and(|outcome| !outcome.again)
+}
+
+async fn apply<T: ActionTransaction>(
+    tx: &mut T,
+    id: &CommandId,
+    context: &ActionContext,
+    action: &OperatorAction,
+) -> Result<Applied, T::Error> {
+    use OperatorAction as Action;
+    // Pausing a misspelled destination would otherwise succeed and pause nothing.
+    if let Action::Rebind { destination }
+    | Action::Fence {
+        fence: Fence::Destination(destination),
+        ..
+    } = action
+        && !tx.is_published(destination).await?
+    {
+        return Ok(Err(Refusal::NoDestination));
+    }
+    let approved = context.approval.is_some();
+    let changed = |changed: bool| changed.then_some(None).ok_or(Refusal::Unchanged);
+    Ok(match action {
+        Action::Dispose(request) => dispose(tx, request, approved).await?,
+        Action::Fence { fence, raised } => changed(tx.set_paused(fence, *raised).await?),
+        Action::Admission { frozen, .. } => changed(tx.set_frozen(*frozen).await?),
+        Action::Epoch {
+            expected,
+            authority,
+            ..
+        } => switch_epoch(tx, *expected, *authority).await?,
+        Action::Rebind { destination } => tx.rebind(destination).await?,
+        Action::Select(selection) => bulk::select(tx, id, selection).await?,
+        Action::Bulk { bulk, step } => bulk::step(tx, bulk, *step, context).await?,
+        Action::LegalHold { event_id, held } => {
+            let found = tx.set_legal_hold(event_id, *held).await?;
+            found.map_or(Err(Refusal::NoEvent), changed)
+        }
+        Action::Resume(request) => tx.resume(request, approved).await?,
+        Action::Replay(request) => tx.request_replay(id, request, context).await?,
+        Action::ReplayStep { replay, step } => tx.step_replay(replay, *step, context).await?,
+    })
+}
+
+async fn switch_epoch<T: ControlTransaction>(
+    tx: &mut T,
+    expected: i64,
+    authority: Authority,
+) -> Result<Applied, T::Error> {
+    if tx.switch_epoch(expected, authority).await? {
+        return Ok(Ok(None));
+    }
+    Ok(Err(match tx.epoch().await? {
+        current if current.number == expected => Refusal::NotDrained,
+        current => Refusal::Epoch(current),
+    }))
+}
+
+async fn dispose<T: ActionTransaction>(
+    tx: &mut T,
+    request: &DispositionRequest,
+    approved: bool,
+) -> Result<Applied, T::Error> {
+    let Some(event) = tx.lock_event(&request.event_id).await? else {
+        return Ok(Err(Refusal::NoEvent));
+    };
+    let before = event.details.standing;
+    let after = match request.judge(
+        approved,
+        before,
+        event.in_flight_until,
+        event.horizon_passed,
+    ) {
+        Ok(after) => after,
+        Err(refusal) => return Ok(Err(refusal)),
+    };
+    let compensating = request.compensating_event.as_ref();
+    if request.disposition == Disposition::Compensate
+        && !tx.is_caused_by(compensating, &request.event_id).await?
+    {
+        return Ok(Err(Refusal::NoCompensation));
+    }
+    if !request.is_resend(before.state) {
+        tx.set_status(&event, after).await?;
+    } else if tx.epoch().await?.authority == Authority::PollingV2 {
+        tx.resend(&event, after).await?;
+    } else {
+        return Ok(Err(Refusal::State(before.state)));
+    }
+    let failure = event.details.failure.as_ref();
+    Ok(Ok(Some(request.outcome(before, after, failure))))
+}

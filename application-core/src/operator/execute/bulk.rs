@@ -1,0 +1,123 @@
+//! Bulk actions: preview, approval, and processing in batches.
+//!
+//! Invariant: a batch commits with its progress and one audit entry per changed item, so work resumes after a crash
+//! with the next item.
+
+use super::{ActionTransaction, dispose};
+use crate::operator::ports::{
+    ActionContext, Applied, BulkItem, BulkProgress, BulkTransaction, OperatorAction, Refusal,
+    RunningBulk, Selection,
+};
+use domain_core::audit::AuditEntry;
+use domain_core::bulk::BulkStep;
+use domain_core::identity::CommandId;
+use domain_core::trouble::Disposition;
+
+/// Processes up to `limit` items of one running bulk action, and returns how many. The store then commits.
+///
+/// # Errors
+/// The store's error.
+pub async fn advance_bulk<T: ActionTransaction>(tx: &mut T, limit: u32) -> Result<u32, T::Error> {
+    let Some(bulk) = tx.next_bulk().await? else {
+        return Ok(0);
+    };
+    let allowed = bulk.pace.part(limit);
+    if allowed == 0 {
+        return Ok(0);
+    }
+    let items = tx.next_items(&bulk, allowed).await?;
+    let count = items.len();
+    let mut progress = BulkProgress {
+        state: bulk.pace.after(allowed, count as u64),
+        done_to: items.last().map_or(bulk.done_to, |(position, _)| *position),
+        applied: 0,
+        conflicted: 0,
+        failed: 0,
+    };
+    for (position, item) in items {
+        let Err(refusal) = apply_item(tx, &bulk, item).await? else {
+            progress.applied += 1;
+            continue;
+        };
+        if refusal.is_conflict() || matches!(refusal, Refusal::NotHeld | Refusal::HeldAnew(_)) {
+            progress.conflicted += 1;
+        } else {
+            progress.failed += 1;
+        }
+        if !bulk.of_held_records {
+            tx.save_refusal(&bulk.id, position, refusal.to_string())
+                .await?;
+        }
+    }
+    tx.save_progress(&bulk.id, &progress).await?;
+    Ok(u32::try_from(count).unwrap_or(u32::MAX))
+}
+
+pub(super) async fn select<T: BulkTransaction>(
+    tx: &mut T,
+    id: &CommandId,
+    selection: &Selection,
+) -> Result<Applied, T::Error> {
+    if selection.disposition == Disposition::Compensate {
+        return Ok(Err(Refusal::NoCompensation));
+    }
+    Ok(match tx.create_bulk(id, selection).await? {
+        // Admission will report the concurrent command as a duplicate or a conflict.
+        None => Ok(None),
+        Some([0, ..]) => Err(Refusal::NoEvent),
+        Some(counts) => Ok(Some(selection.outcome(id, counts))),
+    })
+}
+
+pub(super) async fn step<T: BulkTransaction>(
+    tx: &mut T,
+    id: &CommandId,
+    step: BulkStep,
+    context: &ActionContext,
+) -> Result<Applied, T::Error> {
+    let Some(bulk) = tx.lock_bulk(id).await? else {
+        return Ok(Err(Refusal::Bulk(None)));
+    };
+    let after = match tx.republish_approval(id).await? {
+        Some(approval) => approval.after(step, &bulk, &context.operator),
+        None => context.after(step, bulk.state, bulk.disposition, bulk.approver.as_deref()),
+    };
+    match after {
+        Ok(state) => tx.save_step(id, step, state, context).await?,
+        Err(refusal) => return Ok(Err(refusal)),
+    }
+    Ok(Ok(None))
+}
+
+/// Applies one item, and audits it in the name of the operator who started the bulk action.
+async fn apply_item<T: ActionTransaction>(
+    tx: &mut T,
+    bulk: &RunningBulk,
+    item: BulkItem,
+) -> Result<Result<(), Refusal>, T::Error> {
+    let approved = bulk.audit.approval.is_some();
+    let (applied, action) = match item {
+        BulkItem::Event(request) => (
+            dispose(tx, &request, approved).await?,
+            OperatorAction::Dispose(request),
+        ),
+        BulkItem::HeldRecord(request) => (
+            tx.resume(&request, approved).await?,
+            OperatorAction::Resume(request),
+        ),
+        BulkItem::Deleted => return Ok(Err(Refusal::NoEvent)),
+    };
+    let outcome = match applied {
+        Ok(outcome) => outcome.unwrap_or_default(),
+        Err(refusal) => return Ok(Err(refusal)),
+    };
+    let subject = action.subject(&bulk.id);
+    let entry = AuditEntry {
+        command: Some(bulk.id.to_string()),
+        act: action.name().to_string(),
+        subject: outcome["eventId"].as_str().unwrap_or(&subject).to_owned(),
+        details: outcome.to_string(),
+        ..bulk.audit.clone()
+    };
+    tx.audit(entry).await.map(Ok)
+}

@@ -1,0 +1,90 @@
+//! Authorization of event search, and of events' outcomes at consumers.
+//!
+//! Invariant: a principal limited to some tenants or destinations finds only their events, and sees no subscription.
+
+use super::look::{may_read, narrowed};
+use super::{Denial, Operators, Principal};
+use crate::history::ports::search::{
+    ConsumerOutcome, ErasedEvents, EventQuery, EventSearch, FoundPage, PageRequest, TailBatch,
+};
+use domain_core::tail::TailCursor;
+
+impl Operators {
+    /// Searches the events that the principal may see, in all states.
+    ///
+    /// # Errors
+    /// [`Denial::Unknown`] if the store cannot search.
+    pub async fn search_events(
+        &self,
+        who: &Principal,
+        query: EventQuery,
+        page: PageRequest,
+    ) -> Result<FoundPage, Denial> {
+        let search = self.event_search(who)?;
+        Ok(search.search(&visible(who, query), page).await?)
+    }
+
+    /// The events that the principal may see and that have committed since `cursor`, or else the latest `last`.
+    ///
+    /// # Errors
+    /// [`Denial::Unknown`] if the store cannot search.
+    pub async fn tail_events(
+        &self,
+        who: &Principal,
+        query: EventQuery,
+        cursor: Option<&TailCursor>,
+        last: u32,
+    ) -> Result<TailBatch, Denial> {
+        let search = self.event_search(who)?;
+        Ok(search.tail(&visible(who, query), cursor, last).await?)
+    }
+
+    /// What consumers did with the events at these positions. Empty for a limited principal.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    pub async fn consumer_outcomes(
+        &self,
+        who: &Principal,
+        positions: &[i64],
+    ) -> Result<Vec<ConsumerOutcome>, Denial> {
+        may_read(who)?;
+        match self.view.event_search() {
+            Some(search) if !who.is_limited() && !positions.is_empty() => {
+                Ok(search.outcomes(positions).await?)
+            }
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    /// The erasures that removed events with the query's aggregate or event id, among those the principal could see.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    pub async fn erased_events(
+        &self,
+        who: &Principal,
+        query: EventQuery,
+    ) -> Result<Vec<ErasedEvents>, Denial> {
+        may_read(who)?;
+        match self.view.event_search() {
+            Some(search) if query.aggregate.is_some() => {
+                Ok(search.erasures(&visible(who, query)).await?)
+            }
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    fn event_search(&self, who: &Principal) -> Result<&dyn EventSearch, Denial> {
+        may_read(who)?;
+        self.view.event_search().ok_or(Denial::Unknown)
+    }
+}
+
+fn visible(who: &Principal, query: EventQuery) -> EventQuery {
+    EventQuery {
+        destinations: narrowed(&who.destinations, query.destinations),
+        tenants: narrowed(&who.tenants, query.tenants),
+        ..query
+    }
+}

@@ -1,0 +1,33 @@
+//! The interfaces through which operator actions and queries reach a store.
+
+mod action;
+mod command_store;
+mod filter;
+mod hold;
+mod refusal;
+pub mod rows;
+mod store;
+mod subscriptions;
+mod transaction;
+mod view;
+
+pub use action::{
+    ActionContext, ActionOutcome, DeliveryStatus, DispositionRequest, Fence, OperatorAction,
+    Selection,
+};
+pub use command_store::{CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported};
+pub use filter::Filter;
+pub use hold::{HeldRecord, Hold, ResumeRequest};
+pub use refusal::Refusal;
+pub use store::{OperatorStore, Retention};
+pub use subscriptions::{
+    HoldSelection, PendingRetry, SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
+};
+pub use transaction::{
+    Applied, BulkItem, BulkProgress, BulkTransaction, CommandTransaction, ControlTransaction,
+    EventTransaction, InboxTransaction, InvalidData, RunningBulk, StoredBulk, StoredEvent,
+};
+pub use view::{
+    Attempt, AttemptEnd, AuditFilter, BulkStatus, EventDetails, EventHistory, EventSummary, Group,
+    Groups, Minute, OperatorView, OutboxStatus, Page,
+};

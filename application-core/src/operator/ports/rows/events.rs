@@ -1,0 +1,197 @@
+//! Rows that describe events and the outbox.
+
+use super::{Decoded, Row, unknown};
+use crate::operator::ports::{
+    Attempt, AttemptEnd, DeliveryStatus, EventDetails, EventSummary, Fence, Group, Groups,
+    InvalidData, Minute, OutboxStatus, Page, StoredEvent,
+};
+use domain_core::authority::{Authority, Epoch};
+use domain_core::capacity::BacklogSample;
+use domain_core::envelope::Envelope;
+use domain_core::failure::{Certainty, Failure, FailureClass};
+use domain_core::identity::{EventId, SYSTEM_SCOPE, TenantScope};
+use domain_core::trouble::State;
+use std::time::Duration;
+
+/// One event. The store fills in the partition, the offset and the database user, if it has them.
+pub fn event<'r>(row: impl Row<'r>, id: &EventId) -> Decoded<StoredEvent> {
+    let head = Envelope::read(row.text("head")?)
+        .map_err(|error| InvalidData(format!("event {id} has an invalid envelope: {error}")))?;
+    let lane: Option<i32> = row.get("lane")?;
+    Ok(StoredEvent {
+        details: EventDetails {
+            position: row.get("position")?,
+            lane: lane.unwrap_or(-1),
+            destination: head.destination.parse()?,
+            partition: None,
+            tenant: TenantScope::from_stored(head.tenant_id.unwrap_or(SYSTEM_SCOPE))?,
+            contract: (head.contract_id.to_owned(), head.payload_version),
+            sensitivity: row.get("sensitivity")?,
+            aggregate: aggregate(&head),
+            key: row.get("partition_key_text")?,
+            created_at: row.instant("created_at")?,
+            created_by: None,
+            standing: delivery_status(row)?,
+            failure: failure(row)?,
+            offset: None,
+            blocks: row.count("blocks")?,
+        },
+        lane,
+        in_flight_until: row.optional_instant("in_flight_until")?,
+        horizon_passed: row.get("horizon_passed")?,
+        ordered: row.get("ordered")?,
+        aggregate_id: head.aggregate_id.to_string(),
+    })
+}
+
+/// A page of events. If none matched, a single row without an event id says where the scan stopped.
+pub fn page<'r>(rows: impl Iterator<Item = impl Row<'r>>, limit: u32) -> Decoded<Page> {
+    let mut rows = rows.peekable();
+    let further: Option<i64> = rows.peek().map_or(Ok(None), |row| row.get("further"))?;
+    let mut events = Vec::new();
+    for row in rows {
+        let id: Option<&str> = row.get("event_id")?;
+        if id.is_some() {
+            events.push(summary(row)?);
+        }
+    }
+    let next = match events.last() {
+        Some(last) if events.len() == limit as usize => Some(last.position),
+        _ => further,
+    };
+    Ok(Page { events, next })
+}
+
+/// Groups of failed events.
+pub fn groups<'r>(rows: impl Iterator<Item = impl Row<'r>>) -> Decoded<Groups> {
+    let mut rows = rows.peekable();
+    let more = rows.peek().map_or(Ok(false), |row| row.get("more"))?;
+    let groups = rows.map(|row| {
+        Ok(Group {
+            class: row.optional_variant("failure_class", FailureClass::from_name)?,
+            destination: row.id("destination")?,
+            contract: row.id("contract_id")?,
+            count: row.count("events")?,
+            blocks: row.count("blocks")?,
+            first: row.instant("first")?,
+            last: row.instant("last")?,
+        })
+    });
+    let groups = groups.collect::<Decoded<_>>()?;
+    Ok(Groups { groups, more })
+}
+
+/// Delivery attempts, oldest first, from rows in the opposite order.
+pub fn attempts<'r>(rows: impl DoubleEndedIterator<Item = impl Row<'r>>) -> Decoded<Vec<Attempt>> {
+    let attempts = rows.rev().map(|row| {
+        let phase: Option<&str> = row.get("phase")?;
+        let end = match phase {
+            None => AttemptEnd::Unknown,
+            Some(phase) if row.get("acknowledged")? => AttemptEnd::Acknowledged {
+                offset: row.offset("at_offset")?,
+                late: phase == "LATE",
+            },
+            Some(_) => AttemptEnd::NotAcknowledged {
+                failure: failure(row)?,
+                others: row.count("others")?,
+            },
+        };
+        let sent_at = row.instant("sent_at")?;
+        Ok(Attempt { sent_at, end })
+    });
+    attempts.collect()
+}
+
+/// The status of the outbox, from a backlog sample.
+pub fn outbox<'r>(row: impl Row<'r>, epoch: Epoch, fences: Vec<Fence>) -> Decoded<OutboxStatus> {
+    Ok(OutboxStatus {
+        epoch,
+        fences,
+        backlog: BacklogSample {
+            at: row.instant("at")?,
+            unresolved: row.count("unresolved")?,
+            oldest: row.optional_instant("oldest")?,
+            store_bytes: row.count("store_bytes")?,
+        },
+        exhausted: row.count("exhausted")?,
+        held: row.count("held")?,
+        scopes: row.count("scopes")?,
+    })
+}
+
+/// Throughput per minute, oldest first. The column `minute` counts back from now.
+pub fn minutes<'r>(rows: impl Iterator<Item = impl Row<'r>>) -> Decoded<[Minute; Minute::TOLD]> {
+    let mut minutes = [Minute::default(); Minute::TOLD];
+    for row in rows {
+        let ago: i32 = row.get("minute")?;
+        if let Some(minute) = minutes
+            .iter_mut()
+            .nth_back(usize::try_from(ago).unwrap_or(usize::MAX))
+        {
+            let took: Option<i64> = row.get("took")?;
+            minute.sent = row.count("sent")?;
+            minute.took = took.map(|took| Duration::from_micros(took.max(0).unsigned_abs()));
+        }
+    }
+    Ok(minutes)
+}
+
+/// The current epoch.
+pub fn epoch<'r>(row: impl Row<'r>) -> Decoded<Epoch> {
+    Ok(Epoch {
+        number: row.get("epoch")?,
+        authority: row.variant("authority", Authority::from_name)?,
+        frozen: row.get("frozen")?,
+    })
+}
+
+/// The target of a pause.
+pub fn fence<'r>(row: impl Row<'r>) -> Decoded<Fence> {
+    let (kind, name) = (row.text("kind")?, row.text("name")?);
+    Fence::from_parts(kind, name)
+        .ok_or_else(|| unknown("outbox_fence.kind or name", &format!("{kind} {name}")))
+}
+
+fn summary<'r>(row: impl Row<'r>) -> Decoded<EventSummary> {
+    Ok(EventSummary {
+        event_id: row.id("event_id")?,
+        position: row.get("position")?,
+        destination: row.id("destination")?,
+        tenant: TenantScope::from_stored(row.text("tenant_scope")?)?,
+        contract: row.id("contract_id")?,
+        // An event with a damaged envelope must still be listed.
+        aggregate: Envelope::read(row.text("head")?)
+            .map_or_else(|_| String::new(), |head| aggregate(&head)),
+        key: row.get("partition_key_text")?,
+        standing: delivery_status(row)?,
+        since: row.instant("written_at")?,
+        failure: failure(row)?,
+        blocks: row.count("blocks")?,
+    })
+}
+
+fn aggregate(head: &Envelope<'_>) -> String {
+    format!("{} {}", head.aggregate_type, head.aggregate_id)
+}
+
+fn delivery_status<'r>(row: impl Row<'r>) -> Decoded<DeliveryStatus> {
+    let state = row.optional_variant("state", State::from_name)?;
+    Ok(DeliveryStatus {
+        generation: row.get("delivery_generation")?,
+        row_version: row.get("row_version")?,
+        state: state.unwrap_or(State::Ready),
+    })
+}
+
+/// An event's or batch's failure, if it has one.
+pub fn failure<'r>(row: impl Row<'r>) -> Decoded<Option<Failure>> {
+    let Some(class) = row.optional_variant("failure_class", FailureClass::from_name)? else {
+        return Ok(None);
+    };
+    let certainty = row.optional_variant("certainty", Certainty::from_name)?;
+    Ok(Some(Failure {
+        certainty: certainty.unwrap_or(Certainty::Indeterminate),
+        class,
+        reason: row.get("reason")?,
+    }))
+}

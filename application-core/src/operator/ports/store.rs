@@ -1,0 +1,76 @@
+//! The store's port for operator actions.
+//!
+//! Invariant: an action, its audit entry and its outcome are one transaction. An in-flight batch is never overridden,
+//! and an action on an event names the generation and row version that the operator saw.
+
+use super::{ActionContext, ActionOutcome, OperatorAction, Refusal, SubscriptionAdmin};
+use crate::history::ports::republish::Republisher;
+use crate::store::StoreError;
+use domain_core::audit::AuditEntry;
+use domain_core::identity::{CommandId, EventId};
+use std::time::Duration;
+
+/// Which events retention may delete.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Retention {
+    /// Events that were appended and resolved longer ago than this.
+    pub older_than: Duration,
+    /// Maximum events per call.
+    pub limit: u32,
+}
+
+/// Operator actions, which a store can implement with [`crate::operator::execute`]. Each method MAY fail with any
+/// [`StoreError`].
+#[async_trait::async_trait]
+pub trait OperatorStore: Send + Sync {
+    /// Performs an action once per id. Repeating it changes nothing and returns the saved outcome.
+    ///
+    /// # Errors
+    /// [`StoreError`]; inside, why the action was rejected.
+    async fn perform(
+        &self,
+        id: &CommandId,
+        context: &ActionContext,
+        action: &OperatorAction,
+    ) -> Result<Result<ActionOutcome, Refusal>, StoreError>;
+
+    /// Processes up to `limit` items of a running bulk action, and returns how many. Concurrent calls and crashes are safe.
+    /// A republish, whose events are cheaper, MAY process a multiple of `limit`.
+    async fn advance(&self, limit: u32) -> Result<u32, StoreError>;
+
+    /// Audits something other than an action, such as a denial, a new profile or a new secret.
+    async fn note(&self, entry: &AuditEntry) -> Result<(), StoreError>;
+
+    /// Audits the access and returns an event's envelope. Returns `None`, and audits nothing, if there is no such event.
+    async fn document(
+        &self,
+        event_id: &EventId,
+        entry: &AuditEntry,
+    ) -> Result<Option<Vec<u8>>, StoreError>;
+
+    /// Deletes old resolved events without a legal hold, oldest first, and returns how many. Batches, attempts and audit
+    /// rows stay. A bulk action that was not started within the period is cancelled.
+    async fn remove_old(&self, retention: &Retention) -> Result<u64, StoreError>;
+
+    /// Topic verifications, if this store supports them.
+    fn verifications(
+        &self,
+    ) -> Option<&dyn crate::history::ports::verification::VerificationReports> {
+        None
+    }
+
+    /// Erasures, if this store supports them.
+    fn erasure_store(&self) -> Option<&dyn crate::history::ports::erasure::ErasureStore> {
+        None
+    }
+
+    /// The preview and status of republishes, if this store can send delivered events again.
+    fn republisher(&self) -> Option<&dyn Republisher> {
+        None
+    }
+
+    /// The views and actions for subscriptions, if this store tracks them.
+    fn subscription_admin(&self) -> Option<&dyn SubscriptionAdmin> {
+        None
+    }
+}

@@ -1,0 +1,198 @@
+//! Operator views and actions for subscriptions.
+//!
+//! Invariant: an action is an idempotent command, committed together with its audit row.
+
+use super::{ActionContext, ActionOutcome, HeldRecord, OperatorAction, Refusal};
+use crate::inbox::ports::{ContractFilter, ReplayRequest};
+use crate::store::StoreError;
+use domain_core::audit::AuditEntry;
+use domain_core::command::Command;
+use domain_core::identity::{
+    CommandId, CommandName, ConsumerId, ContractId, LogicalDestinationId, TenantScope,
+};
+use domain_core::inbox::{Resume, TroubleClass};
+use domain_core::instant::DatabaseInstant;
+use domain_core::topic::TopicIdentity;
+use domain_core::trouble::Disposition;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// An operator action on subscriptions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SubscriptionAction {
+    /// Accepts a cluster change or log truncation. The affected partitions restart at the start of their logs.
+    Reset(ConsumerId),
+    /// Starts a destination's new lanes without waiting for its consumer groups.
+    ForceHandover(LogicalDestinationId),
+    /// Previews a decision about many held records. [`OperatorAction::Bulk`] approves and applies it.
+    Select(HoldSelection),
+    /// Like [`OperatorAction::Replay`], for one contract.
+    Replay(ReplayRequest, ContractFilter),
+}
+
+/// One decision about all held records that match. An absent filter matches every record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HoldSelection {
+    /// The decision.
+    pub how: Resume,
+    /// The subscription.
+    pub consumer: Option<ConsumerId>,
+    /// The topic.
+    pub topic: Option<String>,
+    /// The failure class.
+    pub class: Option<TroubleClass>,
+    /// The record's contract header.
+    pub contract: Option<ContractId>,
+    /// The tenant.
+    pub tenant: Option<TenantScope>,
+    /// Stored before this time.
+    pub before: Option<DatabaseInstant>,
+    /// Pause after this many records; 0 for no pause.
+    pub canary: u32,
+    /// Maximum records per second; 0 for no limit.
+    pub rate: u32,
+}
+
+/// A subscription as its members last reported it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SubscriptionStatus {
+    /// The consumer's name.
+    pub consumer: String,
+    /// The topic.
+    pub topic: String,
+    /// The Kafka group.
+    pub group: String,
+    /// The incarnation that its offsets belong to.
+    pub identity: TopicIdentity,
+    /// `ACTIVE`, `STALLED`, `INACTIVE`, `LOG_TRUNCATED` or `CLUSTER_CHANGED`.
+    pub state: String,
+    /// Why it is stalled or stopped.
+    pub reason: Option<String>,
+    /// Offsets in the topic that the group has not committed.
+    pub unread: u64,
+    /// Records stored in the database, including held ones.
+    pub stored: u64,
+    /// Records that wait for an operator.
+    pub held: u64,
+    /// Records in backoff.
+    pub retrying: u64,
+    /// The oldest three of them.
+    pub oldest_retries: Vec<PendingRetry>,
+    /// The time of the latest report.
+    pub reported_at: Option<DatabaseInstant>,
+    /// What may have been lost when the topic was last replaced.
+    pub loss: Option<String>,
+}
+
+/// A stored record that will be retried automatically.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PendingRetry {
+    /// The record.
+    pub record: HeldRecord,
+    /// Its event id header.
+    pub event_id: Option<String>,
+    /// Failed attempts so far.
+    pub attempts: u32,
+    /// The time of the next attempt.
+    pub retry_at: DatabaseInstant,
+}
+
+/// The operators' side of subscriptions. Each method is one transaction and MAY fail with any [`StoreError`].
+#[async_trait::async_trait]
+pub trait SubscriptionAdmin: Send + Sync {
+    /// Performs an action once per id. Repeating it returns the saved outcome.
+    async fn execute(
+        &self,
+        id: &CommandId,
+        act: &ActionContext,
+        action: &SubscriptionAction,
+    ) -> Result<Result<ActionOutcome, Refusal>, StoreError>;
+
+    /// Every subscription that has run against this database, by name.
+    async fn statuses(&self) -> Result<Vec<SubscriptionStatus>, StoreError>;
+
+    /// Up to `limit` records in backoff, oldest first.
+    async fn pending_retries(&self, limit: u32) -> Result<Vec<PendingRetry>, StoreError>;
+
+    /// The [filters](HoldSelection::filter) of those bulk decisions that are about held records, by id.
+    async fn hold_filters(&self, bulks: &[&str]) -> Result<BTreeMap<String, Value>, StoreError>;
+
+    /// Audits the access and returns a stored record's failed attempts, as objects with `at`, `status`, `reason` and
+    /// `excerpt`. Returns `None`, and audits nothing, if the record is not stored.
+    async fn failed_attempts(
+        &self,
+        record: &HeldRecord,
+        entry: &AuditEntry,
+    ) -> Result<Option<Vec<Value>>, StoreError>;
+}
+
+impl HoldSelection {
+    /// The outbox disposition with the same permissions and approval rule.
+    pub fn disposition(&self) -> Disposition {
+        match self.how {
+            Resume::Retry => Disposition::Requeue,
+            Resume::Skip => Disposition::Skip,
+        }
+    }
+
+    /// The filters as stored and audited. `before` is in microseconds since 1970.
+    pub fn filter(&self) -> Value {
+        json!({
+            "subscription": self.consumer.as_ref().map(|one| one.as_str()),
+            "topic": self.topic,
+            "failure": self.class.map(TroubleClass::as_str),
+            "contract": self.contract.as_ref().map(|one| one.as_str()),
+            "tenant": self.tenant.as_ref().map(|one| one.as_str()),
+            "before": self.before.map(DatabaseInstant::epoch_micros),
+        })
+    }
+}
+
+impl SubscriptionAction {
+    /// The name in the audit log.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Reset(_) => "reset_subscription",
+            Self::ForceHandover(_) => "force_handover",
+            Self::Select(_) => "select_held_records",
+            Self::Replay(..) => "replay",
+        }
+    }
+
+    /// The subject in the audit log.
+    pub fn subject<'a>(&'a self, id: &'a CommandId) -> &'a str {
+        match self {
+            Self::Reset(consumer) | Self::Replay(ReplayRequest { consumer, .. }, _) => {
+                consumer.as_str()
+            }
+            Self::ForceHandover(destination) => destination.as_str(),
+            Self::Select(_) => id.as_str(),
+        }
+    }
+
+    /// The arguments besides the subject.
+    pub fn arguments(&self) -> Value {
+        match self {
+            Self::Reset(_) | Self::ForceHandover(_) => json!({}),
+            Self::Select(selection) => json!({
+                "disposition": selection.disposition().as_str(),
+                "canary": selection.canary,
+                "rate": selection.rate,
+                "records": selection.filter(),
+            }),
+            Self::Replay(request, filter) => {
+                let mut arguments = OperatorAction::Replay(request.clone()).facts();
+                arguments["scope"]["contract"] = filter.contract.as_str().into();
+                arguments["scope"]["payloadVersion"] = filter.version.into();
+                arguments
+            }
+        }
+    }
+
+    /// The command by which a repetition is recognized.
+    pub fn command(&self, id: &CommandId, act: &ActionContext) -> Command {
+        let name = CommandName::parse(self.name()).expect("a valid literal");
+        act.command(id, name, self.subject(id), &self.arguments())
+    }
+}

@@ -1,0 +1,281 @@
+//! The statements that a store runs for an operator action. [`crate::operator::execute`] decides which to run.
+//!
+//! Invariant: all calls belong to one transaction, which the store begins and ends. Each method takes the locks that
+//! it needs, in the store's lock order, and holds them until the transaction ends.
+
+use super::{
+    ActionContext, DeliveryStatus, DispositionRequest, EventDetails, Fence, Receipt, Refusal,
+    ResumeRequest, Selection,
+};
+use crate::history::ports::republish::RepublishApproval;
+use crate::inbox::ports::ReplayRequest;
+use crate::store::StoreError;
+use async_trait::async_trait;
+use domain_core::audit::AuditEntry;
+use domain_core::authority::{Authority, Epoch};
+use domain_core::bulk::{BulkState, BulkStep, Pace};
+use domain_core::command::{Command, Update};
+use domain_core::identity::{CommandId, EventId, LogicalDestinationId};
+use domain_core::instant::DatabaseInstant;
+use domain_core::trouble::Disposition;
+use serde_json::Value;
+
+/// An action's outcome, or why it was rejected. `None` means that the outcome is the action's own arguments.
+pub type Applied = Result<Option<Value>, Refusal>;
+
+/// Stored data is damaged, or was written by a later release. Retrying does not help.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidData(pub String);
+
+impl From<InvalidData> for StoreError {
+    fn from(InvalidData(what): InvalidData) -> Self {
+        let unready = false;
+        Self::Refused { what, unready }
+    }
+}
+
+/// Idempotency records and the audit log.
+#[async_trait]
+pub trait CommandTransaction: Send {
+    /// The store's own error, so that it can tell which transactions to retry.
+    type Error: From<InvalidData> + Send;
+
+    /// Records a command unless its id is in use. MUST wait for a concurrent transaction with the same id.
+    async fn admit(&mut self, command: &Command) -> Result<Receipt, Self::Error>;
+
+    /// The outcome of a finished command.
+    async fn saved_outcome(&mut self, id: &CommandId) -> Result<Option<Update>, Self::Error>;
+
+    /// Saves the outcome of the command that this transaction admitted.
+    async fn complete(&mut self, command: &Command, outcome: &str) -> Result<(), Self::Error>;
+
+    /// Appends an entry to the audit log.
+    async fn audit(&mut self, entry: AuditEntry) -> Result<(), Self::Error>;
+}
+
+/// Changes to a destination or the whole outbox. Each MUST invalidate what relays have fetched before it.
+#[async_trait]
+pub trait ControlTransaction: CommandTransaction {
+    /// The current epoch.
+    async fn epoch(&mut self) -> Result<Epoch, Self::Error>;
+
+    /// Whether a destination has been published.
+    async fn is_published(&mut self, name: &LogicalDestinationId) -> Result<bool, Self::Error>;
+
+    /// Pauses or resumes delivery, and returns whether that changed anything.
+    async fn set_paused(&mut self, fence: &Fence, paused: bool) -> Result<bool, Self::Error>;
+
+    /// Freezes or unfreezes appends, and returns whether that changed anything.
+    async fn set_frozen(&mut self, frozen: bool) -> Result<bool, Self::Error>;
+
+    /// Starts the next epoch if `expected` is current, appends are frozen and no event is pending or parked. Returns
+    /// whether it did.
+    async fn switch_epoch(&mut self, expected: i64, to: Authority) -> Result<bool, Self::Error>;
+
+    /// Moves pending events to the destination's current lanes. The default suits a store whose lanes never change.
+    async fn rebind(&mut self, _: &LogicalDestinationId) -> Result<Applied, Self::Error> {
+        Ok(Err(Refusal::Unchanged))
+    }
+}
+
+/// Changes to one event.
+#[async_trait]
+pub trait EventTransaction: CommandTransaction {
+    /// Reads an event. From here on, no relay may open or settle a batch that contains it.
+    async fn lock_event(&mut self, id: &EventId) -> Result<Option<StoredEvent>, Self::Error>;
+
+    /// Whether event `id` exists and has `cause` as its causation id.
+    async fn is_caused_by(
+        &mut self,
+        id: Option<&EventId>,
+        cause: &EventId,
+    ) -> Result<bool, Self::Error>;
+
+    /// Writes an event's new status, and releases the events parked behind it if it no longer blocks them.
+    async fn set_status(
+        &mut self,
+        event: &StoredEvent,
+        status: DeliveryStatus,
+    ) -> Result<(), Self::Error>;
+
+    /// Like [`set_status`](Self::set_status), for a requeued event that another authority was to publish.
+    async fn resend(
+        &mut self,
+        event: &StoredEvent,
+        status: DeliveryStatus,
+    ) -> Result<(), Self::Error>;
+
+    /// Places or removes a legal hold. Returns whether that changed anything, or `None` if there is no such event.
+    async fn set_legal_hold(
+        &mut self,
+        id: &EventId,
+        held: bool,
+    ) -> Result<Option<bool>, Self::Error>;
+}
+
+/// Changes for consumers. The defaults suit a store that does not support replays.
+#[async_trait]
+pub trait InboxTransaction: CommandTransaction {
+    /// Retries or skips a held record, if [`ResumeRequest::judge`] allows it.
+    async fn resume(
+        &mut self,
+        request: &ResumeRequest,
+        approved: bool,
+    ) -> Result<Applied, Self::Error>;
+
+    /// Creates a replay.
+    async fn request_replay(
+        &mut self,
+        _: &CommandId,
+        _: &ReplayRequest,
+        _: &ActionContext,
+    ) -> Result<Applied, Self::Error> {
+        Ok(Err(Refusal::Bulk(None)))
+    }
+
+    /// Approves, starts or cancels a replay.
+    async fn step_replay(
+        &mut self,
+        _: &CommandId,
+        _: BulkStep,
+        _: &ActionContext,
+    ) -> Result<Applied, Self::Error> {
+        Ok(Err(Refusal::Bulk(None)))
+    }
+}
+
+/// Bulk actions.
+#[async_trait]
+pub trait BulkTransaction: CommandTransaction {
+    /// Stores the matching events. Returns the counts for [`Selection::outcome`], or `None` if a concurrent
+    /// transaction has used the id.
+    async fn create_bulk(
+        &mut self,
+        id: &CommandId,
+        selection: &Selection,
+    ) -> Result<Option<[i64; 3]>, Self::Error>;
+
+    /// Locks and reads a bulk action.
+    async fn lock_bulk(&mut self, id: &CommandId) -> Result<Option<StoredBulk>, Self::Error>;
+
+    /// The approval rule of a locked bulk action that is a republish. The default suits a store that cannot republish.
+    async fn republish_approval(
+        &mut self,
+        _: &CommandId,
+    ) -> Result<Option<RepublishApproval>, Self::Error> {
+        Ok(None)
+    }
+
+    /// Writes the state after a step, and the operator who approved or started the bulk action.
+    async fn save_step(
+        &mut self,
+        id: &CommandId,
+        step: BulkStep,
+        state: BulkState,
+        context: &ActionContext,
+    ) -> Result<(), Self::Error>;
+
+    /// Locks a running bulk action that no other transaction is working on.
+    async fn next_bulk(&mut self) -> Result<Option<RunningBulk>, Self::Error>;
+
+    /// Up to `limit` unprocessed items with their positions, in order.
+    async fn next_items(
+        &mut self,
+        bulk: &RunningBulk,
+        limit: u64,
+    ) -> Result<Vec<(i64, BulkItem)>, Self::Error>;
+
+    /// Records why an event was left unchanged.
+    async fn save_refusal(
+        &mut self,
+        id: &CommandId,
+        position: i64,
+        reason: String,
+    ) -> Result<(), Self::Error>;
+
+    /// Adds a batch to the totals, and charges it to the canary and the rate limit.
+    async fn save_progress(
+        &mut self,
+        id: &CommandId,
+        progress: &BulkProgress,
+    ) -> Result<(), Self::Error>;
+}
+
+/// An event, with everything needed to validate and write a disposition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredEvent {
+    /// The event as operators see it.
+    pub details: EventDetails,
+    /// Its lane; `None` if another authority publishes it.
+    pub lane: Option<i32>,
+    /// When the lease expires, if the event is in flight.
+    pub in_flight_until: Option<DatabaseInstant>,
+    /// Whether its requeue horizon has passed.
+    pub horizon_passed: bool,
+    /// Whether its contract is ordered.
+    pub ordered: bool,
+    /// The aggregate's id.
+    pub aggregate_id: String,
+}
+
+/// What decides whether a bulk action can take a step.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredBulk {
+    /// Its state.
+    pub state: BulkState,
+    /// What it does to each item.
+    pub disposition: Disposition,
+    /// The operator who approved it.
+    pub approver: Option<String>,
+}
+
+/// A bulk action in progress.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RunningBulk {
+    /// Its id.
+    pub id: CommandId,
+    /// What it does to each item.
+    pub disposition: Disposition,
+    /// Whether its items are held records rather than events.
+    pub of_held_records: bool,
+    /// Its canary and rate limit.
+    pub pace: Pace,
+    /// The position of the last processed item.
+    pub done_to: i64,
+    /// The operator who started it, with the reason and approval. Each item's audit entry starts as a copy.
+    pub audit: AuditEntry,
+}
+
+/// One item of a bulk action, in the version that the preview saw.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BulkItem {
+    /// An event.
+    Event(DispositionRequest),
+    /// A held record.
+    HeldRecord(ResumeRequest),
+    /// The item has been deleted since the preview.
+    Deleted,
+}
+
+/// The result of one batch of a bulk action.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BulkProgress {
+    /// The state after the batch.
+    pub state: BulkState,
+    /// The position of the last processed item.
+    pub done_to: i64,
+    /// Items that were changed.
+    pub applied: i64,
+    /// Items that had changed since the preview.
+    pub conflicted: i64,
+    /// Items that were rejected for another reason.
+    pub failed: i64,
+}
+
+impl BulkProgress {
+    /// The number of items in the batch.
+    pub fn processed(&self) -> i64 {
+        self.applied + self.conflicted + self.failed
+    }
+}

@@ -1,0 +1,361 @@
+//! The store's port for operator queries about the outbox and held records.
+//!
+//! Invariant: no call reads a payload or changes anything, and its work is bounded however many events have failed.
+
+use super::{DeliveryStatus, Fence, Filter, HeldRecord, Hold};
+use crate::history::ports::search::{AuditCriteria, EventSearch, PageRequest};
+use crate::inbox::ports::ReplayStatus;
+use crate::store::StoreError;
+use domain_core::audit::AuditRow;
+use domain_core::authority::Epoch;
+use domain_core::bulk::BulkState;
+use domain_core::capacity::BacklogSample;
+use domain_core::failure::{Failure, FailureClass};
+use domain_core::identity::{CommandId, ContractId, EventId, LogicalDestinationId, TenantScope};
+use domain_core::instant::DatabaseInstant;
+use domain_core::trouble::Disposition;
+use std::time::Duration;
+
+/// An event's metadata and delivery status.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EventDetails {
+    /// Its position in the outbox.
+    pub position: i64,
+    /// Its lane.
+    pub lane: i32,
+    /// Its destination.
+    pub destination: LogicalDestinationId,
+    /// Its partition; `None` in a store with one lane for all partitions.
+    pub partition: Option<i32>,
+    /// Its tenant.
+    pub tenant: TenantScope,
+    /// Its contract and version.
+    pub contract: (String, u32),
+    /// The contract's sensitivity level.
+    pub sensitivity: String,
+    /// The aggregate's type and id.
+    pub aggregate: String,
+    /// Its record key.
+    pub key: String,
+    /// When it was appended.
+    pub created_at: DatabaseInstant,
+    /// The database user that appended it; `None` in a store without users.
+    pub created_by: Option<String>,
+    /// Its delivery status.
+    pub standing: DeliveryStatus,
+    /// Why it failed, if it did.
+    pub failure: Option<Failure>,
+    /// The offset, if the broker reported one, even in a late acknowledgement.
+    pub offset: Option<i64>,
+    /// Events parked behind it, up to [`EventSummary::COUNTED`].
+    pub blocks: u64,
+}
+
+/// An event's delivery attempts and operator actions.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct EventHistory {
+    /// The latest [`EventHistory::MOST`] attempts, oldest first.
+    pub attempts: Vec<Attempt>,
+    /// The latest [`EventHistory::MOST`] audit rows about it, oldest first.
+    pub decisions: Vec<AuditRow>,
+    /// The failed event that it is parked behind.
+    pub waits_for: Option<EventId>,
+    /// The widest pause that covers it.
+    pub kept_back: Option<Fence>,
+}
+
+impl EventHistory {
+    /// The maximum number of attempts, and of audit rows.
+    pub const MOST: u32 = 50;
+
+    /// The compensating event, if an operator named one.
+    pub fn compensating(&self) -> Option<EventId> {
+        let decided = self.decisions.iter().rev().find_map(|row| {
+            let outcome: serde_json::Value = serde_json::from_str(&row.entry.details).ok()?;
+            Some(outcome["compensatingEventId"].as_str()?.to_owned())
+        });
+        EventId::parse(decided?).ok()
+    }
+}
+
+/// A delivery attempt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Attempt {
+    /// When its batch was opened.
+    pub sent_at: DatabaseInstant,
+    /// Its result.
+    pub end: AttemptEnd,
+}
+
+/// The result of an attempt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AttemptEnd {
+    /// No result is recorded: the batch is in flight, or its worker crashed.
+    Unknown,
+    /// The broker acknowledged the event.
+    Acknowledged {
+        /// The offset, if the broker reported one.
+        offset: Option<i64>,
+        /// Whether that came after the lease, and changed no state.
+        late: bool,
+    },
+    /// The batch ended without an acknowledgement of the event.
+    NotAcknowledged {
+        /// Why the batch ended.
+        failure: Option<Failure>,
+        /// Other unacknowledged events of the batch, one of which may have caused the failure.
+        others: u64,
+    },
+}
+
+/// An entry in a list: an event that has failed at some time, or the first event of a paused aggregate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EventSummary {
+    /// Its id.
+    pub event_id: EventId,
+    /// Its position in the outbox.
+    pub position: i64,
+    /// Its destination.
+    pub destination: LogicalDestinationId,
+    /// Its tenant.
+    pub tenant: TenantScope,
+    /// Its contract.
+    pub contract: ContractId,
+    /// The aggregate's type and id.
+    pub aggregate: String,
+    /// Its ordering key.
+    pub key: String,
+    /// Its delivery status.
+    pub standing: DeliveryStatus,
+    /// When it entered this state.
+    pub since: DatabaseInstant,
+    /// Why it failed, if it did.
+    pub failure: Option<Failure>,
+    /// Events parked behind it, up to [`EventSummary::COUNTED`].
+    pub blocks: u64,
+}
+
+impl EventSummary {
+    /// The count at which counting parked events stops.
+    pub const COUNTED: u32 = 1_000;
+}
+
+/// A page of events, ordered by position.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Page {
+    /// The events. A short or empty page is not necessarily the last.
+    pub events: Vec<EventSummary>,
+    /// The cursor for the next page; `None` on the last.
+    pub next: Option<i64>,
+}
+
+/// The status of the outbox.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OutboxStatus {
+    /// The current epoch.
+    pub epoch: Epoch,
+    /// The first 1,000 pauses.
+    pub fences: Vec<Fence>,
+    /// The unresolved events.
+    pub backlog: BacklogSample,
+    /// How many of them are `EXHAUSTED`.
+    pub exhausted: u64,
+    /// How many of them are in `HOLD`.
+    pub held: u64,
+    /// Aggregates with failed events, up to [`EventSummary::COUNTED`].
+    pub scopes: u64,
+}
+
+impl OutboxStatus {
+    /// The number of failed events.
+    pub fn in_trouble(&self) -> u64 {
+        self.exhausted + self.held
+    }
+}
+
+/// What was sent in one minute.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Minute {
+    /// Events whose acknowledgement was recorded.
+    pub sent: u64,
+    /// The latency from append to acknowledgement for a sampled event, if one is still stored.
+    pub took: Option<Duration>,
+}
+
+impl Minute {
+    /// The number of minutes reported.
+    pub const TOLD: usize = 60;
+}
+
+/// Failed events, grouped by cause, destination and contract.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Groups {
+    /// Up to 100 groups, largest first.
+    pub groups: Vec<Group>,
+    /// Whether the scan stopped early, so that groups may be missing or undercounted.
+    pub more: bool,
+}
+
+/// Failed events with the same cause, destination and contract.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Group {
+    /// The failure class; `None` if an operator held them.
+    pub class: Option<FailureClass>,
+    /// Their destination.
+    pub destination: LogicalDestinationId,
+    /// Their contract.
+    pub contract: ContractId,
+    /// How many; counting may stop at a thousand.
+    pub count: u64,
+    /// Events parked behind the first 100 of them, up to 1,000.
+    pub blocks: u64,
+    /// When the first failed.
+    pub first: DatabaseInstant,
+    /// When the last failed.
+    pub last: DatabaseInstant,
+}
+
+/// The progress of a bulk action.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BulkStatus {
+    /// Its id.
+    pub id: CommandId,
+    /// Its state.
+    pub state: BulkState,
+    /// The disposition.
+    pub disposition: Disposition,
+    /// The filter.
+    pub filter: Filter,
+    /// Who approved it.
+    pub approver: Option<String>,
+    /// Events that matched.
+    pub matched: u64,
+    /// Aggregates that they belong to.
+    pub scopes: u64,
+    /// Other events that were parked in those aggregates at the time of the preview.
+    pub waiting: u64,
+    /// Events that were changed.
+    pub applied: u64,
+    /// Events that had changed since the preview.
+    pub conflicted: u64,
+    /// Events that were rejected for another reason.
+    pub failed: u64,
+    /// The first 100 conflicted or failed events that still exist, each with the reason.
+    pub refusals: Vec<(EventId, String)>,
+}
+
+impl BulkStatus {
+    /// The number of bulk actions in a list.
+    pub const LISTED: u32 = 100;
+}
+
+/// A filter on the audit log. An absent field matches every row.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AuditFilter {
+    /// The subject.
+    pub subject: Option<String>,
+    /// The operator.
+    pub operator: Option<String>,
+    /// Whether to read backwards.
+    pub newest_first: bool,
+}
+
+impl AuditFilter {
+    /// The entries about one event, newest first.
+    pub fn for_event(id: &EventId) -> Self {
+        Self {
+            subject: Some(id.to_string()),
+            operator: None,
+            newest_first: true,
+        }
+    }
+}
+
+/// Read-only queries for operators. Each method MAY fail with any [`StoreError`].
+#[async_trait::async_trait]
+pub trait OperatorView: Send + Sync {
+    /// An event's details, if it exists.
+    async fn story(&self, event_id: &EventId) -> Result<Option<EventDetails>, StoreError>;
+
+    /// An event's history; empty if it does not exist.
+    async fn history(&self, event_id: &EventId) -> Result<EventHistory, StoreError>;
+
+    /// Up to `limit` matching events after a position, oldest first.
+    async fn events(&self, filter: &Filter, after: i64, limit: u32) -> Result<Page, StoreError>;
+
+    /// The first event of up to `limit` blocked or paused aggregates, after a position, oldest first. `None` matches
+    /// every destination or tenant.
+    async fn scopes(
+        &self,
+        destinations: Option<&[LogicalDestinationId]>,
+        tenants: Option<&[TenantScope]>,
+        after: i64,
+        limit: u32,
+    ) -> Result<Page, StoreError>;
+
+    /// The status of the outbox. Counting stops at `enough`.
+    async fn outbox(&self, enough: u64) -> Result<OutboxStatus, StoreError>;
+
+    /// The latest cutover. The default suits a store without cutovers.
+    async fn cutover(&self) -> Result<Option<crate::debezium::cutover::Cutover>, StoreError> {
+        Ok(None)
+    }
+
+    /// Whether a requeue of the event would be rejected for its age. The default suits a store that cannot tell.
+    async fn is_past_horizon(&self, _: &EventId) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
+    /// The age in seconds of an unresolved suspicion that CDC has missed events. The default suits a store without CDC.
+    async fn cdc_gap_seconds(&self) -> Result<Option<u64>, StoreError> {
+        Ok(None)
+    }
+
+    /// Throughput in the minutes up to now, oldest first.
+    async fn minutes(&self) -> Result<[Minute; Minute::TOLD], StoreError>;
+
+    /// Groups of failed events. `None` matches every destination or tenant.
+    async fn groups(
+        &self,
+        destinations: Option<&[LogicalDestinationId]>,
+        tenants: Option<&[TenantScope]>,
+    ) -> Result<Groups, StoreError>;
+
+    /// Up to `limit` bulk actions, newest first, without their refusals.
+    async fn bulks(&self, limit: u32) -> Result<Vec<BulkStatus>, StoreError>;
+
+    /// A bulk action, if it exists.
+    async fn bulk(&self, bulk: &CommandId) -> Result<Option<BulkStatus>, StoreError>;
+
+    /// Up to `limit` held records, oldest first, or only the given one.
+    async fn holds(&self, only: Option<&HeldRecord>, limit: u32) -> Result<Vec<Hold>, StoreError>;
+
+    /// Up to `limit` replays, newest first, or only the given one.
+    async fn replays(
+        &self,
+        only: Option<&CommandId>,
+        limit: u32,
+    ) -> Result<Vec<ReplayStatus>, StoreError>;
+
+    /// Up to `limit` audit rows, starting after row `from` or at one end of the log.
+    async fn audit(
+        &self,
+        filter: &AuditFilter,
+        from: Option<i64>,
+        limit: u32,
+    ) -> Result<Vec<AuditRow>, StoreError>;
+
+    /// A page of matching audit rows. The default filters the results of [`audit`](Self::audit).
+    async fn search_audit(
+        &self,
+        criteria: &AuditCriteria,
+        page: PageRequest,
+    ) -> Result<Vec<AuditRow>, StoreError> {
+        criteria.scan(self, page).await
+    }
+
+    /// The search for events in all states, if this store has one.
+    fn event_search(&self) -> Option<&dyn EventSearch> {
+        None
+    }
+}

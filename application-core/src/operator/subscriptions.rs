@@ -1,0 +1,133 @@
+//! Authorization of the operator views and actions for subscriptions.
+//!
+//! Invariant: a topic mixes tenants, so a principal limited to some tenants or destinations sees no subscription.
+
+use super::look::may_read;
+use super::{Denial, Justification, Operators, Principal, Reach, authorize};
+use crate::operator::ports::{
+    ActionOutcome, BulkStatus, HeldRecord, PendingRetry, SubscriptionAction, SubscriptionAdmin,
+    SubscriptionStatus,
+};
+use domain_core::identity::CommandId;
+use domain_core::permission::Permission;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+impl Operators {
+    /// Lists subscriptions with their state and lag.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    pub async fn subscriptions(&self, who: &Principal) -> Result<Vec<SubscriptionStatus>, Denial> {
+        authorize(who, !who.is_limited(), &[Permission::Read])?;
+        match self.store.subscription_admin() {
+            Some(admin) => Ok(admin.statuses().await?),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Lists up to `limit` records in backoff.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    pub async fn pending_retries(
+        &self,
+        who: &Principal,
+        limit: u32,
+    ) -> Result<Vec<PendingRetry>, Denial> {
+        authorize(who, !who.is_limited(), &[Permission::Read])?;
+        match self.store.subscription_admin() {
+            Some(admin) => Ok(admin.pending_retries(limit).await?),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// The filters of those bulk decisions that are about held records, by id.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    pub async fn hold_filters(
+        &self,
+        who: &Principal,
+        bulks: &[BulkStatus],
+    ) -> Result<BTreeMap<String, Value>, Denial> {
+        may_read(who)?;
+        let ids: Vec<_> = bulks.iter().map(|bulk| bulk.id.as_str()).collect();
+        match self.store.subscription_admin() {
+            Some(admin) if !who.is_limited() => Ok(admin.hold_filters(&ids).await?),
+            _ => Ok(BTreeMap::new()),
+        }
+    }
+
+    /// Performs an action if the principal is permitted to. A denial is audited.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    pub async fn administer(
+        &self,
+        who: &Principal,
+        id: &CommandId,
+        why: Justification,
+        action: &SubscriptionAction,
+    ) -> Result<ActionOutcome, Denial> {
+        use Permission::{Control, Destroy, Dispose, Read};
+        let needed: &[_] = match action {
+            SubscriptionAction::Reset(_) | SubscriptionAction::ForceHandover(_) => &[Control],
+            SubscriptionAction::Select(selection) if selection.disposition().is_destructive() => {
+                &[Read, Dispose, Destroy]
+            }
+            SubscriptionAction::Select(_) => &[Read, Dispose],
+            SubscriptionAction::Replay(request, _) if request.anew => &[Dispose, Destroy],
+            SubscriptionAction::Replay(..) => &[Dispose],
+        };
+        let in_reach = match action {
+            SubscriptionAction::ForceHandover(destination) => {
+                who.tenants == Reach::All && who.destinations.covers(destination)
+            }
+            _ => !who.is_limited(),
+        };
+        self.noted(
+            who,
+            action.name(),
+            action.subject(id),
+            authorize(who, in_reach, needed),
+        )
+        .await?;
+        let act = why.of(who, needed.last().copied());
+        Ok(self.admin()?.execute(id, &act, action).await??)
+    }
+
+    /// Returns a stored record's failed attempts. A response can quote the payload, so this needs the payload
+    /// permission and is audited each time.
+    ///
+    /// # Errors
+    /// [`Denial::Unknown`] if the record is not stored.
+    pub async fn failed_attempts(
+        &self,
+        who: &Principal,
+        record: &HeldRecord,
+        id: &CommandId,
+        why: Justification,
+    ) -> Result<Vec<Value>, Denial> {
+        const ACTION: &str = "read_failed_attempts";
+        let subject = record.to_string();
+        let allowed = authorize(
+            who,
+            !who.is_limited(),
+            &[Permission::Read, Permission::Payload],
+        );
+        self.noted(who, ACTION, &subject, allowed).await?;
+        let mut entry = why
+            .of(who, Some(Permission::Payload))
+            .entry(ACTION, &subject, &json!({}));
+        entry.command = Some(id.to_string());
+        self.admin()?
+            .failed_attempts(record, &entry)
+            .await?
+            .ok_or(Denial::Unknown)
+    }
+
+    fn admin(&self) -> Result<&dyn SubscriptionAdmin, Denial> {
+        self.store.subscription_admin().ok_or(Denial::Unknown)
+    }
+}

@@ -1,0 +1,74 @@
+//! The published contracts and destinations, which appends are checked against.
+
+use super::PublishedContract;
+use crate::store::StoreError;
+use crate::wire::Formats;
+use domain_core::identity::TenantMode;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A store's catalog of contracts.
+#[async_trait::async_trait]
+pub trait Catalog: Send + Sync {
+    /// Publishes everything in one transaction. Repeating a publication changes nothing.
+    ///
+    /// # Errors
+    /// MUST be [`StoreError::Refused`], with nothing published, if a published contract version would change.
+    async fn publish(&self, publication: &Publication) -> Result<(), StoreError>;
+
+    /// Like [`Self::publish`], and sets the wire formats in the same transaction.
+    ///
+    /// # Errors
+    /// MUST be [`StoreError::Refused`], with nothing published, if the store cannot honour a format. The default
+    /// implementation accepts only plain envelopes with the hashed key.
+    async fn publish_formatted(
+        &self,
+        publication: &Publication,
+        formats: &Formats,
+    ) -> Result<(), StoreError> {
+        match formats.first_non_default() {
+            None => self.publish(publication).await,
+            Some(setting) => Err(StoreError::Refused {
+                what: format!(
+                    "{setting}, but this store supports only the envelope format with the hash key and no tombstones; \
+                     remove the setting or use PostgreSQL"
+                ),
+                unready: false,
+            }),
+        }
+    }
+
+    /// Every published contract version.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    async fn contracts(&self) -> Result<Vec<PublishedContract>, StoreError>;
+}
+
+/// Contracts with their destinations.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Publication {
+    /// Every destination that the contracts name.
+    pub destinations: Vec<Destination>,
+    /// The contracts.
+    pub contracts: Vec<PublishedContract>,
+    /// By destination, the consumer groups that must finish the old partitions before added ones are used.
+    pub handover_groups: BTreeMap<String, Vec<String>>,
+    /// How long a change of topic or partition count waits for open transactions that have appended.
+    pub wait: Duration,
+}
+
+/// A destination and its topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Destination {
+    /// The logical name.
+    pub name: String,
+    /// The topic.
+    pub topic: String,
+    /// The topic's partition count. SQLite always has one lane.
+    pub partitions: i32,
+    /// The largest payload. SQLite applies the limit to the whole envelope.
+    pub maximum_payload_bytes: i32,
+    /// Whether events must name a tenant.
+    pub tenants: TenantMode,
+}

@@ -1,0 +1,342 @@
+//! Runs the commands of actors' sessions.
+//!
+//! Invariant: a handler with external effects runs again only after it, or its reconciliation hook, has established
+//! that the earlier attempt had none. A worker that cannot renew its lease stops the handler before the lease expires.
+
+use super::handler::{CommandHandler, Evidence, Execution, HandlerError, Step};
+use super::payload;
+use crate::clock::Timer;
+use crate::operator::ports::Report;
+use crate::sessions::ports::{
+    ClaimedCommand, CommandLease, CommandQueue, CommandRetry, CommandRoute, CommandSettled,
+    CommandSettlement,
+};
+use crate::store::StoreError;
+use domain_core::command::UpdateKind;
+use domain_core::identity::ClaimToken;
+use futures_util::FutureExt as _;
+use futures_util::future::select;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long the commands of a crashed worker stay leased.
+const LEASE: Duration = Duration::from_secs(20);
+/// Between renewals of a lease, which also notice cancellations.
+const HEARTBEAT: Duration = Duration::from_secs(1);
+/// Unexpected failures after which a command is not run again.
+const MAX_FAILURES: u32 = 5;
+const FIRST_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+
+/// Claims commands and runs their handlers.
+pub struct Executor<Tx> {
+    /// The queue.
+    pub queue: Arc<dyn CommandQueue<Tx>>,
+    /// The handlers. Commands without one stay queued for a process that has it.
+    pub handlers: BTreeMap<CommandRoute, CommandHandler<Tx>>,
+    /// The time limit of a handler or hook.
+    pub timeout: Duration,
+    /// The timer.
+    pub timer: Arc<dyn Timer>,
+}
+
+/// How an attempt ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Executed {
+    /// The command has the outcome that its handler or a client chose.
+    Settled,
+    /// The executor saved a `failed` or `uncertain` outcome, for this reason.
+    Abandoned(UpdateKind, String),
+    /// The command will be tried again, for this reason.
+    Retried(String),
+    /// Another worker has taken the command over.
+    Superseded,
+}
+
+/// What an attempt leads to.
+enum Decision<Tx> {
+    Complete(Tx, Value),
+    /// An outcome without the handler's writes, and its data.
+    Settle(UpdateKind, Value),
+    /// An error code and message of the executor's own.
+    Abandon(UpdateKind, &'static str, String),
+    Retry {
+        reason: String,
+        failed: bool,
+        in_doubt: bool,
+    },
+}
+
+impl<Tx: Send + 'static> Executor<Tx> {
+    /// Leases the next command, if one is ready. `worker` must be new for each call.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn claim(&self, worker: ClaimToken) -> Result<Option<ClaimedCommand>, StoreError> {
+        let routes: Vec<_> = self.handlers.keys().cloned().collect();
+        self.queue.claim(&routes, worker, LEASE).await
+    }
+
+    /// Makes one attempt at a command from [`claim`](Self::claim). Waits for an unavailable store to save the result.
+    ///
+    /// # Errors
+    /// [`StoreError::Refused`]. The command is claimed again when its lease expires.
+    pub async fn execute(&self, claim: &ClaimedCommand) -> Result<Executed, StoreError> {
+        let handler = &self.handlers[&claim.route];
+        let execution = Arc::new(Execution::new(claim));
+        let mut decision = first(
+            self.decide(claim, handler, &execution),
+            self.keep_lease(claim, handler.external, &execution),
+        )
+        .await;
+        loop {
+            let (kind, data, executed) = match decision {
+                Decision::Complete(tx, output) => {
+                    let completed = self.complete(claim, handler.external, tx, output, &execution);
+                    match completed.await {
+                        Ok(executed) => return Ok(executed),
+                        Err(instead) => decision = instead,
+                    }
+                    continue;
+                }
+                Decision::Retry {
+                    reason,
+                    failed,
+                    in_doubt,
+                } => {
+                    let retry = CommandRetry {
+                        delay: backoff(claim.attempt),
+                        failed,
+                        in_doubt,
+                    };
+                    self.persist(|| self.queue.release(claim, retry)).await?;
+                    return Ok(Executed::Retried(reason));
+                }
+                Decision::Settle(kind, data) => (kind, data, Executed::Settled),
+                Decision::Abandon(kind, code, message) => {
+                    let error = payload::error(code, &message, false);
+                    (kind, error, Executed::Abandoned(kind, message))
+                }
+            };
+            let settlement = CommandSettlement {
+                updates: vec![outcome(kind, data.to_string())],
+                state: None,
+                cancellable: false,
+            };
+            let settled = self.persist(|| self.queue.settle(None, claim, &settlement));
+            return Ok(match settled.await? {
+                CommandSettled::Saved => executed,
+                _ => Executed::Superseded,
+            });
+        }
+    }
+
+    async fn decide(
+        &self,
+        claim: &ClaimedCommand,
+        handler: &CommandHandler<Tx>,
+        execution: &Arc<Execution>,
+    ) -> Decision<Tx> {
+        if handler.external && claim.in_doubt {
+            let hook = handler.reconcile.as_ref();
+            let Some(hook) = hook.filter(|_| claim.failures <= MAX_FAILURES) else {
+                return uncertain();
+            };
+            match self.call(hook, execution).await {
+                Ok(Evidence::Completed(tx, output)) => return Decision::Complete(tx, output),
+                Ok(Evidence::NoEffect) => drop(execution.take_changes()),
+                Ok(Evidence::Unknown) => return uncertain(),
+                // The hook had no effect, which says nothing about the earlier attempt.
+                Err(HandlerError::Later(reason)) => {
+                    return after_error(HandlerError::Transient(reason), true);
+                }
+                Err(error) => return after_error(error, true),
+            }
+        }
+        if execution.is_cancelled() {
+            return cancelled();
+        }
+        if claim.failures >= MAX_FAILURES {
+            let message = format!(
+                "the handler failed, crashed or timed out {MAX_FAILURES} times and had no effect; see the service's log"
+            );
+            return Decision::Abandon(UpdateKind::Failed, "handler_failed", message);
+        }
+        let error = match self.call(&handler.run, execution).await {
+            Ok(Evidence::Completed(tx, output)) => return Decision::Complete(tx, output),
+            Ok(Evidence::NoEffect) => HandlerError::Later("the handler had no effect".to_owned()),
+            Ok(Evidence::Unknown) => return uncertain(),
+            Err(error) => error,
+        };
+        after_error(error, handler.external)
+    }
+
+    async fn call(
+        &self,
+        step: &Step<Tx>,
+        execution: &Arc<Execution>,
+    ) -> Result<Evidence<Tx>, HandlerError> {
+        let tx = self.queue.begin(self.timeout).await;
+        let tx = tx.map_err(|error| HandlerError::Later(describe(&error)))?;
+        let run = AssertUnwindSafe(async move { step(tx, Arc::clone(execution)).await });
+        let run = run.catch_unwind().map(|result| {
+            result.unwrap_or_else(|_| {
+                Err(HandlerError::Unexpected("the handler panicked".to_owned()))
+            })
+        });
+        let timeout = async {
+            self.timer.sleep(self.timeout).await;
+            let reason = format!("the handler timed out after {:?}", self.timeout);
+            Err(HandlerError::Unexpected(reason))
+        };
+        first(run, timeout).await
+    }
+
+    /// Renews the lease and passes cancellations on. Returns only to stop the handler.
+    async fn keep_lease(
+        &self,
+        claim: &ClaimedCommand,
+        external: bool,
+        execution: &Execution,
+    ) -> Decision<Tx> {
+        loop {
+            let renewal = async {
+                self.timer.sleep(HEARTBEAT).await;
+                let renewed = self.persist(|| self.queue.renew(claim, LEASE)).await;
+                renewed.unwrap_or(CommandLease::Lost)
+            };
+            // The last renewal may be as old as the whole previous round, so each round gets half a lease.
+            let expiry = self.timer.sleep(LEASE / 2).map(|()| CommandLease::Lost);
+            match first(renewal, expiry).await {
+                CommandLease::Held => {}
+                CommandLease::CancelRequested if external => execution.cancel(),
+                CommandLease::CancelRequested => return cancelled(),
+                CommandLease::Lost => {
+                    let reason = "the handler was stopped because its lease could not be renewed";
+                    return after_error(HandlerError::Unexpected(reason.to_owned()), external);
+                }
+            }
+        }
+    }
+
+    /// Commits the handler's writes with its outcome, or else decides what to do instead.
+    async fn complete(
+        &self,
+        claim: &ClaimedCommand,
+        external: bool,
+        tx: Tx,
+        output: Value,
+        execution: &Execution,
+    ) -> Result<Executed, Decision<Tx>> {
+        let output = payload::encode(&output).map_err(|rule| {
+            after_error(
+                HandlerError::InvalidOutput(format!("output: {rule}")),
+                external,
+            )
+        })?;
+        let mut changes = execution.take_changes();
+        changes.updates.push(outcome(UpdateKind::Completed, output));
+        let settlement = CommandSettlement {
+            updates: changes.updates,
+            state: changes.state,
+            cancellable: !external,
+        };
+        match self.queue.settle(Some(tx), claim, &settlement).await {
+            Ok(CommandSettled::Saved) => Ok(Executed::Settled),
+            Ok(CommandSettled::Lost) => Ok(Executed::Superseded),
+            Ok(CommandSettled::CancelRequested) => Err(cancelled()),
+            Ok(CommandSettled::Full) => Err(rolled_back(
+                external,
+                "limit_exceeded",
+                "the session has no room for the command's updates; use another session",
+            )),
+            // If the commit did succeed, the command has left the queue and the retry changes nothing.
+            Err(error) => Err(after_error(
+                HandlerError::Unexpected(describe(&error)),
+                external,
+            )),
+        }
+    }
+
+    /// Repeats an idempotent request until the store answers it.
+    async fn persist<T, F>(&self, request: impl Fn() -> F) -> Result<T, StoreError>
+    where
+        F: Future<Output = Result<T, StoreError>>,
+    {
+        loop {
+            match request().await {
+                Err(StoreError::Unavailable(_) | StoreError::OutcomeUnknown(_)) => {}
+                answer => return answer,
+            }
+            self.timer.sleep(HEARTBEAT).await;
+        }
+    }
+}
+
+fn after_error<Tx>(error: HandlerError, external: bool) -> Decision<Tx> {
+    let (reason, failed, in_doubt) = match error {
+        HandlerError::Failed { code, message } => {
+            return Decision::Settle(UpdateKind::Failed, payload::error(&code, &message, false));
+        }
+        HandlerError::Cancelled => return cancelled(),
+        HandlerError::InvalidOutput(rule) => {
+            return rolled_back(external, "invalid_output", &format!("invalid {rule}"));
+        }
+        HandlerError::Later(reason) => (reason, false, false),
+        HandlerError::Transient(reason) => (reason, false, external),
+        HandlerError::Unexpected(reason) => (reason, true, external),
+    };
+    Decision::Retry {
+        reason,
+        failed,
+        in_doubt,
+    }
+}
+
+/// The outcome of a command whose result cannot be saved.
+fn rolled_back<Tx>(external: bool, code: &'static str, reason: &str) -> Decision<Tx> {
+    let (kind, effect) = match external {
+        true => (UpdateKind::Uncertain, "its external effect may remain"),
+        false => (UpdateKind::Failed, "it had no effect"),
+    };
+    let message = format!("the command was rolled back and {effect}: {reason}");
+    Decision::Abandon(kind, code, message)
+}
+
+fn uncertain<Tx>() -> Decision<Tx> {
+    let message = "the command was interrupted and its effect cannot be established; check its effect before resubmitting";
+    Decision::Abandon(UpdateKind::Uncertain, "uncertain", message.to_owned())
+}
+
+fn cancelled<Tx>() -> Decision<Tx> {
+    Decision::Settle(UpdateKind::Cancelled, serde_json::json!({}))
+}
+
+fn outcome(kind: UpdateKind, data: String) -> Report {
+    Report {
+        kind,
+        name: None,
+        data,
+    }
+}
+
+fn backoff(attempt: u32) -> Duration {
+    let factor = 2_u32.saturating_pow(attempt.saturating_sub(1));
+    FIRST_BACKOFF.saturating_mul(factor).min(MAX_BACKOFF)
+}
+
+fn describe(error: &StoreError) -> String {
+    match std::error::Error::source(error) {
+        Some(cause) => format!("{error}: {cause}"),
+        None => error.to_string(),
+    }
+}
+
+/// The result of whichever future finishes first. The other is dropped.
+async fn first<T>(one: impl Future<Output = T>, other: impl Future<Output = T>) -> T {
+    select(pin!(one), pin!(other)).await.factor_first().0
+}

@@ -1,0 +1,166 @@
+//! What a command handler receives and returns.
+//!
+//! Invariant: application updates and state are validated when they are recorded, and saved only with a completed outcome.
+
+use super::{payload, submitter};
+use crate::operator::Principal;
+use crate::operator::ports::Report;
+use crate::sessions::ports::ClaimedCommand;
+use domain_core::command::{Command, UpdateKind};
+use domain_core::identity::CommandName;
+use futures_util::FutureExt as _;
+use futures_util::future::{
+    AbortHandle, Abortable, BoxFuture, Pending, Shared, abortable, pending,
+};
+use serde_json::Value;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Application updates of one command. They are held in memory until it completes.
+const MAX_UPDATES: usize = 1_000;
+
+/// A handler or a reconciliation hook.
+pub type Step<Tx> = Arc<
+    dyn Fn(Tx, Arc<Execution>) -> BoxFuture<'static, Result<Evidence<Tx>, HandlerError>>
+        + Send
+        + Sync,
+>;
+
+/// How one kind of command runs.
+pub struct CommandHandler<Tx> {
+    /// Runs the command.
+    pub run: Step<Tx>,
+    /// Whether it has effects that a rollback does not undo.
+    pub external: bool,
+    /// Establishes the external effect of an interrupted attempt. Without it, the outcome is `uncertain`.
+    pub reconcile: Option<Step<Tx>>,
+}
+
+/// What is known about a command's effect.
+#[derive(Debug)]
+pub enum Evidence<Tx, Output = Value> {
+    /// It took effect. The transaction commits together with a `completed` outcome that has this output.
+    Completed(Tx, Output),
+    /// It had no effect and no earlier attempt can still have one, so the handler may run again.
+    NoEffect,
+    /// Its effect cannot be established. The outcome is `uncertain`.
+    Unknown,
+}
+
+/// Why a step did not finish. Its transaction is rolled back.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HandlerError {
+    /// The command failed, with an error for the client.
+    Failed {
+        /// The profile's error code.
+        code: String,
+        /// The message.
+        message: String,
+    },
+    /// The handler stopped and left no effect.
+    Cancelled,
+    /// A dependency is unavailable and this step had no effect. Retried without limit.
+    Later(String),
+    /// A database fault that ends by itself, such as a deadlock. Retried without limit.
+    Transient(String),
+    /// An output, an update or the state breaks the payload rules.
+    InvalidOutput(String),
+    /// Any other error. Retried a few times.
+    Unexpected(String),
+}
+
+/// One attempt at a command.
+pub struct Execution {
+    /// The command.
+    pub command: Command,
+    /// The principal that submitted it, as of its admission.
+    pub principal: Principal,
+    /// The attempt's number, from 1.
+    pub attempt: u32,
+    saved_state: String,
+    changes: Mutex<Changes>,
+    cancel: AbortHandle,
+    cancelled: Shared<Abortable<Pending<()>>>,
+}
+
+#[derive(Default)]
+pub(super) struct Changes {
+    pub(super) updates: Vec<Report>,
+    pub(super) state: Option<String>,
+}
+
+impl Execution {
+    pub(super) fn new(claim: &ClaimedCommand) -> Self {
+        let (cancelled, cancel) = abortable(pending());
+        if claim.cancel_requested {
+            cancel.abort();
+        }
+        Self {
+            command: claim.command.clone(),
+            principal: submitter::decode(claim.submitter.as_deref()),
+            attempt: claim.attempt,
+            saved_state: claim.state.clone(),
+            changes: Mutex::default(),
+            cancel,
+            cancelled: cancelled.shared(),
+        }
+    }
+
+    /// Records an application update.
+    ///
+    /// # Errors
+    /// The rule that the update breaks.
+    pub fn emit(&self, name: &str, data: &Value) -> Result<(), String> {
+        let name = CommandName::parse(name).map_err(|_| {
+            "an update's name must match [a-z][a-z0-9_.-]* and have at most 128 bytes".to_owned()
+        })?;
+        let data = payload::encode(data).map_err(|rule| format!("update `{name}`: {rule}"))?;
+        let updates = &mut self.changes().updates;
+        if updates.len() == MAX_UPDATES {
+            return Err("a command can emit at most 1,000 updates".to_owned());
+        }
+        updates.push(Report {
+            kind: UpdateKind::Application,
+            name: Some(name),
+            data,
+        });
+        Ok(())
+    }
+
+    /// The session's state as a JSON object, including this attempt's change.
+    pub fn state(&self) -> String {
+        let changed = self.changes().state.clone();
+        changed.unwrap_or_else(|| self.saved_state.clone())
+    }
+
+    /// Replaces the session's state.
+    ///
+    /// # Errors
+    /// The rule that the state breaks.
+    pub fn set_state(&self, state: &Value) -> Result<(), String> {
+        let state = payload::encode(state).map_err(|rule| format!("state: {rule}"))?;
+        self.changes().state = Some(state);
+        Ok(())
+    }
+
+    /// Whether a client has asked to cancel the command.
+    pub fn is_cancelled(&self) -> bool {
+        self.cancel.is_aborted()
+    }
+
+    /// Returns when a client asks to cancel the command.
+    pub async fn cancelled(&self) {
+        let _aborted = self.cancelled.clone().await;
+    }
+
+    pub(super) fn cancel(&self) {
+        self.cancel.abort();
+    }
+
+    pub(super) fn take_changes(&self) -> Changes {
+        std::mem::take(&mut self.changes())
+    }
+
+    fn changes(&self) -> MutexGuard<'_, Changes> {
+        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

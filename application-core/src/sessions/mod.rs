@@ -1,0 +1,265 @@
+//! Command sessions: idempotent commands, and the ordered history of their outcomes.
+//!
+//! A [`Host`] serves sessions that are declared with a [`Profile`], and sessions that clients create for an [`Actor`].
+//!
+//! Invariant: a caller without access to a session cannot read or change it. A rejected command is not saved, so its id
+//! stays free.
+
+mod actor;
+mod executor;
+mod handler;
+mod operators;
+pub mod payload;
+pub mod ports;
+mod refusal;
+mod submitter;
+mod work;
+
+pub use actor::{Actor, CANCEL};
+pub use executor::{Executed, Executor};
+pub use handler::{CommandHandler, Evidence, Execution, HandlerError, Step};
+pub use operators::operators;
+pub use refusal::Refusal;
+pub use work::Outcome;
+
+use crate::operator::Principal;
+use crate::operator::ports::{CommandStatus, CommandStore, Receipt};
+use actor::Actors;
+use domain_core::command::{Command, Session, Update};
+use domain_core::identity::{ActorId, CommandId, SessionId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// What may be asked in a session, by whom, and how it is done. One that is only followed takes no commands.
+#[async_trait::async_trait]
+pub trait Profile: Send + Sync {
+    /// Whether somebody may follow the session, now: it is asked before each answer. For everybody else there is none.
+    fn lets_in(&self, who: &Principal) -> bool;
+
+    /// Whether somebody who was let in may give this command, and whether it can be done as it is. It is not asked about
+    /// what was admitted before.
+    ///
+    /// # Errors
+    /// Why it is not admitted.
+    fn judge(&self, _who: &Principal, _command: &Command) -> Result<(), Refusal> {
+        Err(Refusal::UnsupportedCommand)
+    }
+
+    /// Whether doing a command a second time changes nothing, because its effect knows its id. Of any other it is
+    /// uncertain what became of it when its worker was lost.
+    fn is_repeatable(&self, _command: &Command) -> bool {
+        false
+    }
+
+    /// Does an admitted command.
+    async fn perform(&self, _command: &Command) -> Outcome {
+        Outcome::failed(
+            "unsupported_command",
+            "this session is read-only and accepts no commands",
+        )
+    }
+}
+
+/// The sessions of a service.
+#[derive(Clone)]
+pub struct Host {
+    store: Arc<dyn CommandStore>,
+    sessions: BTreeMap<SessionId, (Session, Arc<dyn Profile>)>,
+    actors: Option<Actors>,
+}
+
+/// A session's state as of one update.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct View {
+    /// The session.
+    pub session: Session,
+    /// The last update that the state includes.
+    pub cursor: i64,
+    /// A JSON object. Only the sessions of an [`Actor`] keep state; for others it is empty.
+    pub state: String,
+}
+
+/// An admission.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Admitted {
+    /// The update that it is.
+    pub sequence: i64,
+    /// Whether an equal command was admitted before, and this one changed nothing.
+    pub again: bool,
+}
+
+impl Host {
+    /// The `source` of a host whose store has no identity, or has not answered yet.
+    pub const UNIDENTIFIED: &str = "urn:countersign:host";
+
+    /// A service with these sessions and no others.
+    pub fn new(
+        store: Arc<dyn CommandStore>,
+        sessions: impl IntoIterator<Item = (Session, Arc<dyn Profile>)>,
+    ) -> Self {
+        let sessions = sessions.into_iter();
+        Self {
+            store,
+            sessions: sessions.map(|one| (one.0.id.clone(), one)).collect(),
+            actors: None,
+        }
+    }
+
+    /// The CloudEvents `source` of all replies and updates. It is the same for every process on one store, and differs
+    /// for a store that was recreated.
+    ///
+    /// # Errors
+    /// [`Refusal::Unavailable`].
+    pub async fn source(&self) -> Result<String, Refusal> {
+        Ok(match self.store.identity().await? {
+            Some(identity) => format!("{}:{identity}", Self::UNIDENTIFIED),
+            None => Self::UNIDENTIFIED.to_owned(),
+        })
+    }
+
+    /// Opens a session, the first time or again; returns the number of its last update.
+    ///
+    /// # Errors
+    /// [`Refusal`].
+    pub async fn open(
+        &self,
+        who: &Principal,
+        session: &SessionId,
+        actor: &ActorId,
+        profile: &str,
+    ) -> Result<i64, Refusal> {
+        if let Some(actors) = self.on_demand(session) {
+            return actors.open(who, session, actor, profile).await;
+        }
+        let (session, _) = self.enter(who, session)?;
+        if session.profile != profile {
+            return Err(Refusal::UnsupportedProfile);
+        }
+        if session.actor != *actor {
+            return Err(Refusal::Conflict);
+        }
+        self.store.open(session).await?.ok_or(Refusal::Conflict)
+    }
+
+    /// Admits a command, once. From then on it is done, whatever becomes of who asked.
+    ///
+    /// # Errors
+    /// [`Refusal`]; after one of the store it may be admitted, and the same command tells.
+    pub async fn admit(&self, who: &Principal, command: &Command) -> Result<Admitted, Refusal> {
+        let receipt = match self.on_demand(&command.session) {
+            Some(actors) => actors.admit(self, who, command).await?,
+            None => {
+                let (_, profile) = self.enter(who, &command.session)?;
+                if let Err(refusal) = profile.judge(who, command) {
+                    self.reject_unless_admitted(command, refusal).await?;
+                }
+                self.store.admit(command).await?
+            }
+        };
+        let (sequence, again) = match receipt {
+            Receipt::Accepted(sequence) => (sequence, false),
+            Receipt::Duplicate(sequence) => (sequence, true),
+            Receipt::Conflict => return Err(Refusal::Conflict),
+            Receipt::NoSession => return Err(Refusal::NotFound),
+            Receipt::Full => return Err(Refusal::LimitExceeded),
+        };
+        Ok(Admitted { sequence, again })
+    }
+
+    /// The updates after this one, at most `limit`, and the number of the last.
+    ///
+    /// # Errors
+    /// [`Refusal`].
+    pub async fn updates(
+        &self,
+        who: &Principal,
+        session: &SessionId,
+        after: i64,
+        limit: u32,
+    ) -> Result<(Vec<Update>, i64), Refusal> {
+        // An idle follower costs one read.
+        if self.authorize(who, session).await? == Some(after) {
+            return Ok((Vec::new(), after));
+        }
+        let found = self.store.updates(session, after, limit).await?;
+        match found.ok_or(Refusal::NotFound)? {
+            (_, head) if after > head => Err(Refusal::InvalidCursor),
+            found => Ok(found),
+        }
+    }
+
+    /// What is known of a command.
+    ///
+    /// # Errors
+    /// [`Refusal`].
+    pub async fn standing(
+        &self,
+        who: &Principal,
+        session: &SessionId,
+        command: &CommandId,
+    ) -> Result<CommandStatus, Refusal> {
+        self.authorize(who, session).await?;
+        let standing = self.store.standing(session, command).await?;
+        standing.ok_or(Refusal::NotFound)
+    }
+
+    /// The session's state and the cursor that it belongs to.
+    ///
+    /// # Errors
+    /// [`Refusal`].
+    pub async fn view(&self, who: &Principal, session: &SessionId) -> Result<View, Refusal> {
+        if let Some(actors) = self.on_demand(session) {
+            let (stored, _) = actors.enter(who, session).await?;
+            return Ok(View {
+                session: stored.session,
+                cursor: stored.head,
+                state: stored.state,
+            });
+        }
+        let (declared, _) = self.enter(who, session)?;
+        let (_, cursor) = self.updates(who, session, 0, 1).await?;
+        Ok(View {
+            session: declared.clone(),
+            cursor,
+            state: "{}".to_owned(),
+        })
+    }
+
+    /// A retry of an admitted command gets its original receipt, even if the command would be rejected now.
+    async fn reject_unless_admitted(
+        &self,
+        command: &Command,
+        refusal: Refusal,
+    ) -> Result<(), Refusal> {
+        let known = self.store.standing(&command.session, &command.id).await?;
+        known.map(drop).ok_or(refusal)
+    }
+
+    /// The actors, unless the session is a declared one.
+    fn on_demand(&self, session: &SessionId) -> Option<&Actors> {
+        let declared = self.sessions.contains_key(session);
+        self.actors.as_ref().filter(|_| !declared)
+    }
+
+    /// Returns the session's head if it had to be read.
+    async fn authorize(
+        &self,
+        who: &Principal,
+        session: &SessionId,
+    ) -> Result<Option<i64>, Refusal> {
+        match self.on_demand(session) {
+            Some(actors) => Ok(Some(actors.enter(who, session).await?.0.head)),
+            None => self.enter(who, session).map(|_| None),
+        }
+    }
+
+    fn enter(
+        &self,
+        who: &Principal,
+        session: &SessionId,
+    ) -> Result<&(Session, Arc<dyn Profile>), Refusal> {
+        let hosted = self.sessions.get(session);
+        let hosted = hosted.filter(|(_, profile)| profile.lets_in(who));
+        hosted.ok_or(Refusal::NotFound)
+    }
+}

@@ -1,0 +1,29 @@
+//! What operators do, as a session that is only followed: their acts are admitted elsewhere, with their audit rows.
+
+use super::Profile;
+use crate::operator::Principal;
+use crate::operator::ports::OperatorAction;
+use domain_core::command::Session;
+use domain_core::identity::{ActorId, SessionId};
+use domain_core::permission::Permission;
+use std::sync::Arc;
+
+struct Operators;
+
+impl Profile for Operators {
+    /// Acts name events of every destination and tenant.
+    fn lets_in(&self, who: &Principal) -> bool {
+        who.may(Permission::Audit) && !who.is_limited()
+    }
+}
+
+/// The session that every store has from the beginning, for whoever may read the whole audit.
+pub fn operators() -> (Session, Arc<dyn Profile>) {
+    let session = Session {
+        id: SessionId::parse(OperatorAction::SESSION).expect("a name of ours"),
+        actor: ActorId::parse("outbox").expect("a name of ours"),
+        profile: "urn:countersign:operators#1".to_owned(),
+        capacity: Session::LARGEST,
+    };
+    (session, Arc::new(Operators))
+}

@@ -1,0 +1,159 @@
+//! Storage for sessions that are created on demand, and the queue of their commands.
+//!
+//! Invariant: a session runs one command at a time, in admission order. Only the worker that holds a command's lease
+//! can settle it, and the handler's writes commit with the outcome or not at all.
+
+use crate::operator::ports::{Receipt, Report};
+use crate::store::StoreError;
+use domain_core::command::{Command, Session};
+use domain_core::identity::{ActorId, ClaimToken, CommandId, CommandName, OperatorId, SessionId};
+use std::time::Duration;
+
+/// A session's row, read at one instant.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredSession {
+    /// Its identity.
+    pub session: Session,
+    /// The principal that opened it first; `None` for a session that a host declared.
+    pub creator: Option<OperatorId>,
+    /// The sequence of its last update.
+    pub head: i64,
+    /// Its view as of `head`: a JSON object.
+    pub state: String,
+}
+
+/// Creates sessions and admits their commands. Each method is one transaction, is safe to repeat, and fails with
+/// [`StoreError`].
+#[async_trait::async_trait]
+pub trait SessionStore: Send + Sync {
+    /// Reads a session.
+    async fn session(&self, id: &SessionId) -> Result<Option<StoredSession>, StoreError>;
+
+    /// Creates a session unless its id is taken, and returns the session that has the id.
+    async fn create(
+        &self,
+        session: &Session,
+        creator: &OperatorId,
+    ) -> Result<StoredSession, StoreError>;
+
+    /// Admits and queues a command, with its encoded principal.
+    async fn submit(&self, command: &Command, submitter: &str) -> Result<Receipt, StoreError>;
+
+    /// Admits and completes a command that cancels `target`. A target that cannot have had an effect is cancelled at
+    /// once; otherwise its worker is asked to stop. The output's `result` is `cancelled`, `requested` or `already_settled`.
+    async fn cancel(&self, command: &Command, target: &CommandId) -> Result<Receipt, StoreError>;
+}
+
+/// A command that a worker has a handler for.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CommandRoute {
+    /// The session's actor.
+    pub actor: ActorId,
+    /// The session's profile.
+    pub profile: String,
+    /// The command's name.
+    pub name: CommandName,
+}
+
+/// A leased command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClaimedCommand {
+    /// The lease's owner.
+    pub worker: ClaimToken,
+    /// Selects its handler.
+    pub route: CommandRoute,
+    /// The command.
+    pub command: Command,
+    /// Its encoded principal.
+    pub submitter: Option<String>,
+    /// The session's state.
+    pub state: String,
+    /// How often it was claimed, including this time.
+    pub attempt: u32,
+    /// Earlier attempts that failed unexpectedly or lost their lease.
+    pub failures: u32,
+    /// Whether an earlier attempt may have had an external effect.
+    pub in_doubt: bool,
+    /// Whether a client has asked to cancel it.
+    pub cancel_requested: bool,
+}
+
+/// The result of renewing a lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CommandLease {
+    /// It was extended.
+    Held,
+    /// It was extended, and a client has asked to cancel the command.
+    CancelRequested,
+    /// Another worker has the command, or it is settled.
+    Lost,
+}
+
+/// How a command returns to the queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CommandRetry {
+    /// The backoff.
+    pub delay: Duration,
+    /// Whether the attempt counts towards [`ClaimedCommand::failures`].
+    pub failed: bool,
+    /// Whether the command may have had an external effect.
+    pub in_doubt: bool,
+}
+
+/// The end of a command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CommandSettlement {
+    /// Its application updates, followed by its outcome.
+    pub updates: Vec<Report>,
+    /// The session's new state, if it changed.
+    pub state: Option<String>,
+    /// Whether a pending cancellation rolls everything back.
+    pub cancellable: bool,
+}
+
+/// The result of settling a command. Unless it is `Saved`, the transaction was rolled back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CommandSettled {
+    /// Everything was committed.
+    Saved,
+    /// A client has asked to cancel the command.
+    CancelRequested,
+    /// The session has no room for the application updates.
+    Full,
+    /// Another worker has the command, or it is settled.
+    Lost,
+}
+
+/// Leases and settles commands. `Tx` is the transaction that handlers write in. Each method fails with [`StoreError`].
+#[async_trait::async_trait]
+pub trait CommandQueue<Tx>: Send + Sync {
+    /// Leases the longest-waiting command that is first in its session and has one of these routes. After an error, a
+    /// command MAY be leased until the lease expires.
+    async fn claim(
+        &self,
+        routes: &[CommandRoute],
+        worker: ClaimToken,
+        lease: Duration,
+    ) -> Result<Option<ClaimedCommand>, StoreError>;
+
+    /// Extends the lease.
+    async fn renew(
+        &self,
+        claim: &ClaimedCommand,
+        lease: Duration,
+    ) -> Result<CommandLease, StoreError>;
+
+    /// Returns the command to the queue, if the lease is still held.
+    async fn release(&self, claim: &ClaimedCommand, retry: CommandRetry) -> Result<(), StoreError>;
+
+    /// Begins a handler's transaction. The database ends it if one statement or pause exceeds `limit`.
+    async fn begin(&self, limit: Duration) -> Result<Tx, StoreError>;
+
+    /// Saves the settlement in the handler's transaction, or else in a new one, and commits.
+    async fn settle(
+        &self,
+        tx: Option<Tx>,
+        claim: &ClaimedCommand,
+        settlement: &CommandSettlement,
+    ) -> Result<CommandSettled, StoreError>;
+}

@@ -1,0 +1,75 @@
+//! Why somebody who speaks to a session gets no other answer.
+
+use crate::store::StoreError;
+
+/// A refusal, with the code that the draft of DASP gives to it. Nothing was changed, unless the store says that this is
+/// unknown.
+#[derive(Debug, thiserror::Error)]
+pub enum Refusal {
+    /// The message or the command's input is not as it has to be.
+    #[error("{0}")]
+    InvalidMessage(String),
+    /// The message is of another version of the protocol.
+    #[error("unsupported protocol version; `type` must start with dasp.v1.")]
+    UnsupportedVersion,
+    /// The session has another profile.
+    #[error("`profile` does not match the session's profile; check its id and version")]
+    UnsupportedProfile,
+    /// The session's profile has no such command.
+    #[error("the session does not support this command; check `name`")]
+    UnsupportedCommand,
+    /// There is none, or none that the caller may know of.
+    #[error(
+        "the session or command does not exist, or you are not allowed to see it; check its id and your roles"
+    )]
+    NotFound,
+    /// The session is another actor's, or the command's id was used for something else.
+    #[error(
+        "the id is already in use: `session_id` belongs to another actor, or `command_id` to a different command; use a new id"
+    )]
+    Conflict,
+    /// The session has no such update yet.
+    #[error(
+        "the cursor is past the session's last update; pass a sequence number that you have received, or 0"
+    )]
+    InvalidCursor,
+    /// There is no room for more.
+    #[error(
+        "the session has reached its capacity and accepts no more commands; use another session"
+    )]
+    LimitExceeded,
+    /// The profile declines the command.
+    #[error("{message}")]
+    Declined {
+        /// Why, as a name of the profile: `[a-z][a-z0-9_.-]*`.
+        code: &'static str,
+        /// Why, in words.
+        message: String,
+    },
+    /// The store has no answer.
+    #[error("the session store failed or is unavailable; retry with the same ids")]
+    Unavailable(#[from] StoreError),
+}
+
+impl Refusal {
+    /// The stable name.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::InvalidMessage(_) => "invalid_message",
+            Self::UnsupportedVersion => "unsupported_version",
+            Self::UnsupportedProfile => "unsupported_profile",
+            Self::UnsupportedCommand => "unsupported_command",
+            Self::NotFound => "not_found",
+            Self::Conflict => "conflict",
+            Self::InvalidCursor => "invalid_cursor",
+            Self::LimitExceeded => "limit_exceeded",
+            Self::Declined { code, .. } => code,
+            Self::Unavailable(_) => "unavailable",
+        }
+    }
+
+    /// Whether the same may succeed later.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Self::Unavailable(error) if !matches!(error, StoreError::Refused { .. }))
+    }
+}

@@ -21,7 +21,7 @@ const SPEAKERS: &[&str] = &[
     "app-bootstrap/src/serve.rs",
     "app-bootstrap/src/status_endpoints.rs",
     "application-core/src/health",
-    "application-core/src/maintenance",
+    "application-core/src/jobs",
 ];
 
 const PARTS: [&str; 7] = [

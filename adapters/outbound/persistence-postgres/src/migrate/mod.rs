@@ -181,7 +181,7 @@ async fn apply(
     migration: &Versioned,
     version: i64,
 ) -> sqlx::Result<String> {
-    let marker = migration.marker.unwrap_or_default();
+    let marker = migration.marker().unwrap_or_default();
     let exists = format!(
         "SELECT FROM pg_class WHERE relnamespace = 'countersign'::regnamespace AND relname = '{marker}' UNION ALL \
          SELECT FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace AND proname = '{marker}'"

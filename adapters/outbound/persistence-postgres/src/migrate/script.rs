@@ -18,7 +18,7 @@ pub fn migration_script() -> String {
     let mut steps = execute(&prelude.join("\n"));
     for (migration, version) in VERSIONED.iter().zip(1..) {
         let (name, description) = (migration.name, migration.description());
-        let (marker, checksum) = (migration.marker.unwrap_or_default(), migration.checksum());
+        let (marker, checksum) = (migration.marker().unwrap_or_default(), migration.checksum());
         // As in `migrate`: the schema exists, and this statement would demand CREATE on the database.
         let apply = execute(
             &migration

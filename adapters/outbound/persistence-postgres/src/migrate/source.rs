@@ -1,4 +1,4 @@
-//! The migration files that are compiled into this release.
+//! The migration files that are compiled into this release. `build.rs` lists them.
 //!
 //! Invariant: a versioned migration never changes once released. A release that edits a repeatable migration also adds
 //! a versioned one, which is how earlier releases know to leave the newer definitions alone.
@@ -12,73 +12,46 @@ pub(super) struct Versioned {
     /// The file name without its extension.
     pub(super) name: &'static str,
     pub(super) sql: &'static str,
-    /// A relation or function that shows the migration was applied when its history row is missing, as after a
-    /// schema-only restore. A migration without one must be safe to repeat.
-    pub(super) marker: Option<&'static str>,
 }
 
-macro_rules! versioned {
-    ($name:literal, $marker:expr) => {
-        Versioned {
-            name: $name,
-            sql: include_str!(concat!("../../migrations/", $name, ".sql")),
-            marker: $marker,
-        }
-    };
-}
+/// The numbered files, in order.
+pub(super) const VERSIONED: &[Versioned] = include!(concat!(env!("OUT_DIR"), "/versioned.rs"));
 
-pub(super) const VERSIONED: &[Versioned] = &[
-    versioned!("0001_outbox", Some("outbox_waiting")),
-    versioned!("0002_append", Some("refuse")),
-    versioned!("0003_publish", Some("publish_contract")),
-    versioned!("0004_relay", Some("outbox_part")),
-    versioned!("0005_operator", Some("outbox_release")),
+/// The `R__` files in name order: the current functions and privileges, applied together whenever the database differs
+/// from them.
+pub(super) const REPEATABLE: &str = include!(concat!(env!("OUT_DIR"), "/repeatable.rs"));
+
+/// The markers that were released before [`Versioned::marker`] derived them. A new migration needs no entry.
+const RELEASED_MARKERS: &[(&str, Option<&str>)] = &[
+    ("0001_outbox", Some("outbox_waiting")),
+    ("0002_append", Some("refuse")),
+    ("0003_publish", Some("publish_contract")),
+    ("0004_relay", Some("outbox_part")),
+    ("0005_operator", Some("outbox_release")),
     // Creates no object, and is safe to repeat until the next migration is applied.
-    versioned!("0006_roles", Some("inbox_hold")),
-    versioned!("0007_inbox", Some("inbox_hold")),
-    versioned!("0008_commands", Some("command_pending")),
-    versioned!("0009_bulk", Some("outbox_bulk")),
-    versioned!("0010_replication_and_resend", Some("outbox_placement")),
-    versioned!("0011_unverified_events", None),
-    versioned!("0012_inbox_retries", None),
-    versioned!("0013_topic_identity", Some("inbox_subscription")),
-    versioned!("0014_cutover", Some("cutover")),
-    versioned!("0015_wire_formats", None),
-    versioned!("0016_nats_operations", Some("interaction_entry")),
-    versioned!("0017_cdc", Some("outbox_cdc_connector")),
-    versioned!("0018_session_hosts", Some("command_host")),
-    versioned!("0019_layout1_import", Some("layout1_import")),
-    versioned!("0020_adoption", Some("outbox_adoption")),
-    versioned!("0021_client_support", Some("inbox_receipt")),
-    versioned!("0022_polled_tables", Some("outbox_polled_row")),
-    versioned!("0023_development", Some("outbox_development")),
-    versioned!("0024_history", None),
-    versioned!("0025_republish", None),
-    versioned!("0026_erasure", Some("outbox_erasure")),
-    versioned!("0027_live_load", None),
+    ("0006_roles", Some("inbox_hold")),
+    ("0007_inbox", Some("inbox_hold")),
+    ("0008_commands", Some("command_pending")),
+    ("0009_bulk", Some("outbox_bulk")),
+    ("0010_replication_and_resend", Some("outbox_placement")),
+    ("0011_unverified_events", None),
+    ("0012_inbox_retries", None),
+    ("0013_topic_identity", Some("inbox_subscription")),
+    ("0014_cutover", Some("cutover")),
+    ("0015_wire_formats", None),
+    ("0016_nats_operations", Some("interaction_entry")),
+    ("0017_cdc", Some("outbox_cdc_connector")),
+    ("0018_session_hosts", Some("command_host")),
+    ("0019_layout1_import", Some("layout1_import")),
+    ("0020_adoption", Some("outbox_adoption")),
+    ("0021_client_support", Some("inbox_receipt")),
+    ("0022_polled_tables", Some("outbox_polled_row")),
+    ("0023_development", Some("outbox_development")),
+    ("0024_history", None),
+    ("0025_republish", None),
+    ("0026_erasure", Some("outbox_erasure")),
+    ("0027_live_load", None),
 ];
-
-/// The current functions and privileges, applied together whenever the database differs from them.
-pub(super) const REPEATABLE: &str = concat!(
-    include_str!("../../migrations/R__1_append.sql"),
-    include_str!("../../migrations/R__2_catalog.sql"),
-    include_str!("../../migrations/R__3_delivery.sql"),
-    include_str!("../../migrations/R__4_audit.sql"),
-    include_str!("../../migrations/R__5_adoption.sql"),
-    include_str!("../../migrations/R__5_cdc.sql"),
-    include_str!("../../migrations/R__5_cutover.sql"),
-    include_str!("../../migrations/R__5_erasure.sql"),
-    include_str!("../../migrations/R__5_frameworks.sql"),
-    include_str!("../../migrations/R__5_history.sql"),
-    include_str!("../../migrations/R__5_layout1.sql"),
-    include_str!("../../migrations/R__5_maintenance.sql"),
-    include_str!("../../migrations/R__5_polled.sql"),
-    include_str!("../../migrations/R__5_receipts.sql"),
-    include_str!("../../migrations/R__5_republish.sql"),
-    include_str!("../../migrations/R__5_sessions.sql"),
-    include_str!("../../migrations/R__5_subscriptions.sql"),
-    include_str!("../../migrations/R__6_privileges.sql"),
-);
 
 pub(super) const LATEST_VERSION: i64 = VERSIONED.len() as i64;
 
@@ -91,6 +64,16 @@ impl Versioned {
         &self.name["0000_".len()..]
     }
 
+    /// A relation or function that shows the migration was applied when its history row is missing, as after a
+    /// schema-only restore: the first table that it creates without `IF NOT EXISTS`. A migration without a marker must
+    /// be safe to repeat.
+    pub(super) fn marker(&self) -> Option<&'static str> {
+        match RELEASED_MARKERS.iter().find(|(name, _)| *name == self.name) {
+            Some((_, marker)) => *marker,
+            None => created_tables(self.sql).next(),
+        }
+    }
+
     /// The checksum that sqlx's migrator stores, in hexadecimal.
     pub(super) fn checksum(&self) -> String {
         let sql = self.sql.into_sql_str();
@@ -98,6 +81,18 @@ impl Versioned {
         let bytes = migration.checksum.iter();
         bytes.map(|byte| format!("{byte:02x}")).collect()
     }
+}
+
+/// The tables that top-level statements create unconditionally.
+fn created_tables(sql: &str) -> impl Iterator<Item = &str> {
+    sql.lines()
+        .filter_map(|line| line.strip_prefix("CREATE TABLE "))
+        .filter(|rest| !rest.starts_with("IF NOT EXISTS "))
+        .filter_map(|rest| {
+            rest.trim_start_matches("countersign.")
+                .split([' ', '('])
+                .next()
+        })
 }
 
 #[cfg(test)]
@@ -120,6 +115,31 @@ mod tests {
             .collect();
         let versioned: String = VERSIONED.iter().map(|migration| migration.sql).collect();
         assert!(on_disk == versioned + REPEATABLE);
+    }
+
+    #[test]
+    fn marker_of_a_new_migration_is_its_first_unconditional_table() {
+        let name = "9999_new";
+        let marker = |sql| Versioned { name, sql }.marker();
+        let tables = "CREATE TABLE IF NOT EXISTS a ();\nCREATE TABLE countersign.b(id int);\nCREATE TABLE c ();";
+        assert_eq!(marker(tables), Some("b"));
+        assert_eq!(
+            marker("-- CREATE TABLE a\nDROP VIEW b;\nCREATE VIEW b AS SELECT;"),
+            None
+        );
+    }
+
+    /// Such a marker would exist before its migration ran, so the migration would be skipped.
+    #[test]
+    fn no_marker_is_a_table_of_an_earlier_migration() {
+        let mut earlier = Vec::new();
+        for migration in VERSIONED {
+            let exists = migration
+                .marker()
+                .is_some_and(|name| earlier.contains(&name));
+            assert!(!exists, "{}", migration.name);
+            earlier.extend(created_tables(migration.sql));
+        }
     }
 
     #[test]

@@ -1,4 +1,16 @@
-//! Released paths whose code has moved to other crates.
+//! Released paths whose code has moved. The crate root re-exports them, and no other module imports them.
+
+/// Capability cards: the features of this build, and the combinations that were qualified together.
+pub mod cards {
+    pub use crate::release::cards::{
+        Card, Maturity, NotPromoted, QUALIFICATION, Tuple, cards, scenarios,
+    };
+}
+
+/// The command line.
+pub mod cli {
+    pub use crate::commands::{Cli, run};
+}
 
 /// Health monitoring has moved to [`application_core::health`].
 pub mod health {

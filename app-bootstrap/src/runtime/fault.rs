@@ -2,7 +2,7 @@
 //!
 //! `COUNTERSIGN_TEST_FAULT_FILE` names a file. Writing `FAULT:TASK` to it injects the fault into that supervised task.
 
-use crate::ambient::ProcessTimer;
+use crate::runtime::process::ProcessTimer;
 use application_core::clock::Timer as _;
 use futures_util::future::BoxFuture;
 use inbound_operator_http::{Answer, Page};

@@ -3,8 +3,8 @@
 //! A `qualification` build caps them at `COUNTERSIGN_TEST_MAX_INTERVAL_MS`. Other builds ignore the variable. Deadlines,
 //! leases and the relay's polling are never affected.
 
-use crate::ambient::ProcessTimer;
-use crate::card_files::QUALIFICATION;
+use crate::release::card_files::QUALIFICATION;
+use crate::runtime::process::ProcessTimer;
 use application_core::clock::Timer;
 use std::sync::LazyLock;
 use std::time::Duration;

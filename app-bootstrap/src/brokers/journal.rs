@@ -1,0 +1,177 @@
+//! The embedded journal as the broker of `countersign dev`.
+//!
+//! A journal record holds at most [`MAX_ENVELOPE_BYTES`], so a larger envelope is split into consecutive records that
+//! start with [`FIRST`], [`MIDDLE`] or [`LAST`]. An envelope itself starts with `{`.
+//!
+//! Invariant: an event is acknowledged, printed and read only when its last record is on disk.
+
+use anyhow::Context as _;
+use application_core::relay::ports::{Broker, OutboxEvent, Published, Shipment, TopicCheck};
+use application_core::wire::WireRecords;
+use domain_core::failure::Failure;
+use domain_core::lane::Lane;
+use futures_util::future::BoxFuture;
+use outbound_journal::broker::{EnvelopePublished, JournalBroker, MAX_ENVELOPE_BYTES, registry};
+use outbound_journal::{OpenError, ReadError, Reader, Schemas, export_valid};
+use std::path::Path;
+use std::sync::Arc;
+
+const FIRST: u8 = b'<';
+const MIDDLE: u8 = b'+';
+const LAST: u8 = b'>';
+
+/// Is called with each acknowledged envelope.
+type Listener = Arc<dyn Fn(&[u8]) + Send + Sync>;
+
+pub(crate) struct DevJournal {
+    broker: JournalBroker,
+    offset_base: i64,
+    listener: Listener,
+}
+
+/// Reads whole envelopes from the start of the journal.
+pub(crate) struct EnvelopeReader {
+    records: Reader,
+    offset_base: i64,
+    partial: Vec<u8>,
+}
+
+/// Opens a broker's journal. A process that was killed while writing may have left an incomplete record. It was never
+/// acknowledged, so it is dropped and the outbox sends its event again.
+pub(crate) fn open(path: &Path) -> anyhow::Result<JournalBroker> {
+    let torn = match JournalBroker::open(path) {
+        Err(OpenError::History {
+            source: ReadError::Rejected(torn),
+            ..
+        }) if torn.is_truncated_tail() => torn,
+        opened => return Ok(opened?),
+    };
+    tracing::warn!(journal = %path.display(), cause = %torn, "dropping an incomplete last record; its event will be sent again");
+    let draft = tempfile::tempdir_in(path.parent().context("the journal has no directory")?)?;
+    let whole = draft.path().join("whole");
+    export_valid(path, &whole, Schemas::Registry(registry()), |_, _| {})?;
+    std::fs::rename(whole, path)?;
+    Ok(JournalBroker::open(path)?)
+}
+
+impl DevJournal {
+    /// An event's offset is `offset_base` plus the number of its last record.
+    pub(crate) fn new(
+        broker: JournalBroker,
+        offset_base: i64,
+        listener: impl Fn(&[u8]) + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            broker,
+            offset_base,
+            listener: Arc::new(listener),
+        }
+    }
+
+    pub(crate) fn reader(&self) -> anyhow::Result<EnvelopeReader> {
+        Ok(EnvelopeReader {
+            records: self.broker.journal().reader()?,
+            offset_base: self.offset_base,
+            partial: Vec::new(),
+        })
+    }
+}
+
+#[async_trait::async_trait]
+impl Broker for DevJournal {
+    fn publish(&self, shipment: Shipment) -> BoxFuture<'static, Published> {
+        let events = Arc::clone(&shipment.events);
+        let (mut fragments, mut last_fragments) = (Vec::new(), Vec::new());
+        for event in events.iter() {
+            fragments.extend(
+                split(&event.envelope)
+                    .into_iter()
+                    .map(|envelope| OutboxEvent {
+                        position: event.position,
+                        event_id: event.event_id.clone(),
+                        key: event.key.clone(),
+                        envelope,
+                        envelope_sha256: event.envelope_sha256,
+                        traceparent: event.traceparent.clone(),
+                        tracestate: None,
+                    }),
+            );
+            last_fragments.push(fragments.len() - 1);
+        }
+        let written = self.broker.publish(Shipment {
+            events: Arc::new(fragments),
+            ..shipment
+        });
+        let (offset_base, listener) = (self.offset_base, Arc::clone(&self.listener));
+        Box::pin(async move {
+            let written = written.await;
+            let numbers = last_fragments.iter();
+            let numbers = numbers.map_while(|last| written.offsets.get(*last));
+            let offsets: Vec<_> = numbers.map(|number| offset_base + number).collect();
+            for event in &events[..offsets.len()] {
+                listener(&event.envelope);
+            }
+            Published { offsets, ..written }
+        })
+    }
+
+    /// Stores envelopes whatever the wire format, because its only readers are webhooks, which post envelopes.
+    fn publish_formatted(
+        &self,
+        shipment: Shipment,
+        _: WireRecords,
+    ) -> BoxFuture<'static, Published> {
+        self.publish(shipment)
+    }
+
+    fn reachable(&self) -> Result<(), Failure> {
+        self.broker.reachable()
+    }
+
+    fn ready(&self, lane: &Lane) -> Result<(), Failure> {
+        self.broker.ready(lane)
+    }
+
+    async fn check_topic(&self, lane: &Lane) -> TopicCheck {
+        self.broker.check_topic(lane).await
+    }
+}
+
+impl EnvelopeReader {
+    /// The next envelope with its offset, or `None` at the current end of the journal.
+    pub(crate) fn next_envelope(&mut self) -> anyhow::Result<Option<(i64, EnvelopePublished)>> {
+        while let Some(record) = self.records.next_record()? {
+            let offset = self.offset_base + i64::try_from(record.sequence.value())?;
+            let mut published = EnvelopePublished::read(&record)?;
+            match published.envelope.split_first() {
+                // Also discards the fragments of an envelope whose write was interrupted.
+                Some((&FIRST, part)) => self.partial = part.to_vec(),
+                Some((&MIDDLE, part)) => self.partial.extend(part),
+                Some((&LAST, part)) => {
+                    self.partial.extend(part);
+                    published.envelope = std::mem::take(&mut self.partial);
+                    return Ok(Some((offset, published)));
+                }
+                _ => return Ok(Some((offset, published))),
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn split(envelope: &[u8]) -> Vec<Vec<u8>> {
+    if envelope.len() <= MAX_ENVELOPE_BYTES {
+        return vec![envelope.to_vec()];
+    }
+    let parts = envelope.chunks(MAX_ENVELOPE_BYTES - 1);
+    let last = parts.len() - 1;
+    let marked = parts.enumerate().map(|(index, part)| {
+        let marker = match index {
+            0 => FIRST,
+            _ if index == last => LAST,
+            _ => MIDDLE,
+        };
+        [&[marker], part].concat()
+    });
+    marked.collect()
+}

@@ -1,0 +1,121 @@
+//! Names the subscriptions' consumer groups, and connects the topic watch to Kafka with the right login for each group.
+
+use crate::brokers::kafka::login::connection;
+use crate::config::{Profile, Subscription};
+use crate::runtime::services::{Parts, kafka};
+use application_core::jobs::TopicWatch;
+use application_core::jobs::ports::{PartitionOffsets, TopicInspector};
+use application_core::store::StoreError;
+use domain_core::topic::TopicIdentity;
+use inbound_messaging_kafka::Inspector;
+use outbound_persistence_postgres::PostgresStore;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// The watch over the profile's destinations.
+pub(crate) fn watch(profile: &Profile, parts: &Arc<Parts>) -> TopicWatch {
+    TopicWatch {
+        store: parts.store.clone(),
+        inspector: Arc::new(KafkaInspector {
+            profile: profile.clone(),
+            parts: Arc::clone(parts),
+            clients: Mutex::default(),
+        }),
+    }
+}
+
+/// A subscription's Kafka group. The store id separates databases that have the same name.
+pub(crate) async fn group(
+    store: &PostgresStore,
+    subscription: &Subscription,
+) -> Result<String, StoreError> {
+    let id = store.store_id().await?;
+    Ok(format!(
+        "{}.{}.{id}",
+        store.database(),
+        subscription.consumer
+    ))
+}
+
+/// The groups that a handover waits for, by destination.
+pub(crate) async fn handover_groups(
+    profile: &Profile,
+    store: &PostgresStore,
+) -> Result<BTreeMap<String, Vec<String>>, StoreError> {
+    let mut all = BTreeMap::new();
+    for destination in &profile.destinations {
+        let mut groups = profile.consumer_groups(destination.id.as_str());
+        for subscription in &profile.subscriptions {
+            if subscription.topic == destination.topic {
+                groups.push(group(store, subscription).await?);
+            }
+        }
+        all.insert(destination.id.to_string(), groups);
+    }
+    Ok(all)
+}
+
+/// By topic and group. A client that fails is replaced, which also picks up rotated secrets.
+type Clients = BTreeMap<(String, String), Inspector>;
+
+struct KafkaInspector {
+    profile: Profile,
+    parts: Arc<Parts>,
+    clients: Mutex<Clients>,
+}
+
+impl KafkaInspector {
+    fn clients(&self) -> MutexGuard<'_, Clients> {
+        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Uses a subscription's login for its own group, and the relay's for a declared one.
+    async fn connect(&self, topic: &str, name: &str) -> anyhow::Result<Inspector> {
+        let profile = &self.profile;
+        let mut login = kafka(profile)?.connection;
+        for subscription in &profile.subscriptions {
+            if group(&self.parts.store, subscription).await? == name {
+                login = connection(profile, &profile.subscription_login(subscription))?;
+            }
+        }
+        Inspector::new(&login, topic, name).map_err(anyhow::Error::msg)
+    }
+}
+
+#[async_trait::async_trait]
+impl TopicInspector for KafkaInspector {
+    fn topics(&self) -> Vec<(String, String)> {
+        self.parts.broker.destination_topics()
+    }
+
+    async fn identify(&self, topic: &str) -> Option<TopicIdentity> {
+        self.parts.broker.identify(topic).await.ok()
+    }
+
+    async fn group_offsets(
+        &self,
+        topic: &str,
+        group: &str,
+        partitions: i32,
+    ) -> Result<(TopicIdentity, Vec<PartitionOffsets>), String> {
+        let key = (topic.to_owned(), group.to_owned());
+        let open = self.clients().remove(&key);
+        let client = match open {
+            Some(client) => client,
+            None => self
+                .connect(topic, group)
+                .await
+                .map_err(|error| format!("{error:#}"))?,
+        };
+        let (identity, existing) = client.identify().await?;
+        let offsets = client
+            .offsets((0..partitions.min(existing)).collect())
+            .await?;
+        self.clients().insert(key, client);
+        Ok((identity, offsets.into_values().collect()))
+    }
+
+    fn disconnect(&self) {
+        self.clients().clear();
+    }
+}

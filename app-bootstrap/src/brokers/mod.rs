@@ -1,0 +1,4 @@
+//! Wires each broker to the runtime. Commands choose a broker; `runtime` knows only the port.
+
+pub(crate) mod journal;
+pub(crate) mod kafka;

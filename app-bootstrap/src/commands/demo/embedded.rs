@@ -1,0 +1,79 @@
+//! The demo on two files: SQLite has the business and the outbox, a journal is the broker.
+
+use super::account::Account;
+use super::{commit, relay};
+use crate::runtime::process::ProcessTimer;
+use anyhow::Context as _;
+use application_core::clock::Timer as _;
+use application_core::inbox::consume::Reading;
+use application_core::inbox::ports::{Headers, Inbox as _, Record};
+use contracts::Published;
+use domain_core::identity::TenantMode;
+use outbound_journal::broker::{EnvelopePublished, MAX_ENVELOPE_BYTES};
+use outbound_persistence_sqlite::SqliteStore;
+use portfolio::Business;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) async fn run(folder: Option<PathBuf>, input: &str) -> anyhow::Result<Account> {
+    let passing = tempfile::tempdir()?;
+    let folder = folder.unwrap_or_else(|| passing.path().to_owned());
+    std::fs::create_dir_all(&folder)
+        .with_context(|| format!("cannot create directory {}", folder.display()))?;
+    let (file, journal) = (folder.join("countersign.db"), folder.join("events.journal"));
+    let store = Arc::new(
+        SqliteStore::open(&file)
+            .await
+            .with_context(|| format!("cannot open {}", file.display()))?,
+    );
+    let published: Vec<_> = portfolio::contracts().iter().map(Into::into).collect();
+    store
+        .publish(
+            &published,
+            u32::try_from(MAX_ENVELOPE_BYTES)?,
+            TenantMode::Optional,
+        )
+        .await?;
+    let broker = Arc::new(crate::brokers::journal::open(&journal)?);
+
+    let business = Business::in_file(&file).await?;
+    let refusals = commit(&business, input).await?;
+    let broken = async {
+        while broker.journal().failure().is_none() {
+            ProcessTimer.sleep(Duration::from_secs(1)).await;
+        }
+    };
+    tokio::select! {
+        relayed = relay(&store, &broker, Arc::new(Published::from_catalog(store.clone()))) => relayed?,
+        () = broken => anyhow::bail!("cannot write to {}; check the disk and run the demo again", journal.display()),
+    }
+
+    let inbox = store.inbox(super::consumer()?, portfolio::effect_in_file(), 0);
+    let subscription = portfolio::subscription();
+    let (mut reader, mut times) = (broker.journal().reader()?, BTreeMap::new());
+    for offset in 0.. {
+        let Some(record) = reader.next_record()? else {
+            break;
+        };
+        let record = Record {
+            topic: "journal".into(),
+            partition: 0,
+            offset,
+            key: None,
+            value: EnvelopePublished::read(&record)?.envelope,
+            headers: Headers::default(),
+            timestamp: None,
+        };
+        let Reading::Event(event) = subscription.read(record) else {
+            anyhow::bail!("journal record {offset} is not a demo event; use an empty --data-dir");
+        };
+        *times.entry(event.event_id.to_string()).or_default() += 1;
+        inbox.apply(&[event]).await?;
+    }
+    let applied = business.applied().await?.unsigned_abs();
+    let account = Account::of(&business, &*store, &times, applied, refusals).await;
+    store.close().await;
+    account
+}

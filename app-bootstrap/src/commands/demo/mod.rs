@@ -1,0 +1,193 @@
+//! `countersign demo`: the sample feature through the real relay, and an account of every event.
+//!
+//! Invariant: what is told is counted from the database, the broker and the read model, never from what the
+//! demo believes it did. Interrupted anywhere and run again on the same folder, it finishes.
+
+mod account;
+mod broker;
+mod embedded;
+mod server;
+
+use crate::config::Profile;
+use crate::runtime::Supervisor;
+use crate::runtime::process::{ProcessClock, ProcessTimer, draw_token};
+use anyhow::Context as _;
+use application_core::clock::Timer as _;
+use application_core::inbox::ports::Consumer;
+use application_core::operator::ports::OperatorView;
+use application_core::relay::ports::{Broker, Contracts, RelayStore};
+use application_core::relay::{Observation, Observer, Relay, Settings};
+use broker::LosesOneAnswer;
+use clap::Args;
+use domain_core::identity::ConsumerId;
+use domain_core::lane::Limits;
+use portfolio::{Business, Command, Error, SAMPLE_INPUT};
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+/// How often the demo looks whether the relay is done.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+#[derive(Debug, Args)]
+pub(crate) struct Demo {
+    /// Business commands to run, as JSON Lines [default: 12 built-in samples]
+    #[arg(long, value_name = "FILE")]
+    input: Option<PathBuf>,
+    /// Keep the SQLite database and the journal in this directory, and resume from them on the next run
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+}
+
+/// Runs the demo: on the profile's PostgreSQL and Kafka if there is one, otherwise on two files. Exit code 0
+/// means that everything that was ever committed there is accounted for.
+pub(crate) async fn run(
+    demo: Demo,
+    profile: Option<Profile>,
+    json: bool,
+) -> anyhow::Result<ExitCode> {
+    let input = match &demo.input {
+        Some(file) => std::fs::read_to_string(file)
+            .with_context(|| format!("cannot read {}", file.display()))?,
+        None => SAMPLE_INPUT.to_owned(),
+    };
+    let account = match profile {
+        Some(_) if demo.data_dir.is_some() => {
+            anyhow::bail!(
+                "--data-dir cannot be combined with --profile, which uses the profile's database"
+            )
+        }
+        Some(profile) => server::run(&profile, &input).await?,
+        None => embedded::run(demo.data_dir, &input).await?,
+    };
+    if json {
+        writeln!(io::stdout(), "{}", serde_json::to_string(&account)?)?;
+    } else {
+        write!(io::stdout(), "{account}")?;
+    }
+    Ok(if account.accounted {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
+}
+
+/// What the demo's events are applied for.
+fn consumer() -> anyhow::Result<Consumer> {
+    Ok(Consumer {
+        id: ConsumerId::parse("portfolio-activity")?,
+        effect_generation: 0,
+    })
+}
+
+/// Commits the business rows of every line with their events; returns what was refused.
+async fn commit(business: &Business, input: &str) -> anyhow::Result<Vec<String>> {
+    let mut refused = Vec::new();
+    for (line, number) in input.trim_start_matches('\u{feff}').lines().zip(1..) {
+        if line.trim().is_empty() {
+            continue;
+        }
+        let findings = match Command::parse(line) {
+            Ok(command) => match business.execute(&command).await {
+                Ok(()) => continue,
+                Err(Error::Refused(findings)) => findings,
+                Err(error) => {
+                    return Err(anyhow::Error::new(error).context(format!("line {number}")));
+                }
+            },
+            Err(findings) => findings,
+        };
+        refused.extend(
+            findings
+                .0
+                .iter()
+                .map(|finding| format!("line {number}: {finding}")),
+        );
+    }
+    Ok(refused)
+}
+
+/// Relays until nothing more can go: everything is acknowledged, or waits for an operator.
+async fn relay<S: RelayStore + OperatorView + 'static>(
+    store: &Arc<S>,
+    broker: &Arc<impl Broker + 'static>,
+    contracts: Arc<dyn Contracts>,
+) -> anyhow::Result<()> {
+    let observer = Arc::new(Quiet::default());
+    let relay = Relay {
+        store: store.clone(),
+        broker: Arc::new(LosesOneAnswer::new(broker.clone())),
+        contracts,
+        clock: Arc::new(ProcessClock::start()),
+        timer: Arc::new(ProcessTimer),
+        observer: observer.clone(),
+        worker: "demo".to_owned(),
+        workers: 1,
+        token: draw_token(),
+        settings: Settings {
+            limits: Limits {
+                records: 500,
+                first_wait: LOOK_EVERY,
+                longest_wait: Duration::from_secs(1),
+            },
+            look_every: LOOK_EVERY,
+            // One that was killed is followed after this long.
+            lease: Duration::from_secs(3),
+        },
+    };
+    let mut supervisor = Supervisor::for_process();
+    let stopped = supervisor.stopped();
+    supervisor.spawn_worker("relay", async move {
+        relay.run(stopped).await;
+        Ok(())
+    });
+    while store.outbox(1).await?.backlog.unresolved > 0 && !observer.is_done() {
+        tokio::select! {
+            () = ProcessTimer.sleep(LOOK_EVERY) => {}
+            failure = supervisor.failure() => return Err(failure.into()),
+        }
+    }
+    Ok(supervisor.shutdown().await?)
+}
+
+/// Notices when only events in trouble, and those behind them, are left.
+#[derive(Default)]
+struct Quiet {
+    troubled: AtomicU32,
+    /// Looks in a row that found nothing to do.
+    quiet: AtomicU32,
+}
+
+impl Quiet {
+    fn is_done(&self) -> bool {
+        self.troubled.load(Ordering::Relaxed) > 0 && self.quiet.load(Ordering::Relaxed) > 20
+    }
+}
+
+impl Observer for Quiet {
+    fn observe(&self, observation: Observation) {
+        match observation {
+            Observation::Looked => {
+                self.quiet.fetch_add(1, Ordering::Relaxed);
+                return;
+            }
+            Observation::Trouble {
+                event_id, failure, ..
+            } => {
+                self.troubled.fetch_add(1, Ordering::Relaxed);
+                tracing::warn!(%event_id, %failure, "event failed and needs an operator");
+            }
+            Observation::LaneWaits { failure, .. } => {
+                tracing::warn!(%failure, "delivery was not acknowledged; retrying")
+            }
+            Observation::StoreAway(reason) => {
+                tracing::warn!(%reason, "database unavailable; retrying")
+            }
+            _ => {}
+        }
+        self.quiet.store(0, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,118 @@
+//! The demo on the profile's PostgreSQL and Kafka.
+
+use super::account::Account;
+use super::{LOOK_EVERY, commit, relay};
+use crate::commands::publish::publish;
+use crate::config::{Environment, Profile};
+use crate::runtime::process::{ProcessClock, ProcessTimer};
+use crate::runtime::services::Parts;
+use anyhow::Context as _;
+use application_core::clock::Timer as _;
+use application_core::health::HealthMonitor;
+use domain_core::hashing::Sha256Digest;
+use futures_util::FutureExt as _;
+use inbound_messaging_kafka::{Configuration, KafkaConsumer};
+use library_kafka::read_back_topic;
+use outbound_persistence_postgres::{PostgresInbox, PostgresStore};
+use portfolio::Business;
+use secrecy::ExposeSecret as _;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long reading a topic back may take.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Account> {
+    let development = profile.environment == Environment::Development;
+    anyhow::ensure!(
+        development,
+        "{}: the demo creates tables and appends events, so it requires environment = \"development\"",
+        profile.file.display()
+    );
+    let contracts = portfolio::contracts();
+    let destination = contracts.first().map(|one| &one.destination);
+    let topic = profile
+        .destinations
+        .iter()
+        .find(|one| Some(&one.id) == destination)
+        .map(|one| one.topic.clone());
+    let parts = {
+        let store = crate::runtime::services::store(
+            profile,
+            crate::runtime::services::DATABASE,
+            &profile.database,
+        )?;
+        store.migrate().await?;
+        publish(profile, &store, &contracts, false).await?;
+        store.close().await;
+        Parts::open(
+            profile,
+            &HealthMonitor::new(Arc::new(ProcessClock::start())),
+        )
+        .await?
+    };
+
+    let business = Business::on_server(profile.database.read()?.expose_secret()).await?;
+    let refusals = commit(&business, input).await?;
+    relay(&parts.store, &parts.broker, parts.contracts.clone()).await?;
+
+    let (brokers, topic) = (
+        profile.kafka.brokers.clone(),
+        topic.context("the profile lacks [destinations.portfolio-events]")?,
+    );
+    let read = topic.clone();
+    let times = tokio::task::spawn_blocking(move || {
+        let mut times = BTreeMap::new();
+        read_back_topic(&brokers, &read, PATIENCE, |record| {
+            *times
+                .entry(record.id.unwrap_or_default().to_owned())
+                .or_default() += 1;
+        })?;
+        anyhow::Ok(times)
+    });
+    let times = times.await??;
+    let committed = business.committed().await?;
+    let published = committed.iter().filter(|id| times.contains_key(*id));
+    let applied = consume(profile, &parts.store, &business, topic, published.count()).await?;
+    Account::of(&business, &*parts.store, &times, applied, refusals).await
+}
+
+/// Consumes the topic until so many events are applied; tells how many were.
+async fn consume(
+    profile: &Profile,
+    store: &PostgresStore,
+    business: &Business,
+    topic: String,
+    published: usize,
+) -> anyhow::Result<u64> {
+    let url = profile.database.read()?;
+    let database = Sha256Digest::of(url.expose_secret().as_bytes()).to_hex();
+    let mut configuration =
+        Configuration::new(crate::runtime::services::kafka(profile)?.connection, &topic);
+    // Each database has its own read model, and so its own place in the topic.
+    configuration.group = Some(format!("portfolio-activity-{}", &database[..12]));
+    let most = PostgresInbox::MOST_STORED;
+    let inbox = store.inbox(super::consumer()?, portfolio::effect_on_server(), 4, most);
+    let consumer = KafkaConsumer::new(
+        configuration,
+        super::consumer()?,
+        Arc::new(inbox),
+        portfolio::subscription(),
+    )?;
+    let published = u64::try_from(published)?;
+    let all_applied = async {
+        while business
+            .applied()
+            .await
+            .is_ok_and(|applied| applied.unsigned_abs() < published)
+        {
+            ProcessTimer.sleep(LOOK_EVERY).await;
+        }
+    };
+    consumer
+        .run(timeout(PATIENCE, all_applied).map(drop))
+        .await?;
+    Ok(business.applied().await?.unsigned_abs())
+}

@@ -1,0 +1,206 @@
+//! `countersign dev`: the relay, the webhook subscriptions and the console on PostgreSQL alone, without Kafka.
+//!
+//! Invariant: it relays only from a database with the development mark, and never writes to the contract folder.
+
+mod reload;
+mod webhooks;
+
+use crate::brokers::journal::{self, DevJournal};
+use crate::config::{Environment, Operators, Profile};
+use crate::release::cards::Tuple;
+use crate::runtime::Supervisor;
+use crate::runtime::descriptor::Descriptor;
+use crate::runtime::operator_endpoint;
+use crate::runtime::process::{ProcessClock, ProcessTimer, draw_token, host};
+use crate::runtime::services;
+use crate::runtime::services::DATABASE;
+use crate::runtime::signals::Signals;
+use anyhow::{Context as _, bail, ensure};
+use application_core::health::HealthMonitor;
+use application_core::jobs;
+use application_core::jobs::BackgroundJobs;
+use application_core::relay::ports::Broker as _;
+use application_core::relay::{Relay, Settings};
+use domain_core::lane::Limits;
+use inbound_cli::{complain, say};
+use outbound_persistence_postgres::PostgresStore;
+use outbound_telemetry::{Metrics, log_health};
+use reload::Reloader;
+use std::fmt::Write as _;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{interval, timeout};
+
+const DEFAULT_PORT: u16 = 7480;
+/// How long in-flight batches and webhook requests may take at shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Dev {
+    /// Port of the console on 127.0.0.1; 0 picks a free one [default: that of operators.listen, or 7480]
+    #[arg(long)]
+    port: Option<u16>,
+}
+
+/// Runs until SIGINT or SIGTERM, or until a task dies.
+pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyhow::Result<()> {
+    ensure!(
+        profile.environment == Environment::Development,
+        "{} is a production profile; `countersign dev` needs one with environment = \"development\"",
+        profile.file.display()
+    );
+    let mut supervisor = Supervisor::for_process();
+    let configured = profile.operators.as_ref().map(|one| one.listen.port());
+    let port = options.port.or(configured).unwrap_or(DEFAULT_PORT);
+    profile.operators = Some(Operators {
+        listen: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
+        issuer: None,
+    });
+    let store = Arc::new(services::store(&profile, DATABASE, &profile.database)?);
+    store.migrate_for_development(complain).await?;
+    let journal = journal::open(&journal_path(&profile, &store).await?)
+        .context("cannot open the journal; stop any other `countersign dev` for this profile")?;
+    let is_empty = journal.journal().head().records() == 0;
+    let offset_base = store.journal_offset_base(is_empty).await?;
+    let mut reloader = Reloader::new(profile.file.clone(), store.clone());
+    reloader.poll().await;
+
+    let mut signals = Signals::listen().context("cannot install signal handlers")?;
+    let clock = Arc::new(ProcessClock::start());
+    let health = Arc::new(HealthMonitor::new(clock.clone()));
+    let worker = format!("{}:{}", host(), std::process::id());
+    let descriptor = Descriptor::new(&profile, &Tuple::of(&profile), &worker);
+    let settings = descriptor.settings_digest();
+    let console = operator_endpoint::start(&profile, &store, &health, &worker, settings).await;
+    let console = console.context("cannot start the console; choose another port with --port")?;
+    let address = console.as_ref().context("no console")?.address();
+    let print = move |envelope: &[u8]| print_event(envelope, address, json);
+    let journal = Arc::new(DevJournal::new(journal, offset_base, print));
+    health.probe(journal.as_ref());
+    health.start();
+
+    for subscription in &profile.subscriptions {
+        let stopped = supervisor.stopped();
+        let deliver = webhooks::start(&profile, subscription, &store, &journal, stopped)?;
+        supervisor.spawn_worker(&format!("subscription {}", subscription.consumer), deliver);
+    }
+    let relay = Relay {
+        store: store.clone(),
+        broker: journal.clone(),
+        contracts: reloader.contracts(),
+        clock,
+        timer: Arc::new(ProcessTimer),
+        observer: health.clone(),
+        worker,
+        workers: 1,
+        token: draw_token(),
+        settings: Settings {
+            limits: Limits {
+                records: profile.relay.window_records,
+                first_wait: Duration::from_millis(100),
+                longest_wait: Duration::from_secs(1),
+            },
+            look_every: profile.relay.look_every,
+            lease: profile.relay.lease,
+        },
+    };
+    let (polling, stopped) = (profile.polling(), supervisor.stopped());
+    supervisor.spawn_worker("relay", async move {
+        relay.run_with(polling, stopped).await;
+        Ok(())
+    });
+    let jobs = BackgroundJobs {
+        store: store.clone(),
+        view: store.clone(),
+        operator_store: store.clone(),
+        queue: Some(store),
+        topics: None,
+        timer: Arc::new(ProcessTimer),
+        health: health.clone(),
+        observer: Arc::new(Metrics::new(health.clone())),
+        settings: jobs::Settings {
+            retention: profile.keep,
+            truncate: profile.truncate(),
+            backlog: profile.backlog,
+        },
+    };
+    supervisor.spawn_background("background jobs", jobs.run());
+    supervisor.spawn_background("contract reload", reloader.run());
+    let probe = probe_health(journal, health, supervisor.stopped());
+    supervisor.spawn_worker("health probe", probe);
+    complain("waiting for events; press Ctrl-C to stop");
+
+    let result = tokio::select! {
+        () = signals.stop() => Ok(()),
+        failure = supervisor.failure() => Err(failure),
+    };
+    // Work that is cut off is repeated at the next start.
+    let drained = timeout(SHUTDOWN_TIMEOUT, supervisor.shutdown()).await;
+    Ok(result.and(drained.unwrap_or(Ok(())))?)
+}
+
+/// Logs health changes until `stop`, and fails if the journal can no longer be written.
+async fn probe_health(
+    journal: Arc<DevJournal>,
+    health: Arc<HealthMonitor>,
+    stop: impl Future<Output = ()>,
+) -> anyhow::Result<()> {
+    let (mut stop, mut second) = (pin!(stop), interval(Duration::from_secs(1)));
+    loop {
+        tokio::select! {
+            () = &mut stop => return Ok(()),
+            _ = second.tick() => {}
+        }
+        if let Err(failure) = journal.reachable() {
+            bail!("{failure}; check the disk and restart `countersign dev`");
+        }
+        health.probe(journal.as_ref());
+        log_health(health.take_log_lines());
+    }
+}
+
+/// One journal per database, so that a recreated database does not receive the old one's events.
+async fn journal_path(profile: &Profile, store: &PostgresStore) -> anyhow::Result<PathBuf> {
+    let directory = profile.file.with_file_name(".countersign");
+    std::fs::create_dir_all(&directory)
+        .and_then(|()| std::fs::write(directory.join(".gitignore"), "*\n"))
+        .with_context(|| format!("cannot write to {}", directory.display()))?;
+    Ok(directory.join(format!("{}.journal", store.store_id().await?)))
+}
+
+/// Prints a summary with the payload and a console link, or the envelope as one line of JSON.
+fn print_event(envelope: &[u8], console: SocketAddr, json: bool) {
+    let line = match contracts::decode(envelope) {
+        Ok(event) if !json => format!(
+            "{} v{} {} {}\n  http://{console}/console/events/{}",
+            event.contract_id,
+            event.payload_version.value(),
+            printable(event.aggregate.id().as_str()),
+            printable(event.payload),
+            event.event_id
+        ),
+        _ => printable(&String::from_utf8_lossy(envelope)),
+    };
+    // A closed terminal must not stop delivery.
+    drop(say(line));
+}
+
+/// Equivalent JSON text on one line, without characters that control a terminal or reorder its text.
+fn printable(json: &str) -> String {
+    let mut text = String::with_capacity(json.len());
+    for character in json.chars() {
+        let is_layout = matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        match character {
+            // JSON allows these only between tokens.
+            '\n' | '\r' | '\t' => text.push(' '),
+            _ if is_layout || character.is_control() => {
+                let _ = write!(text, "\\u{:04x}", u32::from(character));
+            }
+            _ => text.push(character),
+        }
+    }
+    text
+}

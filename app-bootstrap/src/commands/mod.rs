@@ -1,0 +1,241 @@
+//! Parses the command line and connects each command to the adapters it needs.
+//!
+//! The commands themselves are in `inbound-cli`, except those that belong to one format's crate.
+
+mod adopt;
+mod cdc;
+mod cutover;
+#[cfg(feature = "demo")]
+mod demo;
+mod dev;
+mod formats;
+mod migrate;
+mod nats;
+mod operator;
+mod preflight;
+mod publish;
+mod serve;
+
+use crate::config::{self, Profile, Secret};
+use crate::release::cards::{QUALIFICATION, Tuple, cards, scenarios};
+use crate::release::evidence::{Identity, SOURCES, Status};
+use anyhow::Context as _;
+use clap::{CommandFactory as _, Parser, Subcommand};
+use inbound_cli::{Command, ConfigCommand, ContractsCommand, Exit, GlobalOptions, SecretRef, say};
+use inbound_operator_http::{fetch, sockets};
+use outbound_persistence_postgres::{SCHEMA_VERSION, migration_script};
+use std::io::{self, IsTerminal as _, Write as _};
+use std::path::Path;
+use std::process::ExitCode;
+use tracing_appender::non_blocking::{NonBlocking, WorkerGuard};
+use tracing_subscriber::EnvFilter;
+
+/// A transactional outbox and inbox for PostgreSQL and Kafka
+#[derive(Debug, Parser)]
+#[command(name = "countersign", version, arg_required_else_help = true)]
+pub struct Cli {
+    #[command(flatten)]
+    options: GlobalOptions,
+    #[command(subcommand)]
+    command: RootCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum RootCommand {
+    #[command(flatten)]
+    Outbox(Command<Secret>),
+    /// Develop without Kafka: migrate, reload contracts, print events, deliver webhooks and serve the console
+    Dev(dev::Dev),
+    /// Take over an outbox table from Debezium, without changing its producers or consumers
+    Adopt(inbound_cli::AdoptCommand<Secret>),
+    /// Hand publishing over between the relay and Debezium, or resume or abort a handover
+    Cutover(inbound_cli::CutoverCommand<Secret>),
+    /// Generate, verify and rehearse the Debezium connector, and repair data gaps
+    Cdc(inbound_cli::CdcCommand<Secret>),
+    /// Verify AsyncAPI contracts of NATS applications, generate code from them, and provision JetStream
+    #[command(subcommand, after_help = formats::BUNDLE_EXIT_CODES)]
+    Bundle(formats::Bundle),
+    /// Start, show, list and cancel the operations of a NATS contract
+    #[command(subcommand)]
+    Operation(inbound_cli::OperationCommand),
+    /// Inspect a journal file offline, or salvage the valid part of a damaged one
+    Journal(outbound_journal::command::Command),
+    /// Relay and consume sample events, on local files or on the PostgreSQL and Kafka of --profile
+    #[cfg(feature = "demo")]
+    Demo(demo::Demo),
+}
+
+impl Cli {
+    /// Starts non-blocking logging to standard error, filtered by `RUST_LOG`. Dropping the guard flushes the log.
+    pub fn start_log(&self) -> WorkerGuard {
+        // The adapters report their errors themselves, so the drivers' lines would be duplicates.
+        let default = match self.command {
+            RootCommand::Outbox(Command::Serve) => "info,sqlx=off,async_nats=off",
+            _ => "warn,sqlx=off,async_nats=off",
+        };
+        let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
+        let (lines, guard) = NonBlocking::new(io::stderr());
+        let log = tracing_subscriber::fmt()
+            .with_env_filter(filter)
+            .with_target(false)
+            .with_ansi(io::stderr().is_terminal())
+            .with_writer(lines);
+        if self.options.json {
+            log.json().flatten_event(true).init();
+        } else {
+            log.init();
+        }
+        guard
+    }
+}
+
+impl SecretRef for Secret {
+    fn parse(text: &str) -> Result<Self, String> {
+        Secret::parse(text)
+    }
+}
+
+/// Runs a command and returns its exit code.
+///
+/// # Errors
+/// Any failure that has no exit code of its own. The caller prints it and exits with 1.
+pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
+    let (profile, json) = (cli.options.profile.as_deref(), cli.options.json);
+    match cli.command {
+        RootCommand::Outbox(Command::Migrate(options)) if options.script.is_requested() => {
+            options.script.print(&migration_script(), SCHEMA_VERSION)?;
+            Ok(ExitCode::SUCCESS)
+        }
+        RootCommand::Outbox(command) => {
+            let profile = profile.unwrap_or(Path::new("countersign.toml"));
+            dispatch(command, profile, json).await
+        }
+        RootCommand::Dev(options) => {
+            let profile = config::load(profile.unwrap_or(Path::new("countersign.toml")))?;
+            dev::run(options, profile, json).await?;
+            Ok(ExitCode::SUCCESS)
+        }
+        RootCommand::Adopt(command) => {
+            let profile = profile.unwrap_or(Path::new("countersign.toml"));
+            Ok(adopt::run(command, profile, json).await?.into())
+        }
+        RootCommand::Cutover(command) => {
+            let profile = config::load(profile.unwrap_or(Path::new("countersign.toml")))?;
+            Ok(cutover::run(command, &profile, json).await?.into())
+        }
+        RootCommand::Cdc(command) => {
+            let profile = config::load(profile.unwrap_or(Path::new("countersign.toml")))?;
+            Ok(cdc::run(command, &profile, json).await?.into())
+        }
+        RootCommand::Bundle(command) => Ok(formats::bundle(command, json).await?.into()),
+        RootCommand::Operation(command) => {
+            let profile = profile.unwrap_or(Path::new("countersign.toml"));
+            Ok(crate::runtime::nats::command(command, profile, json)
+                .await?
+                .into())
+        }
+        RootCommand::Journal(command) => Ok(formats::journal(&command).into()),
+        #[cfg(feature = "demo")]
+        RootCommand::Demo(demo) => {
+            demo::run(demo, profile.map(config::load).transpose()?, json).await
+        }
+    }
+}
+
+async fn dispatch(
+    command: Command<Secret>,
+    profile: &Path,
+    json: bool,
+) -> anyhow::Result<ExitCode> {
+    if nats::intercept(&command, profile, json).await? {
+        return Ok(ExitCode::SUCCESS);
+    }
+    let load = || config::load(profile);
+    match command {
+        Command::Init { folder } => inbound_cli::init(&folder)?,
+        Command::Migrate(options) => migrate::run(&load()?, options).await?,
+        Command::Preflight => return preflight::preflight(&load()?, json).await,
+        Command::Serve => serve::serve(&load()?, None).await?,
+        Command::Config(ConfigCommand::Show) if json => say(load()?.as_json())?,
+        Command::Config(ConfigCommand::Show) => write!(io::stdout(), "{}", load()?.as_text())?,
+        Command::Config(ConfigCommand::Check) => {
+            contracts(ContractsCommand::Check, &load()?).await?;
+        }
+        Command::Config(ConfigCommand::Convert { file, to }) => {
+            config::layout1::convert(&file)?.write(&to)?;
+        }
+        Command::Contracts(command) => contracts(command, &load()?).await?,
+        Command::Describe => return Ok(describe(&load()?, json).await?.into()),
+        Command::Operator(command) => {
+            let connect = |endpoint| operator::connect(endpoint, profile, json);
+            return Ok(command.run(connect).await?.into());
+        }
+        Command::Cards => print_cards(json)?,
+        Command::Completions { shell } => inbound_cli::print_completions(Cli::command(), shell)?,
+        Command::Manual { folder } => inbound_cli::write_man_pages(Cli::command(), &folder)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn contracts(command: ContractsCommand<Secret>, profile: &Profile) -> anyhow::Result<()> {
+    let project = publish::project(profile);
+    match command {
+        ContractsCommand::Add(add) => project.add(add),
+        ContractsCommand::Lock => project.lock(),
+        ContractsCommand::Check => {
+            project.check(|| Ok(Tuple::of(profile).admit(profile.environment)?))
+        }
+        ContractsCommand::Publish {
+            user,
+            offline,
+            no_lock,
+        } => {
+            let store = async |contracts: &[contracts::Contract]| {
+                publish::publish(
+                    profile,
+                    &operator::store(profile, &user)?,
+                    contracts,
+                    offline,
+                )
+                .await
+            };
+            match no_lock {
+                true => project.publish_without_locking(store).await,
+                false => project.publish(store).await,
+            }
+        }
+    }
+}
+
+async fn describe(profile: &Profile, json: bool) -> anyhow::Result<Exit> {
+    let directory = &profile.runtime_directory;
+    let sockets = sockets(directory)
+        .with_context(|| format!("runtime-directory: cannot read {}", directory.display()))?;
+    let descriptor = async |socket: &Path| {
+        let response = fetch(socket, "/descriptor").await?;
+        Ok::<_, application_core::Cause>(response.map(|response| response.into_body()))
+    };
+    inbound_cli::describe(&profile.file, &sockets, descriptor, json).await
+}
+
+fn print_cards(json: bool) -> anyhow::Result<()> {
+    let (cards, status) = (cards(), Status::of_this_build());
+    if json {
+        let mut all = serde_json::to_value(&status)?;
+        all["sources"] = SOURCES.into();
+        all["evidence"] = status.summary().into();
+        all["qualification"] = QUALIFICATION.into();
+        all["identity"] = serde_json::to_value(Identity::of_this_build())?;
+        all["scenarios"] = serde_json::to_value(scenarios())?;
+        all["cards"] = serde_json::to_value(cards)?;
+        say(all)?;
+        return Ok(());
+    }
+    for card in cards {
+        let maturity = serde_json::to_value(card.maturity)?;
+        let maturity = maturity.as_str().unwrap_or_default();
+        say(format_args!("{:<45} {maturity}", card.card_id))?;
+    }
+    say(status)?;
+    Ok(())
+}

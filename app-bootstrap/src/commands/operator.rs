@@ -1,0 +1,74 @@
+//! Connects the operator commands to a running service or to the database.
+
+use crate::config::{self, Profile, Secret};
+use crate::runtime::process::{ProcessTimer, host};
+use crate::runtime::services;
+use anyhow::Context as _;
+use application_core::operator::{Operators, Principal};
+use domain_core::identity::OperatorId;
+use inbound_cli::{Database, Endpoint, Session};
+use inbound_operator_http::{Caller, local};
+use outbound_persistence_postgres::PostgresStore;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::Arc;
+
+/// Opens a session. The profile is loaded only if there is no `--server`.
+pub(super) fn connect(
+    endpoint: Endpoint<Secret>,
+    profile: &Path,
+    json: bool,
+) -> anyhow::Result<Session> {
+    let session = |caller: Caller, store| Session {
+        client: Box::new(caller),
+        store,
+        verifier: None,
+        timer: Arc::new(ProcessTimer),
+        json,
+    };
+    if let Some(server) = endpoint.server {
+        let token = Secret::Variable("COUNTERSIGN_TOKEN".to_owned()).read();
+        let token = token.with_context(|| format!("an access token is required for {server}"))?;
+        return Ok(session(Caller::There { server, token }, None));
+    }
+    let profile = config::load(profile)?;
+    let store = Arc::new(store(&profile, &endpoint.user)?);
+    let operators = Operators {
+        store: store.clone(),
+        view: store.clone(),
+    };
+    // A user with the database's credentials could make any change in SQL, so nothing is denied.
+    let router = local(operators, Principal::owner(local_user()?));
+    // A verification reads payloads, which only the relay's database user may do.
+    let verifier = move || {
+        let relay = services::store(&profile, services::DATABASE, &profile.database)?;
+        crate::brokers::kafka::verification::open(&profile, Arc::new(relay))
+    };
+    Ok(Session {
+        verifier: Some(Box::new(verifier)),
+        ..session(Caller::Here(router), Some(store))
+    })
+}
+
+/// The store for commands that need the role `countersign_operator`.
+pub(super) fn store(profile: &Profile, user: &Database<Secret>) -> anyhow::Result<PostgresStore> {
+    match &user.database {
+        Some(url) => services::store(profile, "--database", url),
+        None => services::operators(profile),
+    }
+}
+
+/// This process's user as the audit log names it: `local:USER@HOST`.
+pub(super) fn local_user() -> anyhow::Result<OperatorId> {
+    let process = std::fs::metadata("/proc/self")
+        .context("cannot read /proc/self to identify the local user; use --server instead")?;
+    let uid = process.uid().to_string();
+    let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
+    let name = users.lines().find_map(|line| {
+        let mut fields = line.split(':');
+        let name = fields.next()?;
+        (fields.nth(1)? == uid).then_some(name)
+    });
+    let name = name.unwrap_or(&uid);
+    Ok(OperatorId::parse(format!("local:{name}@{}", host()))?)
+}

@@ -1,0 +1,158 @@
+//! Preflight checks against Kafka.
+//!
+//! Invariant: each topic is checked with the login that will use it.
+
+use super::Findings;
+use crate::brokers::kafka::login;
+use crate::config::{Login, Profile};
+use crate::runtime::services::{DATABASE, kafka, store};
+use application_core::advice_for;
+use application_core::debezium::ports::cdc::CdcStore as _;
+use application_core::relay::ports::Broker as _;
+use domain_core::cdc::ConnectorRole;
+use domain_core::failure::Failure;
+use domain_core::identity::LogicalDestinationId;
+use domain_core::lane::Lane;
+use outbound_messaging_kafka::{Access, Configuration, Kafka, TopicBinding};
+use outbound_persistence_postgres::Destination;
+use std::collections::BTreeSet;
+
+pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &mut Findings) {
+    // Without bindings, the database is unavailable or empty.
+    let under_cdc = !bound.is_empty() && is_under_cdc(profile).await;
+    destinations(profile, bound, under_cdc, findings).await;
+    let mut checked = BTreeSet::new();
+    if under_cdc {
+        // The relay confirms the connector's events by reading its topics.
+        let login = profile.relay_login();
+        for destination in &profile.destinations {
+            let what = format!("reading topic {}", destination.topic);
+            checked.insert((what.clone(), login.table.clone()));
+            let result = login::probe(profile, &login, &destination.topic, Access::Read).await;
+            record(findings, what, &login, result);
+        }
+    }
+    for subscription in &profile.subscriptions {
+        let (login, topic) = (
+            profile.subscription_login(subscription),
+            &subscription.topic,
+        );
+        let what = format!("reading topic {topic}");
+        if checked.insert((what.clone(), login.table.clone())) {
+            let result = login::probe(profile, &login, topic, Access::Read).await;
+            record(findings, what, &login, result);
+        }
+        let Some(topic) = &subscription.dead_letter_topic else {
+            continue;
+        };
+        let login = profile.dead_letter_login(subscription);
+        let what = format!("dead-letter topic {topic}");
+        if checked.insert((what.clone(), login.table.clone())) {
+            let result = dead_letters(profile, &login, topic).await;
+            record(findings, what, &login, result);
+        }
+    }
+}
+
+/// Whether a managed connector is the publication authority. The database checks report a store that cannot tell.
+async fn is_under_cdc(profile: &Profile) -> bool {
+    let Ok(store) = store(profile, DATABASE, &profile.database) else {
+        return false;
+    };
+    let connector = store.connector(ConnectorRole::Production).await;
+    matches!(connector, Ok(Some(connector)) if connector.active)
+}
+
+fn record(
+    findings: &mut Findings,
+    mut what: String,
+    login: &Login,
+    result: anyhow::Result<Result<(), Failure>>,
+) {
+    if !login.is_the_relays() {
+        what = format!("{what} as {}", login.table);
+    }
+    match result {
+        Ok(Ok(())) => findings.fine(what),
+        Ok(Err(failure)) => findings.wrong(what, format!("{failure}. {}", advice_for(&failure))),
+        Err(error) => findings.wrong(what, format!("{error:#}")),
+    }
+}
+
+/// Looks at the brokers, and at every topic as the relay would. Under CDC the relay needs no Write ACL.
+async fn destinations(
+    profile: &Profile,
+    bound: &[Destination],
+    under_cdc: bool,
+    findings: &mut Findings,
+) {
+    let mut options = profile.kafka_options();
+    options.write_optional = under_cdc;
+    let started =
+        kafka(profile).and_then(|configuration| Ok(Kafka::start_with(configuration, options)?));
+    let kafka = match started {
+        Ok(kafka) => kafka,
+        Err(error) => return findings.wrong("brokers", format!("{error:#}")),
+    };
+    // What is wrong is asked for topic by topic.
+    let _ = kafka.partitions().await;
+    let partitions = kafka.topics();
+    for destination in &profile.destinations {
+        let what = format!("topic {}", destination.topic);
+        let lane = first_lane(&destination.id);
+        let known = bound.iter().find(|one| one.name == destination.id.as_str());
+        let found = partitions.get(&destination.id);
+        match (kafka.ready(&lane), known, found) {
+            (Err(failure), _, _) => {
+                findings.wrong(what, format!("{failure}. {}", advice_for(&failure)));
+            }
+            (Ok(()), Some(known), Some(found)) if known.partitions != *found => {
+                let counts = format!(
+                    "the topic has {found} partitions, but the outbox assigns events to {}",
+                    known.partitions
+                );
+                if known.partitions < *found {
+                    findings.warn(what, format!("{counts}. Delivery continues; to use the added partitions, run `countersign contracts publish`"));
+                } else {
+                    findings.wrong(
+                        what,
+                        format!("{counts}; add partitions until the counts match"),
+                    );
+                }
+            }
+            _ => findings.fine(what),
+        }
+    }
+}
+
+/// Checks that a dead-letter topic is writable and keeps its records. The outer error is an unusable secret or name.
+async fn dead_letters(
+    profile: &Profile,
+    login: &Login,
+    topic: &str,
+) -> anyhow::Result<Result<(), Failure>> {
+    let id = LogicalDestinationId::parse("dead-letters")?;
+    let binding = TopicBinding {
+        topic: topic.to_owned(),
+        message_bytes: 4_096,
+        in_sync_replicas: 1,
+    };
+    let configuration = Configuration {
+        connection: login::connection(profile, login)?,
+        destinations: [(id.clone(), binding)].into(),
+        buffer_bytes: Configuration::BUFFER_BYTES,
+        // Provisioning evidence covers destinations only.
+        evidence: None,
+    };
+    let kafka = Kafka::start_with(configuration, profile.kafka_options())?;
+    let _ = kafka.partitions().await;
+    Ok(kafka.ready(&first_lane(&id)))
+}
+
+fn first_lane(destination: &LogicalDestinationId) -> Lane {
+    Lane {
+        number: 0,
+        destination: destination.clone(),
+        partition: 0,
+    }
+}

@@ -1,0 +1,367 @@
+//! `countersign preflight`: whether a profile would work here and now.
+//!
+//! Invariant: it connects and asks, and changes nothing; everything that is wrong comes in one answer, each with what
+//! to do.
+
+mod adoption;
+mod brokers;
+
+use crate::config::{Environment, Profile, Secret, Value};
+use crate::release::cards::Tuple;
+use crate::runtime::services::{DATABASE, check_topics, decider, store, wall_clock};
+use crate::runtime::webhook::{callback, unknown};
+use application_core::store::StoreError;
+use contracts::load;
+use domain_core::instant::DatabaseInstant;
+use inbound_cli::{Exit, say};
+use outbound_persistence_postgres::{Destination, Fitness, PostgresStore};
+use serde_json::json;
+use std::process::ExitCode;
+
+/// Clocks that differ by more make ages and certificates hard to understand.
+const CLOCKS_DIFFER: i64 = 5_000_000;
+
+/// What was looked at, and what is wrong with it.
+#[derive(Default)]
+struct Findings(Vec<(String, Verdict)>);
+
+/// The result of one check. A warning does not change the exit code.
+enum Verdict {
+    Passed,
+    Warning(String),
+    Failed(String),
+}
+
+impl Findings {
+    fn fine(&mut self, what: impl Into<String>) {
+        self.0.push((what.into(), Verdict::Passed));
+    }
+
+    fn wrong(&mut self, what: impl Into<String>, why: impl Into<String>) {
+        self.0.push((what.into(), Verdict::Failed(why.into())));
+    }
+
+    fn warn(&mut self, what: impl Into<String>, why: impl Into<String>) {
+        self.0.push((what.into(), Verdict::Warning(why.into())));
+    }
+
+    fn judge(&mut self, what: &str, wrong: &[String]) {
+        match wrong {
+            [] => self.fine(what),
+            wrong => self.wrong(what, wrong.join("; ")),
+        }
+    }
+}
+
+pub(crate) async fn preflight(profile: &Profile, json: bool) -> anyhow::Result<ExitCode> {
+    let mut findings = Findings::default();
+    match Tuple::of(profile).admit(profile.environment) {
+        Ok(()) => findings.fine("cards"),
+        Err(refused) => findings.wrong("cards", refused.to_string()),
+    }
+    production(profile, &mut findings);
+    let bound = database(profile, &mut findings).await;
+    for subscription in &profile.subscriptions {
+        let what = format!("subscription {}", subscription.consumer);
+        match callback(profile, subscription) {
+            Ok(_) => findings.fine(what),
+            Err(error) => findings.wrong(what, format!("{error:#}")),
+        }
+    }
+    brokers::check(profile, &bound, &mut findings).await;
+    let ready = !findings
+        .0
+        .iter()
+        .any(|(_, verdict)| matches!(verdict, Verdict::Failed(_)));
+    for (what, verdict) in findings.0 {
+        match (json, verdict) {
+            (true, Verdict::Passed) => say(json!({ "looked-at": what, "wrong": null }))?,
+            (true, Verdict::Warning(why)) => {
+                say(json!({ "looked-at": what, "wrong": null, "warning": why }))?
+            }
+            (true, Verdict::Failed(why)) => say(json!({ "looked-at": what, "wrong": why }))?,
+            (false, Verdict::Passed) => say(format_args!("  {what}"))?,
+            (false, Verdict::Warning(why)) => say(format_args!("? {what}: {why}"))?,
+            (false, Verdict::Failed(why)) => say(format_args!("! {what}: {why}"))?,
+        }
+    }
+    Ok(if ready { Exit::Done } else { Exit::NotReady }.into())
+}
+
+/// Warns about optional safeguards that a production profile lacks.
+fn production(profile: &Profile, findings: &mut Findings) {
+    if profile.environment != Environment::Production {
+        return;
+    }
+    if profile.operators.is_none() {
+        findings.warn(
+            "operators.listen",
+            "not set, so failed events can be resolved only with database credentials; see docs/guides/operators.md",
+        );
+    }
+    if profile.kafka.evidence.is_none() {
+        findings.warn(
+            "kafka.evidence",
+            "not set, so the cluster's identity and ACLs are not attested; see docs/guides/provisioning-evidence.md",
+        );
+    }
+}
+
+/// Looks at the database as each of the profile's users; returns the destinations that are published there.
+async fn database(profile: &Profile, findings: &mut Findings) -> Vec<Destination> {
+    let (key, url) = decider(profile);
+    let mut roles = vec!["countersign_relay"];
+    if !profile.subscriptions.is_empty() {
+        roles.push("countersign_consumer");
+    }
+    if key == DATABASE && profile.operators.is_some() {
+        roles.push("countersign_operator");
+    }
+    let store = reach(profile, (DATABASE, &profile.database), &roles, findings).await;
+    if key != DATABASE {
+        reach(profile, (key, url), &["countersign_operator"], findings).await;
+    }
+    match store {
+        Some(store) => published(profile, &store, findings).await,
+        None => Vec::new(),
+    }
+}
+
+/// Looks at the database as the user whose URL a key of the profile has; none when it cannot be reached.
+async fn reach(
+    profile: &Profile,
+    (key, url): (&'static str, &Secret),
+    roles: &[&str],
+    findings: &mut Findings,
+) -> Option<PostgresStore> {
+    let store = match store(profile, key, url) {
+        Ok(store) => store,
+        Err(error) => {
+            // The first link is the key, which begins the line already.
+            let causes: Vec<_> = error.chain().skip(1).map(ToString::to_string).collect();
+            findings.wrong(key, causes.join(": "));
+            return None;
+        }
+    };
+    let server = async { Ok::<_, StoreError>((store.platform().await?, store.fitness().await?)) };
+    let (platform, mut fitness) = match server.await {
+        Ok(server) => server,
+        Err(error) => {
+            findings.wrong(key, crate::chain(&error));
+            return None;
+        }
+    };
+    if let Some(reason) = platform.unsupported {
+        findings.wrong(key, reason);
+        return None;
+    }
+    if key == DATABASE && profile.max_connections() * 2 > platform.connection_limit {
+        findings.warn(
+            "postgres.max-connections",
+            format!(
+                "{} per process is more than half of the {} connections that this user may open; lower it or raise \
+                 the limit, so that applications and a second relay can connect",
+                profile.max_connections(), platform.connection_limit
+            ),
+        );
+    }
+    fitness.durable |= profile.durable_storage() && !platform.asynchronous_commit;
+    findings.judge(key, &unfit(&fitness, roles, wall_clock()));
+    for warning in store.url_warnings().into_iter().chain(platform.warning) {
+        findings.warn(key, warning);
+    }
+    Some(store)
+}
+
+/// What keeps an outbox from working there, or from being safe.
+fn unfit(fitness: &Fitness, roles: &[&str], now: DatabaseInstant) -> Vec<String> {
+    let apart = fitness.clock.epoch_micros().abs_diff(now.epoch_micros());
+    let checks = [
+        (
+            fitness.standby,
+            "the server is a read-only standby: connect to the primary, or add target_session_attrs=read-write to \
+             the URL",
+        ),
+        (
+            !fitness.durable,
+            "commits can be lost in a crash: set fsync, full_page_writes and synchronous_commit to on. If the storage \
+             layer replaces the first two, as on Neon, set postgres.storage = \"durable\"",
+        ),
+        (
+            apart > CLOCKS_DIFFER.unsigned_abs(),
+            "the database's clock differs from this host's by more than 5 seconds: synchronise both with NTP",
+        ),
+    ];
+    let wrong = checks.into_iter().filter(|(wrong, _)| *wrong);
+    let wrong = wrong.map(|(_, what)| what.to_owned());
+    let missing = roles
+        .iter()
+        .filter(|role| !fitness.roles.iter().any(|one| one == *role));
+    let missing = missing.map(|role| {
+        let alternative = match *role == "countersign_operator" {
+            true => ", or set operators.database to a user who has it",
+            false => "",
+        };
+        format!("the database user lacks a role: run `countersign migrate`, then GRANT {role} to the user{alternative}")
+    });
+    wrong.chain(missing).collect()
+}
+
+async fn schema(
+    profile: &Profile,
+    store: &PostgresStore,
+    findings: &mut Findings,
+) -> Result<(), StoreError> {
+    if !store.is_migrated().await? {
+        findings.wrong(
+            "schema",
+            "migrations are pending; run `countersign migrate`",
+        );
+        return Ok(());
+    }
+    if let Some(reason) = crate::runtime::development_mark::rejection(profile, store).await? {
+        findings.wrong("environment", reason);
+    }
+    store.check_consistency().await?;
+    match store.has_drifted().await? {
+        true => findings.warn(
+            "schema",
+            "functions or privileges differ from the installed ones, as after a restore with --no-acl; run \
+             `countersign migrate`",
+        ),
+        false => findings.fine("schema"),
+    }
+    Ok(())
+}
+
+/// Looks whether the schema is there, and compares the contracts of the profile with the published ones.
+async fn published(
+    profile: &Profile,
+    store: &PostgresStore,
+    findings: &mut Findings,
+) -> Vec<Destination> {
+    if let Err(error) = schema(profile, store, findings).await {
+        findings.wrong("schema", crate::chain(&error));
+        return Vec::new();
+    }
+    adoption::check(store, findings).await;
+    let (contracts, bound) = match (store.contracts().await, store.destinations().await) {
+        (Ok(contracts), Ok(bound)) => (contracts, bound),
+        (Err(error), _) | (_, Err(error)) => {
+            findings.wrong("contracts", crate::chain(&error));
+            return Vec::new();
+        }
+    };
+    let longest = contracts.iter().max_by_key(|one| one.requeue_horizon);
+    if let Some(contract) = longest.filter(|one| one.requeue_horizon > profile.keep) {
+        findings.warn(
+            "retention.period",
+            format!(
+                "{} is shorter than the {} requeue horizon of {}, so delivered events are deleted while they could \
+                 still be resent; raise it to the horizon",
+                Value::Span(profile.keep),
+                Value::Span(contract.requeue_horizon),
+                contract.name
+            ),
+        );
+    }
+    if let Err(error) = check_topics(profile, &bound) {
+        findings.wrong("topics", error.to_string());
+    }
+    for subscription in &profile.subscriptions {
+        if let Some(unknown) = unknown(profile, subscription, &contracts) {
+            findings.wrong("subscriptions", unknown);
+        }
+    }
+    let own = |one: &Destination| {
+        let mut names = profile.destinations.iter().map(|own| own.id.as_str());
+        names.any(|name| name == one.name)
+    };
+    let tenants = bound.iter().filter(|one| own(one));
+    if let Some(one) = tenants.clone().find(|one| one.tenants != profile.tenants) {
+        findings.wrong(
+            "tenants",
+            format!(
+                "{} in the profile, published as {} for {}; run `countersign contracts publish`",
+                profile.tenants, one.tenants, one.name
+            ),
+        );
+    }
+    match crate::commands::publish::unpublished_formats(profile, store).await {
+        Ok(differences) if differences.is_empty() => {}
+        Ok(differences) => findings.wrong("formats", differences.join("; ")),
+        Err(error) => findings.wrong("formats", crate::chain(&error)),
+    }
+    // `serve` needs no file of them: they may be with the service that appends.
+    let files = profile.contracts.exists().then(|| load(&profile.contracts));
+    let local = match files.unwrap_or(Ok(Vec::new())) {
+        Ok(local) => local,
+        Err(wrong) => {
+            findings.wrong("contracts", wrong.0.join("; "));
+            return bound;
+        }
+    };
+    let published = |contract: &contracts::Contract| {
+        contracts.iter().find(|one| {
+            one.name == contract.id.as_str()
+                && i64::from(one.version) == i64::from(contract.version.value())
+        })
+    };
+    let changed = local.iter().filter(|contract| {
+        published(contract).is_some_and(|published| published.schema != contract.schema)
+    });
+    for contract in changed {
+        findings.wrong(
+            contract.stem(),
+            "the schema file differs from the published schema, which is immutable; revert the file and put the \
+             change in a new contract version",
+        );
+    }
+    let missing = local
+        .iter()
+        .filter(|contract| published(contract).is_none());
+    let missing: Vec<_> = missing.map(contracts::Contract::stem).collect();
+    match missing.as_slice() {
+        [] if contracts.is_empty() => findings.wrong(
+            "contracts",
+            "no contracts are published; run `countersign contracts publish`",
+        ),
+        [] => findings.fine("contracts"),
+        missing => findings.wrong(
+            "contracts",
+            format!(
+                "not published: {}; run `countersign contracts publish`",
+                missing.join(", ")
+            ),
+        ),
+    }
+    bound
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn everything_that_makes_a_database_unfit_is_told_at_once() {
+        let at = DatabaseInstant::from_epoch_micros;
+        let fit = Fitness {
+            version: 160_014,
+            clock: at(10_000_000),
+            standby: false,
+            durable: true,
+            roles: vec!["countersign_relay".to_owned()],
+        };
+        let roles = ["countersign_relay", "countersign_operator"];
+        assert!(unfit(&fit, &roles[..1], at(14_000_000)).is_empty());
+        assert!(unfit(&fit, &roles, at(14_000_000))[0].contains("GRANT countersign_operator"));
+        let unfit_one = Fitness {
+            version: 160_014,
+            clock: at(0),
+            standby: true,
+            durable: false,
+            roles: Vec::new(),
+        };
+        assert_eq!(unfit(&unfit_one, &roles, at(6_000_000)).len(), 5);
+    }
+}

@@ -1,0 +1,168 @@
+//! Wires `contracts publish`: reads partition counts from Kafka and stores the bindings and contracts in PostgreSQL.
+
+use crate::config::{self, Environment, Profile};
+use crate::runtime::services::kafka;
+use anyhow::Context as _;
+use application_core::relay::ports::{Catalog as _, Publication};
+use application_core::store::StoreError;
+use application_core::wire::Formats;
+use contracts::Contract;
+use domain_core::identity::LogicalDestinationId;
+use inbound_cli::{Binding, Project};
+use outbound_messaging_kafka::Kafka;
+use outbound_persistence_postgres::{Destination, PostgresStore};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long a binding change waits for open transactions that have appended.
+const APPEND_WAIT: Duration = Duration::from_secs(60);
+/// The maximum bytes that a record adds to its payload: envelope fields, key, headers and framing.
+const RECORD_OVERHEAD: u32 = 4_096;
+
+pub(crate) fn project(profile: &Profile) -> Project<'_> {
+    Project {
+        profile: &profile.file,
+        contracts: &profile.contracts,
+        destinations: profile.destinations.iter().map(|one| &one.id).collect(),
+        development: profile.environment == Environment::Development,
+    }
+}
+
+pub(crate) async fn publish(
+    profile: &Profile,
+    store: &PostgresStore,
+    contracts: &[Contract],
+    offline: bool,
+) -> anyhow::Result<Vec<Binding>> {
+    if let Some(reason) = crate::runtime::development_mark::rejection(profile, store).await? {
+        anyhow::bail!(reason);
+    }
+    let (publication, formats) = prepare(profile, store, contracts, offline).await?;
+    let retention = contracts::retention_periods(&profile.contracts, contracts)?;
+    let before = store.destinations().await?;
+    store.publish_formatted(&publication, &formats).await?;
+    store.publish_retention(&retention).await?;
+    // An offline publish assumed one partition.
+    for old in before.iter().filter(|old| old.partitions == 1) {
+        let has_grown = |new: &Destination| new.name == old.name && new.partitions > 1;
+        if publication.destinations.iter().any(has_grown) {
+            store.place_unsent_events(&old.name).await?;
+        }
+    }
+    let bindings = publication.destinations.into_iter().map(|one| Binding {
+        destination: one.name,
+        topic: one.topic,
+        partitions: one.partitions,
+    });
+    Ok(bindings.collect())
+}
+
+/// Checks the contracts against the profile and determines the bindings, without changing the database.
+pub(crate) async fn prepare(
+    profile: &Profile,
+    store: &PostgresStore,
+    contracts: &[Contract],
+    offline: bool,
+) -> anyhow::Result<(Publication, Formats)> {
+    project(profile).check_destinations(contracts)?;
+    let formats = formats(profile, contracts)?;
+    let known = match offline {
+        true => Some(offline_partitions(profile, store).await?),
+        false => crate::brokers::kafka::cdc::partitions(profile, store).await?,
+    };
+    let partitions = match known {
+        Some(partitions) => partitions,
+        None => Kafka::start_with(kafka(profile)?, profile.kafka_options())?
+            .partitions()
+            .await
+            .context(
+                "nothing was published, because the topics' partition counts cannot be read",
+            )?,
+    };
+    let destination = |one: &config::Destination| {
+        anyhow::Ok(Destination {
+            name: one.id.to_string(),
+            topic: one.topic.clone(),
+            partitions: *partitions
+                .get(&one.id)
+                .with_context(|| format!("Kafka returned no metadata for topic {}", one.topic))?,
+            maximum_payload_bytes: i32::try_from(one.record_bytes - RECORD_OVERHEAD)?,
+            tenants: profile.tenants,
+        })
+    };
+    let destinations = profile
+        .destinations
+        .iter()
+        .map(destination)
+        .collect::<Result<Vec<_>, _>>()?;
+    let publication = Publication {
+        destinations,
+        contracts: contracts.iter().map(Into::into).collect(),
+        handover_groups: crate::brokers::kafka::topics::handover_groups(profile, store).await?,
+        wait: APPEND_WAIT,
+    };
+    Ok((publication, formats))
+}
+
+/// The published partition counts, or 1 for a new topic. Every topic has partition 0, so no event is stranded.
+async fn offline_partitions(
+    profile: &Profile,
+    store: &PostgresStore,
+) -> Result<BTreeMap<LogicalDestinationId, i32>, StoreError> {
+    let bound = store.destinations().await?;
+    let count = |one: &config::Destination| {
+        let same = |bound: &&Destination| bound.name == one.id.as_str() && bound.topic == one.topic;
+        (
+            one.id.clone(),
+            bound.iter().find(same).map_or(1, |bound| bound.partitions),
+        )
+    };
+    Ok(profile.destinations.iter().map(count).collect())
+}
+
+/// The wire settings of the profile's destinations and of the contracts, which are read from the contract folder.
+fn formats(profile: &Profile, contracts: &[Contract]) -> anyhow::Result<Formats> {
+    let destinations = profile.destinations.iter().map(|one| one.id.as_str());
+    let formats = Formats {
+        destinations: destinations
+            .map(|id| (id.to_owned(), profile.destination_format(id)))
+            .collect(),
+        contracts: contracts::formats(&profile.contracts, contracts)?,
+    };
+    for one in contracts {
+        let (format, destination) = (
+            &formats.contracts[&(one.id.to_string(), one.version.value())],
+            &one.destination,
+        );
+        anyhow::ensure!(
+            !format.tombstone || profile.allows_compaction(destination.as_str()),
+            "{} is a tombstone contract, whose null values can delete data downstream; set \
+             destinations.{destination}.compaction = \"allowed\" to publish it",
+            one.stem()
+        );
+    }
+    Ok(formats)
+}
+
+/// Describes each destination whose format or key in the profile is not the published one, which the relay uses.
+pub(crate) async fn unpublished_formats(
+    profile: &Profile,
+    store: &PostgresStore,
+) -> Result<Vec<String>, StoreError> {
+    let published = store.destination_formats().await?;
+    let differences = profile.destinations.iter().filter_map(|one| {
+        let (wanted, published) = (profile.destination_format(one.id.as_str()), published.get(one.id.as_str())?);
+        (wanted != *published).then(|| {
+            format!(
+                "{} has format {} and key {} in the profile, but is published with {} and {}; run `countersign \
+                 contracts publish`",
+                one.id,
+                wanted.format.as_str(),
+                wanted.key.as_str(),
+                published.format.as_str(),
+                published.key.as_str()
+            )
+        })
+    });
+    Ok(differences.collect())
+}

@@ -1,0 +1,192 @@
+//! What a running process says of itself, and how that is shown to people.
+//!
+//! Invariant: no address, credential or payload is in it; topics and destinations are.
+
+mod catalog;
+
+use crate::config::{Environment, Profile};
+use crate::release::cards::{Card, Maturity, QUALIFICATION, Tuple};
+use crate::release::evidence::Status;
+use crate::runtime::intervals::IntervalTimer;
+use application_core::clock::Timer as _;
+use application_core::health::Report;
+use application_core::jobs::{FailureReporter, Observer};
+use catalog::Catalog;
+use domain_core::hashing::Sha256Digest;
+use outbound_messaging_kafka::Kafka;
+use outbound_persistence_postgres::PostgresStore;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How often the catalog is read. Requests get the last copy, so `describe` works during a database outage.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The build, profile and catalog of a process. Clones share the values that change.
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Descriptor {
+    /// `ACTIVE`; a disabled process serves no page.
+    expected_state: &'static str,
+    /// The release.
+    version: &'static str,
+    /// The process, as leases and audits name it.
+    worker: String,
+    profile: String,
+    environment: &'static str,
+    #[serde(skip)]
+    qualified: bool,
+    tuple_id: String,
+    cards: Vec<CardLine>,
+    explicit_non_guarantees: BTreeSet<String>,
+    /// Tells whether two processes have the same settings; secrets are in it by their places.
+    settings_digest: String,
+    /// The topic of each destination.
+    destinations: BTreeMap<String, String>,
+    /// `R2` for a stamped build whose selected cards are all release-eligible, otherwise `R1`.
+    readiness_level: &'static str,
+    #[serde(flatten)]
+    evidence: Status,
+    runbook_ids: BTreeSet<String>,
+    #[serde(skip)]
+    live: watch::Sender<Live>,
+}
+
+/// Values that change while the process runs.
+#[derive(Debug, Clone, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Live {
+    #[serde(flatten)]
+    catalog: Catalog,
+    /// 0 while there is no producer.
+    producer_generation: u64,
+    /// The settings that the profile declares, by topic.
+    unverified_topic_settings: BTreeMap<String, BTreeMap<String, String>>,
+}
+
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct CardLine {
+    card_id: String,
+    provider_id: Option<serde_json::Value>,
+    provider_version: Option<serde_json::Value>,
+    maturity: Maturity,
+    evidence_fingerprint: String,
+}
+
+/// All of it, at one moment.
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Described<'d> {
+    runtime_state: &'static str,
+    #[serde(flatten)]
+    descriptor: &'d Descriptor,
+    #[serde(flatten)]
+    live: Live,
+    #[serde(flatten)]
+    report: Report,
+}
+
+impl Descriptor {
+    /// Describes a process that serves a profile.
+    pub(crate) fn new(profile: &Profile, tuple: &Tuple, worker: &str) -> Self {
+        let line = |card: &Card| CardLine {
+            card_id: card.card_id.clone(),
+            provider_id: card.more.get("providerId").cloned(),
+            provider_version: card.more.get("providerVersion").cloned(),
+            maturity: card.maturity,
+            evidence_fingerprint: card.evidence_fingerprint.clone(),
+        };
+        let not = tuple
+            .cards
+            .iter()
+            .flat_map(|card| card.explicit_non_guarantees.iter().cloned());
+        let production = profile.environment == Environment::Production;
+        let settings = profile
+            .settings
+            .iter()
+            .fold(String::new(), |mut all, setting| {
+                if let Some(value) = &setting.value {
+                    let _ = writeln!(all, "{}={value}", setting.name);
+                }
+                all
+            });
+        let evidence = Status::of_this_build();
+        let eligible = tuple
+            .cards
+            .iter()
+            .all(|card| card.maturity == Maturity::ReleaseEligible);
+        let runbooks = tuple.cards.iter().flat_map(Card::runbook_ids);
+        Self {
+            expected_state: "ACTIVE",
+            version: env!("CARGO_PKG_VERSION"),
+            worker: worker.to_owned(),
+            profile: profile.file.display().to_string(),
+            environment: profile.environment.as_str(),
+            qualified: !(production && QUALIFICATION),
+            tuple_id: tuple.tuple_id.clone(),
+            cards: tuple.cards.iter().map(line).collect(),
+            explicit_non_guarantees: not.collect(),
+            settings_digest: Sha256Digest::of(settings.as_bytes()).to_hex(),
+            destinations: profile
+                .destinations
+                .iter()
+                .map(|destination| (destination.id.to_string(), destination.topic.clone()))
+                .collect(),
+            readiness_level: if evidence.stamped && eligible {
+                "R2"
+            } else {
+                "R1"
+            },
+            evidence,
+            runbook_ids: runbooks.map(str::to_owned).collect(),
+            live: watch::Sender::new(Live {
+                unverified_topic_settings: profile.declared_settings(),
+                ..Live::default()
+            }),
+        }
+    }
+
+    /// Keeps the catalog current until the future is dropped.
+    pub(crate) async fn refresh(self, store: Arc<PostgresStore>, observer: Arc<dyn Observer>) {
+        let mut failures = FailureReporter::new("reading the catalog", observer.as_ref());
+        loop {
+            if let Some(catalog) = failures.check(Catalog::read(&store).await) {
+                self.live.send_modify(|live| live.catalog = catalog);
+            }
+            IntervalTimer.sleep(REFRESH_INTERVAL).await;
+        }
+    }
+
+    /// Takes the values that change when the producer is replaced or the profile is reloaded.
+    pub(crate) fn observe(&self, broker: &Kafka) {
+        self.live.send_modify(|live| {
+            live.producer_generation = broker.usage().generation;
+            live.unverified_topic_settings = broker.declared_settings();
+        });
+    }
+
+    /// Tells whether two processes have the same settings.
+    pub(crate) fn settings_digest(&self) -> &str {
+        &self.settings_digest
+    }
+
+    /// Adds how it stands.
+    pub(crate) fn with(&self, report: Report) -> Described<'_> {
+        let runtime_state = match (&report, self.qualified) {
+            (Report { started: false, .. }, _) => "STARTING",
+            (Report { ready: false, .. }, _) => "ACTIVE_NOT_READY",
+            (_, true) => "ACTIVE_READY",
+            (_, false) => "QUALIFICATION_ONLY",
+        };
+        Described {
+            runtime_state,
+            descriptor: self,
+            live: self.live.borrow().clone(),
+            report,
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! Wires a profile's `[nats]` table to the NATS executor, for `countersign operation` and `serve`.
+
+use crate::config::{Environment, Nats, Secret};
+use crate::runtime::Supervisor;
+use crate::runtime::process::ProcessTimer;
+use crate::runtime::signals::Signals;
+use anyhow::Context as _;
+use application_core::clock::Timer as _;
+use countersign_operations::{
+    Attestation, Config, Operations, Policy, PostgresStore, Settings, Store,
+};
+use inbound_cli::{Exit, OperationCommand};
+use inbound_operator_http::{Answer, Body, OperatorServer, Page, pages};
+use outbound_telemetry::NatsMetrics;
+use secrecy::ExposeSecret as _;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+/// How often the profile and the evidence are read again.
+const RELOAD: Duration = Duration::from_secs(1);
+/// How long work in progress may take when the executor stops.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECTIONS: u32 = 8;
+
+/// Runs `countersign operation`.
+pub(crate) async fn command(
+    command: OperationCommand,
+    file: &Path,
+    json: bool,
+) -> anyhow::Result<Exit> {
+    let Some(nats) = Nats::load(file)? else {
+        let unreadable = std::fs::read_to_string(file)
+            .err()
+            .map(|error| format!(" ({error})"));
+        anyhow::bail!(
+            "{}{}: no [nats] table; add one with `bundle` and `servers`, as docs/guides/nats-operations.md shows",
+            file.display(),
+            unreadable.unwrap_or_default()
+        );
+    };
+    let (operations, policy) = open(&nats, command.starts(), &NatsMetrics::default()).await?;
+    if !command.starts() {
+        return command.run(&operations, json).await;
+    }
+    beside(&operations, file, policy, command.run(&operations, json)).await
+}
+
+/// Runs `countersign serve` for a profile with a `[nats]` table. `outbox` serves the rest of the
+/// profile, if there is any.
+pub(crate) async fn serve(
+    nats: &Nats,
+    outbox: impl AsyncFnOnce(&NatsMetrics) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut signals = Signals::listen().context("cannot install signal handlers")?;
+    if !nats.is_active() {
+        tracing::info!(
+            "expected-state is DISABLED in the profile, so this process idles without connecting"
+        );
+        signals.stop().await;
+        return Ok(());
+    }
+    let mut supervisor = Supervisor::for_process();
+    let metrics = NatsMetrics::default();
+    let (operations, policy) = open(nats, false, &metrics).await?;
+    tracing::info!("NATS executor started");
+    let (file, probed, stopped) = (nats.file.clone(), metrics.clone(), supervisor.stopped());
+    supervisor.spawn_worker("NATS executor", async move {
+        let until_stopped = async {
+            let probe = async {
+                loop {
+                    probed.set_ready(operations.is_ready().await);
+                    ProcessTimer.sleep(RELOAD / 4).await;
+                }
+            };
+            tokio::select! {
+                () = stopped => {}
+                never = probe => never,
+            }
+        };
+        beside(&operations, &file, policy, until_stopped).await;
+        Ok(())
+    });
+    let work = async {
+        if !nats.alone {
+            // The executor can only die by panicking, which the outbox's supervisor observes too.
+            return outbox(&metrics).await;
+        }
+        let _status = match nats.listen() {
+            Some(address) => {
+                let server = OperatorServer::start(address, pages(status_pages(&metrics))).await;
+                Some(server.with_context(|| format!("metrics.listen: cannot bind {address}"))?)
+            }
+            None => None,
+        };
+        tokio::select! {
+            () = signals.stop() => Ok(()),
+            failure = supervisor.failure() => Err(failure.into()),
+        }
+    };
+    let result = work.await;
+    let drained = supervisor.shutdown().await;
+    result?;
+    drained?;
+    if nats.alone {
+        tracing::info!("stopped");
+    }
+    Ok(())
+}
+
+/// The store at `nats.database`, or at a URL given in its place.
+pub(crate) fn postgres(
+    nats: &Nats,
+    key: &'static str,
+    url: &Secret,
+) -> anyhow::Result<PostgresStore> {
+    let protected = nats.environment() == Environment::Production;
+    let store = PostgresStore::at(
+        url.read().context(key)?.expose_secret(),
+        protected,
+        CONNECTIONS,
+    )
+    .context(key)?;
+    for warning in store.url_warnings() {
+        tracing::warn!("{key} URL: {warning}");
+    }
+    Ok(store)
+}
+
+/// Runs the executor, and follows changes of the profile, until `work` ends.
+async fn beside<T>(
+    operations: &Operations,
+    file: &Path,
+    policy: Policy,
+    work: impl Future<Output = T>,
+) -> T {
+    let (stop, stopped) = oneshot::channel::<()>();
+    let mut executor = pin!(operations.run_until(async { drop(stopped.await) }));
+    let output = tokio::select! {
+        output = work => output,
+        () = &mut executor => unreachable!("the executor runs until it is stopped"),
+        never = follow(operations, file, policy) => match never {},
+    };
+    drop(stop);
+    if timeout(SHUTDOWN_TIMEOUT, executor).await.is_err() {
+        tracing::warn!(
+            "the NATS executor did not stop in time; durable operations resume with the next executor"
+        );
+    }
+    output
+}
+
+/// Applies changes to the groups, the revocations and the evidence.
+async fn follow(
+    operations: &Operations,
+    file: &Path,
+    mut current: Policy,
+) -> std::convert::Infallible {
+    let read = || std::fs::read(file).ok();
+    let (mut text, mut nats) = (None, None);
+    loop {
+        ProcessTimer.sleep(RELOAD).await;
+        let latest = read();
+        if latest != text {
+            text = latest;
+            match Nats::load(file) {
+                Ok(Some(loaded)) => nats = Some(loaded),
+                Ok(None) => tracing::warn!(
+                    "the profile is unreadable or has no [nats] table; keeping the previous groups and revocations"
+                ),
+                Err(error) => {
+                    tracing::warn!(%error, "the profile is invalid; keeping the previous groups and revocations")
+                }
+            }
+        }
+        if let Some(latest) = nats
+            .as_ref()
+            .map(policy)
+            .filter(|latest| *latest != current)
+        {
+            operations.reload(&latest);
+            current = latest;
+            tracing::info!("reloaded the NATS groups, revocations and evidence");
+        }
+    }
+}
+
+async fn open(
+    nats: &Nats,
+    require_connection: bool,
+    metrics: &NatsMetrics,
+) -> anyhow::Result<(Operations, Policy)> {
+    let store = match nats.secret("nats.database") {
+        Some(url) => Store::Postgres(postgres(nats, "nats.database", &url)?),
+        None => Store::Sqlite(
+            nats.path("nats.state-file")
+                .unwrap_or_else(|| nats.file.with_file_name("operations.db")),
+        ),
+    };
+    let mut config = Config::new(
+        nats.path("nats.bundle").context("nats.bundle is missing")?,
+        store,
+    );
+    config.application = nats.text("nats.application");
+    config.require_connection = require_connection;
+    config.nats = Settings {
+        servers: nats.texts("nats.servers"),
+        credentials_file: nats.path("nats.credentials-file"),
+        nkey_file: nats.path("nats.nkey-file"),
+        user: nats.text("nats.user"),
+        password: nats
+            .secret("nats.password")
+            .map(|secret| secret.read())
+            .transpose()
+            .context("nats.password")?,
+        ca_file: nats.path("nats.ca-file"),
+        certificate_file: nats.path("nats.certificate-file"),
+        key_file: nats.path("nats.key-file"),
+        tls_first: nats
+            .text("nats.tls-first")
+            .is_some_and(|word| word == "true"),
+        domain: nats.text("nats.domain"),
+        inbox_prefix: nats.text("nats.inbox-prefix"),
+    };
+    config.principal = nats.text("nats.principal").unwrap_or(config.principal);
+    config.peer = nats.text("nats.peer").unwrap_or(config.peer);
+    config.retention = nats.retention().unwrap_or(config.retention);
+    config.policy = policy(nats);
+    let policy = config.policy.clone();
+    let operations = Operations::open_with(config, |setup| {
+        setup.observer = Arc::new((setup.observer.clone(), Arc::new(metrics.clone())));
+    });
+    Ok((operations.await?, policy))
+}
+
+fn policy(nats: &Nats) -> Policy {
+    let mut policy = Policy::default();
+    policy.groups = nats.groups();
+    policy.revoked = nats.texts("nats.revoked").into_iter().collect();
+    policy.attestation = match (nats.evidence(), nats.environment()) {
+        (None, Environment::Development) => Attestation::TrustSubjects,
+        (None, Environment::Production) => Attestation::Missing,
+        (Some(evidence), environment) => match evidence.read() {
+            Ok([document, signature]) => Attestation::Signed {
+                document,
+                signature,
+                keys: evidence.keys,
+                environment: environment.as_str().to_owned(),
+            },
+            Err(why) => Attestation::Unreadable(format!("cannot read nats.evidence: {why}")),
+        },
+    };
+    policy
+}
+
+fn status_pages(metrics: &NatsMetrics) -> Vec<(&'static str, Page)> {
+    let (probed, scraped) = (metrics.clone(), metrics.clone());
+    let scrape = move || Answer {
+        yes: true,
+        body: Body::Metrics(scraped.encode()),
+    };
+    let readiness = move || {
+        let yes = probed.is_ready();
+        Answer {
+            yes,
+            body: Body::Json(serde_json::json!({ "ready": yes }).to_string()),
+        }
+    };
+    vec![
+        (
+            "/livez",
+            Arc::new(|| Answer {
+                yes: true,
+                body: Body::Json("{}".to_owned()),
+            }),
+        ),
+        ("/readyz", Arc::new(readiness)),
+        ("/metrics", Arc::new(scrape)),
+    ]
+}

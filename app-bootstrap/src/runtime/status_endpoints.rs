@@ -1,0 +1,99 @@
+//! Serves liveness, readiness and metrics on `metrics.listen`, and those plus the descriptor on a local socket.
+//!
+//! Invariant: every endpoint is read-only, and the network address reveals no configuration.
+
+use crate::config::Profile;
+use crate::runtime::descriptor::Descriptor;
+use anyhow::Context as _;
+use application_core::health::{HealthMonitor, Role};
+use inbound_operator_http::{Answer, Body, LocalServer, OperatorServer, Page, pages};
+use outbound_telemetry::Metrics;
+use std::sync::Arc;
+
+/// Serves until it is dropped.
+pub(crate) struct StatusEndpoints {
+    _local: Option<LocalServer>,
+    _open: Option<OperatorServer>,
+}
+
+impl StatusEndpoints {
+    /// Starts serving. Failing to create the local socket is only a warning.
+    ///
+    /// # Errors
+    /// If `metrics.listen` cannot be bound.
+    pub(crate) async fn open(
+        profile: &Profile,
+        descriptor: &Descriptor,
+        health: &Arc<HealthMonitor>,
+        metrics: &Arc<Metrics>,
+    ) -> anyhow::Result<Self> {
+        let mut all = public_routes(health, metrics);
+        #[cfg(feature = "qualification")]
+        all.extend(crate::runtime::fault::panicking_page());
+        let open = match profile.metrics {
+            Some(address) => {
+                let server = OperatorServer::start(address, pages(all.clone())).await;
+                Some(server.with_context(|| format!("metrics.listen: cannot bind {address}"))?)
+            }
+            None => None,
+        };
+        let (descriptor, health) = (descriptor.clone(), Arc::clone(health));
+        all.push((
+            "/descriptor",
+            Arc::new(move || {
+                let json = serde_json::to_string(&descriptor.with(health.report()));
+                answer(json.is_ok(), json.unwrap_or_default())
+            }),
+        ));
+        let folder = &profile.runtime_directory;
+        let local = LocalServer::start(folder, all);
+        if let Err(error) = &local {
+            tracing::warn!(
+                code = "NO_SOCKET",
+                "cannot create the status socket in {}, so `countersign describe` will not find this process: {error}; \
+                 set runtime-directory to a writable directory",
+                folder.display()
+            );
+        }
+        Ok(Self {
+            _local: local.ok(),
+            _open: open,
+        })
+    }
+}
+
+fn public_routes(health: &Arc<HealthMonitor>, metrics: &Arc<Metrics>) -> Vec<(&'static str, Page)> {
+    let metrics = Arc::clone(metrics);
+    vec![
+        ("/livez", Arc::new(|| answer(true, "{}".to_owned()))),
+        ("/readyz", readiness(&Role::OWN_WORK, health)),
+        ("/readyz/relay", readiness(&[Role::Relay], health)),
+        ("/readyz/consumer", readiness(&[Role::Consumer], health)),
+        ("/readyz/producer", readiness(&[Role::Producer], health)),
+        ("/readyz/append", readiness(&[Role::Append], health)),
+        (
+            "/metrics",
+            Arc::new(move || Answer {
+                yes: true,
+                body: Body::Metrics(metrics.encode()),
+            }),
+        ),
+    ]
+}
+
+/// Succeeds if all these roles are ready. The body lists every finding, whichever role it affects.
+fn readiness(required: &'static [Role], health: &Arc<HealthMonitor>) -> Page {
+    let health = Arc::clone(health);
+    Arc::new(move || {
+        let report = health.report();
+        let (roles, reasons) = (report.roles, report.reasons);
+        let yes = required.iter().all(|role| roles[role]);
+        let json = serde_json::json!({ "ready": yes, "roles": roles, "reasons": reasons });
+        answer(yes, json.to_string())
+    })
+}
+
+fn answer(yes: bool, json: String) -> Answer {
+    let body = Body::Json(json);
+    Answer { yes, body }
+}

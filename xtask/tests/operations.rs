@@ -20,6 +20,8 @@ const SPEAKERS: &[&str] = &[
     "app-bootstrap/src/runtime/supervisor.rs",
     "app-bootstrap/src/commands/serve.rs",
     "app-bootstrap/src/runtime/status_endpoints.rs",
+    "application-core/src/debezium/cdc/findings.rs",
+    "application-core/src/debezium/cutover/finding.rs",
     "application-core/src/health",
     "application-core/src/jobs",
 ];

@@ -2,9 +2,8 @@
 //!
 //! Invariant: normal operation produces no log line. A finding is logged once when it starts and once when it clears.
 
-pub(crate) mod cdc;
-mod cutover;
 mod finding;
+pub(crate) mod jobs;
 mod readiness;
 mod report;
 mod state;

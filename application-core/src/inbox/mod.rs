@@ -2,4 +2,5 @@
 
 pub mod consume;
 pub mod ports;
+mod received;
 pub mod replay;

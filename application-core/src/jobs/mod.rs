@@ -9,12 +9,13 @@ mod handover;
 mod history;
 pub mod ports;
 
+pub use crate::health::jobs::{FailureReporter, Observation, Observer};
 pub use adoption::adoption_findings;
 pub use handover::TopicWatch;
 
 use crate::clock::Timer;
 use crate::health::HealthMonitor;
-use crate::jobs::ports::{Depth, MaintenanceStore, TruncatePolicy};
+use crate::jobs::ports::{MaintenanceStore, TruncatePolicy};
 use crate::operator::ports::{OperatorStore, OperatorView, Retention};
 use crate::store::StoreError;
 use domain_core::capacity::BacklogQuota;
@@ -66,74 +67,6 @@ pub struct Settings {
     pub truncate: TruncatePolicy,
     /// The backlog limits that raise findings.
     pub backlog: BacklogQuota,
-}
-
-/// A result of a job, for logs and metrics.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Observation<'a> {
-    /// The store rejected a job's request. Reported once until the job succeeds; the relay reports outages.
-    Refused {
-        /// The job's name.
-        job: &'static str,
-        /// The store's reason.
-        reason: &'a str,
-    },
-    /// The database user cannot run bulk actions, which is normal for a relay-only user. Reported once.
-    BulkActionsUnavailable(&'a str),
-    /// Retention removed this many events.
-    Removed(u64),
-    /// The backlog was measured. A value is `None` if the store did not provide it.
-    Backlog {
-        /// The event counts.
-        depth: Option<&'a Depth>,
-        /// Aggregates that are blocked or paused.
-        blocked_aggregates: Option<u64>,
-    },
-    /// This destination now uses its topic's added partitions.
-    HandoverCompleted(&'a str),
-}
-
-/// Receives [`Observation`]s. It must not block.
-pub trait Observer: Send + Sync {
-    /// Called once for each observation.
-    fn observe(&self, observation: Observation<'_>);
-}
-
-impl Observer for () {
-    fn observe(&self, _: Observation<'_>) {}
-}
-
-/// Reports the first refusal in a series of a job's failures.
-pub struct FailureReporter<'a> {
-    job: &'static str,
-    observer: &'a dyn Observer,
-    reported: bool,
-}
-
-impl<'a> FailureReporter<'a> {
-    /// A reporter for the named job.
-    pub fn new(job: &'static str, observer: &'a dyn Observer) -> Self {
-        Self {
-            job,
-            observer,
-            reported: false,
-        }
-    }
-
-    /// Returns the value of a successful result.
-    pub fn check<T>(&mut self, result: Result<T, StoreError>) -> Option<T> {
-        match &result {
-            Ok(_) => self.reported = false,
-            Err(StoreError::Refused { what: reason, .. }) if !self.reported => {
-                self.reported = true;
-                let job = self.job;
-                self.observer.observe(Observation::Refused { job, reason });
-            }
-            Err(_) => {}
-        }
-        result.ok()
-    }
 }
 
 impl BackgroundJobs {

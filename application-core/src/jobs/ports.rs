@@ -1,8 +1,9 @@
 //! Ports for the background jobs: queue maintenance, topic tracking and handovers to added partitions.
 
+pub use crate::health::jobs::{Depth, Waiting};
+
 use crate::store::StoreError;
 use domain_core::topic::{Commit, TopicIdentity};
-use std::time::Duration;
 
 /// A store whose pending queue needs regular maintenance.
 #[async_trait::async_trait]
@@ -102,34 +103,6 @@ pub enum TruncatePolicy {
     Always,
     /// Leave dead rows to autovacuum.
     Never,
-}
-
-/// The size of the backlog. Large counts are capped.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Depth {
-    /// Pending events by destination.
-    pub destinations: Vec<Waiting>,
-    /// Failed events: destination, state, failure class and count.
-    pub troubles: Vec<(String, String, String, u64)>,
-    /// Events parked behind a failed event.
-    pub parked: u64,
-    /// Requeued events that retention has not removed yet.
-    pub requeued: u64,
-    /// All appends, including rolled-back ones; `None` while the outbox is empty.
-    pub appends: Option<u64>,
-}
-
-/// The pending events of one destination.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Waiting {
-    /// The destination.
-    pub destination: String,
-    /// The count; a lower bound if `uncounted` is not zero.
-    pub events: u64,
-    /// Lanes whose count was capped.
-    pub uncounted: u64,
-    /// The age of the oldest event; zero if there is none.
-    pub age: Duration,
 }
 
 /// New lanes that wait for consumer groups to finish the old partitions.

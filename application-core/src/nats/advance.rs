@@ -4,10 +4,10 @@ use super::adapters::{Accepted, Access, Claim, Context, PULLING, find};
 use super::cache::{Confirmation, Key, Transaction};
 use super::definition::{Cancellation, Interaction, Ownership};
 use super::ports::{Committed, Published};
-use super::record::{Admission, BranchRecord, Decision, MAX_DEPTH, Record, is_shallow};
+use super::record::{Admission, BranchRecord, Decision, MAX_DEPTH, Record, is_shallow, tally};
 use super::signal::lock;
 use super::{Error, Event, Executor};
-use domain_core::interaction::{BranchEvent, BranchState, Outcome, Rule, Tally};
+use domain_core::interaction::{BranchEvent, BranchState, Outcome};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -105,15 +105,6 @@ impl Run<'_> {
         }
         Some(due)
     }
-}
-
-pub(super) fn tally(rule: Rule, record: &Record) -> Tally {
-    rule.tally(
-        record
-            .branches()
-            .iter()
-            .map(|branch| (branch.peer.as_str(), branch.at.state)),
-    )
 }
 
 impl Executor {

@@ -4,7 +4,7 @@
 //! Invariant: field and state names here are a stored format. Changes are tracked, so that a failed
 //! commit is undone and a successful one costs only what it changed.
 
-use domain_core::interaction::{Branch, BranchEvent, BranchState, Ignored, Outcome};
+use domain_core::interaction::{Branch, BranchEvent, BranchState, Ignored, Outcome, Rule, Tally};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::borrow::Cow;
@@ -454,4 +454,13 @@ pub(super) fn is_shallow(value: &Value, levels: usize) -> bool {
         }
         _ => true,
     }
+}
+
+pub(super) fn tally(rule: Rule, record: &Record) -> Tally {
+    rule.tally(
+        record
+            .branches()
+            .iter()
+            .map(|branch| (branch.peer.as_str(), branch.at.state)),
+    )
 }

@@ -130,7 +130,7 @@ impl Transaction {
             unit,
             partial_on_timeout: false,
         };
-        let tally = super::advance::tally(rule, record);
+        let tally = super::record::tally(rule, record);
         let branches = record.branches().iter().map(|branch| BranchView {
             id: branch.id.clone(),
             peer: branch.peer.clone(),

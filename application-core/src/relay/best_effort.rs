@@ -1,7 +1,7 @@
 //! Best-effort publishing: one bounded attempt, with nothing stored and nothing replayed.
 
 use crate::relay::ports::OutboxEvent;
-use crate::wire::{self, EventFormat, WireRecord};
+use crate::wire::{EventFormat, WireRecord};
 use domain_core::envelope::Envelope;
 use domain_core::failure::{Certainty, Failure};
 use domain_core::hashing::{PartitionKey, envelope_sha256};
@@ -110,7 +110,7 @@ pub fn record(
         traceparent: traceparent.map(str::to_owned),
         tracestate: tracestate.map(str::to_owned),
     };
-    Ok(wire::render(&event, envelope, format)?.record)
+    Ok(super::render::render(&event, envelope, format)?.record)
 }
 
 #[cfg(test)]

@@ -2,8 +2,9 @@
 //!
 //! Invariant: what leaves the outbox is what its writer committed, and satisfies its schema.
 
+use super::render::render;
 use crate::relay::ports::{Contracts, OutboxEvent, WaitingEvent};
-use crate::wire::{EventFormat, WireRecord, render};
+use crate::wire::{EventFormat, WireRecord};
 use domain_core::envelope::Envelope;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::hashing::{PartitionKey, envelope_sha256};

@@ -10,6 +10,7 @@ mod id;
 mod lane;
 mod observe;
 pub mod ports;
+pub(crate) mod render;
 mod worker;
 
 pub use cadence::Polling;

@@ -56,7 +56,7 @@ pub const CONTENT_TYPE: &str = "content-type";
 pub const STRUCTURED: &str = "application/cloudevents+json";
 
 /// The envelope's fields in the order in which they are sent.
-pub(super) fn of(envelope: &Envelope<'_>, event_type: Option<&str>) -> Vec<(Field, String)> {
+pub(crate) fn of(envelope: &Envelope<'_>, event_type: Option<&str>) -> Vec<(Field, String)> {
     let required = [
         (ID, envelope.event_id.to_owned()),
         (CONTRACT_ID, envelope.contract_id.to_owned()),
@@ -81,7 +81,7 @@ pub(super) fn of(envelope: &Envelope<'_>, event_type: Option<&str>) -> Vec<(Fiel
 }
 
 /// The fields that have a value.
-pub(super) fn present(fields: [(Field, Option<&str>); 2]) -> Vec<(Field, String)> {
+pub(crate) fn present(fields: [(Field, Option<&str>); 2]) -> Vec<(Field, String)> {
     let fields = fields.into_iter();
     fields
         .filter_map(|(field, value)| Some((field, value?.to_owned())))

@@ -6,13 +6,10 @@
 mod captured;
 mod encoding;
 pub mod metadata;
-mod received;
-mod record;
-mod render;
+pub(crate) mod record;
 
 pub use captured::{Captured, Content, RawHeader};
 pub(crate) use encoding::quote;
-pub(crate) use render::render;
 
 use std::collections::BTreeMap;
 

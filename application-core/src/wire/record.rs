@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 /// Reads `{"key", "value", "headers", "timestamp", "encoding"}`. An absent member counts as null.
-pub(super) fn parse(payload: &str) -> Result<WireRecord, String> {
+pub(crate) fn parse(payload: &str) -> Result<WireRecord, String> {
     let mut members: Map<String, Value> = serde_json::from_str(payload)
         .map_err(|_| "the payload of a `record` event must be a JSON object".to_owned())?;
     let key: Option<String> = take(&mut members, "key", "a string or null")?;

@@ -1,6 +1,6 @@
 //! Sessions and their commands.
 
-use super::{FakeStore, Tables};
+use super::{FakeStore, History, Pending, Tables};
 use application_core::operator::ports::{
     CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported,
 };
@@ -10,19 +10,6 @@ use domain_core::command::{Command, Session, Update, UpdateKind};
 use domain_core::identity::{ClaimToken, CommandId, SessionId};
 use domain_core::instant::DatabaseInstant;
 use std::time::Duration;
-
-/// A session with everything that was saved in it.
-pub(super) struct History {
-    session: Session,
-    taken: i64,
-    updates: Vec<Update>,
-}
-
-/// A command without an outcome.
-pub(super) struct Pending {
-    command: CommandId,
-    owner: Option<(ClaimToken, DatabaseInstant)>,
-}
 
 #[async_trait::async_trait]
 impl CommandStore for FakeStore {

@@ -14,7 +14,6 @@ mod view;
 pub use append::FakeTransaction;
 
 use self::bulk::Bulk;
-use self::commands::{History, Pending};
 use crate::fixture::{Contract, DESTINATIONS};
 use crate::inbox::FakeInboxes;
 use crate::time::{Time, micros};
@@ -22,8 +21,11 @@ use application_core::operator::ports::Fence;
 use application_core::relay::ports::OutboxEvent;
 use domain_core::audit::AuditRow;
 use domain_core::authority::{Authority, Epoch};
+use domain_core::command::{Session, Update};
 use domain_core::failure::Failure;
-use domain_core::identity::{ClaimToken, LogicalDestinationId, SessionId, TenantMode, TenantScope};
+use domain_core::identity::{
+    ClaimToken, CommandId, LogicalDestinationId, SessionId, TenantMode, TenantScope,
+};
 use domain_core::instant::{DatabaseInstant, MonotonicInstant};
 use domain_core::lane::Lane;
 use domain_core::trouble::State;
@@ -104,6 +106,19 @@ struct Event {
     contract: &'static Contract,
     vouched: bool,
     created_at: DatabaseInstant,
+}
+
+/// A session with everything that was saved in it.
+struct History {
+    session: Session,
+    taken: i64,
+    updates: Vec<Update>,
+}
+
+/// A command without an outcome.
+struct Pending {
+    command: CommandId,
+    owner: Option<(ClaimToken, DatabaseInstant)>,
 }
 
 struct LaneRow {

@@ -67,7 +67,7 @@ pub struct Mapping {
     pub encoding: Option<Value>,
     /// The view that has these columns, for a polled table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub view: Option<super::View>,
+    pub view: Option<View>,
 }
 
 /// A column and its conversion to text.
@@ -138,5 +138,26 @@ impl Kind {
     /// Whether JSON has the value in quotes.
     pub(super) fn is_string(self) -> bool {
         matches!(self, Self::Text | Self::Zoned)
+    }
+}
+
+/// The view through which a polled table is read. The mapping's columns are the view's.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct View {
+    /// Its qualified name, quoted where SQL requires it.
+    pub name: String,
+    /// Its column that identifies the table's row: `row_id` if it has one, otherwise `id`.
+    pub row_column: String,
+    /// The table's column with that value.
+    pub table_column: String,
+    /// How long the table must have had no update before the poller counts as stopped.
+    pub quiet_seconds: u32,
+}
+
+impl View {
+    /// The names that the table's trigger is generated from.
+    pub fn source(&self) -> [&str; 3] {
+        [&self.name, &self.row_column, &self.table_column]
     }
 }

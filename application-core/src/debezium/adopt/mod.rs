@@ -19,7 +19,7 @@ mod view;
 
 pub use column::{Column, Publication, Table};
 pub use connector::Published;
-pub use mapping::{Connector, Field, Header, Kind, Mapping, Plan, Route, Source};
+pub use mapping::{Connector, Field, Header, Kind, Mapping, Plan, Route, Source, View};
 pub use planner::{CONTRACT_PREFIX, Draft, PlanError, Planner, Request, destination_of};
 pub use poller::{Pass, PolledRows, PollerTakeover};
 pub use revert::Revert;
@@ -30,4 +30,3 @@ pub use store::{
 };
 pub use takeover::{Handover, Ports, Takeover};
 pub use translate::{Translation, translate};
-pub use view::View;

@@ -1,7 +1,6 @@
 //! Plans the adoption of a polled table from the view that declares its records and statuses.
 
-use super::{Draft, PlanError, Planner, Remark, Request};
-use serde::{Deserialize, Serialize};
+use super::{Draft, PlanError, Planner, Remark, Request, View};
 
 /// The router settings that give the view's columns their meaning, unless the request overrides them.
 const SETTINGS: [(&str, &str); 3] = [
@@ -9,27 +8,6 @@ const SETTINGS: [(&str, &str); 3] = [
     ("route.by.field", "topic"),
     ("route.topic.replacement", "${routedByValue}"),
 ];
-
-/// The view through which a polled table is read. The mapping's columns are the view's.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct View {
-    /// Its qualified name, quoted where SQL requires it.
-    pub name: String,
-    /// Its column that identifies the table's row: `row_id` if it has one, otherwise `id`.
-    pub row_column: String,
-    /// The table's column with that value.
-    pub table_column: String,
-    /// How long the table must have had no update before the poller counts as stopped.
-    pub quiet_seconds: u32,
-}
-
-impl View {
-    /// The names that the table's trigger is generated from.
-    pub fn source(&self) -> [&str; 3] {
-        [&self.name, &self.row_column, &self.table_column]
-    }
-}
 
 impl Planner<'_> {
     /// Plans the adoption of `request.table` through a view, whose `row_column` is determined here.

@@ -4,6 +4,7 @@
 //! stored, and only an audited backfill resolves it. Every operation is idempotent.
 
 mod config;
+mod findings;
 mod monitor;
 mod setup;
 mod status;

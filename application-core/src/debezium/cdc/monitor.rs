@@ -2,12 +2,13 @@
 //!
 //! Invariant: any number of processes may run it at once. It never switches to polling.
 
+use super::findings;
 use super::{Cdc, CdcError, CdcStatus};
 use crate::clock::Timer;
 use crate::debezium::ports::cdc::CdcStore;
 use crate::debezium::ports::connect::ConnectorAction;
-use crate::health::{HealthMonitor, cdc as findings};
-use crate::jobs::{FailureReporter, Observer};
+use crate::health::HealthMonitor;
+use crate::health::jobs::{FailureReporter, Observer};
 use domain_core::cdc::ConnectorRole;
 use futures_util::future::{join, join_all};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -2,11 +2,12 @@
 //!
 //! Invariant: the database checks run even while Kafka Connect is unreachable.
 
+use super::findings;
 use super::setup::version_problem;
 use super::{Cdc, CdcError, config};
 use crate::debezium::ports::cdc::{Connector, Gap};
 use crate::debezium::ports::connect::{ConnectError, ConnectorStatus, SourceOffset};
-use crate::health::{Finding, cdc as findings};
+use crate::health::Finding;
 use domain_core::cdc::{ConnectorRole, GapCause, Lsn, Positions};
 
 /// The verified state of a connector.

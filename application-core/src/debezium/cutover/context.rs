@@ -1,13 +1,27 @@
-//! The view that a step has of its cutover.
+//! A runner's ports, and the view that a step has of its cutover.
 
-use super::{Cutover, Event, Runner, StepError, Ticket};
+use super::{Cutover, CutoverStore, Event, Observer, StepError, Ticket};
+use crate::clock::{Clock, Timer};
 use crate::operator::ports::ActionContext;
 use crate::store::StoreError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// Plans, approves, runs and aborts cutovers. The caller has authorized the operator.
+#[derive(Clone)]
+pub struct Runner {
+    /// Stores the cutover and its audit entries.
+    pub store: Arc<dyn CutoverStore>,
+    /// Measures timeouts.
+    pub clock: Arc<dyn Clock>,
+    /// Paces waiting steps.
+    pub timer: Arc<dyn Timer>,
+    /// Receives progress.
+    pub observer: Arc<dyn Observer>,
+}
 
 /// The state, audit context and progress output of a running cutover.
 pub struct Context<'a> {

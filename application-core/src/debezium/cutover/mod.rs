@@ -5,12 +5,14 @@
 
 mod context;
 mod execute;
+mod finding;
 mod procedure;
+mod progress;
 pub mod publisher;
 mod runner;
 mod store;
 
-pub use context::Context;
+pub use context::{Context, Runner};
 pub use procedure::{Outcome, Procedure, Step, StepError};
-pub use runner::{Error, Event, Observer, Runner};
+pub use progress::{Error, Event, Observer};
 pub use store::{Conflict, Cutover, CutoverGate, CutoverStore, PlannedStep, RunnerLock, Ticket};

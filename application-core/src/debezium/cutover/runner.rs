@@ -3,101 +3,10 @@
 //! Invariant: every request holds the runner lock and a fresh ticket, so a run and an abort never overlap.
 
 use super::execute::Execution;
-use super::{Context, Cutover, CutoverStore, PlannedStep, Procedure, Step, StepError};
-use crate::clock::{Clock, Timer};
+use super::{Context, Cutover, Error, PlannedStep, Procedure, Runner, Step, StepError};
 use crate::operator::ports::ActionContext;
-use crate::store::StoreError;
 use domain_core::cutover::{CutoverState, Transition};
-use serde::Serialize;
 use serde_json::json;
-use std::sync::Arc;
-
-/// Plans, approves, runs and aborts cutovers. The caller has authorized the operator.
-#[derive(Clone)]
-pub struct Runner {
-    /// Stores the cutover and its audit entries.
-    pub store: Arc<dyn CutoverStore>,
-    /// Measures timeouts.
-    pub clock: Arc<dyn Clock>,
-    /// Paces waiting steps.
-    pub timer: Arc<dyn Timer>,
-    /// Receives progress.
-    pub observer: Arc<dyn Observer>,
-}
-
-/// Progress of a run or an abort.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(tag = "event", content = "detail", rename_all = "camelCase")]
-#[non_exhaustive]
-pub enum Event<'a> {
-    /// A step begins.
-    Started {
-        /// Its number, from 1.
-        number: usize,
-        /// The number of steps.
-        total: usize,
-        /// Its name.
-        step: &'a str,
-        /// What it does.
-        description: &'a str,
-    },
-    /// The current step reports its progress, or what it waits for.
-    Progress(&'a str),
-    /// The operator must make this change on the platform.
-    NeedsPlatform(&'a str),
-    /// This step has taken effect, and is not recorded yet.
-    Applied(&'a str),
-    /// This step is recorded as done.
-    Recorded(&'a str),
-    /// This step has been undone, and that is not recorded yet.
-    Undone(&'a str),
-    /// A forced abort skipped a step that could not be undone.
-    NotUndone {
-        /// Its name.
-        step: &'a str,
-        /// Why.
-        reason: &'a str,
-    },
-}
-
-/// Receives [`Event`]s. It must not block.
-pub trait Observer: Send + Sync {
-    /// Called once for each event.
-    fn observe(&self, event: Event<'_>);
-
-    /// Whether the operator has asked the run to stop. It then ends like a failed one.
-    fn is_interrupted(&self) -> bool {
-        false
-    }
-}
-
-/// Why a request failed.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum Error {
-    /// The request is not allowed now. Nothing was changed.
-    #[error("{0}")]
-    Rejected(String),
-    /// A step failed. The cutover can be resumed.
-    #[error("step {step} failed: {reason}")]
-    Step {
-        /// Its name.
-        step: &'static str,
-        /// Why.
-        reason: String,
-    },
-    /// A step could not be undone. The abort can be repeated.
-    #[error("step {step} could not be undone: {reason}")]
-    Undo {
-        /// Its name.
-        step: &'static str,
-        /// Why.
-        reason: String,
-    },
-    /// The store failed.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-}
 
 impl Runner {
     /// Checks the preconditions and records a plan.

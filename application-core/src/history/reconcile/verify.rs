@@ -5,13 +5,14 @@
 
 use super::ReconcileError;
 use crate::clock::Timer;
+use crate::health::jobs::{FailureReporter, Observer};
 use crate::history::ports::topic_reader::{ReadFrom, TopicDescriber, TopicReadError, TopicRecord};
 use crate::history::ports::verification::{
     DeliveredEvent, ObservedRecord, RecordDigest, RunEnd, VerificationQueue, VerificationRun,
 };
-use crate::jobs::{FailureReporter, Observer};
+use crate::relay::render::render;
 use crate::store::StoreError;
-use crate::wire::{metadata, render};
+use crate::wire::metadata;
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{Sha256Digest, envelope_sha256};
 use domain_core::identity::{CommandId, EventId};

@@ -1,6 +1,6 @@
 //! Texts that each generated type must take or refuse, for the tests of both languages.
 
-use super::{Module, Part, Template};
+use super::module::{Module, Part, Template};
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 

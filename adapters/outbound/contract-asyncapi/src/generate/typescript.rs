@@ -1,7 +1,8 @@
 //! The TypeScript templates.
 
+use super::Generated;
+use super::module::{Module, Part, Template, Token};
 use super::names::camel;
-use super::{Generated, Module, Part, Template, Token};
 use crate::profile::{Alphabet, First, TokenType};
 use serde_json::json;
 

@@ -8,9 +8,9 @@ use clap::Args;
 use serde_json::json;
 
 use super::chain_point::ChainPoint;
+use super::error::{Error, chain};
 use super::file::{JournalArgs, REGISTRY_HINT, open_error};
 use super::progress::Progress;
-use super::{Error, chain};
 
 #[derive(Debug, Args)]
 pub(super) struct Arguments {

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use crate::{Layer, OfflineReader, OpenError, ReadError, Rejection, Schemas, broker, facts};
 use clap::{Args, ValueEnum};
 
+use super::error::{Error, chain};
 use super::progress::Progress;
-use super::{Error, chain};
 
 /// The next step when a record fails schema validation.
 pub(super) const REGISTRY_HINT: &str = "pass the --registry that matches the file's event types, or `--registry none` to skip schema checks";

@@ -4,6 +4,7 @@
 //! accepts a damaged file. The lock excludes writers: a command fails while one has the file open, and the reverse.
 
 mod chain_point;
+mod error;
 mod export;
 mod file;
 mod progress;
@@ -11,6 +12,8 @@ mod records;
 mod stats;
 mod value;
 mod verify;
+
+pub use error::Error;
 
 use std::io::{self, Write as _};
 
@@ -32,29 +35,6 @@ Exit codes:
 pub struct Command {
     #[command(subcommand)]
     action: Action,
-}
-
-/// Why a command failed. Each message is complete and includes the next step, if there is one.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// A file cannot be opened, read, synced or written.
-    #[error("{0}")]
-    File(String),
-    /// The journal failed validation.
-    #[error("{0}")]
-    Invalid(String),
-    /// A writer has the journal open.
-    #[error("{0}")]
-    Locked(String),
-    /// The journal is valid but lacks the expected record.
-    #[error("{0}")]
-    HeadMismatch(String),
-    /// The export omitted a damaged tail.
-    #[error("{0}")]
-    PartialExport(String),
-    /// Standard output cannot be written.
-    #[error("cannot write to standard output")]
-    Output(#[from] io::Error),
 }
 
 #[derive(Debug, Subcommand)]
@@ -97,11 +77,4 @@ impl Command {
             result => result,
         }
     }
-}
-
-/// Formats an error and its causes on one line.
-fn chain(error: &(dyn std::error::Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    let causes: Vec<_> = causes.map(ToString::to_string).collect();
-    causes.join(": ")
 }

@@ -7,9 +7,9 @@ use clap::Args;
 use serde_json::json;
 
 use super::chain_point::ChainPoint;
+use super::error::{Error, chain};
 use super::file::{self, JournalArgs, Registry};
 use super::progress::Progress;
-use super::{Error, chain};
 
 #[derive(Debug, Args)]
 pub(super) struct Arguments {

@@ -33,7 +33,7 @@ pub(super) async fn read(
         true => (" < ", " ORDER BY number DESC LIMIT ", i64::MAX),
         false => (" > ", " ORDER BY number LIMIT ", 0),
     };
-    let mut query = QueryBuilder::new(include_str!("../history/search/sql/read_audit.sql"));
+    let mut query = QueryBuilder::new(include_str!("sql/read_audit.sql"));
     query.push(beyond).push_bind(from.unwrap_or(end));
     if let Some(subject) = &filter.subject {
         query.push(" AND subject = ").push_bind(subject);

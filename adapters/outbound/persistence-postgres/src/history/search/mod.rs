@@ -109,7 +109,7 @@ pub(crate) async fn search_audit(
         Some([_, _, ..]) => "number + 0",
         _ => "number",
     };
-    let mut query = QueryBuilder::new(include_str!("sql/read_audit.sql"));
+    let mut query = QueryBuilder::new(include_str!("../../operator/sql/read_audit.sql"));
     query.push(beyond).push_bind(page.cursor.unwrap_or(end));
     for (column, values) in [("subject", &criteria.subjects), ("act", &criteria.actions)] {
         match values.as_deref() {

@@ -2,8 +2,8 @@
 //!
 //! Invariant: only the active connector makes the relay role unready, and an idle outbox is not a finding.
 
-use super::{About, Finding, Role};
 use crate::debezium::cdc::{CdcStatus, Settings};
+use crate::health::{About, Finding, Role};
 use domain_core::cdc::ConnectorRole;
 
 const GAP: &str = "DATA_GAP_SUSPECTED";

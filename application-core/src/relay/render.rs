@@ -1,8 +1,9 @@
 //! Builds the record of an event that is not a plain envelope with the hashed key.
 
-use super::metadata::{self, ATTRIBUTE_PREFIX, CONTENT_TYPE, Field, STRUCTURED};
-use super::{EventFormat, Format, KeySource, WireRecord, record};
 use crate::relay::ports::OutboxEvent;
+use crate::wire::metadata;
+use crate::wire::metadata::{ATTRIBUTE_PREFIX, CONTENT_TYPE, Field, STRUCTURED};
+use crate::wire::{EventFormat, Format, KeySource, WireRecord, record};
 use domain_core::envelope::Envelope;
 use domain_core::hashing::PartitionKey;
 use serde_json::Value;

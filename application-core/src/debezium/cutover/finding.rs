@@ -1,7 +1,7 @@
 //! The finding for a cutover that no process is running.
 
-use super::{About, Finding};
 use crate::debezium::cutover::Cutover;
+use crate::health::{About, Finding};
 use domain_core::cutover::CutoverState;
 
 impl Finding {

@@ -1,7 +1,7 @@
 //! Accessors that hide whether a consumed record is a plain envelope or a [`Captured`] one.
 
-use super::{Captured, Content};
 use crate::inbox::ports::{Received, Record};
+use crate::wire::{Captured, Content};
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{Sha256Digest, envelope_sha256};
 use std::borrow::Cow;

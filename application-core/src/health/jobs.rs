@@ -1,0 +1,100 @@
+//! The results that background jobs report, for logs and metrics.
+
+use crate::store::StoreError;
+use std::time::Duration;
+
+/// A result of a job, for logs and metrics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Observation<'a> {
+    /// The store rejected a job's request. Reported once until the job succeeds; the relay reports outages.
+    Refused {
+        /// The job's name.
+        job: &'static str,
+        /// The store's reason.
+        reason: &'a str,
+    },
+    /// The database user cannot run bulk actions, which is normal for a relay-only user. Reported once.
+    BulkActionsUnavailable(&'a str),
+    /// Retention removed this many events.
+    Removed(u64),
+    /// The backlog was measured. A value is `None` if the store did not provide it.
+    Backlog {
+        /// The event counts.
+        depth: Option<&'a Depth>,
+        /// Aggregates that are blocked or paused.
+        blocked_aggregates: Option<u64>,
+    },
+    /// This destination now uses its topic's added partitions.
+    HandoverCompleted(&'a str),
+}
+
+/// Receives [`Observation`]s. It must not block.
+pub trait Observer: Send + Sync {
+    /// Called once for each observation.
+    fn observe(&self, observation: Observation<'_>);
+}
+
+impl Observer for () {
+    fn observe(&self, _: Observation<'_>) {}
+}
+
+/// Reports the first refusal in a series of a job's failures.
+pub struct FailureReporter<'a> {
+    job: &'static str,
+    observer: &'a dyn Observer,
+    reported: bool,
+}
+
+impl<'a> FailureReporter<'a> {
+    /// A reporter for the named job.
+    pub fn new(job: &'static str, observer: &'a dyn Observer) -> Self {
+        Self {
+            job,
+            observer,
+            reported: false,
+        }
+    }
+
+    /// Returns the value of a successful result.
+    pub fn check<T>(&mut self, result: Result<T, StoreError>) -> Option<T> {
+        match &result {
+            Ok(_) => self.reported = false,
+            Err(StoreError::Refused { what: reason, .. }) if !self.reported => {
+                self.reported = true;
+                let job = self.job;
+                self.observer.observe(Observation::Refused { job, reason });
+            }
+            Err(_) => {}
+        }
+        result.ok()
+    }
+}
+
+/// The size of the backlog. Large counts are capped.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Depth {
+    /// Pending events by destination.
+    pub destinations: Vec<Waiting>,
+    /// Failed events: destination, state, failure class and count.
+    pub troubles: Vec<(String, String, String, u64)>,
+    /// Events parked behind a failed event.
+    pub parked: u64,
+    /// Requeued events that retention has not removed yet.
+    pub requeued: u64,
+    /// All appends, including rolled-back ones; `None` while the outbox is empty.
+    pub appends: Option<u64>,
+}
+
+/// The pending events of one destination.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Waiting {
+    /// The destination.
+    pub destination: String,
+    /// The count; a lower bound if `uncounted` is not zero.
+    pub events: u64,
+    /// Lanes whose count was capped.
+    pub uncounted: u64,
+    /// The age of the oldest event; zero if there is none.
+    pub age: Duration,
+}

@@ -5,7 +5,9 @@
 mod retries;
 
 use crate::time::Time;
-use application_core::inbox::ports::{ApplyError, Consumer, Held, Inbox, Later, Received, Record};
+use application_core::inbox::ports::{
+    ApplyError, Consumer, HoldOutcome, Inbox, Later, Received, Record,
+};
 use application_core::operator::ports::{HeldRecord, Hold, Refusal, ResumeRequest};
 use application_core::store::StoreError;
 use domain_core::inbox::{Answer, Resume, Trouble, TroubleClass};
@@ -136,7 +138,12 @@ impl FakeInbox {
         matches!(self.apply_one(&mut copy, event), Ok(Answer::Applied))
     }
 
-    fn store(&self, tables: &mut Tables, record: &Record, trouble: Option<&Trouble>) -> Held {
+    fn store(
+        &self,
+        tables: &mut Tables,
+        record: &Record,
+        trouble: Option<&Trouble>,
+    ) -> HoldOutcome {
         let key = (self.consumer.clone(), record.partition, record.offset);
         if tables
             .stored
@@ -154,7 +161,7 @@ impl FakeInbox {
         };
         let full = tables.stored.keys().filter(of_partition).count() >= self.most_stored;
         if full && !tables.stored.contains_key(&key) {
-            return Held::Full;
+            return HoldOutcome::Full;
         }
         tables.came += 1;
         let came = tables.came;
@@ -172,7 +179,7 @@ impl FakeInbox {
             stored.trouble = trouble.cloned();
             stored.released = false;
         }
-        Held::Stored
+        HoldOutcome::Stored
     }
 
     fn apply_one(&self, tables: &mut Tables, event: &Received) -> Result<Answer, ApplyError> {
@@ -184,8 +191,8 @@ impl FakeInbox {
         });
         if first.is_some() && !released {
             return match self.store(tables, record, None) {
-                Held::Stored => Ok(Answer::Stored),
-                Held::Full => Err(ApplyError::Full),
+                HoldOutcome::Stored => Ok(Answer::Stored),
+                HoldOutcome::Full => Err(ApplyError::Full),
             };
         }
         let id = event.event_id.to_string();
@@ -243,7 +250,7 @@ impl Inbox for FakeInbox {
         Ok(answers)
     }
 
-    async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<Held, StoreError> {
+    async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<HoldOutcome, StoreError> {
         let mut tables = self.tables.reach()?;
         Ok(self.store(&mut tables, record, Some(trouble)))
     }

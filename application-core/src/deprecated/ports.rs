@@ -10,10 +10,9 @@ pub use crate::history::ports::topic_reader;
 pub use crate::history::ports::verification;
 pub use crate::inbox::ports::call_handler;
 pub use crate::inbox::ports::{
-    ApplyError, Attached, Consumer, ContractFilter, DueRecord, Endpoint, FailedAttempt, Handler,
-    Headers, Held, Inbox, Later, MemberReport, Part, PartitionReport, PartitionState, Received,
-    Record, Replay, ReplayReport, ReplayRequest, ReplayStatus, Response, RetryStore, Scope,
-    TopicState, TopicStore,
+    ApplyError, Consumer, ContractFilter, DueRecord, Endpoint, FailedAttempt, Handler, Headers,
+    Inbox, Later, MemberReport, PartitionReport, PartitionState, Received, Record, Replay,
+    ReplayReport, ReplayRequest, ReplayStatus, Response, RetryStore, TopicState, TopicStore,
 };
 pub use crate::jobs::ports::{
     Depth, Handover, HandoverStore, MaintenanceStore, PartitionOffsets, TopicInspector,
@@ -43,6 +42,12 @@ pub use crate::store::StoreError;
 
 // Renamed enums are re-exported because variants cannot be imported through a type alias.
 #[doc(hidden)]
+#[deprecated = "renamed to `AttachOutcome`"]
+pub use crate::inbox::ports::AttachOutcome as Attached;
+#[doc(hidden)]
+#[deprecated = "renamed to `HoldOutcome`"]
+pub use crate::inbox::ports::HoldOutcome as Held;
+#[doc(hidden)]
 #[deprecated = "renamed to `OperatorAction`"]
 pub use crate::operator::ports::OperatorAction as Deed;
 
@@ -70,6 +75,12 @@ pub type EventStory = crate::operator::ports::EventDetails;
 #[doc(hidden)]
 #[deprecated = "renamed to `OutboxStatus`"]
 pub type OutboxStanding = crate::operator::ports::OutboxStatus;
+#[doc(hidden)]
+#[deprecated = "renamed to `OffsetRange`"]
+pub type Part = crate::inbox::ports::OffsetRange;
+#[doc(hidden)]
+#[deprecated = "renamed to `ReplayScope`"]
+pub type Scope = crate::inbox::ports::ReplayScope;
 #[doc(hidden)]
 #[deprecated = "renamed to `ReplayStatus`"]
 pub type ReplayStanding = crate::inbox::ports::ReplayStatus;

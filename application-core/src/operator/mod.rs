@@ -13,6 +13,7 @@ mod look;
 mod payload;
 pub mod ports;
 mod principal;
+mod replay_steps;
 mod republish;
 mod subscriptions;
 mod verification;

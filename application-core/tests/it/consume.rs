@@ -5,7 +5,7 @@ use application_core::clock::Timer;
 use application_core::inbox::consume::{
     Consume, DeadLetters, Observation, Observer, Reading, Source,
 };
-use application_core::inbox::ports::{ApplyError, Held, Inbox, Received, Record};
+use application_core::inbox::ports::{ApplyError, HoldOutcome, Inbox, Received, Record};
 use application_core::store::StoreError;
 use async_trait::async_trait;
 use conformance::suite::inbox::event;
@@ -23,7 +23,7 @@ mock! {
     #[async_trait]
     impl Inbox for Inbox {
         async fn apply(&self, events: &[Arc<Received>]) -> Result<Vec<Answer>, ApplyError>;
-        async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<Held, StoreError>;
+        async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<HoldOutcome, StoreError>;
         async fn released(&self, topic: &str, partition: i32) -> Result<Vec<Record>, StoreError>;
         async fn forget(&self, older_than: Duration, most: u32) -> Result<u64, StoreError>;
     }
@@ -74,7 +74,7 @@ impl Ports {
         call.in_sequence(&mut self.order).return_once(|_| result);
     }
 
-    fn expect_hold(&mut self, result: Result<Held, StoreError>) {
+    fn expect_hold(&mut self, result: Result<HoldOutcome, StoreError>) {
         let call = self.inbox.expect_hold().once();
         call.in_sequence(&mut self.order).return_once(|_, _| result);
     }
@@ -158,7 +158,7 @@ fn retries_an_unconfirmed_hold_before_advancing_the_offset() {
     ports.expect_poison_and_dead_letter_outage();
     ports.expect_hold(Err(outcome_unknown()));
     ports.expect_backoff(100);
-    ports.expect_hold(Ok(Held::Stored));
+    ports.expect_hold(Ok(HoldOutcome::Stored));
     ports.expect_offset();
     ports.consume_one_record().unwrap();
 }

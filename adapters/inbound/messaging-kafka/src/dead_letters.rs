@@ -3,9 +3,9 @@
 //! Invariant: this producer sends to that topic and nowhere else. A record counts as sent once the broker has
 //! acknowledged it; sent again, it has the same identity.
 
-use crate::consumer::KafkaConsumer;
-use crate::membership::lock;
+use crate::member::Member;
 use crate::session::Session;
+use crate::sync::lock;
 use application_core::inbox::consume::DeadLetters;
 use application_core::inbox::ports::{Consumer, Record};
 use domain_core::hashing::Sha256Digest;
@@ -35,11 +35,7 @@ pub(crate) struct DeadLetterTopic {
 }
 
 impl DeadLetterTopic {
-    pub(crate) fn new(
-        owner: &KafkaConsumer,
-        session: &Arc<Session>,
-        topic: &str,
-    ) -> KafkaResult<Self> {
+    pub(crate) fn new(owner: &Member, session: &Arc<Session>, topic: &str) -> KafkaResult<Self> {
         let mut connection = owner.configuration.connection.clone();
         if let Some(security) = &owner.dead_letter_security {
             connection.security = security.clone();

@@ -5,18 +5,17 @@
 //!
 //! Invariant: at most two batches are buffered, and nothing is read past a truncation.
 
-use crate::membership::{Client, Membership, Queue, lock};
-use crate::partition::copy;
-use crate::session::Session;
-use crate::status::ConsumerStatus;
+use crate::record::copy;
+use crate::shared::Shared;
 use application_core::inbox::ports::Record;
-use domain_core::inbox::{Grant, Ownership};
+use domain_core::inbox::Grant;
 use rdkafka::Offset;
-use rdkafka::consumer::Consumer as _;
+use rdkafka::consumer::base_consumer::{BaseConsumer, PartitionQueue};
+use rdkafka::consumer::{Consumer as _, ConsumerContext};
 use rdkafka::error::KafkaError;
 use rdkafka::types::RDKafkaErrorCode as Code;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -27,15 +26,12 @@ const BATCH_BYTES: usize = 4 << 20;
 /// How often an idle partition checks for trailing transaction markers.
 const MARKER_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) struct Feed {
+pub(crate) struct Feed<C: ConsumerContext> {
     grant: Grant,
-    queue: Queue,
-    topic: Arc<str>,
+    queue: PartitionQueue<C>,
     batch_records: usize,
-    client: Weak<Client>,
-    session: Arc<Session>,
-    status: Arc<ConsumerStatus>,
-    ownership: Arc<Mutex<Ownership>>,
+    client: Weak<BaseConsumer<C>>,
+    shared: Arc<Shared>,
     ready: Arc<Notify>,
     verified: VecDeque<Record>,
     unverified: Option<Batch>,
@@ -53,12 +49,13 @@ struct Batch {
     ticket: u64,
 }
 
-impl Feed {
+impl<C: ConsumerContext> Feed<C> {
     /// `ready` is notified whenever [`Self::take`] may have something new.
     pub(crate) fn new(
-        membership: &Membership,
+        shared: Arc<Shared>,
         grant: Grant,
-        mut queue: Queue,
+        client: Weak<BaseConsumer<C>>,
+        mut queue: PartitionQueue<C>,
         ready: &Arc<Notify>,
     ) -> Self {
         let notify = Arc::clone(ready);
@@ -66,30 +63,27 @@ impl Feed {
         Self {
             grant,
             queue,
-            topic: Arc::clone(&membership.topic),
-            batch_records: membership.window_records.max(BATCH_RECORDS),
-            client: membership.client.get().cloned().unwrap_or_default(),
-            session: Arc::clone(&membership.session),
-            status: Arc::clone(&membership.status),
-            ownership: Arc::clone(&membership.ownership),
+            batch_records: shared.batch_records.max(BATCH_RECORDS),
+            client,
             ready: Arc::clone(ready),
             verified: VecDeque::new(),
             unverified: None,
-            resumed: membership.replay.is_some() || membership.session.was_resumed(grant.partition),
+            resumed: shared.replay.is_some() || shared.session.was_resumed(grant.partition),
             fetched_to: None,
             markers_checked: Instant::now(),
+            shared,
         }
     }
 
     /// Returns up to `most` records without waiting.
     pub(crate) fn take(&mut self, most: usize) -> Vec<Record> {
-        if self.session.is_ended() {
+        if self.shared.session.is_ended() {
             return Vec::new();
         }
         if self.verified.is_empty()
             && let Some(batch) = self
                 .unverified
-                .take_if(|batch| self.session.is_verified(batch.ticket))
+                .take_if(|batch| self.shared.session.is_verified(batch.ticket))
         {
             self.verified = batch.records;
             match (
@@ -97,12 +91,12 @@ impl Feed {
                 self.resumed || self.fetched_to.is_some(),
             ) {
                 (false, _) => {}
-                (true, true) => self.status.truncated(self.grant.partition),
+                (true, true) => self.shared.status.truncated(self.grant.partition),
                 // The lookup of the log's start failed. No offset was lost.
-                (true, false) => self.session.end(),
+                (true, false) => self.shared.session.end(),
             }
         }
-        if self.unverified.is_none() && !self.status.is_truncated(self.grant.partition) {
+        if self.unverified.is_none() && !self.shared.status.is_truncated(self.grant.partition) {
             self.unverified = self.fetch();
         }
         let count = most.min(self.verified.len());
@@ -112,7 +106,7 @@ impl Feed {
             && self
                 .unverified
                 .as_ref()
-                .is_some_and(|batch| self.session.is_verified(batch.ticket))
+                .is_some_and(|batch| self.shared.session.is_verified(batch.ticket))
         {
             self.ready.notify_one();
         }
@@ -124,7 +118,7 @@ impl Feed {
         while error.is_none() && records.len() < self.batch_records && bytes < BATCH_BYTES {
             match self.queue.poll(Duration::ZERO) {
                 Some(Ok(message)) => {
-                    let record = copy(&message, &self.topic);
+                    let record = copy(&message, &self.shared.topic);
                     bytes += record.value.len();
                     self.fetched_to = Some(record.offset + 1);
                     records.push_back(record);
@@ -137,10 +131,11 @@ impl Feed {
             .take_if(|error| error.rdkafka_error_code() == Some(Code::AutoOffsetReset))
             .is_some();
         if let Some(error) = error {
-            self.status
+            self.shared
+                .status
                 .fetch_failed(self.grant.partition, error.to_string());
         } else if !records.is_empty() {
-            self.status.fetched(self.grant.partition);
+            self.shared.status.fetched(self.grant.partition);
         }
         if records.is_empty() && !out_of_range {
             self.pass_markers();
@@ -149,7 +144,7 @@ impl Feed {
         Some(Batch {
             records,
             out_of_range,
-            ticket: self.session.request_check(&self.ready),
+            ticket: self.shared.session.request_check(&self.ready),
         })
     }
 
@@ -157,17 +152,17 @@ impl Feed {
     fn pass_markers(&mut self) {
         let partition = self.grant.partition;
         if self.markers_checked.elapsed() < MARKER_INTERVAL
-            || lock(&self.ownership).next(partition) < self.fetched_to
+            || self.shared.ownership().next(partition) < self.fetched_to
         {
             return;
         }
         self.markers_checked = Instant::now();
         if let Some(Ok(positions)) = self.client.upgrade().map(|client| client.position())
             && let Some(Offset::Offset(next)) = positions
-                .find_partition(&self.topic, partition)
+                .find_partition(&self.shared.topic, partition)
                 .map(|found| found.offset())
         {
-            lock(&self.ownership).pass(self.grant, next);
+            self.shared.ownership().pass(self.grant, next);
         }
     }
 }

@@ -1,30 +1,42 @@
 //! Consumes one topic for one consumer.
 //!
-//! Invariant: the offset of a partition passes a record only after that record was applied, known, stored or
-//! acknowledged by the dead-letter topic, and only while the partition is owned. One thread keeps the membership
-//! and commits offsets, whatever the handlers do; each partition has a task of its own that takes its records in
-//! order, straight from its own queue, so a slow one holds up no other.
+//! `KafkaConsumer::run` runs a `Member` as a series of sessions (`supervisor`). Each session has one Kafka client. One
+//! thread polls it (`poll_loop`) and handles rebalances and commits (`membership`), however slow the handlers are. Each
+//! partition has its own task (`partition`) and queue (`feed`), so a slow partition blocks no other.
+//!
+//! Invariant: a partition's offset passes a record only after that record was applied, recognised as a duplicate, stored
+//! or acknowledged by the dead-letter topic, and only while the partition is owned.
 #![forbid(unsafe_code)]
 
+mod cleanup;
 mod configuration;
 mod consumer;
 mod dead_letters;
 mod deprecated;
+mod error;
 mod feed;
 mod inspector;
 mod log;
+mod member;
 mod membership;
+mod mode;
 mod partition;
+mod poll_loop;
+mod record;
 mod replay;
 mod session;
+mod shared;
 mod status;
 mod supervisor;
+mod sync;
+mod time;
 mod topic_status;
 
 pub use configuration::{Configuration, ConfigurationError};
-pub use consumer::{ConsumerError, KafkaConsumer};
+pub use consumer::KafkaConsumer;
 #[expect(deprecated, reason = "released names stay exported")]
 pub use deprecated::Standing;
+pub use error::ConsumerError;
 pub use inspector::{Inspector, PartitionOffsets};
 pub use status::{ConsumerStatus, Progress};
 pub use topic_status::TopicIncident;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: each code has its own budget, so a flood of one problem cannot hide another.
 
-use crate::membership::lock;
+use crate::sync::lock;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};

@@ -5,11 +5,13 @@
 mod reader;
 
 use crate::configuration::Configuration;
-use crate::consumer::{KafkaConsumer, Sleep, Stopping, Uptime};
 use crate::log::report;
+use crate::member::Member;
 use crate::status::ConsumerStatus;
+use crate::sync::StopOnDrop;
+use crate::time::{Sleep, Uptime};
 use application_core::inbox::consume::chain;
-use application_core::inbox::ports::{Inbox, Part, Replay};
+use application_core::inbox::ports::{Inbox, OffsetRange, Replay};
 use application_core::inbox::replay::{
     Bounds, Broker, Observation, Observer, Plan, Replays, Session, Stop, Tally,
 };
@@ -22,10 +24,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 /// The use case's ports, on the connection of a live consumer.
-struct Ports<'a>(&'a KafkaConsumer);
+struct Ports<'a>(&'a Member);
 
 struct KafkaSession<'a> {
-    live: &'a KafkaConsumer,
+    live: &'a Member,
     replay: Replay,
     configuration: Configuration,
     status: Arc<ConsumerStatus>,
@@ -35,7 +37,7 @@ struct KafkaSession<'a> {
 /// Drops a client on a separate thread, because closing one blocks.
 struct DropOffThread<T: Send + Sync + 'static>(Option<Arc<T>>);
 
-impl KafkaConsumer {
+impl Member {
     /// Serves operators' replay requests until the future is dropped.
     pub(crate) async fn serve_replays(&self) -> Infallible {
         let (ports, subscription) = (Ports(self), Arc::clone(&self.subscription));
@@ -110,9 +112,9 @@ impl Session for KafkaSession<'_> {
         self.blocking(move |reader| reader.bounds(&scope)).await
     }
 
-    async fn scan(&self, ranges: Vec<Part>, tally: Tally) -> Result<Tally, String> {
+    async fn scan(&self, ranges: Vec<OffsetRange>, tally: Tally) -> Result<Tally, String> {
         // Dropping this future ends the scan.
-        let guard = Stopping::default();
+        let guard = StopOnDrop::default();
         let cancelled = guard.flag();
         self.blocking(move |reader| reader.scan(&ranges, tally, &cancelled))
             .await
@@ -127,7 +129,7 @@ impl Session for KafkaSession<'_> {
         let (live, replay) = (self.live, &self.replay);
         let shares_scheduler =
             replay.consumer == live.consumer && replay.topic == live.configuration.topic;
-        let member = KafkaConsumer {
+        let member = Member {
             configuration: self.configuration.clone(),
             options: live.options.clone(),
             // Set only if the live consumer's scheduler delivers the records that this replay stores.

@@ -3,7 +3,7 @@
 //! Invariant: a session's stamp never changes. When the topic or the revision does, the session ends and the consumer
 //! rejoins its group with a new client.
 
-use crate::membership::lock;
+use crate::sync::lock;
 use application_core::inbox::ports::TopicState;
 use domain_core::topic::{Commit, OffsetStamp};
 use std::collections::BTreeMap;

@@ -328,7 +328,7 @@ mod tests {
 
     /// A fetch failed and went on, and nothing came since that the consumer subscribes to.
     #[test]
-    fn whatever_passes_ends_a_standstill() {
+    fn filtered_records_clear_a_fetch_error() {
         let status = ConsumerStatus::default();
         status.assigned(3);
         status.fetch_failed(3, "a broker closed the connection".to_owned());

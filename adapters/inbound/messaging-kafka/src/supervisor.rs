@@ -2,14 +2,16 @@
 //!
 //! Invariant: the consumer joins its group only after the store has accepted the topic's identity.
 
-use crate::consumer::{ConsumerError, KafkaConsumer, Sleep};
+use crate::error::ConsumerError;
 use crate::inspector::Inspector;
-use crate::membership::lock;
+use crate::member::Member;
 use crate::session::Session;
+use crate::sync::lock;
+use crate::time::Sleep;
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::chain;
 use application_core::inbox::ports::{
-    Attached, MemberReport, PartitionReport, TopicState, TopicStore,
+    AttachOutcome, MemberReport, PartitionReport, TopicState, TopicStore,
 };
 use application_core::inbox::replay::{Stage, pin_topic};
 use application_core::store::StoreError;
@@ -43,7 +45,7 @@ impl From<StoreError> for AttachError {
     }
 }
 
-impl KafkaConsumer {
+impl Member {
     /// Consumes until `stop` completes.
     pub(crate) async fn consume(
         &self,
@@ -74,17 +76,6 @@ impl KafkaConsumer {
             }
             Sleep.sleep(RETRY).await;
         }
-    }
-
-    pub(crate) fn inspector(&self, topic: &str) -> Result<Inspector, String> {
-        Inspector::new(&self.configuration.connection, topic, self.group())
-    }
-
-    pub(crate) fn group(&self) -> &str {
-        self.configuration
-            .group
-            .as_deref()
-            .unwrap_or(self.consumer.id.as_str())
     }
 
     /// A replay reads in its own group and leaves the subscription's record alone.
@@ -126,11 +117,11 @@ impl KafkaConsumer {
             .attach(topic, self.group(), &observed, partitions)
             .await?
         {
-            Attached::Ready(state) => self.adopt_moved_offsets(store, inspector, state).await,
-            Attached::StaleMetadata => Err(AttachError::Transient(format!(
+            AttachOutcome::Ready(state) => self.adopt_moved_offsets(store, inspector, state).await,
+            AttachOutcome::StaleMetadata => Err(AttachError::Transient(format!(
                 "topic {topic} was recreated, but a broker still reports its old id; waiting for current metadata"
             ))),
-            Attached::ClusterChanged(known) => Err(AttachError::ClusterChanged(format!(
+            AttachOutcome::ClusterChanged(known) => Err(AttachError::ClusterChanged(format!(
                 "the offsets of topic {topic} belong to cluster {known}, but the brokers belong to {}; correct the \
                  broker addresses, or accept the new cluster with `countersign subscriptions reset {}`",
                 observed.cluster_id.unwrap_or_default(),

@@ -3,8 +3,8 @@
 //! Invariant: a truncated partition stays stopped for the rest of the session.
 
 use crate::log::report;
-use crate::membership::lock;
 use crate::status::ConsumerStatus;
+use crate::sync::lock;
 use application_core::inbox::ports::TopicState;
 use std::collections::BTreeSet;
 

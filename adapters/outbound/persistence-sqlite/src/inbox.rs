@@ -7,7 +7,7 @@ use crate::errors::Fault;
 use crate::store::commit;
 use application_core::inbox::ports::call_handler;
 use application_core::inbox::ports::{
-    ApplyError, Consumer, Handler, Headers, Held, Inbox, Later, Received, Record,
+    ApplyError, Consumer, Handler, Headers, HoldOutcome, Inbox, Later, Received, Record,
 };
 use application_core::store::StoreError;
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
@@ -231,7 +231,7 @@ impl Inbox for SqliteInbox {
         }
     }
 
-    async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<Held, StoreError> {
+    async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<HoldOutcome, StoreError> {
         let mut tx = self.store.begin().await?;
         self.vacate_offset(&mut tx, record)
             .await
@@ -240,9 +240,9 @@ impl Inbox for SqliteInbox {
         let stored = stored.await.map_err(Fault::from)?.rows_affected();
         commit(tx).await?;
         Ok(if stored == 0 {
-            Held::Full
+            HoldOutcome::Full
         } else {
-            Held::Stored
+            HoldOutcome::Stored
         })
     }
 

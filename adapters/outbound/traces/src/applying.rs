@@ -2,7 +2,7 @@
 
 use crate::spans::Spans;
 use application_core::inbox::ports::{
-    ApplyError, FailedAttempt, Held, Inbox, Received, Record, Replay, ReplayReport,
+    ApplyError, FailedAttempt, HoldOutcome, Inbox, Received, Record, Replay, ReplayReport,
 };
 use application_core::store::StoreError;
 use domain_core::identity::CommandId;
@@ -60,7 +60,7 @@ impl Inbox for Applying {
         applied
     }
 
-    async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<Held, StoreError> {
+    async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<HoldOutcome, StoreError> {
         self.inbox.hold(record, trouble).await
     }
 

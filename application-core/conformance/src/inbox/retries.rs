@@ -1,7 +1,7 @@
 //! The in-memory inbox as a retry store.
 
 use super::{FakeInbox, Stored};
-use application_core::inbox::ports::{DueRecord, Held, Record, Response, RetryStore};
+use application_core::inbox::ports::{DueRecord, HoldOutcome, Record, Response, RetryStore};
 use application_core::store::StoreError;
 use domain_core::inbox::schedule::Retry;
 use domain_core::inbox::{Trouble, TroubleClass};
@@ -26,7 +26,7 @@ impl RetryStore for FakeInbox {
         trouble: &Trouble,
         _: Option<&Response>,
         retry: Option<Retry>,
-    ) -> Result<Held, StoreError> {
+    ) -> Result<HoldOutcome, StoreError> {
         let (mut tables, now) = (self.tables.reach()?, self.tables.now());
         let held = self.store(&mut tables, record, retry.is_none().then_some(trouble));
         if let Some(stored) =

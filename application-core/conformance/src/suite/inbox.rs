@@ -3,7 +3,7 @@
 use super::InboxSubject;
 use super::hand::{act, command};
 use application_core::inbox::ports::{
-    ApplyError, Consumer, Headers, Held, Inbox, Received, Record,
+    ApplyError, Consumer, Headers, HoldOutcome, Inbox, Received, Record,
 };
 use application_core::operator::ports::{
     ActionContext, AuditFilter, Hold, OperatorAction, Refusal, ResumeRequest,
@@ -74,7 +74,7 @@ async fn refusal(inbox: &dyn Inbox, events: &[Received]) -> ApplyError {
     inbox.apply(&events).await.expect_err("refused")
 }
 
-async fn hold(inbox: &dyn Inbox, event: &Received) -> Held {
+async fn hold(inbox: &dyn Inbox, event: &Received) -> HoldOutcome {
     let trouble = Trouble::new(TroubleClass::HandlerFailed, "it is bad");
     inbox
         .hold(&event.record, &trouble)
@@ -203,7 +203,7 @@ pub async fn a_hold_keeps_its_key_back_alone(subject: &dyn InboxSubject) {
         event("e-3", "l", 3),
         event("e-4", "k", 4),
     ];
-    assert_eq!(hold(&*inbox, &bad).await, Held::Stored);
+    assert_eq!(hold(&*inbox, &bad).await, HoldOutcome::Stored);
     let wanted = [Answer::Stored, Answer::Applied, Answer::Stored];
     assert_eq!(apply(&*inbox, &later).await, wanted);
     // The offset was not committed, so everything comes again.
@@ -353,13 +353,17 @@ pub async fn a_skipped_record_leaves_a_gap(subject: &dyn InboxSubject) {
 pub async fn storing_is_bounded(subject: &dyn InboxSubject) {
     let inbox = subject.inbox(&consumer("a"), 2);
     let bad = event("bad", "k", 1);
-    assert_eq!(hold(&*inbox, &bad).await, Held::Stored);
+    assert_eq!(hold(&*inbox, &bad).await, HoldOutcome::Stored);
     apply(&*inbox, &[event("e-2", "k", 2)]).await;
     let third = event("e-3", "k", 3);
     let full = refusal(&*inbox, std::slice::from_ref(&third)).await;
     assert!(matches!(full, ApplyError::Full), "{full:?}");
-    assert_eq!(hold(&*inbox, &third).await, Held::Full);
-    assert_eq!(hold(&*inbox, &bad).await, Held::Stored, "it has its place");
+    assert_eq!(hold(&*inbox, &third).await, HoldOutcome::Full);
+    assert_eq!(
+        hold(&*inbox, &bad).await,
+        HoldOutcome::Stored,
+        "it has its place"
+    );
     assert_eq!(
         apply(&*inbox, &[event("e-4", "l", 4)]).await,
         [Answer::Applied]

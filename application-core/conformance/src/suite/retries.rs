@@ -1,7 +1,7 @@
 //! What the scheduler relies on in a retry store.
 
 use super::inbox::event;
-use application_core::inbox::ports::{ApplyError, Held, Inbox, Received, RetryStore};
+use application_core::inbox::ports::{ApplyError, HoldOutcome, Inbox, Received, RetryStore};
 use domain_core::inbox::schedule::Retry;
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
 use std::sync::Arc;
@@ -32,19 +32,19 @@ pub async fn keeps_backoff_and_order_per_key(inbox: &(impl Inbox + RetryStore)) 
     };
     let answer = async |event| inbox.attempt(event).await.expect("an answer");
 
-    assert_eq!(fail(&a1, Some(HOUR)).await, Held::Stored);
+    assert_eq!(fail(&a1, Some(HOUR)).await, HoldOutcome::Stored);
     assert_eq!(answer(&a2).await, Answer::Stored);
-    assert_eq!(fail(&b1, None).await, Held::Stored);
+    assert_eq!(fail(&b1, None).await, HoldOutcome::Stored);
     assert_eq!(due(&[]).await, [], "one key is in backoff and one is held");
 
-    assert_eq!(fail(&c1, Some(HOUR)).await, Held::Full);
+    assert_eq!(fail(&c1, Some(HOUR)).await, HoldOutcome::Full);
     assert!(matches!(
         inbox.attempt(&a3).await.expect_err("full").error,
         ApplyError::Full
     ));
     assert_eq!(answer(&c1).await, Answer::Applied);
 
-    assert_eq!(fail(&a1, Some(Duration::ZERO)).await, Held::Stored);
+    assert_eq!(fail(&a1, Some(Duration::ZERO)).await, HoldOutcome::Stored);
     assert_eq!(due(&[]).await, [(1, Some(2)), (2, None)]);
     assert_eq!(due(&[a1.record.scope()]).await, []);
     assert_eq!(answer(&a2).await, Answer::Stored, "it cannot overtake");

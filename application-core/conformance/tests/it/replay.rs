@@ -4,8 +4,8 @@ use application_core::clock::Clock as _;
 use application_core::inbox::consume;
 use application_core::inbox::consume::{Consume, Reader, Reading};
 use application_core::inbox::ports::{
-    ApplyError, Attached, ContractFilter, Held, Inbox, MemberReport, Part, Received, Record,
-    Replay, ReplayReport, Scope, TopicState, TopicStore,
+    ApplyError, AttachOutcome, ContractFilter, HoldOutcome, Inbox, MemberReport, OffsetRange,
+    Received, Record, Replay, ReplayReport, ReplayScope, TopicState, TopicStore,
 };
 use application_core::inbox::replay::{
     Bounds, Broker, Observation, Observer, Plan, Replays, Session, Stage, Stop, Tally, pin_topic,
@@ -50,7 +50,7 @@ struct State {
     failures: Vec<String>,
 }
 
-struct FakeSession<'w>(&'w World, Scope);
+struct FakeSession<'w>(&'w World, ReplayScope);
 
 fn record(offset: i64) -> Record {
     event(&format!("e{offset}"), "key", offset).record
@@ -64,19 +64,19 @@ fn reader() -> Arc<Reader> {
     })
 }
 
-fn range(begin: i64, end: i64) -> Part {
-    Part {
+fn range(begin: i64, end: i64) -> OffsetRange {
+    OffsetRange {
         partition: 0,
         begin,
         end,
     }
 }
 
-fn between(since: i64, until: i64) -> Scope {
-    Scope {
+fn between(since: i64, until: i64) -> ReplayScope {
+    ReplayScope {
         since: Some(DatabaseInstant::from_epoch_micros(since)),
         until: Some(DatabaseInstant::from_epoch_micros(until)),
-        ..Scope::default()
+        ..ReplayScope::default()
     }
 }
 
@@ -87,7 +87,7 @@ fn left(records: u64, trouble: Option<&str>) -> ReplayReport {
 
 impl World {
     /// A requested replay of a topic that holds offsets 2 to 9.
-    fn new(scope: Scope) -> Self {
+    fn new(scope: ReplayScope) -> Self {
         let time = Arc::new(ManualTime::default());
         let replay = Replay {
             id: CommandId::parse("replay-1").expect("valid"),
@@ -170,7 +170,7 @@ fn counts_subscribed_events_in_the_time_range_without_applying_them() {
 #[test]
 fn counts_only_the_filtered_contract() {
     for (version, expected) in [(None, 7), (Some(1), 7), (Some(2), 0)] {
-        let world = World::new(Scope::default());
+        let world = World::new(ReplayScope::default());
         let contract = ContractId::parse("shop.order.placed").unwrap();
         world.state().filter = Some(ContractFilter { contract, version });
         let report = world.next_report();
@@ -192,9 +192,9 @@ fn warns_if_records_since_the_start_time_may_be_deleted() {
 
 #[test]
 fn cancels_a_request_for_deleted_offsets() {
-    let scope = Scope {
+    let scope = ReplayScope {
         part: Some(range(1, 4)),
-        ..Scope::default()
+        ..ReplayScope::default()
     };
     let report = World::new(scope).next_report();
     assert!(
@@ -205,7 +205,7 @@ fn cancels_a_request_for_deleted_offsets() {
 
 #[test]
 fn reports_a_broker_error_and_counts_again() {
-    let world = World::new(Scope::default());
+    let world = World::new(ReplayScope::default());
     world.state().broker_error = Some("timed out");
     let report = world.next_report();
     assert!(matches!(report, ReplayReport::Uncounted(reason) if reason.ends_with("timed out")));
@@ -217,9 +217,9 @@ fn reports_a_broker_error_and_counts_again() {
 #[test]
 fn applies_only_the_counted_events_and_stops_when_the_replay_ends() {
     let events = ["e3", "e7", "e11"].map(|id| EventId::parse(id).unwrap());
-    let world = World::new(Scope {
+    let world = World::new(ReplayScope {
         events: events.into(),
-        ..Scope::default()
+        ..ReplayScope::default()
     });
     world.begin(0);
     world.state().log.end = 14;
@@ -235,7 +235,7 @@ fn applies_only_the_counted_events_and_stops_when_the_replay_ends() {
 #[test]
 fn limits_the_rate() {
     let duration = |rate| {
-        let world = World::new(Scope::default());
+        let world = World::new(ReplayScope::default());
         world.begin(rate);
         let start = world.time.now();
         world.run_until(|state| state.committed == Some(10));
@@ -248,7 +248,7 @@ fn limits_the_rate() {
 
 #[test]
 fn reports_a_stall_and_cancels_once_the_next_record_is_deleted() {
-    let world = World::new(Scope::default());
+    let world = World::new(ReplayScope::default());
     world.begin(0);
     world.state().stall = Some("database unavailable");
     world.state().committed = Some(4);
@@ -260,7 +260,7 @@ fn reports_a_stall_and_cancels_once_the_next_record_is_deleted() {
 
 #[test]
 fn cancels_a_replay_whose_topic_was_recreated() {
-    let world = World::new(Scope::default());
+    let world = World::new(ReplayScope::default());
     world.begin(0);
     world.state().topic_id = "recreated";
     let report = world.next_report();
@@ -297,7 +297,7 @@ impl Session for FakeSession<'_> {
         }])
     }
 
-    async fn scan(&self, ranges: Vec<Part>, mut tally: Tally) -> Result<Tally, String> {
+    async fn scan(&self, ranges: Vec<OffsetRange>, mut tally: Tally) -> Result<Tally, String> {
         let offsets = ranges.iter().flat_map(|range| range.begin..range.end);
         offsets.for_each(|offset| tally.add(record(offset)));
         Ok(tally)
@@ -356,7 +356,7 @@ impl Inbox for World {
         unreachable!()
     }
 
-    async fn hold(&self, _: &Record, _: &Trouble) -> Result<Held, StoreError> {
+    async fn hold(&self, _: &Record, _: &Trouble) -> Result<HoldOutcome, StoreError> {
         unreachable!()
     }
 
@@ -398,7 +398,7 @@ impl TopicStore for World {
         _: &str,
         _: &TopicIdentity,
         _: i32,
-    ) -> Result<Attached, StoreError> {
+    ) -> Result<AttachOutcome, StoreError> {
         unreachable!()
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a probe is always the first unfinished event of its key, so applying it early keeps each key's order.
 
-use super::{Reader, Reading, Source};
+use super::ports::{Reader, Reading, Source};
 use crate::inbox::ports::{Received, Record};
 use domain_core::identity::ContractId;
 use std::collections::{HashSet, VecDeque};

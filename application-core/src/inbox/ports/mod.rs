@@ -1,14 +1,25 @@
-//! The interfaces through which consumers reach the inbox.
+//! The ports through which a consumer reaches its database.
+//!
+//! A consumer reads [`Record`]s from a topic, decodes them into [`Received`] events and passes those to an [`Inbox`],
+//! which applies each event once. A record that cannot be applied is *held*: it is stored in the database until an
+//! operator retries or skips it, and later records of its key are stored behind it. [`RetryStore`] adds retries with
+//! backoff, and [`TopicStore`] tracks the topic's identity and the consumer's offsets.
 
+mod handler;
+mod record;
 mod replay;
 mod retry;
 mod store;
 mod topics;
 
-pub use replay::{Part, Replay, ReplayReport, ReplayRequest, ReplayStatus, Scope};
-pub use retry::{DueRecord, Endpoint, FailedAttempt, Response, RetryStore};
-pub use store::call_handler;
-pub use store::{ApplyError, Consumer, Handler, Headers, Held, Inbox, Later, Received, Record};
+pub use handler::{
+    ApplyError, Consumer, Endpoint, FailedAttempt, Handler, Later, Response, call_handler,
+};
+pub use record::{Headers, Received, Record};
+pub use replay::{OffsetRange, Replay, ReplayReport, ReplayRequest, ReplayScope, ReplayStatus};
+pub use retry::{DueRecord, HoldOutcome, RetryStore};
+pub use store::Inbox;
 pub use topics::{
-    Attached, ContractFilter, MemberReport, PartitionReport, PartitionState, TopicState, TopicStore,
+    AttachOutcome, ContractFilter, MemberReport, PartitionReport, PartitionState, TopicState,
+    TopicStore,
 };

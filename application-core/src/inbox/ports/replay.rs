@@ -1,47 +1,46 @@
-//! Replays: a consumer takes a part of a topic once more.
+//! Replay requests and their progress. In a replay, a consumer reads part of a topic again.
 //!
-//! Invariant: what is taken is fixed and counted before anything is done. What was applied is not applied again, but
-//! under a new effect generation, which somebody has approved who neither asked for it nor begins it.
+//! Invariant: a replay's offset ranges are fixed and its events counted before it runs. Applied events are skipped as
+//! duplicates, unless the replay reprocesses them under a new effect generation.
 
-use super::Consumer;
-use crate::operator::ports::Refusal;
-use domain_core::bulk::{BulkState, BulkStep};
+use super::handler::Consumer;
+use domain_core::bulk::BulkState;
 use domain_core::hashing::Sha256Digest;
-use domain_core::identity::{CommandId, ConsumerId, EventId, OperatorId};
+use domain_core::identity::{CommandId, ConsumerId, EventId};
 use domain_core::instant::DatabaseInstant;
 use serde_json::{Value, json};
 
-/// What is asked for.
+/// An operator's request for a replay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplayRequest {
-    /// Who takes it once more.
+    /// The consumer that runs the replay.
     pub consumer: ConsumerId,
-    /// The topic that it consumes, or its dead-letter topic.
+    /// The consumer's topic or its dead-letter topic.
     pub topic: String,
-    /// Which records of it.
-    pub scope: Scope,
-    /// Whether effects are made again that were made before.
+    /// The records to replay.
+    pub scope: ReplayScope,
+    /// Whether to reprocess events that were already applied, instead of skipping them as duplicates.
     pub anew: bool,
-    /// Records a second at most, for each process of the consumer; 0 for as fast as it goes.
+    /// The limit in records per second for each consumer process; 0 for no limit.
     pub rate: u32,
 }
 
-/// Some records of a topic. What is left out excludes none.
+/// Selects the records of a replay. A record must meet every condition that is set.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Scope {
-    /// Written since then.
+pub struct ReplayScope {
+    /// The earliest record timestamp, inclusive.
     pub since: Option<DatabaseInstant>,
-    /// Written before then.
+    /// The latest record timestamp, exclusive.
     pub until: Option<DatabaseInstant>,
-    /// Standing there.
-    pub part: Option<Part>,
-    /// With one of these events; all when there is none.
+    /// One partition and a range of its offsets.
+    pub part: Option<OffsetRange>,
+    /// Event ids; empty for all events.
     pub events: Vec<EventId>,
 }
 
-/// A part of a partition.
+/// A range of offsets in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Part {
+pub struct OffsetRange {
     /// The partition.
     pub partition: i32,
     /// The first offset.
@@ -50,51 +49,51 @@ pub struct Part {
     pub end: i64,
 }
 
-/// A replay as its consumer has to know it.
+/// A replay, as the consumer that counts or runs it needs it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replay {
-    /// Its identity: the command that asked for it.
+    /// The id of the command that requested the replay.
     pub id: CommandId,
-    /// Under whose name effects are noted.
+    /// The consumer and effect generation under which events are applied.
     pub consumer: Consumer,
-    /// What is read.
+    /// The topic to read.
     pub topic: String,
-    /// Which records of it.
-    pub scope: Scope,
-    /// Records a second at most; 0 for as fast as it goes.
+    /// The records to replay.
+    pub scope: ReplayScope,
+    /// The limit in records per second; 0 for no limit.
     pub rate: u32,
-    /// What was counted, once it was. Such a replay runs.
-    pub parts: Option<Vec<Part>>,
+    /// The offset ranges that contain the selected events; `None` until they are counted.
+    pub parts: Option<Vec<OffsetRange>>,
 }
 
-/// What a consumer says of a replay.
+/// A consumer's report on a replay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReplayReport {
-    /// What is in its scope.
+    /// The selected events were counted.
     Counted {
-        /// Where the events stand.
-        parts: Vec<Part>,
-        /// How many there are.
+        /// The offset ranges that contain them.
+        parts: Vec<OffsetRange>,
+        /// The number of selected events.
         matched: u64,
-        /// The hash of their places and documents: the same for the same events.
+        /// A hash of their offsets and values, which is equal for equal selections.
         sha256: Sha256Digest,
-        /// What somebody has to know before it begins: the topic may have lost some.
+        /// A warning for the operator if retention may have deleted some of the requested records.
         lost: Option<String>,
     },
-    /// Why it could not be counted. It is tried again.
+    /// Counting failed for this reason and will be retried.
     Uncounted(String),
-    /// How far it is.
+    /// The progress of a running replay.
     Left {
-        /// Records that are still to be read.
+        /// The number of records left to read.
         records: u64,
-        /// Why it stands still, if it does.
+        /// Why the replay is stalled, if it is.
         trouble: Option<String>,
     },
-    /// The topic has lost what it is about.
+    /// The topic no longer contains the requested records, so the replay is cancelled.
     Lost {
-        /// Whether that was found while it ran, and not while it was counted.
+        /// Whether the loss was detected while running, rather than while counting.
         running: bool,
-        /// What is lost.
+        /// A description of the loss.
         what: String,
     },
 }
@@ -102,57 +101,33 @@ pub enum ReplayReport {
 /// A replay as operators see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplayStatus {
-    /// Its identity.
+    /// The id of the command that requested the replay.
     pub id: CommandId,
-    /// Who takes the records, and under which generation.
+    /// The consumer and effect generation under which events are applied.
     pub consumer: Consumer,
-    /// Their topic.
+    /// The topic to read.
     pub topic: String,
-    /// How far it is.
+    /// The lifecycle state.
     pub state: BulkState,
-    /// Who asked for it.
+    /// The operator who requested the replay.
     pub asked_by: String,
-    /// Who approved it.
+    /// The operator who approved the replay.
     pub approver: Option<String>,
-    /// Events in its scope, and their hash, once they were counted.
+    /// The number and hash of the selected events; `None` until they are counted.
     pub counted: Option<(u64, Sha256Digest)>,
-    /// Records that are still to be read, once it has begun.
+    /// The number of records left to read; `None` until a consumer has started.
     pub left: Option<u64>,
-    /// Why it is not counted, stands still or was given up; or what the topic may have lost of it.
+    /// Why the replay is uncounted, stalled or cancelled, or a warning that requested records may have been deleted.
     pub trouble: Option<String>,
 }
 
 impl ReplayStatus {
-    /// The state after a step of this operator.
-    ///
-    /// # Errors
-    /// [`Refusal`].
-    pub fn after(&self, step: BulkStep, operator: &OperatorId) -> Result<BulkState, Refusal> {
-        let after = self.state.after(step);
-        let after = after.ok_or(Refusal::Bulk(Some(self.state)))?;
-        if matches!(step, BulkStep::Approve | BulkStep::Apply) && self.counted.is_none() {
-            return Err(Refusal::Uncounted);
-        }
-        let alone = match step {
-            BulkStep::Approve => operator.is_person(&self.asked_by),
-            BulkStep::Apply => {
-                let approver = self.approver.as_deref();
-                approver.is_none_or(|who| operator.is_person(who))
-            }
-            _ => false,
-        };
-        match self.is_anew() && alone {
-            true => Err(Refusal::NoApproval),
-            false => Ok(after),
-        }
-    }
-
-    /// Whether effects are made again that were made before.
+    /// Whether the replay reprocesses events that were already applied.
     pub fn is_anew(&self) -> bool {
         self.consumer.effect_generation > 0
     }
 
-    /// Whom or what it waits for, if it does.
+    /// Describes the person or process that must act next; `None` if the replay is progressing or over.
     pub fn waits_for(&self) -> Option<String> {
         let (consumer, topic) = (&self.consumer.id, &self.topic);
         Some(match self.state {
@@ -196,30 +171,30 @@ impl Replay {
     }
 }
 
-impl Scope {
+impl ReplayScope {
     /// Whether records of this partition can be in the scope.
     pub fn includes_partition(&self, partition: i32) -> bool {
         self.part.is_none_or(|part| part.partition == partition)
     }
 
-    /// Whether a record with this event is meant.
+    /// Whether the scope includes this event id.
     pub fn wants(&self, event_id: Option<&str>) -> bool {
         let named = |event: &EventId| Some(event.as_str()) == event_id;
         self.events.is_empty() || self.events.iter().any(named)
     }
 
-    /// As stores and commands have it.
+    /// The JSON that stores and audited commands keep.
     pub fn to_json(&self) -> Value {
         let events: Vec<_> = self.events.iter().map(|event| event.as_str()).collect();
         json!({
             "since": self.since.map(DatabaseInstant::epoch_micros),
             "until": self.until.map(DatabaseInstant::epoch_micros),
-            "part": self.part.map(Part::to_json),
+            "part": self.part.map(OffsetRange::to_json),
             "events": events,
         })
     }
 
-    /// The scope that a store has, if it is one.
+    /// The inverse of [`Self::to_json`]; `None` if the JSON is malformed.
     pub fn from_json(stored: &Value) -> Option<Self> {
         let instant = |name: &str| match &stored[name] {
             Value::Null => Some(None),
@@ -231,7 +206,7 @@ impl Scope {
             until: instant("until")?,
             part: match &stored["part"] {
                 Value::Null => None,
-                part => Some(Part::from_json(part)?),
+                part => Some(OffsetRange::from_json(part)?),
             },
             events: events
                 .map(|event| EventId::parse(event.as_str()?).ok())
@@ -240,13 +215,13 @@ impl Scope {
     }
 }
 
-impl Part {
-    /// As stores have it.
+impl OffsetRange {
+    /// The JSON that stores keep: `[partition, begin, end]`.
     pub fn to_json(self) -> Value {
         json!([self.partition, self.begin, self.end])
     }
 
-    /// The part that a store has, if it is one.
+    /// The inverse of [`Self::to_json`]; `None` if the JSON is malformed.
     pub fn from_json(stored: &Value) -> Option<Self> {
         Some(Self {
             partition: i32::try_from(stored[0].as_i64()?).ok()?,
@@ -261,55 +236,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn effects_are_made_again_only_when_somebody_else_approved() {
-        let operator = |name: &str| OperatorId::parse(name).expect("valid");
-        let mut replay = ReplayStatus {
-            id: CommandId::parse("r").expect("valid"),
-            consumer: Consumer {
-                id: ConsumerId::parse("revenue").expect("valid"),
-                effect_generation: 1,
-            },
-            topic: "t".to_owned(),
-            state: BulkState::Previewed,
-            asked_by: "ada".to_owned(),
-            approver: None,
-            counted: None,
-            left: None,
-            trouble: None,
-        };
-        let begin = |replay: &ReplayStatus| replay.after(BulkStep::Apply, &operator("ada"));
-        let approve = |replay: &ReplayStatus, who| replay.after(BulkStep::Approve, &operator(who));
-        assert_eq!(begin(&replay), Err(Refusal::Uncounted));
-        assert_eq!(approve(&replay, "grace"), Err(Refusal::Uncounted));
-        replay.counted = Some((7, Sha256Digest::of(b"")));
-        assert_eq!(begin(&replay), Err(Refusal::NoApproval));
-        assert_eq!(approve(&replay, "Ada"), Err(Refusal::NoApproval));
-        assert_eq!(approve(&replay, "grace"), Ok(BulkState::Previewed));
-        replay.approver = Some("grace".to_owned());
-        assert_eq!(begin(&replay), Ok(BulkState::Running));
-        let other = replay.after(BulkStep::Apply, &operator("grace"));
-        assert_eq!(other, Err(Refusal::NoApproval));
-        replay.approver = None;
-        replay.consumer.effect_generation = 0;
-        assert_eq!(begin(&replay), Ok(BulkState::Running));
-        let pause = replay.after(BulkStep::Pause, &operator("ada"));
-        assert_eq!(pause, Err(Refusal::Bulk(Some(BulkState::Previewed))));
-    }
-
-    #[test]
-    fn a_scope_is_stored_as_it_is() {
-        let scope = Scope {
+    fn scope_round_trips_through_json() {
+        let scope = ReplayScope {
             since: Some(DatabaseInstant::from_epoch_micros(7)),
             until: None,
-            part: Some(Part {
+            part: Some(OffsetRange {
                 partition: 2,
                 begin: 117,
                 end: 200,
             }),
             events: vec![EventId::parse("e-1").expect("valid")],
         };
-        for scope in [scope, Scope::default()] {
-            assert_eq!(Scope::from_json(&scope.to_json()), Some(scope));
+        for scope in [scope, ReplayScope::default()] {
+            assert_eq!(ReplayScope::from_json(&scope.to_json()), Some(scope));
         }
     }
 }

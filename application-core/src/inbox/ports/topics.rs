@@ -1,7 +1,10 @@
-//! A consumer's record of the topic incarnation that it reads, and of its position there.
+//! Tracks which topic a consumer reads and how far it has read.
+//!
+//! An *incarnation* is one topic id in one cluster. A topic that is deleted and recreated is a new incarnation, in which
+//! the old offsets are meaningless. A subscription's *revision* counts how often its offsets were discarded.
 //!
 //! Invariant: discarding offsets raises the subscription's revision and is audited in the same transaction. A member
-//! that still runs under an earlier revision cannot change the record.
+//! that still runs under an earlier revision cannot change the stored state.
 
 use crate::store::StoreError;
 use domain_core::identity::{CommandId, ContractId};
@@ -10,10 +13,10 @@ use std::collections::BTreeMap;
 
 /// Whether a consumer may read the topic that it found.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Attached {
-    /// It may, from these positions.
+pub enum AttachOutcome {
+    /// The consumer may read, starting from this state.
     Ready(TopicState),
-    /// The broker reported a topic id that has been replaced already. Ask again.
+    /// The broker reported a topic id that has been replaced already. The caller retries.
     StaleMetadata,
     /// The offsets belong to this other cluster, and no operator has accepted the change.
     ClusterChanged(String),
@@ -28,7 +31,7 @@ pub struct TopicState {
     pub reset_revision: i64,
     /// The partitions that a member has reported.
     pub partitions: BTreeMap<i32, PartitionState>,
-    /// What may have been lost, if the topic was recreated during the last hour.
+    /// A description of the possible loss, if the topic was recreated during the last hour.
     pub recent_loss: Option<String>,
 }
 
@@ -45,7 +48,7 @@ pub struct PartitionState {
     pub stored: u64,
 }
 
-/// One member's periodic report.
+/// The periodic report of one member of the consumer group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemberReport {
     /// The revision under which the member runs.
@@ -87,7 +90,7 @@ pub trait TopicStore: Send + Sync {
         group: &str,
         observed: &TopicIdentity,
         partitions: i32,
-    ) -> Result<Attached, StoreError>;
+    ) -> Result<AttachOutcome, StoreError>;
 
     /// Saves a report, unless its revision is outdated, and returns the current state.
     async fn checkpoint(

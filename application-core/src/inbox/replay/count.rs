@@ -4,7 +4,7 @@
 
 use super::plan::Selector;
 use super::{Bounds, Session, Stage, truncated};
-use crate::inbox::ports::{Part, Record, Replay, ReplayReport};
+use crate::inbox::ports::{OffsetRange, Record, Replay, ReplayReport};
 use domain_core::hashing::Sha256Digest;
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ pub struct Tally {
 }
 
 struct Matches {
-    range: Part,
+    range: OffsetRange,
     count: u64,
     /// A hash chain over each record's offset and value.
     hash: Sha256Digest,
@@ -66,7 +66,7 @@ impl Tally {
             return;
         }
         let matches = self.partitions.entry(partition).or_insert_with(|| Matches {
-            range: Part {
+            range: OffsetRange {
                 partition,
                 begin: offset,
                 end: offset,

@@ -13,7 +13,7 @@ pub use port::{Bounds, Broker, Observation, Observer, Session, Stop};
 
 use crate::clock::{Clock, Timer};
 use crate::inbox::consume::{Reader, chain};
-use crate::inbox::ports::{Inbox, Part, Replay, ReplayReport};
+use crate::inbox::ports::{Inbox, OffsetRange, Replay, ReplayReport};
 use domain_core::identity::CommandId;
 use domain_core::topic::TopicIdentity;
 use futures_util::future::join;
@@ -99,7 +99,7 @@ impl Replays<'_> {
     async fn execute(
         &self,
         replay: &Replay,
-        ranges: &[Part],
+        ranges: &[OffsetRange],
         inbox: Arc<dyn Inbox>,
     ) -> Result<(), String> {
         let selector = self.selector(replay).await?;
@@ -110,7 +110,12 @@ impl Replays<'_> {
         session.consume(Arc::new(plan), inbox, stop).await
     }
 
-    async fn report_until_over(&self, replay: &Replay, ranges: &[Part], session: &dyn Session) {
+    async fn report_until_over(
+        &self,
+        replay: &Replay,
+        ranges: &[OffsetRange],
+        session: &dyn Session,
+    ) {
         loop {
             self.timer.sleep(POLL_INTERVAL).await;
             if let Ok(report) = progress(session, &replay.topic, ranges).await {
@@ -170,7 +175,7 @@ pub async fn pin_topic(
 async fn progress(
     session: &dyn Session,
     topic: &str,
-    ranges: &[Part],
+    ranges: &[OffsetRange],
 ) -> Result<ReplayReport, String> {
     let reasons = session.stall_reasons();
     let trouble = (!reasons.is_empty()).then(|| reasons.join("; "));

@@ -4,7 +4,7 @@
 
 use crate::clock::Clock;
 use crate::inbox::consume::{Consume, Reader, Reading, Source};
-use crate::inbox::ports::{ContractFilter, Part, Record, Replay, Scope};
+use crate::inbox::ports::{ContractFilter, OffsetRange, Record, Replay, ReplayScope};
 use crate::store::StoreError;
 use domain_core::identity::CommandId;
 use domain_core::instant::MonotonicInstant;
@@ -15,7 +15,7 @@ use std::time::Duration;
 /// A running replay, shared by the partitions of one process.
 pub struct Plan {
     id: CommandId,
-    ranges: BTreeMap<i32, Part>,
+    ranges: BTreeMap<i32, OffsetRange>,
     selector: Selector,
     /// The interval between records; `None` without a rate limit.
     interval: Option<Duration>,
@@ -25,7 +25,7 @@ pub struct Plan {
 
 /// Decides which records of the ranges belong to a replay.
 pub(super) struct Selector {
-    pub(super) scope: Scope,
+    pub(super) scope: ReplayScope,
     pub(super) filter: Option<ContractFilter>,
     pub(super) reader: Arc<Reader>,
 }
@@ -33,7 +33,7 @@ pub(super) struct Selector {
 impl Plan {
     pub(super) fn new(
         replay: &Replay,
-        ranges: &[Part],
+        ranges: &[OffsetRange],
         selector: Selector,
         clock: Arc<dyn Clock>,
     ) -> Self {
@@ -53,7 +53,7 @@ impl Plan {
     }
 
     /// The counted offsets of a partition; `None` if it has no selected record.
-    pub fn range(&self, partition: i32) -> Option<Part> {
+    pub fn range(&self, partition: i32) -> Option<OffsetRange> {
         self.ranges.get(&partition).copied()
     }
 

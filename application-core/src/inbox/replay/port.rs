@@ -1,7 +1,7 @@
 //! What a replay needs from the broker. Errors are texts for operators, and every failed call is retried.
 
 use super::{Plan, Tally};
-use crate::inbox::ports::{Inbox, Part, Replay};
+use crate::inbox::ports::{Inbox, OffsetRange, Replay};
 use domain_core::identity::CommandId;
 use domain_core::topic::TopicIdentity;
 use futures_util::future::BoxFuture;
@@ -24,11 +24,11 @@ pub trait Broker: Send + Sync {
 /// Access to one replay's topic and consumer group.
 #[async_trait::async_trait]
 pub trait Session: Send + Sync {
-    /// The bounds of each partition that the replay's scope [includes](crate::inbox::ports::Scope::includes_partition).
+    /// The bounds of each partition that the replay's scope [includes](crate::inbox::ports::ReplayScope::includes_partition).
     async fn bounds(&self) -> Result<Vec<Bounds>, String>;
 
     /// Adds every record of these non-empty ranges to the tally, in offset order. MUST NOT commit offsets.
-    async fn scan(&self, ranges: Vec<Part>, tally: Tally) -> Result<Tally, String>;
+    async fn scan(&self, ranges: Vec<OffsetRange>, tally: Tally) -> Result<Tally, String>;
 
     /// Joins the group and passes each partition's records to [`Plan::take`] until `stop` completes. MUST call
     /// [`pin_topic`](super::pin_topic) whenever it attaches to the topic.
@@ -53,7 +53,7 @@ pub trait Session: Send + Sync {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
     /// The offsets that the partition holds.
-    pub log: Part,
+    pub log: OffsetRange,
     /// If the scope has a `since`: the first offset written at or after it, or else the log's end.
     pub since: Option<i64>,
     /// The same for the scope's `until`.

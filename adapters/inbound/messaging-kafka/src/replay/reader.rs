@@ -3,8 +3,8 @@
 //! Invariant: this client never joins a group and never commits.
 
 use crate::configuration::Configuration;
-use crate::partition::copy;
-use application_core::inbox::ports::{Part, Scope};
+use crate::record::copy;
+use application_core::inbox::ports::{OffsetRange, ReplayScope};
 use application_core::inbox::replay::{Bounds, Tally};
 use domain_core::identity::ConsumerId;
 use domain_core::instant::DatabaseInstant;
@@ -39,7 +39,7 @@ impl Reader {
         })
     }
 
-    pub(super) fn bounds(&self, scope: &Scope) -> KafkaResult<Vec<Bounds>> {
+    pub(super) fn bounds(&self, scope: &ReplayScope) -> KafkaResult<Vec<Bounds>> {
         let Self {
             client,
             topic,
@@ -53,7 +53,7 @@ impl Reader {
             let (begin, end) = client.fetch_watermarks(topic, partition, *timeout)?;
             let offset_at = |time| self.offset_at(partition, time, end);
             Ok(Bounds {
-                log: Part {
+                log: OffsetRange {
                     partition,
                     begin,
                     end,
@@ -74,7 +74,7 @@ impl Reader {
     /// Returns early, with an incomplete tally, once `cancelled` is set.
     pub(super) fn scan(
         &self,
-        ranges: &[Part],
+        ranges: &[OffsetRange],
         mut tally: Tally,
         cancelled: &AtomicBool,
     ) -> KafkaResult<Tally> {

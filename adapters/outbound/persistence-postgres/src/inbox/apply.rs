@@ -1,6 +1,6 @@
 //! One window in one transaction.
 
-use super::{DEADLINE, PostgresInbox};
+use super::handle::PostgresInbox;
 use crate::errors::{Fault, describe};
 use crate::store;
 use crate::store::{REPEATS, late};
@@ -15,6 +15,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
+
+/// The time limit of one transaction, including its handlers.
+const DEADLINE: Duration = Duration::from_secs(30);
 
 /// The server gives up before the deadline, so that it can report the reason.
 const SERVER_LIMIT: Duration = DEADLINE.saturating_sub(Duration::from_secs(3));

@@ -3,7 +3,8 @@
 //! Invariant: no connection is held while the endpoint works. Concurrent deliveries share their transactions (group
 //! commit), so one connection serves any concurrency.
 
-use super::{PostgresInbox, holds};
+use super::handle::PostgresInbox;
+use super::holds;
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::inbox::ports::{ApplyError, Endpoint, FailedAttempt, Received};

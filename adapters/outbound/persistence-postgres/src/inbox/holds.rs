@@ -1,10 +1,10 @@
 //! Records that are stored by the consumer that cannot apply them, and taken up again when an operator has released
 //! them.
 
-use super::PostgresInbox;
+use super::handle::PostgresInbox;
 use crate::errors::Fault;
 use crate::store::Tx;
-use application_core::inbox::ports::{Headers, Held, Record};
+use application_core::inbox::ports::{Headers, HoldOutcome, Record};
 use domain_core::inbox::Trouble;
 use sqlx::postgres::{PgArguments, PgRow};
 use sqlx::query::Query;
@@ -50,13 +50,13 @@ pub(super) async fn hold(
     inbox: &PostgresInbox,
     record: &Record,
     trouble: &Trouble,
-) -> Result<Held, Fault> {
+) -> Result<HoldOutcome, Fault> {
     let stored = tx.change(store(inbox, record, Some(trouble))).await?;
     tx.commit().await?;
     Ok(if stored == 0 {
-        Held::Full
+        HoldOutcome::Full
     } else {
-        Held::Stored
+        HoldOutcome::Stored
     })
 }
 

@@ -1,89 +1,30 @@
-//! The inbox: events are applied in windows, each window one transaction of the caller's handler.
+//! The inbox: events are applied in batches, each in one transaction that the handler shares.
 //!
 //! Invariant: inbox rows are inserted before any effect, so two transactions that see an event for the first
-//! time meet at the primary key. Nothing is committed after a statement failed, whoever ignored that.
+//! time meet at the primary key. Nothing is committed after a statement failed, even if the handler ignored the error.
 
 mod apply;
 mod endpoint;
+mod handle;
 mod holds;
 mod replays;
 mod retries;
 mod topics;
 
+pub use handle::PostgresInbox;
 pub(crate) use replays::give_up;
 
-use crate::PostgresStore;
-use crate::connection::Pool;
 use crate::history::search::record_dead_letter;
 use application_core::inbox::ports::{
-    ApplyError, Consumer, Endpoint, FailedAttempt, Handler, Held, Inbox, Received, Record, Replay,
-    ReplayReport,
+    ApplyError, FailedAttempt, HoldOutcome, Inbox, Received, Record, Replay, ReplayReport,
 };
 use application_core::store::StoreError;
 use domain_core::identity::CommandId;
 use domain_core::inbox::{Answer, Trouble};
 use endpoint::Forwarder;
-use sqlx::{Postgres, Row as _, Transaction};
+use sqlx::Row as _;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// How long one transaction may take, and every handler in it.
-const DEADLINE: Duration = Duration::from_secs(30);
-
-/// The database as one consumer sees it.
-#[derive(Clone)]
-pub struct PostgresInbox {
-    store: PostgresStore,
-    /// Apart from the store's, since a handler may take long.
-    pool: Arc<Pool>,
-    consumer: Consumer,
-    handler: Handler<Transaction<'static, Postgres>>,
-    /// Takes the place of the handler and its pool.
-    forwarder: Option<Arc<Forwarder>>,
-    most_stored: i64,
-}
-
-impl PostgresInbox {
-    /// Records of one partition that may be stored under holds, unless somebody has a reason.
-    pub const MOST_STORED: u32 = 10_000;
-}
-
-impl PostgresStore {
-    /// The inbox of a consumer whose handler gets `sqlx` transactions, at most so many at once.
-    pub fn inbox(
-        &self,
-        consumer: Consumer,
-        handler: Handler<Transaction<'static, Postgres>>,
-        connections: u32,
-        most_stored: u32,
-    ) -> PostgresInbox {
-        let pool = Arc::new(self.pool.for_handlers(connections));
-        PostgresInbox {
-            store: self.clone(),
-            pool,
-            consumer,
-            handler,
-            forwarder: None,
-            most_stored: i64::from(most_stored),
-        }
-    }
-
-    /// The inbox of a consumer that sends events to an endpoint. It uses only this store's connections, and holds none
-    /// while the endpoint works. An event whose acceptance was not recorded, as after a crash, is sent again.
-    pub fn forwarding_inbox(
-        &self,
-        consumer: Consumer,
-        endpoint: Arc<dyn Endpoint>,
-        most_stored: u32,
-    ) -> PostgresInbox {
-        let unused: Handler<_> =
-            Arc::new(|_, _| Box::pin(async { Err("this inbox has no handler".into()) }));
-        PostgresInbox {
-            forwarder: Some(Forwarder::new(endpoint)),
-            ..self.inbox(consumer, unused, 1, most_stored)
-        }
-    }
-}
 
 #[async_trait::async_trait]
 impl Inbox for PostgresInbox {
@@ -104,7 +45,7 @@ impl Inbox for PostgresInbox {
         }
     }
 
-    async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<Held, StoreError> {
+    async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<HoldOutcome, StoreError> {
         self.store
             .run(async |tx| holds::hold(tx, self, record, trouble).await)
             .await

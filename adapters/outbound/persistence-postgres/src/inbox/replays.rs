@@ -1,9 +1,9 @@
 //! What operators ask a consumer to take once more, and what it says of that.
 
-use super::PostgresInbox;
+use super::handle::PostgresInbox;
 use crate::errors::Fault;
 use crate::store::Tx;
-use application_core::inbox::ports::{Consumer, Part, Replay, ReplayReport, Scope};
+use application_core::inbox::ports::{Consumer, OffsetRange, Replay, ReplayReport, ReplayScope};
 use domain_core::identity::CommandId;
 use serde_json::Value;
 use sqlx::Row as _;
@@ -63,7 +63,7 @@ fn read(row: &PgRow, inbox: &PostgresInbox) -> Result<Replay, Fault> {
         Some(parts) => {
             let parts = json(parts)?;
             let parts = parts.as_array().ok_or_else(damaged)?.iter();
-            let parts = parts.map(Part::from_json).collect::<Option<_>>();
+            let parts = parts.map(OffsetRange::from_json).collect::<Option<_>>();
             Some(parts.ok_or_else(damaged)?)
         }
     };
@@ -75,7 +75,7 @@ fn read(row: &PgRow, inbox: &PostgresInbox) -> Result<Replay, Fault> {
             effect_generation: row.try_get("effect_generation")?,
         },
         topic: row.try_get("topic")?,
-        scope: Scope::from_json(&json(row.try_get("scope")?)?).ok_or_else(damaged)?,
+        scope: ReplayScope::from_json(&json(row.try_get("scope")?)?).ok_or_else(damaged)?,
         rate: u32::try_from(row.try_get::<i64, _>("rate")?).unwrap_or(u32::MAX),
         parts,
     })

@@ -1,7 +1,8 @@
 //! Records in backoff, stored in `inbox_hold` beside the held ones.
 
-use super::{PostgresInbox, holds};
-use application_core::inbox::ports::{DueRecord, Held, Record, Response, RetryStore};
+use super::handle::PostgresInbox;
+use super::holds;
+use application_core::inbox::ports::{DueRecord, HoldOutcome, Record, Response, RetryStore};
 use application_core::store::StoreError;
 use domain_core::inbox::Trouble;
 use domain_core::inbox::schedule::Retry;
@@ -12,13 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl PostgresInbox {
-    /// A statement whose first two parameters identify the consumer.
-    pub(super) fn query(&self, sql: &'static str) -> Query<'static, Postgres, PgArguments> {
-        sqlx::query(sql)
-            .bind(self.consumer.id.as_str())
-            .bind(self.consumer.effect_generation)
-    }
-
     /// A statement whose first five parameters identify a stored record.
     fn record_query(
         &self,
@@ -40,7 +34,7 @@ impl RetryStore for PostgresInbox {
         trouble: &Trouble,
         response: Option<&Response>,
         retry: Option<Retry>,
-    ) -> Result<Held, StoreError> {
+    ) -> Result<HoldOutcome, StoreError> {
         self.store
             .run(async |mut tx| {
                 let hold = retry.is_none().then_some(trouble);
@@ -58,9 +52,9 @@ impl RetryStore for PostgresInbox {
                 }
                 tx.commit().await?;
                 Ok(if stored == 0 {
-                    Held::Full
+                    HoldOutcome::Full
                 } else {
-                    Held::Stored
+                    HoldOutcome::Stored
                 })
             })
             .await

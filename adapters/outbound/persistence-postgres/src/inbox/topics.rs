@@ -2,12 +2,12 @@
 //!
 //! Invariant: members attach under the subscription's row lock, so a change is applied and audited once.
 
-use super::PostgresInbox;
+use super::handle::PostgresInbox;
 use crate::errors::Fault;
 use crate::jobs::topics::identity;
 use crate::store::Tx;
 use application_core::inbox::ports::{
-    Attached, ContractFilter, MemberReport, PartitionState, TopicState, TopicStore,
+    AttachOutcome, ContractFilter, MemberReport, PartitionState, TopicState, TopicStore,
 };
 use application_core::store::StoreError;
 use domain_core::identity::{CommandId, ContractId};
@@ -29,7 +29,7 @@ impl TopicStore for PostgresInbox {
         group: &str,
         observed: &TopicIdentity,
         partitions: i32,
-    ) -> Result<Attached, StoreError> {
+    ) -> Result<AttachOutcome, StoreError> {
         let subscription = Subscription { inbox: self, topic };
         self.store
             .run_for(ATTACH_DEADLINE, async |mut tx| {
@@ -157,7 +157,7 @@ impl Subscription<'_> {
         group: &str,
         observed: &TopicIdentity,
         partitions: i32,
-    ) -> Result<Attached, Fault> {
+    ) -> Result<AttachOutcome, Fault> {
         let lock = "INSERT INTO countersign.inbox_subscription (consumer_id, topic, group_id) VALUES ($1, $2, $3) \
                     ON CONFLICT (consumer_id, topic) DO UPDATE SET group_id = $3 RETURNING *";
         let row = one(tx, self.query(lock).bind(group)).await?;
@@ -167,7 +167,7 @@ impl Subscription<'_> {
         let action = match known.change_to(observed) {
             None => None,
             Some(TopicChange::Recreated) if replaced.contains(&observed.topic_id) => {
-                return Ok(Attached::StaleMetadata);
+                return Ok(AttachOutcome::StaleMetadata);
             }
             Some(TopicChange::Recreated) => Some("topic_recreated"),
             Some(TopicChange::ClusterReplaced) if accepted == observed.cluster_id => {
@@ -178,7 +178,7 @@ impl Subscription<'_> {
                              WHERE consumer_id = $1 AND topic = $2";
                 tx.change(self.query(stop).bind(&observed.cluster_id))
                     .await?;
-                return Ok(Attached::ClusterChanged(
+                return Ok(AttachOutcome::ClusterChanged(
                     known.cluster_id.unwrap_or_default(),
                 ));
             }
@@ -211,7 +211,7 @@ impl Subscription<'_> {
                 .bind(&observed.topic_id),
         )
         .await?;
-        Ok(Attached::Ready(self.state(tx, group).await?))
+        Ok(AttachOutcome::Ready(self.state(tx, group).await?))
     }
 
     async fn state(&self, tx: &mut Tx, group: &str) -> Result<TopicState, Fault> {

@@ -5,7 +5,7 @@ use super::{client, scene};
 use crate::health::watch;
 use crate::scene::{LIMIT, Scene, eventually, get};
 use application_core::inbox::ports::{
-    Attached, Consumer, Headers, Inbox as _, Record, TopicStore as _,
+    AttachOutcome, Consumer, Headers, Inbox as _, Record, TopicStore as _,
 };
 use application_core::operator::ports::{OperatorAction, SubscriptionAction};
 use application_core::operator::{
@@ -403,7 +403,7 @@ async fn stored_records_survive_missing_ids_stale_metadata_and_fewer_partitions(
             topic_id: topic_id.map(str::to_owned),
         };
         match inbox.attach("t", "g", &observed, partitions).await.unwrap() {
-            Attached::Ready(state) => Ok(state.stamp.revision),
+            AttachOutcome::Ready(state) => Ok(state.stamp.revision),
             other => Err(other),
         }
     };
@@ -414,7 +414,10 @@ async fn stored_records_survive_missing_ids_stale_metadata_and_fewer_partitions(
         assert_eq!(revision(topic_id, 2).await, Ok(0));
     }
     assert_eq!(revision(Some("new"), 1).await, Ok(1));
-    assert_eq!(revision(Some("old"), 2).await, Err(Attached::StaleMetadata));
+    assert_eq!(
+        revision(Some("old"), 2).await,
+        Err(AttachOutcome::StaleMetadata)
+    );
     assert_eq!(revision(Some("new"), 1).await, Ok(1));
 
     operate(&scene, "inbox retry --all --no-input");

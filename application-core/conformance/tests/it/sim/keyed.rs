@@ -4,7 +4,7 @@ use super::executor::{Executor, World};
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::{Consume, Feed, Keyed, Observation, Observer, Reading};
 use application_core::inbox::ports::{
-    ApplyError, DueRecord, FailedAttempt, Held, Inbox, Later, Received, Record, Response,
+    ApplyError, DueRecord, FailedAttempt, HoldOutcome, Inbox, Later, Received, Record, Response,
     RetryStore,
 };
 use application_core::store::StoreError;
@@ -291,7 +291,7 @@ impl Inbox for Simulation {
         self.inbox.apply(events).await
     }
 
-    async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<Held, StoreError> {
+    async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<HoldOutcome, StoreError> {
         self.inbox.hold(record, trouble).await
     }
 
@@ -312,16 +312,16 @@ impl RetryStore for Simulation {
         trouble: &Trouble,
         response: Option<&Response>,
         retry: Option<Retry>,
-    ) -> Result<Held, StoreError> {
+    ) -> Result<HoldOutcome, StoreError> {
         self.world.dawdle(DATABASE_LATENCY).await;
         if self.has(Bug::BackoffIsNotDurable) {
-            return Ok(Held::Stored);
+            return Ok(HoldOutcome::Stored);
         }
         let held = self
             .inbox
             .store_failure(record, trouble, response, retry)
             .await?;
-        if held == Held::Stored {
+        if held == HoldOutcome::Stored {
             self.history().stored.insert(record.offset as usize);
         }
         Ok(held)

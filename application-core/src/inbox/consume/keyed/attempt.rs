@@ -3,8 +3,8 @@
 //! Invariant: a task finishes only after its record is applied, stored or acknowledged by the dead-letter topic (R3).
 
 use super::{BUSY_POLL, IDLE_POLL, Item, Keyed};
-use crate::inbox::consume::{Observation, Reading, chain};
-use crate::inbox::ports::{ApplyError, FailedAttempt, Held, Response};
+use crate::inbox::consume::ports::{Observation, Reading, chain, unsubscribed};
+use crate::inbox::ports::{ApplyError, FailedAttempt, HoldOutcome, Response};
 use crate::store::StoreError;
 use domain_core::inbox::schedule::{FailureKind, Origin, Outcome, Retry, Task};
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
@@ -110,7 +110,7 @@ impl Keyed {
                 return self.persist(event.record.partition, attempt).await;
             }
             Reading::Unreadable(_, trouble) => trouble.clone(),
-            Reading::NotSubscribed(_) => crate::inbox::consume::unsubscribed(),
+            Reading::NotSubscribed(_) => unsubscribed(),
         };
         Ok(Err(ApplyError::Failed(trouble).into()))
     }
@@ -145,7 +145,7 @@ impl Keyed {
             return Ok(Outcome::Done);
         }
         let store = || self.retries.store_failure(record, trouble, response, retry);
-        if self.persist(record.partition, store).await? == Held::Full {
+        if self.persist(record.partition, store).await? == HoldOutcome::Full {
             return Ok(Outcome::Full { attempted: true });
         }
         self.consume.observer.observe(match retry {

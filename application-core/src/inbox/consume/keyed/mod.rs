@@ -4,7 +4,8 @@
 
 mod attempt;
 
-use super::{Consume, Observation, Reading};
+use super::batch::Consume;
+use super::ports::{Observation, Reading};
 use crate::clock::Clock;
 use crate::inbox::ports::{DueRecord, Record, RetryStore};
 use crate::store::StoreError;

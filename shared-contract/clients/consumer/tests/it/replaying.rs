@@ -1,7 +1,7 @@
 //! Parts of a topic that are taken once more.
 
 use crate::scene::{Scene, eventually};
-use application_core::inbox::ports::{Part, ReplayRequest, ReplayStatus, Scope};
+use application_core::inbox::ports::{OffsetRange, ReplayRequest, ReplayScope, ReplayStatus};
 use application_core::operator::ports::{
     OperatorAction, OperatorView as _, Refusal, ResumeRequest,
 };
@@ -26,7 +26,7 @@ struct Asked<'s> {
 }
 
 impl<'s> Asked<'s> {
-    async fn new(scene: &'s Scene, id: &str, topic: &str, scope: Scope, anew: bool) -> Self {
+    async fn new(scene: &'s Scene, id: &str, topic: &str, scope: ReplayScope, anew: bool) -> Self {
         let request = ReplayRequest {
             consumer: ConsumerId::parse("notes").unwrap(),
             topic: topic.to_owned(),
@@ -91,16 +91,16 @@ async fn what_is_missing_is_applied_and_nothing_twice() {
     scene.mend().await;
     let lag = scene.lag().await;
 
-    let all = Asked::new(&scene, "r-1", &scene.topic, Scope::default(), false).await;
+    let all = Asked::new(&scene, "r-1", &scene.topic, ReplayScope::default(), false).await;
     let counted = all.counted().await;
     assert_eq!(counted.0, 30);
     assert_eq!(scene.count().await, 29, "counting has no effect");
-    let same = Asked::new(&scene, "r-2", &scene.topic, Scope::default(), false).await;
+    let same = Asked::new(&scene, "r-2", &scene.topic, ReplayScope::default(), false).await;
     assert_eq!(same.counted().await, counted);
     assert_eq!(same.step("ada", BulkStep::Cancel).await, Ok(()));
-    let one = Scope {
+    let one = ReplayScope {
         events: vec![EventId::parse("a-2").unwrap()],
-        ..Scope::default()
+        ..ReplayScope::default()
     };
     let one = Asked::new(&scene, "r-3", &scene.topic, one, false).await;
     assert_eq!(one.counted().await.0, 1);
@@ -128,7 +128,7 @@ async fn effects_are_made_anew_when_somebody_else_approves() {
         .execute(&scene.pool)
         .await
         .unwrap();
-    let again = Asked::new(&scene, "r-1", &scene.topic, Scope::default(), true).await;
+    let again = Asked::new(&scene, "r-1", &scene.topic, ReplayScope::default(), true).await;
     assert_eq!(again.counted().await.0, 20);
     for (operator, step, answer) in [
         ("ada", BulkStep::Apply, Err(Refusal::NoApproval)),
@@ -161,7 +161,7 @@ async fn dead_letters_are_taken_up() {
     scene.applied(1).await;
     scene.caught_up().await;
     scene.mend().await;
-    let replay = Asked::new(&scene, "r-1", &letters, Scope::default(), false).await;
+    let replay = Asked::new(&scene, "r-1", &letters, ReplayScope::default(), false).await;
     assert_eq!(replay.counted().await.0, 1);
     assert_eq!(replay.step("ada", BulkStep::Apply).await, Ok(()));
     replay.ends(BulkState::Done).await;
@@ -174,7 +174,7 @@ async fn dead_letters_are_taken_up() {
 async fn a_new_generation_belongs_to_one_replay() {
     let scene = Scene::new().await;
     let ask = async |id| {
-        let asked = Asked::new(&scene, id, &scene.topic, Scope::default(), true).await;
+        let asked = Asked::new(&scene, id, &scene.topic, ReplayScope::default(), true).await;
         asked.standing().await.consumer.effect_generation
     };
     let (a, b, c, d, e, f) = tokio::join!(
@@ -197,7 +197,7 @@ async fn effects_are_made_anew_by_those_who_may_destroy() {
     let store = Arc::new(scene.store.clone());
     let view = store.clone();
     let operators = Operators { store, view };
-    let replay = Asked::new(&scene, "r-1", &scene.topic, Scope::default(), true).await;
+    let replay = Asked::new(&scene, "r-1", &scene.topic, ReplayScope::default(), true).await;
     let plain = Role {
         permissions: [Permission::Read, Permission::Dispose].into(),
         destinations: Reach::All,
@@ -244,16 +244,16 @@ async fn a_count_that_fails_stops_nobody() {
     scene.order("a", 1);
     scene.flush();
     let missing = format!("{}.missing", scene.topic);
-    let impossible = Asked::new(&scene, "r-1", &missing, Scope::default(), false).await;
+    let impossible = Asked::new(&scene, "r-1", &missing, ReplayScope::default(), false).await;
     let mut configuration = scene.configuration();
     configuration.dead_letter_topic = Some(missing.clone());
     let consumer = scene.consume(configuration);
     scene.applied(1).await;
     let trouble = eventually("it fails", async || impossible.standing().await.trouble).await;
     assert!(trouble.contains("could not be counted"), "{trouble}");
-    let ever = Scope {
+    let ever = ReplayScope {
         since: Some(DatabaseInstant::from_epoch_micros(-62_135_596_800_000_000)),
-        ..Scope::default()
+        ..ReplayScope::default()
     };
     let ever = Asked::new(&scene, "r-2", &scene.topic, ever, false).await;
     assert_eq!(ever.counted().await.0, 1);
@@ -273,7 +273,7 @@ async fn a_held_record_keeps_no_other_replay_waiting() {
     let consumer = scene.consume(scene.configuration());
     scene.held(1).await;
     scene.applied(1).await;
-    let all = Asked::new(&scene, "r-1", &scene.topic, Scope::default(), false).await;
+    let all = Asked::new(&scene, "r-1", &scene.topic, ReplayScope::default(), false).await;
     assert_eq!(all.counted().await.0, 2);
     assert_eq!(all.step("ada", BulkStep::Apply).await, Ok(()));
     eventually("everything was read", async || {
@@ -281,9 +281,9 @@ async fn a_held_record_keeps_no_other_replay_waiting() {
     })
     .await;
 
-    let other = Scope {
+    let other = ReplayScope {
         events: vec![EventId::parse("b-1").unwrap()],
-        ..Scope::default()
+        ..ReplayScope::default()
     };
     let other = Asked::new(&scene, "r-2", &scene.topic, other, false).await;
     assert_eq!(other.counted().await.0, 1);
@@ -310,7 +310,7 @@ async fn a_cancelled_replay_holds_nothing() {
     let consumer = scene.consume(scene.configuration());
     scene.applied(2).await;
     scene.mark_bad("a-1").await;
-    let again = Asked::new(&scene, "r-1", &scene.topic, Scope::default(), true).await;
+    let again = Asked::new(&scene, "r-1", &scene.topic, ReplayScope::default(), true).await;
     again.counted().await;
     assert_eq!(again.step("grace", BulkStep::Approve).await, Ok(()));
     assert_eq!(again.step("ada", BulkStep::Apply).await, Ok(()));
@@ -347,7 +347,7 @@ async fn lost_offsets_end_a_replay() {
         .into_iter()
         .find(|(_, (_, end))| *end > 0)
         .unwrap();
-    let counted = Asked::new(&scene, "r-0", &scene.topic, Scope::default(), false).await;
+    let counted = Asked::new(&scene, "r-0", &scene.topic, ReplayScope::default(), false).await;
     assert_eq!(counted.counted().await.0, 5);
     let mut gone = TopicPartitionList::new();
     gone.add_partition_offset(&scene.topic, partition, Offset::Offset(end - 2))
@@ -357,14 +357,14 @@ async fn lost_offsets_end_a_replay() {
         .delete_records(&gone, &AdminOptions::new())
         .await;
     deleted.unwrap();
-    let part = Part {
+    let part = OffsetRange {
         partition,
         begin: 0,
         end,
     };
-    let scope = Scope {
+    let scope = ReplayScope {
         part: Some(part),
-        ..Scope::default()
+        ..ReplayScope::default()
     };
     let replay = Asked::new(&scene, "r-1", &scene.topic, scope, false).await;
     let ended = replay.ends(BulkState::Cancelled).await;
@@ -373,9 +373,9 @@ async fn lost_offsets_end_a_replay() {
     let ended = counted.ends(BulkState::Cancelled).await;
     assert!(ended.trouble.unwrap().contains("lost"));
 
-    let since = Scope {
+    let since = ReplayScope {
         since: Some(DatabaseInstant::from_epoch_micros(0)),
-        ..Scope::default()
+        ..ReplayScope::default()
     };
     let since = Asked::new(&scene, "r-2", &scene.topic, since, false).await;
     assert_eq!(since.counted().await.0, 2);

@@ -7,7 +7,7 @@ use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Body, Key, PathId, Reasoned as _, Who, field, instant, variant};
 use crate::api::wire::StepRequest;
 use crate::operator::api::actions::{perform, respond};
-use application_core::inbox::ports::{ContractFilter, Part, ReplayRequest, Scope};
+use application_core::inbox::ports::{ContractFilter, OffsetRange, ReplayRequest, ReplayScope};
 use application_core::operator::ports::{OperatorAction, SubscriptionAction};
 use axum::Json;
 use axum::extract::State;
@@ -74,10 +74,10 @@ pub(crate) async fn ask(
     let replay = ReplayRequest {
         consumer: field("consumer", ConsumerId::parse(request.consumer.clone()))?,
         topic: request.topic.clone(),
-        scope: Scope {
+        scope: ReplayScope {
             since: instant("since", request.since.as_deref())?,
             until: instant("until", request.until.as_deref())?,
-            part: request.partition.map(|partition| Part {
+            part: request.partition.map(|partition| OffsetRange {
                 partition,
                 begin: request.begin,
                 end: request.end.unwrap_or(i64::MAX),

@@ -1,0 +1,20 @@
+//! The errors that stop a consumer.
+
+use crate::configuration::ConfigurationError;
+use application_core::store::StoreError;
+
+/// Why a consumer stopped without being asked to.
+#[derive(Debug, thiserror::Error)]
+pub enum ConsumerError {
+    /// The configuration is invalid.
+    #[error(transparent)]
+    Configuration(#[from] ConfigurationError),
+    /// The database rejected a request and must be repaired. No offset was committed past the affected record.
+    #[error(
+        "the consumer stopped: its database rejected a request and must be repaired before a restart"
+    )]
+    Store(#[source] StoreError),
+    /// The Kafka client failed fatally.
+    #[error("the Kafka consumer stopped: {0}")]
+    Client(String),
+}

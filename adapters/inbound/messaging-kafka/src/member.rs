@@ -1,0 +1,40 @@
+//! Everything that one member of a consumer group is configured with.
+
+use crate::configuration::Configuration;
+use crate::inspector::Inspector;
+use crate::mode::ByKey;
+use crate::status::ConsumerStatus;
+use application_core::inbox::consume::Observer;
+use application_core::inbox::ports::{Consumer, Inbox};
+use application_core::inbox::replay::Plan;
+use contracts::Subscription;
+use library_kafka::{Options, Security};
+use std::sync::Arc;
+
+/// A member of the subscription's group, or of a replay's group.
+pub(crate) struct Member {
+    pub(crate) configuration: Configuration,
+    pub(crate) options: Options,
+    pub(crate) by_key: Option<ByKey>,
+    pub(crate) dead_letter_security: Option<Security>,
+    pub(crate) consumer: Consumer,
+    pub(crate) inbox: Arc<dyn Inbox>,
+    pub(crate) subscription: Arc<Subscription>,
+    pub(crate) status: Arc<ConsumerStatus>,
+    pub(crate) observer: Option<Arc<dyn Observer>>,
+    /// Set in a member of a replay's group.
+    pub(crate) replay: Option<Arc<Plan>>,
+}
+
+impl Member {
+    pub(crate) fn inspector(&self, topic: &str) -> Result<Inspector, String> {
+        Inspector::new(&self.configuration.connection, topic, self.group())
+    }
+
+    pub(crate) fn group(&self) -> &str {
+        self.configuration
+            .group
+            .as_deref()
+            .unwrap_or(self.consumer.id.as_str())
+    }
+}

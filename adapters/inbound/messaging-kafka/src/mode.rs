@@ -1,0 +1,36 @@
+//! Whether partitions are applied in batches or delivered key by key.
+
+use crate::time::Uptime;
+use application_core::inbox::consume::{Consume, Keyed};
+use application_core::inbox::ports::RetryStore;
+use domain_core::inbox::schedule::Policy;
+use std::sync::Arc;
+
+/// How a partition is consumed.
+pub(crate) enum Mode {
+    Batched,
+    /// In batches, leaving stored records to the live consumer's scheduler.
+    BesideScheduler,
+    ByKey(Arc<Keyed>),
+}
+
+/// What a consumer needs to deliver by key.
+#[derive(Clone)]
+pub(crate) struct ByKey {
+    pub(crate) policy: Policy,
+    pub(crate) retries: Arc<dyn RetryStore>,
+}
+
+impl ByKey {
+    pub(crate) fn start(&self, consume: &Arc<Consume>) -> Arc<Keyed> {
+        let seed = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ());
+        let (retries, clock) = (Arc::clone(&self.retries), Arc::new(Uptime::start()));
+        Arc::new(Keyed::new(
+            Arc::clone(consume),
+            retries,
+            clock,
+            self.policy.clone(),
+            seed,
+        ))
+    }
+}

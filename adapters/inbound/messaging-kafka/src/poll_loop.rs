@@ -1,0 +1,209 @@
+//! Runs one session's Kafka client: creates it, and polls it on a thread of its own until the session ends.
+
+use crate::dead_letters::DeadLetterTopic;
+use crate::error::ConsumerError;
+use crate::member::Member;
+use crate::membership::{Client, GRACE, Membership};
+use crate::mode::Mode;
+use crate::session::Session;
+use crate::shared::Shared;
+use crate::status::ConsumerStatus;
+use crate::sync::{StopOnDrop, lock};
+use crate::time::Sleep;
+use application_core::inbox::consume::{Consume, DeadLetters};
+use domain_core::failure::{Certainty, Failure, FailureClass};
+use library_kafka::{Security, creation_failure};
+use rdkafka::consumer::{CommitMode, Consumer as _};
+use rdkafka::error::KafkaError;
+use rdkafka::types::RDKafkaErrorCode as Code;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
+
+/// The timeout of one poll, and therefore the interval of offset commits.
+const POLL: Duration = Duration::from_millis(50);
+/// How long to wait for other holders of the client before closing it.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often unavailable brokers are probed.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Member {
+    pub(crate) async fn consume_session(
+        &self,
+        session: &Arc<Session>,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), ConsumerError> {
+        let client_error =
+            |error: KafkaError| ConsumerError::Client(creation_failure(&error).reason);
+        let dead_letters = match &self.configuration.dead_letter_topic {
+            Some(topic) => {
+                let topic = DeadLetterTopic::new(self, session, topic);
+                Some(Arc::new(topic.map_err(client_error)?) as Arc<dyn DeadLetters>)
+            }
+            None => None,
+        };
+        let subscription = Arc::clone(&self.subscription);
+        let consume = Consume {
+            inbox: Arc::clone(&self.inbox),
+            reader: Arc::new(move |record| subscription.read(record)),
+            dead_letters,
+            tries: self.configuration.tries,
+            timer: Arc::new(Sleep),
+            observer: match &self.observer {
+                Some(observer) => Arc::new((Arc::clone(&self.status), Arc::clone(observer))),
+                None => self.status.clone(),
+            },
+        };
+        let (failed, mut failures) = mpsc::unbounded_channel();
+        let consume = Arc::new(consume);
+        let by_key = self.by_key.as_ref();
+        let shared = Shared {
+            mode: match (by_key, &self.replay) {
+                (None, _) => Mode::Batched,
+                (Some(_), Some(_)) => Mode::BesideScheduler,
+                (Some(by_key), None) => Mode::ByKey(by_key.start(&consume)),
+            },
+            topic: self.configuration.topic.as_str().into(),
+            batch_records: self.configuration.window_records,
+            consume,
+            status: Arc::clone(&self.status),
+            ownership: std::sync::Mutex::default(),
+            failed,
+            replay: self.replay.clone(),
+            session: Arc::clone(session),
+        };
+        let membership = Membership {
+            shared: Arc::new(shared),
+            grace: by_key.map_or(GRACE, |by_key| by_key.policy.drain_timeout),
+            runtime: Handle::current(),
+            client: OnceLock::new(),
+            workers: std::sync::Mutex::default(),
+        };
+        let client = self
+            .configuration
+            .consumer(&self.consumer.id)
+            // Statistics show refused commits and quota delays.
+            .set("statistics.interval.ms", "5000")
+            .create_with_context(membership);
+        let client: Arc<Client> = Arc::new(client.map_err(client_error)?);
+        let known = client.context().client.set(Arc::downgrade(&client));
+        debug_assert!(known.is_ok(), "it is set once");
+        let security = self.configuration.connection.security.clone();
+        security
+            .supply_tokens(&client, |client| client.client())
+            .map_err(client_error)?;
+
+        let stopping = StopOnDrop::default();
+        let flag = stopping.flag();
+        let (ending, ended) = oneshot::channel();
+        let (cleanup, status) = (
+            self.clean_up(Arc::downgrade(&client)),
+            Arc::clone(&self.status),
+        );
+        std::thread::Builder::new()
+            .name("kafka-consumer".to_owned())
+            .spawn(move || {
+                let _span = tracing::info_span!("consumer", subscription = status.log.subscription)
+                    .entered();
+                // This thread owns the client, because closing it blocks.
+                let end = keep_membership(client, &security, &status, &flag);
+                // The receiver is gone if the consumer's future was dropped.
+                let _ = ending.send(end);
+            })
+            .map_err(|error| ConsumerError::Client(error.to_string()))?;
+
+        let mut ended = pin!(ended);
+        let failure = tokio::select! {
+            () = stop => None,
+            failure = failures.recv() => failure,
+            end = &mut ended => {
+                return end.unwrap_or(Err("the group membership thread panicked".to_owned())).map_err(ConsumerError::Client);
+            }
+            never = cleanup => match never {},
+        };
+        drop(stopping);
+        let end = ended
+            .await
+            .unwrap_or(Err("the group membership thread panicked".to_owned()));
+        match failure {
+            Some(failure) => Err(failure),
+            None => end.map_err(ConsumerError::Client),
+        }
+    }
+}
+
+/// Polls, which keeps the group membership alive, until `stop` is set.
+fn keep_membership(
+    client: Arc<Client>,
+    security: &Security,
+    status: &ConsumerStatus,
+    stop: &AtomicBool,
+) -> Result<(), String> {
+    let membership = client.context();
+    let subscribed = client.subscribe(&[&membership.shared.topic]);
+    let mut end = subscribed.map_err(|error| error.to_string());
+    let mut probed_at = Instant::now();
+    while end.is_ok() && !stop.load(Ordering::Acquire) {
+        match client.poll(POLL) {
+            None => {}
+            // Most errors are transient, and the client's context receives all of them.
+            Some(Err(_)) => {
+                if let Some((code, reason)) = client.client().fatal_error() {
+                    end = Err(format!("{code}: {reason}"));
+                }
+            }
+            // Records arrive only on their partitions' queues. Continuing would lose this one.
+            Some(Ok(_)) => end = Err(
+                "a record bypassed its partition's queue; restart the consumer to fetch it again"
+                    .to_owned(),
+            ),
+        }
+        membership.commit(&client, CommitMode::Async);
+        if status.needs_probe() && probed_at.elapsed() > PROBE_INTERVAL {
+            let found = probe(&client, &membership.shared.topic);
+            status.probed(found.map_err(|reason| {
+                security
+                    .token_failure()
+                    .map_or(reason, |failure| failure.to_string())
+            }));
+            probed_at = Instant::now();
+        }
+    }
+    membership.end(&client, None, false);
+    debug_assert!(lock(&membership.workers).is_empty());
+    // The cleanup borrows the client briefly.
+    let until = Instant::now() + CLOSE_TIMEOUT;
+    while Arc::strong_count(&client) > 1 && Instant::now() < until {
+        std::thread::park_timeout(Duration::from_millis(10));
+    }
+    // Dropping the last reference closes the client and leaves the group.
+    drop(client);
+    end
+}
+
+/// Whether the brokers answer and have the topic.
+fn probe(client: &Client, topic: &str) -> Result<(), String> {
+    let found = client.fetch_metadata(Some(topic), PROBE_INTERVAL);
+    let found = found.map_err(|error| {
+        let reason = format!("no Kafka broker answered: {error}");
+        let failure = Failure::new(
+            Certainty::NotAccepted,
+            FailureClass::BrokerUnavailable,
+            reason,
+        );
+        client
+            .context()
+            .shared
+            .status
+            .throttle
+            .explain(failure, Instant::now())
+            .reason
+    })?;
+    match found.topics().iter().find_map(|found| found.error()) {
+        Some(error) => Err(format!("topic {topic}: {}", Code::from(error))),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,46 @@
+//! Copies a Kafka message into the inbox's record.
+
+use application_core::inbox::ports::{Headers, Record};
+use application_core::wire::{Captured, metadata};
+use library_kafka::{all_headers, last_header};
+use rdkafka::message::{BorrowedMessage, Message as _};
+use shared_contract::header;
+use std::sync::Arc;
+
+/// Longer header values are truncated. A valid event's headers have at most 512 bytes.
+const HEADER_BYTES: usize = 1_000;
+
+pub(crate) fn copy(message: &BorrowedMessage<'_>, topic: &Arc<str>) -> Record {
+    // Invalid UTF-8 and NUL become U+FFFD, so a malformed header can be stored and matches no event.
+    let text = |name| {
+        let value = last_header(message, name)?;
+        let value = value.get(..HEADER_BYTES).unwrap_or(value);
+        Some(String::from_utf8_lossy(value).replace('\0', "\u{fffd}"))
+    };
+    let record = Record {
+        topic: Arc::clone(topic),
+        partition: message.partition(),
+        offset: message.offset(),
+        key: message.key().map(<[u8]>::to_vec),
+        value: message.payload().unwrap_or_default().to_vec(),
+        headers: Headers {
+            id: text(header::ID),
+            contract_id: text(header::CONTRACT_ID),
+            payload_version: text(header::PAYLOAD_VERSION),
+            traceparent: text(header::TRACEPARENT),
+            tracestate: text(header::TRACESTATE),
+        },
+        timestamp: message.timestamp().to_millis(),
+    };
+    // The relay's envelopes need no further inspection.
+    let is_envelope = record.headers.contract_id.is_some()
+        && last_header(message, metadata::SEQUENCE.header).is_none();
+    if is_envelope && !Captured::is_packed(&record.value) {
+        return record;
+    }
+    let headers = all_headers(message);
+    let headers = headers
+        .iter()
+        .map(|(name, value)| (name.as_bytes(), value.as_deref()));
+    contracts::capture(record, headers.collect(), message.payload().is_none())
+}

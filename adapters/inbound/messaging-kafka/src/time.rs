@@ -1,0 +1,30 @@
+//! The clock and timer ports, on the system's monotonic clock.
+
+use application_core::clock::{Clock, Timer};
+use domain_core::instant::MonotonicInstant;
+use std::time::{Duration, Instant};
+
+/// A monotonic clock that starts at zero.
+pub(crate) struct Uptime(Instant);
+
+impl Uptime {
+    pub(crate) fn start() -> Self {
+        Self(Instant::now())
+    }
+}
+
+impl Clock for Uptime {
+    fn now(&self) -> MonotonicInstant {
+        MonotonicInstant::since_origin(self.0.elapsed())
+    }
+}
+
+pub(crate) struct Sleep;
+
+#[async_trait::async_trait]
+impl Timer for Sleep {
+    #[expect(clippy::disallowed_methods, reason = "this is the timer port")]
+    async fn sleep(&self, duration: Duration) {
+        tokio::time::sleep(duration).await;
+    }
+}

@@ -1,0 +1,72 @@
+//! One consumer's handle on the inbox tables, and its constructors.
+
+use super::endpoint::Forwarder;
+use crate::PostgresStore;
+use crate::connection::Pool;
+use application_core::inbox::ports::{Consumer, Endpoint, Handler};
+use sqlx::postgres::PgArguments;
+use sqlx::query::Query;
+use sqlx::{Postgres, Transaction};
+use std::sync::Arc;
+
+/// One consumer's inbox.
+#[derive(Clone)]
+pub struct PostgresInbox {
+    pub(super) store: PostgresStore,
+    /// Separate from the store's pool, because a handler may be slow.
+    pub(super) pool: Arc<Pool>,
+    pub(super) consumer: Consumer,
+    pub(super) handler: Handler<Transaction<'static, Postgres>>,
+    /// Takes the place of the handler and its pool.
+    pub(super) forwarder: Option<Arc<Forwarder>>,
+    pub(super) most_stored: i64,
+}
+
+impl PostgresInbox {
+    /// The default limit of stored records per partition.
+    pub const MOST_STORED: u32 = 10_000;
+
+    /// A statement whose first two parameters identify the consumer.
+    pub(super) fn query(&self, sql: &'static str) -> Query<'static, Postgres, PgArguments> {
+        sqlx::query(sql)
+            .bind(self.consumer.id.as_str())
+            .bind(self.consumer.effect_generation)
+    }
+}
+
+impl PostgresStore {
+    /// The inbox of a consumer whose handler gets `sqlx` transactions, up to `connections` at once.
+    pub fn inbox(
+        &self,
+        consumer: Consumer,
+        handler: Handler<Transaction<'static, Postgres>>,
+        connections: u32,
+        most_stored: u32,
+    ) -> PostgresInbox {
+        let pool = Arc::new(self.pool.for_handlers(connections));
+        PostgresInbox {
+            store: self.clone(),
+            pool,
+            consumer,
+            handler,
+            forwarder: None,
+            most_stored: i64::from(most_stored),
+        }
+    }
+
+    /// The inbox of a consumer that sends events to an endpoint. It uses only this store's connections, and holds none
+    /// while the endpoint works. An event whose acceptance was not recorded, as after a crash, is sent again.
+    pub fn forwarding_inbox(
+        &self,
+        consumer: Consumer,
+        endpoint: Arc<dyn Endpoint>,
+        most_stored: u32,
+    ) -> PostgresInbox {
+        let unused: Handler<_> =
+            Arc::new(|_, _| Box::pin(async { Err("this inbox has no handler".into()) }));
+        PostgresInbox {
+            forwarder: Some(Forwarder::new(endpoint)),
+            ..self.inbox(consumer, unused, 1, most_stored)
+        }
+    }
+}

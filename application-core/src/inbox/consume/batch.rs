@@ -1,0 +1,286 @@
+//! Applies a partition's records in batches, and holds or dead-letters those that cannot be applied.
+
+use super::backlog::Backlog;
+use super::ports::{
+    DeadLetters, Observation, Observer, Reader, Reading, Source, chain, unsubscribed,
+};
+use super::state::{Action, State};
+use crate::clock::Timer;
+use crate::inbox::ports::{ApplyError, HoldOutcome, Inbox, Record};
+use crate::store::StoreError;
+use domain_core::inbox::{Answer, Tries, Trouble, TroubleClass};
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The first and the longest backoff while a store or topic is unavailable.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// Attempts to dead-letter a record before it is held instead.
+const DEAD_LETTER_TRIES: u32 = 5;
+
+/// The backlog size up to which more records are fetched in search of a probe.
+const MAX_LOOKAHEAD: usize = 100;
+
+/// Processes one consumer's records: partitions concurrently, and each partition in order.
+pub struct Consume {
+    /// The database.
+    pub inbox: Arc<dyn Inbox>,
+    /// Decodes records.
+    pub reader: Arc<Reader>,
+    /// Receives failed records. Without it, they are held.
+    pub dead_letters: Option<Arc<dyn DeadLetters>>,
+    /// The retry policy for a failing handler.
+    pub tries: Tries,
+    /// The timer for backoff.
+    pub timer: Arc<dyn Timer>,
+    /// Receives observations.
+    pub observer: Arc<dyn Observer>,
+}
+
+impl Consume {
+    /// Processes records of one partition, and returns when all of them are finished.
+    ///
+    /// # Errors
+    /// Only [`StoreError::Refused`]: the consumer cannot continue until the store is repaired.
+    pub async fn take(&self, records: Vec<Record>, source: &dyn Source) -> Result<(), StoreError> {
+        let Some(partition) = records.last().map(|record| record.partition) else {
+            return Ok(());
+        };
+        let mut backlog = Backlog::default();
+        backlog.extend(records, &*self.reader);
+        self.drain(&mut backlog, State::Batching, source).await?;
+        source.passed(backlog.end());
+        self.observer.observe(Observation::Passed(partition));
+        Ok(())
+    }
+
+    /// Retries the stored records that an operator released. Returns whether any was finished.
+    ///
+    /// # Errors
+    /// As [`Self::take`].
+    pub async fn released(&self, topic: &str, partition: i32) -> Result<bool, StoreError> {
+        let released = match self.inbox.released(topic, partition).await {
+            Ok(released) => released,
+            Err(error @ StoreError::Refused { .. }) => return Err(error),
+            // The next batch meets the same outage and reports it.
+            Err(_) => return Ok(false),
+        };
+        let (mut any_finished, mut blocked_keys) = (false, HashSet::new());
+        for record in released {
+            let key = record.scope();
+            // A record behind an unfinished one would only be stored again.
+            if blocked_keys.contains(&key) {
+                continue;
+            }
+            if self.retry(record).await? {
+                any_finished = true;
+            } else {
+                blocked_keys.insert(key);
+            }
+        }
+        Ok(any_finished)
+    }
+
+    /// Frees storage by processing released records, which need no further space.
+    async fn free_storage(&self, record: &Record) -> Result<(), StoreError> {
+        Box::pin(self.released(&record.topic, record.partition))
+            .await
+            .map(|_| ())
+    }
+
+    /// Retries a released record and returns whether it is finished. One that fails is held again.
+    async fn retry(&self, record: Record) -> Result<bool, StoreError> {
+        match (self.reader)(record) {
+            Reading::NotSubscribed(record) => {
+                self.give_up(&record, &unsubscribed(), None).await?;
+                Ok(true)
+            }
+            reading => {
+                let mut backlog = Backlog::of(reading);
+                self.drain(&mut backlog, State::Released, &|_| ()).await?;
+                Ok(backlog.front().is_none())
+            }
+        }
+    }
+
+    /// Processes the backlog until it is empty, or until a released record has to stay stored.
+    async fn drain(
+        &self,
+        backlog: &mut Backlog,
+        mut state: State,
+        source: &dyn Source,
+    ) -> Result<(), StoreError> {
+        let dead_letters = self.dead_letters.as_deref();
+        let dead_letters = dead_letters.filter(|_| state != State::Released);
+        let (mut failures, mut backoffs) = (0, 0);
+        while let Some(first) = backlog.front() {
+            let first = match first {
+                Reading::Event(first) => Arc::clone(first),
+                Reading::Unreadable(record, trouble) => {
+                    self.give_up(record, trouble, dead_letters).await?;
+                    backlog.advance(1, source);
+                    continue;
+                }
+                Reading::NotSubscribed(_) => {
+                    backlog.advance(1, source);
+                    continue;
+                }
+            };
+            let partition = first.record.partition;
+            let batch = backlog.batch(state.batch_limit());
+            let action;
+            (state, action) = state.next(batch.len(), self.inbox.apply(&batch).await);
+            if let (Action::Retry(_) | Action::Probe(_), Some(topic)) = (&action, dead_letters) {
+                topic.failing(&first.record);
+            }
+            let finished = match action {
+                Action::Advance(answers) => {
+                    self.observer
+                        .observe(Observation::Applied(partition, &answers));
+                    answers.len()
+                }
+                Action::Split => continue,
+                Action::Retry(trouble) => {
+                    failures += 1;
+                    if let Some(delay) = self.tries.wait_after(failures, &trouble) {
+                        self.observer
+                            .observe(Observation::Retried(partition, &trouble));
+                        self.timer.sleep(delay).await;
+                        continue;
+                    }
+                    self.give_up(&first.record, &trouble, dead_letters).await?;
+                    1
+                }
+                Action::Probe(later) => {
+                    failures += u32::from(self.probe(backlog, source).await?);
+                    if failures < self.tries.most {
+                        let reason = format!("event {}: {later}", first.event_id);
+                        self.wait(partition, &reason, &mut backoffs).await;
+                        continue;
+                    }
+                    let trouble = Trouble::new(TroubleClass::HandlerFailed, later.to_string());
+                    self.give_up(&first.record, &trouble, dead_letters).await?;
+                    1
+                }
+                Action::LeaveStored => {
+                    // Clears the stall that earlier attempts reported.
+                    if (failures, backoffs) != (0, 0) {
+                        self.observer.observe(Observation::Applied(partition, &[]));
+                    }
+                    break;
+                }
+                Action::BackOff(error) => {
+                    self.wait(partition, &chain(&error), &mut backoffs).await;
+                    if matches!(error, ApplyError::Full) {
+                        self.free_storage(&first.record).await?;
+                    }
+                    continue;
+                }
+                Action::Abort(error) => return Err(error),
+            };
+            (failures, backoffs) = (0, 0);
+            backlog.advance(finished, source);
+        }
+        Ok(())
+    }
+
+    /// Applies an event of another key out of turn, and returns whether its handler succeeded. The inbox recognises
+    /// the event as a duplicate when its turn comes.
+    async fn probe(&self, backlog: &mut Backlog, source: &dyn Source) -> Result<bool, StoreError> {
+        let mut probe = backlog.next_probe();
+        if probe.is_none() && backlog.len() < MAX_LOOKAHEAD {
+            backlog.extend(source.more(), &*self.reader);
+            probe = backlog.next_probe();
+        }
+        let Some(event) = probe else {
+            backlog.forget_failed_probes();
+            return Ok(false);
+        };
+        match self.inbox.apply(std::slice::from_ref(&event)).await {
+            Ok(answers) => {
+                let applied = Observation::Applied(event.record.partition, &answers);
+                self.observer.observe(applied);
+                let handled = answers == [Answer::Applied];
+                backlog.probe_finished(&event, handled);
+                Ok(handled)
+            }
+            Err(ApplyError::Store(error @ StoreError::Refused { .. })) => Err(error),
+            Err(ApplyError::Store(_)) => Ok(false),
+            Err(_) => {
+                backlog.probe_failed(&event);
+                Ok(false)
+            }
+        }
+    }
+
+    /// Dead-letters a record that cannot be applied, or holds it.
+    async fn give_up(
+        &self,
+        record: &Record,
+        trouble: &Trouble,
+        dead_letters: Option<&dyn DeadLetters>,
+    ) -> Result<(), StoreError> {
+        if let Some(topic) = dead_letters
+            && self
+                .dead_letter(topic, record, trouble, Duration::ZERO)
+                .await
+        {
+            return Ok(());
+        }
+        let mut waited = 0;
+        loop {
+            match self.inbox.hold(record, trouble).await {
+                Ok(HoldOutcome::Stored) => {
+                    self.observer.observe(Observation::Held(record, trouble));
+                    return Ok(());
+                }
+                Ok(HoldOutcome::Full) => {
+                    let reason = ApplyError::Full.to_string();
+                    self.wait(record.partition, &reason, &mut waited).await;
+                    self.free_storage(record).await?;
+                }
+                Err(error @ StoreError::Refused { .. }) => return Err(error),
+                Err(error) => {
+                    self.wait(record.partition, &chain(&error), &mut waited)
+                        .await;
+                }
+            }
+        }
+    }
+
+    /// Returns whether the dead-letter topic acknowledged the record within a few tries.
+    pub(super) async fn dead_letter(
+        &self,
+        topic: &dyn DeadLetters,
+        record: &Record,
+        trouble: &Trouble,
+        failing_for: Duration,
+    ) -> bool {
+        let mut waited = 0;
+        while waited < DEAD_LETTER_TRIES {
+            match topic.send_after(record, trouble, failing_for).await {
+                Ok(()) => {
+                    self.observer
+                        .observe(Observation::DeadLettered(record, trouble));
+                    // Only timelines depend on the note, so a store that rejects it does not stop the consumer.
+                    while let Err(error) = self.inbox.dead_lettered(record, trouble).await
+                        && !matches!(error, StoreError::Refused { .. })
+                    {
+                        self.wait(record.partition, &chain(&error), &mut waited)
+                            .await;
+                    }
+                    return true;
+                }
+                Err(reason) => self.wait(record.partition, &reason, &mut waited).await,
+            }
+        }
+        false
+    }
+
+    pub(super) async fn wait(&self, partition: i32, reason: &str, waited: &mut u32) {
+        self.observer.observe(Observation::Waits(partition, reason));
+        let wait = BACKOFF.0.saturating_mul(2_u32.saturating_pow(*waited));
+        *waited += 1;
+        self.timer.sleep(wait.min(BACKOFF.1)).await;
+    }
+}

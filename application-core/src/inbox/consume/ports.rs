@@ -1,0 +1,122 @@
+//! The ports that consuming needs besides the inbox: a record source, a decoder, a dead-letter topic and an observer.
+
+use crate::inbox::ports::{Received, Record};
+use domain_core::inbox::{Answer, Trouble, TroubleClass};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The result of decoding a record.
+#[derive(Debug)]
+pub enum Reading {
+    /// An event to apply.
+    Event(Arc<Received>),
+    /// An event of a contract that the consumer has not subscribed to.
+    NotSubscribed(Record),
+    /// A record that is malformed or fails validation, with the reason.
+    Unreadable(Record, Trouble),
+}
+
+/// Decodes and validates a record.
+pub type Reader = dyn Fn(Record) -> Reading + Send + Sync;
+
+/// The dead-letter topic, for subscriptions that do not need order across a failed record.
+#[async_trait::async_trait]
+pub trait DeadLetters: Send + Sync {
+    /// Sends a record with its failure, and returns once the broker has acknowledged it.
+    ///
+    /// # Errors
+    /// The record was not acknowledged. A retry may duplicate it, under the same dead-letter id.
+    async fn send(&self, record: &Record, trouble: &Trouble) -> Result<(), String>;
+
+    /// Like [`send`](Self::send), for a record whose first failure was this long ago.
+    ///
+    /// # Errors
+    /// As [`send`](Self::send).
+    async fn send_after(
+        &self,
+        record: &Record,
+        trouble: &Trouble,
+        _failing_for: Duration,
+    ) -> Result<(), String> {
+        self.send(record, trouble).await
+    }
+
+    /// Notes that a batch stopped at this record, so that [`send`](Self::send) can report its first failure.
+    fn failing(&self, _record: &Record) {}
+}
+
+/// The source of one partition's records.
+pub trait Source: Send + Sync {
+    /// Reports that every record before this offset is finished, so the offset may be committed.
+    fn passed(&self, next: i64);
+
+    /// Returns further records that are ready, without waiting.
+    fn more(&self) -> Vec<Record> {
+        Vec::new()
+    }
+}
+
+/// A closure is a source that receives offsets and has no further records.
+impl<F: Fn(i64) + Send + Sync> Source for F {
+    fn passed(&self, next: i64) {
+        self(next);
+    }
+}
+
+/// An occurrence in a partition, for logs, readiness and metrics.
+#[derive(Debug, Clone, Copy)]
+pub enum Observation<'o> {
+    /// A batch was committed, with one result per event.
+    Applied(i32, &'o [Answer]),
+    /// All fetched records are finished, including the filtered ones.
+    Passed(i32),
+    /// The partition is stalled for this reason.
+    Waits(i32, &'o str),
+    /// A handler failed and will be retried.
+    Retried(i32, &'o Trouble),
+    /// A record went to the dead-letter topic.
+    DeadLettered(&'o Record, &'o Trouble),
+    /// A record is held and blocks its key.
+    Held(&'o Record, &'o Trouble),
+}
+
+/// Receives observations.
+pub trait Observer: Send + Sync {
+    /// MUST return quickly.
+    fn observe(&self, observation: Observation<'_>);
+}
+
+/// Forwards to both observers.
+impl<A: Observer + ?Sized, B: Observer + ?Sized> Observer for (Arc<A>, Arc<B>) {
+    fn observe(&self, observation: Observation<'_>) {
+        self.0.observe(observation);
+        self.1.observe(observation);
+    }
+}
+
+impl Reading {
+    pub(super) fn record(&self) -> &Record {
+        match self {
+            Self::Event(event) => &event.record,
+            Self::NotSubscribed(record) | Self::Unreadable(record, _) => record,
+        }
+    }
+}
+
+pub(super) fn unsubscribed() -> Trouble {
+    Trouble::new(
+        TroubleClass::UnknownContract,
+        "the consumer no longer subscribes to this record's contract; subscribe again or skip the record",
+    )
+}
+
+/// An error and its causes on one line.
+pub fn chain(error: &dyn std::error::Error) -> String {
+    let mut words = error.to_string();
+    let mut cause = error.source();
+    while let Some(inner) = cause {
+        words = format!("{words}: {inner}");
+        cause = inner.source();
+    }
+    words
+}

@@ -4,18 +4,12 @@
 //! the ACLs of another, so `super.users` is not visible for those.
 
 use crate::connection::{Connection, creation_failure};
-use crate::ffi::{describe_acls, is_authorized};
-use crate::probe::{Access, Diagnostics};
+use crate::ffi::{WriteAcl, describe_acls, is_authorized};
+use crate::metadata::Access;
+use crate::probe::Diagnostics;
 use rdkafka::producer::{FutureProducer, Producer as _};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use std::sync::Arc;
-
-/// An ACL for the operation `Write` or `All`.
-pub(crate) struct WriteAcl {
-    pub(crate) principal: String,
-    pub(crate) host: String,
-    pub(crate) allows: bool,
-}
 
 /// Why write access could not be determined.
 #[derive(Debug, Clone, PartialEq, Eq)]

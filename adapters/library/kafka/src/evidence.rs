@@ -3,7 +3,7 @@
 //! Invariant: a value exists only for a document whose very bytes a trusted key signed. It adds to what the
 //! brokers say and never stands in for it: whatever both state must agree.
 
-use crate::topic::Topic;
+use crate::metadata::Topic;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use ring::signature::{ED25519, UnparsedPublicKey};
 use serde::Deserialize;
@@ -208,7 +208,7 @@ fn key(line: &str) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topic::Partition;
+    use crate::metadata::Partition;
 
     const DOCUMENT: &[u8] = include_bytes!("../golden/provisioning-evidence.json");
     const SIGNATURE: &[u8] = include_bytes!("../golden/provisioning-evidence.json.sig");

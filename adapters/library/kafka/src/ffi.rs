@@ -11,12 +11,11 @@ mod headers;
 pub(crate) mod sasl;
 mod topic_id;
 
-pub(crate) use acl::describe_acls;
+pub(crate) use acl::{WriteAcl, describe_acls};
 pub use headers::all_headers;
 pub(crate) use topic_id::describe_topic_id;
 
-use crate::probe::Access;
-use crate::topic::{Partition, Topic};
+use crate::metadata::{Access, Partition, Topic};
 use rdkafka::bindings::*;
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::message::BorrowedMessage;

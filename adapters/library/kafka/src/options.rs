@@ -2,7 +2,7 @@
 //!
 //! Invariant: a declared topic setting never replaces a value that the brokers report.
 
-use crate::topic::Topic;
+use crate::metadata::Topic;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Compression and declared topic settings.

@@ -5,6 +5,7 @@
 use crate::classify::provider_refusal;
 use crate::connection::{Connection, creation_failure};
 use crate::ffi::is_authorized;
+use crate::metadata::Access;
 use crate::throttle::Throttle;
 use crate::topic::refused;
 use domain_core::failure::Failure;
@@ -19,15 +20,6 @@ use std::time::{Duration, Instant};
 
 /// How long one metadata request waits before the probe checks for a rejected login.
 const ATTEMPT: Duration = Duration::from_secs(2);
-
-/// An ACL operation on a topic.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
-    /// Consuming.
-    Read,
-    /// Producing.
-    Write,
-}
 
 /// A client context that remembers rejected logins and quota delays, which requests report only as timeouts.
 #[derive(Debug, Clone, Default)]

@@ -5,6 +5,7 @@
 
 use crate::classify::class;
 use crate::ffi::{describe_settings, describe_topics};
+use crate::metadata::Topic;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::types::RDKafkaErrorCode as Code;
@@ -28,28 +29,6 @@ pub struct TopicBinding {
     pub message_bytes: u32,
     /// The least `min.insync.replicas` that the topic must have.
     pub in_sync_replicas: u32,
-}
-
-/// A topic as the brokers describe it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Topic {
-    /// Its partitions, by number.
-    pub partitions: BTreeMap<i32, Partition>,
-    /// Whether the client's principal may write to it.
-    pub may_write: bool,
-    /// Its settings, by Kafka's own names.
-    pub settings: BTreeMap<String, String>,
-}
-
-/// A partition at the moment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Partition {
-    /// Whether anybody takes records for it.
-    pub has_leader: bool,
-    /// Replicas that it has.
-    pub replicas: usize,
-    /// Replicas that follow the leader, which is one of them.
-    pub in_sync: usize,
 }
 
 /// Asks the brokers about topics. Blocks, at most three times as long as `within`.
@@ -216,6 +195,7 @@ impl TopicBinding {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metadata::Partition;
 
     fn topic(changes: &[(&str, &str)]) -> Topic {
         let mut settings: BTreeMap<_, _> = [

@@ -2,7 +2,7 @@
 //!
 //! Invariant: an open circuit always has a next probe, and any success closes it.
 
-use super::{Class, KeyId};
+use super::task::{Class, KeyId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -17,6 +17,7 @@ use breaker::{Breaker, Probes};
 use rejections::Rejections;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
+use task::{Class, KeyId};
 
 /// Records and bytes that a partition buffers from each [`Origin`]. One read may exceed the bytes.
 const BUFFER: (usize, usize) = (1_024, 8 << 20);
@@ -44,14 +45,6 @@ pub struct Scheduler<T> {
     last_failure: Option<FailureKind>,
     paused_until: Duration,
     next_rate_slot: Duration,
-}
-
-type KeyId = (Assignment, Vec<u8>);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Class {
-    Untried,
-    Retry,
 }
 
 #[derive(Debug)]

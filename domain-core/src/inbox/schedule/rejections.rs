@@ -3,7 +3,7 @@
 //! A poison message is rejected every time. If the receiver accepts an event that it had rejected, as when only some of
 //! its replicas are broken, its rejections are no reason to give an event up early.
 
-use super::KeyId;
+use super::task::KeyId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -1,11 +1,19 @@
 //! The values that the scheduler exchanges with its caller.
 
-use super::{KeyId, Retry};
+use super::Retry;
 use std::time::Duration;
 
 /// One period of ownership of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Assignment(pub(super) u64);
+
+pub(super) type KeyId = (Assignment, Vec<u8>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Class {
+    Untried,
+    Retry,
+}
 
 /// Where a record was read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,12 +1,18 @@
 //! The ACLs of a topic, which the Rust wrapper does not expose.
 
 use super::{Owned, Question, list, text};
-use crate::acl::WriteAcl;
 use rdkafka::bindings::*;
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use std::ffi::CString;
 use std::time::Duration;
+
+/// An ACL for the operation `Write` or `All`.
+pub(crate) struct WriteAcl {
+    pub(crate) principal: String,
+    pub(crate) host: String,
+    pub(crate) allows: bool,
+}
 
 /// The literal, prefixed and wildcard ACLs that apply to a topic; `None` for each that does not concern writing.
 pub(crate) fn describe_acls<C: ClientContext>(

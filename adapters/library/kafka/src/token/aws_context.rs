@@ -2,6 +2,7 @@
 //!
 //! Invariant: this runs on a token refresh thread, so a blocking file read delays nothing else.
 
+use super::request::{send, with_causes};
 use library_http::{Bytes, Request, Response};
 use reqsign_core::crypto::CryptoProvider;
 use reqsign_core::{
@@ -29,9 +30,9 @@ impl FileRead for Host {
 
 impl HttpSend for Host {
     async fn http_send(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
-        super::send(request)
+        send(request)
             .await
-            .map_err(|error| Error::unexpected(super::with_causes(&error)))
+            .map_err(|error| Error::unexpected(with_causes(&error)))
     }
 }
 

@@ -9,34 +9,24 @@
 mod aws_context;
 mod msk;
 mod oauth;
+mod request;
 
 pub use msk::MskIam;
 pub use oauth::ClientCredentials;
+pub(crate) use request::Token;
 
 use crate::ffi::sasl;
 use crate::security::Security;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::error::{KafkaError, KafkaResult};
-use secrecy::SecretString;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 /// How often the SASL queue is polled. Blocking on it would keep a dropped client open.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The limit for one HTTP request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The limit for obtaining a token, which may take several requests.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
-const MAX_RESPONSE_BYTES: usize = 256 << 10;
-
-#[derive(Debug, Clone)]
-pub(crate) struct Token {
-    pub(crate) value: SecretString,
-    pub(crate) issued: SystemTime,
-    pub(crate) lifetime: Duration,
-    pub(crate) extensions: Vec<[String; 2]>,
-}
 
 #[derive(Debug)]
 pub(crate) enum Provider {
@@ -186,23 +176,6 @@ impl Provider {
         runtime.shutdown_background();
         result.unwrap_or_else(|_| Err(format!("no token was obtained within {FETCH_TIMEOUT:?}")))
     }
-}
-
-async fn send(
-    request: library_http::Request<library_http::Bytes>,
-) -> Result<library_http::Response<library_http::Bytes>, library_http::Error> {
-    let client = library_http::Client::from_environment()?;
-    client
-        .fetch(request, MAX_RESPONSE_BYTES, REQUEST_TIMEOUT)
-        .await
-}
-
-fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(": ")
 }
 
 #[expect(clippy::disallowed_methods, reason = "tokens expire by the wall clock")]

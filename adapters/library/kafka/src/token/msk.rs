@@ -5,8 +5,8 @@
 //!
 //! Invariant: a token is refreshed before the credentials that signed it expire.
 
-use super::{Token, with_causes};
-use crate::tls::LoginError;
+use super::request::{Token, with_causes};
+use crate::login::LoginError;
 use aws_sigv4::http_request::{
     SignableBody, SignableRequest, SignatureLocation, SigningSettings, sign,
 };

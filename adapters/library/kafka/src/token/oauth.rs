@@ -3,8 +3,8 @@
 //! Invariant: of an error response only the status and the standard error code are reported, because a description
 //! may quote the request.
 
-use super::{Token, send, with_causes};
-use crate::tls::{LoginError, credential};
+use super::request::{Token, send, with_causes};
+use crate::login::{LoginError, credential};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use library_http::{Bytes, Request, StatusCode, Uri, header};

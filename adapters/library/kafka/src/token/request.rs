@@ -1,0 +1,33 @@
+//! The HTTP request that token providers make, and the token that they return.
+
+use secrecy::SecretString;
+use std::time::{Duration, SystemTime};
+
+/// The limit for one HTTP request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_RESPONSE_BYTES: usize = 256 << 10;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Token {
+    pub(crate) value: SecretString,
+    pub(crate) issued: SystemTime,
+    pub(crate) lifetime: Duration,
+    pub(crate) extensions: Vec<[String; 2]>,
+}
+
+pub(super) async fn send(
+    request: library_http::Request<library_http::Bytes>,
+) -> Result<library_http::Response<library_http::Bytes>, library_http::Error> {
+    let client = library_http::Client::from_environment()?;
+    client
+        .fetch(request, MAX_RESPONSE_BYTES, REQUEST_TIMEOUT)
+        .await
+}
+
+pub(super) fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    causes
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(": ")
+}

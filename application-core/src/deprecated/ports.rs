@@ -30,9 +30,11 @@ pub use crate::operator::ports::{
     SubscriptionStatus,
 };
 pub use crate::relay::ports::{
-    Broker, Catalog, Contracts, Destination, End, Entry, Fault, FetchRequest, Found,
-    LONGEST_HORIZON, LaneRead, Lease, OutboxEvent, Publication, Published, PublishedContract,
-    RelayStore, Revision, Shipment, TopicCheck, WaitingEvent, Written,
+    Batch as Shipment, BatchOutcome as End, Broker, Catalog, Contracts, Destination,
+    EventRef as Found, FetchRequest, FetchedLane as LaneRead, LONGEST_HORIZON, LaneWrite as Entry,
+    LeaseRequest as Lease, OutboxEvent, PendingEvent as WaitingEvent, Publication,
+    PublishResult as Published, PublishedContract, RelayStore, Revision, SendFailure as Fault,
+    TopicCheck, WriteOutcome as Written,
 };
 pub use crate::sessions::ports::{
     ClaimedCommand, CommandLease, CommandQueue, CommandRetry, CommandRoute, CommandSettled,

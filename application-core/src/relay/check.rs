@@ -3,7 +3,7 @@
 //! Invariant: what leaves the outbox is what its writer committed, and satisfies its schema.
 
 use super::render::render;
-use crate::relay::ports::{Contracts, OutboxEvent, WaitingEvent};
+use crate::relay::ports::{Contracts, OutboxEvent, PendingEvent};
 use crate::wire::{EventFormat, WireRecord};
 use domain_core::envelope::Envelope;
 use domain_core::failure::{Certainty, Failure, FailureClass};
@@ -21,7 +21,7 @@ pub(super) type Verdict = Result<Option<WireRecord>, (State, Failure)>;
 
 /// Validates one event. `None` when its contract is not known yet.
 pub(super) fn validate(
-    waiting: &WaitingEvent,
+    waiting: &PendingEvent,
     format: Option<&EventFormat>,
     contracts: &dyn Contracts,
 ) -> Option<Verdict> {
@@ -134,7 +134,7 @@ mod tests {
         }
     }
 
-    fn waiting(version: u32, payload: &str) -> WaitingEvent {
+    fn waiting(version: u32, payload: &str) -> PendingEvent {
         let envelope = Envelope {
             event_id: "e-1",
             contract_id: "shop.order.placed",
@@ -152,7 +152,7 @@ mod tests {
         };
         let envelope = envelope.write().into_bytes();
         let key = PartitionKey::derive(SYSTEM_SCOPE, "shop-events", "order", "order-1");
-        WaitingEvent {
+        PendingEvent {
             event: OutboxEvent {
                 position: 1,
                 event_id: "e-1".to_owned(),
@@ -168,7 +168,7 @@ mod tests {
         }
     }
 
-    fn verdict(waiting: &WaitingEvent) -> Option<(State, FailureClass)> {
+    fn verdict(waiting: &PendingEvent) -> Option<(State, FailureClass)> {
         let verdict = validate(waiting, None, &One).expect("the contract is known");
         verdict.err().map(|(state, failure)| (state, failure.class))
     }

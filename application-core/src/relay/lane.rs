@@ -8,7 +8,9 @@ mod state;
 pub(super) use state::LaneEvent;
 
 use super::id::{BatchId, Position};
-use crate::relay::ports::{End, FetchRequest, Found, LaneRead, OutboxEvent, Published, Revision};
+use crate::relay::ports::{
+    BatchOutcome, EventRef, FetchRequest, FetchedLane, OutboxEvent, PublishResult, Revision,
+};
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::instant::MonotonicInstant;
 use domain_core::lane::{Ending, Lane, Limits, Next, Pace};
@@ -28,7 +30,7 @@ const MIN_FETCH: u32 = 100;
 const PREFETCH_BATCHES: u32 = 16;
 
 /// Events that are sent and recorded together.
-pub(super) struct Batch {
+pub(super) struct InFlightBatch {
     pub(super) id: BatchId,
     /// The lane's revision when the events were fetched.
     pub(super) revision: Revision,
@@ -41,15 +43,15 @@ pub(super) struct Batch {
 
 /// A batch that has ended, and its lane's next step.
 pub(super) struct Completed {
-    pub(super) batch: Batch,
-    pub(super) published: Published,
+    pub(super) batch: InFlightBatch,
+    pub(super) published: PublishResult,
     pub(super) next: Next,
 }
 
 /// The events that a fetch found beyond its batch. They stay valid while every batch completes.
 pub(super) struct Prefetched {
     pub(super) revision: Revision,
-    pub(super) events: Vec<Found>,
+    pub(super) events: Vec<EventRef>,
 }
 
 /// A lane that this worker holds, or has lost with work in flight.
@@ -58,7 +60,7 @@ pub(super) struct ActiveLane {
     state: LaneState,
     pace: Pace,
     /// Each batch has its outcome once it has ended, until the batches before it have ended too.
-    in_flight: VecDeque<(Batch, Option<Published>)>,
+    in_flight: VecDeque<(InFlightBatch, Option<PublishResult>)>,
     /// Acknowledged events that the store still lists as pending.
     unrecorded: Vec<i64>,
     /// The revision of the fetch that found the highest in-flight position.
@@ -107,9 +109,9 @@ impl ActiveLane {
         self.backlog && self.reported.is_none() && !self.state.is_lost()
     }
 
-    pub(super) fn fetched(&mut self, read: Option<&LaneRead>) {
+    pub(super) fn fetched(&mut self, read: Option<&FetchedLane>) {
         let full =
-            |read: &LaneRead| read.events.len() >= self.batch_size() || !read.rest.is_empty();
+            |read: &FetchedLane| read.events.len() >= self.batch_size() || !read.rest.is_empty();
         self.backlog = read.is_some_and(full);
     }
 
@@ -162,7 +164,7 @@ impl ActiveLane {
     /// Registers a batch as in flight and returns its in-flight predecessor.
     pub(super) fn start(
         &mut self,
-        batch: Batch,
+        batch: InFlightBatch,
         prefetched: Option<Prefetched>,
     ) -> Option<BatchId> {
         self.prefetched = prefetched;
@@ -177,7 +179,7 @@ impl ActiveLane {
     }
 
     /// Stores a batch's outcome and returns every batch that can now be settled, in order.
-    pub(super) fn complete(&mut self, id: BatchId, published: Published) -> Vec<Completed> {
+    pub(super) fn complete(&mut self, id: BatchId, published: PublishResult) -> Vec<Completed> {
         if let Some((_, outcome)) = self.in_flight.iter_mut().find(|(batch, _)| batch.id == id) {
             *outcome = Some(published);
         }
@@ -194,7 +196,7 @@ impl ActiveLane {
                     ending(&published.end),
                 ),
             };
-            if published.end != End::Complete {
+            if published.end != BatchOutcome::Complete {
                 self.on(LaneEvent::BatchIncomplete);
             }
             completed.push(Completed {
@@ -246,12 +248,12 @@ fn count(events: usize) -> u32 {
     u32::try_from(events).unwrap_or(u32::MAX)
 }
 
-fn ending(end: &End) -> Ending {
+fn ending(end: &BatchOutcome) -> Ending {
     match end {
-        End::Complete => Ending::Complete,
-        End::Short => Ending::Short,
-        End::Refused(_) => Ending::Refused,
-        End::Failed(fault) => Ending::Failed {
+        BatchOutcome::Complete => Ending::Complete,
+        BatchOutcome::Short => Ending::Short,
+        BatchOutcome::Refused(_) => Ending::Refused,
+        BatchOutcome::Failed(fault) => Ending::Failed {
             alone: fault.lane_only,
         },
     }

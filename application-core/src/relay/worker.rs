@@ -10,7 +10,9 @@ use super::cadence::Cadence;
 use super::id::{BatchId, LaneId, Position};
 use super::lane::{ActiveLane, Completed, LaneEvent};
 use super::{Observation, Polling, Relay, Times};
-use crate::relay::ports::{End, Entry, Lease, OutboxEvent, Published, Revision, TopicCheck};
+use crate::relay::ports::{
+    BatchOutcome, LaneWrite, LeaseRequest, OutboxEvent, PublishResult, Revision, TopicCheck,
+};
 use crate::store::StoreError;
 use domain_core::failure::Failure;
 use domain_core::instant::MonotonicInstant;
@@ -32,7 +34,7 @@ const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of a call to the broker port.
 enum Outcome {
-    Published(LaneId, BatchId, Published),
+    Published(LaneId, BatchId, PublishResult),
     TopicChecked(LaneId, FailedEvent, TopicCheck),
 }
 
@@ -50,7 +52,7 @@ pub(super) struct Worker<'r> {
     cadence: Option<Cadence>,
     lanes: BTreeMap<LaneId, ActiveLane>,
     in_flight: FuturesUnordered<BoxFuture<'r, Outcome>>,
-    queued: Vec<(Entry, FollowUp)>,
+    queued: Vec<(LaneWrite, FollowUp)>,
     batches_opened: u64,
     renew_at: Option<MonotonicInstant>,
     /// In-flight batches are awaited, and nothing is fetched.
@@ -172,7 +174,7 @@ impl<'r> Worker<'r> {
         self.brokers_unavailable = unavailable;
         let duration = self.relay.settings.lease;
         let busy = self.lanes.iter().filter(|(_, lane)| lane.is_busy());
-        let lease = Lease {
+        let lease = LeaseRequest {
             worker: self.relay.worker.clone(),
             workers: self.relay.workers,
             token: self.relay.token,
@@ -215,10 +217,10 @@ impl<'r> Worker<'r> {
         }
     }
 
-    fn queue(&mut self, entry: Entry, follow_up: FollowUp) {
+    fn queue(&mut self, entry: LaneWrite, follow_up: FollowUp) {
         if let Some(lane) = self.lanes.get_mut(&LaneId(entry.lane())) {
             lane.write_queued(match &entry {
-                Entry::Settle { positions, .. } => positions,
+                LaneWrite::Settle { positions, .. } => positions,
                 _ => &[],
             });
         }
@@ -226,7 +228,7 @@ impl<'r> Worker<'r> {
     }
 
     fn queue_failure(&mut self, id: LaneId, failed: FailedEvent, state: State) {
-        let entry = Entry::Trouble {
+        let entry = LaneWrite::Trouble {
             lane: id.0,
             revision: failed.revision,
             position: failed.event.position,
@@ -269,9 +271,9 @@ impl<'r> Worker<'r> {
             next,
         } = completed;
         let failure = match published.end {
-            End::Complete | End::Short => None,
-            End::Refused(failure) => Some(failure),
-            End::Failed(fault) => Some(fault.failure),
+            BatchOutcome::Complete | BatchOutcome::Short => None,
+            BatchOutcome::Refused(failure) => Some(failure),
+            BatchOutcome::Failed(fault) => Some(fault.failure),
         };
         let acknowledged = published.offsets.len();
         if let Some(failure) = failure.clone() {
@@ -289,7 +291,7 @@ impl<'r> Worker<'r> {
         };
         let answered_at = batch.sent_at.plus(published.took);
         let events = batch.events.iter().take(acknowledged);
-        let entry = Entry::Settle {
+        let entry = LaneWrite::Settle {
             window: batch.id.0,
             lane: id.0,
             positions: events.map(|event| event.position).collect(),

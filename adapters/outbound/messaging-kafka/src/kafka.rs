@@ -10,7 +10,9 @@ use crate::configuration::{Configuration, ConfigurationError, Role, Setup};
 use crate::producer::{Producer, Record, headers_of};
 use crate::reports::{Landing, Trouble};
 use crate::usage::{Told, Usage};
-use application_core::relay::ports::{Broker, End, Fault, Published, Shipment, TopicCheck};
+use application_core::relay::ports::{
+    Batch, BatchOutcome, Broker, PublishResult, SendFailure, TopicCheck,
+};
 use application_core::wire::WireRecords;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;
@@ -255,19 +257,19 @@ impl Drop for Kafka {
 
 #[async_trait::async_trait]
 impl Broker for Kafka {
-    fn publish(&self, shipment: Shipment) -> BoxFuture<'static, Published> {
-        self.publish_formatted(shipment, WireRecords::new())
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
+        self.publish_formatted(batch, WireRecords::new())
     }
 
     fn publish_formatted(
         &self,
-        shipment: Shipment,
+        batch: Batch,
         records: WireRecords,
-    ) -> BoxFuture<'static, Published> {
+    ) -> BoxFuture<'static, PublishResult> {
         let called = Instant::now();
         let parts = Arc::clone(&self.parts);
         let (ended, end) = oneshot::channel::<()>();
-        let before = lock(&self.windows).insert(shipment.lane.number, end);
+        let before = lock(&self.windows).insert(batch.lane.number, end);
         // Whoever waits may be busy for longer than the deadline; so the window ends in a task of its own.
         let ending = tokio::spawn(async move {
             // The client sends a partition's next batch when the last one is acknowledged, and keeps a core busy
@@ -275,14 +277,14 @@ impl Broker for Kafka {
             if let Some(before) = before {
                 let _ = before.await;
             }
-            let published = parts.publish(&shipment, &records, called).await;
+            let published = parts.publish(&batch, &records, called).await;
             drop(ended);
             published
         });
         async move {
             ending
                 .await
-                .unwrap_or_else(|_| Published::nothing(fault(closed())))
+                .unwrap_or_else(|_| PublishResult::nothing(fault(closed())))
         }
         .boxed()
     }
@@ -349,33 +351,33 @@ impl Parts {
 
     async fn publish(
         &self,
-        shipment: &Shipment,
+        batch: &Batch,
         records: &WireRecords,
         called: Instant,
-    ) -> Published {
-        let role = match shipment.alone {
+    ) -> PublishResult {
+        let role = match batch.alone {
             true => Role::Aside,
             false => Role::Shared,
         };
-        let ready = self.topic(&shipment.lane.destination);
+        let ready = self.topic(&batch.lane.destination);
         let (topic, producer) = match ready.and_then(|topic| Ok((topic, self.producer(role)?))) {
             Ok(ready) => ready,
-            Err(failure) => return Published::nothing(fault(failure)),
+            Err(failure) => return PublishResult::nothing(fault(failure)),
         };
         let since = Instant::now();
-        let (send, landing) = if shipment.alone {
-            let landing = self.one_by_one(&producer, &topic, shipment, records);
+        let (send, landing) = if batch.alone {
+            let landing = self.one_by_one(&producer, &topic, batch, records);
             (called.elapsed(), landing.await)
         } else {
-            let flight = producer.depart(&topic, shipment, records);
+            let flight = producer.depart(&topic, batch, records);
             (called.elapsed(), flight.landing().await)
         };
         let end = match landing.trouble {
-            None if landing.offsets.len() == shipment.events.len() => End::Complete,
-            None => End::Short,
-            Some(trouble) => self.judge(&producer, role, shipment.lane.number, since, trouble),
+            None if landing.offsets.len() == batch.events.len() => BatchOutcome::Complete,
+            None => BatchOutcome::Short,
+            Some(trouble) => self.judge(&producer, role, batch.lane.number, since, trouble),
         };
-        Published {
+        PublishResult {
             offsets: landing.offsets,
             end,
             producer: Arc::clone(&producer.name),
@@ -389,16 +391,16 @@ impl Parts {
         &self,
         producer: &Arc<Producer>,
         topic: &str,
-        shipment: &Shipment,
+        batch: &Batch,
         records: &WireRecords,
     ) -> Landing {
-        let (since, partition) = (Instant::now(), shipment.lane.partition);
+        let (since, partition) = (Instant::now(), batch.lane.partition);
         let limit = self.setup().configuration.deadline() / 2;
         let mut whole = Landing {
             offsets: Vec::new(),
             trouble: None,
         };
-        for event in shipment.events.iter() {
+        for event in batch.events.iter() {
             let event = std::slice::from_ref(event);
             let landing = producer
                 .hand_over(None, topic, partition, event, records, 1)
@@ -423,12 +425,12 @@ impl Parts {
         lane: i32,
         since: Instant,
         Trouble { code, failure }: Trouble,
-    ) -> End {
+    ) -> BatchOutcome {
         if names_record(code) {
-            return End::Refused(failure);
+            return BatchOutcome::Refused(failure);
         }
         if ended_for_another(code, producer) {
-            return End::Short;
+            return BatchOutcome::Short;
         }
         self.retire(producer, role);
         // Of a window that ran out of time only the end tells who still was served.
@@ -436,7 +438,7 @@ impl Parts {
         let lane_only = role == Role::Aside || producer.reports().others_go(lane, recently);
         self.cluster
             .request_probe((!lane_only).then(|| failure.clone()));
-        End::Failed(Fault { failure, lane_only })
+        BatchOutcome::Failed(SendFailure { failure, lane_only })
     }
 
     async fn probe(&self) {
@@ -497,8 +499,8 @@ fn closed() -> Failure {
 }
 
 /// Nothing could be sent.
-fn fault(failure: Failure) -> End {
-    End::Failed(Fault {
+fn fault(failure: Failure) -> BatchOutcome {
+    BatchOutcome::Failed(SendFailure {
         failure,
         lane_only: false,
     })

@@ -6,7 +6,7 @@
 use crate::cluster::ClusterStatus;
 use crate::configuration::{Role, Setup};
 use crate::reports::{Landing, Reports, Tag, Trouble};
-use application_core::relay::ports::{OutboxEvent, Shipment};
+use application_core::relay::ports::{Batch, OutboxEvent};
 use application_core::wire::{WireRecord, WireRecords};
 use domain_core::envelope::Envelope;
 use domain_core::failure::{Certainty, Failure, FailureClass};
@@ -111,17 +111,17 @@ impl Producer {
     pub(crate) fn depart(
         self: &Arc<Self>,
         topic: &str,
-        shipment: &Shipment,
+        batch: &Batch,
         formatted: &WireRecords,
     ) -> Flight {
-        let lane = &shipment.lane;
-        let allowed = self.reports().allowance(lane.number, shipment.follows);
-        let window = Some((lane.number, shipment.window));
+        let lane = &batch.lane;
+        let allowed = self.reports().allowance(lane.number, batch.follows);
+        let window = Some((lane.number, batch.window));
         self.hand_over(
             window,
             topic,
             lane.partition,
-            &shipment.events,
+            &batch.events,
             formatted,
             allowed,
         )

@@ -1,6 +1,6 @@
-//! What became of the records of each shipment.
+//! What became of the records of each batch.
 //!
-//! Invariant: a shipment's answer counts acknowledgements from its first record on and stops at the first
+//! Invariant: a batch's answer counts acknowledgements from its first record on and stops at the first
 //! that is missing, in whatever order reports arrive. Reports run on the client's thread and only move
 //! memory; one that nobody waits for any more changes nothing.
 
@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// How a shipment ended, as far as the client can tell.
+/// How a batch ended, as far as the client can tell.
 #[derive(Debug)]
 pub(crate) struct Landing {
     /// The offsets of the acknowledged beginning.
@@ -55,7 +55,7 @@ struct Flight {
 #[derive(Default)]
 struct LaneBook {
     last: [u8; 16],
-    /// The last shipment was handed over whole, and nothing of the lane has failed.
+    /// The last batch was handed over whole, and nothing of the lane has failed.
     whole: bool,
     acknowledged: Option<Instant>,
 }
@@ -91,7 +91,7 @@ impl Reports {
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How many records of a lane's next shipment may go: none when the one before it did not go whole, and one
+    /// How many records of a lane's next batch may go: none when the one before it did not go whole, and one
     /// while the broker does not know the producer. It would take any first number of it, also that of the second
     /// batch when the first one was lost.
     pub(crate) fn allowance(&self, lane: i32, follows: Option<[u8; 16]>) -> usize {

@@ -7,7 +7,8 @@ use crate::SqliteStore;
 use crate::errors::Fault;
 use crate::store::commit;
 use application_core::relay::ports::{
-    Entry, FetchRequest, LaneRead, Lease, OutboxEvent, RelayStore, Revision, WaitingEvent, Written,
+    FetchRequest, FetchedLane, LaneWrite, LeaseRequest, OutboxEvent, PendingEvent, RelayStore,
+    Revision, WriteOutcome,
 };
 use application_core::store::StoreError;
 use domain_core::failure::Failure;
@@ -22,11 +23,11 @@ const BYTES: i64 = 1 << 20;
 
 #[async_trait::async_trait]
 impl RelayStore for SqliteStore {
-    async fn lease(&self, asked: &Lease) -> Result<Vec<Lane>, StoreError> {
+    async fn lease(&self, asked: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
         Ok(lease(self, asked).await?)
     }
 
-    async fn read(&self, asks: &[FetchRequest]) -> Result<Vec<LaneRead>, StoreError> {
+    async fn read(&self, asks: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
         match asks.first() {
             Some(ask) => Ok(read(self, ask).await?),
             None => Ok(Vec::new()),
@@ -36,13 +37,13 @@ impl RelayStore for SqliteStore {
     async fn write(
         &self,
         token: ClaimToken,
-        entries: &[Entry],
-    ) -> Result<Vec<Written>, StoreError> {
+        entries: &[LaneWrite],
+    ) -> Result<Vec<WriteOutcome>, StoreError> {
         Ok(write(self, token, entries).await?)
     }
 }
 
-async fn lease(store: &SqliteStore, lease: &Lease) -> Result<Vec<Lane>, Fault> {
+async fn lease(store: &SqliteStore, lease: &LeaseRequest) -> Result<Vec<Lane>, Fault> {
     // Who leaves with nothing under way gives the lane back.
     let stays = !lease.leaving || !lease.busy.is_empty();
     let duration = if stays {
@@ -69,7 +70,7 @@ async fn lease(store: &SqliteStore, lease: &Lease) -> Result<Vec<Lane>, Fault> {
 }
 
 /// One statement, one snapshot, always from the first event that waits (L3).
-async fn read(store: &SqliteStore, ask: &FetchRequest) -> Result<Vec<LaneRead>, Fault> {
+async fn read(store: &SqliteStore, ask: &FetchRequest) -> Result<Vec<FetchedLane>, Fault> {
     let rows = sqlx::query(include_str!("sql/read.sql"))
         .bind(list(&ask.under_way))
         .bind(ask.records)
@@ -78,7 +79,7 @@ async fn read(store: &SqliteStore, ask: &FetchRequest) -> Result<Vec<LaneRead>, 
     let Some(first) = rows.first() else {
         return Ok(Vec::new());
     };
-    Ok(vec![LaneRead {
+    Ok(vec![FetchedLane {
         rest: Vec::new(),
         lane: ask.lane,
         revision: Revision {
@@ -90,11 +91,11 @@ async fn read(store: &SqliteStore, ask: &FetchRequest) -> Result<Vec<LaneRead>, 
     }])
 }
 
-fn waiting_event(row: &SqliteRow) -> Result<WaitingEvent, Fault> {
+fn waiting_event(row: &SqliteRow) -> Result<PendingEvent, Fault> {
     let hash: &[u8] = row.try_get("envelope_sha256")?;
     // The clock may have been set back meanwhile.
     let age = u64::try_from(row.try_get::<i64, _>("age")?).unwrap_or(0);
-    Ok(WaitingEvent {
+    Ok(PendingEvent {
         event: OutboxEvent {
             position: row.try_get("position")?,
             event_id: row.try_get("event_id")?,
@@ -115,8 +116,8 @@ fn waiting_event(row: &SqliteRow) -> Result<WaitingEvent, Fault> {
 async fn write(
     store: &SqliteStore,
     token: ClaimToken,
-    entries: &[Entry],
-) -> Result<Vec<Written>, Fault> {
+    entries: &[LaneWrite],
+) -> Result<Vec<WriteOutcome>, Fault> {
     let mut tx = store.begin().await?;
     let lane = "SELECT revision, owner IS $1 AND lease_until > (SELECT now FROM outbox_clock) AS held FROM outbox_lane";
     let lane = sqlx::query(lane)
@@ -134,12 +135,12 @@ async fn write(
 
 async fn put(
     tx: &mut SqliteConnection,
-    entry: &Entry,
+    entry: &LaneWrite,
     held: bool,
     now: i64,
-) -> Result<Written, Fault> {
+) -> Result<WriteOutcome, Fault> {
     match entry {
-        Entry::Settle {
+        LaneWrite::Settle {
             window,
             positions,
             offsets,
@@ -156,28 +157,34 @@ async fn put(
                 let gone = "DELETE FROM outbox_waiting WHERE position IN (SELECT value FROM json_each($1))";
                 sqlx::query(gone).bind(list(positions)).execute(tx).await?;
             }
-            return Ok(if held { Written::Done } else { Written::Fenced });
+            return Ok(if held {
+                WriteOutcome::Done
+            } else {
+                WriteOutcome::Fenced
+            });
         }
-        _ if !held => return Ok(Written::Fenced),
-        Entry::Open {
+        _ if !held => return Ok(WriteOutcome::Fenced),
+        LaneWrite::Open {
             window, revision, ..
         } if revision.acts != now => {
             return Ok(if is_opened(tx, *window).await? {
-                Written::Done
+                WriteOutcome::Done
             } else {
-                Written::Stale
+                WriteOutcome::Stale
             });
         }
-        Entry::Park { revision, .. } | Entry::Trouble { revision, .. } if revision.acts != now => {
-            return Ok(Written::Stale);
+        LaneWrite::Park { revision, .. } | LaneWrite::Trouble { revision, .. }
+            if revision.acts != now =>
+        {
+            return Ok(WriteOutcome::Stale);
         }
-        Entry::Open {
+        LaneWrite::Open {
             window, positions, ..
         } => {
             write_window(tx, *window, "OPENED", positions, None).await?;
         }
-        Entry::Park { positions, .. } => park(tx, positions).await?,
-        Entry::Trouble {
+        LaneWrite::Park { positions, .. } => park(tx, positions).await?,
+        LaneWrite::Trouble {
             position,
             state,
             failure,
@@ -193,7 +200,7 @@ async fn put(
             park(tx, &[*position]).await?;
         }
     }
-    Ok(Written::Done)
+    Ok(WriteOutcome::Done)
 }
 
 async fn is_opened(tx: &mut SqliteConnection, window: [u8; 16]) -> Result<bool, Fault> {

@@ -1,7 +1,7 @@
 //! The relay's spans: from handing a record over until the broker's answer.
 
 use crate::spans::Spans;
-use application_core::relay::ports::{Broker, End, Published, Shipment, TopicCheck};
+use application_core::relay::ports::{Batch, BatchOutcome, Broker, PublishResult, TopicCheck};
 use application_core::wire::WireRecords;
 use domain_core::failure::Failure;
 use domain_core::identity::LogicalDestinationId;
@@ -21,22 +21,22 @@ pub(crate) struct Sending {
 
 #[async_trait::async_trait]
 impl Broker for Sending {
-    fn publish(&self, shipment: Shipment) -> BoxFuture<'static, Published> {
-        self.publish_formatted(shipment, WireRecords::new())
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
+        self.publish_formatted(batch, WireRecords::new())
     }
 
     fn publish_formatted(
         &self,
-        shipment: Shipment,
+        batch: Batch,
         records: WireRecords,
-    ) -> BoxFuture<'static, Published> {
-        let lane = &shipment.lane;
+    ) -> BoxFuture<'static, PublishResult> {
+        let lane = &batch.lane;
         let topic = self
             .topics
             .get(&lane.destination)
             .map_or("", String::as_str);
         let mut spans = Vec::new();
-        for (place, event) in shipment.events.iter().enumerate() {
+        for (place, event) in batch.events.iter().enumerate() {
             let span = self.spans.begin(
                 "send",
                 SpanKind::Producer,
@@ -55,7 +55,7 @@ impl Broker for Sending {
             spans.extend(span.map(|span| (place, span)));
         }
         let since = now();
-        let publishing = self.broker.publish_formatted(shipment, records);
+        let publishing = self.broker.publish_formatted(batch, records);
         if spans.is_empty() {
             return publishing;
         }
@@ -66,10 +66,10 @@ impl Broker for Sending {
                     (Some(offset), _) => {
                         span.set_attribute(KeyValue::new("messaging.kafka.offset", *offset))
                     }
-                    (None, End::Refused(failure)) => fail(&mut span, failure),
-                    (None, End::Failed(fault)) => fail(&mut span, &fault.failure),
+                    (None, BatchOutcome::Refused(failure)) => fail(&mut span, failure),
+                    (None, BatchOutcome::Failed(fault)) => fail(&mut span, &fault.failure),
                     // It was not handed over, and goes again.
-                    (None, End::Complete | End::Short) => {
+                    (None, BatchOutcome::Complete | BatchOutcome::Short) => {
                         span.set_status(Status::error("not sent yet; will be retried"))
                     }
                 }

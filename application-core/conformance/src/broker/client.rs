@@ -1,8 +1,8 @@
 //! One process's side: producers, windows in order, batches sent until answered or given up.
 
-use super::cluster::{Batch, Cluster, NotTaken};
+use super::cluster::{Cluster, NotTaken, RecordBatch};
 use application_core::relay::ports::{
-    Broker, End, Fault, OutboxEvent, Published, Shipment, TopicCheck,
+    Batch, BatchOutcome, Broker, OutboxEvent, PublishResult, SendFailure, TopicCheck,
 };
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::instant::MonotonicInstant;
@@ -44,7 +44,7 @@ struct Producers {
     last: BTreeMap<i32, ([u8; 16], Window)>,
 }
 
-type Window = Shared<BoxFuture<'static, Published>>;
+type Window = Shared<BoxFuture<'static, PublishResult>>;
 
 /// One generation of a producer. What fails in it ends it, for all lanes.
 struct Producer {
@@ -75,36 +75,41 @@ impl FakeBroker {
 
 #[async_trait::async_trait]
 impl Broker for FakeBroker {
-    fn publish(&self, shipment: Shipment) -> BoxFuture<'static, Published> {
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let mut producers = lock(&self.producers);
-        let before = producers.last.remove(&shipment.lane.number);
-        let before = match shipment.follows.filter(|_| self.bug.is_none()) {
+        let before = producers.last.remove(&batch.lane.number);
+        let before = match batch.follows.filter(|_| self.bug.is_none()) {
             None => None,
             Some(follows) => match before {
                 Some((window, ended)) if window == follows => Some(ended),
-                _ => return futures_util::future::ready(Published::nothing(End::Short)).boxed(),
+                _ => {
+                    return futures_util::future::ready(PublishResult::nothing(
+                        BatchOutcome::Short,
+                    ))
+                    .boxed();
+                }
             },
         };
-        let (lane, window) = (shipment.lane.number, shipment.window);
+        let (lane, window) = (batch.lane.number, batch.window);
         let cluster = Arc::clone(&self.cluster);
         // The producers keep this future, so it must not keep them.
         let all = Arc::downgrade(&self.producers);
         let sent = async move {
             if let Some(before) = before
-                && before.await.end != End::Complete
+                && before.await.end != BatchOutcome::Complete
             {
                 let way = Duration::from_micros(cluster.draw(WAY));
                 cluster.time.sleep(way).await;
-                return Published::nothing(End::Short);
+                return PublishResult::nothing(BatchOutcome::Short);
             }
             if cluster.happens(cluster.faults().full_one_in) {
-                return Published::nothing(End::Short);
+                return PublishResult::nothing(BatchOutcome::Short);
             }
             let producer = match all.upgrade() {
-                Some(all) => lock(&all).producer(&cluster, &shipment),
-                None => return Published::nothing(End::Short),
+                Some(all) => lock(&all).producer(&cluster, &batch),
+                None => return PublishResult::nothing(BatchOutcome::Short),
             };
-            producer.send(&cluster, shipment).await
+            producer.send(&cluster, batch).await
         };
         let sent = sent.boxed().shared();
         producers.last.insert(lane, (window, sent.clone()));
@@ -141,10 +146,10 @@ impl Broker for FakeBroker {
 }
 
 impl Producers {
-    /// The producer of a shipment; a new generation when the last one has ended.
-    fn producer(&mut self, cluster: &Cluster, shipment: &Shipment) -> Arc<Producer> {
-        let lane = shipment.lane.number;
-        let place = match shipment.alone {
+    /// The producer of a batch; a new generation when the last one has ended.
+    fn producer(&mut self, cluster: &Cluster, batch: &Batch) -> Arc<Producer> {
+        let lane = batch.lane.number;
+        let place = match batch.alone {
             true => self.own.get(&lane),
             false => self.shared.as_ref(),
         };
@@ -157,7 +162,7 @@ impl Producers {
             name: format!("producer-{number}").into(),
             state: Mutex::default(),
         });
-        match shipment.alone {
+        match batch.alone {
             true => drop(self.own.insert(lane, Arc::clone(&producer))),
             false => self.shared = Some(Arc::clone(&producer)),
         }
@@ -166,12 +171,12 @@ impl Producers {
 }
 
 impl Producer {
-    async fn send(&self, cluster: &Cluster, shipment: Shipment) -> Published {
-        let lane = shipment.lane.number;
+    async fn send(&self, cluster: &Cluster, batch: Batch) -> PublishResult {
+        let lane = batch.lane.number;
         let since = cluster.time.now();
         let deadline = since.plus(DEADLINE);
-        let mut offsets = Vec::with_capacity(shipment.events.len());
-        let mut left = shipment.events.as_slice();
+        let mut offsets = Vec::with_capacity(batch.events.len());
+        let mut left = batch.events.as_slice();
         // The first record of a producer goes alone: only then does the broker know its numbers.
         let first = !lock(&self.state).known.contains(&lane);
         if first {
@@ -179,17 +184,17 @@ impl Producer {
         }
         let end = loop {
             if left.is_empty() {
-                break match offsets.len() < shipment.events.len() {
-                    true => End::Short,
-                    false => End::Complete,
+                break match offsets.len() < batch.events.len() {
+                    true => BatchOutcome::Short,
+                    false => BatchOutcome::Complete,
                 };
             }
             let size = 1 + usize::try_from(cluster.draw(40)).unwrap_or(0);
-            let (batch, rest) = left.split_at(size.min(left.len()));
-            match self.send_batch(cluster, lane, batch, deadline).await {
+            let (chunk, rest) = left.split_at(size.min(left.len()));
+            match self.send_batch(cluster, lane, chunk, deadline).await {
                 Ok(offset) => {
                     let known = |place| if offset < 0 { -1 } else { offset + place };
-                    offsets.extend((0..).take(batch.len()).map(known));
+                    offsets.extend((0..).take(chunk.len()).map(known));
                     lock(&self.state).known.insert(lane);
                     left = rest;
                 }
@@ -199,7 +204,7 @@ impl Producer {
                 }
             }
         };
-        Published {
+        PublishResult {
             offsets,
             end,
             producer: Arc::clone(&self.name),
@@ -215,9 +220,9 @@ impl Producer {
         lane: i32,
         records: &[OutboxEvent],
         deadline: MonotonicInstant,
-    ) -> Result<i64, End> {
+    ) -> Result<i64, BatchOutcome> {
         let first = lock(&self.state).next.get(&lane).copied().unwrap_or(0);
-        let batch = Batch {
+        let chunk = RecordBatch {
             lane,
             producer: self.number,
             first,
@@ -239,7 +244,7 @@ impl Producer {
                     lane_only,
                 ));
             }
-            match request(cluster, &batch).await {
+            match request(cluster, &chunk).await {
                 Some(Ok(offset)) => {
                     let next = first + u64::try_from(records.len()).unwrap_or(0);
                     lock(&self.state).next.insert(lane, next);
@@ -248,7 +253,7 @@ impl Producer {
                 Some(Err(NotTaken::Refused)) => {
                     let (certainty, class) = (Certainty::NotAccepted, FailureClass::RecordRefused);
                     let failure = Failure::new(certainty, class, "the broker refuses the batch");
-                    return Err(End::Refused(failure));
+                    return Err(BatchOutcome::Refused(failure));
                 }
                 Some(Err(NotTaken::NoLeader | NotTaken::Gap)) | None => {
                     cluster.time.sleep(BACKOFF).await;
@@ -259,7 +264,7 @@ impl Producer {
 }
 
 /// One request and its answer; either can be lost, and a request can be very late.
-async fn request(cluster: &Cluster, batch: &Batch) -> Option<Result<i64, NotTaken>> {
+async fn request(cluster: &Cluster, chunk: &RecordBatch) -> Option<Result<i64, NotTaken>> {
     let faults = cluster.faults();
     let way = Duration::from_micros(cluster.draw(WAY));
     if faults.away || cluster.happens(faults.lost_one_in) {
@@ -270,7 +275,7 @@ async fn request(cluster: &Cluster, batch: &Batch) -> Option<Result<i64, NotTake
         true => DEADLINE + way * 100,
         false => way,
     };
-    let request = cluster.send(batch.clone(), way);
+    let request = cluster.send(chunk.clone(), way);
     cluster.time.sleep((way * 2).min(ANSWER)).await;
     let answer = cluster.answer(request);
     if cluster.happens(faults.lost_one_in) {
@@ -285,8 +290,8 @@ fn unavailable() -> Failure {
     Failure::new(Certainty::NotAccepted, class, "no broker answers")
 }
 
-fn failed(class: FailureClass, reason: &str, lane_only: bool) -> End {
-    End::Failed(Fault {
+fn failed(class: FailureClass, reason: &str, lane_only: bool) -> BatchOutcome {
+    BatchOutcome::Failed(SendFailure {
         failure: Failure::new(Certainty::Indeterminate, class, reason),
         lane_only,
     })

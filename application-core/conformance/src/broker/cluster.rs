@@ -38,7 +38,7 @@ pub(super) enum NotTaken {
 
 /// A batch on its way to a partition.
 #[derive(Debug, Clone)]
-pub(super) struct Batch {
+pub(super) struct RecordBatch {
     pub(super) lane: i32,
     pub(super) producer: u64,
     /// The sequence of the first record within its producer and partition.
@@ -58,7 +58,7 @@ struct State {
     draws: u64,
     producers: u64,
     partitions: BTreeMap<i32, Partition>,
-    wire: BTreeMap<(MonotonicInstant, u64), Batch>,
+    wire: BTreeMap<(MonotonicInstant, u64), RecordBatch>,
     answers: BTreeMap<u64, Result<i64, NotTaken>>,
 }
 
@@ -116,7 +116,7 @@ impl Cluster {
     }
 
     /// Puts a batch on the wire; it arrives whatever becomes of the sender.
-    pub(super) fn send(&self, batch: Batch, after: Duration) -> u64 {
+    pub(super) fn send(&self, batch: RecordBatch, after: Duration) -> u64 {
         let at = self.time.now().plus(after);
         let mut state = self.state();
         state.draws += 1;
@@ -158,7 +158,7 @@ impl State {
     }
 
     /// Takes a batch whole, or not at all; returns the offset of its first record.
-    fn append(&mut self, batch: Batch) -> Result<i64, NotTaken> {
+    fn append(&mut self, batch: RecordBatch) -> Result<i64, NotTaken> {
         if self.faults.away || self.faults.leaderless.contains(&batch.lane) {
             return Err(NotTaken::NoLeader);
         }

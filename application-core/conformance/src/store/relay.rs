@@ -2,7 +2,8 @@
 
 use super::{Delivery, Event, FakeStore, StoreBug, Tables, Window};
 use application_core::relay::ports::{
-    Entry, FetchRequest, Found, LaneRead, Lease, RelayStore, Revision, WaitingEvent, Written,
+    EventRef, FetchRequest, FetchedLane, LaneWrite, LeaseRequest, PendingEvent, RelayStore,
+    Revision, WriteOutcome,
 };
 use application_core::store::StoreError;
 use domain_core::failure::{Failure, FailureClass};
@@ -17,7 +18,7 @@ const MAXIMUM_BYTES: usize = 1 << 20;
 
 #[async_trait::async_trait]
 impl RelayStore for FakeStore {
-    async fn lease(&self, lease: &Lease) -> Result<Vec<Lane>, StoreError> {
+    async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
         let (now, token) = (self.now(), lease.token);
         let until = now.plus(lease.duration);
         let mut tables = self.tables();
@@ -72,7 +73,7 @@ impl RelayStore for FakeStore {
         Ok(held)
     }
 
-    async fn read(&self, asks: &[FetchRequest]) -> Result<Vec<LaneRead>, StoreError> {
+    async fn read(&self, asks: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
         let now = self.now();
         let mut tables = self.tables();
         let mut reads = Vec::new();
@@ -91,7 +92,7 @@ impl RelayStore for FakeStore {
                 let waiting = tables
                     .waiting
                     .range((ask.lane, after + 1)..(ask.lane + 1, 0));
-                let found = waiting.map(|((_, position), since)| Found {
+                let found = waiting.map(|((_, position), since)| EventRef {
                     position: *position,
                     bytes: tables.events[position].sent.envelope.len(),
                     since: Some(*since),
@@ -117,7 +118,7 @@ impl RelayStore for FakeStore {
                 if bytes > MAXIMUM_BYTES && !events.is_empty() {
                     break;
                 }
-                events.push(WaitingEvent {
+                events.push(PendingEvent {
                     event: event.sent.clone(),
                     vouched: event.vouched,
                     age: between(found.since.unwrap_or(now), now),
@@ -127,7 +128,7 @@ impl RelayStore for FakeStore {
             if let Some(last) = events.last() {
                 let last = last.event.position;
                 tables.read_to.entry(ask.lane).or_default().0 = last;
-                reads.push(LaneRead {
+                reads.push(FetchedLane {
                     lane: ask.lane,
                     revision,
                     rest: rest.split_off(events.len()),
@@ -141,8 +142,8 @@ impl RelayStore for FakeStore {
     async fn write(
         &self,
         token: ClaimToken,
-        entries: &[Entry],
-    ) -> Result<Vec<Written>, StoreError> {
+        entries: &[LaneWrite],
+    ) -> Result<Vec<WriteOutcome>, StoreError> {
         let now = self.now();
         let mut tables = self.tables();
         let answers = entries
@@ -157,24 +158,24 @@ impl FakeStore {
         &self,
         tables: &mut Tables,
         token: ClaimToken,
-        entry: &Entry,
+        entry: &LaneWrite,
         now: DatabaseInstant,
-    ) -> Written {
+    ) -> WriteOutcome {
         let owned = tables.owned(entry.lane(), token, now);
         let current = owned.map(|row| row.revision);
         match entry {
-            Entry::Open {
+            LaneWrite::Open {
                 window,
                 lane,
                 revision,
                 positions,
             } => {
                 if current.is_none() {
-                    return Written::Fenced;
+                    return WriteOutcome::Fenced;
                 }
                 if !tables.windows.contains_key(window) {
                     if current != Some(revision.acts) {
-                        return Written::Stale;
+                        return WriteOutcome::Stale;
                     }
                     let opened = Window {
                         lane: *lane,
@@ -189,7 +190,7 @@ impl FakeStore {
                     tables.windows.insert(*window, opened);
                 }
             }
-            Entry::Settle {
+            LaneWrite::Settle {
                 window,
                 lane,
                 positions,
@@ -199,7 +200,7 @@ impl FakeStore {
             } => {
                 let fenced = current.is_none() && !self.has(StoreBug::SettlesWithoutLease);
                 let Some(row) = tables.windows.get_mut(window) else {
-                    return Written::Fenced;
+                    return WriteOutcome::Fenced;
                 };
                 if !std::mem::replace(&mut row.ended, true) {
                     row.acknowledged.clone_from(positions);
@@ -222,10 +223,10 @@ impl FakeStore {
                     }
                 }
                 if fenced {
-                    return Written::Fenced;
+                    return WriteOutcome::Fenced;
                 }
             }
-            Entry::Trouble {
+            LaneWrite::Trouble {
                 lane,
                 revision,
                 position,
@@ -233,30 +234,30 @@ impl FakeStore {
                 failure,
             } => {
                 if current.is_none() {
-                    return Written::Fenced;
+                    return WriteOutcome::Fenced;
                 }
                 if current != Some(revision.acts) {
-                    return Written::Stale;
+                    return WriteOutcome::Stale;
                 }
                 tables.trouble(*lane, *position, *state, failure, now);
             }
-            Entry::Park {
+            LaneWrite::Park {
                 revision,
                 positions,
                 ..
             } => {
                 if current.is_none() {
-                    return Written::Fenced;
+                    return WriteOutcome::Fenced;
                 }
                 if current != Some(revision.acts) && !self.has(StoreBug::ParksWithoutRevision) {
-                    return Written::Stale;
+                    return WriteOutcome::Stale;
                 }
                 for position in positions {
                     tables.park(*position, true);
                 }
             }
         }
-        Written::Done
+        WriteOutcome::Done
     }
 }
 

@@ -1,7 +1,9 @@
 //! What the relay relies on when it sends.
 
 use super::{Arrived, BrokerSubject};
-use application_core::relay::ports::{Broker, End, OutboxEvent, Published, Shipment, TopicCheck};
+use application_core::relay::ports::{
+    Batch, BatchOutcome, Broker, OutboxEvent, PublishResult, TopicCheck,
+};
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{PartitionKey, envelope_sha256};
 use domain_core::lane::Lane;
@@ -32,7 +34,7 @@ impl<'s> Sender<'s> {
         events: &[OutboxEvent],
         follows: bool,
         alone: bool,
-    ) -> BoxFuture<'static, Published> {
+    ) -> BoxFuture<'static, PublishResult> {
         let window = |number| {
             let mut window = [number; 16];
             window[..4].copy_from_slice(&self.lane.number.to_be_bytes());
@@ -40,7 +42,7 @@ impl<'s> Sender<'s> {
         };
         let follows = follows.then(|| window(self.windows));
         self.windows += 1;
-        self.broker.publish(Shipment {
+        self.broker.publish(Batch {
             lane: self.lane.clone(),
             window: window(self.windows),
             follows,
@@ -59,7 +61,10 @@ impl<'s> Sender<'s> {
                 return offsets;
             }
             assert!(
-                !matches!(published.end, End::Complete | End::Refused(_)),
+                !matches!(
+                    published.end,
+                    BatchOutcome::Complete | BatchOutcome::Refused(_)
+                ),
                 "{:?}",
                 published.end
             );
@@ -80,9 +85,9 @@ impl Sender<'_> {
             let published = self.send(&events[acknowledged..], false, alone).await;
             acknowledged += published.offsets.len();
             match published.end {
-                End::Refused(_) => return acknowledged,
-                End::Complete => panic!("the broker took what it has to refuse"),
-                End::Short | End::Failed(_) => {}
+                BatchOutcome::Refused(_) => return acknowledged,
+                BatchOutcome::Complete => panic!("the broker took what it has to refuse"),
+                BatchOutcome::Short | BatchOutcome::Failed(_) => {}
             }
         }
         panic!("no refusal in {TRIES} windows");
@@ -180,10 +185,10 @@ pub async fn a_window_may_follow_another(subject: &dyn BrokerSubject) {
         let first = sender.send(&sent[done..half], false, false);
         let second = sender.send(&sent[half..], true, false);
         let (first, second) = futures_util::future::join(first, second).await;
-        if first.end != End::Complete {
+        if first.end != BatchOutcome::Complete {
             assert_eq!(
                 (second.offsets.len(), &second.end),
-                (0, &End::Short),
+                (0, &BatchOutcome::Short),
                 "{first:?}"
             );
         }
@@ -201,7 +206,10 @@ pub async fn nothing_follows_a_gap(subject: &dyn BrokerSubject) {
     let refused = event(1, &subject.refused_payload());
     let mut sender = Sender::new(subject, 0);
     let unknown = sender.send(&events(7..8), true, false).await;
-    assert_eq!((unknown.offsets.len(), unknown.end), (0, End::Short));
+    assert_eq!(
+        (unknown.offsets.len(), unknown.end),
+        (0, BatchOutcome::Short)
+    );
     sender.deliver(&events(0..1), false).await;
     let window = [refused, event(2, "{}")];
     for _ in 0..TRIES {
@@ -212,7 +220,7 @@ pub async fn nothing_follows_a_gap(subject: &dyn BrokerSubject) {
             first.offsets.is_empty() && second.offsets.is_empty(),
             "{first:?}, {second:?}"
         );
-        if matches!(first.end, End::Refused(_)) {
+        if matches!(first.end, BatchOutcome::Refused(_)) {
             break;
         }
     }

@@ -5,7 +5,9 @@ use application_core::operator::ports::{
     ActionContext, ActionOutcome, DeliveryStatus, DispositionRequest, EventDetails, OperatorAction,
     Refusal,
 };
-use application_core::relay::ports::{Entry, FetchRequest, LaneRead, Lease, Revision, Written};
+use application_core::relay::ports::{
+    FetchRequest, FetchedLane, LaneWrite, LeaseRequest, Revision, WriteOutcome,
+};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::{
     ActReference, ClaimToken, CommandId, EventId, OperatorId, ReasonCode, ReasonText,
@@ -53,7 +55,7 @@ impl<'s> Worker<'s> {
     }
 
     async fn ask_for_lanes(&self, busy: &[i32], leaving: bool) -> BTreeSet<i32> {
-        let lease = Lease {
+        let lease = LeaseRequest {
             worker: self.name(),
             workers: 1,
             token: self.token,
@@ -71,7 +73,7 @@ impl<'s> Worker<'s> {
     }
 
     /// What a lane has to send; nothing comes back as an empty reading.
-    pub(super) async fn read(&self, lane: i32) -> LaneRead {
+    pub(super) async fn read(&self, lane: i32) -> FetchedLane {
         self.read_besides(lane, &[], 1_000).await
     }
 
@@ -80,7 +82,7 @@ impl<'s> Worker<'s> {
         lane: i32,
         under_way: &[i64],
         records: u32,
-    ) -> LaneRead {
+    ) -> FetchedLane {
         let ask = FetchRequest {
             lane,
             under_way: under_way.to_vec(),
@@ -94,7 +96,7 @@ impl<'s> Worker<'s> {
             .await
             .expect("the store answers");
         assert!(reads.len() <= 1 && reads.iter().all(|read| !read.events.is_empty()));
-        reads.into_iter().next().unwrap_or(LaneRead {
+        reads.into_iter().next().unwrap_or(FetchedLane {
             rest: Vec::new(),
             lane,
             revision: Revision {
@@ -105,36 +107,36 @@ impl<'s> Worker<'s> {
         })
     }
 
-    pub(super) async fn write(&self, entries: &[Entry]) -> Vec<Written> {
+    pub(super) async fn write(&self, entries: &[LaneWrite]) -> Vec<WriteOutcome> {
         let written = self.subject.relay().write(self.token, entries).await;
         let written = written.expect("the store answers");
         assert_eq!(written.len(), entries.len(), "one answer an entry");
         written
     }
 
-    pub(super) async fn write_one(&self, entry: Entry) -> Written {
+    pub(super) async fn write_one(&self, entry: LaneWrite) -> WriteOutcome {
         self.write(&[entry]).await[0]
     }
 
     /// Opens and settles a window of these events.
-    pub(super) async fn deliver(&self, number: u8, read: &LaneRead, positions: &[i64]) {
+    pub(super) async fn deliver(&self, number: u8, read: &FetchedLane, positions: &[i64]) {
         let entries = [
             open(number, read, positions),
             settle(number, read.lane, positions),
         ];
-        assert_eq!(self.write(&entries).await, [Written::Done; 2]);
+        assert_eq!(self.write(&entries).await, [WriteOutcome::Done; 2]);
     }
 
     /// Puts an event in trouble, as the relay does.
     pub(super) async fn give_up(&self, lane: i32, position: i64) {
         let read = self.read(lane).await;
         let written = self.write_one(trouble(&read, position)).await;
-        assert_eq!(written, Written::Done);
+        assert_eq!(written, WriteOutcome::Done);
     }
 }
 
-pub(super) fn open(number: u8, read: &LaneRead, positions: &[i64]) -> Entry {
-    Entry::Open {
+pub(super) fn open(number: u8, read: &FetchedLane, positions: &[i64]) -> LaneWrite {
+    LaneWrite::Open {
         window: [number; 16],
         lane: read.lane,
         revision: read.revision,
@@ -142,8 +144,8 @@ pub(super) fn open(number: u8, read: &LaneRead, positions: &[i64]) -> Entry {
     }
 }
 
-pub(super) fn settle(number: u8, lane: i32, positions: &[i64]) -> Entry {
-    Entry::Settle {
+pub(super) fn settle(number: u8, lane: i32, positions: &[i64]) -> LaneWrite {
+    LaneWrite::Settle {
         window: [number; 16],
         lane,
         positions: positions.to_vec(),
@@ -153,8 +155,8 @@ pub(super) fn settle(number: u8, lane: i32, positions: &[i64]) -> Entry {
     }
 }
 
-pub(super) fn trouble(read: &LaneRead, position: i64) -> Entry {
-    Entry::Trouble {
+pub(super) fn trouble(read: &FetchedLane, position: i64) -> LaneWrite {
+    LaneWrite::Trouble {
         lane: read.lane,
         revision: read.revision,
         position,
@@ -163,8 +165,8 @@ pub(super) fn trouble(read: &LaneRead, position: i64) -> Entry {
     }
 }
 
-pub(super) fn park(read: &LaneRead, positions: &[i64]) -> Entry {
-    Entry::Park {
+pub(super) fn park(read: &FetchedLane, positions: &[i64]) -> LaneWrite {
+    LaneWrite::Park {
         lane: read.lane,
         revision: read.revision,
         positions: positions.to_vec(),
@@ -176,7 +178,7 @@ pub(super) fn refused() -> Failure {
     Failure::new(certainty, class, "the broker said no")
 }
 
-pub(super) fn positions(read: &LaneRead) -> Vec<i64> {
+pub(super) fn positions(read: &FetchedLane) -> Vec<i64> {
     read.events
         .iter()
         .map(|waiting| waiting.event.position)

@@ -7,7 +7,7 @@ use super::hand::{
 use super::{Append, StoreSubject};
 use crate::fixture::HORIZON;
 use application_core::relay::GIVE_UP_AFTER;
-use application_core::relay::ports::{Entry, LaneRead, Lease, Written};
+use application_core::relay::ports::{FetchedLane, LaneWrite, LeaseRequest, WriteOutcome};
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{PartitionKey, envelope_sha256};
 use domain_core::trouble::{Disposition, State};
@@ -71,7 +71,7 @@ pub async fn a_reading_from_before_another_had_the_lane_is_stale(subject: &dyn S
     second.leave(&[]).await;
     assert!(first.lease(&[]).await.contains(&event.lane));
     let opened = first.write_one(open(1, &read, &[event.position])).await;
-    assert_eq!(opened, Written::Stale);
+    assert_eq!(opened, WriteOutcome::Stale);
 }
 
 /// Who is not heard of loses its lanes, and every write it still sends.
@@ -81,7 +81,7 @@ pub async fn a_lapsed_lease_changes_nothing(subject: &dyn StoreSubject) {
     let read = first.read(event.lane).await;
     assert_eq!(
         first.write_one(open(1, &read, &[event.position])).await,
-        Written::Done
+        WriteOutcome::Done
     );
     subject.pass(LEASE + ONE_MORE).await;
     let late = [
@@ -92,14 +92,14 @@ pub async fn a_lapsed_lease_changes_nothing(subject: &dyn StoreSubject) {
     ];
     assert_eq!(
         first.write(&late).await,
-        [Written::Fenced; 4],
+        [WriteOutcome::Fenced; 4],
         "nobody renewed the lease"
     );
     let second = Worker::new(subject, 2);
     assert!(second.lease(&[]).await.contains(&event.lane));
     assert_eq!(
         first.write(&late).await,
-        [Written::Fenced; 4],
+        [WriteOutcome::Fenced; 4],
         "another has the lane"
     );
     let again = second.read(event.lane).await;
@@ -119,9 +119,9 @@ pub async fn only_its_own_token_renews_a_lease(subject: &dyn StoreSubject) {
     subject.pass(LEASE * 2 / 3).await;
     let read = owner.read(event.lane).await;
     let opened = owner.write_one(open(1, &read, &[event.position])).await;
-    assert_eq!(opened, Written::Done, "the owner renewed its lease");
+    assert_eq!(opened, WriteOutcome::Done, "the owner renewed its lease");
 
-    let namesake = Lease {
+    let namesake = LeaseRequest {
         worker: owner.name(),
         workers: 1,
         token: Worker::new(subject, 2).token,
@@ -133,7 +133,7 @@ pub async fn only_its_own_token_renews_a_lease(subject: &dyn StoreSubject) {
     assert_eq!(held.expect("the store answers"), []);
     subject.pass(LEASE / 2).await;
     let settled = owner.write_one(settle(1, event.lane, &[event.position]));
-    assert_eq!(settled.await, Written::Fenced);
+    assert_eq!(settled.await, WriteOutcome::Fenced);
 }
 
 /// The time before any relay fetched an event counts towards its age.
@@ -284,8 +284,8 @@ pub async fn a_repeated_write_changes_nothing(subject: &dyn StoreSubject) {
     let read = worker.read(events[0].lane).await;
     let sent = [events[0].position];
     for entry in [open(1, &read, &sent), settle(1, read.lane, &sent)] {
-        assert_eq!(worker.write_one(entry.clone()).await, Written::Done);
-        assert_eq!(worker.write_one(entry).await, Written::Done);
+        assert_eq!(worker.write_one(entry.clone()).await, WriteOutcome::Done);
+        assert_eq!(worker.write_one(entry).await, WriteOutcome::Done);
     }
     assert_eq!(
         story(subject, &events[0].id).await.standing.state,
@@ -296,9 +296,9 @@ pub async fn a_repeated_write_changes_nothing(subject: &dyn StoreSubject) {
         trouble(&read, events[1].position),
         park(&read, &[events[2].position]),
     ] {
-        assert_eq!(worker.write_one(entry.clone()).await, Written::Done);
+        assert_eq!(worker.write_one(entry.clone()).await, WriteOutcome::Done);
         let before = story(subject, &events[1].id).await;
-        assert_eq!(worker.write_one(entry).await, Written::Done);
+        assert_eq!(worker.write_one(entry).await, WriteOutcome::Done);
         assert_eq!(story(subject, &events[1].id).await, before);
     }
     assert!(worker.read(read.lane).await.events.is_empty());
@@ -316,7 +316,7 @@ pub async fn an_act_makes_earlier_readings_stale(subject: &dyn StoreSubject) {
         park(&read, &positions(&read)),
         trouble(&read, events[0].position),
     ];
-    assert_eq!(worker.write(&stale).await, [Written::Stale; 3]);
+    assert_eq!(worker.write(&stale).await, [WriteOutcome::Stale; 3]);
     let again = worker.read(read.lane).await;
     assert_eq!(positions(&again), [events[0].position]);
     worker.deliver(2, &again, &[events[0].position]).await;
@@ -328,7 +328,7 @@ pub async fn a_repeated_trouble_does_not_undo_a_requeue(subject: &dyn StoreSubje
     let worker = Worker::alone(subject).await;
     let read = worker.read(event.lane).await;
     let given_up = trouble(&read, event.position);
-    assert_eq!(worker.write_one(given_up.clone()).await, Written::Done);
+    assert_eq!(worker.write_one(given_up.clone()).await, WriteOutcome::Done);
     dispose(subject, &event, Disposition::Requeue)
         .await
         .expect("it is in trouble");
@@ -343,7 +343,7 @@ pub async fn trouble_blocks_its_scope_alone(subject: &dyn StoreSubject) {
     let other = neighbour(subject, &events[0]).await;
     let worker = Worker::alone(subject).await;
     worker.give_up(events[0].lane, events[0].position).await;
-    let blocked = |read: &LaneRead| {
+    let blocked = |read: &FetchedLane| {
         let events = read.events.iter();
         Vec::from_iter(events.map(|waiting| (waiting.event.position, waiting.blocked)))
     };
@@ -358,7 +358,7 @@ pub async fn trouble_blocks_its_scope_alone(subject: &dyn StoreSubject) {
     );
     assert_eq!(
         worker.write_one(park(&read, &[events[1].position])).await,
-        Written::Done
+        WriteOutcome::Done
     );
     let newer = commit_one(subject, Append::order("a")).await;
     let read = worker.read(other.lane).await;
@@ -394,7 +394,7 @@ pub async fn a_requeued_scope_goes_first_and_in_order(subject: &dyn StoreSubject
     let read = worker.read(events[0].lane).await;
     assert_eq!(
         worker.write_one(park(&read, &[at(1), at(2)])).await,
-        Written::Done
+        WriteOutcome::Done
     );
     let held = dispose(subject, &events[2], Disposition::Hold).await;
     assert_eq!(held.expect("a parked event can be held").state, State::Hold);
@@ -452,14 +452,14 @@ pub async fn a_late_acknowledgement_changes_no_state(subject: &dyn StoreSubject)
     let read = worker.read(event.lane).await;
     assert_eq!(
         worker.write_one(open(1, &read, &[event.position])).await,
-        Written::Done
+        WriteOutcome::Done
     );
     subject.pass(LEASE + ONE_MORE).await;
     let held = dispose(subject, &event, Disposition::Hold).await;
     assert_eq!(held.expect("nothing is under way").state, State::Hold);
     let late = settle(1, event.lane, &[event.position]);
-    assert_eq!(worker.write_one(late.clone()).await, Written::Fenced);
-    assert_eq!(worker.write_one(late).await, Written::Fenced);
+    assert_eq!(worker.write_one(late.clone()).await, WriteOutcome::Fenced);
+    assert_eq!(worker.write_one(late).await, WriteOutcome::Fenced);
     let story = story(subject, &event.id).await;
     assert_eq!(
         (story.standing.state, story.offset),
@@ -475,7 +475,7 @@ pub async fn each_entry_has_its_answer(subject: &dyn StoreSubject) {
     let at = |number: usize| events[number].position;
     let mut revision = read.revision;
     revision.acts += 1;
-    let stale = Entry::Open {
+    let stale = LaneWrite::Open {
         window: [2; 16],
         lane: read.lane,
         revision,
@@ -486,7 +486,7 @@ pub async fn each_entry_has_its_answer(subject: &dyn StoreSubject) {
         stale,
         settle(1, read.lane, &[at(0)]),
     ];
-    let expected = [Written::Done, Written::Stale, Written::Done];
+    let expected = [WriteOutcome::Done, WriteOutcome::Stale, WriteOutcome::Done];
     assert_eq!(worker.write(&entries).await, expected);
     assert_eq!(positions(&worker.read(read.lane).await), [at(1)]);
 }

@@ -5,8 +5,8 @@ use application_core::operator::ports::{
     ActionContext, DispositionRequest, OperatorAction, OperatorStore as _, OperatorView as _,
 };
 use application_core::relay::ports::{
-    Broker, End, Entry, FetchRequest, LaneRead, Lease, Published, RelayStore, Shipment, TopicCheck,
-    Written,
+    Batch, BatchOutcome, Broker, FetchRequest, FetchedLane, LaneWrite, LeaseRequest, PublishResult,
+    RelayStore, TopicCheck, WriteOutcome,
 };
 use application_core::relay::{Observation, Observer};
 use application_core::store::StoreError;
@@ -33,16 +33,16 @@ struct Refusing {
 
 #[async_trait::async_trait]
 impl Broker for Refusing {
-    fn publish(&self, shipment: Shipment) -> BoxFuture<'static, Published> {
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let published = if self.looks.load(Ordering::Relaxed) < self.until {
             let class = FailureClass::RecordTooLarge;
             let failure = Failure::new(Certainty::NotAccepted, class, "too large");
-            Published::nothing(End::Refused(failure))
+            PublishResult::nothing(BatchOutcome::Refused(failure))
         } else {
-            let offsets = vec![-1; shipment.events.len()];
-            Published {
+            let offsets = vec![-1; batch.events.len()];
+            PublishResult {
                 offsets,
-                ..Published::nothing(End::Complete)
+                ..PublishResult::nothing(BatchOutcome::Complete)
             }
         };
         Box::pin(std::future::ready(published))
@@ -151,19 +151,19 @@ struct Silent {
 
 #[async_trait::async_trait]
 impl RelayStore for Silent {
-    async fn lease(&self, lease: &Lease) -> Result<Vec<Lane>, StoreError> {
+    async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
         self.store.lease(lease).await
     }
 
-    async fn read(&self, asks: &[FetchRequest]) -> Result<Vec<LaneRead>, StoreError> {
+    async fn read(&self, asks: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
         self.store.read(asks).await
     }
 
     async fn write(
         &self,
         token: ClaimToken,
-        entries: &[Entry],
-    ) -> Result<Vec<Written>, StoreError> {
+        entries: &[LaneWrite],
+    ) -> Result<Vec<WriteOutcome>, StoreError> {
         let written = self.store.write(token, entries).await;
         if self.writes.fetch_add(1, Ordering::Relaxed) > 0 {
             return written;

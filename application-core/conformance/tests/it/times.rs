@@ -2,8 +2,8 @@
 
 use application_core::clock::{Clock as _, Timer as _};
 use application_core::relay::ports::{
-    Broker, End, Entry, Fault, FetchRequest, LaneRead, Lease, Published, RelayStore, Shipment,
-    TopicCheck, Written,
+    Batch, BatchOutcome, Broker, FetchRequest, FetchedLane, LaneWrite, LeaseRequest, PublishResult,
+    RelayStore, SendFailure, TopicCheck, WriteOutcome,
 };
 use application_core::relay::{Observation, Observer, Relay, Settings, Times};
 use application_core::store::StoreError;
@@ -31,13 +31,13 @@ struct Slow(Arc<ManualTime>);
 
 #[async_trait::async_trait]
 impl Broker for Slow {
-    fn publish(&self, shipment: Shipment) -> BoxFuture<'static, Published> {
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let time = Arc::clone(&self.0);
         Box::pin(async move {
             time.sleep(SEND + ACKNOWLEDGE + UNSEEN).await;
-            Published {
-                offsets: vec![-1; shipment.events.len()],
-                end: End::Complete,
+            PublishResult {
+                offsets: vec![-1; batch.events.len()],
+                end: BatchOutcome::Complete,
                 producer: "slow".into(),
                 send: SEND,
                 took: SEND + ACKNOWLEDGE,
@@ -131,7 +131,7 @@ struct Mute {
 
 #[async_trait::async_trait]
 impl Broker for Mute {
-    fn publish(&self, shipment: Shipment) -> BoxFuture<'static, Published> {
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let (time, window) = (
             self.time.clone(),
             self.windows.fetch_add(1, Ordering::Relaxed),
@@ -141,10 +141,10 @@ impl Broker for Mute {
                 time.sleep(SEND).await;
             }
             if window == 3 {
-                let offsets = vec![-1; shipment.events.len()];
-                return Published {
+                let offsets = vec![-1; batch.events.len()];
+                return PublishResult {
                     offsets,
-                    ..Published::nothing(End::Complete)
+                    ..PublishResult::nothing(BatchOutcome::Complete)
                 };
             }
             let failure = Failure::new(
@@ -152,7 +152,7 @@ impl Broker for Mute {
                 FailureClass::DeadlineExceeded,
                 "nobody answers",
             );
-            Published::nothing(End::Failed(Fault {
+            PublishResult::nothing(BatchOutcome::Failed(SendFailure {
                 failure,
                 lane_only: false,
             }))
@@ -219,11 +219,11 @@ struct Busy {
 
 #[async_trait::async_trait]
 impl RelayStore for Busy {
-    async fn lease(&self, lease: &Lease) -> Result<Vec<Lane>, StoreError> {
+    async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
         self.store.lease(lease).await
     }
 
-    async fn read(&self, asks: &[FetchRequest]) -> Result<Vec<LaneRead>, StoreError> {
+    async fn read(&self, asks: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
         for _ in 0..4 {
             self.time.sleep(Duration::from_secs(30)).await;
         }
@@ -233,11 +233,11 @@ impl RelayStore for Busy {
     async fn write(
         &self,
         token: ClaimToken,
-        entries: &[Entry],
-    ) -> Result<Vec<Written>, StoreError> {
+        entries: &[LaneWrite],
+    ) -> Result<Vec<WriteOutcome>, StoreError> {
         let troubles = entries
             .iter()
-            .filter(|entry| matches!(entry, Entry::Trouble { .. }));
+            .filter(|entry| matches!(entry, LaneWrite::Trouble { .. }));
         let troubles = u32::try_from(troubles.count()).expect("a few");
         self.troubles.fetch_max(troubles, Ordering::Relaxed);
         self.store.write(token, entries).await

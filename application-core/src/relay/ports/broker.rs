@@ -1,7 +1,11 @@
-//! Sending windows of one lane to one partition.
+//! The broker port: publishes batches of events to topic partitions. Implement [`Broker`] to add a broker.
 //!
-//! Invariant: what is acknowledged of a lane's shipments is always their beginning. An implementation
-//! that cannot go on without a gap ends everything behind the gap.
+//! A *lane* is the outbox's queue of pending events for one partition of one destination. The relay sends each lane's
+//! events in order, with at most two batches in flight.
+//!
+//! Invariant: the acknowledged events of a lane are a prefix of the events that were sent. After one record fails,
+//! no later record of that lane is reported as acknowledged. The relay resends from the first unacknowledged event,
+//! so delivery is at least once and in order.
 
 use super::store::OutboxEvent;
 use crate::wire::WireRecords;
@@ -11,40 +15,89 @@ use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One window on its way.
+/// A producer for the topics of the outbox's destinations.
+#[async_trait::async_trait]
+pub trait Broker: Send + Sync {
+    /// Starts sending a batch. The batches of a lane MUST be sent in the order of the calls, even if their futures are
+    /// never polled. The future MUST resolve within the implementation's delivery timeout.
+    ///
+    /// If the batch named by [`Batch::follows`] was not sent in full, or any of its records has failed, this batch MUST
+    /// end as [`BatchOutcome::Short`] with nothing sent.
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult>;
+
+    /// Like [`Self::publish`], but an event that has an entry in `records` MUST be sent as exactly that record. The
+    /// relay calls this method. The default implementation stalls the lane unless every event is a plain envelope.
+    fn publish_formatted(
+        &self,
+        batch: Batch,
+        records: WireRecords,
+    ) -> BoxFuture<'static, PublishResult> {
+        if records.is_empty() {
+            return self.publish(batch);
+        }
+        let reason = format!(
+            "destination {} has events in a wire format that this broker cannot send; it supports only the envelope \
+             format with the hash key",
+            batch.lane.destination
+        );
+        let outcome = BatchOutcome::Failed(SendFailure {
+            failure: Failure::new(
+                Certainty::NotAccepted,
+                FailureClass::DestinationChanged,
+                reason,
+            ),
+            lane_only: true,
+        });
+        Box::pin(std::future::ready(PublishResult::nothing(outcome)))
+    }
+
+    /// Checks that some broker is connected and accepts this process's credentials. While none does, the relay releases
+    /// its lanes to other workers. Called in every cycle, so it MUST answer from cached state.
+    fn reachable(&self) -> Result<(), Failure>;
+
+    /// Checks that the lane's partition accepts records. Called before every fetch, so it MUST answer from cached state.
+    fn ready(&self, lane: &Lane) -> Result<(), Failure>;
+
+    /// Fetches fresh metadata for the lane's topic. The relay calls this before it fails a rejected event, to rule out
+    /// a misconfigured topic as the cause. MUST time out by itself.
+    async fn check_topic(&self, lane: &Lane) -> TopicCheck;
+}
+
+/// Consecutive events of one lane, sent together.
 #[derive(Debug, Clone)]
-pub struct Shipment {
-    /// Where it goes.
+pub struct Batch {
+    /// The destination and partition.
     pub lane: Lane,
-    /// The window's identity.
+    /// The batch id.
     pub window: [u8; 16],
-    /// The lane's window before, when that is still under way.
+    /// The id of the lane's previous batch, if that is still in flight.
     pub follows: Option<[u8; 16]>,
-    /// Apart from the producer that lanes share, so that a refusal can only be for the lane's own record.
+    /// Whether to isolate the batch: send one record per request, through a producer that healthy lanes do not use. A
+    /// rejection then identifies its record and affects no other lane.
     pub alone: bool,
-    /// The events, in order; checked.
+    /// The validated events, in order.
     pub events: Arc<Vec<OutboxEvent>>,
 }
 
-/// What became of a shipment.
+/// The broker's response to a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Published {
-    /// The offsets of the acknowledged beginning; −1 where the broker did not say.
+pub struct PublishResult {
+    /// One offset for each event of the acknowledged prefix, or -1 if the broker reported none.
     pub offsets: Vec<i64>,
-    /// How it ended after that.
-    pub end: End,
-    /// Which producer sent it.
+    /// The outcome for the events after that prefix.
+    pub end: BatchOutcome,
+    /// The producer's name, for the delivery history.
     pub producer: Arc<str>,
-    /// From the call until all that could go was handed over: what was before it on its way comes first.
+    /// The time from the call until the producer had queued the records, including any wait for the previous batch.
     pub send: Duration,
-    /// From the call to the last answer, however late anybody asks for it.
+    /// The time from the call until the broker's last response, regardless of when the future is polled.
     pub took: Duration,
 }
 
-impl Published {
-    /// Nothing was handed over.
+impl PublishResult {
+    /// The result of a batch of which no record was sent.
     #[must_use]
-    pub fn nothing(end: End) -> Self {
+    pub fn nothing(end: BatchOutcome) -> Self {
         Self {
             offsets: Vec::new(),
             end,
@@ -55,80 +108,35 @@ impl Published {
     }
 }
 
-/// How a shipment ended.
+/// How a batch ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
-    /// Everything is acknowledged.
+pub enum BatchOutcome {
+    /// Every event was acknowledged.
     Complete,
-    /// The rest was not handed over and nothing is wrong: there was no room, the first record of a
-    /// producer goes alone, or the window before did not end whole.
+    /// The remaining events were not sent, and there was no error. For example, the producer's buffer was full, or the
+    /// previous batch was incomplete. The relay sends them again.
     Short,
-    /// The broker refused the rest for what it is, or its batch.
+    /// The broker rejected one of the remaining records, for example as too large. The relay bisects them to find it.
     Refused(Failure),
-    /// The rest could not be sent, or nobody knows.
-    Failed(Fault),
+    /// The remaining events failed for a reason unrelated to their content, such as a timeout, and may have been
+    /// written. The relay backs off and retries without limit.
+    Failed(SendFailure),
 }
 
-/// A fault that is not the events'.
+/// A failure of the broker, the topic or the connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fault {
-    /// Why.
+pub struct SendFailure {
+    /// The cause.
     pub failure: Failure,
-    /// Whether others go on: then this lane waits through a producer of its own.
+    /// Whether other lanes are unaffected. The relay then isolates this lane's retries; see [`Batch::alone`].
     pub lane_only: bool,
 }
 
-/// Whether a topic is as its binding says.
+/// Whether a topic meets the requirements of its destination.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TopicCheck {
-    /// It is: whoever is refused there is to blame itself.
+    /// It does, so a rejection was caused by the record.
     AsBound,
-    /// It is not, or nobody can tell now: the lane waits for the topic.
+    /// It does not, or it could not be checked. The lane stalls and no event fails.
     Changed(Failure),
-}
-
-/// Sends shipments.
-#[async_trait::async_trait]
-pub trait Broker: Send + Sync {
-    /// Hands the events over before it returns, in the order of the calls; the future tells what became
-    /// of them and MUST end by itself, within the implementation's deadline. A shipment that `follows`
-    /// another is handed over only while that one was handed over whole and nothing of it has failed;
-    /// otherwise it ends `Short` with nothing sent.
-    fn publish(&self, shipment: Shipment) -> BoxFuture<'static, Published>;
-
-    /// Like [`Self::publish`], but an event that has an entry in `records` MUST be sent as exactly that record. The
-    /// default implementation sends only plain envelopes, and otherwise makes the lane wait.
-    fn publish_formatted(
-        &self,
-        shipment: Shipment,
-        records: WireRecords,
-    ) -> BoxFuture<'static, Published> {
-        if records.is_empty() {
-            return self.publish(shipment);
-        }
-        let reason = format!(
-            "destination {} has events in a wire format that this broker cannot send; it supports only the envelope \
-             format with the hash key",
-            shipment.lane.destination
-        );
-        let failure = Failure::new(
-            Certainty::NotAccepted,
-            FailureClass::DestinationChanged,
-            reason,
-        );
-        let fault = Fault {
-            failure,
-            lane_only: true,
-        };
-        Box::pin(std::future::ready(Published::nothing(End::Failed(fault))))
-    }
-
-    /// Whether any broker takes something from this process; why not otherwise. Cheap.
-    fn reachable(&self) -> Result<(), Failure>;
-
-    /// Whether the lane can be sent to now; why not otherwise. Cheap: asked before each reading.
-    fn ready(&self, lane: &Lane) -> Result<(), Failure>;
-
-    /// Looks at the lane's topic, before an event is given up there. MUST end by itself.
-    async fn check_topic(&self, lane: &Lane) -> TopicCheck;
 }

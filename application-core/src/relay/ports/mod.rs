@@ -5,10 +5,17 @@ mod catalog;
 mod contracts;
 mod store;
 
-pub use broker::{Broker, End, Fault, Published, Shipment, TopicCheck};
+pub use broker::{Batch, BatchOutcome, Broker, PublishResult, SendFailure, TopicCheck};
 pub use catalog::{Catalog, Destination, Publication};
 pub use contracts::{Contracts, LONGEST_HORIZON, PublishedContract};
 pub use store::{
-    Entry, FetchRequest, Found, LaneRead, Lease, OutboxEvent, RelayStore, Revision, WaitingEvent,
-    Written,
+    EventRef, FetchRequest, FetchedLane, LaneWrite, LeaseRequest, OutboxEvent, PendingEvent,
+    RelayStore, Revision, WriteOutcome,
+};
+
+// Former names that the composition root and some tests still import.
+#[doc(hidden)]
+pub use self::{
+    Batch as Shipment, BatchOutcome as End, LaneWrite as Entry, LeaseRequest as Lease,
+    PublishResult as Published, SendFailure as Fault, WriteOutcome as Written,
 };

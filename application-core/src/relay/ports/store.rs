@@ -1,8 +1,11 @@
-//! What the relay asks of the store: a lease on lanes, the events that wait, and one transaction that
-//! writes down what it does.
+//! The relay's store port: leases lanes, fetches their pending events and records each delivery attempt.
 //!
-//! Invariant: every write is fenced by the lease. An event waits until a window that acknowledged it is
-//! settled, whatever happens in between.
+//! A *lane* is the outbox's queue of pending events for one partition of one destination. An event's *position* is its
+//! sequence number in the outbox. Each relay cycle renews the lease, fetches, and then commits one transaction that
+//! settles the finished batches and opens the next ones.
+//!
+//! Invariant: every write is fenced by the worker's lease. An event stays pending until a write records its
+//! acknowledgement, fails it or parks it, so a crash at any point causes at most a redelivery.
 
 use crate::store::StoreError;
 use crate::wire::EventFormats;
@@ -14,44 +17,67 @@ use domain_core::trouble::State;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Who asks for lanes.
+/// The outbox, as the relay uses it.
+#[async_trait::async_trait]
+pub trait RelayStore: Send + Sync {
+    /// Renews the worker's lease, rebalances lanes evenly among the live workers, and returns the lanes to fetch from.
+    ///
+    /// Lanes beyond the worker's share are released. If such a lane is [busy](LeaseRequest::busy), the worker keeps it
+    /// for now, but it is not returned, so that its batches drain. No lane is returned while an operator has paused its
+    /// destination or the outbox, or while another publisher, such as Debezium, has the publication authority.
+    ///
+    /// # Errors
+    /// [`StoreError`]. The worker MAY then hold lanes that it does not know about.
+    async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError>;
+
+    /// Fetches the first pending events of each lane, from one snapshot. Lanes without any are omitted.
+    ///
+    /// A fetch MUST start at the head of the lane and not at a cursor, because transactions commit out of position
+    /// order. The one exception is [`FetchRequest::rest`]. It MUST limit the bytes per lane, but return at least one event.
+    ///
+    /// # Errors
+    /// [`StoreError`]; never `OutcomeUnknown`.
+    async fn read(&self, requests: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError>;
+
+    /// Like [`Self::read`], with the events' wire formats. The relay calls this method. A store that supports formats
+    /// MUST override it, and its `read` MUST fail rather than return a formatted event.
+    ///
+    /// # Errors
+    /// Those of [`Self::read`].
+    async fn read_formatted(
+        &self,
+        requests: &[FetchRequest],
+    ) -> Result<(Vec<FetchedLane>, EventFormats), StoreError> {
+        Ok((self.read(requests).await?, EventFormats::new()))
+    }
+
+    /// Applies the writes in order, in one transaction, and returns one outcome for each. MUST be idempotent, because
+    /// the relay repeats the call when the outcome of a commit is unknown.
+    ///
+    /// # Errors
+    /// [`StoreError`]; MUST be `OutcomeUnknown` if a commit was sent and no response arrived.
+    async fn write(
+        &self,
+        token: ClaimToken,
+        entries: &[LaneWrite],
+    ) -> Result<Vec<WriteOutcome>, StoreError>;
+}
+
+/// A worker's request to take or renew its lease, which covers all of its lanes.
 #[derive(Debug, Clone)]
-pub struct Lease {
-    /// The process, by the name that operators see.
+pub struct LeaseRequest {
+    /// The name of the worker's process, as operators see it.
     pub worker: String,
-    /// How many workers the process has. Those still to come count among those who share the lanes.
+    /// The number of workers in that process. Their shares are reserved even before they start.
     pub workers: i16,
-    /// The secret that fences its writes; a process draws it anew at every start.
+    /// The fencing token, which is random and new at every start.
     pub token: ClaimToken,
-    /// How long the lease lasts without being renewed, by the store's clock.
+    /// How long the lease lasts without renewal, by the store's clock.
     pub duration: Duration,
-    /// Lanes with a window under way: they are renewed, never given away.
+    /// The lanes with a batch in flight, which are never released.
     pub busy: Vec<i32>,
-    /// Whether the process stops or reaches no broker: lanes that are not busy are given back and none is taken,
-    /// and it is not counted among those who share them.
+    /// Whether the worker is shutting down or cannot reach a broker. It then keeps only its busy lanes, and gets no share.
     pub leaving: bool,
-}
-
-/// What a lane was when it was read. What follows from a reading holds for as long as this does.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Revision {
-    /// Counts the acts of operators on the lane, and the changes of its owner. It MUST NOT be the same again after a
-    /// fail-over or a restore.
-    pub acts: i64,
-    /// The last event that was found: its position, and a digest of it. A database that forgot it, in a fail-over or a
-    /// restore, gives the same positions to other events.
-    pub last: (i64, i64),
-}
-
-/// An event that was found waiting, without its document.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Found {
-    /// Its place in the outbox.
-    pub position: i64,
-    /// The size of its document.
-    pub bytes: usize,
-    /// Since when it waits, if not since its append.
-    pub since: Option<DatabaseInstant>,
 }
 
 /// A request for the pending events of one lane.
@@ -59,119 +85,144 @@ pub struct Found {
 pub struct FetchRequest {
     /// The lane's number.
     pub lane: i32,
-    /// Positions to omit because they are in flight.
+    /// The positions that are in flight. They are still pending in the store, and MUST be omitted.
     pub under_way: Vec<i64>,
-    /// The latest fetch that returned them. If a failover or restore has undone it, the lane is not read.
+    /// The revision of the latest fetch that returned those positions. If its [last event](Revision::last) is gone, the
+    /// positions may belong to other events by now, and the lane MUST be omitted.
     pub seen: Option<Revision>,
-    /// The most events to return.
+    /// The maximum number of events to return.
     pub records: u32,
-    /// How many further events may be prefetched, as [`LaneRead::rest`].
+    /// The maximum number of further events to prefetch into [`FetchedLane::rest`].
     pub ahead: u32,
-    /// The events that the last fetch prefetched, with its revision. If set, only the first of these are returned (L3).
-    pub rest: Option<(Revision, Vec<Found>)>,
+    /// The events that the previous fetch prefetched, with its revision. If set, the store MUST return the first of
+    /// these under that revision, instead of scanning the lane.
+    pub rest: Option<(Revision, Vec<EventRef>)>,
 }
 
-/// An event as it is sent: its exact document and what goes beside it.
+/// The result of a fetch for one lane.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OutboxEvent {
-    /// Its place in the outbox.
-    pub position: i64,
-    /// Its identity.
-    pub event_id: String,
-    /// The ordering key, which is also the default record key: 64 lower-case hexadecimal characters.
-    pub key: String,
-    /// The exact document.
-    pub envelope: Vec<u8>,
-    /// The document's hash as it was stored.
-    pub envelope_sha256: [u8; 32],
-    /// The trace context of the append.
-    pub traceparent: Option<String>,
-    /// The vendor's part of it.
-    pub tracestate: Option<String>,
+pub struct FetchedLane {
+    /// The lane's number.
+    pub lane: i32,
+    /// The lane's version at the time of the fetch.
+    pub revision: Revision,
+    /// The first pending events, by position.
+    pub events: Vec<PendingEvent>,
+    /// The prefetched events, which follow `events` in the same snapshot without a gap. Prefetching is optional; it helps
+    /// a store for which finding the head of a lane is expensive.
+    pub rest: Vec<EventRef>,
 }
 
-/// An event that waits, and what the relay has to know before it sends it.
+/// A lane's version, for optimistic concurrency: a write that is based on a fetch applies only if this is unchanged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Revision {
+    /// Changes with every operator action on the lane and every change of owner. A value MUST NOT recur after a failover
+    /// or restore.
+    pub acts: i64,
+    /// The position of the last event that the fetch found, and a digest of that event. The digest detects a failover or
+    /// restore that lost the event and reused its position.
+    pub last: (i64, i64),
+}
+
+/// A fetched event, with the facts that decide whether it may be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WaitingEvent {
+pub struct PendingEvent {
     /// The event.
     pub event: OutboxEvent,
-    /// Whether its writer named the schema that the payload was validated against.
+    /// Whether the client validated the payload against the published schema, so that the relay need not.
     pub vouched: bool,
-    /// How long it has been waiting, by the store's clock. A requeue begins it anew.
+    /// The time since its append or last requeue, by the store's clock.
     pub age: Duration,
-    /// Whether an earlier event of its ordering scope is in trouble, or the scope is fenced.
+    /// Whether its ordering key is paused or has an earlier failed event.
     pub blocked: bool,
 }
 
-/// What one lane has to send, in the order of the outbox.
+/// An event as the outbox stores it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LaneRead {
-    /// The lane's number.
-    pub lane: i32,
-    /// What the lane was.
-    pub revision: Revision,
-    /// The first events that wait.
-    pub events: Vec<WaitingEvent>,
-    /// Those that follow them in the same snapshot, without a gap. A store that finds a lane's beginning at no cost
-    /// names none.
-    pub rest: Vec<Found>,
+pub struct OutboxEvent {
+    /// Its sequence number in the outbox, assigned at append.
+    pub position: i64,
+    /// The event id.
+    pub event_id: String,
+    /// The ordering key, which is also the default record key: 64 lower-case hexadecimal characters.
+    pub key: String,
+    /// The JSON envelope, byte for byte as it was appended.
+    pub envelope: Vec<u8>,
+    /// The envelope's hash, computed at append.
+    pub envelope_sha256: [u8; 32],
+    /// The W3C `traceparent` of the appending request.
+    pub traceparent: Option<String>,
+    /// The W3C `tracestate` of the appending request.
+    pub tracestate: Option<String>,
 }
 
-/// One thing to write down.
+/// A pending event whose envelope has not been loaded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EventRef {
+    /// Its position.
+    pub position: i64,
+    /// The size of its envelope.
+    pub bytes: usize,
+    /// The start of its [age](PendingEvent::age), if that is not its append.
+    pub since: Option<DatabaseInstant>,
+}
+
+/// One change to a lane.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Entry {
-    /// A window is about to be sent. Committed before the first record leaves.
+pub enum LaneWrite {
+    /// Records the intent to send a batch. Commits before the first record is sent.
     Open {
-        /// The window's identity, drawn by the relay: 16 bytes.
+        /// The batch id, chosen by the relay.
         window: [u8; 16],
-        /// The lane.
+        /// The lane's number.
         lane: i32,
-        /// The lane's revision when the events were read.
+        /// The revision of the fetch.
         revision: Revision,
-        /// The events, in order.
+        /// The batch's events, in order.
         positions: Vec<i64>,
     },
-    /// A window has ended. Its acknowledged events do not wait any more.
+    /// Records the result of a batch. Its acknowledged events are no longer pending.
     Settle {
-        /// The window's identity.
+        /// The batch id.
         window: [u8; 16],
-        /// The lane.
+        /// The lane's number.
         lane: i32,
-        /// The acknowledged events, in order; none when nothing is known to be at the broker.
+        /// The acknowledged events, in order. May be empty.
         positions: Vec<i64>,
-        /// The broker's offset of each; −1 where it did not say.
+        /// The offset of each, or -1 if the broker reported none.
         offsets: Vec<i64>,
-        /// Which producer sent it.
+        /// The producer's name.
         producer: Arc<str>,
-        /// Why the window ended early.
+        /// The reason why the other events were not acknowledged.
         failure: Option<Failure>,
     },
-    /// An event cannot be sent: it leaves the lane with a delivery row in trouble.
+    /// Marks an event as failed, which removes it from the lane until an operator requeues it.
     Trouble {
-        /// The lane.
+        /// The lane's number.
         lane: i32,
-        /// The lane's revision when the event was read: a repeated write must not undo a requeue.
+        /// The revision of the fetch, so that a repeated write cannot undo a requeue.
         revision: Revision,
         /// The event.
         position: i64,
-        /// [`State::Exhausted`] or [`State::Hold`].
+        /// [`State::Exhausted`] if the relay gave up on it, or [`State::Hold`] if it is invalid.
         state: State,
-        /// Why.
+        /// The cause.
         failure: Failure,
     },
-    /// Events whose scope is blocked leave the lane until the trouble before them is resolved.
+    /// Sets [blocked](PendingEvent::blocked) events aside, so that other ordering keys continue. They return to the lane
+    /// when their key is unblocked.
     Park {
-        /// The lane.
+        /// The lane's number.
         lane: i32,
-        /// The lane's revision when they were read.
+        /// The revision of the fetch.
         revision: Revision,
         /// The events.
         positions: Vec<i64>,
     },
 }
 
-impl Entry {
-    /// The lane it belongs to.
+impl LaneWrite {
+    /// The lane's number.
     pub fn lane(&self) -> i32 {
         match self {
             Self::Open { lane, .. }
@@ -182,56 +233,14 @@ impl Entry {
     }
 }
 
-/// What became of an entry.
+/// The result of one write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Written {
-    /// It stands; also when an earlier call had written it already.
+pub enum WriteOutcome {
+    /// Applied, by this call or an earlier one.
     Done,
-    /// An operator acted on the lane since it was read, or the database forgot what was read: read again.
+    /// Not applied, because the lane's [`Revision`] has changed. The relay fetches again.
     Stale,
-    /// The lease has lapsed or another worker has it. An acknowledgement that comes this late is kept as
-    /// a `LATE` window and changes no state.
+    /// Not applied, because the lease has expired or another worker owns the lane. An acknowledgement is still added to
+    /// the delivery history, as `LATE`, but its events stay pending.
     Fenced,
-}
-
-/// The relay's side of the store.
-#[async_trait::async_trait]
-pub trait RelayStore: Send + Sync {
-    /// Renews what the worker holds and takes its share of free lanes: all lanes divided by the workers
-    /// that are alive, as evenly as it goes. Gives surplus lanes back that are not busy; busy ones stay with the worker until they
-    /// are not, but are left out of the answer, so that nothing new is read of them. Lanes whose destination or whole
-    /// outbox is fenced, or whose epoch is not `POLLING_V2`, are not among them.
-    ///
-    /// # Errors
-    /// [`StoreError`]; after one the worker MAY hold more than it knows of.
-    async fn lease(&self, lease: &Lease) -> Result<Vec<Lane>, StoreError>;
-
-    /// The first events that wait in each lane, as one snapshot has them, always from the beginning: who
-    /// committed late is simply still there. The answer to a [`FetchRequest::rest`] goes on with that snapshot, and MUST have its
-    /// revision. Lanes with nothing to send are left out. An implementation
-    /// MUST bound the bytes of one lane's answer, to one event at least.
-    ///
-    /// # Errors
-    /// [`StoreError`]; never `OutcomeUnknown`.
-    async fn read(&self, requests: &[FetchRequest]) -> Result<Vec<LaneRead>, StoreError>;
-
-    /// Like [`Self::read`], with the events' wire formats. A store that supports formats MUST override this, and its
-    /// `read` MUST fail rather than return a formatted event.
-    ///
-    /// # Errors
-    /// Those of [`Self::read`].
-    async fn read_formatted(
-        &self,
-        requests: &[FetchRequest],
-    ) -> Result<(Vec<LaneRead>, EventFormats), StoreError> {
-        Ok((self.read(requests).await?, EventFormats::new()))
-    }
-
-    /// One transaction for all entries, in their order; one answer each. Writing the same entries again
-    /// MUST change nothing and answer `Done`: an unanswered commit is settled that way.
-    ///
-    /// # Errors
-    /// [`StoreError`]; MUST be `OutcomeUnknown` when a commit was sent and not answered.
-    async fn write(&self, token: ClaimToken, entries: &[Entry])
-    -> Result<Vec<Written>, StoreError>;
 }

@@ -7,7 +7,7 @@ use super::{FailedEvent, Observation, Worker};
 use crate::relay::check::{unknown_contract, validate};
 use crate::relay::id::{BatchId, LaneId};
 use crate::relay::lane::{ActiveLane, Prefetched};
-use crate::relay::ports::{Entry, LaneRead};
+use crate::relay::ports::{FetchedLane, LaneWrite};
 use crate::wire::{EventFormats, WireRecords};
 use domain_core::instant::MonotonicInstant;
 use futures_util::future::{Either, select};
@@ -92,7 +92,7 @@ impl Worker<'_> {
     }
 
     /// Queues the writes for one lane's fetched events.
-    async fn prepare(&mut self, read: LaneRead, formats: &EventFormats, cycle: &mut Cycle) {
+    async fn prepare(&mut self, read: FetchedLane, formats: &EventFormats, cycle: &mut Cycle) {
         let (id, revision, fetched) = (LaneId(read.lane), read.revision, read.events.len());
         let batch_size = self.lanes.get(&id).map_or(0, ActiveLane::batch_size);
         let (mut batch, mut parked, mut age) = (Vec::new(), Vec::new(), Duration::ZERO);
@@ -143,7 +143,7 @@ impl Worker<'_> {
         // Prefetched events would overtake any event that was left out here.
         let keep_prefetched = batch.len() + parked.len() == fetched && !read.rest.is_empty();
         if !parked.is_empty() {
-            let entry = Entry::Park {
+            let entry = LaneWrite::Park {
                 lane: id.0,
                 revision,
                 positions: parked,
@@ -153,7 +153,7 @@ impl Worker<'_> {
         if !batch.is_empty() {
             self.batches_opened += 1;
             let batch_id = BatchId::new(self.relay.token, self.batches_opened);
-            let entry = Entry::Open {
+            let entry = LaneWrite::Open {
                 window: batch_id.0,
                 lane: id.0,
                 revision,

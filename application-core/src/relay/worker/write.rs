@@ -5,8 +5,10 @@
 use super::{Observation, Outcome, STORE_RETRY, Worker};
 use crate::relay::Times;
 use crate::relay::id::{BatchId, LaneId};
-use crate::relay::lane::{Batch, LaneEvent, Prefetched};
-use crate::relay::ports::{End, Entry, OutboxEvent, Published, Revision, Shipment, Written};
+use crate::relay::lane::{InFlightBatch, LaneEvent, Prefetched};
+use crate::relay::ports::{
+    Batch, BatchOutcome, LaneWrite, OutboxEvent, PublishResult, Revision, WriteOutcome,
+};
 use crate::store::StoreError;
 use crate::wire::WireRecords;
 use domain_core::failure::{Certainty, Failure, FailureClass};
@@ -63,10 +65,10 @@ impl Worker<'_> {
             let id = LaneId(entry.lane());
             if let Some(lane) = self.lanes.get_mut(&id) {
                 lane.writes_answered();
-                if matches!(entry, Entry::Trouble { .. }) {
+                if matches!(entry, LaneWrite::Trouble { .. }) {
                     lane.on(LaneEvent::FailureWritten);
                 }
-                if written == Written::Fenced {
+                if written == WriteOutcome::Fenced {
                     lane.on(LaneEvent::LeaseLost);
                     self.renew_at = None;
                     self.report(Observation::LeaseLapsed(id.0));
@@ -74,16 +76,16 @@ impl Worker<'_> {
             }
             // The first attempt may have opened the batch, which must then be settled.
             let maybe_open = commit == Commit::Repeated
-                && written == Written::Fenced
-                && matches!(entry, Entry::Open { .. });
-            if written != Written::Done && !maybe_open {
+                && written == WriteOutcome::Fenced
+                && matches!(entry, LaneWrite::Open { .. });
+            if written != WriteOutcome::Done && !maybe_open {
                 continue;
             }
             progressed = true;
             match (entry, follow_up) {
                 (_, FollowUp::Send(prepared)) => self.send(id, prepared, commit, now),
                 (
-                    Entry::Settle { positions, .. },
+                    LaneWrite::Settle { positions, .. },
                     FollowUp::ReportRecorded {
                         mut times,
                         answered_at,
@@ -96,7 +98,7 @@ impl Worker<'_> {
                         times,
                     });
                 }
-                (Entry::Trouble { state, failure, .. }, FollowUp::ReportFailure(event_id)) => {
+                (LaneWrite::Trouble { state, failure, .. }, FollowUp::ReportFailure(event_id)) => {
                     if let Some(lane) = self.lanes.get(&id) {
                         self.report(Observation::Trouble {
                             lane: lane.lane.clone(),
@@ -114,9 +116,9 @@ impl Worker<'_> {
 
     async fn write_until_answered(
         &mut self,
-        entries: &[Entry],
+        entries: &[LaneWrite],
         commit: &mut Commit,
-    ) -> Vec<Written> {
+    ) -> Vec<WriteOutcome> {
         loop {
             match self.relay.store.write(self.relay.token, entries).await {
                 Ok(answers) => {
@@ -138,7 +140,7 @@ impl Worker<'_> {
                         let failure = Failure::new(Certainty::NotAccepted, class, reason);
                         self.fail(LaneId(entry.lane()), failure);
                     }
-                    return vec![Written::Stale; entries.len()];
+                    return vec![WriteOutcome::Stale; entries.len()];
                 }
                 Err(error) => {
                     if matches!(error, StoreError::OutcomeUnknown { .. }) {
@@ -160,7 +162,7 @@ impl Worker<'_> {
         opened_at: MonotonicInstant,
     ) {
         let batch_id = prepared.id;
-        let batch = Batch {
+        let batch = InFlightBatch {
             id: batch_id,
             revision: prepared.revision,
             events: Arc::clone(&prepared.events),
@@ -173,7 +175,7 @@ impl Worker<'_> {
         let predecessor = lane.start(batch, prepared.prefetched);
         let published = match commit {
             Commit::Confirmed => self.relay.broker.publish_formatted(
-                Shipment {
+                Batch {
                     lane: lane.lane.clone(),
                     window: batch_id.0,
                     follows: predecessor.map(|batch| batch.0),
@@ -183,7 +185,9 @@ impl Worker<'_> {
                 prepared.records,
             ),
             // Another owner or an operator may have acted since the batch was opened, so it is settled unsent (S5).
-            Commit::Repeated => std::future::ready(Published::nothing(End::Short)).boxed(),
+            Commit::Repeated => {
+                std::future::ready(PublishResult::nothing(BatchOutcome::Short)).boxed()
+            }
         };
         let outcome = published.map(move |published| Outcome::Published(id, batch_id, published));
         self.in_flight.push(Box::pin(outcome));

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use application_core::relay::ports::{
-    Broker, End, Fault, OutboxEvent, Published, Shipment, TopicCheck,
+    Batch, BatchOutcome, Broker, OutboxEvent, PublishResult, SendFailure, TopicCheck,
 };
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::hashing::{PartitionKey, Sha256Digest};
@@ -67,25 +67,25 @@ impl JournalBroker {
 
 #[async_trait::async_trait]
 impl Broker for JournalBroker {
-    fn publish(&self, shipment: Shipment) -> BoxFuture<'static, Published> {
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let since = Instant::now();
         // Held until everything is appended: the order of the calls is that of the records.
         let mut whole = self.whole.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut appends, mut end) = (Vec::new(), End::Complete);
-        if shipment.follows.is_some() && shipment.follows != *whole {
-            end = End::Short;
+        let (mut appends, mut end) = (Vec::new(), BatchOutcome::Complete);
+        if batch.follows.is_some() && batch.follows != *whole {
+            end = BatchOutcome::Short;
         } else {
-            for event in shipment.events.iter() {
+            for event in batch.events.iter() {
                 match record(event) {
                     Ok(record) => appends.push(self.journal.append_event(&record)),
                     Err(failure) => {
-                        end = End::Refused(failure);
+                        end = BatchOutcome::Refused(failure);
                         break;
                     }
                 }
             }
         }
-        *whole = (end == End::Complete).then_some(shipment.window);
+        *whole = (end == BatchOutcome::Complete).then_some(batch.window);
         let send = since.elapsed();
         Box::pin(async move {
             let deadline = since + DEADLINE;
@@ -114,13 +114,13 @@ impl Broker for JournalBroker {
                         )
                     }
                 };
-                end = End::Failed(Fault {
+                end = BatchOutcome::Failed(SendFailure {
                     failure,
                     lane_only: false,
                 });
                 break;
             }
-            Published {
+            PublishResult {
                 offsets,
                 end,
                 producer: "journal".into(),
@@ -247,7 +247,7 @@ mod tests {
         let send = async |window| {
             let events = Arc::new(vec![event.clone()]);
             broker
-                .publish(Shipment {
+                .publish(Batch {
                     lane: lane.clone(),
                     window: [window; 16],
                     follows: None,
@@ -270,7 +270,7 @@ mod tests {
                 let failed = send(2).await;
                 assert!(failed.offsets.is_empty());
                 assert!(
-                    matches!(failed.end, End::Failed(fault) if fault.failure.certainty == certainty)
+                    matches!(failed.end, BatchOutcome::Failed(fault) if fault.failure.certainty == certainty)
                 );
             }
             assert!(broker.ready(&lane).is_err());

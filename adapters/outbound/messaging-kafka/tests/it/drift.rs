@@ -4,7 +4,7 @@ use crate::brokers::SOON;
 use crate::sending::event;
 use crate::shared_topic::{SharedTopic, batch, lane, probe_until};
 use crate::world::configuration;
-use application_core::relay::ports::{Broker as _, End, TopicCheck};
+use application_core::relay::ports::{BatchOutcome, Broker as _, TopicCheck};
 use domain_core::failure::FailureClass;
 use outbound_messaging_kafka::{Kafka, Security, TopicBinding};
 use rdkafka::ClientConfig;
@@ -22,7 +22,7 @@ async fn follows_added_partitions_and_stops_the_lanes_of_removed_ones() {
     topic.grow(3).await;
     await_partitions(&kafka, 3).await;
     let published = kafka.publish(batch(2, vec![event(1, 10)])).await;
-    assert_eq!(published.end, End::Complete);
+    assert_eq!(published.end, BatchOutcome::Complete);
     assert_eq!(topic.event_ids(2), ["e-1"]);
 
     topic.delete().await;
@@ -72,7 +72,10 @@ async fn never_asks_the_broker_to_create_a_topic() {
     let kafka = Kafka::start(configuration(brokers, Security::Plaintext, &topics)).expect("valid");
     assert!(kafka.look().await.is_err());
     let published = kafka.publish(batch(0, vec![event(1, 10)])).await;
-    assert!(matches!(published.end, End::Failed(_)), "{published:?}");
+    assert!(
+        matches!(published.end, BatchOutcome::Failed(_)),
+        "{published:?}"
+    );
 
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", cluster.bootstrap_servers());

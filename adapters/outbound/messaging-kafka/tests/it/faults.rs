@@ -5,7 +5,7 @@ use crate::brokers::{Brokers, Door, SOON, Turn};
 use crate::sending::event;
 use crate::shared_topic::{batch, probe_until};
 use crate::world::{PARTITIONS, TIMEOUT, World, configuration, plain};
-use application_core::relay::ports::{Broker as _, End};
+use application_core::relay::ports::{BatchOutcome, Broker as _};
 use domain_core::failure::FailureClass;
 use outbound_messaging_kafka::{Evidence, Kafka, Security, TopicBinding};
 use std::time::{Duration, Instant};
@@ -56,12 +56,12 @@ async fn acknowledges_nothing_that_the_follower_lacks() {
     let kafka = Kafka::start(plain(brokers, Door::Plain, &topic)).expect("a configuration");
     probe_until(&kafka, None).await;
     let replicated = kafka.publish(batch(0, vec![event(1, 10)])).await;
-    assert_eq!(replicated.end, End::Complete);
+    assert_eq!(replicated.end, BatchOutcome::Complete);
     brokers.freeze(2);
     let unreplicated = kafka.publish(batch(0, vec![event(2, 10)])).await;
     brokers.resume(2);
     assert!(
-        unreplicated.offsets.is_empty() && matches!(unreplicated.end, End::Failed(_)),
+        unreplicated.offsets.is_empty() && matches!(unreplicated.end, BatchOutcome::Failed(_)),
         "{unreplicated:?}"
     );
 }

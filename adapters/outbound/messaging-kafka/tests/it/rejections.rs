@@ -3,7 +3,7 @@
 use crate::sending::event;
 use crate::shared_topic::{LOW_LIMIT, SharedTopic, batch, lane, probe_until};
 use application_core::relay::best_effort::BestEffortBroker as _;
-use application_core::relay::ports::{Broker as _, End, Shipment};
+use application_core::relay::ports::{Batch, BatchOutcome, Broker as _};
 use application_core::wire::WireRecord;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 
@@ -26,13 +26,13 @@ async fn reports_a_rejected_timestamp_with_its_remedy() {
     let sent = kafka.send_once(&lane(0).destination, &old).await;
     assert_eq!(sent, Err(expected.clone()));
     for alone in [false, true] {
-        let shipment = Shipment {
+        let shipment = Batch {
             alone,
             ..batch(0, vec![event(1, 10)])
         };
         let published = kafka.publish_formatted(shipment, [(1, old.clone())].into());
         match published.await.end {
-            End::Failed(fault) => assert_eq!(fault.failure, expected),
+            BatchOutcome::Failed(fault) => assert_eq!(fault.failure, expected),
             end => panic!("{end:?}"),
         }
     }
@@ -47,12 +47,12 @@ async fn an_invalid_record_within_a_batch_is_a_refusal() {
     probe_until(&kafka, Some(FailureClass::DestinationChanged)).await;
     // A producer's first record is sent on its own.
     let first = kafka.publish(batch(0, vec![event(0, 10)])).await;
-    assert_eq!(first.end, End::Complete);
+    assert_eq!(first.end, BatchOutcome::Complete);
 
     let events = (1..=100).map(|number| event(number, 10)).collect();
     let without_key = [(90, WireRecord::default())].into();
     let published = kafka.publish_formatted(batch(0, events), without_key).await;
-    let End::Refused(failure) = published.end else {
+    let BatchOutcome::Refused(failure) = published.end else {
         panic!("{published:?}");
     };
     assert_eq!(
@@ -75,12 +75,18 @@ async fn replaces_the_producer_after_a_fatal_error() {
     let third = send(5, 10).await;
 
     for rejected in [&rejected_locally, &rejected_by_broker] {
-        assert!(matches!(rejected.end, End::Refused(_)), "{rejected:?}");
+        assert!(
+            matches!(rejected.end, BatchOutcome::Refused(_)),
+            "{rejected:?}"
+        );
     }
     for published in [&rejected_locally, &second, &rejected_by_broker] {
         assert_eq!(published.producer, first.producer);
     }
     assert_ne!(third.producer, first.producer);
-    assert_eq!((third.offsets, third.end), (vec![2], End::Complete));
+    assert_eq!(
+        (third.offsets, third.end),
+        (vec![2], BatchOutcome::Complete)
+    );
     assert_eq!(topic.event_ids(0), ["e-1", "e-3", "e-5"]);
 }

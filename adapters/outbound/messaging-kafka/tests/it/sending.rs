@@ -3,7 +3,7 @@
 use crate::brokers::{Brokers, Door};
 use crate::world::configuration;
 use application_core::relay::ports::{
-    Broker as _, End, OutboxEvent, Published, Shipment, TopicCheck,
+    Batch, BatchOutcome, Broker as _, OutboxEvent, PublishResult, TopicCheck,
 };
 use domain_core::envelope::Envelope;
 use domain_core::failure::FailureClass;
@@ -63,8 +63,8 @@ impl Sender {
         follows: Option<u8>,
         alone: bool,
         events: Vec<OutboxEvent>,
-    ) -> BoxFuture<'static, Published> {
-        self.kafka.publish(Shipment {
+    ) -> BoxFuture<'static, PublishResult> {
+        self.kafka.publish(Batch {
             lane: Lane {
                 number: self.partition,
                 destination: LogicalDestinationId::parse("shop-events").expect("valid"),
@@ -100,13 +100,16 @@ async fn a_producers_first_record_goes_alone_and_the_rest_as_it_is() {
 
     // Who follows an unknown window, or one that did not go whole, is not sent.
     let stray = sender.send(1, Some(9), false, events(0..3, 10)).await;
-    assert_eq!((stray.offsets, stray.end), (vec![], End::Short));
+    assert_eq!((stray.offsets, stray.end), (vec![], BatchOutcome::Short));
     let (first, follower) = tokio::join!(
         sender.send(2, None, false, events(0..3, 10)),
         sender.send(3, Some(2), false, events(3..6, 10))
     );
-    assert_eq!((first.offsets, first.end), (vec![0], End::Short));
-    assert_eq!((follower.offsets, follower.end), (vec![], End::Short));
+    assert_eq!((first.offsets, first.end), (vec![0], BatchOutcome::Short));
+    assert_eq!(
+        (follower.offsets, follower.end),
+        (vec![], BatchOutcome::Short)
+    );
     let called = Instant::now();
     let whole = sender.send(4, None, false, events(1..4, 10));
     let follower = sender.send(5, Some(4), false, events(4..6, 10));
@@ -115,16 +118,19 @@ async fn a_producers_first_record_goes_alone_and_the_rest_as_it_is() {
     // The client gets a window when the one before has ended, and that counts as sending, not as the broker's time.
     assert!(calls + follower.send >= whole.took);
     assert!(follower.took > follower.send);
-    assert_eq!((whole.offsets, whole.end), (vec![1, 2, 3], End::Complete));
+    assert_eq!(
+        (whole.offsets, whole.end),
+        (vec![1, 2, 3], BatchOutcome::Complete)
+    );
     assert_eq!(
         (follower.offsets, follower.end),
-        (vec![4, 5], End::Complete)
+        (vec![4, 5], BatchOutcome::Complete)
     );
     assert_eq!(whole.producer, follower.producer);
 
     // More than there is room for: what fits is the beginning.
     let large = sender.send(6, None, false, events(6..16, 500_000)).await;
-    assert_eq!(large.end, End::Short);
+    assert_eq!(large.end, BatchOutcome::Short);
     assert!(
         (1..10).contains(&large.offsets.len()),
         "{:?}",
@@ -138,7 +144,7 @@ async fn a_producers_first_record_goes_alone_and_the_rest_as_it_is() {
     for alone in [false, true] {
         let refused = sender.send(7, None, alone, with_giant.clone()).await;
         assert_eq!(refused.offsets.len(), 1, "{refused:?}");
-        let End::Refused(failure) = refused.end else {
+        let BatchOutcome::Refused(failure) = refused.end else {
             panic!("{:?}", refused.end);
         };
         assert_eq!(failure.class, FailureClass::RecordTooLarge);

@@ -2,7 +2,7 @@
 
 use crate::brokers::SOON;
 use crate::world::configuration;
-use application_core::relay::ports::{OutboxEvent, Shipment};
+use application_core::relay::ports::{Batch, OutboxEvent};
 use conformance::suite::Arrived;
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::hashing::envelope_sha256;
@@ -115,8 +115,8 @@ pub(crate) fn lane(partition: i32) -> Lane {
 }
 
 /// A batch for the shared producer that follows no other batch.
-pub(crate) fn batch(partition: i32, events: Vec<OutboxEvent>) -> Shipment {
-    Shipment {
+pub(crate) fn batch(partition: i32, events: Vec<OutboxEvent>) -> Batch {
+    Batch {
         lane: lane(partition),
         window: [1; 16],
         follows: None,

@@ -1,23 +1,24 @@
-//! What becomes of each entry of a write, decided from the lanes as they were locked.
+//! Decides the outcome of each write from the state of its locked lane.
 //!
-//! Invariant: an entry that stands already is done, whoever holds the lane now; anything else needs the
-//! lease, and what was read needs the revision it was read at (L2, L6, L8).
+//! Invariant: a write that has already committed is done, whichever worker owns the lane now. Any other write needs the
+//! lease and, if it is based on a fetch, that fetch's revision (L2, L6, L8).
 
-use application_core::relay::ports::{Entry, Revision, Written};
+use application_core::relay::ports::{LaneWrite, Revision, WriteOutcome};
 use domain_core::failure::Failure;
 use domain_core::lane::encode_positions;
 use std::collections::{HashMap, HashSet};
 
-/// A lane, as it was locked.
-#[derive(Debug, Clone, Copy)]
+/// A row of `lock_lanes.sql`.
+#[derive(Debug, Clone, Copy, sqlx::FromRow)]
 pub(super) struct Locked {
+    pub(super) lane: i32,
     pub(super) revision: i64,
     pub(super) held: bool,
-    /// Something that was read of it is not there any more.
+    /// Whether a failover or restore has lost an event that was fetched from the lane.
     pub(super) forgot: bool,
 }
 
-/// How a window stands.
+/// The kind of a batch's row in `outbox_window`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Phase {
     Opened,
@@ -35,38 +36,40 @@ impl Phase {
     }
 }
 
-/// The reading that an entry follows from.
-pub(super) fn reading(entry: &Entry) -> Option<&Revision> {
+/// The revision of the fetch that a write is based on.
+pub(super) fn fetch_revision(entry: &LaneWrite) -> Option<&Revision> {
     match entry {
-        Entry::Open { revision, .. }
-        | Entry::Park { revision, .. }
-        | Entry::Trouble { revision, .. } => Some(revision),
-        Entry::Settle { .. } => None,
+        LaneWrite::Open { revision, .. }
+        | LaneWrite::Park { revision, .. }
+        | LaneWrite::Trouble { revision, .. } => Some(revision),
+        LaneWrite::Settle { .. } => None,
     }
 }
 
-/// What the lanes alone say to an entry.
-pub(super) fn verdict(entry: &Entry, lanes: &HashMap<i32, Locked>) -> Written {
-    match (lanes.get(&entry.lane()), reading(entry)) {
-        (None | Some(Locked { held: false, .. }), _) => Written::Fenced,
-        (Some(lane), Some(read)) if read.acts != lane.revision || lane.forgot => Written::Stale,
-        _ => Written::Done,
+/// A write's outcome, unless it turns out to have committed already.
+pub(super) fn verdict(entry: &LaneWrite, lanes: &HashMap<i32, Locked>) -> WriteOutcome {
+    match (lanes.get(&entry.lane()), fetch_revision(entry)) {
+        (None | Some(Locked { held: false, .. }), _) => WriteOutcome::Fenced,
+        (Some(lane), Some(read)) if read.acts != lane.revision || lane.forgot => {
+            WriteOutcome::Stale
+        }
+        _ => WriteOutcome::Done,
     }
 }
 
-/// The row that would show that an earlier call has written the entry. An opened window is not sent after
-/// its lease, so a fenced one stays fenced.
-pub(super) fn evidence(entry: &Entry, verdict: Written) -> Option<([u8; 16], Phase)> {
+/// The row that would prove that an earlier call committed the write. A fenced `Open` stays fenced, because a batch
+/// must not be sent without the lease.
+pub(super) fn evidence(entry: &LaneWrite, verdict: WriteOutcome) -> Option<([u8; 16], Phase)> {
     match (entry, verdict) {
-        (Entry::Open { window, .. }, Written::Stale) => Some((*window, Phase::Opened)),
-        (Entry::Settle { window, .. }, Written::Fenced) => Some((*window, Phase::Settled)),
+        (LaneWrite::Open { window, .. }, WriteOutcome::Stale) => Some((*window, Phase::Opened)),
+        (LaneWrite::Settle { window, .. }, WriteOutcome::Fenced) => Some((*window, Phase::Settled)),
         _ => None,
     }
 }
 
 /// Rows of `outbox_window`, column by column.
 #[derive(Default)]
-pub(super) struct Windows {
+pub(super) struct BatchRows {
     pub(super) ids: Vec<Vec<u8>>,
     pub(super) phases: Vec<&'static str>,
     pub(super) lanes: Vec<i32>,
@@ -78,30 +81,30 @@ pub(super) struct Windows {
     pub(super) certainties: Vec<Option<&'static str>>,
     pub(super) classes: Vec<Option<&'static str>>,
     pub(super) reasons: Vec<Option<String>>,
-    /// How many events each has.
+    /// The number of events in each batch.
     pub(super) events: Vec<i64>,
-    /// Every position that settled windows let go.
+    /// The positions that the settled batches dequeue.
     pub(super) settled: Vec<i64>,
 }
 
-impl Windows {
+impl BatchRows {
     /// Adds the entry's row, if it has one to write.
-    pub(super) fn add(&mut self, entry: &Entry, written: Written) {
+    pub(super) fn add(&mut self, entry: &LaneWrite, written: WriteOutcome) {
         match (entry, written) {
             (
-                Entry::Open {
+                LaneWrite::Open {
                     window,
                     lane,
                     positions,
                     ..
                 },
-                Written::Done,
+                WriteOutcome::Done,
             ) => {
                 self.row(*window, Phase::Opened, *lane, positions);
                 self.end(None, None, None);
             }
             (
-                Entry::Settle {
+                LaneWrite::Settle {
                     window,
                     lane,
                     positions,
@@ -109,9 +112,9 @@ impl Windows {
                     producer,
                     failure,
                 },
-                Written::Done | Written::Fenced,
+                WriteOutcome::Done | WriteOutcome::Fenced,
             ) => {
-                let phase = if written == Written::Done {
+                let phase = if written == WriteOutcome::Done {
                     self.settled.extend(positions);
                     Phase::Settled
                 } else {
@@ -154,15 +157,15 @@ impl Windows {
     }
 }
 
-/// The verdicts after the evidence was looked for.
-pub(super) fn settle_verdicts(
-    entries: &[Entry],
-    verdicts: &mut [Written],
+/// Marks the writes whose rows are in `known` as done.
+pub(super) fn accept_repeats(
+    entries: &[LaneWrite],
+    verdicts: &mut [WriteOutcome],
     known: &HashSet<([u8; 16], Phase)>,
 ) {
     for (entry, verdict) in entries.iter().zip(verdicts) {
         if evidence(entry, *verdict).is_some_and(|window| known.contains(&window)) {
-            *verdict = Written::Done;
+            *verdict = WriteOutcome::Done;
         }
     }
 }

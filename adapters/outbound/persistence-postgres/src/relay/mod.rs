@@ -1,6 +1,6 @@
-//! The relay's side of the store.
+//! The relay's store port on PostgreSQL.
 //!
-//! Invariant: every write locks its lanes in one order and compares the lease after that.
+//! Invariant: every write locks its lanes in ascending order, and checks the lease only after that.
 
 pub(crate) mod catalog;
 mod entries;
@@ -10,7 +10,9 @@ mod write;
 
 use crate::PostgresStore;
 use crate::errors::Fault;
-use application_core::relay::ports::{Entry, FetchRequest, LaneRead, Lease, RelayStore, Written};
+use application_core::relay::ports::{
+    FetchRequest, FetchedLane, LaneWrite, LeaseRequest, RelayStore, WriteOutcome,
+};
 use application_core::store::StoreError;
 use application_core::wire::EventFormats;
 use domain_core::identity::{ClaimToken, LogicalDestinationId};
@@ -21,16 +23,16 @@ use std::time::Duration;
 
 #[async_trait::async_trait]
 impl RelayStore for PostgresStore {
-    async fn lease(&self, lease: &Lease) -> Result<Vec<Lane>, StoreError> {
+    async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
         let token = &lease.token.as_bytes()[..];
-        // Who leaves with nothing under way is not counted among the living any more.
+        // A leaving worker with no batch in flight ends its lease at once.
         let duration = if lease.leaving && lease.busy.is_empty() {
             Duration::ZERO
         } else {
             lease.duration
         };
         self.run(async |mut tx| {
-            // Without a lease nothing is sent (L9).
+            // Refuses the lease while the position sequence is behind the stored events (L9).
             tx.simple("SELECT countersign.check_consistency()").await?;
             let renew = sqlx::query(include_str!("sql/renew_worker.sql"))
                 .bind(token)
@@ -50,8 +52,8 @@ impl RelayStore for PostgresStore {
         .await
     }
 
-    async fn read(&self, asks: &[FetchRequest]) -> Result<Vec<LaneRead>, StoreError> {
-        let (reads, formats) = self.read_formatted(asks).await?;
+    async fn read(&self, requests: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
+        let (reads, formats) = self.read_formatted(requests).await?;
         if !formats.is_empty() {
             let reason = "pending events have a wire format that `RelayStore::read` cannot return; a store that wraps this one must forward `read_formatted`";
             return Err(Fault::Refused(reason.to_owned()).into());
@@ -61,21 +63,21 @@ impl RelayStore for PostgresStore {
 
     async fn read_formatted(
         &self,
-        asks: &[FetchRequest],
-    ) -> Result<(Vec<LaneRead>, EventFormats), StoreError> {
-        // What is under way still waits, and the look would pass every dead row to find that out.
-        let idle = asks.iter().all(|ask| ask.under_way.is_empty());
+        requests: &[FetchRequest],
+    ) -> Result<(Vec<FetchedLane>, EventFormats), StoreError> {
+        // In-flight events are still queued, so the probe would scan dead rows only to find them.
+        let idle = requests.iter().all(|request| request.under_way.is_empty());
         if idle && !self.any_waits().await? {
             return Ok(Default::default());
         }
-        self.run(async |tx| read::read(tx, asks).await).await
+        self.run(async |tx| read::fetch(tx, requests).await).await
     }
 
     async fn write(
         &self,
         token: ClaimToken,
-        entries: &[Entry],
-    ) -> Result<Vec<Written>, StoreError> {
+        entries: &[LaneWrite],
+    ) -> Result<Vec<WriteOutcome>, StoreError> {
         self.run(async |tx| write::write(tx, token, entries).await)
             .await
     }

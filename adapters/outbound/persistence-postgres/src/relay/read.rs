@@ -1,213 +1,285 @@
-//! Reading what waits, always from the first event of a lane (L3).
+//! Fetches the pending events of a worker's lanes, in two statements.
 //!
-//! Invariant: one statement, and so one snapshot, says what waits. Documents never change, and whoever lets events go or
-//! keeps them back before they are read raises the lane's revision (L6).
+//! 1. `read_lanes.sql` scans the head of each lane's queue and returns positions and sizes. A lane that still has
+//!    prefetched positions skips this step.
+//! 2. `read_events.sql` loads the envelopes of the events that fit into the next batch.
+//!
+//! Invariant: the first statement's snapshot alone decides which events are pending. The second may see a later one,
+//! which is safe: envelopes are immutable, and any action that requeues or pauses events in between changes the lane's
+//! revision, so that the batch cannot be opened.
 
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::relay::ports::{
-    FetchRequest, Found, LaneRead, OutboxEvent, Revision, WaitingEvent,
+    EventRef, FetchRequest, FetchedLane, OutboxEvent, PendingEvent, Revision,
 };
 use application_core::wire::{
     ContractFormat, DestinationFormat, EventFormat, EventFormats, Format, KeySource,
 };
 use domain_core::instant::DatabaseInstant;
-use sqlx::Row as _;
-use sqlx::postgres::PgRow;
+use sqlx::FromRow;
 use std::time::Duration;
 
-/// Bytes of documents that one reading may bring, shared by its lanes; each brings one event at least.
-const BYTES: usize = 16 << 20;
+/// The envelope bytes that all lanes of one fetch share.
+const MAX_FETCH_BYTES: usize = 16 << 20;
 
-/// The most bytes that one lane fetches. Larger batches use more memory and drain no faster.
-const LANE_BYTES: usize = 256 << 10;
+/// The envelope bytes of one lane. Larger batches use more memory and drain no faster.
+const MAX_LANE_BYTES: usize = 256 << 10;
 
-/// Events of others that are passed on the way to the next; looking for it anew costs as much as a few of them.
-const PASSED: i64 = 8;
+/// Positions at most this far apart are loaded by one range scan, since skipping a few rows is cheaper than another
+/// index lookup.
+const MAX_RANGE_GAP: i64 = 8;
 
-pub(super) async fn read(
+/// The pending events at the head of one lane, without those in flight.
+struct LaneHead<'a> {
+    request: &'a FetchRequest,
+    revision: Revision,
+    events: Vec<EventRef>,
+}
+
+/// A row of `read_lanes.sql`. The three arrays have one element for each pending event.
+#[derive(FromRow)]
+struct LaneRow {
+    lane: i32,
+    revision: i64,
+    positions: Vec<i64>,
+    bytes: Vec<i32>,
+    since_micros: Vec<Option<i64>>,
+    last_position: i64,
+    last_sha256: Vec<u8>,
+}
+
+/// A row of `read_events.sql`.
+#[derive(FromRow)]
+#[expect(clippy::struct_excessive_bools, reason = "one field for each column")]
+struct EventRow<'r> {
+    position: i64,
+    event_id: &'r str,
+    ordering_key: &'r str,
+    envelope_bytes: &'r [u8],
+    envelope_sha256: &'r [u8],
+    traceparent: Option<&'r str>,
+    tracestate: Option<&'r str>,
+    prevalidated: bool,
+    created_micros: i64,
+    now_micros: i64,
+    blocked: bool,
+    /// Null for a plain envelope. The remaining columns apply only to other formats.
+    wire_format: Option<&'r str>,
+    has_own_key: bool,
+    event_type: Option<&'r str>,
+    tombstone: bool,
+}
+
+pub(super) async fn fetch(
     mut tx: Tx,
-    asks: &[FetchRequest],
-) -> Result<(Vec<LaneRead>, EventFormats), Fault> {
-    let mut formats = EventFormats::new();
-    let mut reads = find(&mut tx, asks).await?;
-    let bytes = LANE_BYTES.min(BYTES / reads.len().max(1));
-    let mut wanted = Vec::new();
-    for (index, (ask, read)) in reads.iter_mut().enumerate() {
-        let first = fitting(&read.rest, ask.records, bytes);
-        wanted.extend(read.rest.drain(..first).map(|found| (found, index)));
+    requests: &[FetchRequest],
+) -> Result<(Vec<FetchedLane>, EventFormats), Fault> {
+    let heads = lane_heads(&mut tx, requests).await?;
+    let max_bytes = MAX_LANE_BYTES.min(MAX_FETCH_BYTES / heads.len().max(1));
+    let (mut lanes, mut selected) = (Vec::new(), Vec::new());
+    for (index, mut head) in heads.into_iter().enumerate() {
+        let length = batch_length(&head.events, head.request.records, max_bytes);
+        selected.extend(head.events.drain(..length).map(|event| (event, index)));
+        lanes.push(FetchedLane {
+            lane: head.request.lane,
+            revision: head.revision,
+            events: Vec::new(),
+            rest: head.events,
+        });
     }
-    wanted.sort_by_key(|(found, _)| found.position);
-    let positions: Vec<i64> = wanted.iter().map(|(found, _)| found.position).collect();
-    if !positions.is_empty() {
-        let (first, last): (Vec<_>, Vec<_>) = runs(&positions).into_iter().unzip();
-        let query = sqlx::query(include_str!("sql/read_events.sql"))
-            .bind(first)
-            .bind(last)
-            .bind(&positions);
-        for row in &tx.all(query).await? {
-            // After a failover, one lane's stale positions may overlap another lane's current ones.
-            let position: i64 = row.try_get(0)?;
-            if let Some(format) = row.try_get(11)? {
-                formats.insert(position, event_format(row, format)?);
-            }
-            let first = positions.partition_point(|other| *other < position);
-            for (found, index) in wanted[first..]
-                .iter()
-                .take_while(|(found, _)| found.position == position)
-            {
-                reads[*index].1.events.push(waiting_event(row, *found)?);
-            }
-        }
-    }
+    let formats = load_events(&mut tx, selected, &mut lanes).await?;
     tx.commit().await?;
-    let reads = reads.into_iter().map(|(_, read)| read);
-    let mut reads: Vec<_> = reads.filter(|read| !read.events.is_empty()).collect();
-    for read in &mut reads {
-        // The plan brings them in order already; nothing promises that it always will.
-        read.events.sort_by_key(|waiting| waiting.event.position);
+    lanes.retain(|lane| !lane.events.is_empty());
+    for lane in &mut lanes {
+        // The statement has no ORDER BY, although today's plan returns the rows in order.
+        lane.events.sort_by_key(|pending| pending.event.position);
     }
-    Ok((reads, formats))
+    Ok((lanes, formats))
 }
 
-/// What waits in each lane and is not under way, all of it as the rest: no document is read yet.
-async fn find<'a>(
+/// Takes each lane's head from its prefetched events, or else from a scan of its queue.
+async fn lane_heads<'a>(
     tx: &mut Tx,
-    asks: &'a [FetchRequest],
-) -> Result<Vec<(&'a FetchRequest, LaneRead)>, Fault> {
-    let unread = |ask: &'a FetchRequest, revision, rest| {
-        let (lane, events) = (ask.lane, Vec::new());
-        (
-            ask,
-            LaneRead {
-                lane,
-                revision,
-                events,
-                rest,
-            },
-        )
-    };
-    let (mut reads, mut anew) = (Vec::new(), Vec::new());
-    for ask in asks {
-        match &ask.rest {
-            Some((revision, rest)) => reads.push(unread(ask, *revision, rest.clone())),
-            None => anew.push(ask),
+    requests: &'a [FetchRequest],
+) -> Result<Vec<LaneHead<'a>>, Fault> {
+    let (mut heads, mut to_scan) = (Vec::new(), Vec::new());
+    for request in requests {
+        match &request.rest {
+            Some((revision, prefetched)) => heads.push(LaneHead {
+                request,
+                revision: *revision,
+                events: prefetched.clone(),
+            }),
+            None => to_scan.push(request),
         }
     }
-    if anew.is_empty() {
-        return Ok(reads);
+    if to_scan.is_empty() {
+        return Ok(heads);
     }
-    let room = |ask: &&FetchRequest| {
-        let under_way = i64::try_from(ask.under_way.len()).unwrap_or(0);
-        under_way + i64::from(ask.records) + i64::from(ask.ahead)
-    };
-    let seen = |part: fn((i64, i64)) -> i64| -> Vec<Option<i64>> {
-        anew.iter().map(|ask| Some(part(ask.seen?.last))).collect()
-    };
+    let lanes: Vec<_> = to_scan.iter().map(|request| request.lane).collect();
+    let limits: Vec<_> = to_scan.iter().copied().map(scan_limit).collect();
+    let (seen_positions, seen_digests): (Vec<_>, Vec<_>) = to_scan
+        .iter()
+        .map(|request| request.seen.map(|revision| revision.last).unzip())
+        .unzip();
     let query = sqlx::query(include_str!("sql/read_lanes.sql"))
-        .bind(anew.iter().map(|ask| ask.lane).collect::<Vec<_>>())
-        .bind(anew.iter().map(room).collect::<Vec<_>>())
-        .bind(seen(|last| last.0))
-        .bind(seen(|last| last.1));
+        .bind(lanes)
+        .bind(limits)
+        .bind(seen_positions)
+        .bind(seen_digests);
     for row in &tx.all(query).await? {
-        let lane: i32 = row.try_get("lane")?;
-        if let Some(ask) = anew.iter().find(|ask| ask.lane == lane) {
-            let (revision, mut rest) = lane_row(row)?;
-            let mut under_way = ask.under_way.clone();
-            under_way.sort_unstable();
-            rest.retain(|found| under_way.binary_search(&found.position).is_err());
-            reads.push(unread(ask, revision, rest));
+        let row = LaneRow::from_row(row)?;
+        if let Some(request) = to_scan.iter().find(|request| request.lane == row.lane) {
+            heads.push(row.into_head(request)?);
         }
     }
-    Ok(reads)
+    Ok(heads)
 }
 
-fn lane_row(row: &PgRow) -> Result<(Revision, Vec<Found>), Fault> {
-    let positions: Vec<i64> = row.try_get("positions")?;
-    let sizes: Vec<i32> = row.try_get("bytes")?;
-    let since: Vec<Option<i64>> = row.try_get("since")?;
-    // Enough of its hash to know it again.
-    let [a, b, c, d, e, f, g, h, ..] = hash(row.try_get("envelope_sha256")?)?;
-    let digest = i64::from_be_bytes([a, b, c, d, e, f, g, h]);
-    let revision = Revision {
-        acts: row.try_get("revision")?,
-        last: (row.try_get("position")?, digest),
-    };
-    let found = positions.into_iter().zip(sizes).zip(since);
-    let found = found.map(|((position, bytes), since)| Found {
-        position,
-        bytes: usize::try_from(bytes).unwrap_or_default(),
-        since: since.map(DatabaseInstant::from_epoch_micros),
-    });
-    Ok((revision, found.collect()))
+/// Loads each selected event into the element of `lanes` that its index names, and returns the wire formats.
+async fn load_events(
+    tx: &mut Tx,
+    mut selected: Vec<(EventRef, usize)>,
+    lanes: &mut [FetchedLane],
+) -> Result<EventFormats, Fault> {
+    let mut formats = EventFormats::new();
+    if selected.is_empty() {
+        return Ok(formats);
+    }
+    selected.sort_by_key(|(event, _)| event.position);
+    let positions: Vec<_> = selected.iter().map(|(event, _)| event.position).collect();
+    let (starts, ends): (Vec<_>, Vec<_>) = scan_ranges(&positions).into_iter().unzip();
+    let query = sqlx::query(include_str!("sql/read_events.sql"))
+        .bind(starts)
+        .bind(ends)
+        .bind(&positions);
+    for row in &tx.all(query).await? {
+        let row = EventRow::from_row(row)?;
+        if let Some(format) = row.format()? {
+            formats.insert(row.position, format);
+        }
+        // Two lanes can select one position: after a failover, one of them may have prefetched it from the old primary.
+        let first = positions.partition_point(|position| *position < row.position);
+        let same_position = |(event, _): &&(EventRef, usize)| event.position == row.position;
+        for (event, index) in selected[first..].iter().take_while(same_position) {
+            lanes[*index].events.push(row.to_pending(event.since)?);
+        }
+    }
+    Ok(formats)
 }
 
-/// How many of the first are wanted and not too large together.
-fn fitting(found: &[Found], records: u32, most: usize) -> usize {
+/// The number of queue rows to scan. In-flight events count, because they stay queued until they are settled.
+fn scan_limit(request: &FetchRequest) -> i64 {
+    let in_flight = i64::try_from(request.under_way.len()).unwrap_or(0);
+    in_flight + i64::from(request.records) + i64::from(request.ahead)
+}
+
+/// How many events go into the next batch. The last one may exceed `max_bytes`, so that a large event is still sent.
+fn batch_length(events: &[EventRef], max_events: u32, max_bytes: usize) -> usize {
     let mut bytes = 0;
-    let fits = |found: &&Found| {
+    let fits = |event: &&EventRef| {
         let before = bytes;
-        bytes += found.bytes;
-        before < most
+        bytes += event.bytes;
+        before < max_bytes
     };
-    found.iter().take(records as usize).take_while(fits).count()
+    events
+        .iter()
+        .take(max_events as usize)
+        .take_while(fits)
+        .count()
 }
 
-/// Ascending positions as runs from a first to a last, with few others in between.
-fn runs(positions: &[i64]) -> Vec<(i64, i64)> {
-    let mut runs: Vec<(i64, i64)> = Vec::new();
-    for position in positions {
-        match runs.last_mut() {
-            Some((_, last)) if position - *last <= PASSED => *last = *position,
-            _ => runs.push((*position, *position)),
+/// Groups ascending positions into inclusive ranges.
+fn scan_ranges(positions: &[i64]) -> Vec<(i64, i64)> {
+    let mut ranges: Vec<(i64, i64)> = Vec::new();
+    for &position in positions {
+        match ranges.last_mut() {
+            Some((_, end)) if position - *end <= MAX_RANGE_GAP => *end = position,
+            _ => ranges.push((position, position)),
         }
     }
-    runs
+    ranges
 }
 
-fn hash(stored: &[u8]) -> Result<[u8; 32], Fault> {
-    let wrong = |_| Fault::Refused("a stored envelope hash is not 32 bytes long".to_owned());
-    stored.try_into().map_err(wrong)
+fn sha256(stored: &[u8]) -> Result<[u8; 32], Fault> {
+    let invalid = |_| Fault::Refused("a stored envelope hash is not 32 bytes long".to_owned());
+    stored.try_into().map_err(invalid)
 }
 
-fn waiting_event(row: &PgRow, found: Found) -> Result<WaitingEvent, Fault> {
-    let (created, now): (i64, i64) = (row.try_get(8)?, row.try_get(9)?);
-    let since = found.since.map_or(created, DatabaseInstant::epoch_micros);
-    Ok(WaitingEvent {
-        event: OutboxEvent {
-            position: row.try_get(0)?,
-            event_id: row.try_get(1)?,
-            key: row.try_get(2)?,
-            envelope: row.try_get(3)?,
-            envelope_sha256: hash(row.try_get(4)?)?,
-            traceparent: row.try_get(5)?,
-            tracestate: row.try_get(6)?,
-        },
-        vouched: row.try_get(7)?,
-        // The database's clock may have been set back meanwhile.
-        age: Duration::from_micros(now.saturating_sub(since).try_into().unwrap_or_default()),
-        blocked: row.try_get(10)?,
-    })
+impl LaneRow {
+    fn into_head(self, request: &FetchRequest) -> Result<LaneHead<'_>, Fault> {
+        // The SQL that checks a revision compares the same eight bytes.
+        let [a, b, c, d, e, f, g, h, ..] = sha256(&self.last_sha256)?;
+        let digest = i64::from_be_bytes([a, b, c, d, e, f, g, h]);
+        let mut in_flight = request.under_way.clone();
+        in_flight.sort_unstable();
+        let columns = self
+            .positions
+            .into_iter()
+            .zip(self.bytes)
+            .zip(self.since_micros);
+        let events = columns
+            .map(|((position, bytes), since)| EventRef {
+                position,
+                bytes: usize::try_from(bytes).unwrap_or_default(),
+                since: since.map(DatabaseInstant::from_epoch_micros),
+            })
+            .filter(|event| in_flight.binary_search(&event.position).is_err());
+        Ok(LaneHead {
+            request,
+            revision: Revision {
+                acts: self.revision,
+                last: (self.last_position, digest),
+            },
+            events: events.collect(),
+        })
+    }
 }
 
-fn event_format(row: &PgRow, format: &str) -> Result<EventFormat, Fault> {
-    let format = Format::from_name(format).ok_or_else(|| {
-        Fault::Refused(
-            "a pending event has a wire format that this release does not know; upgrade the relay"
-                .to_owned(),
-        )
-    })?;
-    let key = match row.try_get("has_own_key")? {
-        true => KeySource::AggregateId,
-        false => KeySource::Hash,
-    };
-    Ok(EventFormat {
-        destination: DestinationFormat { format, key },
-        contract: ContractFormat {
-            event_type: row.try_get("event_type")?,
-            tombstone: row.try_get("tombstone")?,
-        },
-    })
+impl EventRow<'_> {
+    fn to_pending(&self, requeued_at: Option<DatabaseInstant>) -> Result<PendingEvent, Fault> {
+        let since = requeued_at.map_or(self.created_micros, DatabaseInstant::epoch_micros);
+        // The age is zero if the database's clock has been set back.
+        let age = u64::try_from(self.now_micros.saturating_sub(since)).unwrap_or(0);
+        Ok(PendingEvent {
+            event: OutboxEvent {
+                position: self.position,
+                event_id: self.event_id.to_owned(),
+                key: self.ordering_key.to_owned(),
+                envelope: self.envelope_bytes.to_vec(),
+                envelope_sha256: sha256(self.envelope_sha256)?,
+                traceparent: self.traceparent.map(str::to_owned),
+                tracestate: self.tracestate.map(str::to_owned),
+            },
+            vouched: self.prevalidated,
+            age: Duration::from_micros(age),
+            blocked: self.blocked,
+        })
+    }
+
+    fn format(&self) -> Result<Option<EventFormat>, Fault> {
+        let Some(name) = self.wire_format else {
+            return Ok(None);
+        };
+        let format = Format::from_name(name).ok_or_else(|| {
+            Fault::Refused(
+                "a pending event has a wire format that this release does not know; upgrade the relay"
+                    .to_owned(),
+            )
+        })?;
+        let key = match self.has_own_key {
+            true => KeySource::AggregateId,
+            false => KeySource::Hash,
+        };
+        Ok(Some(EventFormat {
+            destination: DestinationFormat { format, key },
+            contract: ContractFormat {
+                event_type: self.event_type.map(str::to_owned),
+                tombstone: self.tombstone,
+            },
+        }))
+    }
 }
 
 #[cfg(test)]
@@ -215,12 +287,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_lies_close_together_is_read_at_one_go() {
-        assert_eq!(runs(&[]), []);
-        assert_eq!(runs(&[1, 2, 2 + PASSED]), [(1, 2 + PASSED)]);
-        assert_eq!(
-            runs(&[1, 2, 3 + PASSED]),
-            [(1, 2), (3 + PASSED, 3 + PASSED)]
-        );
+    fn merges_nearby_positions_into_one_range() {
+        let near = 2 + MAX_RANGE_GAP;
+        let far = near + 1;
+        assert_eq!(scan_ranges(&[]), []);
+        assert_eq!(scan_ranges(&[1, 2, near]), [(1, near)]);
+        assert_eq!(scan_ranges(&[1, 2, far]), [(1, 2), (far, far)]);
     }
 }

@@ -1,51 +1,53 @@
-//! Writing down what the relay does: all lanes in one transaction, normal events in one statement.
+//! Applies the relay's writes: all lanes in one transaction, and all batches in one statement.
 
-use super::entries::{Locked, Phase, Windows, evidence, reading, settle_verdicts, verdict};
+use super::entries::{BatchRows, Locked, Phase, accept_repeats, evidence, fetch_revision, verdict};
 use crate::errors::Fault;
 use crate::store::Tx;
-use application_core::relay::ports::{Entry, Written};
+use application_core::relay::ports::{LaneWrite, WriteOutcome};
 use domain_core::identity::ClaimToken;
-use sqlx::Row as _;
+use sqlx::{FromRow as _, Row as _};
 use std::collections::{HashMap, HashSet};
 
 pub(super) async fn write(
     mut tx: Tx,
     token: ClaimToken,
-    entries: &[Entry],
-) -> Result<Vec<Written>, Fault> {
+    entries: &[LaneWrite],
+) -> Result<Vec<WriteOutcome>, Fault> {
     let lanes = lock(&mut tx, token, entries).await?;
     let mut verdicts: Vec<_> = entries.iter().map(|entry| verdict(entry, &lanes)).collect();
-    let doubtful = entries
+    let possible_repeats = entries
         .iter()
         .zip(&verdicts)
         .filter_map(|(entry, written)| evidence(entry, *written));
-    let doubtful: Vec<_> = doubtful.map(|(window, _)| window.to_vec()).collect();
-    if !doubtful.is_empty() {
-        let known = known_windows(&mut tx, doubtful).await?;
-        settle_verdicts(entries, &mut verdicts, &known);
+    let possible_repeats: Vec<_> = possible_repeats
+        .map(|(window, _)| window.to_vec())
+        .collect();
+    if !possible_repeats.is_empty() {
+        let known = stored_batches(&mut tx, possible_repeats).await?;
+        accept_repeats(entries, &mut verdicts, &known);
     }
-    let mut windows = Windows::default();
+    let mut batches = BatchRows::default();
     for (entry, written) in entries.iter().zip(&verdicts) {
-        windows.add(entry, *written);
-        if *written == Written::Done {
-            leave_lane(&mut tx, entry).await?;
+        batches.add(entry, *written);
+        if *written == WriteOutcome::Done {
+            fail_or_park(&mut tx, entry).await?;
         }
     }
-    if !windows.ids.is_empty() {
+    if !batches.ids.is_empty() {
         let write = sqlx::query(include_str!("sql/write_windows.sql"))
-            .bind(windows.ids)
-            .bind(windows.phases)
-            .bind(windows.lanes)
-            .bind(windows.first)
-            .bind(windows.last)
-            .bind(windows.positions)
-            .bind(windows.offsets)
-            .bind(windows.producers)
-            .bind(windows.certainties)
-            .bind(windows.classes)
-            .bind(windows.reasons)
-            .bind(windows.settled)
-            .bind(windows.events)
+            .bind(batches.ids)
+            .bind(batches.phases)
+            .bind(batches.lanes)
+            .bind(batches.first)
+            .bind(batches.last)
+            .bind(batches.positions)
+            .bind(batches.offsets)
+            .bind(batches.producers)
+            .bind(batches.certainties)
+            .bind(batches.classes)
+            .bind(batches.reasons)
+            .bind(batches.settled)
+            .bind(batches.events)
             .bind(token.as_bytes().to_vec());
         tx.change(write).await?;
     }
@@ -56,13 +58,13 @@ pub(super) async fn write(
 async fn lock(
     tx: &mut Tx,
     token: ClaimToken,
-    entries: &[Entry],
+    entries: &[LaneWrite],
 ) -> Result<HashMap<i32, Locked>, Fault> {
-    let lanes: HashSet<i32> = entries.iter().map(Entry::lane).collect();
-    // Entries of one reading ask once.
+    let lanes: HashSet<i32> = entries.iter().map(LaneWrite::lane).collect();
+    // Writes from the same fetch share one check.
     let seen = entries
         .iter()
-        .filter_map(|entry| Some((entry.lane(), reading(entry)?.last)));
+        .filter_map(|entry| Some((entry.lane(), fetch_revision(entry)?.last)));
     let seen: HashSet<_> = seen.collect();
     let query = sqlx::query(include_str!("sql/lock_lanes.sql"))
         .bind(token.as_bytes().to_vec())
@@ -72,21 +74,17 @@ async fn lock(
         .bind(seen.iter().map(|(_, last)| last.1).collect::<Vec<_>>());
     let locked = tx.all(query).await?;
     let locked = locked.iter().map(|row| {
-        let lane = Locked {
-            revision: row.try_get("revision")?,
-            held: row.try_get("held")?,
-            forgot: row.try_get("forgot")?,
-        };
-        Ok((row.try_get("lane")?, lane))
+        let lane = Locked::from_row(row)?;
+        Ok((lane.lane, lane))
     });
     locked.collect()
 }
 
-async fn known_windows(
+async fn stored_batches(
     tx: &mut Tx,
-    windows: Vec<Vec<u8>>,
+    batches: Vec<Vec<u8>>,
 ) -> Result<HashSet<([u8; 16], Phase)>, Fault> {
-    let query = sqlx::query(include_str!("sql/known_windows.sql")).bind(windows);
+    let query = sqlx::query(include_str!("sql/known_windows.sql")).bind(batches);
     let known = tx.all(query).await?;
     let known = known.iter().map(|row| {
         let window: &[u8] = row.try_get("window_id")?;
@@ -102,10 +100,10 @@ async fn known_windows(
     known.collect()
 }
 
-/// Events that do not wait in their lane any more; rare, so one at a time.
-async fn leave_lane(tx: &mut Tx, entry: &Entry) -> Result<(), Fault> {
+/// Failures and parking are rare, so each write has a statement of its own.
+async fn fail_or_park(tx: &mut Tx, entry: &LaneWrite) -> Result<(), Fault> {
     match entry {
-        Entry::Trouble {
+        LaneWrite::Trouble {
             lane,
             position,
             state,
@@ -121,7 +119,7 @@ async fn leave_lane(tx: &mut Tx, entry: &Entry) -> Result<(), Fault> {
                 .bind(&failure.reason);
             tx.change(trouble).await?;
         }
-        Entry::Park {
+        LaneWrite::Park {
             lane, positions, ..
         } => {
             let park = sqlx::query(include_str!("sql/park.sql"))
@@ -129,7 +127,7 @@ async fn leave_lane(tx: &mut Tx, entry: &Entry) -> Result<(), Fault> {
                 .bind(positions);
             tx.change(park).await?;
         }
-        Entry::Open { .. } | Entry::Settle { .. } => {}
+        LaneWrite::Open { .. } | LaneWrite::Settle { .. } => {}
     }
     Ok(())
 }

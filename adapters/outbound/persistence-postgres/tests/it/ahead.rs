@@ -2,7 +2,7 @@
 
 use crate::place::{Login, Place, run};
 use crate::relay::Worker;
-use application_core::relay::ports::{FetchRequest, LaneRead, RelayStore as _, Written};
+use application_core::relay::ports::{FetchRequest, FetchedLane, RelayStore as _, WriteOutcome};
 use sqlx::Executor as _;
 
 const ONE: &str = "SELECT countersign.append('shop.order.placed', 'a', '{}')";
@@ -10,7 +10,7 @@ const THREE: &str =
     "SELECT countersign.append('shop.order.placed', 'a', '{}') FROM generate_series(1, 3)";
 
 /// The first two events of the lane that has any, and the others as the rest.
-async fn first(place: &Place) -> (Worker, LaneRead) {
+async fn first(place: &Place) -> (Worker, FetchedLane) {
     let worker = Worker::new(place.store(Login::Relay));
     let ask = |lane| FetchRequest {
         lane,
@@ -23,7 +23,7 @@ async fn first(place: &Place) -> (Worker, LaneRead) {
     (worker, read)
 }
 
-async fn next(worker: &Worker, before: &LaneRead) -> LaneRead {
+async fn next(worker: &Worker, before: &FetchedLane) -> FetchedLane {
     let ask = FetchRequest {
         lane: before.lane,
         under_way: positions(before),
@@ -40,13 +40,13 @@ async fn next(worker: &Worker, before: &LaneRead) -> LaneRead {
         .remove(0)
 }
 
-fn positions(read: &LaneRead) -> Vec<i64> {
+fn positions(read: &FetchedLane) -> Vec<i64> {
     read.events.iter().map(|one| one.event.position).collect()
 }
 
 /// Reading on from the last position would send the late writer's second event before its first.
 #[test]
-fn the_rest_of_a_reading_takes_in_no_late_commit() {
+fn prefetched_events_exclude_late_commits() {
     run(async |place| {
         let mut late = place.session(Login::Business).await;
         let mut others = place.session(Login::Business).await;
@@ -65,7 +65,7 @@ fn the_rest_of_a_reading_takes_in_no_late_commit() {
             let window = worker.window(&read);
             assert_eq!(
                 worker.write(&window).await.expect("an answer"),
-                [Written::Done; 2]
+                [WriteOutcome::Done; 2]
             );
         }
         assert_eq!(worker.turn().await, [[1, 5]]);
@@ -96,7 +96,7 @@ fn returns_an_event_to_every_lane_that_names_its_position() {
 
 /// That is where the dead rows are.
 #[test]
-fn the_rest_is_read_without_a_look_at_who_waits() {
+fn prefetched_events_load_without_scanning_the_queue() {
     run(async |place| {
         let mut owner = place.session(Login::Owner).await;
         owner.execute(THREE).await.expect("appended");
@@ -111,7 +111,7 @@ fn the_rest_is_read_without_a_look_at_who_waits() {
 
 /// Also a restore that keeps all that was brought, and forgets only what was found behind it (L6, L8).
 #[test]
-fn the_rest_is_not_sent_after_an_act_or_a_restore() {
+fn prefetched_events_are_stale_after_an_action_or_restore() {
     for change in [
         "UPDATE countersign.outbox_lane SET revision = revision + 1",
         "DELETE FROM countersign.outbox_waiting WHERE position = 3; DELETE FROM countersign.outbox_event WHERE position = 3;
@@ -124,7 +124,7 @@ fn the_rest_is_not_sent_after_an_act_or_a_restore() {
             owner.execute(change).await.expect("changed");
             let read = next(&worker, &read).await;
             let [open, _] = worker.window(&read);
-            assert_eq!(worker.write(&[open]).await.expect("an answer"), [Written::Stale]);
+            assert_eq!(worker.write(&[open]).await.expect("an answer"), [WriteOutcome::Stale]);
         });
     }
 }

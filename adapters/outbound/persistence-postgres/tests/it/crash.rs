@@ -5,7 +5,7 @@ use crate::gate::freeze;
 use crate::place::fill;
 use crate::relay::Worker;
 use application_core::operator::ports::Refusal;
-use application_core::relay::ports::{Entry, Written};
+use application_core::relay::ports::{LaneWrite, WriteOutcome};
 use outbound_persistence_postgres::PostgresStore;
 use sqlx::{ConnectOptions as _, Executor as _};
 use std::time::Duration;
@@ -67,12 +67,12 @@ async fn nothing_follows_from_what_another_server_said() {
     worker.store = PostgresStore::new(server.options(), 4);
     assert_eq!(worker.lanes().await, lanes);
     let [open, _] = worker.window(&read);
-    let park = Entry::Park {
+    let park = LaneWrite::Park {
         lane: read.lane,
         revision: read.revision,
         positions: vec![1],
     };
     let written = worker.write(&[open, park]).await.expect("an answer");
-    assert_eq!(written, [Written::Stale; 2]);
+    assert_eq!(written, [WriteOutcome::Stale; 2]);
     assert_eq!(worker.turn().await, [[1]]);
 }

@@ -2,7 +2,7 @@
 
 use crate::place::{Login, run};
 use crate::relay::{Worker, append};
-use application_core::relay::ports::Entry;
+use application_core::relay::ports::LaneWrite;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::trouble::State;
 use sqlx::Executor as _;
@@ -72,14 +72,14 @@ fn troubles_are_counted_by_their_cause_and_who_waits_for_them_apart() {
             FailureClass::RecordTooLarge,
             "large",
         );
-        let trouble = Entry::Trouble {
+        let trouble = LaneWrite::Trouble {
             lane: read.lane,
             revision: read.revision,
             position: position(0),
             state: State::Exhausted,
             failure,
         };
-        let park = Entry::Park {
+        let park = LaneWrite::Park {
             lane: read.lane,
             revision: read.revision,
             positions: vec![position(1), position(2)],

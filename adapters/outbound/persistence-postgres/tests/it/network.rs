@@ -4,7 +4,7 @@ use crate::connection::{apply, inbox};
 use crate::place::{Login, run};
 use crate::relay::{Worker, append};
 use application_core::inbox::ports::ApplyError;
-use application_core::relay::ports::Written;
+use application_core::relay::ports::WriteOutcome;
 use application_core::store::StoreError;
 use domain_core::inbox::Answer;
 use outbound_persistence_postgres::PostgresStore;
@@ -120,7 +120,7 @@ fn a_forgotten_connection_costs_one_deadline() {
         );
         let again = worker.write(&entries).await.expect("an answer");
         assert!(
-            again.iter().all(|written| *written == Written::Done),
+            again.iter().all(|written| *written == WriteOutcome::Done),
             "{again:?}"
         );
         assert!(worker.read(&lanes).await.expect("an answer").is_empty());

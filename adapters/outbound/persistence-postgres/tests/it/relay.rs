@@ -3,7 +3,7 @@
 use crate::place::{Login, Place, run};
 use application_core::operator::ports::{AuditFilter, OperatorView as _};
 use application_core::relay::ports::{
-    Entry, FetchRequest, LaneRead, Lease, RelayStore as _, Written,
+    FetchRequest, FetchedLane, LaneWrite, LeaseRequest, RelayStore as _, WriteOutcome,
 };
 use application_core::store::StoreError;
 use domain_core::failure::{Certainty, Failure, FailureClass};
@@ -34,7 +34,7 @@ impl Worker {
     }
 
     pub(crate) async fn lanes(&self) -> Vec<i32> {
-        let lease = Lease {
+        let lease = LeaseRequest {
             worker: "worker".to_owned(),
             workers: 1,
             token: self.token,
@@ -46,7 +46,7 @@ impl Worker {
         held.into_iter().map(|held| held.number).collect()
     }
 
-    pub(crate) async fn read(&self, lanes: &[i32]) -> Result<Vec<LaneRead>, StoreError> {
+    pub(crate) async fn read(&self, lanes: &[i32]) -> Result<Vec<FetchedLane>, StoreError> {
         let ask = |lane: &i32| FetchRequest {
             lane: *lane,
             records: 1_000,
@@ -58,7 +58,7 @@ impl Worker {
     }
 
     /// The entries of one window that is opened and settled.
-    pub(crate) fn window(&mut self, read: &LaneRead) -> [Entry; 2] {
+    pub(crate) fn window(&mut self, read: &FetchedLane) -> [LaneWrite; 2] {
         self.windows += 1;
         let (window, lane) = ([self.windows; 16], read.lane);
         let positions: Vec<i64> = read
@@ -66,7 +66,7 @@ impl Worker {
             .iter()
             .map(|waiting| waiting.event.position)
             .collect();
-        let open = Entry::Open {
+        let open = LaneWrite::Open {
             window,
             lane,
             revision: read.revision,
@@ -75,7 +75,7 @@ impl Worker {
         let (offsets, producer) = (positions.clone(), "producer".into());
         [
             open,
-            Entry::Settle {
+            LaneWrite::Settle {
                 window,
                 lane,
                 positions,
@@ -90,17 +90,17 @@ impl Worker {
     pub(crate) async fn turn(&mut self) -> Vec<Vec<i64>> {
         let lanes = self.lanes().await;
         let reads = self.read(&lanes).await.expect("an answer");
-        let entries: Vec<Entry> = reads.iter().flat_map(|read| self.window(read)).collect();
+        let entries: Vec<LaneWrite> = reads.iter().flat_map(|read| self.window(read)).collect();
         let written = self
             .store
             .write(self.token, &entries)
             .await
             .expect("an answer");
         assert!(
-            written.iter().all(|written| *written == Written::Done),
+            written.iter().all(|written| *written == WriteOutcome::Done),
             "{written:?}"
         );
-        let positions = |read: &LaneRead| {
+        let positions = |read: &FetchedLane| {
             read.events
                 .iter()
                 .map(|waiting| waiting.event.position)
@@ -125,22 +125,22 @@ impl Worker {
             if !positions.is_empty() {
                 parked += positions.len();
                 let (lane, revision) = (read.lane, read.revision);
-                entries.push(Entry::Park {
+                entries.push(LaneWrite::Park {
                     lane,
                     revision,
                     positions,
                 });
             }
             let written = self.write(&entries).await.expect("an answer");
-            assert!(written.iter().all(|written| *written == Written::Done));
+            assert!(written.iter().all(|written| *written == WriteOutcome::Done));
         }
         self.store.tidy().await.expect("an answer");
         (sent, parked)
     }
 
     /// Gives up the first event of a lane.
-    pub(crate) async fn give_up(&self, read: &LaneRead) {
-        let trouble = Entry::Trouble {
+    pub(crate) async fn give_up(&self, read: &FetchedLane) {
+        let trouble = LaneWrite::Trouble {
             lane: read.lane,
             revision: read.revision,
             position: read.events[0].event.position,
@@ -148,10 +148,13 @@ impl Worker {
             failure: Failure::new(Certainty::NotAccepted, FailureClass::RecordRefused, "no"),
         };
         let written = self.write(&[trouble]).await.expect("an answer");
-        assert_eq!(written, [Written::Done]);
+        assert_eq!(written, [WriteOutcome::Done]);
     }
 
-    pub(crate) async fn write(&self, entries: &[Entry]) -> Result<Vec<Written>, StoreError> {
+    pub(crate) async fn write(
+        &self,
+        entries: &[LaneWrite],
+    ) -> Result<Vec<WriteOutcome>, StoreError> {
         self.store.write(self.token, entries).await
     }
 }
@@ -181,7 +184,7 @@ where
 
 /// Whatever the planner believes of the tables, rows are found by their keys.
 #[test]
-fn no_statistics_lead_to_another_plan() {
+fn plans_do_not_depend_on_statistics() {
     run(async |place| {
         let mut owner = place.session(Login::Owner).await;
         let mut worker = Worker::new(place.store(Login::Relay));
@@ -252,7 +255,7 @@ fn workers_that_start_together_share_from_the_start() {
     run(async |place| {
         let store = place.store(Login::Relay);
         let lanes = async |token: u8| {
-            let lease = Lease {
+            let lease = LeaseRequest {
                 worker: "process".to_owned(),
                 workers: 2,
                 token: ClaimToken::from_random([token; 16]),
@@ -277,7 +280,7 @@ fn workers_that_start_together_share_from_the_start() {
 
 /// Emptied parts are truncated, but neither under a dump nor under an open writer, and nothing is lost.
 #[test]
-fn truncation_leaves_whoever_is_at_work_alone() {
+fn truncation_does_not_block_open_transactions() {
     run(async |place| {
         let mut owner = place.session(Login::Owner).await;
         let mut worker = Worker::new(place.store(Login::Relay));
@@ -405,7 +408,7 @@ fn the_part_of_an_open_writer_does_not_fill_up() {
 
 /// A server does not notice that a client has gone while it waits for a lock: each look would leave a session behind.
 #[test]
-fn a_look_behind_a_lock_ends_on_the_server_too() {
+fn a_poll_blocked_by_a_lock_times_out_on_the_server() {
     run(async |place| {
         let mut holder = place.session(Login::Owner).await;
         holder
@@ -511,7 +514,7 @@ fn new_lanes_start_when_the_old_ones_are_empty() {
 /// A fail-over or a restore may forget what was committed last. Its positions are other events' then, and nothing that the
 /// relay knows of the first ones is true of them (L8).
 #[test]
-fn what_was_read_before_a_restore_says_nothing_of_other_events() {
+fn a_fetch_from_before_a_restore_does_not_affect_reused_positions() {
     run(async |place| {
         append(place, 50).await;
         let mut worker = Worker::new(place.store(Login::Relay));
@@ -529,12 +532,12 @@ fn what_was_read_before_a_restore_says_nothing_of_other_events() {
             let first = read.events[0].event.position;
             let [open, _] = worker.window(read);
             let positions = vec![first];
-            let park = Entry::Park {
+            let park = LaneWrite::Park {
                 lane,
                 revision,
                 positions,
             };
-            let trouble = Entry::Trouble {
+            let trouble = LaneWrite::Trouble {
                 lane,
                 revision,
                 position: first,
@@ -542,9 +545,9 @@ fn what_was_read_before_a_restore_says_nothing_of_other_events() {
                 failure: Failure::new(Certainty::NotAccepted, FailureClass::RecordRefused, "no"),
             };
             let written = worker.write(&[open, park, trouble]).await;
-            assert_eq!(written.expect("an answer"), [Written::Stale; 3]);
+            assert_eq!(written.expect("an answer"), [WriteOutcome::Stale; 3]);
         }
-        let besides = |read: &LaneRead| FetchRequest {
+        let besides = |read: &FetchedLane| FetchRequest {
             lane: read.lane,
             under_way: vec![read.events[0].event.position],
             seen: Some(read.revision),

@@ -7,7 +7,7 @@ use application_core::operator::ports::{
     DispositionRequest, Fence, Filter, OperatorAction, OperatorStore as _, OperatorView as _,
     Refusal, Retention, Selection,
 };
-use application_core::relay::ports::{Entry, Written};
+use application_core::relay::ports::{LaneWrite, WriteOutcome};
 use domain_core::identity::{CommandId, EventId, TenantMode};
 use domain_core::trouble::Disposition;
 use outbound_persistence_postgres::{Destination, PostgresStore};
@@ -184,13 +184,13 @@ fn a_lease_expires_by_the_database_clock() {
         let [open, settle] = worker.window(&read);
         assert_eq!(
             worker.write(&[open]).await.expect("an answer"),
-            [Written::Done]
+            [WriteOutcome::Done]
         );
         let expire = "UPDATE countersign.outbox_worker SET lease_until = clock_timestamp()";
         owner.execute(expire).await.expect("expired");
         assert_eq!(
             worker.write(&[settle]).await.expect("an answer"),
-            [Written::Fenced]
+            [WriteOutcome::Fenced]
         );
     });
 }
@@ -324,13 +324,13 @@ fn who_was_skipped_keeps_nobody_back_in_later_partitions() {
         assert!(read.events[0].blocked);
         let skip = decide("e-1", Disposition::Skip);
         assert_eq!(perform(&operator, skip).await, Ok(()));
-        let park = Entry::Park {
+        let park = LaneWrite::Park {
             lane: read.lane,
             revision: read.revision,
             positions: vec![read.events[0].event.position],
         };
         let written = worker.write(&[park]).await.expect("an answer");
-        assert_eq!(written, [Written::Stale]);
+        assert_eq!(written, [WriteOutcome::Stale]);
         assert_eq!(worker.relay().await, (vec![2], 0));
     });
 }
@@ -390,13 +390,13 @@ fn a_removed_contract_loses_no_event() {
         worker.give_up(&read).await;
         let read = worker.read(&lanes).await.expect("an answer").remove(0);
         assert!(read.events[0].blocked, "the next one waits for it");
-        let park = Entry::Park {
+        let park = LaneWrite::Park {
             lane: read.lane,
             revision: read.revision,
             positions: vec![read.events[0].event.position],
         };
         let written = worker.write(&[park]).await.expect("an answer");
-        assert_eq!(written, [Written::Done]);
+        assert_eq!(written, [WriteOutcome::Done]);
         let kept = "SELECT (SELECT count(*) FROM countersign.outbox_delivery WHERE destination = 'shop-events'),
                            (SELECT count(*) FROM countersign.outbox_parked WHERE blocks)";
         let kept = sqlx::query_as::<_, (i64, i64)>(kept).fetch_one(&mut owner);

@@ -3,8 +3,8 @@
 use super::executor::World;
 use super::history::Bug;
 use application_core::relay::ports::{
-    Broker, Contracts, End, Entry, FetchRequest, LaneRead, Lease, Published, RelayStore, Shipment,
-    TopicCheck, Written,
+    Batch, BatchOutcome, Broker, Contracts, FetchRequest, FetchedLane, LaneWrite, LeaseRequest,
+    PublishResult, RelayStore, TopicCheck, WriteOutcome,
 };
 use application_core::relay::{Observation, Observer};
 use application_core::store::StoreError;
@@ -41,7 +41,7 @@ pub(crate) struct StoreLink {
     pub(crate) stormy: Arc<AtomicBool>,
     pub(crate) bug: Option<Bug>,
     /// For [`Bug::SendsBeforeOpened`]: what is written with the next call only.
-    pub(crate) later: Mutex<Vec<Entry>>,
+    pub(crate) later: Mutex<Vec<LaneWrite>>,
     pub(crate) name: String,
 }
 
@@ -60,11 +60,13 @@ impl StoreLink {
     }
 
     /// The planted mistake: windows are said to be opened and are written down with the next call.
-    fn put_off(&self, entries: &[Entry]) -> Vec<Entry> {
+    fn put_off(&self, entries: &[LaneWrite]) -> Vec<LaneWrite> {
         let mut now: Vec<_> = self.later.lock().expect("one thread").drain(..).collect();
         for entry in entries {
             match entry {
-                Entry::Open { .. } => self.later.lock().expect("one thread").push(entry.clone()),
+                LaneWrite::Open { .. } => {
+                    self.later.lock().expect("one thread").push(entry.clone())
+                }
                 _ => now.push(entry.clone()),
             }
         }
@@ -74,7 +76,7 @@ impl StoreLink {
 
 #[async_trait::async_trait]
 impl RelayStore for StoreLink {
-    async fn lease(&self, lease: &Lease) -> Result<Vec<Lane>, StoreError> {
+    async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
         self.way().await?;
         let held = self.store.lease(lease).await?;
         self.world.note(|| {
@@ -85,7 +87,7 @@ impl RelayStore for StoreLink {
         Ok(held)
     }
 
-    async fn read(&self, asks: &[FetchRequest]) -> Result<Vec<LaneRead>, StoreError> {
+    async fn read(&self, asks: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
         self.world.count("reading");
         self.way().await?;
         let mut asks = asks.to_vec();
@@ -123,8 +125,8 @@ impl RelayStore for StoreLink {
     async fn write(
         &self,
         token: ClaimToken,
-        entries: &[Entry],
-    ) -> Result<Vec<Written>, StoreError> {
+        entries: &[LaneWrite],
+    ) -> Result<Vec<WriteOutcome>, StoreError> {
         self.way().await?;
         if self.trouble(60) {
             return Err(StoreError::OutcomeUnknown("cut before the commit".into()));
@@ -135,7 +137,7 @@ impl RelayStore for StoreLink {
         let before = stale.then(|| self.store.waiting());
         let written = if self.bug == Some(Bug::SendsBeforeOpened) {
             self.store.write(token, &self.put_off(entries)).await?;
-            vec![Written::Done; entries.len()]
+            vec![WriteOutcome::Done; entries.len()]
         } else {
             self.store.write(token, entries).await?
         };
@@ -144,7 +146,7 @@ impl RelayStore for StoreLink {
                 .add(format!("{} wrote without a lease", self.name));
         }
         for entry in entries {
-            if let Entry::Trouble { failure, .. } = entry
+            if let LaneWrite::Trouble { failure, .. } = entry
                 && failure.class != FailureClass::InvalidPayload
                 && failure.class != FailureClass::RecordRefused
             {
@@ -154,15 +156,17 @@ impl RelayStore for StoreLink {
         }
         for (entry, written) in entries.iter().zip(&written) {
             self.world.count(match (entry, written) {
-                (_, Written::Stale) => "stale write",
-                (Entry::Settle { positions, .. }, Written::Fenced) if !positions.is_empty() => {
+                (_, WriteOutcome::Stale) => "stale write",
+                (LaneWrite::Settle { positions, .. }, WriteOutcome::Fenced)
+                    if !positions.is_empty() =>
+                {
                     "late acknowledgement"
                 }
-                (_, Written::Fenced) => "fenced write",
-                (Entry::Open { .. }, _) => "window",
-                (Entry::Trouble { .. }, _) => "event given up",
-                (Entry::Park { .. }, _) => "parking",
-                (Entry::Settle { .. }, _) => "settlement",
+                (_, WriteOutcome::Fenced) => "fenced write",
+                (LaneWrite::Open { .. }, _) => "window",
+                (LaneWrite::Trouble { .. }, _) => "event given up",
+                (LaneWrite::Park { .. }, _) => "parking",
+                (LaneWrite::Settle { .. }, _) => "settlement",
             });
             self.world
                 .note(|| format!("{} writes {}: {written:?}", self.name, told(entry)));
@@ -176,12 +180,12 @@ impl RelayStore for StoreLink {
     }
 }
 
-fn told(entry: &Entry) -> String {
+fn told(entry: &LaneWrite) -> String {
     match entry {
-        Entry::Open {
+        LaneWrite::Open {
             window, positions, ..
         } => format!("OPEN {} {positions:?}", window[15]),
-        Entry::Settle {
+        LaneWrite::Settle {
             window,
             positions,
             failure,
@@ -190,14 +194,14 @@ fn told(entry: &Entry) -> String {
             let failure = failure.as_ref().map(ToString::to_string);
             format!("SETTLE {} {positions:?} {failure:?}", window[15])
         }
-        Entry::Trouble {
+        LaneWrite::Trouble {
             position, state, ..
         } => format!("{state} {position}"),
-        Entry::Park { positions, .. } => format!("PARK {positions:?}"),
+        LaneWrite::Park { positions, .. } => format!("PARK {positions:?}"),
     }
 }
 
-/// The broker, where every shipment is compared with the window that was written down for it.
+/// The broker, where every batch is compared with the window that was written down for it.
 pub(crate) struct WatchedBroker {
     pub(crate) world: Arc<World>,
     pub(crate) store: Arc<FakeStore>,
@@ -209,32 +213,32 @@ pub(crate) struct WatchedBroker {
 
 #[async_trait::async_trait]
 impl Broker for WatchedBroker {
-    fn publish(&self, shipment: Shipment) -> BoxFuture<'static, Published> {
-        let positions: Vec<_> = shipment.events.iter().map(|event| event.position).collect();
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
+        let positions: Vec<_> = batch.events.iter().map(|event| event.position).collect();
         // Without the lease it cannot know; and what follows a window is sent only if that one went whole.
-        let knows = shipment.follows.is_none() && self.store.owns(shipment.lane.number, self.token);
+        let knows = batch.follows.is_none() && self.store.owns(batch.lane.number, self.token);
         if knows && positions.iter().any(|event| self.store.kept_back(*event)) {
             let name = &self.name;
             self.findings
                 .add(format!("{name} sends what trouble keeps back"));
         }
-        if self.store.window(&shipment.window) != Some(positions) {
+        if self.store.window(&batch.window) != Some(positions) {
             let name = &self.name;
             self.findings
                 .add(format!("{name} sends a window that was not opened"));
         }
-        let (world, window, name) = (Arc::clone(&self.world), shipment.window, self.name.clone());
-        let follows = shipment.follows.map(|follows| follows[15]);
-        let alone = if shipment.alone { ", alone" } else { "" };
+        let (world, window, name) = (Arc::clone(&self.world), batch.window, self.name.clone());
+        let follows = batch.follows.map(|follows| follows[15]);
+        let alone = if batch.alone { ", alone" } else { "" };
         world.note(|| format!("{name} sends {}, after {follows:?}{alone}", window[15]));
-        let published = self.broker.publish(shipment);
+        let published = self.broker.publish(batch);
         let told = published.inspect(move |published| {
             world.count(match &published.end {
-                End::Complete => "whole window",
-                End::Short => "short window",
-                End::Refused(_) => "refused window",
-                End::Failed(fault) if fault.lane_only => "failed lane",
-                End::Failed(_) => "failed producer",
+                BatchOutcome::Complete => "whole window",
+                BatchOutcome::Short => "short window",
+                BatchOutcome::Refused(_) => "refused window",
+                BatchOutcome::Failed(fault) if fault.lane_only => "failed lane",
+                BatchOutcome::Failed(_) => "failed producer",
             });
             world.note(|| {
                 let (count, end) = (published.offsets.len(), &published.end);

@@ -1,6 +1,6 @@
 //! The suite that every broker passes. A journal is one partition, so each lane has one of its own here.
 
-use application_core::relay::ports::{Broker, Published, Shipment, TopicCheck};
+use application_core::relay::ports::{Batch, Broker, PublishResult, TopicCheck};
 use conformance::suite::{Arrived, BrokerCase, BrokerSubject};
 use domain_core::envelope::Envelope;
 use domain_core::failure::Failure;
@@ -20,10 +20,10 @@ impl Journals {
 
 #[async_trait::async_trait]
 impl Broker for Journals {
-    fn publish(&self, shipment: Shipment) -> BoxFuture<'static, Published> {
-        let published = self.of(&shipment.lane).publish(shipment);
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
+        let published = self.of(&batch.lane).publish(batch);
         // The suite looks an offset up in a list; the first record is number 1.
-        let from_zero = |mut published: Published| {
+        let from_zero = |mut published: PublishResult| {
             published.offsets.iter_mut().for_each(|offset| *offset -= 1);
             published
         };

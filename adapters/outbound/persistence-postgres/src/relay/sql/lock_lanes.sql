@@ -1,5 +1,5 @@
--- In one order, so that writers cannot wait for each other in a ring. The lease is compared after the lock. A lane
--- `forgot` when the last event of a reading is not there as it was read ($3 to $5).
+-- Locks the lanes in ascending order, which prevents deadlocks, and only then checks the lease. `forgot` is true if the
+-- last event of a fetch ($3 to $5) is gone or has changed, as after a failover or restore.
 SELECT lane, revision, coalesce(lease_until > clock_timestamp(), false) AS held, (
            SELECT count(*) > 0
              FROM unnest($3, $4, $5) AS seen (lane, position, digest)

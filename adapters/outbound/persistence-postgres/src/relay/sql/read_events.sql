@@ -1,11 +1,11 @@
--- Events by their positions ($3), which lie in these runs: reading a run from its first to its last costs a quarter of
--- looking for each. The double negation keeps the set in a hash table, whatever the planner thinks.
-SELECT e.position, e.event_id, e.partition_key_text, e.envelope_bytes, e.envelope_sha256, e.traceparent, e.tracestate,
-       e.vouched, (date_part('epoch', e.created_at) * 1000000)::bigint AS created,
-       (SELECT (date_part('epoch', clock_timestamp()) * 1000000)::bigint) AS now,
-       -- A fenced scope has a row before its first event, and keeps back unordered events too. Mostly nobody is
-       -- parked, which is found out once. Only the primary key has this order: a plan that was made while nobody was
-       -- parked would else go through everybody's rows, of which there may be many by now.
+-- Loads the events at positions $3, which lie in the ranges from $1 to $2. A range scan costs a quarter of one index
+-- lookup per event. The double negation forces a hashed subplan.
+SELECT e.position, e.event_id, e.partition_key_text AS ordering_key, e.envelope_bytes, e.envelope_sha256, e.traceparent, e.tracestate,
+       e.vouched AS prevalidated, (date_part('epoch', e.created_at) * 1000000)::bigint AS created_micros,
+       (SELECT (date_part('epoch', clock_timestamp()) * 1000000)::bigint) AS now_micros,
+       -- A paused key has a parked row at position 0, which blocks unordered events too. The first EXISTS runs once, and is
+       -- usually false. BETWEEN with ORDER BY forces the primary key: a plan that was cached while the table was empty
+       -- could otherwise scan the rows of every key.
        (SELECT EXISTS (SELECT FROM countersign.outbox_parked))
        AND EXISTS (SELECT FROM (
                 SELECT p.position FROM countersign.outbox_parked p

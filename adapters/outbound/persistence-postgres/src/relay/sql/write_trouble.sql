@@ -1,5 +1,5 @@
--- The event leaves its lane with a delivery row in trouble; an ordered scope waits for it from now on. An event
--- that is gone already changes nothing. One whose contract somebody removed has its place here all the same.
+-- Moves a pending event to `outbox_delivery` as failed, and blocks its key if the contract is ordered. Does nothing if the
+-- event is no longer pending. Also works for an event whose contract has been deleted.
 WITH gone AS (
     DELETE FROM countersign.outbox_waiting WHERE lane = $1 AND position = $2 RETURNING position
 ), event AS MATERIALIZED (

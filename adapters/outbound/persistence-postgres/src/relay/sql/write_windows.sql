@@ -1,8 +1,7 @@
--- Writes windows down, and lets the events of those that are settled wait no more. A window that stands
--- already changes nothing. One that was never opened here was sent before a fail-over or a restore that forgot
--- it: its positions may be other events by now, so what it says is kept and lets nobody go. The double negation
--- keeps the set in a hash table, whatever the planner thinks. `OFFSET 0` keeps all windows out of one: a plan that was
--- made while there were few would read them all, each time.
+-- Inserts batch rows, ignoring duplicates, and dequeues the acknowledged events of settled batches. A batch without an
+-- OPENED row was opened before a failover or restore; its positions may belong to other events by now, so it is stored
+-- as LATE and dequeues nothing. The double negation forces a hashed subplan. OFFSET 0 prevents one: a plan that was
+-- cached while there were few batches would read all of them on every call.
 WITH given AS MATERIALIZED (
     SELECT * FROM unnest($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $13)
         AS one (window_id, phase, lane, first, last, positions, offsets, producer, certainty, class, reason, events)

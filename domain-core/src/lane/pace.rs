@@ -96,7 +96,9 @@ impl Pace {
                 self.suspects = self.suspects.saturating_sub(acknowledged);
                 self.records = match (searching, self.suspects) {
                     (true, left @ 1..) => left.div_ceil(2),
-                    _ if ending == Ending::Short => self.records,
+                    // An isolated batch takes one round trip per event, so on a slow link it runs out of time long
+                    // before it is full. It must still grow, or the lane would never leave isolation.
+                    _ if ending == Ending::Short && !self.alone => self.records,
                     _ => self.records.saturating_mul(2).min(self.limits.records),
                 };
                 self.alone &= self.suspects > 0 || self.records < self.limits.records;
@@ -188,6 +190,22 @@ mod tests {
             assert_eq!(pace.ended(sent, sent, Ending::Complete), Next::Go);
         }
         assert_eq!(pace.records(), 1_000);
+    }
+
+    #[test]
+    fn a_lane_leaves_isolation_although_its_batches_run_out_of_time() {
+        const EVENTS_PER_DEADLINE: u32 = 10;
+        let mut pace = Pace::new(LIMITS);
+        pace.ended(1, 0, Ending::Refused);
+        assert_eq!(pace.ended(1, 0, Ending::Refused), Next::GiveUp);
+        for _ in 0..=LIMITS.records.ilog2() {
+            assert!(pace.alone());
+            match pace.records() {
+                sent @ ..=EVENTS_PER_DEADLINE => pace.ended(sent, sent, Ending::Complete),
+                sent => pace.ended(sent, EVENTS_PER_DEADLINE, Ending::Short),
+            };
+        }
+        assert_eq!((pace.records(), pace.alone()), (LIMITS.records, false));
     }
 
     #[test]

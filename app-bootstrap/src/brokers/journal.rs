@@ -5,6 +5,8 @@
 //!
 //! Invariant: an event is acknowledged, printed and read only when its last record is on disk.
 
+use crate::config::Profile;
+use crate::runtime::{BrokerStatus, ManagedBroker};
 use anyhow::Context as _;
 use application_core::relay::ports::{Broker, OutboxEvent, Published, Shipment, TopicCheck};
 use application_core::wire::WireRecords;
@@ -134,6 +136,27 @@ impl Broker for DevJournal {
 
     async fn check_topic(&self, lane: &Lane) -> TopicCheck {
         self.broker.check_topic(lane).await
+    }
+}
+
+#[async_trait::async_trait]
+impl ManagedBroker for DevJournal {
+    fn producer(self: Arc<Self>) -> Arc<dyn Broker> {
+        self
+    }
+
+    fn status(&self) -> anyhow::Result<BrokerStatus> {
+        match self.reachable() {
+            Ok(()) => Ok(BrokerStatus::default()),
+            Err(failure) => {
+                anyhow::bail!("{failure}; check the disk and restart `countersign dev`")
+            }
+        }
+    }
+
+    /// A journal has no credentials, and accepts every destination.
+    async fn reload(&self, _: &Profile) -> anyhow::Result<()> {
+        Ok(())
     }
 }
 

@@ -2,15 +2,15 @@
 
 use crate::commands::publish;
 use crate::config::{Profile, Secret};
-use crate::runtime::services;
+use crate::runtime::database;
 use anyhow::{Context as _, bail};
 use inbound_cli::Migrate;
 use outbound_persistence_postgres::{Layout1, Layout1Import};
 
 pub(super) async fn run(profile: &Profile, options: Migrate<Secret>) -> anyhow::Result<()> {
     let store = match &options.user.database {
-        Some(url) => services::store(profile, "--database", url)?,
-        None => services::store(profile, services::DATABASE, &profile.database)?,
+        Some(url) => database::open(profile, "--database", url)?,
+        None => database::open(profile, database::DATABASE, &profile.database)?,
     };
     let from = match options.import_from {
         Some(schema) => Layout1::Schema(schema),

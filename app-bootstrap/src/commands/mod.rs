@@ -10,7 +10,7 @@ mod demo;
 mod dev;
 mod formats;
 mod migrate;
-mod nats;
+mod nats_profile;
 mod operator;
 mod preflight;
 mod publish;
@@ -147,7 +147,7 @@ async fn dispatch(
     profile: &Path,
     json: bool,
 ) -> anyhow::Result<ExitCode> {
-    if nats::intercept(&command, profile, json).await? {
+    if nats_profile::dispatch(&command, profile, json).await? == nats_profile::Dispatch::Handled {
         return Ok(ExitCode::SUCCESS);
     }
     let load = || config::load(profile);

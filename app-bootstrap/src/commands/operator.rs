@@ -1,8 +1,8 @@
 //! Connects the operator commands to a running service or to the database.
 
 use crate::config::{self, Profile, Secret};
+use crate::runtime::database;
 use crate::runtime::process::{ProcessTimer, host};
-use crate::runtime::services;
 use anyhow::Context as _;
 use application_core::operator::{Operators, Principal};
 use domain_core::identity::OperatorId;
@@ -41,7 +41,7 @@ pub(super) fn connect(
     let router = local(operators, Principal::owner(local_user()?));
     // A verification reads payloads, which only the relay's database user may do.
     let verifier = move || {
-        let relay = services::store(&profile, services::DATABASE, &profile.database)?;
+        let relay = database::open(&profile, database::DATABASE, &profile.database)?;
         crate::brokers::kafka::verification::open(&profile, Arc::new(relay))
     };
     Ok(Session {
@@ -53,8 +53,8 @@ pub(super) fn connect(
 /// The store for commands that need the role `countersign_operator`.
 pub(super) fn store(profile: &Profile, user: &Database<Secret>) -> anyhow::Result<PostgresStore> {
     match &user.database {
-        Some(url) => services::store(profile, "--database", url),
-        None => services::operators(profile),
+        Some(url) => database::open(profile, "--database", url),
+        None => database::open_for_operators(profile),
     }
 }
 

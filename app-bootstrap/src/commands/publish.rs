@@ -1,7 +1,7 @@
 //! Wires `contracts publish`: reads partition counts from Kafka and stores the bindings and contracts in PostgreSQL.
 
+use crate::brokers::kafka;
 use crate::config::{self, Environment, Profile};
-use crate::runtime::services::kafka;
 use anyhow::Context as _;
 use application_core::relay::ports::{Catalog as _, Publication};
 use application_core::store::StoreError;
@@ -72,7 +72,7 @@ pub(crate) async fn prepare(
     };
     let partitions = match known {
         Some(partitions) => partitions,
-        None => Kafka::start_with(kafka(profile)?, profile.kafka_options())?
+        None => Kafka::start_with(kafka::configuration(profile)?, profile.kafka_options())?
             .partitions()
             .await
             .context(

@@ -1,209 +1,118 @@
-//! `countersign serve`: runs the relay, the subscriptions and the background jobs of one profile until it is stopped.
+//! `countersign serve`: publishes the outbox's events to Kafka, delivers them to webhook subscriptions, and runs the
+//! background jobs, until the process is stopped.
 //!
-//! Invariant: the status socket answers from before the first connection until exit. Shutdown finishes in-flight batches
-//! and releases the lanes; a second signal exits immediately, which loses nothing because leases expire.
+//! Invariant: the status endpoints answer from before the first connection attempt until the process exits.
 
-use crate::brokers::kafka::subscriptions;
+use crate::brokers::kafka::{self, KafkaBroker};
 use crate::config::Profile;
 use crate::release::cards::Tuple;
-use crate::runtime::Supervisor;
+use crate::runtime::database::Stores;
 use crate::runtime::descriptor::Descriptor;
-use crate::runtime::intervals::{self, IntervalTimer};
-use crate::runtime::operator_endpoint;
-use crate::runtime::process::{ProcessClock, ProcessTimer, draw_token, host};
-use crate::runtime::reload;
-use crate::runtime::reload::{NewDestinations, Triggers, keep_renewed};
-use crate::runtime::services::Parts;
-use crate::runtime::signals::{Asked, Signals};
+use crate::runtime::process::worker_name;
+use crate::runtime::reload::{NewDestinations, Reloader};
+use crate::runtime::signals::Signals;
 use crate::runtime::status_endpoints::StatusEndpoints;
+use crate::runtime::{ManagedBroker as _, RelayOptions, Runtime, operator_endpoint};
 use anyhow::Context as _;
 use application_core::health::HealthMonitor;
-use application_core::jobs;
-use application_core::jobs::BackgroundJobs;
-use application_core::relay::{Relay, Settings};
-use domain_core::lane::Limits;
-use outbound_telemetry::{Metrics, ProducerUsage, log_health};
+use contracts::Published as PublishedContracts;
+use outbound_telemetry::NatsMetrics;
+use outbound_traces::Traces;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{MissedTickBehavior, interval, timeout};
 
-/// How long in-flight work may take at shutdown; orchestrators kill after 30 seconds.
+/// How long in-flight work may take at shutdown. Orchestrators kill a process after 30 seconds.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
-/// A lane's first and longest backoff after a failure.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
-/// Serves until SIGINT or SIGTERM.
+/// Serves until SIGINT or SIGTERM. `nats` adds the metrics of a NATS executor that runs in the same process.
 ///
 /// # Errors
 /// If startup fails, or after an orderly shutdown if a task has died.
-pub(crate) async fn serve(
-    profile: &Profile,
-    nats: Option<&outbound_telemetry::NatsMetrics>,
-) -> anyhow::Result<()> {
+pub(super) async fn serve(profile: &Profile, nats: Option<&NatsMetrics>) -> anyhow::Result<()> {
     let mut signals = Signals::listen().context("cannot install signal handlers")?;
     if !profile.active {
-        tracing::info!(
-            "expected-state is DISABLED in the profile, so this process idles without connecting"
-        );
-        signals.stop().await;
+        signals.idle().await;
         return Ok(());
     }
-    let mut supervisor = Supervisor::for_process();
-    let tuple = Tuple::of(profile);
-    tuple.admit(profile.environment)?;
-    let clock = Arc::new(ProcessClock::start());
-    let health =
-        Arc::new(HealthMonitor::new(clock.clone()).with_max_debounce(intervals::maximum()));
-    let worker = worker_name();
-    let metrics = Arc::new(Metrics::new(health.clone()));
+    let mut runtime = Runtime::new(worker_name());
+    // Production accepts only a combination of database, broker and login that this build was tested with.
+    let capabilities = Tuple::of(profile);
+    capabilities.admit(profile.environment)?;
+
+    // Serve /livez, /readyz, /metrics and `countersign describe` first, so that they can explain a slow start.
     if let Some(nats) = nats {
-        metrics.include_nats(nats);
+        runtime.metrics.include_nats(nats);
     }
-    let descriptor = Descriptor::new(profile, &tuple, &worker);
-    let _status = StatusEndpoints::open(profile, &descriptor, &health, &metrics).await?;
+    let descriptor = Descriptor::new(profile, &capabilities, &runtime.worker);
+    let _status =
+        StatusEndpoints::open(profile, &descriptor, &runtime.health, &runtime.metrics).await?;
 
-    let secrets = reload::look(profile);
-    let parts = tokio::select! {
-        parts = Parts::open(profile, &health) => Arc::new(parts?),
+    // Connect. This waits for an unavailable database, so it has to be interruptible.
+    let reloader = Reloader::new(profile);
+    let traces = Traces::from_environment()
+        .map_err(anyhow::Error::from_boxed)
+        .context("traces")?;
+    let (stores, broker) = tokio::select! {
+        connected = connect(profile, &runtime.health) => connected?,
         () = signals.stop() => return Ok(()),
-        failure = supervisor.failure() => return Err(failure.into()),
+        failure = runtime.supervisor.failure() => return Err(failure.into()),
     };
-    let cdc_monitor =
-        crate::brokers::kafka::cdc::monitor(profile, &parts, health.clone(), metrics.clone())?;
-    let verifications = crate::brokers::kafka::verification::job(profile, &parts, metrics.clone())?;
-    health.probe(parts.broker.as_ref());
-    let settings = descriptor.settings_digest();
-    let _operators =
-        operator_endpoint::start(profile, &parts.operators, &health, &worker, settings).await?;
-    health.start();
-    let destinations = profile.destinations.iter();
-    let topics = destinations.map(|one| (one.id.clone(), one.topic.clone()));
-    let broker = parts.traces.sending(parts.broker.clone(), topics.collect());
-    let relay = Relay {
-        store: parts.store.clone(),
-        broker,
-        contracts: parts.contracts.clone(),
-        clock: clock.clone(),
-        timer: Arc::new(ProcessTimer),
-        observer: Arc::new((health.clone(), metrics.clone())),
-        worker: worker.clone(),
-        workers: 1,
-        token: draw_token(),
-        settings: Settings {
-            limits: Limits {
-                records: profile.relay.window_records,
-                first_wait: BACKOFF.0,
-                longest_wait: BACKOFF.1,
-            },
-            look_every: profile.relay.look_every,
-            lease: profile.relay.lease,
-        },
-    };
-    tracing::info!(worker, tuple = tuple.tuple_id, "relay started");
+    let _operator_api =
+        operator_endpoint::start(profile, &stores.operators, &runtime, &descriptor).await?;
 
-    let (polling, stopped) = (profile.polling(), supervisor.stopped());
-    supervisor.spawn_worker("relay", async move {
-        relay.run_with(polling, stopped).await;
-        Ok(())
-    });
-    let jobs = BackgroundJobs {
-        store: parts.store.clone(),
-        view: parts.store.clone(),
-        operator_store: parts.operators.clone(),
-        queue: Some(parts.store.clone()),
-        topics: Some(crate::brokers::kafka::topics::watch(profile, &parts)),
-        timer: Arc::new(IntervalTimer),
-        health: health.clone(),
-        observer: metrics.clone(),
-        settings: jobs::Settings {
-            retention: profile.keep,
-            truncate: profile.truncate(),
-            backlog: profile.backlog,
-        },
-    };
-    supervisor.spawn_background("background jobs", jobs.run());
-    supervisor.spawn_background("CDC monitor", cdc_monitor);
-    supervisor.spawn_background("topic verification", verifications);
-    let refresh = descriptor
-        .clone()
-        .refresh(parts.store.clone(), metrics.clone());
-    supervisor.spawn_background("catalog refresh", refresh);
-    subscriptions::start(&mut supervisor, profile, &parts, &health, &metrics);
-    let renew = Arc::new(Triggers::default());
-    let reload = keep_renewed(
-        profile.clone(),
-        secrets,
-        parts.clone(),
-        worker,
-        renew.clone(),
+    // Start the tasks. If any of them dies, the process shuts down.
+    kafka::spawn_readers(&mut runtime, profile, &stores, &traces)?;
+    let new_destinations = Some(NewDestinations::new(&reloader));
+    runtime.spawn_health_probe(broker.clone(), descriptor.clone(), new_destinations);
+    let topics = profile
+        .destinations
+        .iter()
+        .map(|one| (one.id.clone(), one.topic.clone()));
+    let producer = traces.sending(broker.clone().producer(), topics.collect());
+    let contracts = Arc::new(PublishedContracts::from_catalog(stores.relay.clone()));
+    tracing::info!(
+        worker = runtime.worker,
+        tuple = capabilities.tuple_id,
+        "relay started"
     );
-    supervisor.spawn_background("profile reload", reload);
-    let new_destinations = NewDestinations::new(profile, renew.clone());
-    let probe = probe_health(
-        parts.clone(),
-        health.clone(),
-        metrics,
-        descriptor,
-        new_destinations,
+    runtime.spawn_relay(
+        stores.relay.clone(),
+        producer,
+        contracts,
+        RelayOptions::of(profile),
     );
-    supervisor.spawn_background("health probe", probe);
+    runtime.spawn_jobs(
+        profile,
+        &stores,
+        Some(kafka::topics::watch(profile, &stores, &broker)),
+    );
+    let refresh = descriptor.refresh(stores.relay.clone(), runtime.metrics.clone());
+    runtime
+        .supervisor
+        .spawn_background("catalog refresh", refresh);
+    let reload = reloader.triggers();
+    reloader.spawn(&mut runtime, stores, broker);
 
-    let result = loop {
-        tokio::select! {
-            asked = signals.next() => match asked {
-                Asked::Stop => break Ok(()),
-                Asked::Renew => renew.force.notify_one(),
-            },
-            failure = supervisor.failure() => break Err(failure),
-        }
-    };
-    tracing::info!("stopping; waiting for in-flight batches");
-    let mut drained = Ok(());
-    tokio::select! {
-        ended = timeout(SHUTDOWN_TIMEOUT, supervisor.shutdown()) => match ended {
-            Ok(ended) => {
-                drained = ended;
-                tracing::info!("stopped");
-            }
-            Err(_) => tracing::warn!("shutdown timed out; in-flight batches will be redelivered"),
-        },
-        () = signals.stop_again() => tracing::warn!("second signal received; exiting now, in-flight batches will be redelivered"),
-    }
-    // Blocks, while the runtime sends.
-    let _ = tokio::task::spawn_blocking(move || parts.traces.end()).await;
-    log_health(health.take_final_log_lines());
-    Ok(result.and(drained)?)
+    let result = runtime
+        .run(signals, SHUTDOWN_TIMEOUT, || reload.force.notify_one())
+        .await;
+    // Flushing the last spans blocks, and their exporter needs the async runtime meanwhile.
+    let _ = tokio::task::spawn_blocking(move || traces.end()).await;
+    result
 }
 
-/// Copies the producer's state to the health monitor, the metrics and the descriptor, and logs health changes.
-async fn probe_health(
-    parts: Arc<Parts>,
-    health: Arc<HealthMonitor>,
-    metrics: Arc<Metrics>,
-    descriptor: Descriptor,
-    mut new_destinations: NewDestinations,
-) {
-    let mut second = interval(Duration::from_secs(1));
-    second.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        second.tick().await;
-        health.probe(parts.broker.as_ref());
-        health.set_throttling(parts.broker.throttling());
-        if !new_destinations.are_loading(&health, &parts) {
-            log_health(health.take_log_lines());
-        }
-        let usage = parts.broker.usage();
-        metrics.set_producer(ProducerUsage {
-            generation: usage.generation,
-            in_flight: usage.in_flight,
-            buffer_available: usage.told.map(|statistics| statistics.room),
-            throttle: usage.told.map(|statistics| statistics.throttled),
-        });
-        descriptor.observe(&parts.broker);
-    }
-}
-
-/// The machine and the process, as leases and audits show them.
-fn worker_name() -> String {
-    format!("{}:{}", host(), std::process::id())
+/// Waits for the database and starts the producer. Unavailable brokers do not delay this, because the relay retries.
+pub(super) async fn connect(
+    profile: &Profile,
+    health: &HealthMonitor,
+) -> anyhow::Result<(Stores, Arc<KafkaBroker>)> {
+    // Report the unusable secrets of both together, before any connection is opened.
+    let (stores, configuration) = match (Stores::new(profile), kafka::configuration(profile)) {
+        (Ok(stores), Ok(configuration)) => (stores, configuration),
+        (Err(database), Err(kafka)) => anyhow::bail!("{database:#}\n{kafka:#}"),
+        (Err(error), _) | (_, Err(error)) => return Err(error),
+    };
+    stores.connect(profile, health).await?;
+    let broker = KafkaBroker::start(profile, configuration).await?;
+    Ok((stores, Arc::new(broker)))
 }

@@ -157,6 +157,23 @@ impl Profile {
         self.login(&tables_of(subscription.consumer.as_str()))
     }
 
+    /// The provisioning evidence that the broker must match.
+    pub(crate) fn broker_evidence(&self) -> Option<&super::Evidence> {
+        self.kafka.evidence.as_ref()
+    }
+
+    /// Whether a key belongs to the broker login of the relay, of a subscription or of its dead letters.
+    pub(crate) fn is_broker_login(&self, key: &str) -> bool {
+        let subscriptions = self.subscriptions.iter();
+        let mut tables = subscriptions
+            .flat_map(|one| tables_of(one.consumer.as_str()))
+            .chain([ROOT.to_owned()]);
+        tables.any(|table| {
+            key.strip_prefix(&table)
+                .is_some_and(|rest| rest.starts_with('.'))
+        })
+    }
+
     pub(crate) fn kafka_timeout(&self) -> Duration {
         Values(&self.settings).span("kafka.timeout")
     }

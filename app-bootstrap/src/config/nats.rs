@@ -17,8 +17,8 @@ const SHARED: [&str; 3] = ["environment", "expected-state", "metrics.listen"];
 #[derive(Debug, Clone)]
 pub(crate) struct Nats {
     pub(crate) file: PathBuf,
-    /// Whether the profile configures no outbox.
-    pub(crate) alone: bool,
+    /// Whether the profile configures an outbox too.
+    pub(crate) has_outbox: bool,
     pub(crate) settings: Vec<Setting>,
 }
 
@@ -36,14 +36,14 @@ impl Nats {
             return Ok(None);
         }
         let is_ours = |name: &str| name.starts_with("nats.") || SHARED.contains(&name);
-        let alone = settings
+        let has_outbox = settings
             .iter()
-            .all(|setting| setting.line.is_none() || is_ours(&setting.name));
-        if !alone {
+            .any(|setting| setting.line.is_some() && !is_ours(&setting.name));
+        if has_outbox {
             let settings = super::load(file)?.settings;
             return Ok(Some(Self {
                 file: file.to_owned(),
-                alone,
+                has_outbox,
                 settings,
             }));
         }
@@ -77,7 +77,7 @@ impl Nats {
         }
         Ok(Some(Self {
             file: file.to_owned(),
-            alone,
+            has_outbox,
             settings,
         }))
     }
@@ -256,17 +256,17 @@ mod tests {
         ))
         .unwrap()
         .unwrap();
-        assert!(nats.alone);
+        assert!(!nats.has_outbox);
         assert_eq!(nats.groups()["north"], ["ada", "bob"]);
         assert_eq!(
             nats.path("nats.bundle"),
             Some(nats.file.with_file_name("plant"))
         );
         assert!(
-            !load(&format!("{development}{outbox}{NATS}"))
+            load(&format!("{development}{outbox}{NATS}"))
                 .unwrap()
                 .unwrap()
-                .alone
+                .has_outbox
         );
         assert!(load(&format!("{development}{outbox}")).unwrap().is_none());
         let partial = load(&format!(

@@ -1,18 +1,22 @@
-//! Runs the long-lived tasks of `serve`, `dev` and `demo`.
+//! The supervised runtime of `serve`, `dev` and `demo`. Start reading at [`Runtime`].
 //!
-//! Invariant: a task or thread that dies stops the process with its cause.
+//! Invariant: a task or thread that dies stops the process with its cause. The outbox's broker is known here only as
+//! a [`ManagedBroker`] or through the relay's port.
 
+mod broker;
+pub(crate) mod database;
 pub(crate) mod descriptor;
 pub(crate) mod development_mark;
 #[cfg(feature = "qualification")]
 pub(crate) mod fault;
 pub(crate) mod intervals;
+mod lifecycle;
 pub(crate) mod nats;
 pub(crate) mod operator_endpoint;
 mod panics;
+mod probe;
 pub(crate) mod process;
 pub(crate) mod reload;
-pub(crate) mod services;
 pub(crate) mod signals;
 pub(crate) mod status_endpoints;
 mod supervisor;
@@ -20,4 +24,6 @@ mod supervisor;
 mod tests;
 pub(crate) mod webhook;
 
+pub(crate) use broker::{BrokerStatus, ManagedBroker};
+pub(crate) use lifecycle::{RelayOptions, Runtime};
 pub(crate) use supervisor::Supervisor;

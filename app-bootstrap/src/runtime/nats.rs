@@ -57,10 +57,7 @@ pub(crate) async fn serve(
 ) -> anyhow::Result<()> {
     let mut signals = Signals::listen().context("cannot install signal handlers")?;
     if !nats.is_active() {
-        tracing::info!(
-            "expected-state is DISABLED in the profile, so this process idles without connecting"
-        );
-        signals.stop().await;
+        signals.idle().await;
         return Ok(());
     }
     let mut supervisor = Supervisor::for_process();
@@ -85,7 +82,7 @@ pub(crate) async fn serve(
         Ok(())
     });
     let work = async {
-        if !nats.alone {
+        if nats.has_outbox {
             // The executor can only die by panicking, which the outbox's supervisor observes too.
             return outbox(&metrics).await;
         }
@@ -105,7 +102,7 @@ pub(crate) async fn serve(
     let drained = supervisor.shutdown().await;
     result?;
     drained?;
-    if nats.alone {
+    if !nats.has_outbox {
         tracing::info!("stopped");
     }
     Ok(())

@@ -4,6 +4,8 @@
 
 use crate::chain;
 use crate::config::{self, Profile};
+use crate::runtime::Runtime;
+use crate::runtime::descriptor::Descriptor;
 use anyhow::Context as _;
 use application_core::health::{HealthMonitor, Reason};
 use application_core::operator::ports::{AuditFilter, OperatorStore as _, OperatorView as _};
@@ -23,9 +25,8 @@ use std::sync::Arc;
 pub(crate) async fn start(
     profile: &Profile,
     store: &Arc<PostgresStore>,
-    health: &Arc<HealthMonitor>,
-    worker: &str,
-    settings: &str,
+    runtime: &Runtime,
+    descriptor: &Descriptor,
 ) -> anyhow::Result<Option<OperatorServer>> {
     let Some(configured) = &profile.operators else {
         return Ok(None);
@@ -36,13 +37,17 @@ pub(crate) async fn start(
     };
     let commands = Host::new(store.clone(), [sessions::operators()]);
     let (authenticator, token) = authenticator(configured)?;
-    let routes =
-        inbound_operator_http::surface(operators, commands, authenticator, findings(health));
+    let routes = inbound_operator_http::surface(
+        operators,
+        commands,
+        authenticator,
+        findings(&runtime.health),
+    );
     let server = OperatorServer::start(configured.listen, routes).await;
     let server =
         server.with_context(|| format!("operators.listen: cannot bind {}", configured.listen))?;
     tracing::info!(address = %server.address(), "operator API and console listening");
-    audit_settings(store, worker, settings).await;
+    audit_settings(store, &runtime.worker, descriptor.settings_digest()).await;
     if let Some(token) = token {
         // The token bypasses the log, which may be shipped elsewhere.
         let address = server.address();

@@ -1,16 +1,16 @@
-//! The process's own clock, timer and randomness, behind the core's ports.
+//! The process's clock, timer, randomness and name.
 
 use application_core::clock::{Clock, Timer};
 use domain_core::identity::ClaimToken;
-use domain_core::instant::MonotonicInstant;
-use std::time::{Duration, Instant};
+use domain_core::instant::{DatabaseInstant, MonotonicInstant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Time since the process's start.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ProcessClock(Instant);
 
 impl ProcessClock {
-    /// The clock begins now.
+    /// A clock whose origin is now.
     pub(crate) fn start() -> Self {
         Self(Instant::now())
     }
@@ -37,9 +37,26 @@ impl Timer for ProcessTimer {
     }
 }
 
-/// A token that nobody can guess.
+/// A random fencing token.
 pub(crate) fn draw_token() -> ClaimToken {
     ClaimToken::from_random(*uuid::Uuid::new_v4().as_bytes())
+}
+
+/// The wall clock, which is used only to check certificates and to compare with the database's clock.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "certificates expire by the wall clock"
+)]
+pub(crate) fn wall_clock() -> DatabaseInstant {
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    DatabaseInstant::from_epoch_micros(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
+}
+
+/// `HOST:PID`, which identifies this process in leases and in the audit log.
+pub(crate) fn worker_name() -> String {
+    format!("{}:{}", host(), std::process::id())
 }
 
 /// This machine's name.

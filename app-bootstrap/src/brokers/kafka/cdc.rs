@@ -2,19 +2,18 @@
 
 use crate::brokers::kafka::login;
 use crate::config::Profile;
+use crate::runtime::Runtime;
+use crate::runtime::database::Stores;
 use crate::runtime::process::ProcessTimer;
-use crate::runtime::services::Parts;
 use anyhow::Context as _;
 use application_core::debezium::cdc::{Cdc, CdcMonitor, watch_unconfigured};
 use application_core::debezium::ports::cdc::CdcStore as _;
-use application_core::health::HealthMonitor;
 use application_core::history::ports::topic_reader::TopicReader as _;
 use domain_core::cdc::ConnectorRole;
 use domain_core::identity::LogicalDestinationId;
 use outbound_kafka_connect::ConnectClient;
 use outbound_messaging_kafka::KafkaTopicReader;
 use outbound_persistence_postgres::PostgresStore;
-use outbound_telemetry::Metrics;
 use secrecy::ExposeSecret as _;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -64,44 +63,29 @@ pub(crate) async fn partitions(
     Ok(Some(counts))
 }
 
-/// The background job of `serve`. It takes up renewed secrets.
-pub(crate) fn monitor(
+/// Monitors the connectors as a background job.
+pub(super) fn spawn(
+    runtime: &mut Runtime,
     profile: &Profile,
-    parts: &Parts,
-    health: Arc<HealthMonitor>,
-    metrics: Arc<Metrics>,
-) -> anyhow::Result<impl Future<Output = ()> + use<>> {
-    let (profile, store, mut renewed) = (
-        profile.clone(),
-        parts.store.clone(),
-        parts.renewed.subscribe(),
-    );
-    let cdc = profile
-        .connect_endpoint()
-        .map(|_| open(&profile, store.clone()))
-        .transpose()?;
-    Ok(async move {
-        let Some(cdc) = cdc else {
-            return watch_unconfigured(store.as_ref(), &ProcessTimer, &health).await;
-        };
-        let mut monitor = CdcMonitor {
-            cdc,
+    stores: &Stores,
+) -> anyhow::Result<()> {
+    const NAME: &str = "CDC monitor";
+    let (profile, store) = (profile.clone(), stores.relay.clone());
+    let (health, metrics) = (runtime.health.clone(), runtime.metrics.clone());
+    if profile.connect_endpoint().is_none() {
+        let watch = async move { watch_unconfigured(store.as_ref(), &ProcessTimer, &health).await };
+        runtime.supervisor.spawn_background(NAME, watch);
+        return Ok(());
+    }
+    runtime.spawn_reloadable(NAME, move || {
+        let metrics = metrics.clone();
+        let monitor = CdcMonitor {
+            cdc: open(&profile, store.clone())?,
             timer: Arc::new(ProcessTimer),
-            health,
+            health: health.clone(),
             observer: metrics.clone(),
             measure: Box::new(move |role, status| metrics.set_cdc(role, status.map(Into::into))),
         };
-        loop {
-            tokio::select! {
-                () = monitor.run() => {}
-                Ok(()) = renewed.changed() => {}
-            }
-            match open(&profile, store.clone()) {
-                Ok(cdc) => monitor.cdc = cdc,
-                Err(error) => {
-                    tracing::warn!("CDC monitoring keeps its previous secrets: {error:#}")
-                }
-            }
-        }
+        Ok(async move { monitor.run().await })
     })
 }

@@ -3,7 +3,7 @@
 //! Invariant: all unreadable secrets of a login are reported together, each by its profile key.
 
 use crate::config::{Login, LoginKind, Profile};
-use crate::runtime::services::wall_clock;
+use crate::runtime::process::wall_clock;
 use anyhow::Context as _;
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::hashing::Sha256Digest;
@@ -17,10 +17,10 @@ use std::collections::BTreeMap;
 type Secrets<'l> = BTreeMap<&'l str, SecretString>;
 
 /// Digests of the subscriptions' own credentials, by table.
-pub(crate) struct SubscriptionLogins(BTreeMap<String, Vec<Sha256Digest>>);
+pub(super) struct SubscriptionLogins(BTreeMap<String, Vec<Sha256Digest>>);
 
 impl SubscriptionLogins {
-    pub(crate) fn read(profile: &Profile) -> Self {
+    pub(super) fn read(profile: &Profile) -> Self {
         let digests = own_logins(profile).filter_map(|(login, _, _)| {
             let secrets = read(&login).ok()?;
             let digests = secrets
@@ -34,7 +34,7 @@ impl SubscriptionLogins {
 
     /// Tests the logins that changed and returns the new digests. An unchanged login is not tested, so a broken
     /// subscription cannot block the rotation of another secret.
-    pub(crate) async fn verify_changes(&self, profile: &Profile) -> anyhow::Result<Self> {
+    pub(super) async fn verify_changes(&self, profile: &Profile) -> anyhow::Result<Self> {
         use FailureClass::{AuthenticationFailed, TlsFailed, Unauthorized, Unknown};
         let current = Self::read(profile);
         let changed: Vec<_> = own_logins(profile)

@@ -2,6 +2,27 @@
 
 pub(crate) mod cdc;
 pub(crate) mod login;
-pub(crate) mod subscriptions;
+mod producer;
+mod subscriptions;
 pub(crate) mod topics;
 pub(crate) mod verification;
+
+pub(crate) use producer::{KafkaBroker, configuration};
+
+use crate::config::Profile;
+use crate::runtime::Runtime;
+use crate::runtime::database::Stores;
+use outbound_traces::Traces;
+
+/// Starts the tasks of `serve` that have their own Kafka clients.
+pub(crate) fn spawn_readers(
+    runtime: &mut Runtime,
+    profile: &Profile,
+    stores: &Stores,
+    traces: &Traces,
+) -> anyhow::Result<()> {
+    cdc::spawn(runtime, profile, stores)?;
+    verification::spawn(runtime, profile, stores)?;
+    subscriptions::spawn(runtime, profile, stores, traces);
+    Ok(())
+}

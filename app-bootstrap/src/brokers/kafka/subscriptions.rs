@@ -5,10 +5,10 @@
 
 use crate::brokers::kafka::login::connection;
 use crate::config::{Profile, Subscription};
-use crate::runtime::Supervisor;
+use crate::runtime::Runtime;
+use crate::runtime::database::Stores;
 use crate::runtime::intervals::capped;
 use crate::runtime::process::ProcessTimer;
-use crate::runtime::services::Parts;
 use crate::runtime::webhook::{callback, unknown};
 use application_core::clock::Timer as _;
 use application_core::health::{About, Finding, HealthMonitor, Role};
@@ -18,29 +18,41 @@ use futures_util::FutureExt as _;
 use inbound_messaging_kafka::{Configuration, ConsumerStatus, KafkaConsumer};
 use outbound_persistence_postgres::PostgresInbox;
 use outbound_telemetry::{ConsumerMetrics, Metrics};
+use outbound_traces::Traces;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long one that ended by itself stays away.
-const AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// One that was begun again and runs for so long has nothing of what ended it before.
-const SETTLED: Duration = Duration::from_secs(20);
-/// How often it is looked what is held, and how much is counted.
-const LOOK: (Duration, u32) = (Duration::from_secs(15), 10_000);
+/// The delay before a failed consumer is restarted.
+const RESTART_DELAY: Duration = Duration::from_secs(5);
+/// How long a restarted consumer must run before its earlier error is cleared.
+const STABLE_AFTER: Duration = Duration::from_secs(20);
+/// How often held records are counted.
+const HOLDS_INTERVAL: Duration = Duration::from_secs(15);
+/// The most held records that are counted.
+const HOLDS_LIMIT: u32 = 10_000;
 
-/// What is known of the one that runs, or why none does.
+/// The running consumer's status, or the error that stopped it.
 type State = Arc<Mutex<Result<Arc<ConsumerStatus>, String>>>;
 
+/// The dependencies that all consumers share.
+struct Shared {
+    profile: Profile,
+    stores: Stores,
+    traces: Traces,
+    reloaded: watch::Sender<()>,
+}
+
 /// Starts a worker for each subscription, and a task that reports their health and metrics.
-pub(crate) fn start(
-    supervisor: &mut Supervisor,
-    profile: &Profile,
-    parts: &Arc<Parts>,
-    health: &Arc<HealthMonitor>,
-    metrics: &Arc<Metrics>,
-) {
+pub(super) fn spawn(runtime: &mut Runtime, profile: &Profile, stores: &Stores, traces: &Traces) {
+    let shared = Arc::new(Shared {
+        profile: profile.clone(),
+        stores: stores.clone(),
+        traces: traces.clone(),
+        reloaded: runtime.reloaded.clone(),
+    });
+    let (supervisor, metrics) = (&mut runtime.supervisor, &runtime.metrics);
     let mut states = BTreeMap::new();
     for subscription in &profile.subscriptions {
         let name = subscription.consumer.to_string();
@@ -49,10 +61,9 @@ pub(crate) fn start(
             metrics: Arc::clone(metrics),
             consumer: name.clone(),
         });
-        let consume = keep_going(
-            profile.clone(),
+        let consume = run_with_restarts(
+            Arc::clone(&shared),
             subscription.clone(),
-            Arc::clone(parts),
             counts,
             Arc::clone(&state),
             supervisor.stopping(),
@@ -61,25 +72,30 @@ pub(crate) fn start(
         states.insert(name, state);
     }
     if !states.is_empty() {
-        let monitor = monitor(states, parts.clone(), health.clone(), metrics.clone());
+        let monitor = monitor(
+            states,
+            stores.clone(),
+            runtime.health.clone(),
+            metrics.clone(),
+        );
         supervisor.spawn_background("subscription monitor", monitor);
     }
 }
 
 async fn monitor(
     states: BTreeMap<String, State>,
-    parts: Arc<Parts>,
+    stores: Stores,
     health: Arc<HealthMonitor>,
     metrics: Arc<Metrics>,
 ) {
-    let (mut held, mut is_known, mut looks) = (BTreeMap::new(), false, 0_u64);
+    let (mut held, mut is_known, mut ticks) = (BTreeMap::new(), false, 0_u64);
     loop {
-        if looks.is_multiple_of(capped(LOOK.0).as_secs().max(1)) {
-            let holds = parts.store.holds(None, LOOK.1).await;
+        if ticks.is_multiple_of(capped(HOLDS_INTERVAL).as_secs().max(1)) {
+            let holds = stores.relay.holds(None, HOLDS_LIMIT).await;
             is_known = holds.is_ok();
             held = holds.map_or(held, count);
         }
-        looks = looks.wrapping_add(1);
+        ticks = ticks.wrapping_add(1);
         for (name, state) in &states {
             let state = state.lock().unwrap_or_else(PoisonError::into_inner);
             let lag = state.as_ref().map_or(0, |status| status.lag());
@@ -139,35 +155,39 @@ fn incidents(name: &str, status: &ConsumerStatus) -> Vec<Finding> {
     incidents.collect()
 }
 
-async fn keep_going(
-    profile: Profile,
+/// Runs a subscription's consumer until shutdown, and replaces it after an error or a reload.
+async fn run_with_restarts(
+    shared: Arc<Shared>,
     subscription: Subscription,
-    parts: Arc<Parts>,
     counts: Arc<ConsumerMetrics>,
     state: State,
     mut stopped: watch::Receiver<bool>,
 ) {
     let set = |new| *state.lock().unwrap_or_else(PoisonError::into_inner) = new;
-    let mut again = false;
+    let mut has_failed = false;
     while !*stopped.borrow() {
-        let mut renewed = parts.renewed.subscribe();
+        let mut reloaded = shared.reloaded.subscribe();
         let mut ending = stopped.clone();
         let stop = async {
             tokio::select! {
-                _ = renewed.changed() => {}
+                _ = reloaded.changed() => {}
                 _ = ending.wait_for(|stopped| *stopped) => {}
             }
         };
-        let ended = match consumer(&profile, &subscription, &parts).await {
+        let ended = match consumer(&shared, &subscription).await {
             Ok(consumer) => {
                 let status = consumer.status();
                 let consumer = consumer.observed_by(Arc::clone(&counts) as _);
                 let mut run = std::pin::pin!(consumer.run(stop));
-                // Why the one before ended may end this one too.
-                let waits = if again { SETTLED } else { Duration::ZERO };
+                // The previous error may recur, so it is reported until this consumer has run for a while.
+                let delay = if has_failed {
+                    STABLE_AFTER
+                } else {
+                    Duration::ZERO
+                };
                 let ended = tokio::select! {
                     ended = &mut run => ended,
-                    () = ProcessTimer.sleep(waits) => {
+                    () = ProcessTimer.sleep(delay) => {
                         set(Ok(status));
                         run.await
                     }
@@ -176,28 +196,30 @@ async fn keep_going(
             }
             Err(error) => Err(error),
         };
-        again = ended.is_err();
+        has_failed = ended.is_err();
         if let Err(error) = ended {
             set(Err(format!("{error:#}")));
             tokio::select! {
-                () = ProcessTimer.sleep(capped(AGAIN_AFTER)) => {}
+                () = ProcessTimer.sleep(capped(RESTART_DELAY)) => {}
                 _ = stopped.wait_for(|stopped| *stopped) => {}
             }
         }
     }
 }
 
-async fn consumer(
-    profile: &Profile,
-    subscription: &Subscription,
-    parts: &Parts,
-) -> anyhow::Result<KafkaConsumer> {
+async fn consumer(shared: &Shared, subscription: &Subscription) -> anyhow::Result<KafkaConsumer> {
+    let Shared {
+        profile,
+        stores,
+        traces,
+        ..
+    } = shared;
     let consumer = Consumer {
         id: subscription.consumer.clone(),
         effect_generation: 0,
     };
     let callback = Arc::new(callback(profile, subscription)?);
-    let inbox = Arc::new(parts.inboxes.forwarding_inbox(
+    let inbox = Arc::new(stores.inboxes.forwarding_inbox(
         consumer.clone(),
         callback,
         PostgresInbox::MOST_STORED,
@@ -205,12 +227,11 @@ async fn consumer(
     let reader = connection(profile, &profile.subscription_login(subscription))?;
     let dead_letters = connection(profile, &profile.dead_letter_login(subscription))?;
     let mut configuration = Configuration::new(reader, &subscription.topic);
-    let published = parts.store.contracts().await?;
+    let published = stores.relay.contracts().await?;
     if let Some(unknown) = unknown(profile, subscription, &published) {
         anyhow::bail!(unknown);
     }
-    configuration.group =
-        Some(crate::brokers::kafka::topics::group(&parts.store, subscription).await?);
+    configuration.group = Some(super::topics::group(&stores.relay, subscription).await?);
     configuration.dead_letter_topic = subscription.dead_letter_topic.clone();
     configuration.record_bytes = subscription.record_bytes;
     // Replays post one event at a time.
@@ -229,7 +250,7 @@ async fn consumer(
     let consumer = KafkaConsumer::new(
         configuration,
         consumer,
-        parts.traces.applying(inbox.clone()),
+        traces.applying(inbox.clone()),
         contracts,
     )?;
     Ok(consumer

@@ -1,24 +1,27 @@
 //! Names the subscriptions' consumer groups, and connects the topic watch to Kafka with the right login for each group.
 
 use crate::brokers::kafka::login::connection;
+use crate::brokers::kafka::producer::{KafkaBroker, configuration};
 use crate::config::{Profile, Subscription};
-use crate::runtime::services::{Parts, kafka};
+use crate::runtime::database::Stores;
 use application_core::jobs::TopicWatch;
 use application_core::jobs::ports::{PartitionOffsets, TopicInspector};
 use application_core::store::StoreError;
 use domain_core::topic::TopicIdentity;
 use inbound_messaging_kafka::Inspector;
+use outbound_messaging_kafka::Kafka;
 use outbound_persistence_postgres::PostgresStore;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The watch over the profile's destinations.
-pub(crate) fn watch(profile: &Profile, parts: &Arc<Parts>) -> TopicWatch {
+pub(crate) fn watch(profile: &Profile, stores: &Stores, broker: &KafkaBroker) -> TopicWatch {
     TopicWatch {
-        store: parts.store.clone(),
+        store: stores.relay.clone(),
         inspector: Arc::new(KafkaInspector {
             profile: profile.clone(),
-            parts: Arc::clone(parts),
+            store: stores.relay.clone(),
+            producer: broker.producer.clone(),
             clients: Mutex::default(),
         }),
     }
@@ -60,7 +63,8 @@ type Clients = BTreeMap<(String, String), Inspector>;
 
 struct KafkaInspector {
     profile: Profile,
-    parts: Arc<Parts>,
+    store: Arc<PostgresStore>,
+    producer: Arc<Kafka>,
     clients: Mutex<Clients>,
 }
 
@@ -72,9 +76,9 @@ impl KafkaInspector {
     /// Uses a subscription's login for its own group, and the relay's for a declared one.
     async fn connect(&self, topic: &str, name: &str) -> anyhow::Result<Inspector> {
         let profile = &self.profile;
-        let mut login = kafka(profile)?.connection;
+        let mut login = configuration(profile)?.connection;
         for subscription in &profile.subscriptions {
-            if group(&self.parts.store, subscription).await? == name {
+            if group(&self.store, subscription).await? == name {
                 login = connection(profile, &profile.subscription_login(subscription))?;
             }
         }
@@ -85,11 +89,11 @@ impl KafkaInspector {
 #[async_trait::async_trait]
 impl TopicInspector for KafkaInspector {
     fn topics(&self) -> Vec<(String, String)> {
-        self.parts.broker.destination_topics()
+        self.producer.destination_topics()
     }
 
     async fn identify(&self, topic: &str) -> Option<TopicIdentity> {
-        self.parts.broker.identify(topic).await.ok()
+        self.producer.identify(topic).await.ok()
     }
 
     async fn group_offsets(

@@ -2,12 +2,12 @@
 
 use crate::brokers::kafka::login;
 use crate::config::Profile;
+use crate::runtime::Runtime;
+use crate::runtime::database::Stores;
 use crate::runtime::intervals::IntervalTimer;
-use crate::runtime::services::Parts;
 use application_core::history::reconcile::Verifier;
 use outbound_messaging_kafka::KafkaTopicReader;
 use outbound_persistence_postgres::PostgresStore;
-use outbound_telemetry::Metrics;
 use std::sync::Arc;
 
 /// The verifier, with the secrets as they are now.
@@ -19,27 +19,19 @@ pub(crate) fn open(profile: &Profile, store: Arc<PostgresStore>) -> anyhow::Resu
     })
 }
 
-/// The background job of `serve`. Renewed secrets interrupt a verification, which restarts when its lease expires.
-pub(crate) fn job(
+/// Runs requested verifications as a background job. A reload interrupts one, which restarts when its lease expires.
+pub(super) fn spawn(
+    runtime: &mut Runtime,
     profile: &Profile,
-    parts: &Parts,
-    metrics: Arc<Metrics>,
-) -> anyhow::Result<impl Future<Output = ()> + use<>> {
-    let (profile, store) = (profile.clone(), parts.store.clone());
-    let mut renewed = parts.renewed.subscribe();
-    let mut verifier = open(&profile, store.clone())?;
-    Ok(async move {
-        loop {
-            tokio::select! {
-                () = verifier.run(&IntervalTimer, metrics.as_ref()) => {}
-                Ok(()) = renewed.changed() => {}
-            }
-            match open(&profile, store.clone()) {
-                Ok(renewed) => verifier = renewed,
-                Err(error) => {
-                    tracing::warn!("topic verification keeps its previous secrets: {error:#}")
-                }
-            }
-        }
+    stores: &Stores,
+) -> anyhow::Result<()> {
+    let (profile, store, metrics) = (
+        profile.clone(),
+        stores.relay.clone(),
+        runtime.metrics.clone(),
+    );
+    runtime.spawn_reloadable("topic verification", move || {
+        let (verifier, metrics) = (open(&profile, store.clone())?, metrics.clone());
+        Ok(async move { verifier.run(&IntervalTimer, metrics.as_ref()).await })
     })
 }

@@ -10,14 +10,14 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use std::sync::{Arc, Mutex, PoisonError};
 
-pub(super) struct LosesOneAnswer<B> {
-    broker: Arc<B>,
+pub(super) struct LosesOneAnswer {
+    broker: Arc<dyn Broker>,
     /// The window whose last acknowledgement is lost.
     lost: Mutex<Option<[u8; 16]>>,
 }
 
-impl<B> LosesOneAnswer<B> {
-    pub(super) fn new(broker: Arc<B>) -> Self {
+impl LosesOneAnswer {
+    pub(super) fn new(broker: Arc<dyn Broker>) -> Self {
         Self {
             broker,
             lost: Mutex::default(),
@@ -26,7 +26,7 @@ impl<B> LosesOneAnswer<B> {
 }
 
 #[async_trait::async_trait]
-impl<B: Broker> Broker for LosesOneAnswer<B> {
+impl Broker for LosesOneAnswer {
     fn publish(&self, shipment: Shipment) -> BoxFuture<'static, Published> {
         let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
         if lost.is_some() && shipment.follows == *lost {

@@ -46,7 +46,7 @@ pub(super) async fn run(folder: Option<PathBuf>, input: &str) -> anyhow::Result<
         }
     };
     tokio::select! {
-        relayed = relay(&store, &broker, Arc::new(Published::from_catalog(store.clone()))) => relayed?,
+        relayed = relay(&store, broker.clone(), Arc::new(Published::from_catalog(store.clone()))) => relayed?,
         () = broken => anyhow::bail!("cannot write to {}; check the disk and run the demo again", journal.display()),
     }
 

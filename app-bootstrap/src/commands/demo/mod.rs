@@ -9,14 +9,14 @@ mod embedded;
 mod server;
 
 use crate::config::Profile;
-use crate::runtime::Supervisor;
-use crate::runtime::process::{ProcessClock, ProcessTimer, draw_token};
+use crate::runtime::process::ProcessTimer;
+use crate::runtime::{RelayOptions, Runtime};
 use anyhow::Context as _;
 use application_core::clock::Timer as _;
 use application_core::inbox::ports::Consumer;
 use application_core::operator::ports::OperatorView;
 use application_core::relay::ports::{Broker, Contracts, RelayStore};
-use application_core::relay::{Observation, Observer, Relay, Settings};
+use application_core::relay::{Observation, Observer, Polling, Settings};
 use broker::LosesOneAnswer;
 use clap::Args;
 use domain_core::identity::ConsumerId;
@@ -29,8 +29,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// How often the demo looks whether the relay is done.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// How often the demo checks whether the relay has finished.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Args)]
 pub(crate) struct Demo {
@@ -110,47 +110,37 @@ async fn commit(business: &Business, input: &str) -> anyhow::Result<Vec<String>>
     Ok(refused)
 }
 
-/// Relays until nothing more can go: everything is acknowledged, or waits for an operator.
+/// Relays until every event is either acknowledged or blocked by a failed event.
 async fn relay<S: RelayStore + OperatorView + 'static>(
     store: &Arc<S>,
-    broker: &Arc<impl Broker + 'static>,
+    broker: Arc<dyn Broker>,
     contracts: Arc<dyn Contracts>,
 ) -> anyhow::Result<()> {
     let observer = Arc::new(Quiet::default());
-    let relay = Relay {
-        store: store.clone(),
-        broker: Arc::new(LosesOneAnswer::new(broker.clone())),
-        contracts,
-        clock: Arc::new(ProcessClock::start()),
-        timer: Arc::new(ProcessTimer),
-        observer: observer.clone(),
-        worker: "demo".to_owned(),
-        workers: 1,
-        token: draw_token(),
+    let options = RelayOptions {
+        observer: Some(observer.clone()),
+        polling: Polling::Fixed,
         settings: Settings {
             limits: Limits {
                 records: 500,
-                first_wait: LOOK_EVERY,
+                first_wait: POLL_INTERVAL,
                 longest_wait: Duration::from_secs(1),
             },
-            look_every: LOOK_EVERY,
-            // One that was killed is followed after this long.
+            look_every: POLL_INTERVAL,
+            // How long the next run waits after this one is killed.
             lease: Duration::from_secs(3),
         },
     };
-    let mut supervisor = Supervisor::for_process();
-    let stopped = supervisor.stopped();
-    supervisor.spawn_worker("relay", async move {
-        relay.run(stopped).await;
-        Ok(())
-    });
+    let mut runtime = Runtime::new("demo".to_owned());
+    let broker = Arc::new(LosesOneAnswer::new(broker));
+    runtime.spawn_relay(store.clone(), broker, contracts, options);
     while store.outbox(1).await?.backlog.unresolved > 0 && !observer.is_done() {
         tokio::select! {
-            () = ProcessTimer.sleep(LOOK_EVERY) => {}
-            failure = supervisor.failure() => return Err(failure.into()),
+            () = ProcessTimer.sleep(POLL_INTERVAL) => {}
+            failure = runtime.supervisor.failure() => return Err(failure.into()),
         }
     }
-    Ok(supervisor.shutdown().await?)
+    Ok(runtime.supervisor.shutdown().await?)
 }
 
 /// Notices when only events in trouble, and those behind them, are left.

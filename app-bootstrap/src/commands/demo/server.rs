@@ -1,14 +1,18 @@
 //! The demo on the profile's PostgreSQL and Kafka.
 
 use super::account::Account;
-use super::{LOOK_EVERY, commit, relay};
+use super::{POLL_INTERVAL, commit, relay};
+use crate::brokers::kafka;
 use crate::commands::publish::publish;
+use crate::commands::serve::connect;
 use crate::config::{Environment, Profile};
+use crate::runtime::ManagedBroker as _;
+use crate::runtime::database::{self, DATABASE};
 use crate::runtime::process::{ProcessClock, ProcessTimer};
-use crate::runtime::services::Parts;
 use anyhow::Context as _;
 use application_core::clock::Timer as _;
 use application_core::health::HealthMonitor;
+use contracts::Published;
 use domain_core::hashing::Sha256Digest;
 use futures_util::FutureExt as _;
 use inbound_messaging_kafka::{Configuration, KafkaConsumer};
@@ -38,25 +42,18 @@ pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Accoun
         .iter()
         .find(|one| Some(&one.id) == destination)
         .map(|one| one.topic.clone());
-    let parts = {
-        let store = crate::runtime::services::store(
-            profile,
-            crate::runtime::services::DATABASE,
-            &profile.database,
-        )?;
-        store.migrate().await?;
-        publish(profile, &store, &contracts, false).await?;
-        store.close().await;
-        Parts::open(
-            profile,
-            &HealthMonitor::new(Arc::new(ProcessClock::start())),
-        )
-        .await?
-    };
+    let owner = database::open(profile, DATABASE, &profile.database)?;
+    owner.migrate().await?;
+    publish(profile, &owner, &contracts, false).await?;
+    owner.close().await;
+    let health = HealthMonitor::new(Arc::new(ProcessClock::start()));
+    let (stores, broker) = connect(profile, &health).await?;
+    let store = stores.relay;
 
     let business = Business::on_server(profile.database.read()?.expose_secret()).await?;
     let refusals = commit(&business, input).await?;
-    relay(&parts.store, &parts.broker, parts.contracts.clone()).await?;
+    let catalog = Arc::new(Published::from_catalog(store.clone()));
+    relay(&store, broker.producer(), catalog).await?;
 
     let (brokers, topic) = (
         profile.kafka.brokers.clone(),
@@ -75,8 +72,8 @@ pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Accoun
     let times = times.await??;
     let committed = business.committed().await?;
     let published = committed.iter().filter(|id| times.contains_key(*id));
-    let applied = consume(profile, &parts.store, &business, topic, published.count()).await?;
-    Account::of(&business, &*parts.store, &times, applied, refusals).await
+    let applied = consume(profile, &store, &business, topic, published.count()).await?;
+    Account::of(&business, &*store, &times, applied, refusals).await
 }
 
 /// Consumes the topic until so many events are applied; tells how many were.
@@ -89,8 +86,7 @@ async fn consume(
 ) -> anyhow::Result<u64> {
     let url = profile.database.read()?;
     let database = Sha256Digest::of(url.expose_secret().as_bytes()).to_hex();
-    let mut configuration =
-        Configuration::new(crate::runtime::services::kafka(profile)?.connection, &topic);
+    let mut configuration = Configuration::new(kafka::configuration(profile)?.connection, &topic);
     // Each database has its own read model, and so its own place in the topic.
     configuration.group = Some(format!("portfolio-activity-{}", &database[..12]));
     let most = PostgresInbox::MOST_STORED;
@@ -108,7 +104,7 @@ async fn consume(
             .await
             .is_ok_and(|applied| applied.unsigned_abs() < published)
         {
-            ProcessTimer.sleep(LOOK_EVERY).await;
+            ProcessTimer.sleep(POLL_INTERVAL).await;
         }
     };
     consumer

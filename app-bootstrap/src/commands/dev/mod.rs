@@ -8,35 +8,26 @@ mod webhooks;
 use crate::brokers::journal::{self, DevJournal};
 use crate::config::{Environment, Operators, Profile};
 use crate::release::cards::Tuple;
-use crate::runtime::Supervisor;
+use crate::runtime::database::{self, DATABASE, Stores};
 use crate::runtime::descriptor::Descriptor;
-use crate::runtime::operator_endpoint;
-use crate::runtime::process::{ProcessClock, ProcessTimer, draw_token, host};
-use crate::runtime::services;
-use crate::runtime::services::DATABASE;
+use crate::runtime::process::worker_name;
 use crate::runtime::signals::Signals;
-use anyhow::{Context as _, bail, ensure};
-use application_core::health::HealthMonitor;
-use application_core::jobs;
-use application_core::jobs::BackgroundJobs;
-use application_core::relay::ports::Broker as _;
-use application_core::relay::{Relay, Settings};
-use domain_core::lane::Limits;
+use crate::runtime::{RelayOptions, Runtime, operator_endpoint};
+use anyhow::{Context as _, ensure};
 use inbound_cli::{complain, say};
 use outbound_persistence_postgres::PostgresStore;
-use outbound_telemetry::{Metrics, log_health};
 use reload::Reloader;
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{interval, timeout};
 
 const DEFAULT_PORT: u16 = 7480;
 /// How long in-flight batches and webhook requests may take at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Shorter than in `serve`, so that a developer sees the effect of a fix at once.
+const LONGEST_BACKOFF: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Dev {
@@ -52,14 +43,14 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
         "{} is a production profile; `countersign dev` needs one with environment = \"development\"",
         profile.file.display()
     );
-    let mut supervisor = Supervisor::for_process();
+    let mut runtime = Runtime::new(worker_name());
     let configured = profile.operators.as_ref().map(|one| one.listen.port());
     let port = options.port.or(configured).unwrap_or(DEFAULT_PORT);
     profile.operators = Some(Operators {
         listen: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
         issuer: None,
     });
-    let store = Arc::new(services::store(&profile, DATABASE, &profile.database)?);
+    let store = Arc::new(database::open(&profile, DATABASE, &profile.database)?);
     store.migrate_for_development(complain).await?;
     let journal = journal::open(&journal_path(&profile, &store).await?)
         .context("cannot open the journal; stop any other `countersign dev` for this profile")?;
@@ -68,98 +59,35 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     let mut reloader = Reloader::new(profile.file.clone(), store.clone());
     reloader.poll().await;
 
-    let mut signals = Signals::listen().context("cannot install signal handlers")?;
-    let clock = Arc::new(ProcessClock::start());
-    let health = Arc::new(HealthMonitor::new(clock.clone()));
-    let worker = format!("{}:{}", host(), std::process::id());
-    let descriptor = Descriptor::new(&profile, &Tuple::of(&profile), &worker);
-    let settings = descriptor.settings_digest();
-    let console = operator_endpoint::start(&profile, &store, &health, &worker, settings).await;
+    let signals = Signals::listen().context("cannot install signal handlers")?;
+    let descriptor = Descriptor::new(&profile, &Tuple::of(&profile), &runtime.worker);
+    let console = operator_endpoint::start(&profile, &store, &runtime, &descriptor).await;
     let console = console.context("cannot start the console; choose another port with --port")?;
     let address = console.as_ref().context("no console")?.address();
     let print = move |envelope: &[u8]| print_event(envelope, address, json);
     let journal = Arc::new(DevJournal::new(journal, offset_base, print));
-    health.probe(journal.as_ref());
-    health.start();
 
+    runtime.spawn_health_probe(journal.clone(), descriptor, None);
     for subscription in &profile.subscriptions {
-        let stopped = supervisor.stopped();
-        let deliver = webhooks::start(&profile, subscription, &store, &journal, stopped)?;
+        let supervisor = &mut runtime.supervisor;
+        let deliver = webhooks::start(
+            &profile,
+            subscription,
+            &store,
+            &journal,
+            supervisor.stopped(),
+        )?;
         supervisor.spawn_worker(&format!("subscription {}", subscription.consumer), deliver);
     }
-    let relay = Relay {
-        store: store.clone(),
-        broker: journal.clone(),
-        contracts: reloader.contracts(),
-        clock,
-        timer: Arc::new(ProcessTimer),
-        observer: health.clone(),
-        worker,
-        workers: 1,
-        token: draw_token(),
-        settings: Settings {
-            limits: Limits {
-                records: profile.relay.window_records,
-                first_wait: Duration::from_millis(100),
-                longest_wait: Duration::from_secs(1),
-            },
-            look_every: profile.relay.look_every,
-            lease: profile.relay.lease,
-        },
-    };
-    let (polling, stopped) = (profile.polling(), supervisor.stopped());
-    supervisor.spawn_worker("relay", async move {
-        relay.run_with(polling, stopped).await;
-        Ok(())
-    });
-    let jobs = BackgroundJobs {
-        store: store.clone(),
-        view: store.clone(),
-        operator_store: store.clone(),
-        queue: Some(store),
-        topics: None,
-        timer: Arc::new(ProcessTimer),
-        health: health.clone(),
-        observer: Arc::new(Metrics::new(health.clone())),
-        settings: jobs::Settings {
-            retention: profile.keep,
-            truncate: profile.truncate(),
-            backlog: profile.backlog,
-        },
-    };
-    supervisor.spawn_background("background jobs", jobs.run());
-    supervisor.spawn_background("contract reload", reloader.run());
-    let probe = probe_health(journal, health, supervisor.stopped());
-    supervisor.spawn_worker("health probe", probe);
+    let mut relay = RelayOptions::of(&profile);
+    relay.settings.limits.longest_wait = LONGEST_BACKOFF;
+    runtime.spawn_relay(store.clone(), journal, reloader.contracts(), relay);
+    runtime.spawn_jobs(&profile, &Stores::shared(&store), None);
+    runtime
+        .supervisor
+        .spawn_background("contract reload", reloader.run());
     complain("waiting for events; press Ctrl-C to stop");
-
-    let result = tokio::select! {
-        () = signals.stop() => Ok(()),
-        failure = supervisor.failure() => Err(failure),
-    };
-    // Work that is cut off is repeated at the next start.
-    let drained = timeout(SHUTDOWN_TIMEOUT, supervisor.shutdown()).await;
-    Ok(result.and(drained.unwrap_or(Ok(())))?)
-}
-
-/// Logs health changes until `stop`, and fails if the journal can no longer be written.
-async fn probe_health(
-    journal: Arc<DevJournal>,
-    health: Arc<HealthMonitor>,
-    stop: impl Future<Output = ()>,
-) -> anyhow::Result<()> {
-    let (mut stop, mut second) = (pin!(stop), interval(Duration::from_secs(1)));
-    loop {
-        tokio::select! {
-            () = &mut stop => return Ok(()),
-            _ = second.tick() => {}
-        }
-        if let Err(failure) = journal.reachable() {
-            bail!("{failure}; check the disk and restart `countersign dev`");
-        }
-        health.probe(journal.as_ref());
-        log_health(health.take_log_lines());
-    }
+    runtime.run(signals, SHUTDOWN_TIMEOUT, || ()).await
 }
 
 /// One journal per database, so that a recreated database does not receive the old one's events.

@@ -3,9 +3,9 @@
 //! Invariant: each topic is checked with the login that will use it.
 
 use super::Findings;
-use crate::brokers::kafka::login;
+use crate::brokers::kafka::{self, login};
 use crate::config::{Login, Profile};
-use crate::runtime::services::{DATABASE, kafka, store};
+use crate::runtime::database::{self, DATABASE};
 use application_core::advice_for;
 use application_core::debezium::ports::cdc::CdcStore as _;
 use application_core::relay::ports::Broker as _;
@@ -56,7 +56,7 @@ pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &m
 
 /// Whether a managed connector is the publication authority. The database checks report a store that cannot tell.
 async fn is_under_cdc(profile: &Profile) -> bool {
-    let Ok(store) = store(profile, DATABASE, &profile.database) else {
+    let Ok(store) = database::open(profile, DATABASE, &profile.database) else {
         return false;
     };
     let connector = store.connector(ConnectorRole::Production).await;
@@ -88,8 +88,8 @@ async fn destinations(
 ) {
     let mut options = profile.kafka_options();
     options.write_optional = under_cdc;
-    let started =
-        kafka(profile).and_then(|configuration| Ok(Kafka::start_with(configuration, options)?));
+    let started = kafka::configuration(profile)
+        .and_then(|configuration| Ok(Kafka::start_with(configuration, options)?));
     let kafka = match started {
         Ok(kafka) => kafka,
         Err(error) => return findings.wrong("brokers", format!("{error:#}")),

@@ -8,7 +8,8 @@ mod brokers;
 
 use crate::config::{Environment, Profile, Secret, Value};
 use crate::release::cards::Tuple;
-use crate::runtime::services::{DATABASE, check_topics, decider, store, wall_clock};
+use crate::runtime::database::{DATABASE, check_topics, open, operator_url};
+use crate::runtime::process::wall_clock;
 use crate::runtime::webhook::{callback, unknown};
 use application_core::store::StoreError;
 use contracts::load;
@@ -109,7 +110,7 @@ fn production(profile: &Profile, findings: &mut Findings) {
 
 /// Looks at the database as each of the profile's users; returns the destinations that are published there.
 async fn database(profile: &Profile, findings: &mut Findings) -> Vec<Destination> {
-    let (key, url) = decider(profile);
+    let (key, url) = operator_url(profile);
     let mut roles = vec!["countersign_relay"];
     if !profile.subscriptions.is_empty() {
         roles.push("countersign_consumer");
@@ -134,7 +135,7 @@ async fn reach(
     roles: &[&str],
     findings: &mut Findings,
 ) -> Option<PostgresStore> {
-    let store = match store(profile, key, url) {
+    let store = match open(profile, key, url) {
         Ok(store) => store,
         Err(error) => {
             // The first link is the key, which begins the line already.

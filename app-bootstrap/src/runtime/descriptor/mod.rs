@@ -1,4 +1,4 @@
-//! What a running process says of itself, and how that is shown to people.
+//! The description of a running process that `countersign describe` prints.
 //!
 //! Invariant: no address, credential or payload is in it; topics and destinations are.
 
@@ -7,13 +7,13 @@ mod catalog;
 use crate::config::{Environment, Profile};
 use crate::release::cards::{Card, Maturity, QUALIFICATION, Tuple};
 use crate::release::evidence::Status;
+use crate::runtime::BrokerStatus;
 use crate::runtime::intervals::IntervalTimer;
 use application_core::clock::Timer as _;
 use application_core::health::Report;
 use application_core::jobs::{FailureReporter, Observer};
 use catalog::Catalog;
 use domain_core::hashing::Sha256Digest;
-use outbound_messaging_kafka::Kafka;
 use outbound_persistence_postgres::PostgresStore;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,7 +77,7 @@ struct CardLine {
     evidence_fingerprint: String,
 }
 
-/// All of it, at one moment.
+/// A snapshot of the descriptor and of the health report.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Described<'d> {
@@ -162,10 +162,10 @@ impl Descriptor {
     }
 
     /// Takes the values that change when the producer is replaced or the profile is reloaded.
-    pub(crate) fn observe(&self, broker: &Kafka) {
+    pub(crate) fn observe(&self, broker: BrokerStatus) {
         self.live.send_modify(|live| {
-            live.producer_generation = broker.usage().generation;
-            live.unverified_topic_settings = broker.declared_settings();
+            live.producer_generation = broker.usage.map_or(0, |usage| usage.generation);
+            live.unverified_topic_settings = broker.declared_settings;
         });
     }
 
@@ -174,7 +174,7 @@ impl Descriptor {
         &self.settings_digest
     }
 
-    /// Adds how it stands.
+    /// Adds the current health.
     pub(crate) fn with(&self, report: Report) -> Described<'_> {
         let runtime_state = match (&report, self.qualified) {
             (Report { started: false, .. }, _) => "STARTING",

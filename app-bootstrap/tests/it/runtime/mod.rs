@@ -4,5 +4,6 @@ mod background;
 mod demo;
 mod dev;
 mod dev_frameworks;
+mod reload;
 #[cfg(feature = "qualification")]
 mod supervision;

@@ -1,0 +1,95 @@
+//! The relay's Kafka producer as a [`ManagedBroker`].
+
+use super::login::{self, SubscriptionLogins};
+use crate::config::{Destination, Profile};
+use crate::runtime::{BrokerStatus, ManagedBroker};
+use anyhow::Context as _;
+use application_core::relay::ports::Broker;
+use outbound_messaging_kafka::{Configuration, Evidence, Kafka, TopicBinding};
+use outbound_telemetry::ProducerUsage;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+/// The producer, and the subscriptions' logins, which are reloaded together with the producer's.
+pub(crate) struct KafkaBroker {
+    pub(super) producer: Arc<Kafka>,
+    subscription_logins: Mutex<SubscriptionLogins>,
+}
+
+impl KafkaBroker {
+    /// Starts the producer and fetches the cluster's metadata once.
+    pub(crate) async fn start(
+        profile: &Profile,
+        configuration: Configuration,
+    ) -> anyhow::Result<Self> {
+        let producer = Arc::new(Kafka::start_with(configuration, profile.kafka_options())?);
+        // The producer keeps a failure, and reports it to the relay and the health probe.
+        let _ = producer.look().await;
+        Ok(Self {
+            producer,
+            subscription_logins: Mutex::new(SubscriptionLogins::read(profile)),
+        })
+    }
+}
+
+#[async_trait::async_trait]
+impl ManagedBroker for KafkaBroker {
+    fn producer(self: Arc<Self>) -> Arc<dyn Broker> {
+        self.producer.clone()
+    }
+
+    fn status(&self) -> anyhow::Result<BrokerStatus> {
+        let (usage, destinations) = (self.producer.usage(), self.producer.destination_topics());
+        Ok(BrokerStatus {
+            destinations: destinations.into_iter().map(|(name, _)| name).collect(),
+            throttling: self.producer.throttling(),
+            usage: Some(ProducerUsage {
+                generation: usage.generation,
+                in_flight: usage.in_flight,
+                buffer_available: usage.told.map(|statistics| statistics.room),
+                throttle: usage.told.map(|statistics| statistics.throttled),
+            }),
+            declared_settings: self.producer.declared_settings(),
+        })
+    }
+
+    async fn reload(&self, profile: &Profile) -> anyhow::Result<()> {
+        let configuration = configuration(profile)?;
+        let mut logins = self.subscription_logins.lock().await;
+        let verified = logins.verify_changes(profile).await?;
+        self.producer
+            .renew_with(configuration, profile.kafka_options())
+            .await?;
+        *logins = verified;
+        Ok(())
+    }
+}
+
+/// The producer's configuration, from the current values of its secrets.
+pub(crate) fn configuration(profile: &Profile) -> anyhow::Result<Configuration> {
+    let connection = login::connection(profile, &profile.relay_login())?;
+    let evidence = profile.kafka.evidence.as_ref().map(|files| {
+        let [document, signature] = files.read().map_err(anyhow::Error::msg)?;
+        let environment = profile.environment.as_str();
+        anyhow::Ok(Evidence::verify(
+            &document,
+            &signature,
+            &files.keys,
+            environment,
+        )?)
+    });
+    let binding = |destination: &Destination| {
+        let binding = TopicBinding {
+            topic: destination.topic.clone(),
+            message_bytes: destination.record_bytes,
+            in_sync_replicas: destination.minimum_in_sync_replicas,
+        };
+        (destination.id.clone(), binding)
+    };
+    Ok(Configuration {
+        connection,
+        destinations: profile.destinations.iter().map(binding).collect(),
+        buffer_bytes: Configuration::BUFFER_BYTES,
+        evidence: evidence.transpose().context("kafka.evidence")?,
+    })
+}

@@ -1,0 +1,41 @@
+//! The runtime's view of a broker. `brokers/` has the implementations.
+
+use crate::config::Profile;
+use application_core::relay::ports::Broker;
+use outbound_telemetry::ProducerUsage;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A [`Broker`] that a long-running process also monitors and reconfigures.
+#[async_trait::async_trait]
+pub(crate) trait ManagedBroker: Send + Sync {
+    /// The port that the relay publishes to.
+    fn producer(self: Arc<Self>) -> Arc<dyn Broker>;
+
+    /// Called once a second. It must not block.
+    ///
+    /// # Errors
+    /// Only for a failure that needs a restart, because the process then exits. An outage is not an error.
+    fn status(&self) -> anyhow::Result<BrokerStatus>;
+
+    /// Tests the current values of the profile's secrets, and switches to them and to the profile's destinations. It
+    /// must not need the old connection, whose credentials may have been revoked.
+    ///
+    /// # Errors
+    /// If the broker rejects the new values. The previous ones then stay in use.
+    async fn reload(&self, profile: &Profile) -> anyhow::Result<()>;
+}
+
+/// The state of a broker's client, for health checks, metrics and `describe`.
+#[derive(Debug, Default)]
+pub(crate) struct BrokerStatus {
+    /// The destinations that the client is configured for.
+    pub(crate) destinations: Vec<String>,
+    /// The delay that a quota currently imposes.
+    pub(crate) throttling: Option<Duration>,
+    /// `None` for a broker without a send buffer.
+    pub(crate) usage: Option<ProducerUsage>,
+    /// The topic settings that the profile declares and the broker has not confirmed, by topic.
+    pub(crate) declared_settings: BTreeMap<String, BTreeMap<String, String>>,
+}

@@ -1,0 +1,210 @@
+//! Opens the profile's PostgreSQL connection pools.
+//!
+//! Invariant: an error names the profile key of a URL, never the URL.
+
+use crate::chain;
+use crate::config::{Environment, Profile, Secret};
+use crate::runtime::development_mark;
+use crate::runtime::process::ProcessTimer;
+use anyhow::Context as _;
+use application_core::clock::Timer as _;
+use application_core::health::HealthMonitor;
+use application_core::relay::{Observation, Observer as _};
+use application_core::store::StoreError;
+use outbound_persistence_postgres::{Destination, PostgresStore};
+use outbound_telemetry::log_health;
+use secrecy::ExposeSecret as _;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// The profile key of the relay's URL.
+pub(crate) const DATABASE: &str = "database";
+/// The profile key of the URL for operator actions.
+pub(super) const OPERATOR_DATABASE: &str = "operators.database";
+/// The delay between connection attempts at startup.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pools of a process. They are separate so that one kind of work cannot starve another of connections.
+#[derive(Clone)]
+pub(crate) struct Stores {
+    /// For the relay and the background jobs.
+    pub(crate) relay: Arc<PostgresStore>,
+    /// For the operator API and bulk actions, as the user of `operators.database`.
+    pub(crate) operators: Arc<PostgresStore>,
+    /// Shared by all subscriptions.
+    pub(crate) inboxes: Arc<PostgresStore>,
+}
+
+impl Stores {
+    /// Creates the pools without connecting.
+    pub(crate) fn new(profile: &Profile) -> anyhow::Result<Self> {
+        let url = &profile.database;
+        Ok(Self {
+            operators: Arc::new(open_for_operators(profile)?),
+            relay: Arc::new(open(profile, DATABASE, url)?),
+            inboxes: Arc::new(pool(profile, DATABASE, url, quarter(profile))?),
+        })
+    }
+
+    /// Uses one pool for everything.
+    pub(crate) fn shared(store: &Arc<PostgresStore>) -> Self {
+        Self {
+            relay: Arc::clone(store),
+            operators: Arc::clone(store),
+            inboxes: Arc::clone(store),
+        }
+    }
+
+    /// Waits until the database is available, and checks that this profile may relay from it.
+    pub(crate) async fn connect(
+        &self,
+        profile: &Profile,
+        health: &HealthMonitor,
+    ) -> anyhow::Result<()> {
+        let published = loop {
+            let read = async {
+                let published = self.relay.destinations().await?;
+                let rejection = development_mark::rejection(profile, &self.relay).await?;
+                Ok((published, rejection))
+            };
+            match read.await {
+                Ok((published, None)) => break published,
+                Ok((_, Some(reason))) => anyhow::bail!(reason),
+                Err(StoreError::Refused { what, .. }) => {
+                    anyhow::bail!("cannot read the outbox: {what}")
+                }
+                Err(error) => health.observe(Observation::StoreAway(chain(&error))),
+            }
+            log_health(health.take_log_lines());
+            ProcessTimer.sleep(RETRY_INTERVAL).await;
+            // The secrets may have been corrected meanwhile.
+            for (store, (key, url)) in self.with_urls(profile) {
+                drop(switch(profile, store, key, url));
+            }
+        };
+        check_topics(profile, &published)?;
+        if published.is_empty() {
+            tracing::warn!(
+                code = "NOTHING_PUBLISHED",
+                "no contracts are published, so appends will fail; run `countersign contracts publish`"
+            );
+        }
+        Ok(())
+    }
+
+    /// Logs in with the current value of a URL, and then switches the pools that use it. The old connections play no
+    /// part, because the old credentials or server may be gone already.
+    pub(crate) async fn reload(&self, profile: &Profile, key: &'static str) -> anyhow::Result<()> {
+        let mut pools = self.with_urls(profile).to_vec();
+        pools.retain(|(_, (source, _))| *source == key);
+        let Some((_, (_, url))) = pools.first() else {
+            return Ok(());
+        };
+        let url = url.read().context(key)?;
+        let (url, requires_tls) = (url.expose_secret(), requires_tls(profile));
+        let login = PostgresStore::try_out(url, requires_tls).await;
+        login.map_err(anyhow::Error::from_boxed).context(key)?;
+        for (store, _) in pools {
+            store.renew(url, requires_tls).context(key)?;
+            log_url_warnings(key, store);
+        }
+        Ok(())
+    }
+
+    fn with_urls<'a>(
+        &'a self,
+        profile: &'a Profile,
+    ) -> [(&'a PostgresStore, (&'static str, &'a Secret)); 3] {
+        [
+            (self.relay.as_ref(), (DATABASE, &profile.database)),
+            (self.inboxes.as_ref(), (DATABASE, &profile.database)),
+            (self.operators.as_ref(), operator_url(profile)),
+        ]
+    }
+}
+
+/// A pool of the relay's size. `key` is the profile key or option that `url` came from.
+pub(crate) fn open(
+    profile: &Profile,
+    key: &'static str,
+    url: &Secret,
+) -> anyhow::Result<PostgresStore> {
+    pool(
+        profile,
+        key,
+        url,
+        profile.max_connections() - 2 * quarter(profile),
+    )
+}
+
+/// A pool for operator actions.
+pub(crate) fn open_for_operators(profile: &Profile) -> anyhow::Result<PostgresStore> {
+    let (key, url) = operator_url(profile);
+    pool(profile, key, url, quarter(profile))
+}
+
+/// The URL for operator actions, and its profile key.
+pub(crate) fn operator_url(profile: &Profile) -> (&'static str, &Secret) {
+    match &profile.operators_database {
+        Some(url) => (OPERATOR_DATABASE, url),
+        None => (DATABASE, &profile.database),
+    }
+}
+
+/// Rejects a profile whose topics differ from the published ones, because it would send events to the wrong topic.
+pub(crate) fn check_topics(profile: &Profile, published: &[Destination]) -> anyhow::Result<()> {
+    let find = |id: &str| published.iter().find(|destination| destination.name == id);
+    let errors = profile.destinations.iter().filter_map(|one| {
+        let topic = &find(one.id.as_str())?.topic;
+        (*topic != one.topic).then(|| {
+            format!(
+                "destinations.{}.topic is {}, but the database binds this destination to {topic}; correct the \
+                 profile, or run `countersign contracts publish` to switch topics",
+                one.id, one.topic
+            )
+        })
+    });
+    let errors: Vec<_> = errors.collect();
+    anyhow::ensure!(errors.is_empty(), errors.join("\n"));
+    Ok(())
+}
+
+/// The share of `postgres.max-connections` that operators get, and that all subscriptions get together.
+fn quarter(profile: &Profile) -> u32 {
+    profile.max_connections() / 4
+}
+
+fn pool(
+    profile: &Profile,
+    key: &'static str,
+    url: &Secret,
+    connections: u32,
+) -> anyhow::Result<PostgresStore> {
+    let url = url.read().context(key)?;
+    let store =
+        PostgresStore::at(url.expose_secret(), requires_tls(profile), connections).context(key)?;
+    log_url_warnings(key, &store);
+    Ok(store)
+}
+
+fn switch(profile: &Profile, store: &PostgresStore, key: &str, url: &Secret) -> anyhow::Result<()> {
+    store.renew(url.read()?.expose_secret(), requires_tls(profile))?;
+    log_url_warnings(key, store);
+    Ok(())
+}
+
+/// Logs each URL parameter that is not honoured, once per process and before any connection that it could break.
+fn log_url_warnings(key: &str, store: &PostgresStore) {
+    static LOGGED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    for warning in store.url_warnings() {
+        if logged.insert(warning.clone()) {
+            tracing::warn!("{key} URL: {warning}");
+        }
+    }
+}
+
+fn requires_tls(profile: &Profile) -> bool {
+    profile.environment == Environment::Production
+}

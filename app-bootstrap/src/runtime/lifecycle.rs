@@ -1,0 +1,198 @@
+//! Starts the relay and the background jobs under one supervisor, and shuts them down.
+//!
+//! Invariant: shutdown finishes in-flight batches and releases the relay's leases. Exiting earlier loses nothing, because
+//! the leases expire and another process sends those batches again.
+
+use super::database::Stores;
+use super::intervals::{self, IntervalTimer};
+use super::process::{ProcessClock, ProcessTimer, draw_token};
+use super::signals::{Request, Signals};
+use super::supervisor::Supervisor;
+use crate::config::Profile;
+use application_core::health::HealthMonitor;
+use application_core::jobs::{self, BackgroundJobs, TopicWatch};
+use application_core::relay::ports::{Broker, Contracts, RelayStore};
+use application_core::relay::{Observer, Polling, Relay, Settings};
+use domain_core::lane::Limits;
+use outbound_telemetry::{Metrics, log_health};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// The first and the longest delay before the relay retries a failed batch.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+
+/// The tasks of one process, and the state that they share. Dropping it aborts the tasks.
+pub(crate) struct Runtime {
+    /// The process's name in leases and in the audit log.
+    pub(crate) worker: String,
+    pub(crate) health: Arc<HealthMonitor>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) supervisor: Supervisor,
+    /// Changes when secrets were reloaded. A task that has read a secret then reads it again.
+    pub(crate) reloaded: watch::Sender<()>,
+    clock: Arc<ProcessClock>,
+}
+
+/// How a relay batches, polls and reports.
+pub(crate) struct RelayOptions {
+    pub(crate) settings: Settings,
+    pub(crate) polling: Polling,
+    /// Replaces the health monitor and the metrics as the relay's observer.
+    pub(crate) observer: Option<Arc<dyn Observer>>,
+}
+
+impl RelayOptions {
+    /// The profile's `[relay]` table.
+    pub(crate) fn of(profile: &Profile) -> Self {
+        Self {
+            settings: Settings {
+                limits: Limits {
+                    records: profile.relay.window_records,
+                    first_wait: BACKOFF.0,
+                    longest_wait: BACKOFF.1,
+                },
+                look_every: profile.relay.look_every,
+                lease: profile.relay.lease,
+            },
+            polling: profile.polling(),
+            observer: None,
+        }
+    }
+}
+
+impl Runtime {
+    /// A runtime without tasks. From now on, a panic anywhere in the process counts as a task failure.
+    pub(crate) fn new(worker: String) -> Self {
+        let clock = Arc::new(ProcessClock::start());
+        let health = HealthMonitor::new(clock.clone()).with_max_debounce(intervals::maximum());
+        let health = Arc::new(health);
+        Self {
+            worker,
+            metrics: Arc::new(Metrics::new(health.clone())),
+            health,
+            supervisor: Supervisor::for_process(),
+            reloaded: watch::Sender::default(),
+            clock,
+        }
+    }
+
+    /// Starts the relay, which publishes the store's pending events to the broker.
+    pub(crate) fn spawn_relay(
+        &mut self,
+        store: Arc<dyn RelayStore>,
+        broker: Arc<dyn Broker>,
+        contracts: Arc<dyn Contracts>,
+        options: RelayOptions,
+    ) {
+        let telemetry: Arc<dyn Observer> = Arc::new((self.health.clone(), self.metrics.clone()));
+        let relay = Relay {
+            store,
+            broker,
+            contracts,
+            clock: self.clock.clone(),
+            timer: Arc::new(ProcessTimer),
+            observer: options.observer.unwrap_or(telemetry),
+            worker: self.worker.clone(),
+            workers: 1,
+            token: draw_token(),
+            settings: options.settings,
+        };
+        let (polling, stopped) = (options.polling, self.supervisor.stopped());
+        self.supervisor.spawn_worker("relay", async move {
+            relay.run_with(polling, stopped).await;
+            Ok(())
+        });
+    }
+
+    /// Starts the jobs that every outbox needs, such as retention, backlog monitoring and bulk actions. `topics` is
+    /// `None` for a broker without partitions.
+    pub(crate) fn spawn_jobs(
+        &mut self,
+        profile: &Profile,
+        stores: &Stores,
+        topics: Option<TopicWatch>,
+    ) {
+        let jobs = BackgroundJobs {
+            store: stores.relay.clone(),
+            view: stores.relay.clone(),
+            operator_store: stores.operators.clone(),
+            queue: Some(stores.relay.clone()),
+            topics,
+            timer: Arc::new(IntervalTimer),
+            health: self.health.clone(),
+            observer: self.metrics.clone(),
+            settings: jobs::Settings {
+                retention: profile.keep,
+                truncate: profile.truncate(),
+                backlog: profile.backlog,
+            },
+        };
+        self.supervisor
+            .spawn_background("background jobs", jobs.run());
+    }
+
+    /// Starts a background job that uses secrets. After each reload, `start` is called again and its job replaces the
+    /// running one.
+    ///
+    /// # Errors
+    /// If the first call fails. A later failure is logged, and the running job continues.
+    pub(crate) fn spawn_reloadable<Job: Future<Output = ()> + Send + 'static>(
+        &mut self,
+        name: &'static str,
+        start: impl Fn() -> anyhow::Result<Job> + Send + 'static,
+    ) -> anyhow::Result<()> {
+        let mut reloaded = self.reloaded.subscribe();
+        let mut job = Box::pin(start()?);
+        self.supervisor.spawn_background(name, async move {
+            loop {
+                tokio::select! {
+                    () = &mut job => return,
+                    Ok(()) = reloaded.changed() => {}
+                }
+                match start() {
+                    Ok(replacement) => job = Box::pin(replacement),
+                    Err(error) => tracing::warn!("{name} keeps its previous secrets: {error:#}"),
+                }
+            }
+        });
+        Ok(())
+    }
+
+    /// Runs the tasks until SIGINT or SIGTERM, or until one dies, and then shuts them down. A second signal or
+    /// `shutdown_timeout` ends the wait for in-flight work. SIGHUP calls `reload`.
+    ///
+    /// # Errors
+    /// If a task has died.
+    pub(crate) async fn run(
+        mut self,
+        mut signals: Signals,
+        shutdown_timeout: Duration,
+        reload: impl Fn(),
+    ) -> anyhow::Result<()> {
+        let result = loop {
+            tokio::select! {
+                request = signals.next() => match request {
+                    Request::Stop => break Ok(()),
+                    Request::Reload => reload(),
+                },
+                failure = self.supervisor.failure() => break Err(failure),
+            }
+        };
+        tracing::info!("stopping; waiting for in-flight batches");
+        let mut drained = Ok(());
+        tokio::select! {
+            ended = timeout(shutdown_timeout, self.supervisor.shutdown()) => match ended {
+                Ok(ended) => {
+                    drained = ended;
+                    tracing::info!("stopped");
+                }
+                Err(_) => tracing::warn!("shutdown timed out; in-flight batches will be redelivered"),
+            },
+            () = signals.stop_again() => tracing::warn!("second signal received; exiting now, in-flight batches will be redelivered"),
+        }
+        log_health(self.health.take_final_log_lines());
+        Ok(result.and(drained)?)
+    }
+}

@@ -1,0 +1,51 @@
+//! Copies the broker's state to the health monitor, the metrics and the descriptor, and logs health changes.
+
+use super::broker::ManagedBroker;
+use super::descriptor::Descriptor;
+use super::lifecycle::Runtime;
+use super::reload::NewDestinations;
+use outbound_telemetry::log_health;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{MissedTickBehavior, interval};
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Runtime {
+    /// Marks the process as started, and probes the broker from now on, so that an outage is noticed even when there is
+    /// nothing to send. Health changes are not logged while `new_destinations` are loading.
+    pub(crate) fn spawn_health_probe(
+        &mut self,
+        broker: Arc<dyn ManagedBroker>,
+        descriptor: Descriptor,
+        mut new_destinations: Option<NewDestinations>,
+    ) {
+        let (health, metrics) = (self.health.clone(), self.metrics.clone());
+        let (producer, stopped) = (broker.clone().producer(), self.supervisor.stopped());
+        health.probe(producer.as_ref());
+        health.start();
+        self.supervisor.spawn_worker("health probe", async move {
+            let (mut stopped, mut ticks) = (pin!(stopped), interval(PROBE_INTERVAL));
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            loop {
+                tokio::select! {
+                    biased;
+                    () = &mut stopped => return Ok(()),
+                    _ = ticks.tick() => {}
+                }
+                let status = broker.status()?;
+                health.probe(producer.as_ref());
+                health.set_throttling(status.throttling);
+                let new = new_destinations.as_mut();
+                if !new.is_some_and(|new| new.are_loading(&health, &status.destinations)) {
+                    log_health(health.take_log_lines());
+                }
+                if let Some(usage) = status.usage {
+                    metrics.set_producer(usage);
+                }
+                descriptor.observe(status);
+            }
+        });
+    }
+}

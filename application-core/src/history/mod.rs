@@ -1,4 +1,8 @@
 //! Event history: search, verification, republishing and erasure.
 
+mod erasure;
 pub mod ports;
 pub mod reconcile;
+mod republish;
+mod search;
+mod verification;

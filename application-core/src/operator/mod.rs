@@ -3,24 +3,20 @@
 //! Invariant: nothing is shown or done before the principal's permission and reach were looked at here. Who may
 //! not see an event learns nothing of it, not even that it exists. A denied act is noted in the audit.
 
-mod act;
-mod approvals;
+mod audit;
 mod available;
-mod erasure;
 pub mod execute;
-mod history;
-mod look;
+mod outbox;
 mod payload;
 pub mod ports;
 mod principal;
+pub(crate) mod queries;
 mod replay_steps;
-mod republish;
 mod subscriptions;
-mod verification;
 
-pub use act::{ActionRequest, Justification};
-pub use approvals::Approval;
+pub use audit::Approval;
 pub use available::{AvailableActions, RequeueObstacle};
+pub use outbox::{ActionRequest, Justification};
 pub use principal::{Principal, Reach, Role};
 
 use crate::operator::ports::{OperatorStore, OperatorView, Refusal};
@@ -76,7 +72,11 @@ impl Denial {
     }
 }
 
-fn authorize(who: &Principal, in_reach: bool, needed: &[Permission]) -> Result<(), Denial> {
+pub(crate) fn authorize(
+    who: &Principal,
+    in_reach: bool,
+    needed: &[Permission],
+) -> Result<(), Denial> {
     match needed.iter().find(|permission| !who.may(**permission)) {
         Some(missing) => Err(Denial::Missing(*missing)),
         None => in_reach.then_some(()).ok_or(Denial::Beyond),

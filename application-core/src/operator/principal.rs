@@ -25,7 +25,7 @@ impl<T: Ord + Clone> Reach<T> {
     }
 
     /// Whether nothing of what is asked for is beyond it; none asks for all.
-    pub(super) fn holds(&self, wanted: Option<&[T]>) -> bool {
+    pub(crate) fn holds(&self, wanted: Option<&[T]>) -> bool {
         match (self, wanted) {
             (Self::All, _) => true,
             (Self::Only(_), None) => false,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a topic mixes tenants, so a principal limited to some tenants or destinations sees no subscription.
 
-use super::look::may_read;
+use super::queries::may_read;
 use super::{Denial, Justification, Operators, Principal, Reach, authorize};
 use crate::operator::ports::{
     ActionOutcome, BulkStatus, HeldRecord, PendingRetry, SubscriptionAction, SubscriptionAdmin,

@@ -2,13 +2,21 @@
 
 mod action;
 mod command_store;
+#[doc(hidden)]
+pub mod erasure;
 mod filter;
 mod hold;
 mod refusal;
+#[doc(hidden)]
+pub mod republish;
 pub mod rows;
+#[doc(hidden)]
+pub mod search;
 mod store;
 mod subscriptions;
 mod transaction;
+#[doc(hidden)]
+pub mod verification;
 mod view;
 
 pub use action::{

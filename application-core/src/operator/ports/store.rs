@@ -3,8 +3,10 @@
 //! Invariant: an action, its audit entry and its outcome are one transaction. An in-flight batch is never overridden,
 //! and an action on an event names the generation and row version that the operator saw.
 
+use super::erasure::ErasureStore;
+use super::republish::Republisher;
+use super::verification::VerificationReports;
 use super::{ActionContext, ActionOutcome, OperatorAction, Refusal, SubscriptionAdmin};
-use crate::history::ports::republish::Republisher;
 use crate::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::identity::{CommandId, EventId};
@@ -53,14 +55,12 @@ pub trait OperatorStore: Send + Sync {
     async fn remove_old(&self, retention: &Retention) -> Result<u64, StoreError>;
 
     /// Topic verifications, if this store supports them.
-    fn verifications(
-        &self,
-    ) -> Option<&dyn crate::history::ports::verification::VerificationReports> {
+    fn verifications(&self) -> Option<&dyn VerificationReports> {
         None
     }
 
     /// Erasures, if this store supports them.
-    fn erasure_store(&self) -> Option<&dyn crate::history::ports::erasure::ErasureStore> {
+    fn erasure_store(&self) -> Option<&dyn ErasureStore> {
         None
     }
 

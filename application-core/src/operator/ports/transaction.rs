@@ -3,11 +3,11 @@
 //! Invariant: all calls belong to one transaction, which the store begins and ends. Each method takes the locks that
 //! it needs, in the store's lock order, and holds them until the transaction ends.
 
+use super::republish::RepublishApproval;
 use super::{
     ActionContext, DeliveryStatus, DispositionRequest, EventDetails, Fence, Receipt, Refusal,
     ResumeRequest, Selection,
 };
-use crate::history::ports::republish::RepublishApproval;
 use crate::inbox::ports::ReplayRequest;
 use crate::store::StoreError;
 use async_trait::async_trait;

@@ -2,8 +2,8 @@
 //!
 //! Invariant: no call reads a payload or changes anything, and its work is bounded however many events have failed.
 
+use super::search::{AuditCriteria, EventSearch, PageRequest};
 use super::{DeliveryStatus, Fence, Filter, HeldRecord, Hold};
-use crate::history::ports::search::{AuditCriteria, EventSearch, PageRequest};
 use crate::inbox::ports::ReplayStatus;
 use crate::store::StoreError;
 use domain_core::audit::AuditRow;

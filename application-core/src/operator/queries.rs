@@ -176,7 +176,7 @@ impl Operators {
     }
 }
 
-pub(super) fn may_read(who: &Principal) -> Result<(), Denial> {
+pub(crate) fn may_read(who: &Principal) -> Result<(), Denial> {
     authorize(who, true, &[Permission::Read])
 }
 
@@ -187,7 +187,7 @@ fn reaches(who: &Principal, bulk: &BulkStatus) -> bool {
 }
 
 /// The events that are asked for, as far as the principal may see them.
-pub(super) fn within_reach(who: &Principal, filter: Filter) -> Filter {
+pub(crate) fn within_reach(who: &Principal, filter: Filter) -> Filter {
     Filter {
         destinations: narrowed(&who.destinations, filter.destinations),
         tenants: narrowed(&who.tenants, filter.tenants),
@@ -196,7 +196,7 @@ pub(super) fn within_reach(who: &Principal, filter: Filter) -> Filter {
 }
 
 /// What is asked for, as far as it is within reach.
-pub(super) fn narrowed<T: Ord + Clone>(reach: &Reach<T>, wanted: Option<Vec<T>>) -> Option<Vec<T>> {
+pub(crate) fn narrowed<T: Ord + Clone>(reach: &Reach<T>, wanted: Option<Vec<T>>) -> Option<Vec<T>> {
     match (reach, wanted) {
         (Reach::All, wanted) => wanted,
         (Reach::Only(some), None) => Some(some.iter().cloned().collect()),

@@ -3,12 +3,12 @@
 //! Invariant: an erasure spans all destinations, and all tenants unless it names one. A typed approval reference is
 //! never recorded with it, because only an authenticated second operator can approve.
 
-use super::look::may_read;
-use super::{Denial, Justification, Operators, Principal, Reach, authorize};
 use crate::history::ports::erasure::{
     Erasure, ErasureOffset, ErasureRefusal, ErasureStepCommand, ErasureStore, ErasureSubject,
 };
 use crate::operator::ports::{ActionContext, ActionOutcome};
+use crate::operator::queries::may_read;
+use crate::operator::{Denial, Justification, Operators, Principal, Reach, authorize};
 use domain_core::erasure::StepError;
 use domain_core::identity::{AggregateId, CommandId, TenantScope};
 use domain_core::permission::Permission;

@@ -1,6 +1,6 @@
 //! Authorization of operator actions.
 
-use super::look::{may_read, within_reach};
+use super::queries::{may_read, within_reach};
 use super::{Denial, Operators, Principal, Reach, authorize};
 use crate::inbox::ports::ReplayStatus;
 use crate::operator::ports::{ActionContext, ActionOutcome, Fence, OperatorAction, Refusal};
@@ -36,7 +36,7 @@ pub struct Justification {
 
 impl Justification {
     /// Adds the principal and the permission that allowed the request.
-    pub(super) fn of(self, who: &Principal, allowed: Option<Permission>) -> ActionContext {
+    pub(crate) fn of(self, who: &Principal, allowed: Option<Permission>) -> ActionContext {
         ActionContext {
             operator: who.name.clone(),
             permission: allowed.map_or("", Permission::as_str),
@@ -133,7 +133,7 @@ impl Operators {
     }
 
     /// Returns the result of an authorization, after auditing it if it is a denial.
-    pub(super) async fn noted<T>(
+    pub(crate) async fn noted<T>(
         &self,
         who: &Principal,
         act: &str,

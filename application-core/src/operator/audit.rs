@@ -3,10 +3,10 @@
 //! Invariant: a second operator is named as approver only if the audit log has that operator's own approval. The
 //! `approval` column cannot tell: it holds either an approver's name or whatever the acting operator typed.
 
-use super::look::may_read;
+use super::queries::may_read;
 use super::{Denial, Operators, Principal, authorize};
-use crate::history::ports::search::{AuditCriteria, PageRequest};
 use crate::operator::ports::BulkStatus;
+use crate::operator::ports::search::{AuditCriteria, PageRequest};
 use domain_core::audit::AuditRow;
 use domain_core::permission::Permission;
 use std::collections::BTreeSet;

@@ -2,11 +2,11 @@
 //!
 //! Invariant: a principal limited to some tenants or destinations finds only their events, and sees no subscription.
 
-use super::look::{may_read, narrowed};
-use super::{Denial, Operators, Principal};
 use crate::history::ports::search::{
     ConsumerOutcome, ErasedEvents, EventQuery, EventSearch, FoundPage, PageRequest, TailBatch,
 };
+use crate::operator::queries::{may_read, narrowed};
+use crate::operator::{Denial, Operators, Principal};
 use domain_core::tail::TailCursor;
 
 impl Operators {

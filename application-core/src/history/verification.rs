@@ -2,12 +2,12 @@
 //!
 //! Invariant: a topic mixes tenants, so a principal limited to some tenants neither starts nor sees a verification.
 
-use super::look::may_read;
-use super::{Denial, Justification, Operators, Principal, Reach, authorize};
 use crate::history::ports::verification::{
     Verification, VerificationItem, VerificationReports, VerificationRequest,
 };
 use crate::operator::ports::ActionOutcome;
+use crate::operator::queries::may_read;
+use crate::operator::{Denial, Justification, Operators, Principal, Reach, authorize};
 use domain_core::identity::{CommandId, LogicalDestinationId};
 use domain_core::permission::Permission;
 

@@ -2,10 +2,10 @@
 //!
 //! Invariant: the filter is narrowed to the principal's destinations and tenants before it is stored.
 
-use super::look::{may_read, within_reach};
-use super::{Denial, Justification, Operators, Principal, authorize};
 use crate::history::ports::republish::{RepublishRefusal, RepublishSelection, RepublishStatus};
 use crate::operator::ports::{ActionOutcome, BulkStatus};
+use crate::operator::queries::{may_read, within_reach};
+use crate::operator::{Denial, Justification, Operators, Principal, authorize};
 use domain_core::identity::CommandId;
 use domain_core::permission::Permission;
 use std::collections::BTreeMap;

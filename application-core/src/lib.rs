@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod advice;
+mod audit;
 pub mod clock;
 pub mod debezium;
 mod deprecated;

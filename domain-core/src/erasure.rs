@@ -4,6 +4,7 @@
 //! applies it.
 
 use crate::failure::named;
+use crate::identity::is_same_person;
 
 named!(
     /// The progress of an erasure.
@@ -55,7 +56,7 @@ impl ErasureState {
         requester: &str,
         approver: Option<&str>,
     ) -> Result<Self, StepError> {
-        let is_other = |other: &str| !may_be_same_person(operator, other);
+        let is_other = |other: &str| !is_same_person(operator, other);
         match (self, step) {
             (Self::Previewed, ErasureStep::Approve) if is_other(requester) => Ok(Self::Approved),
             (Self::Approved, ErasureStep::Apply) if approver.is_some_and(is_other) => {
@@ -68,19 +69,6 @@ impl ErasureState {
             }
             _ => Err(StepError::State(self)),
         }
-    }
-}
-
-/// A local operator is named `local:USER@HOST`. The same user on another host, or with a token, is no second person.
-fn may_be_same_person(one: &str, other: &str) -> bool {
-    const LOCAL: &str = "local:";
-    fn user(name: &str) -> &str {
-        let name = name.strip_prefix(LOCAL).unwrap_or(name);
-        name.split_once('@').map_or(name, |(user, _)| user)
-    }
-    match one.starts_with(LOCAL) || other.starts_with(LOCAL) {
-        true => user(one).eq_ignore_ascii_case(user(other)),
-        false => one.eq_ignore_ascii_case(other),
     }
 }
 

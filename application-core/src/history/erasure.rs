@@ -1,4 +1,4 @@
-//! Authorization of erasures.
+//! Erasure actions and queries.
 //!
 //! Invariant: an erasure spans all destinations, and all tenants unless it names one. A typed approval reference is
 //! never recorded with it, because only an authenticated second operator can approve.
@@ -6,14 +6,16 @@
 use crate::history::ports::erasure::{
     Erasure, ErasureOffset, ErasureRefusal, ErasureStepCommand, ErasureStore, ErasureSubject,
 };
-use crate::operator::ports::{ActionContext, ActionOutcome};
-use crate::operator::queries::may_read;
-use crate::operator::{Denial, Justification, Operators, Principal, Reach, authorize};
-use domain_core::erasure::StepError;
+use crate::operator::access::may_read;
+use crate::operator::action::{Action, Requirements};
+use crate::operator::approval::ApprovalClass;
+use crate::operator::ports::{ActionContext, ActionOutcome, OperatorStore, Refusal};
+use crate::operator::{Denial, Justification, Operators, Principal, Reach};
+use domain_core::erasure::{ErasureStep, StepError};
 use domain_core::identity::{AggregateId, CommandId, TenantScope};
 use domain_core::permission::Permission;
 
-const NEEDED: [Permission; 3] = [Permission::Read, Permission::Dispose, Permission::Destroy];
+const NEEDED: &[Permission] = &[Permission::Read, Permission::Dispose, Permission::Destroy];
 
 impl Operators {
     /// Requests an erasure. Nothing is deleted until it is approved and applied. A denial is audited.
@@ -27,12 +29,8 @@ impl Operators {
         why: Justification,
         subject: &ErasureSubject,
     ) -> Result<ActionOutcome, Denial> {
-        let allowed = authorize(who, covers(who, subject.tenant()), &NEEDED);
-        self.noted(who, ErasureSubject::ACTION, id.as_str(), allowed)
-            .await?;
         Ok(self
-            .erasure_store()?
-            .request(id, &context(who, why), subject)
+            .submit(who, id, without_approval(why), subject)
             .await??)
     }
 
@@ -47,15 +45,7 @@ impl Operators {
         why: Justification,
         request: &ErasureStepCommand,
     ) -> Result<Result<ActionOutcome, StepError>, Denial> {
-        let visible = self.erasure(who, &request.erasure).await;
-        let allowed = visible.and_then(|_| authorize(who, true, &NEEDED));
-        self.noted(who, request.name(), request.erasure.as_str(), allowed)
-            .await?;
-        match self
-            .erasure_store()?
-            .step(id, &context(who, why), request)
-            .await?
-        {
+        match self.submit(who, id, without_approval(why), request).await? {
             Ok(outcome) => Ok(Ok(outcome)),
             Err(ErasureRefusal::Step(error)) => Ok(Err(error)),
             Err(ErasureRefusal::Other(refusal)) => Err(refusal.into()),
@@ -111,11 +101,72 @@ impl Operators {
     }
 }
 
+#[async_trait::async_trait]
+impl Action for ErasureSubject {
+    type Refusal = Refusal;
+
+    fn audited_as(&self, id: &CommandId) -> (String, String) {
+        (Self::ACTION.to_owned(), id.to_string())
+    }
+
+    async fn requirements(&self, _: &Operators, who: &Principal) -> Result<Requirements, Denial> {
+        Ok(Requirements::new(NEEDED, covers(who, self.tenant())))
+    }
+
+    async fn call(
+        &self,
+        store: &dyn OperatorStore,
+        id: &CommandId,
+        context: &ActionContext,
+    ) -> Result<Result<ActionOutcome, Self::Refusal>, Denial> {
+        let erasures = store.erasure_store().ok_or(Denial::Unknown)?;
+        Ok(erasures.request(id, context, self).await?)
+    }
+}
+
+#[async_trait::async_trait]
+impl Action for ErasureStepCommand {
+    type Refusal = ErasureRefusal;
+
+    fn audited_as(&self, _: &CommandId) -> (String, String) {
+        (self.name().to_owned(), self.erasure.to_string())
+    }
+
+    async fn requirements(
+        &self,
+        operators: &Operators,
+        who: &Principal,
+    ) -> Result<Requirements, Denial> {
+        let erasure = operators.erasure(who, &self.erasure).await?;
+        let other_than = match self.step {
+            ErasureStep::Approve => Some(erasure.requested_by),
+            ErasureStep::Apply => erasure.approved_by,
+            ErasureStep::Cancel => None,
+        };
+        Ok(Requirements::new(NEEDED, true)
+            .with_approval(ApprovalClass::SecondOperator { other_than }))
+    }
+
+    async fn call(
+        &self,
+        store: &dyn OperatorStore,
+        id: &CommandId,
+        context: &ActionContext,
+    ) -> Result<Result<ActionOutcome, Self::Refusal>, Denial> {
+        let erasures = store.erasure_store().ok_or(Denial::Unknown)?;
+        Ok(erasures.step(id, context, self).await?)
+    }
+
+    fn lacks_second_operator(refusal: &ErasureRefusal) -> bool {
+        *refusal == ErasureRefusal::Step(StepError::SecondPerson)
+    }
+}
+
 fn covers(who: &Principal, tenant: Option<&TenantScope>) -> bool {
     who.destinations == Reach::All && who.tenants.holds(tenant.map(std::slice::from_ref))
 }
 
-fn context(who: &Principal, why: Justification) -> ActionContext {
+fn without_approval(why: Justification) -> Justification {
     let approval = None;
-    Justification { approval, ..why }.of(who, Some(Permission::Destroy))
+    Justification { approval, ..why }
 }

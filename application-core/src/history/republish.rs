@@ -3,9 +3,10 @@
 //! Invariant: the filter is narrowed to the principal's destinations and tenants before it is stored.
 
 use crate::history::ports::republish::{RepublishRefusal, RepublishSelection, RepublishStatus};
-use crate::operator::ports::{ActionOutcome, BulkStatus};
-use crate::operator::queries::{may_read, within_reach};
-use crate::operator::{Denial, Justification, Operators, Principal, authorize};
+use crate::operator::access::{may_read, within_reach};
+use crate::operator::action::{Action, Requirements};
+use crate::operator::ports::{ActionContext, ActionOutcome, BulkStatus, OperatorStore};
+use crate::operator::{Denial, Justification, Operators, Principal};
 use domain_core::identity::CommandId;
 use domain_core::permission::Permission;
 use std::collections::BTreeMap;
@@ -22,13 +23,8 @@ impl Operators {
         why: Justification,
         mut selection: RepublishSelection,
     ) -> Result<Result<ActionOutcome, RepublishRefusal>, Denial> {
-        let allowed = authorize(who, true, &[Permission::Read, Permission::Dispose]);
-        self.noted(who, RepublishSelection::ACTION, id.as_str(), allowed)
-            .await?;
         selection.filter.events = within_reach(who, selection.filter.events);
-        let republisher = self.store.republisher().ok_or(Denial::Unknown)?;
-        let context = why.of(who, Some(Permission::Dispose));
-        Ok(republisher.preview(id, &context, &selection).await?)
+        self.submit(who, id, why, &selection).await
     }
 
     /// The details of those bulk actions that are republishes, by id.
@@ -46,5 +42,31 @@ impl Operators {
             Some(republisher) => Ok(republisher.statuses(&ids).await?),
             None => Ok(BTreeMap::new()),
         }
+    }
+}
+
+#[async_trait::async_trait]
+impl Action for RepublishSelection {
+    type Refusal = RepublishRefusal;
+
+    fn audited_as(&self, id: &CommandId) -> (String, String) {
+        (Self::ACTION.to_owned(), id.to_string())
+    }
+
+    async fn requirements(&self, _: &Operators, _: &Principal) -> Result<Requirements, Denial> {
+        Ok(Requirements::new(
+            &[Permission::Read, Permission::Dispose],
+            true,
+        ))
+    }
+
+    async fn call(
+        &self,
+        store: &dyn OperatorStore,
+        id: &CommandId,
+        context: &ActionContext,
+    ) -> Result<Result<ActionOutcome, Self::Refusal>, Denial> {
+        let republisher = store.republisher().ok_or(Denial::Unknown)?;
+        Ok(republisher.preview(id, context, self).await?)
     }
 }

@@ -5,7 +5,7 @@
 use crate::history::ports::search::{
     ConsumerOutcome, ErasedEvents, EventQuery, EventSearch, FoundPage, PageRequest, TailBatch,
 };
-use crate::operator::queries::{may_read, narrowed};
+use crate::operator::access::{may_read, narrowed};
 use crate::operator::{Denial, Operators, Principal};
 use domain_core::tail::TailCursor;
 

@@ -5,10 +5,11 @@
 use crate::history::ports::verification::{
     Verification, VerificationItem, VerificationReports, VerificationRequest,
 };
-use crate::operator::ports::ActionOutcome;
-use crate::operator::queries::may_read;
-use crate::operator::{Denial, Justification, Operators, Principal, Reach, authorize};
-use domain_core::identity::{CommandId, LogicalDestinationId};
+use crate::operator::access::{covers_destination, may_read};
+use crate::operator::action::{Action, Requirements};
+use crate::operator::ports::{ActionContext, ActionOutcome, OperatorStore, Refusal};
+use crate::operator::{Denial, Justification, Operators, Principal};
+use domain_core::identity::CommandId;
 use domain_core::permission::Permission;
 
 impl Operators {
@@ -23,16 +24,7 @@ impl Operators {
         why: Justification,
         request: &VerificationRequest,
     ) -> Result<ActionOutcome, Denial> {
-        let needed = [Permission::Read, Permission::Dispose];
-        let allowed = authorize(who, covers(who, &request.destination), &needed);
-        let subject = request.destination.as_str();
-        self.noted(who, VerificationRequest::ACTION, subject, allowed)
-            .await?;
-        let context = why.of(who, Some(Permission::Dispose));
-        Ok(self
-            .verification_reports()?
-            .request(id, &context, request)
-            .await??)
+        Ok(self.submit(who, id, why, request).await??)
     }
 
     /// Those of the latest verifications that the principal may see.
@@ -45,7 +37,7 @@ impl Operators {
             return Ok(Vec::new());
         };
         let mut reports = store.reports(None).await?;
-        reports.retain(|report| covers(who, &report.destination));
+        reports.retain(|report| covers_destination(who, &report.destination));
         Ok(reports)
     }
 
@@ -60,7 +52,7 @@ impl Operators {
     ) -> Result<Verification, Denial> {
         may_read(who)?;
         let report = self.verification_reports()?.reports(Some(id)).await?.pop();
-        let report = report.filter(|report| covers(who, &report.destination));
+        let report = report.filter(|report| covers_destination(who, &report.destination));
         report.ok_or(Denial::Unknown)
     }
 
@@ -84,6 +76,29 @@ impl Operators {
     }
 }
 
-fn covers(who: &Principal, destination: &LogicalDestinationId) -> bool {
-    who.tenants == Reach::All && who.destinations.covers(destination)
+#[async_trait::async_trait]
+impl Action for VerificationRequest {
+    type Refusal = Refusal;
+
+    fn audited_as(&self, _: &CommandId) -> (String, String) {
+        (Self::ACTION.to_owned(), self.destination.to_string())
+    }
+
+    async fn requirements(&self, _: &Operators, who: &Principal) -> Result<Requirements, Denial> {
+        let in_reach = covers_destination(who, &self.destination);
+        Ok(Requirements::new(
+            &[Permission::Read, Permission::Dispose],
+            in_reach,
+        ))
+    }
+
+    async fn call(
+        &self,
+        store: &dyn OperatorStore,
+        id: &CommandId,
+        context: &ActionContext,
+    ) -> Result<Result<ActionOutcome, Self::Refusal>, Denial> {
+        let reports = store.verifications().ok_or(Denial::Unknown)?;
+        Ok(reports.request(id, context, self).await?)
+    }
 }

@@ -3,8 +3,9 @@
 //! Invariant: a second operator is named as approver only if the audit log has that operator's own approval. The
 //! `approval` column cannot tell: it holds either an approver's name or whatever the acting operator typed.
 
-use super::queries::may_read;
-use super::{Denial, Operators, Principal, authorize};
+use super::access::{authorize, may_read};
+use super::approval::is_second_operator;
+use super::{Denial, Operators, Principal};
 use crate::operator::ports::BulkStatus;
 use crate::operator::ports::search::{AuditCriteria, PageRequest};
 use domain_core::audit::AuditRow;
@@ -118,7 +119,8 @@ fn approval(row: &AuditRow, given: &[AuditRow]) -> Option<Approval> {
         .iter()
         .find(|one| one.number < row.number && Some(one.entry.subject.as_str()) == subject)
         .map(|one| &one.entry.operator);
-    let approved_by = approver.filter(|name| !name.eq_ignore_ascii_case(&entry.operator));
+    let approved_by =
+        approver.filter(|name| is_second_operator(&entry.operator, Some(name.as_str())));
     let typed = entry.approval.as_ref();
     let typed = typed.filter(|text| Some(*text) != approver);
     (approved_by.is_some() || typed.is_some()).then(|| Approval {

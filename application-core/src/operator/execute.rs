@@ -1,5 +1,5 @@
-//! Applies operator actions inside a store's transaction. Stores implement
-//! [`OperatorStore`](crate::operator::ports::OperatorStore) with these functions; callers use [`Operators`](super::Operators).
+//! The transactional half of the action pipeline: deduplicate, apply, audit. Stores implement their operator ports with
+//! these functions; callers use [`Operators`](super::Operators).
 //!
 //! Invariant: an action, its audit entry and its saved outcome commit together. A rejected or repeated action leaves
 //! no trace, because the store rolls back unless [`should_commit`] is true.
@@ -30,10 +30,64 @@ impl<T: ControlTransaction + EventTransaction + InboxTransaction + BulkTransacti
 {
 }
 
+/// The changes that an action makes in a transaction `T`.
+#[doc(hidden)]
+#[async_trait::async_trait]
+pub trait Effect<T: CommandTransaction>: Sync {
+    /// Why the action can be rejected.
+    type Refusal: From<Refusal> + Send;
+
+    /// Makes the changes and returns the outcome, a JSON object. After a refusal, the store rolls the changes back.
+    async fn apply(
+        &self,
+        tx: &mut T,
+        id: &CommandId,
+        context: &ActionContext,
+    ) -> Result<Result<Value, Self::Refusal>, T::Error>;
+}
+
+#[async_trait::async_trait]
+impl<T: ActionTransaction> Effect<T> for OperatorAction {
+    type Refusal = Refusal;
+
+    async fn apply(
+        &self,
+        tx: &mut T,
+        id: &CommandId,
+        context: &ActionContext,
+    ) -> Result<Result<Value, Refusal>, T::Error> {
+        let applied = apply(tx, id, context, self).await?;
+        Ok(applied.map(|outcome| outcome.unwrap_or_else(|| self.facts())))
+    }
+}
+
 /// Applies and audits an action, or returns the saved outcome if `command` repeats an earlier one.
 ///
 /// `receipt` is the result of the store's own lookup or admission of the command. With `None`, the command is admitted
 /// after the action, so that the lock that serializes operator actions is taken last.
+///
+/// # Errors
+/// The store's error; inside, why the action was rejected.
+#[doc(hidden)]
+pub async fn apply_once<T: CommandTransaction, E: Effect<T>>(
+    tx: &mut T,
+    command: &Command,
+    receipt: Option<Receipt>,
+    context: &ActionContext,
+    subject: &str,
+    effect: &E,
+) -> Result<Result<ActionOutcome, E::Refusal>, T::Error> {
+    let applied = match receipt {
+        None | Some(Receipt::Accepted(_)) => effect.apply(tx, &command.id, context).await?,
+        // The key is in use, so `record` answers without this value.
+        Some(_) => Ok(Value::Null),
+    };
+    record(tx, command, receipt, context, subject, applied).await
+}
+
+/// Applies and audits an [`OperatorAction`], or returns the saved outcome if `command` repeats an earlier one.
+///
+/// `receipt` is the result of the store's own lookup or admission of the command, if it made one.
 ///
 /// # Errors
 /// The store's error; inside, why the action was rejected.
@@ -44,13 +98,8 @@ pub async fn perform<T: ActionTransaction>(
     context: &ActionContext,
     action: &OperatorAction,
 ) -> Result<Result<ActionOutcome, Refusal>, T::Error> {
-    let applied = match receipt {
-        None | Some(Receipt::Accepted(_)) => apply(tx, &command.id, context, action).await?,
-        Some(_) => Ok(None),
-    };
-    let applied = applied.map(|outcome| outcome.unwrap_or_else(|| action.facts()));
     let subject = action.subject(&command.id);
-    conclude(tx, command, receipt, context, &subject, applied).await
+    apply_once(tx, command, receipt, context, &subject, action).await
 }
 
 /// The second half of [`perform`], for an action that the store has applied itself.
@@ -65,6 +114,18 @@ pub async fn conclude<T: CommandTransaction>(
     subject: &str,
     applied: Result<Value, Refusal>,
 ) -> Result<Result<ActionOutcome, Refusal>, T::Error> {
+    record(tx, command, receipt, context, subject, applied).await
+}
+
+/// Admits the command, audits the action and saves its outcome.
+async fn record<T: CommandTransaction, R: From<Refusal>>(
+    tx: &mut T,
+    command: &Command,
+    receipt: Option<Receipt>,
+    context: &ActionContext,
+    subject: &str,
+    applied: Result<Value, R>,
+) -> Result<Result<ActionOutcome, R>, T::Error> {
     let id = &command.id;
     // A rejected action is admitted too: the rejection may be the effect of a concurrent duplicate.
     let receipt = match receipt {
@@ -74,7 +135,7 @@ pub async fn conclude<T: CommandTransaction>(
     let outcome = match (receipt, applied) {
         (Receipt::Accepted(_), Ok(outcome)) => outcome,
         (Receipt::Accepted(_), Err(refusal)) => return Ok(Err(refusal)),
-        (Receipt::Conflict, _) => return Ok(Err(Refusal::Conflict)),
+        (Receipt::Conflict, _) => return Ok(Err(Refusal::Conflict.into())),
         (Receipt::Duplicate(_), _) => {
             let missing = || InvalidData(format!("operator action {id} has no saved outcome"));
             let outcome = tx.saved_outcome(id).await?.ok_or_else(missing)?.data;

@@ -1,11 +1,16 @@
-//! Authorization of operator actions.
+//! Permissions and approvals of the actions on events, the outbox, held records, bulk actions and replays.
 
-use super::queries::{may_read, within_reach};
-use super::{Denial, Operators, Principal, Reach, authorize};
+use super::access::{covers_destination, may_read, within_reach};
+use super::action::{Action, Requirements};
+use super::approval::ApprovalClass;
+use super::ports::{
+    ActionContext, ActionOutcome, DispositionRequest, Fence, OperatorAction, OperatorStore, Refusal,
+};
+use super::{Denial, Justification, Operators, Principal};
 use crate::inbox::ports::ReplayStatus;
-use crate::operator::ports::{ActionContext, ActionOutcome, Fence, OperatorAction, Refusal};
-use domain_core::audit::AuditEntry;
-use domain_core::identity::{ActReference, CommandId, ReasonCode, ReasonText};
+use async_trait::async_trait;
+use domain_core::bulk::BulkStep;
+use domain_core::identity::CommandId;
 use domain_core::inbox::Resume;
 use domain_core::permission::Permission;
 use domain_core::trouble::Disposition;
@@ -21,33 +26,6 @@ pub struct ActionRequest {
     pub deed: OperatorAction,
 }
 
-/// The reason for a request, for the audit log.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Justification {
-    /// The deployment's code for the reason.
-    pub reason_code: ReasonCode,
-    /// The reason as free text.
-    pub reason: ReasonText,
-    /// The incident or change it belongs to.
-    pub reference: ActReference,
-    /// The approval reference that a destructive action needs.
-    pub approval: Option<ActReference>,
-}
-
-impl Justification {
-    /// Adds the principal and the permission that allowed the request.
-    pub(crate) fn of(self, who: &Principal, allowed: Option<Permission>) -> ActionContext {
-        ActionContext {
-            operator: who.name.clone(),
-            permission: allowed.map_or("", Permission::as_str),
-            reason_code: self.reason_code,
-            reason: self.reason,
-            reference: self.reference,
-            approval: self.approval,
-        }
-    }
-}
-
 impl Operators {
     /// Performs an action if the principal is permitted to. A denial is audited.
     ///
@@ -56,118 +34,129 @@ impl Operators {
     pub async fn act(
         &self,
         who: &Principal,
-        mut request: ActionRequest,
+        request: ActionRequest,
     ) -> Result<ActionOutcome, Denial> {
-        if let OperatorAction::Select(selection) = &mut request.deed {
+        let mut action = request.deed;
+        if let OperatorAction::Select(selection) = &mut action {
             selection.filter = within_reach(who, std::mem::take(&mut selection.filter));
         }
-        let needed = self.needed(who, &request.deed).await;
-        let needed = needed.and_then(|needed| authorize(who, true, needed).map(|()| needed));
-        let (name, subject) = (request.deed.name(), request.deed.subject(&request.id));
-        let needed = self.noted(who, name.as_str(), &subject, needed).await?;
-        let context = request.why.of(who, needed.last().copied());
-        let outcome = self.store.perform(&request.id, &context, &request.deed);
-        Ok(outcome.await??)
+        Ok(self
+            .submit(who, &request.id, request.why, &action)
+            .await??)
     }
 
-    /// The permissions that an action needs, if the principal may see its subject. The audit log names the last.
-    async fn needed(
+    /// Checks that the principal may see the event of a disposition, and its compensating event.
+    async fn check_visible(
         &self,
         who: &Principal,
-        action: &OperatorAction,
-    ) -> Result<&'static [Permission], Denial> {
-        Ok(match action {
-            OperatorAction::Dispose(request) => {
-                self.seen(who, &request.event_id).await?;
-                if let Some(compensating) = &request.compensating_event {
-                    // An event that the principal may not see is reported as missing.
-                    let seen = self.seen(who, compensating).await;
-                    seen.map_err(|denial| match denial {
-                        Denial::Unknown => Refusal::NoCompensation.into(),
-                        other => other,
-                    })?;
-                }
-                Permission::of(request.disposition)
-            }
-            OperatorAction::Resume(request) => {
-                within(who, action)?;
-                Permission::of(match request.how {
-                    Resume::Retry => Disposition::Requeue,
-                    Resume::Skip => Disposition::Skip,
-                })
-            }
-            OperatorAction::Replay(request) => {
-                within(who, action)?;
-                Permission::of(match request.anew {
-                    false => Disposition::Requeue,
-                    true => Disposition::Skip,
-                })
-            }
-            OperatorAction::ReplayStep { replay, .. } => {
-                within(who, action)?;
-                let found = self.view.replays(Some(replay), 1).await?;
-                Permission::of(match found.iter().any(ReplayStatus::is_anew) {
-                    false => Disposition::Requeue,
-                    true => Disposition::Skip,
-                })
-            }
-            OperatorAction::Select(selection) => {
-                may_read(who)?;
-                Permission::of(selection.disposition)
-            }
-            OperatorAction::Bulk { bulk, .. } => {
-                Permission::of(self.bulk(who, bulk).await?.disposition)
-            }
-            OperatorAction::LegalHold { event_id, .. } => {
-                self.seen(who, event_id).await?;
-                &[Permission::Control]
-            }
-            OperatorAction::Fence { .. }
-            | OperatorAction::Rebind { .. }
-            | OperatorAction::Admission { .. }
-            | OperatorAction::Epoch { .. } => {
-                within(who, action)?;
-                &[Permission::Control]
-            }
-        })
-    }
-
-    /// Returns the result of an authorization, after auditing it if it is a denial.
-    pub(crate) async fn noted<T>(
-        &self,
-        who: &Principal,
-        act: &str,
-        subject: &str,
-        tried: Result<T, Denial>,
-    ) -> Result<T, Denial> {
-        if let Err(denial) = &tried
-            && !matches!(denial, Denial::Store(_))
-        {
-            let note = AuditEntry {
-                operator: who.name.to_string(),
-                act: "denied".to_owned(),
-                subject: subject.to_owned(),
-                // Neither text needs escaping.
-                details: format!(r#"{{"act":"{act}","why":"{}"}}"#, denial.audit_reason()),
-                ..AuditEntry::default()
-            };
-            self.store.note(&note).await?;
+        request: &DispositionRequest,
+    ) -> Result<(), Denial> {
+        self.seen(who, &request.event_id).await?;
+        let Some(compensating) = &request.compensating_event else {
+            return Ok(());
+        };
+        match self.seen(who, compensating).await {
+            Err(Denial::Unknown) => Err(Refusal::NoCompensation.into()),
+            other => other.map(drop),
         }
-        tried
     }
 }
 
-/// Checks that the principal's destinations and tenants cover everything that the action affects.
-fn within(who: &Principal, action: &OperatorAction) -> Result<(), Denial> {
-    let inside = match action {
+#[async_trait]
+impl Action for OperatorAction {
+    type Refusal = Refusal;
+
+    fn audited_as(&self, id: &CommandId) -> (String, String) {
+        (self.name().to_string(), self.subject(id).into_owned())
+    }
+
+    async fn requirements(
+        &self,
+        operators: &Operators,
+        who: &Principal,
+    ) -> Result<Requirements, Denial> {
+        // These actions report a limited role before a missing permission.
+        if !is_in_reach(who, self) {
+            return Err(Denial::Beyond);
+        }
+        Ok(match self {
+            Self::Dispose(request) => {
+                operators.check_visible(who, request).await?;
+                let destructive = request.disposition.is_destructive();
+                to_dispose(destructive).with_approval(ApprovalClass::reference_if(destructive))
+            }
+            Self::Resume(request) => {
+                let destructive = request.how == Resume::Skip;
+                to_dispose(destructive).with_approval(ApprovalClass::reference_if(destructive))
+            }
+            Self::Select(selection) => {
+                may_read(who)?;
+                to_dispose(selection.disposition.is_destructive())
+            }
+            Self::Bulk { bulk, step } => {
+                let bulk = operators.bulk(who, bulk).await?;
+                let starts = matches!(step, BulkStep::Apply | BulkStep::Resume);
+                let other_than = bulk.approver.filter(|_| starts);
+                to_dispose(bulk.disposition.is_destructive())
+                    .with_approval(ApprovalClass::SecondOperator { other_than })
+            }
+            Self::Replay(request) => to_dispose(request.anew),
+            Self::ReplayStep { replay, step } => {
+                let replay = operators.view.replays(Some(replay), 1).await?.pop();
+                let reprocesses = replay.as_ref().is_some_and(ReplayStatus::is_anew);
+                let other_than = replay.and_then(|replay| match step {
+                    BulkStep::Approve => Some(replay.asked_by),
+                    _ => replay.approver,
+                });
+                to_dispose(reprocesses).with_approval(ApprovalClass::SecondOperator { other_than })
+            }
+            Self::LegalHold { event_id, .. } => {
+                operators.seen(who, event_id).await?;
+                Requirements::new(&[Permission::Control], true)
+            }
+            Self::Fence { .. }
+            | Self::Rebind { .. }
+            | Self::Admission { .. }
+            | Self::Epoch { .. } => Requirements::new(&[Permission::Control], true),
+        })
+    }
+
+    async fn call(
+        &self,
+        store: &dyn OperatorStore,
+        id: &CommandId,
+        context: &ActionContext,
+    ) -> Result<Result<ActionOutcome, Refusal>, Denial> {
+        Ok(store.perform(id, context, self).await?)
+    }
+
+    fn lacks_second_operator(refusal: &Refusal) -> bool {
+        *refusal == Refusal::NoApproval
+    }
+}
+
+/// The permissions to retry something or, if `destructive`, to discard or reprocess it.
+fn to_dispose(destructive: bool) -> Requirements {
+    let disposition = match destructive {
+        true => Disposition::Skip,
+        false => Disposition::Requeue,
+    };
+    Requirements::new(Permission::of(disposition), true)
+}
+
+/// Whether the principal's destinations and tenants cover everything that the action affects.
+fn is_in_reach(who: &Principal, action: &OperatorAction) -> bool {
+    match action {
+        // Events and bulk actions outside the roles are reported as not found, and a selection is narrowed.
+        OperatorAction::Dispose(_)
+        | OperatorAction::LegalHold { .. }
+        | OperatorAction::Select(_)
+        | OperatorAction::Bulk { .. } => true,
         OperatorAction::Fence {
             fence: Fence::Destination(destination),
             ..
         }
-        | OperatorAction::Rebind { destination } => {
-            who.tenants == Reach::All && who.destinations.covers(destination)
-        }
+        | OperatorAction::Rebind { destination } => covers_destination(who, destination),
         _ => !who.is_limited(),
-    };
-    inside.then_some(()).ok_or(Denial::Beyond)
+    }
 }

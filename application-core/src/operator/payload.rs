@@ -30,7 +30,7 @@ impl Operators {
             true => Ok(story),
             false => Err(Denial::Missing(needed)),
         });
-        let story = self.noted(who, ACT, event_id.as_str(), seen).await?;
+        let story = self.audit_denial(who, ACT, event_id.as_str(), seen).await?;
         let details = json!({ "sensitivity": story.sensitivity });
         let act = why.of(who, Some(needed));
         let mut entry = act.entry(ACT, event_id.as_str(), &details);

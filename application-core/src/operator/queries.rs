@@ -1,6 +1,7 @@
-//! Sights: what a principal may see, and how much of it.
+//! Read-only queries, limited to the principal's permissions, destinations and tenants.
 
-use super::{Denial, Operators, Principal, Reach, authorize};
+use super::access::{authorize, may_read, narrowed, within_reach};
+use super::{Denial, Operators, Principal};
 use crate::inbox::ports::ReplayStatus;
 use crate::operator::ports::{
     AuditFilter, BulkStatus, EventDetails, EventHistory, Fence, Filter, Groups, HeldRecord, Hold,
@@ -11,7 +12,7 @@ use domain_core::identity::{CommandId, EventId};
 use domain_core::permission::Permission;
 
 impl Operators {
-    /// Everything about one event.
+    /// An event's details.
     ///
     /// # Errors
     /// [`Denial::Unknown`] also for an event that the principal may not see.
@@ -19,14 +20,14 @@ impl Operators {
         if !who.may(Permission::Read) {
             return Err(Denial::Unknown);
         }
-        let story = self.view.story(event_id).await?;
-        let reached = |story: &EventDetails| {
-            who.destinations.covers(&story.destination) && who.tenants.covers(&story.tenant)
+        let event = self.view.story(event_id).await?;
+        let visible = |event: &EventDetails| {
+            who.destinations.covers(&event.destination) && who.tenants.covers(&event.tenant)
         };
-        story.filter(reached).ok_or(Denial::Unknown)
+        event.filter(visible).ok_or(Denial::Unknown)
     }
 
-    /// Everything about one event, and what happened to it.
+    /// An event's details and its delivery history.
     ///
     /// # Errors
     /// [`Denial::Unknown`] also for an event that the principal may not see.
@@ -35,11 +36,11 @@ impl Operators {
         who: &Principal,
         event_id: &EventId,
     ) -> Result<(EventDetails, EventHistory), Denial> {
-        let story = self.seen(who, event_id).await?;
-        Ok((story, self.view.history(event_id).await?))
+        let event = self.seen(who, event_id).await?;
+        Ok((event, self.view.history(event_id).await?))
     }
 
-    /// Events that are or were in trouble, among those that the principal may see.
+    /// A page of the failed and resolved events that match the filter and that the principal may see.
     ///
     /// # Errors
     /// [`Denial`].
@@ -55,7 +56,7 @@ impl Operators {
         Ok(self.view.events(&filter, after, limit).await?)
     }
 
-    /// The first event of each ordering scope that stands still, as far as the principal may see them.
+    /// The first event of each blocked or paused aggregate that the principal may see.
     ///
     /// # Errors
     /// [`Denial`].
@@ -69,7 +70,7 @@ impl Operators {
         Ok(scopes.await?)
     }
 
-    /// What events in trouble have in common, among those that the principal may see.
+    /// The failed events that the principal may see, grouped by cause.
     ///
     /// # Errors
     /// [`Denial`].
@@ -83,34 +84,34 @@ impl Operators {
         Ok(groups.await?)
     }
 
-    /// How far a selection is, and which events it was made of.
+    /// A bulk action's filter and progress.
     ///
     /// # Errors
-    /// [`Denial::Unknown`] also for one that reaches beyond what the principal may see.
+    /// [`Denial::Unknown`] also for one whose filter covers destinations or tenants outside the principal's roles.
     pub async fn bulk(&self, who: &Principal, bulk: &CommandId) -> Result<BulkStatus, Denial> {
         if !who.may(Permission::Read) {
             return Err(Denial::Unknown);
         }
-        let standing = self.view.bulk(bulk).await?;
-        let standing = standing.filter(|bulk| reaches(who, bulk));
-        standing.ok_or(Denial::Unknown)
+        let status = self.view.bulk(bulk).await?;
+        let status = status.filter(|bulk| is_visible(who, bulk));
+        status.ok_or(Denial::Unknown)
     }
 
-    /// The last selections that the principal may see, latest first.
+    /// The latest bulk actions that the principal may see, newest first.
     ///
     /// # Errors
     /// [`Denial`].
     pub async fn bulks(&self, who: &Principal) -> Result<Vec<BulkStatus>, Denial> {
         may_read(who)?;
         let mut bulks = self.view.bulks(BulkStatus::LISTED).await?;
-        bulks.retain(|bulk| reaches(who, bulk));
+        bulks.retain(|bulk| is_visible(who, bulk));
         Ok(bulks)
     }
 
-    /// What was done, and what was denied.
+    /// A page of the audit log.
     ///
     /// # Errors
-    /// [`Denial`]; the audit is not for whoever is limited to a part of the outbox.
+    /// [`Denial`]; a principal limited to some destinations or tenants cannot read the log.
     pub async fn audit(
         &self,
         who: &Principal,
@@ -122,23 +123,23 @@ impl Operators {
         Ok(self.view.audit(filter, from, limit).await?)
     }
 
-    /// How the outbox stands as a whole, with the fences that the principal may know of.
+    /// The outbox's status, with the pauses that the principal may see. Counting stops at `enough`.
     ///
     /// # Errors
     /// [`Denial`].
     pub async fn standing(&self, who: &Principal, enough: u64) -> Result<OutboxStatus, Denial> {
         may_read(who)?;
-        let mut standing = self.view.outbox(enough).await?;
-        standing.fences.retain(|fence| match fence {
+        let mut status = self.view.outbox(enough).await?;
+        status.fences.retain(|fence| match fence {
             Fence::Everything => true,
             Fence::Destination(destination) => who.destinations.covers(destination),
-            // A record key does not tell whose it is.
+            // An ordering key does not reveal its destination or tenant.
             Fence::Scope(_) => !who.is_limited(),
         });
-        Ok(standing)
+        Ok(status)
     }
 
-    /// What was sent in the last minutes, of the whole outbox.
+    /// The whole outbox's recent throughput, per minute.
     ///
     /// # Errors
     /// [`Denial`].
@@ -147,10 +148,10 @@ impl Operators {
         Ok(self.view.minutes().await?)
     }
 
-    /// What consumers hold, longest first, or one of these records.
+    /// Consumers' held records, oldest first, or only the given one.
     ///
     /// # Errors
-    /// [`Denial::Beyond`] for whoever is limited: a topic's records belong to all its destinations and tenants.
+    /// [`Denial::Beyond`] for a limited principal, because a topic mixes destinations and tenants.
     pub async fn held(
         &self,
         who: &Principal,
@@ -161,10 +162,10 @@ impl Operators {
         Ok(self.view.holds(only, limit).await?)
     }
 
-    /// Replays, the latest first, or one of them.
+    /// Replays, newest first, or only the given one.
     ///
     /// # Errors
-    /// [`Denial::Beyond`] for whoever is limited, as for what is held.
+    /// [`Denial::Beyond`] for a limited principal, as for [`Self::held`].
     pub async fn replays(
         &self,
         who: &Principal,
@@ -176,33 +177,8 @@ impl Operators {
     }
 }
 
-pub(crate) fn may_read(who: &Principal) -> Result<(), Denial> {
-    authorize(who, true, &[Permission::Read])
-}
-
-/// Whether nothing of a selection is beyond the principal's reach.
-fn reaches(who: &Principal, bulk: &BulkStatus) -> bool {
+/// Whether a bulk action's filter is within the principal's destinations and tenants.
+fn is_visible(who: &Principal, bulk: &BulkStatus) -> bool {
     who.destinations.holds(bulk.filter.destinations.as_deref())
         && who.tenants.holds(bulk.filter.tenants.as_deref())
-}
-
-/// The events that are asked for, as far as the principal may see them.
-pub(crate) fn within_reach(who: &Principal, filter: Filter) -> Filter {
-    Filter {
-        destinations: narrowed(&who.destinations, filter.destinations),
-        tenants: narrowed(&who.tenants, filter.tenants),
-        ..filter
-    }
-}
-
-/// What is asked for, as far as it is within reach.
-pub(crate) fn narrowed<T: Ord + Clone>(reach: &Reach<T>, wanted: Option<Vec<T>>) -> Option<Vec<T>> {
-    match (reach, wanted) {
-        (Reach::All, wanted) => wanted,
-        (Reach::Only(some), None) => Some(some.iter().cloned().collect()),
-        (reach, Some(mut wanted)) => {
-            wanted.retain(|one| reach.covers(one));
-            Some(wanted)
-        }
-    }
 }

@@ -2,11 +2,12 @@
 //!
 //! Invariant: a topic mixes tenants, so a principal limited to some tenants or destinations sees no subscription.
 
-use super::queries::may_read;
-use super::{Denial, Justification, Operators, Principal, Reach, authorize};
+use super::access::{authorize, covers_destination, may_read};
+use super::action::{Action, Requirements};
+use super::{Denial, Justification, Operators, Principal};
 use crate::operator::ports::{
-    ActionOutcome, BulkStatus, HeldRecord, PendingRetry, SubscriptionAction, SubscriptionAdmin,
-    SubscriptionStatus,
+    ActionContext, ActionOutcome, BulkStatus, HeldRecord, OperatorStore, PendingRetry, Refusal,
+    SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
 };
 use domain_core::identity::CommandId;
 use domain_core::permission::Permission;
@@ -70,31 +71,7 @@ impl Operators {
         why: Justification,
         action: &SubscriptionAction,
     ) -> Result<ActionOutcome, Denial> {
-        use Permission::{Control, Destroy, Dispose, Read};
-        let needed: &[_] = match action {
-            SubscriptionAction::Reset(_) | SubscriptionAction::ForceHandover(_) => &[Control],
-            SubscriptionAction::Select(selection) if selection.disposition().is_destructive() => {
-                &[Read, Dispose, Destroy]
-            }
-            SubscriptionAction::Select(_) => &[Read, Dispose],
-            SubscriptionAction::Replay(request, _) if request.anew => &[Dispose, Destroy],
-            SubscriptionAction::Replay(..) => &[Dispose],
-        };
-        let in_reach = match action {
-            SubscriptionAction::ForceHandover(destination) => {
-                who.tenants == Reach::All && who.destinations.covers(destination)
-            }
-            _ => !who.is_limited(),
-        };
-        self.noted(
-            who,
-            action.name(),
-            action.subject(id),
-            authorize(who, in_reach, needed),
-        )
-        .await?;
-        let act = why.of(who, needed.last().copied());
-        Ok(self.admin()?.execute(id, &act, action).await??)
+        Ok(self.submit(who, id, why, action).await??)
     }
 
     /// Returns a stored record's failed attempts. A response can quote the payload, so this needs the payload
@@ -116,7 +93,7 @@ impl Operators {
             !who.is_limited(),
             &[Permission::Read, Permission::Payload],
         );
-        self.noted(who, ACTION, &subject, allowed).await?;
+        self.audit_denial(who, ACTION, &subject, allowed).await?;
         let mut entry = why
             .of(who, Some(Permission::Payload))
             .entry(ACTION, &subject, &json!({}));
@@ -129,5 +106,42 @@ impl Operators {
 
     fn admin(&self) -> Result<&dyn SubscriptionAdmin, Denial> {
         self.store.subscription_admin().ok_or(Denial::Unknown)
+    }
+}
+
+#[async_trait::async_trait]
+impl Action for SubscriptionAction {
+    type Refusal = Refusal;
+
+    fn audited_as(&self, id: &CommandId) -> (String, String) {
+        (self.name().to_owned(), self.subject(id).to_owned())
+    }
+
+    async fn requirements(&self, _: &Operators, who: &Principal) -> Result<Requirements, Denial> {
+        use Permission::{Control, Destroy, Dispose, Read};
+        let permissions: &[_] = match self {
+            Self::Reset(_) | Self::ForceHandover(_) => &[Control],
+            Self::Select(selection) if selection.disposition().is_destructive() => {
+                &[Read, Dispose, Destroy]
+            }
+            Self::Select(_) => &[Read, Dispose],
+            Self::Replay(request, _) if request.anew => &[Dispose, Destroy],
+            Self::Replay(..) => &[Dispose],
+        };
+        let in_reach = match self {
+            Self::ForceHandover(destination) => covers_destination(who, destination),
+            _ => !who.is_limited(),
+        };
+        Ok(Requirements::new(permissions, in_reach))
+    }
+
+    async fn call(
+        &self,
+        store: &dyn OperatorStore,
+        id: &CommandId,
+        context: &ActionContext,
+    ) -> Result<Result<ActionOutcome, Self::Refusal>, Denial> {
+        let admin = store.subscription_admin().ok_or(Denial::Unknown)?;
+        Ok(admin.execute(id, context, self).await?)
     }
 }

@@ -21,7 +21,7 @@ pub use command::{ActorId, CommandId, CommandName, SessionId};
 pub use contract::{ContractId, PayloadVersion};
 pub use destination::LogicalDestinationId;
 pub use event::{CausationId, ConsumerId, CorrelationId, EventId};
-pub use operator::{ActReference, OperatorId, ReasonCode, ReasonText};
+pub use operator::{ActReference, OperatorId, ReasonCode, ReasonText, is_same_person};
 pub use tenant::{SYSTEM_SCOPE, TenantId, TenantMode, TenantScope};
 pub use text::IdentityError;
 pub use work::ClaimToken;

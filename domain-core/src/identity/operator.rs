@@ -16,10 +16,26 @@ text_identity!(
     }
 );
 impl OperatorId {
-    /// Whether a name that was written down is this principal's. Issuers spell one person's mail address now like
-    /// this, now like that: letters of another case make nobody a second person.
+    /// Whether a recorded operator name may belong to the same person, for the two-person rule.
     pub fn is_person(&self, name: &str) -> bool {
-        self.as_str().eq_ignore_ascii_case(name)
+        is_same_person(self.as_str(), name)
+    }
+}
+
+/// Whether two operator names may belong to one person. Every two-person rule uses this comparison.
+///
+/// Case is ignored, because identity providers vary it. A local operator is named `local:USER@HOST`, and is the same
+/// person as that user on any other host, or with a token for `USER` or `USER@DOMAIN`.
+#[doc(hidden)]
+pub fn is_same_person(one: &str, other: &str) -> bool {
+    const LOCAL: &str = "local:";
+    fn user(name: &str) -> &str {
+        let name = name.strip_prefix(LOCAL).unwrap_or(name);
+        name.split_once('@').map_or(name, |(user, _)| user)
+    }
+    match one.starts_with(LOCAL) || other.starts_with(LOCAL) {
+        true => user(one).eq_ignore_ascii_case(user(other)),
+        false => one.eq_ignore_ascii_case(other),
     }
 }
 
@@ -76,6 +92,8 @@ mod tests {
         let ada = OperatorId::parse("ada@example.com").expect("valid");
         assert!(ada.is_person("Ada@Example.com"));
         assert!(!ada.is_person("eve@example.com"));
+        assert!(ada.is_person("local:ada@laptop"));
+        assert!(!ada.is_person("ada@example.org"));
     }
 
     #[test]

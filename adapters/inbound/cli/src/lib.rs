@@ -33,6 +33,6 @@ pub use manual::{print_completions, write_man_pages};
 pub use migrate::script::MigrationScript;
 pub use migrate::{Migrate, migrate};
 pub use nats::OperationCommand;
-pub use operator::{Endpoint, OperatorCommand, Session};
+pub use operator::{Endpoint, Group, OperatorCommand, Session};
 pub use output::{complain, say};
 pub use relay::contract::{Binding, ContractsCommand, Project};

@@ -1,8 +1,8 @@
 //! The ports of an adoption. Every method is one transaction and may fail with [`StoreError`].
 
 use super::{Mapping, Plan, Published, Route, Source, Table};
+use crate::audit::ActionContext;
 use crate::debezium::cutover::Ticket;
-use crate::operator::ports::ActionContext;
 use crate::store::StoreError;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};

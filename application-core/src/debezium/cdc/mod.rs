@@ -14,11 +14,11 @@ pub use monitor::{CdcMonitor, watch_unconfigured};
 pub use setup::Blueprint;
 pub use status::CdcStatus;
 
+use crate::audit::ActionContext;
 use crate::debezium::ports::cdc::{CdcStore, Connector, Policy};
 use crate::debezium::ports::connect::{ConnectError, ConnectorConfig, KafkaConnect};
 use crate::history::ports::topic_reader::{TopicReadError, TopicReader};
 use crate::history::reconcile::{Comparison, Reconcile, ReconcileError, Resent};
-use crate::operator::ports::ActionContext;
 use crate::store::StoreError;
 use domain_core::cdc::{ConnectorRole, GapCause, Lsn};
 use std::sync::Arc;

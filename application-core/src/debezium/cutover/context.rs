@@ -1,8 +1,8 @@
 //! A runner's ports, and the view that a step has of its cutover.
 
 use super::{Cutover, CutoverStore, Event, Observer, StepError, Ticket};
+use crate::audit::ActionContext;
 use crate::clock::{Clock, Timer};
-use crate::operator::ports::ActionContext;
 use crate::store::StoreError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

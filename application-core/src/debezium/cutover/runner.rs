@@ -4,7 +4,7 @@
 
 use super::execute::Execution;
 use super::{Context, Cutover, Error, PlannedStep, Procedure, Runner, Step, StepError};
-use crate::operator::ports::ActionContext;
+use crate::audit::ActionContext;
 use domain_core::cutover::{CutoverState, Transition};
 use serde_json::json;
 

@@ -1,6 +1,6 @@
 //! The stored form of a cutover, and the ports that keep it.
 
-use crate::operator::ports::ActionContext;
+use crate::audit::ActionContext;
 use crate::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::authority::Epoch;

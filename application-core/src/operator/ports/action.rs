@@ -1,45 +1,24 @@
-//! Operator actions, their audit context and their outcomes.
+//! Actions on events, the outbox, held records, bulk actions and replays, and the form in which requests are stored.
 //!
-//! Invariant: an action is an idempotent command. Its JSON form is stored and compared to recognize a repetition, so
-//! that form is complete and never changes. Its outcome is also the details of its audit entry.
+//! Invariant: a request is stored as JSON under its idempotency key, and a later request with that key is a duplicate
+//! only if its JSON has the same bytes. The JSON of a released action therefore never changes.
 
-use super::{Filter, Refusal, ResumeRequest};
+use super::{ActionContext, DispositionRequest, Refusal, ResumeRequest, Selection};
 use crate::inbox::ports::ReplayRequest;
-use domain_core::audit::AuditEntry;
+use crate::operator::approval::is_second_operator;
 use domain_core::authority::Authority;
 use domain_core::bulk::{BulkState, BulkStep};
 use domain_core::command::Command;
-use domain_core::failure::Failure;
 use domain_core::hashing::PartitionKey;
-use domain_core::identity::{
-    ActReference, CommandId, CommandName, EventId, LogicalDestinationId, OperatorId, ReasonCode,
-    ReasonText, SessionId,
-};
+use domain_core::identity::{CommandId, CommandName, EventId, LogicalDestinationId, SessionId};
 use domain_core::inbox::Resume;
-use domain_core::instant::DatabaseInstant;
-use domain_core::trouble::{Disposition, State};
+use domain_core::trouble::Disposition;
 use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::time::Duration;
 
-/// The operator behind an action, and the reason. The caller has authenticated and authorized the operator.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ActionContext {
-    /// The principal.
-    pub operator: OperatorId,
-    /// The permission that allowed it.
-    pub permission: &'static str,
-    /// The deployment's code for the reason.
-    pub reason_code: ReasonCode,
-    /// The reason as free text.
-    pub reason: ReasonText,
-    /// The incident or change it belongs to.
-    pub reference: ActReference,
-    /// The approval reference that a destructive action needs.
-    pub approval: Option<ActReference>,
-}
-
-/// An operator action on the outbox or a consumer.
+/// An operator action on the outbox or a consumer. This set is closed; a new action gets a descriptor in
+/// `operator/actions/`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OperatorAction {
     /// Applies a disposition to one event. Resolving it releases the events parked behind it, in order.
@@ -101,35 +80,6 @@ pub enum OperatorAction {
     },
 }
 
-/// A disposition for one event.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DispositionRequest {
-    /// The event.
-    pub event_id: EventId,
-    /// The delivery generation that the operator saw; 1 for an event that never failed.
-    pub generation: i64,
-    /// The row version that the operator saw; 0 for an event that never failed.
-    pub row_version: i64,
-    /// The disposition.
-    pub disposition: Disposition,
-    /// The event that takes its place, for [`Disposition::Compensate`]: it MUST be in this outbox, and name
-    /// this one as its cause.
-    pub compensating_event: Option<EventId>,
-}
-
-/// The events and settings of a bulk action.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Selection {
-    /// Which events.
-    pub filter: Filter,
-    /// The disposition. [`Disposition::Compensate`] is rejected, because each event needs its own replacement.
-    pub disposition: Disposition,
-    /// Pause after this many events; 0 for no pause.
-    pub canary: u32,
-    /// Maximum events per second; 0 for no limit.
-    pub rate: u32,
-}
-
 /// The target of a pause.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fence {
@@ -146,23 +96,12 @@ pub enum Fence {
 pub struct ActionOutcome {
     /// The change as a JSON object. It is saved permanently, and is the details of the audit entry.
     pub outcome: String,
-    /// Whether this repeated an earlier command and changed nothing.
+    /// Whether the request was a duplicate, so that this is the saved outcome and nothing was changed.
     pub again: bool,
 }
 
-/// An event's delivery state and version.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DeliveryStatus {
-    /// The current delivery generation. A requeue increments it.
-    pub generation: i64,
-    /// Its row version.
-    pub row_version: i64,
-    /// Its state.
-    pub state: State,
-}
-
 impl OperatorAction {
-    /// The session of all operator actions, so that every observer sees the same history.
+    /// The command session that stores the requests and outcomes of all operator actions.
     pub const SESSION: &str = "operators";
 
     /// The name of the command and of its audit entry.
@@ -205,7 +144,7 @@ impl OperatorAction {
         })
     }
 
-    /// The arguments. They are also the outcome of an action that has nothing more to report.
+    /// The arguments as stored. They are also the outcome of an action that has nothing more to report.
     pub fn facts(&self) -> Value {
         match self {
             Self::Dispose(request) => json!({
@@ -241,13 +180,14 @@ impl OperatorAction {
         }
     }
 
-    /// The command by which a repetition is recognized. The timeout is not part of it.
+    /// The stored request, which identifies a duplicate. The timeout is not part of it.
     pub fn command(&self, id: &CommandId, context: &ActionContext) -> Command {
         context.command(id, self.name(), &self.subject(id), &self.facts())
     }
 }
 
 impl ActionContext {
+    /// The stored request for an action, which identifies a duplicate.
     pub(crate) fn command(
         &self,
         id: &CommandId,
@@ -285,122 +225,11 @@ impl ActionContext {
         approver: Option<&str>,
     ) -> Result<BulkState, Refusal> {
         let after = state.after(step).ok_or(Refusal::Bulk(Some(state)))?;
-        let approved = approver.is_some_and(|approver| !self.operator.is_person(approver));
+        let approved = is_second_operator(self.operator.as_str(), approver);
         match step == BulkStep::Apply && disposition.is_destructive() && !approved {
             true => Err(Refusal::NoApproval),
             false => Ok(after),
         }
-    }
-
-    /// An audit entry. If `details` has an event id, that replaces `subject`, so that the event's history includes it.
-    pub fn entry(&self, action: &str, subject: &str, details: &Value) -> AuditEntry {
-        let subject = details["eventId"].as_str().unwrap_or(subject);
-        AuditEntry {
-            operator: self.operator.to_string(),
-            permission: Some(self.permission.to_owned()),
-            reason_code: Some(self.reason_code.to_string()),
-            reason: Some(self.reason.to_string()),
-            reference: Some(self.reference.to_string()),
-            approval: self.approval.as_ref().map(ToString::to_string),
-            command: None,
-            act: action.to_owned(),
-            subject: subject.to_owned(),
-            details: details.to_string(),
-        }
-    }
-}
-
-impl Selection {
-    /// Whether unverified events may be selected. Another publisher has usually sent them, so a bulk requeue includes
-    /// them only when it names their state.
-    pub fn includes_unverified(&self) -> bool {
-        self.filter.state.is_some() || self.disposition == Disposition::AcceptLegacy
-    }
-
-    /// The preview: the numbers of matching events, of their aggregates, and of events parked behind them.
-    pub fn outcome(&self, id: &CommandId, [matched, scopes, waiting]: [i64; 3]) -> Value {
-        let mut outcome = self.facts();
-        outcome["bulkId"] = id.as_str().into();
-        outcome["matched"] = matched.into();
-        outcome["scopes"] = scopes.into();
-        outcome["waiting"] = waiting.into();
-        outcome
-    }
-
-    fn facts(&self) -> Value {
-        json!({
-            "disposition": self.disposition.as_str(),
-            "canary": self.canary,
-            "rate": self.rate,
-            "events": self.filter.facts(),
-        })
-    }
-}
-
-impl DispositionRequest {
-    /// The event's status after the disposition. The caller checks that a compensating event exists.
-    ///
-    /// # Errors
-    /// [`Refusal`].
-    pub fn judge(
-        &self,
-        approved: bool,
-        seen: DeliveryStatus,
-        in_flight_until: Option<DatabaseInstant>,
-        horizon_passed: bool,
-    ) -> Result<DeliveryStatus, Refusal> {
-        if self.disposition.is_destructive() && !approved {
-            return Err(Refusal::NoApproval);
-        }
-        if let Some(until) = in_flight_until {
-            return Err(Refusal::InFlight(until));
-        }
-        if (seen.generation, seen.row_version) != (self.generation, self.row_version) {
-            return Err(Refusal::Changed(seen));
-        }
-        let state = seen.state.after(self.disposition);
-        let state = state.ok_or(Refusal::State(seen.state))?;
-        if self.disposition == Disposition::Requeue && horizon_passed {
-            // An unverified event may never have been sent, so an approval can override the horizon (T7).
-            match self.is_resend(seen.state) {
-                true if approved => {}
-                true => return Err(Refusal::NoApproval),
-                false => return Err(Refusal::HorizonPassed),
-            }
-        }
-        Ok(DeliveryStatus {
-            generation: seen.generation + i64::from(state == State::Ready),
-            row_version: seen.row_version + 1,
-            state,
-        })
-    }
-
-    /// Whether this hands the relay an event that another authority was to publish. A store MUST reject that with
-    /// [`Refusal::State`] unless the relay is the publication authority (T7).
-    pub fn is_resend(&self, state: State) -> bool {
-        (self.disposition, state) == (Disposition::Requeue, State::LegacyRecordedUnverified)
-    }
-
-    /// The outcome of the disposition.
-    pub fn outcome(
-        &self,
-        before: DeliveryStatus,
-        after: DeliveryStatus,
-        failure: Option<&Failure>,
-    ) -> Value {
-        json!({
-            "eventId": self.event_id.as_str(),
-            "before": before.state.as_str(),
-            "state": after.state.as_str(),
-            "deliveryGeneration": after.generation,
-            "rowVersion": after.row_version,
-            "failure": failure.map(ToString::to_string),
-            "compensatingEventId": self.compensating(),
-        })
-    }
-
-    fn compensating(&self) -> Option<&str> {
-        self.compensating_event.as_ref().map(|event| event.as_str())
     }
 }
 

@@ -85,6 +85,12 @@ pub enum ErasureRefusal {
     Other(Refusal),
 }
 
+impl From<Refusal> for ErasureRefusal {
+    fn from(refusal: Refusal) -> Self {
+        Self::Other(refusal)
+    }
+}
+
 /// An erasure's preview, progress and result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Erasure {

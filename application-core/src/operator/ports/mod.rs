@@ -2,6 +2,7 @@
 
 mod action;
 mod command_store;
+mod disposition;
 #[doc(hidden)]
 pub mod erasure;
 mod filter;
@@ -19,11 +20,10 @@ mod transaction;
 pub mod verification;
 mod view;
 
-pub use action::{
-    ActionContext, ActionOutcome, DeliveryStatus, DispositionRequest, Fence, OperatorAction,
-    Selection,
-};
+pub use crate::audit::ActionContext;
+pub use action::{ActionOutcome, Fence, OperatorAction};
 pub use command_store::{CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported};
+pub use disposition::{DeliveryStatus, DispositionRequest, Selection};
 pub use filter::Filter;
 pub use hold::{HeldRecord, Hold, ResumeRequest};
 pub use refusal::Refusal;

@@ -3,6 +3,7 @@
 //! Invariant: an ordering key is resent from its first selected event through its latest. A key that was started is
 //! finished even if the republish is paused or cancelled, so an old event is never a key's last record.
 
+use crate::operator::approval::is_second_operator;
 use crate::operator::ports::{ActionContext, ActionOutcome, Filter, Refusal, StoredBulk};
 use crate::store::StoreError;
 use domain_core::bulk::{BulkState, BulkStep};
@@ -196,8 +197,7 @@ impl RepublishApproval {
         let state = bulk.state.after(step);
         let state = state.ok_or(Refusal::Bulk(Some(bulk.state)))?;
         let starter = self.started_by.as_deref().unwrap_or(operator.as_str());
-        let approver = bulk.approver.as_deref();
-        let approved = approver.is_some_and(|name| !name.eq_ignore_ascii_case(starter));
+        let approved = is_second_operator(starter, bulk.approver.as_deref());
         match state == BulkState::Running && self.past_horizon && !approved {
             true => Err(Refusal::NoApproval),
             false => Ok(state),

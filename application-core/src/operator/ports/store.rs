@@ -7,6 +7,7 @@ use super::erasure::ErasureStore;
 use super::republish::Republisher;
 use super::verification::VerificationReports;
 use super::{ActionContext, ActionOutcome, OperatorAction, Refusal, SubscriptionAdmin};
+use crate::operator::actions::{Invocation, Rejection};
 use crate::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::identity::{CommandId, EventId};
@@ -53,6 +54,18 @@ pub trait OperatorStore: Send + Sync {
     /// Deletes old resolved events without a legal hold, oldest first, and returns how many. Batches, attempts and audit
     /// rows stay. A bulk action that was not started within the period is cancelled.
     async fn remove_old(&self, retention: &Retention) -> Result<u64, StoreError>;
+
+    /// Like [`perform`](Self::perform), for an action that has a descriptor. The default suits a store that supports none.
+    #[doc(hidden)]
+    async fn invoke(
+        &self,
+        _: &CommandId,
+        _: &ActionContext,
+        _: &Invocation,
+    ) -> Result<Result<ActionOutcome, Rejection>, StoreError> {
+        let message = "This action needs the PostgreSQL store.";
+        Ok(Err(Rejection::NotFound(message.to_owned())))
+    }
 
     /// Topic verifications, if this store supports them.
     fn verifications(&self) -> Option<&dyn VerificationReports> {

@@ -7,27 +7,24 @@ pub(crate) mod action;
 pub(crate) mod aggregates;
 pub(crate) mod audit;
 pub(crate) mod bulk;
+mod described;
 pub(crate) mod event_action;
 pub(crate) mod events;
+pub(crate) mod group;
 pub(crate) mod outbox;
 pub(crate) mod render;
 pub(crate) mod session;
 pub(crate) mod suggestion;
 
+pub use group::{Endpoint, Group};
 pub use session::Session;
 
-use crate::command::{Database, SecretRef};
+use crate::Exit;
+use crate::command::SecretRef;
 use crate::history::erasures;
 use crate::inbox::{records, replay, subscriptions};
-use crate::{Exit, complain};
-use clap::{Args, Subcommand};
-
-const EXIT_CODES: &str = "\
-Exit codes:
-  0   success, now or in an earlier run with the same --key
-  10  rejected; nothing was changed, and the message gives the reason
-  11  outcome unknown; repeat the command with the target and --key from the message
-  12  applied to only some of the targets; the output lists the others";
+use clap::Subcommand;
+use group::Commands;
 
 /// An operator command.
 #[derive(Debug, Subcommand)]
@@ -53,27 +50,6 @@ pub enum OperatorCommand<S: SecretRef> {
     Replay(Group<replay::Replay, S>),
 }
 
-/// Where to send an operator command.
-#[derive(Debug, Args)]
-pub struct Endpoint<S: SecretRef> {
-    /// Operator API of a running `serve`; the token is read from COUNTERSIGN_TOKEN. If omitted, connects to the
-    /// profile's database
-    #[arg(long, global = true, value_name = "URL", env = "COUNTERSIGN_SERVER")]
-    pub server: Option<String>,
-    /// The database user, if there is no server.
-    #[command(flatten)]
-    pub user: Database<S>,
-}
-
-#[derive(Debug, Args)]
-#[command(after_help = EXIT_CODES)]
-pub struct Group<C: Subcommand, S: SecretRef> {
-    #[command(flatten)]
-    endpoint: Endpoint<S>,
-    #[command(subcommand)]
-    command: C,
-}
-
 impl<S: SecretRef> OperatorCommand<S> {
     /// Runs the command. `connect` is called only if the command needs the API.
     ///
@@ -83,29 +59,51 @@ impl<S: SecretRef> OperatorCommand<S> {
         self,
         connect: impl FnOnce(Endpoint<S>) -> anyhow::Result<Session>,
     ) -> anyhow::Result<Exit> {
-        let connect = |endpoint: Endpoint<S>| {
-            if let Some(server) = &endpoint.server {
-                suggestion::remember_server(server);
+        match self {
+            Self::Events(group) => group.run(connect).await,
+            Self::Aggregates(group) => group.run(connect).await,
+            Self::Outbox(group) => group.run(connect).await,
+            Self::Inbox(group) => group.run(connect).await,
+            Self::Subscriptions(group) => group.run(connect).await,
+            Self::Bulk(group) => group.run(connect).await,
+            Self::Erasures(group) => group.run(connect).await,
+            Self::Audit(group) => group.run(connect).await,
+            Self::Replay(group) => group.run(connect).await,
+        }
+    }
+}
+
+/// Names the groups whose subcommands all need the API.
+macro_rules! groups {
+    ($($name:literal => $commands:ty,)+) => {$(
+        impl Commands for $commands {
+            const GROUP: &'static str = $name;
+
+            async fn execute(self, connect: impl FnOnce() -> anyhow::Result<Session>) -> anyhow::Result<Exit> {
+                self.run(&connect()?).await
             }
-            connect(endpoint)
-        };
-        let result = match self {
-            Self::Events(group) => group.command.run(&connect(group.endpoint)?).await,
-            Self::Aggregates(group) => group.command.run(&connect(group.endpoint)?).await,
-            Self::Outbox(group) => group.command.run(&connect(group.endpoint)?).await,
-            Self::Inbox(group) => group.command.run(&connect(group.endpoint)?).await,
-            Self::Subscriptions(group) => group.command.run(&connect(group.endpoint)?).await,
-            Self::Bulk(group) => group.command.run(&connect(group.endpoint)?).await,
-            Self::Erasures(group) => group.command.run(&connect(group.endpoint)?).await,
-            Self::Audit(group) => group.command.run(|| connect(group.endpoint)).await,
-            Self::Replay(group) => group.command.run(&connect(group.endpoint)?).await,
-        };
-        result.or_else(|error| {
-            let Some(exit) = action::exit_for(&error) else {
-                return Err(error);
-            };
-            complain(format_args!("{error:#}"));
-            Ok(exit)
-        })
+        }
+    )+};
+}
+
+groups! {
+    "events" => events::Events,
+    "aggregates" => aggregates::Aggregates,
+    "outbox" => outbox::Outbox,
+    "inbox" => records::Inbox,
+    "subscriptions" => subscriptions::Subscriptions,
+    "bulk" => bulk::Bulk,
+    "erasures" => erasures::Erasures,
+    "replay" => replay::Replay,
+}
+
+impl Commands for audit::Audit {
+    const GROUP: &'static str = "audit";
+
+    async fn execute(
+        self,
+        connect: impl FnOnce() -> anyhow::Result<Session>,
+    ) -> anyhow::Result<Exit> {
+        self.run(connect).await
     }
 }

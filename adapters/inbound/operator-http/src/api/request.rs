@@ -91,23 +91,28 @@ pub(crate) fn instant(name: &str, text: Option<&str>) -> Result<Option<DatabaseI
         .transpose()
 }
 
+/// Reads a JSON request body.
+pub(crate) async fn read_json(request: Request) -> Result<Value, ApiError> {
+    let plain = request.headers().get(CONTENT_ENCODING).is_none();
+    let kind = request
+        .headers()
+        .get(CONTENT_TYPE)
+        .and_then(|kind| kind.to_str().ok());
+    let kind = kind.and_then(|kind| kind.split(';').next()).map(str::trim);
+    if !plain || !kind.is_some_and(|kind| kind.eq_ignore_ascii_case("application/json")) {
+        return Err(Code::NOT_JSON.into());
+    }
+    let bytes = Bytes::from_request(request, &()).await;
+    let bytes = bytes.map_err(|_| ApiError::from(Code::TOO_LARGE))?;
+    json::read(&bytes, json::MAXIMUM_DEPTH)
+        .map_err(|error| ApiError::invalid(format!("request body: invalid JSON: {error}")))
+}
+
 impl<T: ToSchema + DeserializeOwned> FromRequest<Api> for Body<T> {
     type Rejection = ApiError;
 
-    async fn from_request(request: Request, state: &Api) -> Result<Self, ApiError> {
-        let plain = request.headers().get(CONTENT_ENCODING).is_none();
-        let kind = request
-            .headers()
-            .get(CONTENT_TYPE)
-            .and_then(|kind| kind.to_str().ok());
-        let kind = kind.and_then(|kind| kind.split(';').next()).map(str::trim);
-        if !plain || !kind.is_some_and(|kind| kind.eq_ignore_ascii_case("application/json")) {
-            return Err(Code::NOT_JSON.into());
-        }
-        let bytes = Bytes::from_request(request, state).await;
-        let bytes = bytes.map_err(|_| ApiError::from(Code::TOO_LARGE))?;
-        let value = json::read(&bytes, json::MAXIMUM_DEPTH)
-            .map_err(|error| ApiError::invalid(format!("request body: invalid JSON: {error}")))?;
+    async fn from_request(request: Request, _: &Api) -> Result<Self, ApiError> {
+        let value = read_json(request).await?;
         Ok(Self(validate::parse(&value)?))
     }
 }

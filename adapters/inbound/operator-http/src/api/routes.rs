@@ -4,9 +4,10 @@ use crate::api::{Api, ApiError, BASE, Code, description, problem, request};
 use crate::history::api::{erasure, republish, search, verification};
 use crate::inbox::api::{attempts, bulk_records, records, replay, subscriptions};
 use crate::operator::api::{
-    actions, audit, bulk, causes, event_actions, payload, reads, throughput,
+    actions, audit, bulk, causes, described, event_actions, payload, reads, throughput,
 };
 use application_core::operator::Operators;
+use application_core::operator::actions::ActionKind;
 use axum::middleware::from_fn;
 use axum::routing::get;
 use axum::{Json, Router};
@@ -31,7 +32,9 @@ pub(crate) fn router(operators: Operators) -> Router {
 }
 
 pub(crate) fn paths() -> OpenApiRouter<Api> {
-    OpenApiRouter::new()
+    let described = ActionKind::ALL.iter().copied().map(described::route);
+    described
+        .fold(OpenApiRouter::new(), OpenApiRouter::routes)
         .routes(routes!(reads::events))
         .routes(routes!(reads::scopes))
         .routes(routes!(reads::story))
@@ -73,6 +76,4 @@ pub(crate) fn paths() -> OpenApiRouter<Api> {
         .routes(routes!(attempts::attempts))
         .routes(routes!(bulk_records::select_records))
         .routes(routes!(subscriptions::subscriptions))
-        .routes(routes!(subscriptions::reset))
-        .routes(routes!(subscriptions::force_handover))
 }

@@ -39,15 +39,14 @@ fn validator(name: &str) -> &'static Validator {
     })
 }
 
-/// Validates a value against `T`'s schema and deserializes it.
-pub(crate) fn parse<T: ToSchema + DeserializeOwned>(value: &Value) -> Result<T, Findings> {
-    let name = T::name();
-    let schema = &COMPONENTS["schemas"][&*name];
+/// Validates a value against the schema with this name.
+pub(crate) fn check(name: &str, value: &Value) -> Result<(), Findings> {
+    let schema = &COMPONENTS["schemas"][name];
     if !value.is_object() {
         return Err("request body: must be a JSON object".to_owned().into());
     }
     let mut errors = Vec::new();
-    for error in validator(&name).iter_errors(value).take(MAX_ERRORS) {
+    for error in validator(name).iter_errors(value).take(MAX_ERRORS) {
         errors.extend(explain(schema, &error));
     }
     // One field can violate several keywords.
@@ -58,7 +57,14 @@ pub(crate) fn parse<T: ToSchema + DeserializeOwned>(value: &Value) -> Result<T, 
         let has_control = value.as_str()?.contains(char::is_control);
         has_control.then(|| "must not contain control characters".to_owned())
     })
-    .or(())?;
+    .or(())
+}
+
+/// Validates a value against `T`'s schema and deserializes it.
+pub(crate) fn parse<T: ToSchema + DeserializeOwned>(value: &Value) -> Result<T, Findings> {
+    let name = T::name();
+    let schema = &COMPONENTS["schemas"][&*name];
+    check(&name, value)?;
     // The schema also admits integers that overflow their Rust type, and integers written as `1.0`.
     T::deserialize(value).map_err(|_| {
         check_scalars(value, "", &|value, pointer| {

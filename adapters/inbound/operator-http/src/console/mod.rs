@@ -15,7 +15,9 @@ pub(crate) mod table;
 use crate::guard::Guard;
 use crate::history::console::{erasures, recovery, search as history_search};
 use crate::inbox::console::{records, replays};
-use crate::operator::console::{aggregates, audit, bulk, event, events, overview, selected};
+use crate::operator::console::{
+    aggregates, audit, bulk, described, event, events, overview, selected,
+};
 use axum::Router;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::middleware::{from_fn, from_fn_with_state};
@@ -41,6 +43,8 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>) -> Router {
         .route("/console/bulk/{id}", get(bulk::progress))
         .route("/console/bulk/{id}/{act}", any(bulk::step))
         .route("/console/outbox/{act}", any(form::about_outbox))
+        .route(described::URL, get(described::list))
+        .route("/console/actions/{name}", any(described::form))
         .route("/console/inbox", get(records::list))
         .route("/console/inbox/{id}", get(records::record))
         .route("/console/inbox/{id}/{act}", any(records::decide))

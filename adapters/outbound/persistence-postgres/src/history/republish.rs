@@ -5,13 +5,13 @@
 use crate::PostgresStore;
 use crate::columns::Columns;
 use crate::errors::Result;
-use crate::operator::{SELECTING, audit, bulk, finish};
-use crate::sessions::commands;
+use crate::operator::transaction::SELECTING;
+use crate::operator::{audit, bulk};
 use crate::store::Tx;
 use application_core::history::ports::republish::{
     RepublishRefusal, RepublishSelection, RepublishStatus, Republisher,
 };
-use application_core::operator::execute;
+use application_core::operator::execute::Effect;
 use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::{Column as _, Row as _};
 use application_core::operator::ports::{
@@ -39,22 +39,8 @@ impl Republisher for PostgresStore {
         selection: &RepublishSelection,
     ) -> Result<Result<ActionOutcome, RepublishRefusal>, StoreError> {
         let command = selection.command(id, context);
-        self.run_for(self.deadline + SELECTING, async |mut tx| {
-            let known = commands::known(&mut tx, &command).await?;
-            let selected = match known {
-                Some(_) => Ok(Value::Null),
-                None => select(&mut tx, id, selection).await?,
-            };
-            // A rejected selection is admitted too, which reveals a concurrent duplicate.
-            let applied = selected.clone().map_err(|_| Refusal::NoEvent);
-            let result =
-                execute::conclude(&mut tx, &command, known, context, id.as_str(), applied).await?;
-            Ok(match (finish(tx, result).await?, selected) {
-                (Err(Refusal::NoEvent), Err(refusal)) => Err(refusal),
-                (result, _) => result.map_err(RepublishRefusal::from),
-            })
-        })
-        .await
+        self.run_action(SELECTING, &command, context, id.as_str(), selection)
+            .await
     }
 
     async fn statuses(
@@ -72,50 +58,57 @@ impl Republisher for PostgresStore {
     }
 }
 
-/// Stores the selection and returns its preview.
-async fn select(
-    tx: &mut Tx,
-    id: &CommandId,
-    selection: &RepublishSelection,
-) -> Result<Result<Value, RepublishRefusal>> {
-    if tx.epoch().await?.authority != Authority::PollingV2 {
-        return Ok(Err(RepublishRefusal::NotPolling));
+#[async_trait::async_trait]
+impl Effect<Tx> for RepublishSelection {
+    type Refusal = RepublishRefusal;
+
+    /// Stores the selection and returns its preview.
+    async fn apply(
+        &self,
+        tx: &mut Tx,
+        id: &CommandId,
+        _: &ActionContext,
+    ) -> Result<Result<Value, Self::Refusal>> {
+        if tx.epoch().await?.authority != Authority::PollingV2 {
+            return Ok(Err(RepublishRefusal::NotPolling));
+        }
+        if let Some([destination]) = self.filter.events.destinations.as_deref()
+            && !tx.is_published(destination).await?
+        {
+            return Ok(Err(Refusal::NoDestination.into()));
+        }
+        let create = sqlx::query(bulk::CREATE)
+            .bind(id.as_str())
+            .bind(Disposition::Requeue.as_str())
+            .bind(self.filter.facts().to_string())
+            .bind(i64::from(self.canary))
+            .bind(i64::from(self.rate));
+        if tx.change(create).await? == 0 {
+            return Ok(Err(Refusal::Conflict.into()));
+        }
+        let select =
+            sqlx::query("SELECT * FROM countersign.select_republish($1)").bind(id.as_str());
+        let counts = tx.one(select).await?;
+        let counts = Columns(&counts);
+        let selected: Option<i64> = counts.get("selected")?;
+        match selected {
+            None => return Ok(Err(RepublishRefusal::NoReport)),
+            Some(0) => return Ok(Err(RepublishRefusal::NoEvents)),
+            Some(..0) => return Ok(Err(RepublishRefusal::TimedOut)),
+            Some(_) => {}
+        }
+        let mut outcome = self.arguments();
+        outcome["bulkId"] = id.as_str().into();
+        for (member, column) in [
+            ("selected", "selected"),
+            ("matched", "matched"),
+            ("scopes", "scopes"),
+            ("pastHorizon", "past_horizon"),
+        ] {
+            outcome[member] = counts.count(column)?.into();
+        }
+        Ok(Ok(outcome))
     }
-    if let Some([destination]) = selection.filter.events.destinations.as_deref()
-        && !tx.is_published(destination).await?
-    {
-        return Ok(Err(Refusal::NoDestination.into()));
-    }
-    let create = sqlx::query(bulk::CREATE)
-        .bind(id.as_str())
-        .bind(Disposition::Requeue.as_str())
-        .bind(selection.filter.facts().to_string())
-        .bind(i64::from(selection.canary))
-        .bind(i64::from(selection.rate));
-    if tx.change(create).await? == 0 {
-        return Ok(Err(Refusal::Conflict.into()));
-    }
-    let select = sqlx::query("SELECT * FROM countersign.select_republish($1)").bind(id.as_str());
-    let counts = tx.one(select).await?;
-    let counts = Columns(&counts);
-    let selected: Option<i64> = counts.get("selected")?;
-    match selected {
-        None => return Ok(Err(RepublishRefusal::NoReport)),
-        Some(0) => return Ok(Err(RepublishRefusal::NoEvents)),
-        Some(..0) => return Ok(Err(RepublishRefusal::TimedOut)),
-        Some(_) => {}
-    }
-    let mut outcome = selection.arguments();
-    outcome["bulkId"] = id.as_str().into();
-    for (member, column) in [
-        ("selected", "selected"),
-        ("matched", "matched"),
-        ("scopes", "scopes"),
-        ("pastHorizon", "past_horizon"),
-    ] {
-        outcome[member] = counts.count(column)?.into();
-    }
-    Ok(Ok(outcome))
 }
 
 /// Whether [`advance`] may have work. An idle process asks this in a transaction that it needs anyway.

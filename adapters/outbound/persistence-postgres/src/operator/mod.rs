@@ -2,6 +2,7 @@
 //!
 //! Invariant: locks are taken in the order gate, lanes, deliveries, operator session, audit log.
 
+mod actions;
 pub(crate) mod audit;
 pub(crate) mod bulk;
 mod bulk_holds;
@@ -11,28 +12,27 @@ mod holds;
 mod replays;
 mod retention;
 mod subscriptions;
+pub(crate) mod transaction;
 pub(crate) mod view;
 
 use crate::PostgresStore;
-use crate::errors::{Fault, Result};
+use crate::errors::Result;
 use crate::history::republish;
 use crate::sessions::commands;
 use crate::store::Tx;
 use application_core::history::ports::republish::Republisher;
+use application_core::operator::actions::{Invocation, Rejection};
 use application_core::operator::execute;
 use application_core::operator::ports::{
-    ActionContext, ActionOutcome, CommandTransaction, OperatorAction, OperatorStore, Receipt,
-    Refusal, Retention, SubscriptionAdmin,
+    ActionContext, ActionOutcome, OperatorAction, OperatorStore, Refusal, Retention,
+    SubscriptionAdmin,
 };
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
-use domain_core::command::{Command, Update, UpdateKind};
 use domain_core::identity::{CommandId, EventId};
 use sqlx::Row as _;
 use std::time::Duration;
-
-/// Extra time for the preview of a bulk action, which may store a million items.
-pub(crate) const SELECTING: Duration = Duration::from_secs(20);
+use transaction::{SELECTING, finish};
 
 #[async_trait::async_trait]
 impl OperatorStore for PostgresStore {
@@ -51,6 +51,17 @@ impl OperatorStore for PostgresStore {
             perform(tx, id, context, action).await
         })
         .await
+    }
+
+    async fn invoke(
+        &self,
+        id: &CommandId,
+        context: &ActionContext,
+        invocation: &Invocation,
+    ) -> Result<Result<ActionOutcome, Rejection>, StoreError> {
+        let (command, subject) = (invocation.command(id, context), invocation.subject());
+        self.run_action(SELECTING, &command, context, subject, invocation)
+            .await
     }
 
     fn verifications(
@@ -150,38 +161,4 @@ async fn perform(
     }
     let result = execute::perform(&mut tx, &command, known, context, action).await?;
     finish(tx, result).await
-}
-
-pub(crate) async fn finish(
-    tx: Tx,
-    result: Result<ActionOutcome, Refusal>,
-) -> Result<Result<ActionOutcome, Refusal>> {
-    match execute::should_commit(&result) {
-        true => tx.commit().await?,
-        false => tx.rollback().await?,
-    }
-    Ok(result)
-}
-
-#[async_trait::async_trait]
-impl CommandTransaction for Tx {
-    type Error = Fault;
-
-    async fn admit(&mut self, command: &Command) -> Result<Receipt> {
-        commands::admit(self, command).await
-    }
-
-    async fn saved_outcome(&mut self, id: &CommandId) -> Result<Option<Update>> {
-        commands::outcome(self, id).await
-    }
-
-    async fn complete(&mut self, command: &Command, outcome: &str) -> Result<()> {
-        let kind = UpdateKind::Completed;
-        commands::append(self, &command.session, &command.id, kind, None, outcome).await?;
-        Ok(())
-    }
-
-    async fn audit(&mut self, entry: AuditEntry) -> Result<()> {
-        audit::write(self, &entry).await
-    }
 }

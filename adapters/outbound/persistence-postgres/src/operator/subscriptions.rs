@@ -1,18 +1,18 @@
 //! Operator views and actions for subscriptions.
 
-use super::{audit, bulk_holds, finish, holds, replays};
+use super::transaction::SELECTING;
+use super::{audit, bulk_holds, holds, replays};
 use crate::PostgresStore;
 use crate::columns::Columns;
 use crate::errors::{Fault, Result};
 use crate::jobs::topics::identity;
-use crate::sessions::commands;
 use crate::store::Tx;
-use application_core::operator::execute;
+use application_core::operator::execute::Effect;
 use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::{Column as _, Row as _};
 use application_core::operator::ports::{
-    ActionContext, ActionOutcome, Applied, ControlTransaction as _, HeldRecord, PendingRetry,
-    Refusal, SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
+    ActionContext, ActionOutcome, ControlTransaction as _, HeldRecord, PendingRetry, Refusal,
+    SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
 };
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
@@ -31,18 +31,8 @@ impl SubscriptionAdmin for PostgresStore {
         action: &SubscriptionAction,
     ) -> Result<Result<ActionOutcome, Refusal>, StoreError> {
         let command = action.command(id, context);
-        self.run_for(self.deadline + super::SELECTING, async |mut tx| {
-            let known = commands::known(&mut tx, &command).await?;
-            let applied = match known {
-                Some(_) => Ok(None),
-                None => apply(&mut tx, id, context, action).await?,
-            };
-            let (subject, applied) = (action.subject(id), applied.map(Option::unwrap_or_default));
-            let result =
-                execute::conclude(&mut tx, &command, known, context, subject, applied).await?;
-            finish(tx, result).await
-        })
-        .await
+        self.run_action(SELECTING, &command, context, action.subject(id), action)
+            .await
     }
 
     async fn statuses(&self) -> Result<Vec<SubscriptionStatus>, StoreError> {
@@ -103,48 +93,71 @@ impl SubscriptionAdmin for PostgresStore {
     }
 }
 
-async fn apply(
+#[async_trait::async_trait]
+impl Effect<Tx> for SubscriptionAction {
+    type Refusal = Refusal;
+
+    async fn apply(
+        &self,
+        tx: &mut Tx,
+        id: &CommandId,
+        context: &ActionContext,
+    ) -> Result<Result<Value, Refusal>> {
+        let applied = match self {
+            Self::Reset(consumer) => return reset(tx, consumer.as_str()).await,
+            Self::ForceHandover(destination) => {
+                return force_handover(tx, destination.as_str()).await;
+            }
+            Self::Select(selection) => {
+                bulk_holds::select(tx, id, selection, self.arguments()).await?
+            }
+            Self::Replay(request, _) => {
+                let scope = self.arguments()["scope"].take();
+                replays::request(tx, id, request, scope, context).await?
+            }
+            _ => {
+                let unsupported = format!("this store does not support {}", self.name());
+                return Err(Fault::Refused(unsupported));
+            }
+        };
+        Ok(applied.map(Option::unwrap_or_default))
+    }
+}
+
+/// Accepts a subscription's cluster change or log truncation.
+pub(super) async fn reset(tx: &mut Tx, consumer: &str) -> Result<Result<Value, Refusal>> {
+    let lock =
+        "SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1 FOR NO KEY UPDATE";
+    if tx.all(sqlx::query(lock).bind(consumer)).await?.is_empty() {
+        return Ok(Err(Refusal::NotHeld));
+    }
+    let reset = sqlx::query(include_str!("sql/reset_subscription.sql")).bind(consumer);
+    changes("topics", &tx.all(reset).await?)
+}
+
+/// Ends a destination's pending handovers.
+pub(super) async fn force_handover(
     tx: &mut Tx,
-    id: &CommandId,
-    context: &ActionContext,
-    action: &SubscriptionAction,
-) -> Result<Applied> {
-    let subject = action.subject(id);
-    let (member, statement) = match action {
-        SubscriptionAction::Select(selection) => {
-            return bulk_holds::select(tx, id, selection, action.arguments()).await;
-        }
-        SubscriptionAction::Replay(request, _) => {
-            return replays::request(tx, id, request, action.arguments()["scope"].take(), context)
-                .await;
-        }
-        SubscriptionAction::Reset(_) => {
-            let lock = "SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1 FOR NO KEY UPDATE";
-            if tx.all(sqlx::query(lock).bind(subject)).await?.is_empty() {
-                return Ok(Err(Refusal::NotHeld));
-            }
-            ("topics", include_str!("sql/reset_subscription.sql"))
-        }
-        SubscriptionAction::ForceHandover(destination) => {
-            if !tx.is_published(destination).await? {
-                return Ok(Err(Refusal::NoDestination));
-            }
-            let force = "WITH forced AS (DELETE FROM countersign.outbox_handover WHERE destination = $1 RETURNING *) \
-                         SELECT json_agg(json_build_object('bindingRevision', binding_revision, 'groups', groups, \
-                                                           'endOffsets', end_offsets))::text FROM forced";
-            ("handovers", force)
-        }
-        _ => {
-            return Err(Fault::Refused(format!(
-                "this store does not support {}",
-                action.name()
-            )));
-        }
-    };
-    let rows = tx.all(sqlx::query(statement).bind(subject)).await?;
+    destination: &str,
+) -> Result<Result<Value, Refusal>> {
+    match destination.parse() {
+        Ok(name) if tx.is_published(&name).await? => {}
+        _ => return Ok(Err(Refusal::NoDestination)),
+    }
+    let force = "WITH forced AS (DELETE FROM countersign.outbox_handover WHERE destination = $1 RETURNING *) \
+                 SELECT json_agg(json_build_object('bindingRevision', binding_revision, 'groups', groups, \
+                                                   'endOffsets', end_offsets))::text FROM forced";
+    changes(
+        "handovers",
+        &tx.all(sqlx::query(force).bind(destination)).await?,
+    )
+}
+
+/// The outcome of a statement that returns its changes as JSON, or null if it made none.
+fn changes(member: &str, rows: &[PgRow]) -> Result<Result<Value, Refusal>> {
     Ok(match json_of(rows.first())? {
         Value::Null => Err(Refusal::Unchanged),
-        changed => Ok(Some(json!({ member: changed }))),
+        changed => Ok(json!({ member: changed })),
     })
 }
 

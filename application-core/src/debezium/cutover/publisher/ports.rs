@@ -1,7 +1,7 @@
 //! The ports that only the switch between the relay and CDC needs.
 
+use crate::audit::ActionContext;
 use crate::debezium::cutover::{CutoverGate, StepError, Ticket};
-use crate::operator::ports::ActionContext;
 use crate::store::StoreError;
 use domain_core::authority::{Authority, Epoch};
 

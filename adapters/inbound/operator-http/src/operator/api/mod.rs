@@ -4,6 +4,7 @@ pub(crate) mod actions;
 pub mod audit;
 pub mod bulk;
 pub mod causes;
+pub(crate) mod described;
 pub mod event_actions;
 pub mod findings;
 pub mod payload;

@@ -45,6 +45,7 @@ pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
         section aria-labelledby="acts" {
             h2 #acts { "Outbox actions" }
             (buttons("/console/outbox", "", &about_outbox(&context.who, &status, &Params::default())))
+            p { a href=(super::described::URL) { "More actions" } }
             (command("countersign outbox status"))
         }
     };

@@ -5,17 +5,15 @@
 use crate::PostgresStore;
 use crate::columns::Columns;
 use crate::errors::{Fault, Result};
-use crate::operator::finish;
-use crate::sessions::commands;
 use crate::store::Tx;
 use application_core::history::ports::erasure::{
     Erasure, ErasureOffset, ErasureRefusal, ErasureStepCommand, ErasureStore, ErasureSubject,
 };
-use application_core::operator::execute;
+use application_core::operator::execute::Effect;
 use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
 use application_core::operator::ports::{ActionContext, ActionOutcome, InvalidData, Refusal};
 use application_core::store::StoreError;
-use domain_core::erasure::{ErasureState, StepError};
+use domain_core::erasure::ErasureState;
 use domain_core::identity::{AggregateId, CommandId, TenantScope};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -32,26 +30,10 @@ impl ErasureStore for PostgresStore {
         context: &ActionContext,
         subject: &ErasureSubject,
     ) -> Result<Result<ActionOutcome, Refusal>, StoreError> {
-        let (command, (aggregate, aggregate_type)) =
-            (subject.command(id, context), subject.aggregate());
-        let result = self.run(async |mut tx| {
-            let known = commands::known(&mut tx, &command).await?;
-            if known.is_none() {
-                let insert = sqlx::query(include_str!("request.sql"))
-                    .bind(id.as_str())
-                    .bind(aggregate.map(|one| one.as_str()))
-                    .bind(aggregate_type.map(|one| one.as_str()))
-                    .bind(subject.tenant().map(|one| one.as_str()))
-                    .bind(context.operator.as_str())
-                    .bind(context.reference.as_str());
-                tx.change(insert).await?;
-            }
-            let outcome = Ok(subject.outcome(id));
-            let result =
-                execute::conclude(&mut tx, &command, known, context, id.as_str(), outcome).await?;
-            finish(tx, result).await
-        });
-        let result = result.await?;
+        let command = subject.command(id, context);
+        let result = self
+            .run_action(Duration::ZERO, &command, context, id.as_str(), subject)
+            .await?;
         if result.as_ref().is_ok_and(|outcome| !outcome.again) {
             // Most previews need only this step. If it fails, the background job repeats it.
             drop(self.advance_erasure(Some(id), self.deadline).await);
@@ -66,26 +48,8 @@ impl ErasureStore for PostgresStore {
         request: &ErasureStepCommand,
     ) -> Result<Result<ActionOutcome, ErasureRefusal>, StoreError> {
         let (command, subject) = (request.command(id, context), request.erasure.as_str());
-        self.run(async |mut tx| {
-            let known = commands::known(&mut tx, &command).await?;
-            let (applied, error) = match known {
-                Some(_) => (Ok(Value::Null), None),
-                None => match take_step(&mut tx, context, request).await? {
-                    Ok(outcome) => (Ok(outcome), None),
-                    // The command is still admitted, because a concurrent duplicate may be the cause.
-                    Err(error) => (Err(Refusal::Unchanged), Some(error)),
-                },
-            };
-            let result =
-                execute::conclude(&mut tx, &command, known, context, subject, applied).await?;
-            Ok(finish(tx, result)
-                .await?
-                .map_err(|refusal| match (refusal, error) {
-                    (Refusal::Unchanged, Some(error)) => ErasureRefusal::Step(error),
-                    (refusal, _) => ErasureRefusal::Other(refusal),
-                }))
-        })
-        .await
+        self.run_action(Duration::ZERO, &command, context, subject, request)
+            .await
     }
 
     async fn advance(&self, id: Option<&CommandId>) -> Result<bool, StoreError> {
@@ -183,31 +147,60 @@ impl PostgresStore {
     }
 }
 
-async fn take_step(
-    tx: &mut Tx,
-    context: &ActionContext,
-    request: &ErasureStepCommand,
-) -> Result<Result<Value, StepError>> {
-    let (id, operator) = (request.erasure.as_str(), context.operator.as_str());
-    let lock = "SELECT state, requested_by, approved_by FROM countersign.outbox_erasure WHERE erasure_id = $1 FOR NO KEY UPDATE";
-    let row = tx.one(sqlx::query(lock).bind(id)).await?;
-    let row = Columns(&row);
-    let before = row.variant("state", ErasureState::from_name)?;
-    let state = match before.after(
-        request.step,
-        operator,
-        row.text("requested_by")?,
-        row.get("approved_by")?,
-    ) {
-        Ok(state) => state.as_str(),
-        Err(error) => return Ok(Err(error)),
-    };
-    let step = sqlx::query(include_str!("step.sql"))
-        .bind(id)
-        .bind(state)
-        .bind(operator);
-    tx.change(step).await?;
-    Ok(Ok(json!({ "erasureId": id, "state": state })))
+#[async_trait::async_trait]
+impl Effect<Tx> for ErasureSubject {
+    type Refusal = Refusal;
+
+    async fn apply(
+        &self,
+        tx: &mut Tx,
+        id: &CommandId,
+        context: &ActionContext,
+    ) -> Result<Result<Value, Self::Refusal>> {
+        let (aggregate, aggregate_type) = self.aggregate();
+        let insert = sqlx::query(include_str!("request.sql"))
+            .bind(id.as_str())
+            .bind(aggregate.map(|one| one.as_str()))
+            .bind(aggregate_type.map(|one| one.as_str()))
+            .bind(self.tenant().map(|one| one.as_str()))
+            .bind(context.operator.as_str())
+            .bind(context.reference.as_str());
+        tx.change(insert).await?;
+        Ok(Ok(self.outcome(id)))
+    }
+}
+
+#[async_trait::async_trait]
+impl Effect<Tx> for ErasureStepCommand {
+    type Refusal = ErasureRefusal;
+
+    async fn apply(
+        &self,
+        tx: &mut Tx,
+        _: &CommandId,
+        context: &ActionContext,
+    ) -> Result<Result<Value, Self::Refusal>> {
+        let (id, operator) = (self.erasure.as_str(), context.operator.as_str());
+        let lock = "SELECT state, requested_by, approved_by FROM countersign.outbox_erasure WHERE erasure_id = $1 FOR NO KEY UPDATE";
+        let row = tx.one(sqlx::query(lock).bind(id)).await?;
+        let row = Columns(&row);
+        let before = row.variant("state", ErasureState::from_name)?;
+        let state = match before.after(
+            self.step,
+            operator,
+            row.text("requested_by")?,
+            row.get("approved_by")?,
+        ) {
+            Ok(state) => state.as_str(),
+            Err(error) => return Ok(Err(ErasureRefusal::Step(error))),
+        };
+        let step = sqlx::query(include_str!("step.sql"))
+            .bind(id)
+            .bind(state)
+            .bind(operator);
+        tx.change(step).await?;
+        Ok(Ok(json!({ "erasureId": id, "state": state })))
+    }
 }
 
 fn erasure(row: Columns<'_>) -> Decoded<Erasure> {

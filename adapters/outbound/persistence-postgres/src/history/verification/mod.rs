@@ -4,12 +4,12 @@ mod run;
 
 use crate::PostgresStore;
 use crate::columns::Columns;
-use crate::operator::finish;
-use crate::sessions::commands;
+use crate::errors::Result;
+use crate::store::Tx;
 use application_core::history::ports::verification::{
     Verification, VerificationItem, VerificationReports, VerificationRequest,
 };
-use application_core::operator::execute;
+use application_core::operator::execute::Effect;
 use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
 use application_core::operator::ports::{
     ActionContext, ActionOutcome, ControlTransaction as _, Refusal,
@@ -18,7 +18,8 @@ use application_core::store::StoreError;
 use domain_core::identity::CommandId;
 use domain_core::instant::DatabaseInstant;
 use domain_core::verification::{Absence, VerificationState};
-use serde_json::json;
+use serde_json::{Value, json};
+use std::time::Duration;
 
 #[async_trait::async_trait]
 impl VerificationReports for PostgresStore {
@@ -29,23 +30,8 @@ impl VerificationReports for PostgresStore {
         request: &VerificationRequest,
     ) -> Result<Result<ActionOutcome, Refusal>, StoreError> {
         let (command, destination) = (request.command(id, context), request.destination.as_str());
-        self.run(async |mut tx| {
-            let known = commands::known(&mut tx, &command).await?;
-            let mut applied = Err(Refusal::NoDestination);
-            if known.is_none() && tx.is_published(&request.destination).await? {
-                let insert = sqlx::query(include_str!("request.sql"))
-                    .bind(id.as_str())
-                    .bind(destination)
-                    .bind(request.since.map(DatabaseInstant::epoch_micros))
-                    .bind(context.operator.as_str());
-                tx.change(insert).await?;
-                applied = Ok(json!({ "reportId": id.as_str(), "destination": destination }));
-            }
-            let result =
-                execute::conclude(&mut tx, &command, known, context, destination, applied).await?;
-            finish(tx, result).await
-        })
-        .await
+        self.run_action(Duration::ZERO, &command, context, destination, request)
+            .await
     }
 
     async fn reports(&self, id: Option<&CommandId>) -> Result<Vec<Verification>, StoreError> {
@@ -81,6 +67,32 @@ impl VerificationReports for PostgresStore {
             })
         })
         .await
+    }
+}
+
+#[async_trait::async_trait]
+impl Effect<Tx> for VerificationRequest {
+    type Refusal = Refusal;
+
+    async fn apply(
+        &self,
+        tx: &mut Tx,
+        id: &CommandId,
+        context: &ActionContext,
+    ) -> Result<Result<Value, Self::Refusal>> {
+        if !tx.is_published(&self.destination).await? {
+            return Ok(Err(Refusal::NoDestination));
+        }
+        let destination = self.destination.as_str();
+        let insert = sqlx::query(include_str!("request.sql"))
+            .bind(id.as_str())
+            .bind(destination)
+            .bind(self.since.map(DatabaseInstant::epoch_micros))
+            .bind(context.operator.as_str());
+        tx.change(insert).await?;
+        Ok(Ok(
+            json!({ "reportId": id.as_str(), "destination": destination }),
+        ))
     }
 }
 

@@ -1,0 +1,94 @@
+//! The subcommands of the actions that have a descriptor.
+
+use super::action::{Justification, with_retry_hint};
+use super::session::{Session, segment};
+use crate::Exit;
+use application_core::operator::actions::{ActionKind, Descriptor, Format};
+use clap::{Arg, ArgMatches, Args as _, Command, FromArgMatches as _};
+use library_operator_api::wire::ReasonRequest;
+
+/// A parsed subcommand. The API validates its arguments.
+#[derive(Debug)]
+pub(super) struct Described {
+    descriptor: &'static Descriptor,
+    subject: Option<String>,
+    options: Vec<(&'static str, String)>,
+    why: Justification,
+}
+
+/// The actions of a command group.
+pub(super) fn descriptors(group: &str) -> impl Iterator<Item = &'static Descriptor> {
+    let all = ActionKind::ALL.iter().map(|kind| kind.descriptor());
+    all.filter(move |descriptor| descriptor.command[0] == group)
+}
+
+pub(super) fn subcommand(descriptor: &'static Descriptor) -> Command {
+    let subject = descriptor.subject.iter().map(|subject| {
+        Arg::new(subject.name)
+            .value_name(subject.cli)
+            .help(subject.help)
+            .required(true)
+    });
+    let options = descriptor.options.iter().map(|option| {
+        let placeholder = match option.format {
+            Format::Destination => "NAME",
+            Format::Id => "ID",
+            Format::Text => "TEXT",
+        };
+        Arg::new(option.name)
+            .long(option.cli.trim_start_matches('-'))
+            .value_name(placeholder)
+            // A Kafka cluster or topic id may start with a hyphen.
+            .allow_hyphen_values(option.format == Format::Text)
+            .help(option.help)
+            .required(option.required)
+    });
+    let command = Command::new(descriptor.command[1])
+        .args(subject)
+        .args(options);
+    let command = Justification::augment_args(command).about(descriptor.summary);
+    // `mut_arg` would reorder the flags in the help.
+    command.mut_args(|argument| match descriptor.needs_approval && argument.get_id() == "approval" {
+        true => argument.help("Ticket in which another person approved the action, audited as unverified; required"),
+        false => argument,
+    })
+}
+
+impl Described {
+    pub(super) fn parse(
+        descriptor: &'static Descriptor,
+        matches: &ArgMatches,
+    ) -> Result<Self, clap::Error> {
+        let value = |name: &str| matches.get_one::<String>(name).cloned();
+        let options = descriptor.options.iter();
+        Ok(Self {
+            descriptor,
+            subject: descriptor
+                .subject
+                .as_ref()
+                .and_then(|subject| value(subject.name)),
+            options: options
+                .filter_map(|option| Some((option.name, value(option.name)?)))
+                .collect(),
+            why: Justification::from_arg_matches(matches)?,
+        })
+    }
+
+    pub(super) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
+        let subject = self.subject.as_deref().unwrap_or("outbox");
+        let path = self.descriptor.path(&segment(subject));
+        let mut request = serde_json::to_value(self.why.request::<ReasonRequest>())?;
+        for (name, value) in self.options {
+            request[name] = value.into();
+        }
+        let key = self.why.key();
+        let outcome = session
+            .post(path.trim_start_matches('/'), &key, &request)
+            .await;
+        let outcome = with_retry_hint(outcome, None, &key)?;
+        session.print(&outcome, |outcome| {
+            (self.descriptor.success)(subject, outcome)
+        })?;
+        Ok(Exit::Done)
+    }
+}

@@ -1,0 +1,116 @@
+//! A group of operator commands, such as `outbox`: its hand-written subcommands, and those built from descriptors.
+
+use super::described::{self, Described, descriptors};
+use super::session::Session;
+use super::{action, suggestion};
+use crate::command::{Database, SecretRef};
+use crate::{Exit, complain};
+use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
+
+const EXIT_CODES: &str = "\
+Exit codes:
+  0   success, now or in an earlier run with the same --key
+  10  rejected; nothing was changed, and the message gives the reason
+  11  outcome unknown; repeat the command with the target and --key from the message
+  12  applied to only some of the targets; the output lists the others";
+
+/// Where to send an operator command.
+#[derive(Debug, Args)]
+pub struct Endpoint<S: SecretRef> {
+    /// Operator API of a running `serve`; the token is read from COUNTERSIGN_TOKEN. If omitted, connects to the
+    /// profile's database
+    #[arg(long, global = true, value_name = "URL", env = "COUNTERSIGN_SERVER")]
+    pub server: Option<String>,
+    /// The database user, if there is no server.
+    #[command(flatten)]
+    pub user: Database<S>,
+}
+
+/// The hand-written subcommands of a group.
+pub trait Commands: Subcommand {
+    /// The group's name, which selects its descriptors.
+    const GROUP: &'static str;
+
+    /// Runs the subcommand, and calls `connect` if it needs the API.
+    fn execute(
+        self,
+        connect: impl FnOnce() -> anyhow::Result<Session>,
+    ) -> impl Future<Output = anyhow::Result<Exit>>;
+}
+
+// A doc comment here would replace each group's help text.
+#[doc(hidden)]
+#[derive(Debug, Args)]
+#[command(after_help = EXIT_CODES)]
+pub struct Group<C: Commands, S: SecretRef> {
+    #[command(flatten)]
+    endpoint: Endpoint<S>,
+    #[command(subcommand)]
+    command: Member<C>,
+}
+
+#[derive(Debug)]
+enum Member<C> {
+    HandWritten(C),
+    Described(Described),
+}
+
+impl<C: Commands, S: SecretRef> Group<C, S> {
+    /// Runs the command. `connect` is called only if the command needs the API.
+    ///
+    /// # Errors
+    /// Any failure that has no exit code of its own.
+    pub async fn run(
+        self,
+        connect: impl FnOnce(Endpoint<S>) -> anyhow::Result<Session>,
+    ) -> anyhow::Result<Exit> {
+        let Self { endpoint, command } = self;
+        let connect = || {
+            if let Some(server) = &endpoint.server {
+                suggestion::remember_server(server);
+            }
+            connect(endpoint)
+        };
+        let result = match command {
+            Member::HandWritten(command) => command.execute(connect).await,
+            Member::Described(command) => command.run(&connect()?).await,
+        };
+        result.or_else(|error| {
+            let Some(exit) = action::exit_for(&error) else {
+                return Err(error);
+            };
+            complain(format_args!("{error:#}"));
+            Ok(exit)
+        })
+    }
+}
+
+impl<C: Commands> FromArgMatches for Member<C> {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        if let Some((name, arguments)) = matches.subcommand()
+            && let Some(descriptor) = descriptors(C::GROUP).find(|one| one.command[1] == name)
+        {
+            return Described::parse(descriptor, arguments).map(Self::Described);
+        }
+        C::from_arg_matches(matches).map(Self::HandWritten)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl<C: Commands> Subcommand for Member<C> {
+    fn augment_subcommands(group: Command) -> Command {
+        C::augment_subcommands(group).subcommands(descriptors(C::GROUP).map(described::subcommand))
+    }
+
+    fn augment_subcommands_for_update(group: Command) -> Command {
+        Self::augment_subcommands(group)
+    }
+
+    fn has_subcommand(name: &str) -> bool {
+        C::has_subcommand(name) || descriptors(C::GROUP).any(|one| one.command[1] == name)
+    }
+}

@@ -1,0 +1,149 @@
+//! The route and the OpenAPI operation of each action that has a descriptor.
+
+use super::actions::respond;
+use crate::api::problem::{ApiError, Code};
+use crate::api::request::{Key, PathId, Reasoned as _, Who, read_json};
+use crate::api::wire::{Outcome, ReasonRequest, Reasons};
+use crate::api::{Api, BASE, validate};
+use application_core::operator::actions::{
+    ActionKind, Descriptor, Format, Invocation, Parameter, Rejection,
+};
+use axum::extract::{FromRequestParts as _, Request, State};
+use axum::response::Response;
+use axum::routing::post;
+use utoipa::openapi::path::{
+    HttpMethod, Operation, OperationBuilder, ParameterBuilder, ParameterIn, Paths,
+};
+use utoipa::openapi::request_body::RequestBodyBuilder;
+use utoipa::openapi::schema::{Schema, Type};
+use utoipa::openapi::security::SecurityRequirement;
+use utoipa::openapi::{ContentBuilder, ObjectBuilder, Ref, RefOr, Required, ResponseBuilder};
+use utoipa::{PartialSchema as _, ToSchema as _};
+use utoipa_axum::router::UtoipaMethodRouter;
+
+pub(crate) fn route(kind: ActionKind) -> UtoipaMethodRouter<Api> {
+    let descriptor = kind.descriptor();
+    let schemas = vec![(schema_name(descriptor), body_schema(descriptor))];
+    let mut paths = Paths::new();
+    let path = format!("{BASE}{}", descriptor.route);
+    paths.add_path_operation(path, vec![HttpMethod::Post], operation(descriptor));
+    let handler = post(move |State(api): State<Api>, request: Request| handle(kind, api, request));
+    (schemas, paths, handler)
+}
+
+async fn handle(kind: ActionKind, api: Api, request: Request) -> Result<Response, ApiError> {
+    let descriptor = kind.descriptor();
+    let (mut parts, body) = request.into_parts();
+    let Who(who) = Who::from_request_parts(&mut parts, &api).await?;
+    let mut subject = None;
+    if let Some(parameter) = &descriptor.subject {
+        let PathId(value) = PathId::<String>::from_request_parts(&mut parts, &api).await?;
+        if !parameter.format.accepts(&value) {
+            return Err(Code::NOT_FOUND.into());
+        }
+        subject = Some((parameter.name, value));
+    }
+    let Key(key) = Key::from_request_parts(&mut parts, &api).await?;
+    let body = read_json(Request::from_parts(parts, body)).await?;
+    validate::check(&schema_name(descriptor), &body)?;
+    let argument = |name: &str| match &subject {
+        Some((parameter, value)) if *parameter == name => Some(value.as_str()),
+        _ => body[name].as_str(),
+    };
+    let invocation =
+        Invocation::new(kind, argument).map_err(|error| ApiError::invalid(format!("/{error}")))?;
+    let text = |name: &str| body[name].as_str().map(str::to_owned);
+    let reasons = Reasons {
+        reason_code: text("reasonCode").unwrap_or_default(),
+        reason: text("reason").unwrap_or_default(),
+        reference: text("reference").unwrap_or_default(),
+        approval: text("approval"),
+    };
+    let outcome = api.invoke(&who, &key, reasons.why()?, &invocation).await?;
+    outcome.map(respond).map_err(|rejection| match rejection {
+        Rejection::NotFound(detail) => ApiError::detailed(Code::NOT_FOUND, detail),
+        Rejection::NotAllowed(detail) => ApiError::detailed(Code::NO_SUCH_STEP, detail),
+        Rejection::Unchanged(detail) => ApiError::detailed(Code::UNCHANGED, detail),
+        Rejection::Refused(refusal) => refusal.into(),
+    })
+}
+
+fn operation(descriptor: &Descriptor) -> Operation {
+    let json = |schema: &str| {
+        ContentBuilder::new()
+            .schema(Some(Ref::from_schema_name(schema)))
+            .build()
+    };
+    let body = RequestBodyBuilder::new()
+        .content("application/json", json(&schema_name(descriptor)))
+        .required(Some(Required::True));
+    let response = ResponseBuilder::new()
+        .description("The result, which is also returned for a repeated request")
+        .content("application/json", json(&Outcome::name()));
+    let subject = descriptor.subject.iter().map(|subject| {
+        ParameterBuilder::new()
+            .name(subject.name)
+            .parameter_in(ParameterIn::Path)
+            .required(Required::True)
+            .description(Some(subject.help))
+            .schema(Some(ObjectBuilder::new().schema_type(Type::String)))
+            .build()
+    });
+    let tag = match descriptor.route.starts_with("/subscriptions/") {
+        true => "inbox",
+        false => "outbox",
+    };
+    let permissions = descriptor.permissions.iter().map(|one| one.as_str());
+    OperationBuilder::new()
+        .operation_id(Some(descriptor.command[1].replace('-', "_")))
+        .tag(tag)
+        .summary(Some(descriptor.summary))
+        .parameters(Some(subject))
+        .request_body(Some(body.build()))
+        .response("200", response.build())
+        .security(SecurityRequirement::new("token", permissions))
+        .build()
+}
+
+/// `ReasonRequest` for an action without options, and otherwise a name such as `AcceptClusterRequest`.
+fn schema_name(descriptor: &Descriptor) -> String {
+    if descriptor.options.is_empty() {
+        return ReasonRequest::name().into_owned();
+    }
+    let words = descriptor.name.split('_').chain(["request"]);
+    words
+        .map(|word| word[..1].to_uppercase() + &word[1..])
+        .collect()
+}
+
+/// The schema of `ReasonRequest`, with the action's options.
+fn body_schema(descriptor: &Descriptor) -> RefOr<Schema> {
+    let mut schema = ReasonRequest::schema();
+    if let RefOr::T(Schema::Object(body)) = &mut schema {
+        for option in descriptor.options {
+            body.description = Some(descriptor.summary.to_owned());
+            body.properties
+                .insert(option.name.to_owned(), option_schema(option));
+            body.required
+                .extend(option.required.then(|| option.name.to_owned()));
+        }
+    }
+    schema
+}
+
+fn option_schema(option: &Parameter) -> RefOr<Schema> {
+    let (pattern, max_length) = match option.format {
+        Format::Destination => ("^[a-z][a-z0-9-]{0,95}$", None),
+        Format::Id => ("^[A-Za-z0-9][A-Za-z0-9._:-]{0,127}$", None),
+        Format::Text => (
+            r"^[^\x00-\x1f\x7f-\x9f]*[^\x00-\x20\x7f-\xa0][^\x00-\x1f\x7f-\x9f]*$",
+            Some(1_000),
+        ),
+    };
+    ObjectBuilder::new()
+        .schema_type(Type::String)
+        .description(Some(option.help))
+        .pattern(Some(pattern))
+        .max_length(max_length)
+        .into()
+}

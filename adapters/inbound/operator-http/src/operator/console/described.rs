@@ -1,0 +1,104 @@
+//! The list and the forms of the actions that have a descriptor.
+
+use crate::console::action::{Action, Field, field, missing, quoted};
+use crate::console::context::{Context, Form, Params, segment};
+use crate::console::form::{buttons, confirmation, label_errors};
+use crate::console::page::{self, ErrorPage, page, prose};
+use application_core::operator::Principal;
+use application_core::operator::actions::{ActionKind, Descriptor, Format};
+use axum::extract::Path;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use maud::html;
+use serde_json::json;
+
+pub(crate) const URL: &str = "/console/actions";
+
+pub(crate) async fn list(context: Context) -> Response {
+    let params = Params::default();
+    let actions = descriptors().map(|descriptor| action(descriptor, &context.who, &params));
+    page(
+        &context,
+        "More actions",
+        &buttons(URL, "", &actions.collect::<Vec<_>>()),
+    )
+}
+
+/// Executes a submitted form and shows the result. Otherwise, or if the action is rejected, shows the form.
+pub(crate) async fn form(
+    context: Context,
+    Path(name): Path<String>,
+    form: Form,
+) -> Result<Response, ErrorPage> {
+    let Some(descriptor) = descriptors().find(|descriptor| descriptor.name == name) else {
+        return Err(page::missing().await);
+    };
+    let action = action(descriptor, &context.who, &form.params);
+    let mut refused = None;
+    if form.sent {
+        let mut request = action.request(&form.params);
+        if let (Some(subject), Some(members)) = (&descriptor.subject, request.as_object_mut()) {
+            members.remove(subject.name);
+        }
+        match context.post(&action.path, &form.key, &request).await {
+            Ok(outcome) => {
+                let subject = subject(descriptor, &form.params).unwrap_or("outbox");
+                let message = (descriptor.success)(subject, &outcome);
+                let body = html! {
+                    @for line in message.lines() { p.effect role="status" { (prose(line)) } }
+                    p { a href="/console" { "Back to the overview" } }
+                };
+                return Ok(page(&context, descriptor.title, &body));
+            }
+            Err(mut error) => {
+                label_errors(&mut error, &action.all_fields());
+                refused = Some(error);
+            }
+        }
+    }
+    let status = refused.as_ref().map_or(200, |error| error.0.status);
+    let status = StatusCode::from_u16(status).unwrap_or_default();
+    let body = confirmation(&action, &form, refused.as_ref(), URL, &html! {});
+    Ok((status, page(&context, descriptor.title, &body)).into_response())
+}
+
+fn descriptors() -> impl Iterator<Item = &'static Descriptor> {
+    ActionKind::ALL.iter().map(|kind| kind.descriptor())
+}
+
+fn subject<'p>(descriptor: &Descriptor, params: &'p Params) -> Option<&'p str> {
+    params.get(descriptor.subject.as_ref()?.name)
+}
+
+fn action(descriptor: &'static Descriptor, who: &Principal, params: &Params) -> Action {
+    let value = subject(descriptor, params);
+    let mut command = format!("countersign {}", descriptor.command.join(" "));
+    let mut fields = Vec::new();
+    if let Some(subject) = &descriptor.subject {
+        command = format!(
+            "{command} {}",
+            value.map_or_else(|| subject.cli.to_owned(), quoted)
+        );
+        fields.push(field(subject.name, subject.label, subject.help, ""));
+    }
+    fields.extend(descriptor.options.iter().map(|option| Field {
+        optional: !option.required,
+        ..field(option.name, option.label, option.help, option.cli)
+    }));
+    let format = descriptor.subject.as_ref().map(|subject| subject.format);
+    let limited = (who.is_limited() && format != Some(Format::Destination))
+        .then(|| "your roles are limited to some destinations or tenants".to_owned());
+    Action {
+        word: descriptor.name,
+        name: descriptor.title,
+        effect: format!("{}.", descriptor.summary),
+        unavailable: missing(who, descriptor.permissions).or(limited),
+        destructive: descriptor.needs_approval,
+        approval: descriptor.needs_approval,
+        seen: String::new(),
+        path: descriptor.path(&segment(value.unwrap_or_default())),
+        body: json!({}),
+        fields,
+        command,
+    }
+}

@@ -1,0 +1,31 @@
+//! The store call of each action that has a descriptor.
+
+use super::subscriptions;
+use crate::errors::Result;
+use crate::store::Tx;
+use application_core::operator::actions::{ActionKind, Invocation, Rejection};
+use application_core::operator::execute::Effect;
+use application_core::operator::ports::ActionContext;
+use domain_core::identity::CommandId;
+use serde_json::Value;
+
+#[async_trait::async_trait]
+impl Effect<Tx> for Invocation {
+    type Refusal = Rejection;
+
+    async fn apply(
+        &self,
+        tx: &mut Tx,
+        _id: &CommandId,
+        _context: &ActionContext,
+    ) -> Result<Result<Value, Rejection>> {
+        Ok(match self.kind() {
+            ActionKind::ResetSubscription => subscriptions::reset(tx, self.subject())
+                .await?
+                .map_err(Into::into),
+            ActionKind::ForceHandover => subscriptions::force_handover(tx, self.subject())
+                .await?
+                .map_err(Into::into),
+        })
+    }
+}

@@ -1,0 +1,142 @@
+//! The pipeline of every operator action: authorize, check approval, deduplicate, apply, audit.
+//!
+//! [`Operators::submit`] takes the first two steps. The store takes the others in one transaction, by calling
+//! [`apply_once`](super::execute::apply_once).
+//!
+//! Invariant: a denied request and a refused self-approval are audited and change nothing else.
+
+use super::access::authorize;
+use super::approval::ApprovalClass;
+use super::ports::{ActionContext, ActionOutcome, OperatorStore, Refusal};
+use super::{Denial, Operators, Principal};
+use crate::audit::{denial_entry, self_approval_entry};
+use async_trait::async_trait;
+use domain_core::identity::{ActReference, CommandId, ReasonCode, ReasonText};
+use domain_core::permission::Permission;
+
+/// What an action supplies to the pipeline.
+#[async_trait]
+pub(crate) trait Action: Sync {
+    /// Why the store rejects it.
+    type Refusal: From<Refusal> + Send;
+
+    /// Its name and its subject in the audit log.
+    fn audited_as(&self, id: &CommandId) -> (String, String);
+
+    /// What the principal needs. An action that reads its subject for this fails if the principal may not see it.
+    async fn requirements(
+        &self,
+        operators: &Operators,
+        who: &Principal,
+    ) -> Result<Requirements, Denial>;
+
+    /// Its store call.
+    async fn call(
+        &self,
+        store: &dyn OperatorStore,
+        id: &CommandId,
+        context: &ActionContext,
+    ) -> Result<Result<ActionOutcome, Self::Refusal>, Denial>;
+
+    /// Whether a refusal is due to the two-person rule. Only [`ApprovalClass::SecondOperator`] needs this.
+    fn lacks_second_operator(_: &Self::Refusal) -> bool {
+        false
+    }
+}
+
+/// What a principal needs for one request.
+pub(crate) struct Requirements {
+    /// The permissions. The audit log names the last.
+    pub(crate) permissions: &'static [Permission],
+    /// Whether the principal's destinations and tenants cover everything that the action affects.
+    pub(crate) in_reach: bool,
+    pub(crate) approval: ApprovalClass,
+}
+
+impl Requirements {
+    /// For an action that needs no approval.
+    pub(crate) fn new(permissions: &'static [Permission], in_reach: bool) -> Self {
+        Self {
+            permissions,
+            in_reach,
+            approval: ApprovalClass::NotNeeded,
+        }
+    }
+
+    pub(crate) fn with_approval(self, approval: ApprovalClass) -> Self {
+        Self { approval, ..self }
+    }
+}
+
+/// The reason for a request, for the audit log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Justification {
+    /// The deployment's code for the reason.
+    pub reason_code: ReasonCode,
+    /// The reason as free text.
+    pub reason: ReasonText,
+    /// The incident or change it belongs to.
+    pub reference: ActReference,
+    /// The approval reference that a destructive action needs.
+    pub approval: Option<ActReference>,
+}
+
+impl Justification {
+    /// Adds the principal and the permission that allowed the request.
+    pub(super) fn of(self, who: &Principal, allowed: Option<Permission>) -> ActionContext {
+        ActionContext {
+            operator: who.name.clone(),
+            permission: allowed.map_or("", Permission::as_str),
+            reason_code: self.reason_code,
+            reason: self.reason,
+            reference: self.reference,
+            approval: self.approval,
+        }
+    }
+}
+
+impl Operators {
+    /// Runs an action at most once per idempotency key `id`.
+    pub(crate) async fn submit<A: Action>(
+        &self,
+        who: &Principal,
+        id: &CommandId,
+        why: Justification,
+        action: &A,
+    ) -> Result<Result<ActionOutcome, A::Refusal>, Denial> {
+        let (name, subject) = action.audited_as(id);
+        let authorized = action.requirements(self, who).await.and_then(|required| {
+            authorize(who, required.in_reach, required.permissions).map(|()| required)
+        });
+        let required = self.audit_denial(who, &name, &subject, authorized).await?;
+        if required.approval == ApprovalClass::Reference && why.approval.is_none() {
+            return Ok(Err(Refusal::NoApproval.into()));
+        }
+        let context = why.of(who, required.permissions.last().copied());
+        let result = action.call(&*self.store, id, &context).await?;
+        if result.as_ref().is_err_and(A::lacks_second_operator)
+            && let Some(earlier) = required.approval.self_approval(who.name.as_str())
+        {
+            let entry = self_approval_entry(&who.name, &name, &subject, earlier);
+            self.store.note(&entry).await?;
+        }
+        Ok(result)
+    }
+
+    /// Returns the result of an authorization, after auditing it if it is a denial.
+    pub(super) async fn audit_denial<T>(
+        &self,
+        who: &Principal,
+        action: &str,
+        subject: &str,
+        authorized: Result<T, Denial>,
+    ) -> Result<T, Denial> {
+        if let Err(denial) = &authorized
+            && !matches!(denial, Denial::Store(_))
+        {
+            let entry = denial_entry(&who.name, action, subject, &denial.audit_reason());
+            self.store.note(&entry).await?;
+        }
+        authorized
+    }
+}

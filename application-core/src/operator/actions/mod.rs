@@ -1,0 +1,40 @@
+//! The actions that the API, the CLI and the console build from a [`Descriptor`], one per file.
+//!
+//! `CONTRIBUTING.md` lists the steps to add one.
+
+mod descriptor;
+mod force_handover;
+mod invocation;
+mod reset_subscription;
+#[cfg(test)]
+mod tests;
+
+pub use descriptor::{Descriptor, Format, Parameter};
+pub use invocation::{InvalidArgument, Invocation, Rejection};
+
+macro_rules! actions {
+    ($($kind:ident => $module:ident,)+) => {
+        /// Identifies an action. A store matches on it, so an action without a store call does not compile.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum ActionKind {
+            $(#[doc = concat!("Described in `", stringify!($module), ".rs`.")] $kind,)+
+        }
+
+        impl ActionKind {
+            /// Every action, in the order in which help texts and the console list them.
+            pub const ALL: &[Self] = &[$(Self::$kind),+];
+
+            /// Its description.
+            pub fn descriptor(self) -> &'static Descriptor {
+                match self {
+                    $(Self::$kind => &$module::DESCRIPTOR,)+
+                }
+            }
+        }
+    };
+}
+
+actions! {
+    ResetSubscription => reset_subscription,
+    ForceHandover => force_handover,
+}

@@ -1,0 +1,142 @@
+//! Dispositions of failed events, for one event or for a selection, and the rules that allow them.
+
+use super::{Filter, Refusal};
+use domain_core::failure::Failure;
+use domain_core::identity::{CommandId, EventId};
+use domain_core::instant::DatabaseInstant;
+use domain_core::trouble::{Disposition, State};
+use serde_json::{Value, json};
+
+/// A disposition for one event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DispositionRequest {
+    /// The event.
+    pub event_id: EventId,
+    /// The delivery generation that the operator saw; 1 for an event that never failed.
+    pub generation: i64,
+    /// The row version that the operator saw; 0 for an event that never failed.
+    pub row_version: i64,
+    /// The disposition.
+    pub disposition: Disposition,
+    /// The event that takes its place, for [`Disposition::Compensate`]: it MUST be in this outbox, and name
+    /// this one as its cause.
+    pub compensating_event: Option<EventId>,
+}
+
+/// The events and settings of a bulk action.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Selection {
+    /// The events to select.
+    pub filter: Filter,
+    /// The disposition. [`Disposition::Compensate`] is rejected, because each event needs its own replacement.
+    pub disposition: Disposition,
+    /// Pause after this many events; 0 for no pause.
+    pub canary: u32,
+    /// Maximum events per second; 0 for no limit.
+    pub rate: u32,
+}
+
+/// An event's delivery state and version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DeliveryStatus {
+    /// The current delivery generation. A requeue increments it.
+    pub generation: i64,
+    /// The row version, which every change increments.
+    pub row_version: i64,
+    /// The delivery state.
+    pub state: State,
+}
+
+impl Selection {
+    /// Whether unverified events may be selected. Another publisher has usually sent them, so a bulk requeue includes
+    /// them only when it names their state.
+    pub fn includes_unverified(&self) -> bool {
+        self.filter.state.is_some() || self.disposition == Disposition::AcceptLegacy
+    }
+
+    /// The preview: the numbers of matching events, of their aggregates, and of events parked behind them.
+    pub fn outcome(&self, id: &CommandId, [matched, scopes, waiting]: [i64; 3]) -> Value {
+        let mut outcome = self.facts();
+        outcome["bulkId"] = id.as_str().into();
+        outcome["matched"] = matched.into();
+        outcome["scopes"] = scopes.into();
+        outcome["waiting"] = waiting.into();
+        outcome
+    }
+
+    pub(super) fn facts(&self) -> Value {
+        json!({
+            "disposition": self.disposition.as_str(),
+            "canary": self.canary,
+            "rate": self.rate,
+            "events": self.filter.facts(),
+        })
+    }
+}
+
+impl DispositionRequest {
+    /// The event's status after the disposition. The caller checks that a compensating event exists.
+    ///
+    /// # Errors
+    /// [`Refusal`].
+    pub fn judge(
+        &self,
+        approved: bool,
+        current: DeliveryStatus,
+        in_flight_until: Option<DatabaseInstant>,
+        horizon_passed: bool,
+    ) -> Result<DeliveryStatus, Refusal> {
+        if self.disposition.is_destructive() && !approved {
+            return Err(Refusal::NoApproval);
+        }
+        if let Some(until) = in_flight_until {
+            return Err(Refusal::InFlight(until));
+        }
+        if (current.generation, current.row_version) != (self.generation, self.row_version) {
+            return Err(Refusal::Changed(current));
+        }
+        let state = current.state.after(self.disposition);
+        let state = state.ok_or(Refusal::State(current.state))?;
+        if self.disposition == Disposition::Requeue && horizon_passed {
+            // An unverified event may never have been sent, so an approval can override the horizon (T7).
+            match self.is_resend(current.state) {
+                true if approved => {}
+                true => return Err(Refusal::NoApproval),
+                false => return Err(Refusal::HorizonPassed),
+            }
+        }
+        Ok(DeliveryStatus {
+            generation: current.generation + i64::from(state == State::Ready),
+            row_version: current.row_version + 1,
+            state,
+        })
+    }
+
+    /// Whether this hands the relay an event that another authority was to publish. A store MUST reject that with
+    /// [`Refusal::State`] unless the relay is the publication authority (T7).
+    pub fn is_resend(&self, state: State) -> bool {
+        (self.disposition, state) == (Disposition::Requeue, State::LegacyRecordedUnverified)
+    }
+
+    /// The outcome of the disposition.
+    pub fn outcome(
+        &self,
+        before: DeliveryStatus,
+        after: DeliveryStatus,
+        failure: Option<&Failure>,
+    ) -> Value {
+        json!({
+            "eventId": self.event_id.as_str(),
+            "before": before.state.as_str(),
+            "state": after.state.as_str(),
+            "deliveryGeneration": after.generation,
+            "rowVersion": after.row_version,
+            "failure": failure.map(ToString::to_string),
+            "compensatingEventId": self.compensating(),
+        })
+    }
+
+    pub(super) fn compensating(&self) -> Option<&str> {
+        self.compensating_event.as_ref().map(|event| event.as_str())
+    }
+}

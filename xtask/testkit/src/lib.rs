@@ -28,6 +28,7 @@ pub mod server;
 #[cfg(feature = "product")]
 pub mod service;
 pub mod shared;
+pub mod snapshot;
 pub mod wait;
 
 use std::fs::File;

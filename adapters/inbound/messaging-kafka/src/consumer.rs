@@ -44,6 +44,7 @@ impl KafkaConsumer {
             subscription: Arc::new(subscription),
             status,
             observer: None,
+            moved_from: Vec::new(),
             replay: None,
         };
         Ok(Self { member })
@@ -79,6 +80,16 @@ impl KafkaConsumer {
         self
     }
 
+    /// Declares that the events were published to `topic` before. The consumer reads that topic to its end first, and
+    /// takes its stored records along. Call it once per previous topic, oldest first.
+    ///
+    /// It is not needed if the inbox is in the producer's database and no other destination uses either topic.
+    #[must_use]
+    pub fn moved_from(mut self, topic: &str) -> Self {
+        self.member.moved_from.push(topic.to_owned());
+        self
+    }
+
     /// The consumer's live status.
     pub fn status(&self) -> Arc<ConsumerStatus> {
         Arc::clone(&self.member.status)
@@ -91,7 +102,7 @@ impl KafkaConsumer {
     /// [`ConsumerError`]; the group continues without this member.
     pub async fn run(&self, stop: impl Future<Output = ()>) -> Result<(), ConsumerError> {
         tokio::select! {
-            end = self.member.consume(stop) => end,
+            end = self.member.follow_topics(stop) => end,
             never = self.member.serve_replays() => match never {},
         }
     }

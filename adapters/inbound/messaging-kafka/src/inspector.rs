@@ -8,6 +8,7 @@ use library_kafka::{Connection, Diagnostics, creation_failure, identify};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList, TopicPartitionListElem};
+use rdkafka::types::RDKafkaErrorCode as Code;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
@@ -84,6 +85,20 @@ impl Inspector {
     /// The brokers are unavailable, reject the login or do not have the topic.
     pub async fn identify(&self) -> Result<(TopicIdentity, i32), String> {
         run(&self.identity_jobs, Blocking::identify).await
+    }
+
+    /// Whether a broker answers that the topic does not exist.
+    pub(crate) async fn is_missing(&self) -> bool {
+        let ask = |blocking: &Blocking| {
+            let metadata = blocking
+                .client
+                .fetch_metadata(Some(&blocking.topic), SHORT_TIMEOUT);
+            let error = metadata
+                .ok()
+                .and_then(|found| found.topics().first()?.error());
+            Ok(error.map(Code::from) == Some(Code::UnknownTopicOrPartition))
+        };
+        run(&self.identity_jobs, ask).await == Ok(true)
     }
 
     /// The offsets of these partitions.
@@ -180,9 +195,7 @@ impl Blocking {
         let bound =
             |found: TopicPartitionListElem<'_>| match found.error().map(|()| found.offset())? {
                 Offset::Offset(offset) => Ok(offset),
-                _ => Err(KafkaError::OffsetFetch(
-                    rdkafka::types::RDKafkaErrorCode::OffsetNotAvailable,
-                )),
+                _ => Err(KafkaError::OffsetFetch(Code::OffsetNotAvailable)),
             };
         let mut offsets = BTreeMap::new();
         for found in commits.elements() {

@@ -1,6 +1,7 @@
 //! Consumes one topic for one consumer.
 //!
-//! `KafkaConsumer::run` runs a `Member` as a series of sessions (`supervisor`). Each session has one Kafka client. One
+//! `KafkaConsumer::run` runs a `Member`, on any previous topics first (`moves`), as a series of sessions (`supervisor`).
+//! Each session has one Kafka client, and saves its offsets in the database before they are committed (`checkpoints`). One
 //! thread polls it (`poll_loop`) and handles rebalances and commits (`membership`), however slow the handlers are. Each
 //! partition has its own task (`partition`) and queue (`feed`), so a slow partition blocks no other.
 //!
@@ -8,6 +9,7 @@
 //! or acknowledged by the dead-letter topic, and only while the partition is owned.
 #![forbid(unsafe_code)]
 
+mod checkpoints;
 mod cleanup;
 mod configuration;
 mod consumer;
@@ -20,6 +22,7 @@ mod log;
 mod member;
 mod membership;
 mod mode;
+mod moves;
 mod partition;
 mod poll_loop;
 mod record;

@@ -12,6 +12,7 @@ use library_kafka::{Options, Security};
 use std::sync::Arc;
 
 /// A member of the subscription's group, or of a replay's group.
+#[derive(Clone)]
 pub(crate) struct Member {
     pub(crate) configuration: Configuration,
     pub(crate) options: Options,
@@ -22,6 +23,8 @@ pub(crate) struct Member {
     pub(crate) subscription: Arc<Subscription>,
     pub(crate) status: Arc<ConsumerStatus>,
     pub(crate) observer: Option<Arc<dyn Observer>>,
+    /// The previous topics that the application has declared, oldest first.
+    pub(crate) moved_from: Vec<String>,
     /// Set in a member of a replay's group.
     pub(crate) replay: Option<Arc<Plan>>,
 }

@@ -3,10 +3,12 @@
 //! Invariant: everything here runs on the polling thread. A partition's queue is split off before its first record is
 //! fetched. A revoked partition gets a grace period to finish its batch, and later progress changes no offset.
 
+use crate::checkpoints::{Checkpoints, checkpointed_stamp, origin_of};
 use crate::inspector::commit_of;
 use crate::partition::Worker;
 use crate::shared::Shared;
 use crate::sync::lock;
+use application_core::inbox::ports::AssignedPartition;
 use library_kafka::{Throttle, provider_refusal};
 use rdkafka::client::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
@@ -25,6 +27,11 @@ use tokio::runtime::Handle;
 pub(crate) const GRACE: Duration = Duration::from_secs(5);
 /// How long to retry fetching the committed offsets before the session is restarted.
 const OFFSET_FETCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the polling thread waits for the database to choose the first offsets, and to save the last ones.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(15);
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The grace period after a checkpoint conflict, when the inbox rejects everything except results of requests in flight.
+const CONFLICT_GRACE: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) type Client = BaseConsumer<Membership>;
@@ -72,7 +79,13 @@ impl Membership {
             None => std::mem::take(&mut *workers).into_iter().collect(),
         };
         drop(workers);
-        let until = Instant::now() + if lost { Duration::ZERO } else { self.grace };
+        let checkpoints = self.shared.checkpoints.as_ref();
+        let grace = match (lost, checkpoints.is_some_and(Checkpoints::has_conflict)) {
+            (true, _) => Duration::ZERO,
+            (false, true) => self.grace.min(CONFLICT_GRACE),
+            (false, false) => self.grace,
+        };
+        let until = Instant::now() + grace;
         let revoked: Vec<_> = revoked
             .into_iter()
             .map(|(partition, worker)| (partition, worker.stop()))
@@ -81,9 +94,17 @@ impl Membership {
             stopping.wait(until);
         }
         if !lost {
+            if checkpoints.is_some_and(|checkpoints| checkpoints.is_behind(&self.shared.ownership))
+            {
+                let shared = Arc::clone(&self.shared);
+                self.wait_for(SAVE_TIMEOUT, async move { shared.save_checkpoints().await });
+            }
             self.commit(client, CommitMode::Sync);
         }
         for (partition, _) in revoked {
+            if let Some(checkpoints) = checkpoints {
+                checkpoints.revoke(partition);
+            }
             self.shared.ownership().revoke(partition);
             self.shared.status.revoked(partition);
         }
@@ -91,12 +112,15 @@ impl Membership {
 
     /// Commits every offset that has advanced.
     pub(crate) fn commit(&self, client: &Client, mode: CommitMode) {
-        let due = self.shared.ownership().take();
+        let due = self.shared.committable().take();
         if due.is_empty() {
             return;
         }
         let mut offsets = TopicPartitionList::with_capacity(due.len());
-        let stamp = self.shared.session.stamp.to_string();
+        let stamp = match self.shared.checkpoints {
+            Some(_) => checkpointed_stamp(&self.shared.session.stamp),
+            None => self.shared.session.stamp.to_string(),
+        };
         for (partition, next) in due {
             let mut entry = offsets.add_partition(&self.shared.topic, partition);
             entry.set_metadata(&stamp);
@@ -106,7 +130,7 @@ impl Membership {
         if let Err(error) = client.commit(&offsets, mode) {
             // At worst the records are redelivered, and the inbox deduplicates them.
             tracing::debug!(%error, "offset commit failed; retrying");
-            self.shared.ownership().retake();
+            self.shared.committable().retake();
         }
     }
 
@@ -133,18 +157,67 @@ impl Membership {
                 _ => return self.shared.session.end(),
             }
         };
-        for found in committed.elements() {
-            let next = self
-                .shared
-                .session
-                .assign(found.partition(), commit_of(&found).as_ref());
-            let offset = next.map_or_else(|| self.first(found.partition()), Offset::Offset);
-            let placed = partitions.set_partition_offset(found.topic(), found.partition(), offset);
+        let Some(offsets) = self.resume(&committed) else {
+            return self.shared.session.end();
+        };
+        for (partition, next) in offsets {
+            self.shared.session.assign(partition, next);
+            let offset = next.map_or_else(|| self.first(partition), Offset::Offset);
+            let placed = partitions.set_partition_offset(&self.shared.topic, partition, offset);
             debug_assert!(
                 placed.is_ok(),
                 "the list has the partitions that were asked for"
             );
         }
+    }
+
+    /// Chooses each partition's first offset. `None` if the database did not decide, so that nothing may be read.
+    fn resume(&self, committed: &TopicPartitionList) -> Option<BTreeMap<i32, Option<i64>>> {
+        let (session, committed) = (&self.shared.session, committed.elements());
+        if self.shared.checkpoints.is_none() {
+            let state = lock(&session.state);
+            let offsets = committed.iter().map(|found| {
+                let partition = found.partition();
+                (
+                    partition,
+                    state.resume_at(partition, commit_of(found).as_ref()),
+                )
+            });
+            return Some(offsets.collect());
+        }
+        let assigned = committed.iter().map(|found| {
+            let partition = found.partition();
+            let offset =
+                commit_of(found).and_then(|commit| session.valid_offset(partition, &commit));
+            let commit = offset.map(|offset| (offset, origin_of(found.metadata())));
+            AssignedPartition { partition, commit }
+        });
+        let (assigned, shared): (Vec<_>, _) = (assigned.collect(), Arc::clone(&self.shared));
+        if assigned.is_empty() {
+            return Some(BTreeMap::new());
+        }
+        self.wait_for(RESUME_TIMEOUT, async move {
+            let offsets = shared.checkpoints.as_ref()?.resume(&assigned).await;
+            offsets
+                .map_err(|error| shared.checkpoint_failed(error))
+                .ok()
+        })?
+    }
+
+    /// Runs a store call on the runtime and blocks until it returns. A call that times out is cancelled.
+    fn wait_for<T: Send + 'static>(
+        &self,
+        timeout: Duration,
+        call: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let task = self
+            .runtime
+            .spawn(async move { sender.send(call.await).is_ok() });
+        receiver
+            .recv_timeout(timeout)
+            .inspect_err(|_| task.abort())
+            .ok()
     }
 }
 
@@ -168,7 +241,7 @@ impl ClientContext for Membership {
         for partition in topic.iter().flat_map(|topic| topic.partitions.values()) {
             // The client does not report a rejected asynchronous commit, which is common during a rebalance.
             self.shared
-                .ownership()
+                .committable()
                 .committed(partition.partition, partition.committed_offset);
             // A rejected fetch carries no high watermark.
             if partition.hi_offset >= 0 {

@@ -1,5 +1,6 @@
 //! Runs one session's Kafka client: creates it, and polls it on a thread of its own until the session ends.
 
+use crate::checkpoints::Checkpoints;
 use crate::dead_letters::DeadLetterTopic;
 use crate::error::ConsumerError;
 use crate::member::Member;
@@ -11,10 +12,11 @@ use crate::status::ConsumerStatus;
 use crate::sync::{StopOnDrop, lock};
 use crate::time::Sleep;
 use application_core::inbox::consume::{Consume, DeadLetters};
+use application_core::inbox::ports::CheckpointOwner;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use library_kafka::{Security, creation_failure};
 use rdkafka::consumer::{CommitMode, Consumer as _};
-use rdkafka::error::KafkaError;
+use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,22 +33,16 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Member {
-    pub(crate) async fn consume_session(
-        &self,
-        session: &Arc<Session>,
-        stop: impl Future<Output = ()>,
-    ) -> Result<(), ConsumerError> {
-        let client_error =
-            |error: KafkaError| ConsumerError::Client(creation_failure(&error).reason);
+    fn use_case(&self, session: &Arc<Session>) -> KafkaResult<Consume> {
         let dead_letters = match &self.configuration.dead_letter_topic {
             Some(topic) => {
                 let topic = DeadLetterTopic::new(self, session, topic);
-                Some(Arc::new(topic.map_err(client_error)?) as Arc<dyn DeadLetters>)
+                Some(Arc::new(topic?) as Arc<dyn DeadLetters>)
             }
             None => None,
         };
         let subscription = Arc::clone(&self.subscription);
-        let consume = Consume {
+        Ok(Consume {
             inbox: Arc::clone(&self.inbox),
             reader: Arc::new(move |record| subscription.read(record)),
             dead_letters,
@@ -56,11 +52,28 @@ impl Member {
                 Some(observer) => Arc::new((Arc::clone(&self.status), Arc::clone(observer))),
                 None => self.status.clone(),
             },
-        };
+        })
+    }
+
+    pub(crate) async fn consume_session(
+        &self,
+        session: &Arc<Session>,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), ConsumerError> {
+        let client_error =
+            |error: KafkaError| ConsumerError::Client(creation_failure(&error).reason);
+        let consume = self.use_case(session).map_err(client_error)?;
         let (failed, mut failures) = mpsc::unbounded_channel();
         let consume = Arc::new(consume);
         let by_key = self.by_key.as_ref();
-        let shared = Shared {
+        let owner = CheckpointOwner {
+            topic: self.configuration.topic.clone(),
+            group: self.group().to_owned(),
+            revision: session.stamp.revision,
+            replay: self.replay.as_ref().map(|plan| plan.id().clone()),
+        };
+        let shared = Arc::new(Shared {
+            checkpoints: Checkpoints::new(&self.inbox, owner),
             mode: match (by_key, &self.replay) {
                 (None, _) => Mode::Batched,
                 (Some(_), Some(_)) => Mode::BesideScheduler,
@@ -74,9 +87,9 @@ impl Member {
             failed,
             replay: self.replay.clone(),
             session: Arc::clone(session),
-        };
+        });
         let membership = Membership {
-            shared: Arc::new(shared),
+            shared: Arc::clone(&shared),
             grace: by_key.map_or(GRACE, |by_key| by_key.policy.drain_timeout),
             runtime: Handle::current(),
             client: OnceLock::new(),
@@ -123,12 +136,14 @@ impl Member {
                 return end.unwrap_or(Err("the group membership thread panicked".to_owned())).map_err(ConsumerError::Client);
             }
             never = cleanup => match never {},
+            never = shared.keep_checkpoints() => match never {},
         };
         drop(stopping);
         let end = ended
             .await
             .unwrap_or(Err("the group membership thread panicked".to_owned()));
-        match failure {
+        // A refusal can arrive just after the session was ended for it.
+        match failure.or_else(|| failures.try_recv().ok()) {
             Some(failure) => Err(failure),
             None => end.map_err(ConsumerError::Client),
         }

@@ -4,6 +4,7 @@
 
 mod reader;
 
+use crate::checkpoints::store_of;
 use crate::configuration::Configuration;
 use crate::log::report;
 use crate::member::Member;
@@ -11,7 +12,7 @@ use crate::status::ConsumerStatus;
 use crate::sync::StopOnDrop;
 use crate::time::{Sleep, Uptime};
 use application_core::inbox::consume::chain;
-use application_core::inbox::ports::{Inbox, OffsetRange, Replay};
+use application_core::inbox::ports::{CommitOrigin, Inbox, OffsetRange, Replay};
 use application_core::inbox::replay::{
     Bounds, Broker, Observation, Observer, Plan, Replays, Session, Stop, Tally,
 };
@@ -140,6 +141,7 @@ impl Session for KafkaSession<'_> {
             subscription: Arc::clone(&live.subscription),
             status: Arc::clone(&self.status),
             observer: live.observer.clone(),
+            moved_from: Vec::new(),
             replay: Some(plan),
         };
         let result = member.consume(stop).await;
@@ -151,8 +153,26 @@ impl Session for KafkaSession<'_> {
     }
 
     async fn committed(&self, partitions: Vec<i32>) -> Result<BTreeMap<i32, i64>, String> {
-        self.blocking(move |reader| reader.committed(&partitions))
-            .await
+        let commits = self
+            .blocking(move |reader| reader.committed(&partitions))
+            .await?;
+        let checkpoints = match store_of(&*self.live.inbox) {
+            Some(store) => store.replay_checkpoints(&self.replay.id).await,
+            None => Ok(BTreeMap::new()),
+        };
+        let checkpoints = checkpoints.map_err(|error| chain(&error))?;
+        // After a restore the commits are ahead of the database, and must not finish the replay.
+        let offsets = commits
+            .into_iter()
+            .filter_map(|(partition, offset, origin)| match origin {
+                CommitOrigin::Checkpoint => {
+                    Some((partition, offset.min(*checkpoints.get(&partition)?)))
+                }
+                CommitOrigin::EarlierRelease | CommitOrigin::OtherClient => {
+                    Some((partition, offset))
+                }
+            });
+        Ok(offsets.collect())
     }
 
     async fn log_start(&self, partition: i32) -> Result<i64, String> {

@@ -42,11 +42,15 @@ impl Session {
         }
     }
 
-    /// Chooses the first offset of a newly assigned partition; `None` for the start of its log.
-    pub(crate) fn assign(&self, partition: i32, commit: Option<&Commit>) -> Option<i64> {
-        let offset = lock(&self.state).resume_at(partition, commit);
+    /// A commit's offset, unless it belongs to another incarnation or predates the partition's reset.
+    pub(crate) fn valid_offset(&self, partition: i32, commit: &Commit) -> Option<i64> {
+        let reset_revision = lock(&self.state).reset_revision_of(partition);
+        commit.offset_in(&self.stamp.identity, reset_revision)
+    }
+
+    /// Records the first offset of a newly assigned partition; `None` for the start of its log.
+    pub(crate) fn assign(&self, partition: i32, offset: Option<i64>) {
         lock(&self.resumed).insert(partition, offset.is_some());
-        offset
     }
 
     pub(crate) fn was_resumed(&self, partition: i32) -> bool {

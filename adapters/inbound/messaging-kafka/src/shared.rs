@@ -1,15 +1,26 @@
 //! The state that the polling thread shares with the partitions' tasks.
 
+use crate::checkpoints::{CheckpointError, Checkpoints};
 use crate::error::ConsumerError;
 use crate::mode::Mode;
 use crate::session::Session;
 use crate::status::ConsumerStatus;
 use crate::sync::lock;
-use application_core::inbox::consume::Consume;
+use crate::time::Sleep;
+use application_core::clock::Timer as _;
+use application_core::inbox::consume::{Consume, chain};
 use application_core::inbox::replay::Plan;
+use application_core::store::StoreError;
 use domain_core::inbox::Ownership;
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
+
+/// The interval of checkpoints, and therefore of commits, while records are being finished.
+const SAVE_INTERVAL: Duration = Duration::from_millis(250);
+/// How often an idle member verifies that the database still has its checkpoints.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) struct Shared {
     pub(crate) topic: Arc<str>,
@@ -18,7 +29,10 @@ pub(crate) struct Shared {
     pub(crate) batch_records: usize,
     pub(crate) consume: Arc<Consume>,
     pub(crate) status: Arc<ConsumerStatus>,
+    /// The offset after the last finished record of each owned partition.
     pub(crate) ownership: Mutex<Ownership>,
+    /// Absent if the inbox keeps no checkpoints.
+    pub(crate) checkpoints: Option<Checkpoints>,
     /// Stops the consumer when the store rejects a partition's request or a partition's task panics.
     pub(crate) failed: mpsc::UnboundedSender<ConsumerError>,
     pub(crate) replay: Option<Arc<Plan>>,
@@ -28,5 +42,60 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn ownership(&self) -> MutexGuard<'_, Ownership> {
         lock(&self.ownership)
+    }
+
+    /// The offsets that may be committed to Kafka.
+    pub(crate) fn committable(&self) -> MutexGuard<'_, Ownership> {
+        let saved = self
+            .checkpoints
+            .as_ref()
+            .map(|checkpoints| &checkpoints.saved);
+        lock(saved.unwrap_or(&self.ownership))
+    }
+
+    /// Saves checkpoints periodically until the future is dropped.
+    pub(crate) async fn keep_checkpoints(&self) -> Infallible {
+        let Some(checkpoints) = &self.checkpoints else {
+            return std::future::pending().await;
+        };
+        let mut saved_at = Instant::now();
+        loop {
+            Sleep.sleep(SAVE_INTERVAL).await;
+            if checkpoints.is_behind(&self.ownership) || saved_at.elapsed() >= VERIFY_INTERVAL {
+                self.save_checkpoints().await;
+                saved_at = Instant::now();
+            }
+        }
+    }
+
+    pub(crate) async fn save_checkpoints(&self) {
+        if let Some(checkpoints) = &self.checkpoints
+            && let Err(error) = checkpoints.save(&self.ownership).await
+        {
+            self.checkpoint_failed(error);
+        }
+    }
+
+    pub(crate) fn checkpoint_failed(&self, error: CheckpointError) {
+        let subscription = self.status.log.subscription.as_str();
+        match error {
+            CheckpointError::Conflict if self.session.is_ended() => {}
+            CheckpointError::Conflict => {
+                tracing::info!(subscription, reason = %error, "resuming from the checkpoints");
+                self.session.end();
+            }
+            // Without a receiver the consumer is ending anyway.
+            CheckpointError::Store(error @ StoreError::Refused { .. }) => {
+                drop(self.failed.send(ConsumerError::Store(error)));
+            }
+            // The partitions report an unavailable store.
+            CheckpointError::Store(error) => {
+                tracing::debug!(
+                    subscription,
+                    error = chain(&error),
+                    "checkpoint failed; retrying"
+                );
+            }
+        }
     }
 }

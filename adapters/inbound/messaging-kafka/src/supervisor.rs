@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 /// The pause after a failed request.
 const RETRY: Duration = Duration::from_millis(500);
-/// The interval of checkpoints, and of identity checks while no records arrive.
+/// The interval of status reports, and of identity checks while no records arrive.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// The shortest interval between identity checks, which bounds the load on the brokers.
 const CHECK_SPACING: Duration = Duration::from_millis(10);
@@ -81,6 +81,12 @@ impl Member {
     /// A replay reads in its own group and leaves the subscription's record alone.
     fn topic_store(&self) -> Option<&dyn TopicStore> {
         self.inbox.topics().filter(|_| self.replay.is_none())
+    }
+
+    /// Whether the subscription's position is its checkpoints rather than its commits.
+    fn has_checkpoints(&self) -> bool {
+        self.topic_store()
+            .is_some_and(|store| store.checkpoints().is_some())
     }
 
     async fn attach(&self, inspector: &Inspector) -> Result<TopicState, StoreError> {
@@ -215,16 +221,18 @@ impl Member {
         }
     }
 
-    /// Measures lag and saves checkpoints. Returns when an operator or another member has reset the subscription.
+    /// Measures lag and reports it to the store. Returns when an operator or another member has reset the subscription.
     async fn monitor(&self, session: &Session, inspector: &Inspector) -> Result<(), StoreError> {
         loop {
             Sleep.sleep(REPORT_INTERVAL).await;
             let report = self.measure(session, inspector).await;
             if let Some(store) = self.topic_store() {
-                match store
-                    .checkpoint(&self.configuration.topic, self.group(), &report)
-                    .await
-                {
+                let (topic, group) = (&self.configuration.topic, self.group());
+                let saved = match store.checkpoints() {
+                    Some(checkpoints) => checkpoints.report_status(topic, group, &report).await,
+                    None => store.checkpoint(topic, group, &report).await,
+                };
+                match saved {
                     Ok(state) if state.stamp != session.stamp => return Ok(()),
                     Ok(state) => {
                         self.status.checkpointed(&state);
@@ -238,10 +246,12 @@ impl Member {
             let state = lock(&session.state);
             for one in &report.partitions {
                 if let Some((next, end)) = one.offsets {
-                    let stored = state
-                        .partitions
-                        .get(&one.partition)
-                        .map_or(0, |state| state.stored);
+                    let saved = state.partitions.get(&one.partition);
+                    let stored = saved.map_or(0, |saved| saved.stored);
+                    let checkpoint = saved.and_then(|saved| saved.checkpoint);
+                    let next = checkpoint
+                        .filter(|_| self.has_checkpoints())
+                        .unwrap_or(next);
                     self.status.lags(
                         one.partition,
                         (end - next).max(0).saturating_add_unsigned(stored),
@@ -269,12 +279,10 @@ impl Member {
         let report = |partition| PartitionReport {
             partition,
             offsets: offsets.get(&partition).map(|found| {
-                (
-                    state
-                        .resume_at(partition, found.commit.as_ref())
-                        .unwrap_or(found.start),
-                    found.end,
-                )
+                // A commit must never become a checkpoint: after a restore it is ahead of the database.
+                let committed = state.resume_at(partition, found.commit.as_ref());
+                let next = committed.filter(|_| !self.has_checkpoints());
+                (next.unwrap_or(found.start), found.end)
             }),
             truncated: self.status.is_truncated(partition),
         };

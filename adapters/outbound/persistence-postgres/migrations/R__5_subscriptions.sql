@@ -21,7 +21,7 @@ CREATE OR REPLACE FUNCTION audit_offset_change(action text, consumer text, detai
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 BEGIN
-    IF action NOT IN ('topic_recreated', 'cluster_changed', 'offset_moved') THEN
+    IF action NOT IN ('topic_recreated', 'cluster_changed', 'offset_moved', 'offset_rewound', 'offset_skipped', 'topic_moved') THEN
         RAISE EXCEPTION '% is not an offset change', action USING ERRCODE = 'invalid_parameter_value';
     END IF;
     INSERT INTO outbox_audit (operator, act, subject, details) VALUES ('local:' || session_user, action, consumer, details);

@@ -120,6 +120,13 @@ GRANT SELECT, INSERT, UPDATE ON inbox_subscription TO countersign_consumer;
 GRANT SELECT, INSERT, UPDATE, DELETE ON inbox_partition TO countersign_consumer;
 GRANT UPDATE (cluster_id, topic_id) ON inbox_replay TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION audit_offset_change TO countersign_consumer;
+GRANT EXECUTE ON FUNCTION inbox_epoch, inbox_lost_progress, require_inbox_epoch, track_skipped_range, resume_partition,
+                          resume_replay_partition, save_checkpoints, previous_topics, complete_topic_move
+   TO countersign_consumer;
+GRANT UPDATE (checkpoints) ON inbox_replay TO countersign_consumer;
+GRANT SELECT, INSERT, UPDATE, DELETE ON inbox_skipped_range TO countersign_consumer;
+GRANT SELECT ON inbox_skipped_range TO countersign_reader, countersign_operator;
+GRANT SELECT (original_topic) ON inbox_hold TO countersign_reader, countersign_operator;
 GRANT SELECT ON outbox_topic, outbox_acknowledgement, outbox_handover, inbox_subscription, inbox_partition,
                 inbox_missed_event, inbox_bulk_item
    TO countersign_reader, countersign_operator;

@@ -5,21 +5,27 @@
 //! operator retries or skips it, and later records of its key are stored behind it. [`RetryStore`] adds retries with
 //! backoff, and [`TopicStore`] tracks the topic's identity and the consumer's offsets.
 
+mod checkpoints;
 mod handler;
+mod moves;
 mod record;
 mod replay;
 mod retry;
 mod store;
+mod topic_state;
 mod topics;
 
+pub use checkpoints::{
+    AssignedPartition, CheckpointOwner, CheckpointStore, CheckpointUpdate, CommitOrigin,
+    DatabaseEpoch, ResumePoints, SaveOutcome,
+};
 pub use handler::{
     ApplyError, Consumer, Endpoint, FailedAttempt, Handler, Later, Response, call_handler,
 };
+pub use moves::{PreviousTopic, TopicMoveStore};
 pub use record::{Headers, Received, Record};
 pub use replay::{OffsetRange, Replay, ReplayReport, ReplayRequest, ReplayScope, ReplayStatus};
 pub use retry::{DueRecord, HoldOutcome, RetryStore};
 pub use store::Inbox;
-pub use topics::{
-    AttachOutcome, ContractFilter, MemberReport, PartitionReport, PartitionState, TopicState,
-    TopicStore,
-};
+pub use topic_state::{MemberReport, PartitionReport, PartitionState, TopicState};
+pub use topics::{AttachOutcome, ContractFilter, TopicStore};

@@ -6,10 +6,12 @@
 //! Invariant: discarding offsets raises the subscription's revision and is audited in the same transaction. A member
 //! that still runs under an earlier revision cannot change the stored state.
 
+use super::checkpoints::CheckpointStore;
+use super::moves::TopicMoveStore;
+use super::topic_state::{MemberReport, TopicState};
 use crate::store::StoreError;
 use domain_core::identity::{CommandId, ContractId};
-use domain_core::topic::{Commit, OffsetStamp, TopicIdentity};
-use std::collections::BTreeMap;
+use domain_core::topic::TopicIdentity;
 
 /// Whether a consumer may read the topic that it found.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,54 +22,6 @@ pub enum AttachOutcome {
     StaleMetadata,
     /// The offsets belong to this other cluster, and no operator has accepted the change.
     ClusterChanged(String),
-}
-
-/// The stored state of one subscription.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct TopicState {
-    /// The current incarnation and revision.
-    pub stamp: OffsetStamp,
-    /// The revision at which the offsets of all partitions were last discarded; 0 if never.
-    pub reset_revision: i64,
-    /// The partitions that a member has reported.
-    pub partitions: BTreeMap<i32, PartitionState>,
-    /// A description of the possible loss, if the topic was recreated during the last hour.
-    pub recent_loss: Option<String>,
-}
-
-/// The stored state of one partition.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PartitionState {
-    /// The group's last reported offset.
-    pub checkpoint: Option<i64>,
-    /// The revision at which this partition's offset was last discarded; 0 if never.
-    pub reset_revision: i64,
-    /// The log no longer contains the group's offset.
-    pub truncated: bool,
-    /// Records before the last reported offset that are held, in backoff, or stored behind such a record.
-    pub stored: u64,
-}
-
-/// The periodic report of one member of the consumer group.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct MemberReport {
-    /// The revision under which the member runs.
-    pub revision: i64,
-    /// Why the member is stalled, if it is.
-    pub reason: Option<String>,
-    /// The partitions that it owns.
-    pub partitions: Vec<PartitionReport>,
-}
-
-/// A member's position in one partition.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PartitionReport {
-    /// The partition.
-    pub partition: i32,
-    /// The group's next offset and the log's end offset; `None` while the brokers are unavailable.
-    pub offsets: Option<(i64, i64)>,
-    /// The log no longer contains the next offset. A later `false` does not clear this.
-    pub truncated: bool,
 }
 
 /// Restricts a replay to one contract.
@@ -118,32 +72,17 @@ pub trait TopicStore: Send + Sync {
     /// The contract that a replay is restricted to.
     async fn replay_filter(&self, replay: &CommandId)
     -> Result<Option<ContractFilter>, StoreError>;
-}
 
-impl TopicState {
-    /// The revision at which a partition's offset was last discarded; 0 if never.
-    pub fn reset_revision_of(&self, partition: i32) -> i64 {
-        let own = self
-            .partitions
-            .get(&partition)
-            .map_or(0, |state| state.reset_revision);
-        own.max(self.reset_revision)
+    /// Checkpoints that survive a restore, if this store keeps them. A wrapper MUST forward it.
+    #[doc(hidden)]
+    fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
+        None
     }
 
-    /// The offset at which to resume a partition; `None` for the start of its log.
-    ///
-    /// The checkpoint replaces a commit that Kafka has expired, so records deleted meanwhile are noticed. Without a
-    /// topic id it is not used, because a missing commit may then mean a recreated topic.
-    pub fn resume_at(&self, partition: i32, commit: Option<&Commit>) -> Option<i64> {
-        let identity = &self.stamp.identity;
-        let committed =
-            commit.and_then(|commit| commit.offset_in(identity, self.reset_revision_of(partition)));
-        committed.or_else(|| {
-            identity
-                .topic_id
-                .as_ref()
-                .and(self.partitions.get(&partition)?.checkpoint)
-        })
+    /// The record of moves between topics, if this store keeps one. A wrapper MUST forward it.
+    #[doc(hidden)]
+    fn moves(&self) -> Option<&dyn TopicMoveStore> {
+        None
     }
 }
 

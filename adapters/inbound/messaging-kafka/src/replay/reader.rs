@@ -2,9 +2,10 @@
 //!
 //! Invariant: this client never joins a group and never commits.
 
+use crate::checkpoints::origin_of;
 use crate::configuration::Configuration;
 use crate::record::copy;
-use application_core::inbox::ports::{OffsetRange, ReplayScope};
+use application_core::inbox::ports::{CommitOrigin, OffsetRange, ReplayScope};
 use application_core::inbox::replay::{Bounds, Tally};
 use domain_core::identity::ConsumerId;
 use domain_core::instant::DatabaseInstant;
@@ -110,12 +111,15 @@ impl Reader {
         Ok(tally)
     }
 
-    pub(super) fn committed(&self, partitions: &[i32]) -> KafkaResult<BTreeMap<i32, i64>> {
+    pub(super) fn committed(
+        &self,
+        partitions: &[i32],
+    ) -> KafkaResult<Vec<(i32, i64, CommitOrigin)>> {
         let partitions = self.list(partitions);
         let committed = (self.client).committed_offsets(partitions, PROGRESS_TIMEOUT)?;
         let offsets = committed.elements().into_iter();
         let offsets = offsets.filter_map(|entry| match entry.offset() {
-            Offset::Offset(next) => Some((entry.partition(), next)),
+            Offset::Offset(next) => Some((entry.partition(), next, origin_of(entry.metadata()))),
             _ => None,
         });
         Ok(offsets.collect())

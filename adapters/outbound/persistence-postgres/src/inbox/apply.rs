@@ -246,7 +246,8 @@ async fn take_in<'e>(
         .bind(&tenants)
         .bind(&ids)
         .bind(hashes)
-        .bind(scopes);
+        .bind(scopes)
+        .bind(inbox.epoch());
     let rows = tx.all(insert).await?;
     let mut new = HashSet::with_capacity(rows.len());
     if rows.len() == events.len() {

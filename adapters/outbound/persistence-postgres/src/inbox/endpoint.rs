@@ -149,11 +149,14 @@ async fn transact(
     let mut results = vec![Screening::Answered(Answer::Applied); group.len()];
     if !screened.is_empty() {
         let rows = tx
-            .all(with_events(
-                inbox.query(include_str!("sql/screen.sql")),
-                group,
-                &screened,
-            ))
+            .all(
+                with_events(
+                    inbox.query(include_str!("sql/screen.sql")),
+                    group,
+                    &screened,
+                )
+                .bind(inbox.epoch()),
+            )
             .await?;
         for (index, row) in screened.into_iter().zip(rows) {
             let record = &group[index].event.record;

@@ -3,11 +3,11 @@
 use super::endpoint::Forwarder;
 use crate::PostgresStore;
 use crate::connection::Pool;
-use application_core::inbox::ports::{Consumer, Endpoint, Handler};
+use application_core::inbox::ports::{Consumer, DatabaseEpoch, Endpoint, Handler};
 use sqlx::postgres::PgArguments;
 use sqlx::query::Query;
 use sqlx::{Postgres, Transaction};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// One consumer's inbox.
 #[derive(Clone)]
@@ -20,11 +20,22 @@ pub struct PostgresInbox {
     /// Takes the place of the handler and its pool.
     pub(super) forwarder: Option<Arc<Forwarder>>,
     pub(super) most_stored: i64,
+    /// The epoch in which the consumer resumed its partitions. Writes in any other epoch are rejected.
+    pub(super) epoch: Arc<Mutex<Option<DatabaseEpoch>>>,
 }
 
 impl PostgresInbox {
     /// The default limit of stored records per partition.
     pub const MOST_STORED: u32 = 10_000;
+
+    pub(super) fn epoch(&self) -> Option<String> {
+        let epoch = self.epoch.lock().unwrap_or_else(PoisonError::into_inner);
+        epoch.as_ref().map(|epoch| epoch.0.clone())
+    }
+
+    pub(super) fn set_epoch(&self, epoch: DatabaseEpoch) {
+        *self.epoch.lock().unwrap_or_else(PoisonError::into_inner) = Some(epoch);
+    }
 
     /// A statement whose first two parameters identify the consumer.
     pub(super) fn query(&self, sql: &'static str) -> Query<'static, Postgres, PgArguments> {
@@ -51,6 +62,7 @@ impl PostgresStore {
             handler,
             forwarder: None,
             most_stored: i64::from(most_stored),
+            epoch: Arc::default(),
         }
     }
 

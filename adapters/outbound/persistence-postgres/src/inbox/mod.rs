@@ -4,6 +4,7 @@
 //! time meet at the primary key. Nothing is committed after a statement failed, even if the handler ignored the error.
 
 mod apply;
+mod checkpoints;
 mod endpoint;
 mod handle;
 mod holds;
@@ -100,6 +101,7 @@ impl Inbox for PostgresInbox {
         Ok(next.await?.map(|replay| {
             let mut inbox = self.clone();
             inbox.consumer = replay.consumer.clone();
+            inbox.epoch = Arc::default();
             inbox.forwarder = self
                 .forwarder
                 .as_ref()

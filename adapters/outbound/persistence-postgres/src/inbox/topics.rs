@@ -7,7 +7,8 @@ use crate::errors::Fault;
 use crate::jobs::topics::identity;
 use crate::store::Tx;
 use application_core::inbox::ports::{
-    AttachOutcome, ContractFilter, MemberReport, PartitionState, TopicState, TopicStore,
+    AttachOutcome, CheckpointStore, ContractFilter, MemberReport, PartitionState, TopicMoveStore,
+    TopicState, TopicStore,
 };
 use application_core::store::StoreError;
 use domain_core::identity::{CommandId, ContractId};
@@ -48,38 +49,7 @@ impl TopicStore for PostgresInbox {
         group: &str,
         report: &MemberReport,
     ) -> Result<TopicState, StoreError> {
-        let subscription = Subscription { inbox: self, topic };
-        let (partitions, truncated): (Vec<_>, Vec<_>) = report
-            .partitions
-            .iter()
-            .map(|one| (one.partition, one.truncated))
-            .unzip();
-        let (next, end): (Vec<_>, Vec<_>) = report
-            .partitions
-            .iter()
-            .map(|one| one.offsets.unzip())
-            .unzip();
-        let reason = report
-            .reason
-            .as_ref()
-            .map(|reason| reason.replace('\0', "\u{fffd}"));
-        self.store
-            .run(async |mut tx| {
-                let save = subscription
-                    .query(include_str!("sql/checkpoint.sql"))
-                    .bind(group)
-                    .bind(report.revision)
-                    .bind(&reason)
-                    .bind(&partitions)
-                    .bind(&next)
-                    .bind(&end)
-                    .bind(&truncated);
-                tx.change(save).await?;
-                let state = subscription.state(&mut tx, group).await?;
-                tx.commit().await?;
-                Ok(state)
-            })
-            .await
+        self.save_report(topic, group, report, false).await
     }
 
     async fn adopt_offset(
@@ -135,6 +105,58 @@ impl TopicStore for PostgresInbox {
             }))
         })
         .await
+    }
+
+    fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
+        Some(self)
+    }
+
+    fn moves(&self) -> Option<&dyn TopicMoveStore> {
+        Some(self)
+    }
+}
+
+impl PostgresInbox {
+    pub(super) async fn save_report(
+        &self,
+        topic: &str,
+        group: &str,
+        report: &MemberReport,
+        keep_checkpoints: bool,
+    ) -> Result<TopicState, StoreError> {
+        let subscription = Subscription { inbox: self, topic };
+        let (partitions, truncated): (Vec<_>, Vec<_>) = report
+            .partitions
+            .iter()
+            .map(|one| (one.partition, one.truncated))
+            .unzip();
+        let (next, end): (Vec<_>, Vec<_>) = report
+            .partitions
+            .iter()
+            .map(|one| one.offsets.unzip())
+            .unzip();
+        let reason = report
+            .reason
+            .as_ref()
+            .map(|reason| reason.replace('\0', "\u{fffd}"));
+        self.store
+            .run(async |mut tx| {
+                let save = subscription
+                    .query(include_str!("sql/checkpoint.sql"))
+                    .bind(group)
+                    .bind(report.revision)
+                    .bind(&reason)
+                    .bind(&partitions)
+                    .bind(&next)
+                    .bind(&end)
+                    .bind(&truncated)
+                    .bind(keep_checkpoints);
+                tx.change(save).await?;
+                let state = subscription.state(&mut tx, group).await?;
+                tx.commit().await?;
+                Ok(state)
+            })
+            .await
     }
 }
 

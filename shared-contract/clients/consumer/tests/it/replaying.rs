@@ -18,6 +18,7 @@ use domain_core::permission::Permission;
 use rdkafka::admin::AdminOptions;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use std::sync::Arc;
+use testkit::snapshot::Snapshot;
 
 /// A replay of the consumer `notes`.
 struct Asked<'s> {
@@ -141,6 +142,34 @@ async fn effects_are_made_anew_when_somebody_else_approves() {
     }
     again.ends(BulkState::Done).await;
     scene.applied(20).await;
+    scene.assert_order().await;
+    consumer.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeats_the_part_of_a_replay_that_a_restore_lost() {
+    let scene = Scene::new().await;
+    (1..=10).for_each(|sequence| scene.order("a", sequence));
+    scene.flush();
+    let consumer = scene.consume(scene.configuration());
+    scene.applied(10).await;
+    let replay = Asked::new(&scene, "r-1", &scene.topic, ReplayScope::default(), false).await;
+    replay.counted().await;
+    consumer.stop().await;
+    let forget = sqlx::query("TRUNCATE effect, countersign.inbox_consumption");
+    forget.execute(&scene.pool).await.unwrap();
+    assert_eq!(replay.step("ada", BulkStep::Apply).await, Ok(()));
+    let backup = Snapshot::take(&scene.topic).await;
+
+    let consumer = scene.consume(scene.configuration());
+    replay.ends(BulkState::Done).await;
+    consumer.stop().await;
+    backup.restore().await;
+    assert_eq!(scene.count().await, 0);
+
+    let consumer = scene.consume(scene.configuration());
+    replay.ends(BulkState::Done).await;
+    assert_eq!(scene.count().await, 10);
     scene.assert_order().await;
     consumer.stop().await;
 }

@@ -7,5 +7,6 @@ WITH previous AS MATERIALIZED (
       FROM previous WHERE consumer_id = $1 AND topic = $2 AND partition = $3
 )
 SELECT countersign.audit_offset_change('offset_moved', $1,
-           json_build_object('topic', $2, 'partition', $3, 'from', next_offset, 'to', $4))
+           json_build_object('topic', $2, 'partition', $3, 'from', next_offset, 'to', $4)),
+       countersign.track_skipped_range($1, $2, $3, next_offset, $4, $4 > coalesce(next_offset, 0))
   FROM previous

@@ -3,10 +3,11 @@
 INSERT INTO countersign.inbox_hold AS h (consumer_id, effect_generation, topic, partition, record_offset, scope, record_key,
     record_value, envelope_sha256, tenant_scope, event_id, contract_id, payload_version, traceparent, tracestate, trouble, reason)
 SELECT $1, $2, $3, $4, $5, $6, $7, $8, $17, $18, $9, $10, $11, $12, $13, $14, $15
- WHERE (SELECT count(*) FROM countersign.inbox_hold
+ WHERE (SELECT countersign.require_inbox_epoch($19))
+   AND ((SELECT count(*) FROM countersign.inbox_hold
          WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4) < $16
     OR EXISTS (SELECT FROM countersign.inbox_hold
-                WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 AND record_offset = $5)
+                WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 AND record_offset = $5))
     ON CONFLICT (consumer_id, effect_generation, topic, partition, record_offset) DO UPDATE
    SET trouble = coalesce(excluded.trouble, h.trouble), reason = coalesce(excluded.reason, h.reason),
        stored_at = CASE WHEN h.trouble IS NULL AND excluded.trouble IS NOT NULL THEN clock_timestamp() ELSE h.stored_at END,

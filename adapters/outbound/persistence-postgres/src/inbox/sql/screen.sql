@@ -14,4 +14,5 @@ SELECT (SELECT envelope_sha256 = given.sha256 FROM countersign.inbox_consumption
        ) AS forgotten_before
   FROM unnest($3::text[], $4::text[], $5::bytea[], $6::text[], $7::integer[], $8::bigint[], $9::bytea[])
        WITH ORDINALITY AS given (tenant, event, sha256, topic, partition, record_offset, scope, place)
+ WHERE (SELECT countersign.require_inbox_epoch($10))
  ORDER BY place

@@ -24,4 +24,6 @@ SELECT s.consumer_id, s.topic, s.group_id, s.cluster_id, s.topic_id, s.loss, p.u
         SELECT count(*) AS stored, count(trouble) FILTER (WHERE NOT released) AS held,
                count(retry_at) FILTER (WHERE trouble IS NULL) AS retrying
           FROM countersign.inbox_hold WHERE consumer_id = s.consumer_id AND effect_generation = 0 AND topic = s.topic) AS h
+ -- A topic that the subscription has left is listed only while something remains to be done there.
+ WHERE s.moved_to IS NULL OR h.stored > 0 OR p.live AND p.unread > 0
  ORDER BY s.consumer_id, s.topic

@@ -1,0 +1,152 @@
+//! Saves a session's offsets in the database before they are committed to Kafka.
+//!
+//! Invariant: only saved offsets are offered for a commit. After a conflict nothing more is saved and the session ends,
+//! so that the next one resumes from what the database holds.
+
+use crate::sync::lock;
+use application_core::inbox::ports::{
+    AssignedPartition, CheckpointOwner, CheckpointStore, CheckpointUpdate, CommitOrigin,
+    DatabaseEpoch, Inbox, SaveOutcome,
+};
+use application_core::store::StoreError;
+use domain_core::inbox::{Grant, Ownership};
+use domain_core::topic::OffsetStamp;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+/// The start of a stamp, and of one whose offset was saved as a checkpoint first. Every release parses the sign as part
+/// of the revision number.
+const STAMP: &str = "countersign:";
+const CHECKPOINTED_STAMP: &str = "countersign:+";
+
+pub(crate) struct Checkpoints {
+    inbox: Arc<dyn Inbox>,
+    owner: CheckpointOwner,
+    /// The saved offset of each owned partition, and whether Kafka has it.
+    pub(crate) saved: Mutex<Ownership>,
+    grants: Mutex<BTreeMap<i32, Grant>>,
+    /// Set by the first assignment. The lock also keeps a save from overlapping an assignment.
+    epoch: tokio::sync::Mutex<Option<DatabaseEpoch>>,
+    conflict: AtomicBool,
+}
+
+/// Why offsets could not be resumed or saved.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CheckpointError {
+    #[error("the database was restarted or restored, or the subscription was reset")]
+    Conflict,
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl Checkpoints {
+    /// `None` if the inbox keeps no checkpoints.
+    pub(crate) fn new(inbox: &Arc<dyn Inbox>, owner: CheckpointOwner) -> Option<Self> {
+        store_of(&**inbox).map(|_| Self {
+            inbox: Arc::clone(inbox),
+            owner,
+            saved: Mutex::default(),
+            grants: Mutex::default(),
+            epoch: tokio::sync::Mutex::default(),
+            conflict: AtomicBool::new(false),
+        })
+    }
+
+    pub(crate) fn has_conflict(&self) -> bool {
+        self.conflict.load(Ordering::Acquire)
+    }
+
+    /// Returns the first offset of each partition. Those offsets are committed too, which replaces a rewound commit.
+    pub(crate) async fn resume(
+        &self,
+        partitions: &[AssignedPartition],
+    ) -> Result<BTreeMap<i32, Option<i64>>, CheckpointError> {
+        let mut epoch = self.epoch.lock().await;
+        let store = self.store()?;
+        let points = store.resume(&self.owner, epoch.as_ref(), partitions);
+        let points = points.await?.ok_or_else(|| self.record_conflict())?;
+        epoch.get_or_insert(points.epoch);
+        for (partition, offset) in &points.offsets {
+            let grant = lock(&self.saved).assign(*partition);
+            lock(&self.grants).insert(*partition, grant);
+            if let Some(offset) = offset {
+                lock(&self.saved).pass(grant, *offset);
+            }
+        }
+        Ok(points.offsets)
+    }
+
+    pub(crate) fn revoke(&self, partition: i32) {
+        lock(&self.grants).remove(&partition);
+        lock(&self.saved).revoke(partition);
+    }
+
+    /// Whether any partition has finished records beyond its checkpoint.
+    pub(crate) fn is_behind(&self, finished: &Mutex<Ownership>) -> bool {
+        let updates = self.updates(finished);
+        updates.iter().any(|(_, one)| one.finished > one.previous)
+    }
+
+    /// Saves the finished offsets. Without any, it still verifies the checkpoints.
+    pub(crate) async fn save(&self, finished: &Mutex<Ownership>) -> Result<(), CheckpointError> {
+        let guard = self.epoch.lock().await;
+        let (grants, updates): (Vec<_>, Vec<_>) = self.updates(finished).into_iter().unzip();
+        let Some(epoch) = guard.as_ref().filter(|_| !updates.is_empty()) else {
+            return Ok(());
+        };
+        let store = self.store()?;
+        if store.save(&self.owner, epoch, &updates).await? == SaveOutcome::Conflict {
+            return Err(self.record_conflict());
+        }
+        for (grant, update) in grants.into_iter().zip(updates) {
+            if let Some(offset) = update.finished {
+                lock(&self.saved).pass(grant, offset);
+            }
+        }
+        Ok(())
+    }
+
+    fn updates(&self, finished: &Mutex<Ownership>) -> Vec<(Grant, CheckpointUpdate)> {
+        let grants: Vec<_> = lock(&self.grants).values().copied().collect();
+        let update = |grant: Grant| {
+            let partition = grant.partition;
+            let previous = lock(&self.saved).next(partition);
+            let finished = lock(finished).next(partition);
+            let update = CheckpointUpdate {
+                partition,
+                previous,
+                finished,
+            };
+            (grant, update)
+        };
+        grants.into_iter().map(update).collect()
+    }
+
+    fn store(&self) -> Result<&dyn CheckpointStore, CheckpointError> {
+        let store = store_of(&*self.inbox).filter(|_| !self.has_conflict());
+        store.ok_or(CheckpointError::Conflict)
+    }
+
+    fn record_conflict(&self) -> CheckpointError {
+        self.conflict.store(true, Ordering::Release);
+        CheckpointError::Conflict
+    }
+}
+
+pub(crate) fn store_of(inbox: &dyn Inbox) -> Option<&dyn CheckpointStore> {
+    inbox.topics()?.checkpoints()
+}
+
+/// The metadata of a commit whose offset is saved as a checkpoint.
+pub(crate) fn checkpointed_stamp(stamp: &OffsetStamp) -> String {
+    stamp.to_string().replacen(STAMP, CHECKPOINTED_STAMP, 1)
+}
+
+pub(crate) fn origin_of(metadata: &str) -> CommitOrigin {
+    match OffsetStamp::parse(metadata) {
+        None => CommitOrigin::OtherClient,
+        Some(_) if metadata.starts_with(CHECKPOINTED_STAMP) => CommitOrigin::Checkpoint,
+        Some(_) => CommitOrigin::EarlierRelease,
+    }
+}

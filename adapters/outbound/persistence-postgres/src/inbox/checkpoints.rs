@@ -1,0 +1,188 @@
+//! A consumer's checkpoints and topic moves. The decisions are made by the functions in `R__5_checkpoints.sql`.
+
+use super::handle::PostgresInbox;
+use crate::errors::Fault;
+use crate::store::Tx;
+use application_core::inbox::ports::{
+    AssignedPartition, CheckpointOwner, CheckpointStore, CheckpointUpdate, CommitOrigin,
+    DatabaseEpoch, MemberReport, PreviousTopic, ResumePoints, SaveOutcome, TopicMoveStore,
+    TopicState,
+};
+use application_core::store::StoreError;
+use domain_core::identity::CommandId;
+use sqlx::Row as _;
+use sqlx::postgres::PgRow;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A move rewrites every stored record of the old topic.
+const MOVE_DEADLINE: Duration = Duration::from_secs(60);
+
+#[async_trait::async_trait]
+impl CheckpointStore for PostgresInbox {
+    async fn resume(
+        &self,
+        owner: &CheckpointOwner,
+        epoch: Option<&DatabaseEpoch>,
+        partitions: &[AssignedPartition],
+    ) -> Result<Option<ResumePoints>, StoreError> {
+        let resume = |tx| resume(tx, self, owner, epoch, partitions);
+        let points = self.store.run(resume).await?;
+        if let Some(points) = &points {
+            self.set_epoch(points.epoch.clone());
+        }
+        Ok(points)
+    }
+
+    async fn save(
+        &self,
+        owner: &CheckpointOwner,
+        epoch: &DatabaseEpoch,
+        updates: &[CheckpointUpdate],
+    ) -> Result<SaveOutcome, StoreError> {
+        let partitions: Vec<_> = updates.iter().map(|update| update.partition).collect();
+        let previous: Vec<_> = updates.iter().map(|update| update.previous).collect();
+        let finished: Vec<_> = updates.iter().map(|update| update.finished).collect();
+        self.store
+            .run(async |mut tx| {
+                let save = "SELECT countersign.save_checkpoints($1, $2, $3, $4, $5, $6, $7, $8)";
+                let save = sqlx::query(save)
+                    .bind(self.consumer.id.as_str())
+                    .bind(&owner.topic)
+                    .bind(owner.revision)
+                    .bind(owner.replay.as_ref().map(|replay| replay.as_str()))
+                    .bind(&epoch.0)
+                    .bind(&partitions)
+                    .bind(&previous)
+                    .bind(&finished);
+                let saved: bool = tx.one(save).await?.try_get(0)?;
+                tx.commit().await?;
+                Ok(match saved {
+                    true => SaveOutcome::Saved,
+                    false => SaveOutcome::Conflict,
+                })
+            })
+            .await
+    }
+
+    async fn report_status(
+        &self,
+        topic: &str,
+        group: &str,
+        report: &MemberReport,
+    ) -> Result<TopicState, StoreError> {
+        self.save_report(topic, group, report, true).await
+    }
+
+    async fn replay_checkpoints(
+        &self,
+        replay: &CommandId,
+    ) -> Result<BTreeMap<i32, i64>, StoreError> {
+        self.store
+            .run(async |mut tx| {
+                let read = "SELECT key::integer AS partition, value::bigint AS next_offset \
+                              FROM countersign.inbox_replay, jsonb_each_text(checkpoints) WHERE replay_id = $1";
+                let rows = tx.all(sqlx::query(read).bind(replay.as_str())).await?;
+                tx.commit().await?;
+                let entry = |row: &PgRow| -> Result<_, Fault> {
+                    Ok((row.try_get("partition")?, row.try_get("next_offset")?))
+                };
+                rows.iter().map(entry).collect()
+            })
+            .await
+    }
+}
+
+async fn resume(
+    mut tx: Tx,
+    inbox: &PostgresInbox,
+    owner: &CheckpointOwner,
+    epoch: Option<&DatabaseEpoch>,
+    partitions: &[AssignedPartition],
+) -> Result<Option<ResumePoints>, Fault> {
+    let consumer = inbox.consumer.id.as_str();
+    let replay = owner.replay.as_ref().map(|replay| replay.as_str());
+    let lock = sqlx::query(include_str!("sql/begin_resume.sql"))
+        .bind(consumer)
+        .bind(&owner.topic)
+        .bind(owner.revision)
+        .bind(replay)
+        .bind(epoch.map(|epoch| epoch.0.as_str()));
+    let Some(current) = tx.all(lock).await?.pop() else {
+        return tx.rollback().await.map(|()| None);
+    };
+    let numbers: Vec<_> = partitions.iter().map(|one| one.partition).collect();
+    let commit = |one: &AssignedPartition| {
+        let commit = one.commit.map(|(offset, origin)| (offset, name(origin)));
+        commit.unzip()
+    };
+    let (commits, origins): (Vec<_>, Vec<_>) = partitions.iter().map(commit).unzip();
+    let resume = sqlx::query(include_str!("sql/resume.sql"))
+        .bind(consumer)
+        .bind(&owner.topic)
+        .bind(&owner.group)
+        .bind(replay)
+        .bind(numbers)
+        .bind(commits)
+        .bind(origins);
+    let mut offsets = BTreeMap::new();
+    for row in tx.all(resume).await? {
+        offsets.insert(row.try_get("partition")?, row.try_get("next_offset")?);
+    }
+    tx.commit().await?;
+    let epoch = DatabaseEpoch(current.try_get("epoch")?);
+    Ok(Some(ResumePoints { epoch, offsets }))
+}
+
+fn name(origin: CommitOrigin) -> &'static str {
+    match origin {
+        CommitOrigin::Checkpoint => "CHECKPOINT",
+        CommitOrigin::EarlierRelease => "EARLIER_RELEASE",
+        CommitOrigin::OtherClient => "OTHER_CLIENT",
+    }
+}
+
+#[async_trait::async_trait]
+impl TopicMoveStore for PostgresInbox {
+    async fn previous_topics(
+        &self,
+        topic: &str,
+        declared: &[String],
+    ) -> Result<Vec<PreviousTopic>, StoreError> {
+        // A webhook subscription has exactly one topic.
+        let single_topic = self.forwarder.is_some();
+        self.store
+            .run(async |mut tx| {
+                let read = sqlx::query("SELECT * FROM countersign.previous_topics($1, $2, $3, $4)")
+                    .bind(self.consumer.id.as_str())
+                    .bind(topic)
+                    .bind(declared)
+                    .bind(single_topic);
+                let rows = tx.all(read).await?;
+                tx.commit().await?;
+                let previous = |row: &PgRow| -> Result<_, Fault> {
+                    Ok(PreviousTopic {
+                        name: row.try_get("topic")?,
+                        is_read: row.try_get("is_read")?,
+                    })
+                };
+                rows.iter().map(previous).collect()
+            })
+            .await
+    }
+
+    async fn complete_move(&self, from: &str, to: &str, group: &str) -> Result<(), StoreError> {
+        self.store
+            .run_for(MOVE_DEADLINE, async |mut tx| {
+                let complete =
+                    sqlx::query("SELECT countersign.complete_topic_move($1, $2, $3, $4)")
+                        .bind(self.consumer.id.as_str())
+                        .bind(from)
+                        .bind(to)
+                        .bind(group);
+                tx.change(complete).await?;
+                tx.commit().await
+            })
+            .await
+    }
+}

@@ -1,0 +1,128 @@
+//! Checkpoints: the database's own copy of a consumer's offsets, which a backup or a standby keeps in step with the
+//! inbox. Kafka's committed offsets are not rolled back by a restore, so they can be ahead of it.
+//!
+//! Invariant: an offset is committed to Kafka only after it is saved as a checkpoint, and a checkpoint is saved only in
+//! the database that holds the results of all records before it.
+
+use super::topic_state::{MemberReport, TopicState};
+use crate::store::StoreError;
+use domain_core::identity::CommandId;
+use std::collections::BTreeMap;
+
+/// The consumer group whose checkpoints a member reads and writes.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CheckpointOwner {
+    /// The topic.
+    pub topic: String,
+    /// The Kafka group.
+    pub group: String,
+    /// The subscription's revision when the member attached.
+    pub revision: i64,
+    /// Set for a replay's group, which has checkpoints of its own.
+    pub replay: Option<CommandId>,
+}
+
+/// An opaque value that changes whenever the database may have lost commits: with a restart, a failover or a restore.
+///
+/// Comparing checkpoints alone would miss a failover that loses only the work since the last checkpoint.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DatabaseEpoch(pub String);
+
+/// The kind of client that committed an offset.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CommitOrigin {
+    /// A consumer that had saved the offset as a checkpoint.
+    Checkpoint,
+    /// A consumer of a release that commits without saving a checkpoint first.
+    EarlierRelease,
+    /// A client that does not stamp its commits, such as Kafka's tools.
+    OtherClient,
+}
+
+/// A newly assigned partition.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AssignedPartition {
+    /// The partition.
+    pub partition: i32,
+    /// The group's committed offset, unless it is missing or belongs to another topic incarnation.
+    pub commit: Option<(i64, CommitOrigin)>,
+}
+
+/// Where newly assigned partitions resume.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ResumePoints {
+    /// The epoch to which the member's work belongs from now on.
+    pub epoch: DatabaseEpoch,
+    /// The first offset to read; `None` for the start of the log, or of the replay's range.
+    pub offsets: BTreeMap<i32, Option<i64>>,
+}
+
+/// A member's progress in one partition.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CheckpointUpdate {
+    /// The partition.
+    pub partition: i32,
+    /// The checkpoint that the member last saved or resumed at.
+    pub previous: Option<i64>,
+    /// The offset after its last finished record.
+    pub finished: Option<i64>,
+}
+
+/// The result of saving checkpoints.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SaveOutcome {
+    /// The offsets may be committed to Kafka.
+    Saved,
+    /// The database may have lost some of the member's work, or the subscription was reset. Nothing was saved, and the
+    /// member MUST give up its partitions and resume them.
+    Conflict,
+}
+
+/// One consumer's checkpoints. Each method is one transaction and MAY fail with any [`StoreError`].
+#[doc(hidden)]
+#[async_trait::async_trait]
+pub trait CheckpointStore: Send + Sync {
+    /// Chooses where partitions resume, and saves those offsets as their checkpoints.
+    ///
+    /// A consumer's commit beyond the checkpoint means a restore: the partition is rewound to the checkpoint. Another
+    /// client's commit is honoured, and the offsets that it skips are recorded. Both are audited.
+    ///
+    /// `epoch` is that of the member's earlier assignments. Returns `None` on a [conflict](SaveOutcome::Conflict).
+    /// After a success, the inbox MUST reject writes in any other epoch, until the next call.
+    async fn resume(
+        &self,
+        owner: &CheckpointOwner,
+        epoch: Option<&DatabaseEpoch>,
+        partitions: &[AssignedPartition],
+    ) -> Result<Option<ResumePoints>, StoreError>;
+
+    /// Advances checkpoints, if the epoch is unchanged and none is behind its previous value (compare-and-set).
+    async fn save(
+        &self,
+        owner: &CheckpointOwner,
+        epoch: &DatabaseEpoch,
+        updates: &[CheckpointUpdate],
+    ) -> Result<SaveOutcome, StoreError>;
+
+    /// Saves a member's status and returns the current state. The report's offsets are the bounds of each log; the
+    /// start becomes the checkpoint of a partition that has none, and no other checkpoint changes.
+    async fn report_status(
+        &self,
+        topic: &str,
+        group: &str,
+        report: &MemberReport,
+    ) -> Result<TopicState, StoreError>;
+
+    /// A replay's checkpoints by partition.
+    async fn replay_checkpoints(
+        &self,
+        replay: &CommandId,
+    ) -> Result<BTreeMap<i32, i64>, StoreError>;
+}

@@ -3,7 +3,7 @@
 //! Such a profile configures a NATS executor, either alone or together with an outbox.
 
 use super::serve;
-use crate::config::{self, Nats, Secret};
+use crate::config::{self, Nats, Secret, keys};
 use crate::runtime::nats as executor;
 use anyhow::Context as _;
 use inbound_cli::{Command, ConfigCommand, Migrate, say};
@@ -67,11 +67,11 @@ pub(super) async fn dispatch(
 /// Migrates the executor's PostgreSQL database.
 async fn migrate(nats: &Nats, options: &Migrate<Secret>) -> anyhow::Result<()> {
     let (key, url) = match &options.user.database {
-        Some(url) => ("--database", Some(url.clone())),
-        None => ("nats.database", nats.secret("nats.database")),
+        Some(url) => ("--database", Some(url)),
+        None => (keys::NATS_DATABASE.name, nats.find(keys::NATS_DATABASE)),
     };
     let url = url.context("nats.database is not set, and the SQLite store needs no migration")?;
-    let store = executor::postgres(nats, key, &url)?;
+    let store = executor::postgres(nats, key, url)?;
     store.migrate_schema(|change| drop(say(change))).await?;
     say(
         "Schema `countersign` is up to date. Grant countersign_executor to the user in nats.database.",

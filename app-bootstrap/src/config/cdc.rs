@@ -1,48 +1,37 @@
 //! The `[cdc]` table of a profile.
 
-use super::{Profile, Secret, Values};
+use super::values::Validation;
+use super::{Profile, Secret, keys};
 use application_core::debezium::cdc::{EXTRA_PROPERTIES, Settings, is_extra_property};
 use application_core::debezium::ports::cdc::Policy;
 use application_core::debezium::ports::connect::ConnectorConfig;
 use secrecy::ExposeSecret as _;
 
-const URL: &str = "cdc.connect-url";
-/// Only commands that create or update a connector read this secret.
-pub(crate) const PROPERTIES: &str = "cdc.properties";
-
 impl Profile {
     /// The URL and credentials of Kafka Connect, if the profile has a `[cdc]` table.
     pub(crate) fn connect_endpoint(&self) -> Option<(&str, Option<Secret>)> {
-        let values = Values(&self.settings);
-        Some((values.maybe_text(URL)?, values.secret("cdc.connect-auth")))
+        Some((
+            self.find(keys::CDC_CONNECT_URL)?,
+            self.find(keys::CDC_CONNECT_AUTH).cloned(),
+        ))
     }
 
     /// The CDC settings, with `cdc.properties` as it is now.
     pub(crate) fn cdc_settings(&self) -> Settings {
-        let values = Values(&self.settings);
-        let prefix = values.text("cdc.name");
-        let allowed = |key| values.text(key) == "allow";
-        let topic = |key, suffix| {
-            values
-                .maybe_text(key)
-                .map_or_else(|| format!("{prefix}.{suffix}"), str::to_owned)
+        let prefix = self.get(keys::CDC_NAME);
+        let topic = |topic: Option<&str>, suffix| {
+            topic.map_or_else(|| format!("{prefix}.{suffix}"), str::to_owned)
         };
-        let source = values
-            .secret(PROPERTIES)
-            .ok_or_else(|| "missing; it tells Debezium how to reach the database".to_owned());
-        let source = source.and_then(|secret| {
-            properties(
-                secret
-                    .read()
-                    .map_err(|error| error.to_string())?
-                    .expose_secret(),
-            )
-        });
+        let source = match self.find(keys::CDC_PROPERTIES).map(Secret::read) {
+            Some(Ok(text)) => properties(text.expose_secret()),
+            Some(Err(error)) => Err(error.to_string()),
+            None => Err("missing; it tells Debezium how to reach the database".to_owned()),
+        };
         Settings {
             prefix: prefix.to_owned(),
-            source: source.map_err(|problem| format!("{PROPERTIES}: {problem}")),
-            heartbeat_topic: topic("cdc.heartbeat-topic", "heartbeat"),
-            shadow_topic: topic("cdc.shadow-topic", "shadow"),
+            source: source.map_err(|problem| format!("{}: {problem}", keys::CDC_PROPERTIES)),
+            heartbeat_topic: topic(self.find(keys::CDC_HEARTBEAT_TOPIC), "heartbeat"),
+            shadow_topic: topic(self.find(keys::CDC_SHADOW_TOPIC), "shadow"),
             record_bytes: self
                 .destinations
                 .iter()
@@ -50,50 +39,48 @@ impl Profile {
                 .max()
                 .unwrap_or_default(),
             policy: Policy {
-                allow_ordered: allowed("cdc.ordered-contracts"),
-                allow_unvalidated: allowed("cdc.unvalidated-payloads"),
+                allow_ordered: self.get(keys::CDC_ORDERED_CONTRACTS) == "allow",
+                allow_unvalidated: self.get(keys::CDC_UNVALIDATED_PAYLOADS) == "allow",
             },
-            allow_other_slots: allowed("cdc.other-slots"),
+            allow_other_slots: self.get(keys::CDC_OTHER_SLOTS) == "allow",
             production: self.environment == super::Environment::Production,
-            maximum_lag: values.span("cdc.maximum-lag"),
-            maximum_retained_wal: values.count("cdc.maximum-retained-wal"),
+            maximum_lag: self.get(keys::CDC_MAXIMUM_LAG),
+            maximum_retained_wal: self.get(keys::CDC_MAXIMUM_RETAINED_WAL),
         }
     }
 }
 
 /// Checks the keys of the table together.
-pub(super) fn check(values: &Values<'_>, production: bool, refuse: &mut impl FnMut(&str, &str)) {
-    match values.maybe_text(URL) {
-        None if [PROPERTIES, "cdc.connect-auth"]
-            .iter()
-            .any(|key| values.find(key).is_some()) =>
-        {
-            refuse(
-                URL,
-                "missing; cdc.properties and cdc.connect-auth require it",
-            )
+pub(super) fn check(validation: &mut Validation<'_>) {
+    let values = validation.values;
+    let secrets = [keys::CDC_PROPERTIES, keys::CDC_CONNECT_AUTH];
+    let error = match values.find(keys::CDC_CONNECT_URL) {
+        None if secrets.iter().any(|key| values.find(*key).is_some()) => {
+            Some("missing; cdc.properties and cdc.connect-auth require it")
         }
-        Some(url) if production && !url.starts_with("https://") => {
-            refuse(URL, "must be an https URL in production")
+        Some(url) if validation.is_production() && !url.starts_with("https://") => {
+            Some("must be an https URL in production")
         }
         Some(url)
             if !url.starts_with("https://") && !url.starts_with("http://")
                 || url.contains(['@', '?', '#']) =>
         {
-            refuse(
-                URL,
+            Some(
                 "must be an http or https URL without credentials or a query, such as https://connect.internal:8083",
             )
         }
-        _ => {}
+        _ => None,
+    };
+    if let Some(error) = error {
+        validation.reject(keys::CDC_CONNECT_URL, error);
     }
     let slot_character = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_');
     if values
-        .maybe_text("cdc.name")
+        .find(keys::CDC_NAME)
         .is_some_and(|name| !name.bytes().all(slot_character))
     {
-        refuse(
-            "cdc.name",
+        validation.reject(
+            keys::CDC_NAME,
             "may contain only a-z, 0-9 and _, because it starts the names of replication slots",
         );
     }

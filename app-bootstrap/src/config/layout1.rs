@@ -125,7 +125,7 @@ pub(crate) fn convert(file: &Path) -> anyhow::Result<ConvertedProfile> {
         return Ok(converted);
     }
     let profile = render(&current_keys(&mut old, folder, &mut converted.notes)?)?;
-    if let Err(problems) = super::parse(&profile, file) {
+    if let Err(problems) = super::load::parse(&profile, file) {
         let problems: Vec<_> = problems.iter().map(ToString::to_string).collect();
         bail!(
             "the converted profile would be invalid; fix the old values of:\n  {}",

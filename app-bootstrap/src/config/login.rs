@@ -3,17 +3,33 @@
 //! Invariant: `[kafka]` chooses the mechanism and the CAs for all of them. A narrower table replaces credentials in
 //! whole pairs, and a key that the mechanism would ignore is an error.
 
-use super::{Profile, Secret, Setting, Subscription, Value, Values};
+use super::schema::{OptionalKey, ValueType};
+use super::values::{Validation, Values};
+use super::{Profile, Secret, Setting, Subscription, Value, keys};
 use outbound_messaging_kafka::{ClientCredentials, LoginError, MskIam};
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 const ROOT: &str = "kafka";
+const MECHANISM: &str = login_key(keys::KAFKA_MECHANISM);
+const USERNAME: &str = login_key(keys::KAFKA_USERNAME);
+const PASSWORD: &str = login_key(keys::KAFKA_PASSWORD);
+const CERTIFICATE: &str = login_key(keys::KAFKA_CERTIFICATE);
+const KEY: &str = login_key(keys::KAFKA_KEY);
+const TOKEN_URL: &str = login_key(keys::KAFKA_OAUTH_TOKEN_URL);
+const CLIENT_ID: &str = login_key(keys::KAFKA_OAUTH_CLIENT_ID);
+const CLIENT_SECRET: &str = login_key(keys::KAFKA_OAUTH_CLIENT_SECRET);
+const EXTENSIONS: &str = login_key(keys::KAFKA_OAUTH_EXTENSIONS);
+const REGION: &str = login_key(keys::KAFKA_AWS_REGION);
 const PAIRS: [[&str; 2]; 3] = [
-    ["username", "password"],
-    ["certificate", "key"],
-    ["oauth.client-id", "oauth.client-secret"],
+    [USERNAME, PASSWORD],
+    [CERTIFICATE, KEY],
+    [CLIENT_ID, CLIENT_SECRET],
 ];
+
+/// The name of a `[kafka]` key within its table. A subscription's login tables use the same names.
+pub(crate) const fn login_key<T: ValueType>(key: OptionalKey<T>) -> &'static str {
+    key.name.split_at(ROOT.len() + 1).1
+}
 
 /// How a client authenticates to the brokers. Every kind except `Plaintext` uses TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,14 +88,18 @@ impl LoginKind {
     }
 
     /// `None` if `kafka.mechanism` is invalid.
-    pub(super) fn of(values: &Values<'_>) -> Option<Self> {
-        let has = |wanted: &[&str]| written(values, ROOT).any(|(key, _)| wanted.contains(&key));
-        if has(&["mechanism"]) {
-            let name = values.maybe_text("kafka.mechanism")?;
+    pub(super) fn of(values: Values<'_>) -> Option<Self> {
+        let has = |wanted: &[&str]| {
+            values
+                .written_in(ROOT)
+                .any(|(key, _)| wanted.contains(&key))
+        };
+        if has(&[MECHANISM]) {
+            let name = values.find(keys::KAFKA_MECHANISM)?;
             Self::ALL.iter().copied().find(|kind| kind.as_str() == name)
-        } else if has(&["username", "password"]) {
+        } else if has(&[USERNAME, PASSWORD]) {
             Some(Self::ScramSha512)
-        } else if has(&["certificate", "key"]) {
+        } else if has(&[CERTIFICATE, KEY]) {
             Some(Self::MutualTls)
         } else {
             Some(Self::Plaintext)
@@ -89,17 +109,17 @@ impl LoginKind {
     fn required_keys(self) -> &'static [&'static str] {
         match self {
             Self::Plaintext => &[],
-            Self::Plain | Self::ScramSha256 | Self::ScramSha512 => &["username", "password"],
-            Self::OAuthBearer => &["oauth.token-url", "oauth.client-id", "oauth.client-secret"],
-            Self::AwsMskIam => &["aws.region"],
-            Self::MutualTls => &["certificate", "key"],
+            Self::Plain | Self::ScramSha256 | Self::ScramSha512 => &[USERNAME, PASSWORD],
+            Self::OAuthBearer => &[TOKEN_URL, CLIENT_ID, CLIENT_SECRET],
+            Self::AwsMskIam => &[REGION],
+            Self::MutualTls => &[CERTIFICATE, KEY],
         }
     }
 
     fn ignores(self, key: &str) -> bool {
         match key.split('.').next() {
-            Some("username" | "password") => !self.required_keys().contains(&key),
-            Some("certificate" | "key") => self == Self::Plaintext,
+            Some(USERNAME | PASSWORD) => !self.required_keys().contains(&key),
+            Some(CERTIFICATE | KEY) => self == Self::Plaintext,
             Some("oauth") => self != Self::OAuthBearer,
             Some("aws") => self != Self::AwsMskIam,
             _ => false,
@@ -110,12 +130,12 @@ impl LoginKind {
 impl Login {
     /// Whether brokers are verified with the operating system's CAs.
     pub fn uses_system_cas(&self) -> bool {
-        self.kind != LoginKind::Plaintext && !self.settings.contains_key("ca")
+        self.kind != LoginKind::Plaintext && !self.settings.contains_key(login_key(keys::KAFKA_CA))
     }
 
     /// Whether the client presents a certificate, alone or in addition to SASL.
     pub fn has_client_certificate(&self) -> bool {
-        self.settings.contains_key("certificate")
+        self.settings.contains_key(CERTIFICATE)
     }
 
     pub(crate) fn is_the_relays(&self) -> bool {
@@ -132,12 +152,9 @@ impl Login {
             })
     }
 
-    pub(crate) fn text(&self, key: &str) -> Option<&str> {
-        self.texts(key).first().map(String::as_str)
-    }
-
-    pub(crate) fn texts(&self, key: &str) -> &[String] {
-        self.settings.get(key).map_or(&[], texts)
+    /// The effective value of a `[kafka]` key.
+    pub(crate) fn find<T: ValueType>(&self, key: OptionalKey<T>) -> Option<T::Ref<'_>> {
+        T::extract(self.settings.get(login_key(key))?.value.as_ref()?)
     }
 }
 
@@ -174,19 +191,15 @@ impl Profile {
         })
     }
 
-    pub(crate) fn kafka_timeout(&self) -> Duration {
-        Values(&self.settings).span("kafka.timeout")
-    }
-
     fn login(&self, overrides: &[String]) -> Login {
         let values = Values(&self.settings);
         let mut login = Login {
-            kind: LoginKind::of(&values).expect("validated by the parser"),
+            kind: LoginKind::of(values).expect("validated by the parser"),
             table: ROOT.to_owned(),
             settings: BTreeMap::new(),
         };
         for table in std::iter::once(ROOT).chain(overrides.iter().map(String::as_str)) {
-            for (key, setting) in written(&values, table) {
+            for (key, setting) in values.written_in(table) {
                 login.table = table.to_owned();
                 login.settings.insert(key.to_owned(), setting.clone());
             }
@@ -196,66 +209,55 @@ impl Profile {
 }
 
 /// Validates the login keys against each other.
-pub(super) fn check(values: &Values<'_>, production: bool, refuse: &mut impl FnMut(&str, &str)) {
+pub(super) fn check(validation: &mut Validation<'_>) {
+    let (values, production) = (validation.values, validation.is_production());
     let Some(kind) = LoginKind::of(values) else {
         return;
     };
-    if kind == LoginKind::Plaintext && (production || values.find("kafka.ca").is_some()) {
+    if kind == LoginKind::Plaintext && (production || values.find(keys::KAFKA_CA).is_some()) {
         let why = if production {
             "production requires TLS and a login"
         } else {
             "kafka.ca requires a login"
         };
-        refuse(
-            "kafka.username",
-            &format!(
+        validation.reject(
+            keys::KAFKA_USERNAME,
+            format!(
                 "missing; {why}: set username and password, certificate and key, or kafka.mechanism"
             ),
         );
     }
-    if production
-        && values
-            .maybe_text("kafka.oauth.token-url")
-            .is_some_and(|url| {
-                url.get(..5)
-                    .is_some_and(|scheme| scheme.eq_ignore_ascii_case("http:"))
-            })
-    {
-        refuse(
-            "kafka.oauth.token-url",
+    let scheme = values
+        .find(keys::KAFKA_OAUTH_TOKEN_URL)
+        .and_then(|url| url.get(..5));
+    if production && scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case("http:")) {
+        validation.reject(
+            keys::KAFKA_OAUTH_TOKEN_URL,
             "must be an https URL in production",
         );
     }
-    check_table(values, ROOT, kind, kind.required_keys(), refuse);
-    for (_, name, _) in values.each("subscriptions", "destination") {
+    check_table(validation, ROOT, kind, kind.required_keys());
+    for (name, _) in values.each(keys::SUBSCRIPTION_DESTINATION) {
         for table in tables_of(name) {
-            check_table(values, &table, kind, &[], refuse);
+            check_table(validation, &table, kind, &[]);
         }
     }
 }
 
-fn check_table(
-    values: &Values<'_>,
-    table: &str,
-    kind: LoginKind,
-    required: &[&str],
-    refuse: &mut impl FnMut(&str, &str),
-) {
-    let keys: BTreeMap<_, _> = written(values, table).collect();
+fn check_table(validation: &mut Validation<'_>, table: &str, kind: LoginKind, required: &[&str]) {
+    let keys: BTreeMap<_, _> = validation.values.written_in(table).collect();
     let login = kind.as_str();
     for key in required.iter().filter(|key| !keys.contains_key(*key)) {
-        refuse(
-            &format!("{table}.{key}"),
-            &format!("missing; the {login} login requires it"),
+        validation.reject(
+            format!("{table}.{key}"),
+            format!("missing; the {login} login requires it"),
         );
     }
     for (key, setting) in &keys {
         if kind.ignores(key) {
-            refuse(
+            validation.reject(
                 &setting.name,
-                &format!(
-                    "unused, because the login of [kafka] is {login}; remove it or set kafka.mechanism"
-                ),
+                format!("unused, because the login of [kafka] is {login}; remove it or set kafka.mechanism"),
             );
             continue;
         }
@@ -263,13 +265,13 @@ fn check_table(
             .iter()
             .try_for_each(|text| check_value(key, text))
         {
-            refuse(&setting.name, &error.to_string());
+            validation.reject(&setting.name, error);
         }
         for partner in PAIRS.iter().filter(|pair| pair.contains(key)).flatten() {
             if !keys.contains_key(partner) && !required.contains(partner) {
-                refuse(
-                    &format!("{table}.{partner}"),
-                    &format!("missing; set it together with {key}"),
+                validation.reject(
+                    format!("{table}.{partner}"),
+                    format!("missing; set it together with {key}"),
                 );
             }
         }
@@ -278,29 +280,15 @@ fn check_table(
 
 fn check_value(key: &str, text: &str) -> Result<(), LoginError> {
     match key {
-        "oauth.token-url" => ClientCredentials::parse_token_url(text).map(drop),
-        "oauth.extensions" => ClientCredentials::parse_extension(text).map(drop),
-        "aws.region" => MskIam::new(text).map(drop),
+        TOKEN_URL => ClientCredentials::parse_token_url(text).map(drop),
+        EXTENSIONS => ClientCredentials::parse_extension(text).map(drop),
+        REGION => MskIam::new(text).map(drop),
         _ => Ok(()),
     }
 }
 
 fn tables_of(subscription: &str) -> [String; 2] {
     ["kafka", "dead-letter-kafka"].map(|table| format!("subscriptions.{subscription}.{table}"))
-}
-
-/// The settings that the file has in `table`, with their keys within it.
-pub(super) fn written<'s>(
-    values: &Values<'s>,
-    table: &str,
-) -> impl Iterator<Item = (&'s str, &'s Setting)> {
-    let in_file = values.0.iter().filter(|setting| setting.line.is_some());
-    in_file.filter_map(move |setting| {
-        Some((
-            setting.name.strip_prefix(table)?.strip_prefix('.')?,
-            setting,
-        ))
-    })
 }
 
 fn texts(setting: &Setting) -> &[String] {

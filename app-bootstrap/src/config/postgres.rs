@@ -1,28 +1,24 @@
 //! The keys of a profile that tune its use of the database.
 
-use super::{Profile, Values, narrow};
+use super::values::{Values, narrow};
+use super::{Profile, keys};
 use application_core::relay::Polling;
 use outbound_persistence_postgres::TruncatePolicy;
 
 impl Profile {
     /// Whether the database's storage is declared durable without `fsync`.
     pub fn durable_storage(&self) -> bool {
-        Values(&self.settings).text("postgres.storage") == "durable"
+        self.get(keys::POSTGRES_STORAGE) == "durable"
     }
 
     /// Pooled database connections of one process.
     pub fn max_connections(&self) -> u32 {
-        narrow(Values(&self.settings).count("postgres.max-connections"))
+        narrow(self.get(keys::POSTGRES_MAX_CONNECTIONS))
     }
 
     /// Adaptive, unless the profile sets a poll interval.
     pub(crate) fn polling(&self) -> Polling {
-        let mut written = self
-            .settings
-            .iter()
-            .filter(|setting| setting.line.is_some());
-        let fixed = written.any(|setting| setting.name == "relay.look-every");
-        if fixed {
+        if Values(&self.settings).is_written(keys::RELAY_POLL_INTERVAL) {
             Polling::Fixed
         } else {
             Polling::Adaptive
@@ -31,7 +27,7 @@ impl Profile {
 
     /// When the pending queue may be truncated.
     pub fn truncate(&self) -> TruncatePolicy {
-        match Values(&self.settings).text("postgres.truncate") {
+        match self.get(keys::POSTGRES_TRUNCATE) {
             "always" => TruncatePolicy::Always,
             "never" => TruncatePolicy::Never,
             _ => TruncatePolicy::Auto,

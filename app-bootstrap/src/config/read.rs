@@ -1,8 +1,9 @@
-//! From a profile's text to the values of the table.
+//! Parses a profile's TOML into one setting for each declared key.
 //!
-//! Invariant: everything that is wrong is found in one reading, each with its line and key.
+//! Invariant: one pass finds every invalid, missing and unknown key, each with its line.
 
-use super::keys::{Default, KEYS, Key, current_name};
+use super::keys::{ENVIRONMENT, KEYS, current_name};
+use super::schema::{Default, Key};
 use super::value::Value;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,17 +11,17 @@ use std::ops::Range;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// Names that are closer than this are shown as what was probably meant.
+/// The similarity from which a declared key is suggested for an unknown one.
 const RESEMBLANCE: f64 = 0.7;
 
-/// Something wrong in a profile.
+/// An error in a profile.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// Counted from 1; none where a key is missing.
     pub line: Option<usize>,
     /// The key, or nothing when the text is not TOML.
     pub key: String,
-    /// What is wrong, with the bound and without the value.
+    /// The message. It states the allowed values and never repeats the given one.
     pub what: String,
 }
 
@@ -44,7 +45,7 @@ pub struct Setting {
     pub line: Option<usize>,
 }
 
-/// Reads every key of the table; returns what could be read, and what is wrong.
+/// Returns a setting for every declared key, and the errors. An invalid setting has no value.
 pub(super) fn read(text: &str) -> (Vec<Setting>, Vec<Problem>) {
     let (table, errors) = DeTable::parse_recoverable(text);
     let line = |span: Range<usize>| 1 + text[..span.start.min(text.len())].matches('\n').count();
@@ -70,10 +71,10 @@ pub(super) fn read(text: &str) -> (Vec<Setting>, Vec<Problem>) {
 
     let production = leaves.iter().any(|leaf| {
         let value = leaf.value.map(Spanned::get_ref);
-        leaf.path == ["environment"]
+        leaf.path == [ENVIRONMENT.name]
             && matches!(value, Some(DeValue::String(word)) if word == "production")
     });
-    // Each name that a profile gives has the keys of its table.
+    // The entries that the profile has in a table, such as its destinations.
     let names_in = |table: &str| -> BTreeSet<&str> {
         let table: Vec<_> = table.split('.').collect();
         let named = leaves.iter().filter(|leaf| leaf.path.starts_with(&table));

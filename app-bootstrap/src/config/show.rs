@@ -1,15 +1,12 @@
-//! A profile as it counts, and the page that describes every key.
+//! Prints the effective settings, and the reference of all keys.
 //!
-//! Invariant: secrets are shown by where they are kept, never by what they are.
+//! Invariant: a secret is shown as its reference, never as its value.
 
-use super::keys::{RENAMED, current_name};
+use super::keys::{RELAY_POLL_INTERVAL, RENAMED, current_name};
 use super::{Default, KEYS, Key, Kind, Profile, Setting};
 use serde_json::json;
 use std::fmt::Write as _;
 use std::path::Path;
-
-/// Its default is not shown as a value, because writing that value into a profile turns adaptive polling off.
-const POLL_INTERVAL: &str = "relay.poll-interval";
 
 impl Profile {
     /// Every value as TOML, with where it comes from. Keys without a value are comments.
@@ -29,7 +26,8 @@ pub(crate) fn settings_as_text(file: &Path, settings: &[Setting]) -> String {
     for setting in settings {
         let name = current_name(&setting.name);
         let line = match &setting.value {
-            Some(_) if name == POLL_INTERVAL && setting.line.is_none() => {
+            // Copying this default into a profile would turn adaptive polling off.
+            Some(_) if RELAY_POLL_INTERVAL.matches(&setting.name) && setting.line.is_none() => {
                 format!("# {name} is not set: polling is adaptive")
             }
             Some(value) => format!("{name} = {value}"),

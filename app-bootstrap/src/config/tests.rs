@@ -125,6 +125,23 @@ keep = 30
 }
 
 #[test]
+fn every_default_is_a_valid_value_of_its_key() {
+    for key in super::KEYS {
+        let defaults = match key.default {
+            super::Default::Is(text) => vec![text],
+            super::Default::By {
+                production,
+                development,
+            } => vec![production, development],
+            super::Default::Required | super::Default::Nothing => Vec::new(),
+        };
+        for text in defaults {
+            assert!(key.kind.accept(text).is_ok(), "{}", key.name);
+        }
+    }
+}
+
+#[test]
 fn renamed_keys_are_read_under_either_name() {
     for [batch, poll, period] in [
         ["batch-size", "poll-interval", "period"],

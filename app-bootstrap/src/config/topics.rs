@@ -2,16 +2,15 @@
 //!
 //! Invariant: every declaration belongs to a topic of the profile.
 
-use super::login::written;
-use super::{Profile, Value, Values};
+use super::values::{Validation, Values};
+use super::{Profile, Value, keys};
 use outbound_messaging_kafka::{Compression, Options};
 use std::collections::BTreeMap;
 
 impl Profile {
     /// The codec for events and dead letters.
     pub fn compression(&self) -> Compression {
-        Compression::from_name(Values(&self.settings).text("kafka.compression"))
-            .expect("validated by the parser")
+        Compression::from_name(self.get(keys::KAFKA_COMPRESSION)).expect("validated by the parser")
     }
 
     /// The declared, unverified settings by topic and then by Kafka's name for the setting.
@@ -28,7 +27,7 @@ impl Profile {
         });
         let mut declared = BTreeMap::<_, BTreeMap<_, _>>::new();
         for (topic, table) in dead_letters.chain(destinations) {
-            for (name, setting) in written(&Values(&self.settings), &table) {
+            for (name, setting) in Values(&self.settings).written_in(&table) {
                 let value = match &setting.value {
                     Some(Value::Text(text)) => text.clone(),
                     Some(other) => other.to_string(),
@@ -45,10 +44,8 @@ impl Profile {
 
     /// The consumer groups declared for a destination.
     pub fn consumer_groups(&self, destination: &str) -> Vec<String> {
-        match Values(&self.settings).find(&format!("destinations.{destination}.consumer-groups")) {
-            Some(Value::Texts(groups)) => groups.clone(),
-            _ => Vec::new(),
-        }
+        let key = keys::DESTINATION_CONSUMER_GROUPS.of(destination);
+        Values(&self.settings).list(key).to_vec()
     }
 
     pub(crate) fn kafka_options(&self) -> Options {
@@ -79,17 +76,18 @@ impl Profile {
 }
 
 /// Rejects dead-letter settings of a subscription that has no dead-letter topic.
-pub(super) fn check(values: &Values<'_>, refuse: &mut impl FnMut(&str, &str)) {
-    for (_, name, _) in values.each("subscriptions", "destination") {
-        let table = format!("subscriptions.{name}");
-        let keys: Vec<_> = written(values, &table).map(|(key, _)| key).collect();
-        if !keys.contains(&"dead-letter-topic")
-            && let Some(key) = keys.iter().find(|key| key.starts_with("dead-letter-"))
+pub(super) fn check(validation: &mut Validation<'_>) {
+    let values = validation.values;
+    for (name, _) in values.each(keys::SUBSCRIPTION_DESTINATION) {
+        let (table, topic) = (
+            format!("subscriptions.{name}"),
+            keys::SUBSCRIPTION_DEAD_LETTER_TOPIC.of(name),
+        );
+        let mut written = values.written_in(&table).map(|(key, _)| key);
+        if !values.is_written(topic)
+            && let Some(key) = written.find(|key| key.starts_with("dead-letter-"))
         {
-            refuse(
-                &format!("{table}.dead-letter-topic"),
-                &format!("missing; {key} requires it"),
-            );
+            validation.reject(topic, format!("missing; {key} requires it"));
         }
     }
 }

@@ -1,8 +1,7 @@
-//! Values as people write them, each kind with its own bounds.
+//! Parses and prints the values of a profile.
 //!
-//! Invariant: a refusal names the bound and never repeats the value, since that may be a secret.
+//! Invariant: an error names the bounds and never repeats the value, which may be a secret.
 
-use super::Key;
 use super::secret::Secret;
 use domain_core::identity::ContractId;
 use std::fmt;
@@ -11,32 +10,32 @@ use std::path::PathBuf;
 use std::time::Duration;
 use toml::de::DeValue;
 
-/// What a key takes.
+/// The type and the bounds of a key's value.
 #[derive(Debug, Clone, Copy)]
 pub enum Kind {
     /// One of a few words.
     Word(&'static [&'static str]),
     /// A name without white space or control characters, of this many bytes at most.
     Name(usize),
-    /// A path; a relative one begins at the profile's folder.
+    /// A path; a relative one starts at the profile's directory.
     Path,
     /// A whole number within bounds.
     Count(u64, u64),
     /// A duration within bounds.
     Span(Duration, Duration),
-    /// Addresses as `host:port`, one at least.
+    /// Addresses as `host:port` (at least one).
     Addresses,
-    /// An address to listen on, as numbers.
+    /// An IP address and port to listen on.
     Address,
-    /// Names of contracts, one at least.
+    /// Names of contracts (at least one).
     Contracts,
-    /// Names without white space, one at least.
+    /// Names without white space (at least one).
     Names,
     /// A reference to a secret, or in development the secret itself.
     Secret,
 }
 
-/// A value that its kind has accepted.
+/// A validated value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Value {
     /// A word or a name.
@@ -49,7 +48,7 @@ pub enum Value {
     Span(Duration),
     /// Several texts.
     Texts(Vec<String>),
-    /// Where a secret is.
+    /// A reference to a secret.
     Secret(Secret),
 }
 
@@ -57,7 +56,7 @@ impl Kind {
     /// Reads a value of a profile.
     ///
     /// # Errors
-    /// What is allowed instead.
+    /// The [allowed](Self::allowed) values.
     pub(super) fn read(&self, value: &DeValue<'_>) -> Result<Value, String> {
         let fits = match self {
             Self::Addresses => is_address,
@@ -91,7 +90,7 @@ impl Kind {
     /// Reads a single value's text.
     ///
     /// # Errors
-    /// What is allowed instead.
+    /// The [allowed](Self::allowed) values.
     pub(super) fn accept(&self, text: &str) -> Result<Value, String> {
         let accepted = match *self {
             Self::Word(words) => words.contains(&text).then(|| Value::Text(text.to_owned())),
@@ -115,7 +114,7 @@ impl Kind {
         accepted.ok_or_else(|| self.allowed())
     }
 
-    /// The rule in words.
+    /// Describes the allowed values.
     pub fn allowed(&self) -> String {
         match *self {
             Self::Word(words) => format!("one of \"{}\"", words.join("\", \"")),
@@ -139,38 +138,6 @@ impl Kind {
             Self::Names => "a non-empty list of names without whitespace".to_owned(),
             Self::Secret => Secret::ALLOWED.to_owned(),
         }
-    }
-}
-
-/// A retry schedule is read as [`Kind::Names`] and checked here, since a new variant would break released programs.
-impl Key {
-    fn is_schedule(&self) -> bool {
-        self.name.ends_with(".retry-schedule")
-    }
-
-    pub(super) fn read(&self, value: &DeValue<'_>) -> Result<Value, String> {
-        let value = self.kind.read(value).map_err(|error| {
-            if self.is_schedule() {
-                self.allowed()
-            } else {
-                error
-            }
-        })?;
-        match &value {
-            Value::Texts(delays)
-                if self.is_schedule() && delays.iter().any(|one| delay(one).is_none()) =>
-            {
-                Err(self.allowed())
-            }
-            _ => Ok(value),
-        }
-    }
-
-    pub(super) fn allowed(&self) -> String {
-        if self.is_schedule() {
-            return "a non-empty list of durations from \"10ms\" to \"7d\"".to_owned();
-        }
-        self.kind.allowed()
     }
 }
 

@@ -1,6 +1,7 @@
 //! How a subscription calls its receiver.
 
-use super::{Profile, Secret, Subscription, Value, Values, narrow};
+use super::values::narrow;
+use super::{Profile, Secret, Subscription, keys};
 use domain_core::inbox::schedule::Policy;
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -24,16 +25,15 @@ pub struct Webhook {
 impl Profile {
     /// The request and retry settings of one of its subscriptions.
     pub fn webhook(&self, subscription: &Subscription) -> Webhook {
-        let values = Values(&self.settings);
-        let key = |key: &str| format!("subscriptions.{}.{key}", subscription.consumer);
-        let timeout = values.span(&key("timeout"));
+        let name = subscription.consumer.as_str();
+        let timeout = self.get(keys::SUBSCRIPTION_TIMEOUT.of(name));
         let mut policy = Policy::default();
-        policy.concurrency = narrow(values.count(&key("concurrency"))) as usize;
+        policy.concurrency = narrow(self.get(keys::SUBSCRIPTION_CONCURRENCY.of(name))) as usize;
         policy.drain_timeout = timeout + DRAIN_MARGIN;
-        if let Some(Value::Count(rate)) = values.find(&key("rate-limit")) {
-            policy.rate_limit = NonZeroU32::new(narrow(*rate));
+        if let Some(rate) = self.find(keys::SUBSCRIPTION_RATE_LIMIT.of(name)) {
+            policy.rate_limit = NonZeroU32::new(narrow(rate));
         }
-        if let Some(Value::Texts(delays)) = values.find(&key("retry-schedule")) {
+        if let Some(delays) = self.find(keys::SUBSCRIPTION_RETRY_SCHEDULE.of(name)) {
             policy.retry_schedule = delays
                 .iter()
                 .filter_map(|delay| super::value::delay(delay))
@@ -42,8 +42,8 @@ impl Profile {
         Webhook {
             policy,
             timeout,
-            headers: values.secret(&key("headers")),
-            basic_auth: values.secret(&key("basic-auth")),
+            headers: self.find(keys::SUBSCRIPTION_HEADERS.of(name)).cloned(),
+            basic_auth: self.find(keys::SUBSCRIPTION_BASIC_AUTH.of(name)).cloned(),
         }
     }
 }

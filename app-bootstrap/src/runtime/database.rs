@@ -3,7 +3,7 @@
 //! Invariant: an error names the profile key of a URL, never the URL.
 
 use crate::chain;
-use crate::config::{Environment, Profile, Secret};
+use crate::config::{Environment, Profile, Secret, keys};
 use crate::runtime::development_mark;
 use crate::runtime::process::ProcessTimer;
 use anyhow::Context as _;
@@ -19,9 +19,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// The profile key of the relay's URL.
-pub(crate) const DATABASE: &str = "database";
+pub(crate) const DATABASE: &str = keys::DATABASE.name;
 /// The profile key of the URL for operator actions.
-pub(super) const OPERATOR_DATABASE: &str = "operators.database";
+pub(super) const OPERATOR_DATABASE: &str = keys::OPERATORS_DATABASE.name;
 /// The delay between connection attempts at startup.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

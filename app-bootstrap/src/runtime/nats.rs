@@ -1,6 +1,6 @@
 //! Wires a profile's `[nats]` table to the NATS executor, for `countersign operation` and `serve`.
 
-use crate::config::{Environment, Nats, Secret};
+use crate::config::{Environment, Nats, Secret, keys};
 use crate::runtime::Supervisor;
 use crate::runtime::process::ProcessTimer;
 use crate::runtime::signals::Signals;
@@ -86,7 +86,7 @@ pub(crate) async fn serve(
             // The executor can only die by panicking, which the outbox's supervisor observes too.
             return outbox(&metrics).await;
         }
-        let _status = match nats.listen() {
+        let _status = match nats.find(keys::METRICS_LISTEN) {
             Some(address) => {
                 let server = OperatorServer::start(address, pages(status_pages(&metrics))).await;
                 Some(server.with_context(|| format!("metrics.listen: cannot bind {address}"))?)
@@ -190,41 +190,42 @@ async fn open(
     require_connection: bool,
     metrics: &NatsMetrics,
 ) -> anyhow::Result<(Operations, Policy)> {
-    let store = match nats.secret("nats.database") {
-        Some(url) => Store::Postgres(postgres(nats, "nats.database", &url)?),
+    let store = match nats.find(keys::NATS_DATABASE) {
+        Some(url) => Store::Postgres(postgres(nats, keys::NATS_DATABASE.name, url)?),
         None => Store::Sqlite(
-            nats.path("nats.state-file")
+            nats.path(keys::NATS_STATE_FILE)
                 .unwrap_or_else(|| nats.file.with_file_name("operations.db")),
         ),
     };
     let mut config = Config::new(
-        nats.path("nats.bundle").context("nats.bundle is missing")?,
+        nats.path(keys::NATS_BUNDLE)
+            .context("nats.bundle is missing")?,
         store,
     );
-    config.application = nats.text("nats.application");
+    config.application = nats.text(keys::NATS_APPLICATION);
     config.require_connection = require_connection;
     config.nats = Settings {
-        servers: nats.texts("nats.servers"),
-        credentials_file: nats.path("nats.credentials-file"),
-        nkey_file: nats.path("nats.nkey-file"),
-        user: nats.text("nats.user"),
+        servers: nats.list(keys::NATS_SERVERS),
+        credentials_file: nats.path(keys::NATS_CREDENTIALS_FILE),
+        nkey_file: nats.path(keys::NATS_NKEY_FILE),
+        user: nats.text(keys::NATS_USER),
         password: nats
-            .secret("nats.password")
-            .map(|secret| secret.read())
+            .find(keys::NATS_PASSWORD)
+            .map(Secret::read)
             .transpose()
             .context("nats.password")?,
-        ca_file: nats.path("nats.ca-file"),
-        certificate_file: nats.path("nats.certificate-file"),
-        key_file: nats.path("nats.key-file"),
+        ca_file: nats.path(keys::NATS_CA_FILE),
+        certificate_file: nats.path(keys::NATS_CERTIFICATE_FILE),
+        key_file: nats.path(keys::NATS_KEY_FILE),
         tls_first: nats
-            .text("nats.tls-first")
+            .text(keys::NATS_TLS_FIRST)
             .is_some_and(|word| word == "true"),
-        domain: nats.text("nats.domain"),
-        inbox_prefix: nats.text("nats.inbox-prefix"),
+        domain: nats.text(keys::NATS_DOMAIN),
+        inbox_prefix: nats.text(keys::NATS_INBOX_PREFIX),
     };
-    config.principal = nats.text("nats.principal").unwrap_or(config.principal);
-    config.peer = nats.text("nats.peer").unwrap_or(config.peer);
-    config.retention = nats.retention().unwrap_or(config.retention);
+    config.principal = nats.text(keys::NATS_PRINCIPAL).unwrap_or(config.principal);
+    config.peer = nats.text(keys::NATS_PEER).unwrap_or(config.peer);
+    config.retention = nats.find(keys::NATS_RETENTION).unwrap_or(config.retention);
     config.policy = policy(nats);
     let policy = config.policy.clone();
     let operations = Operations::open_with(config, |setup| {
@@ -236,7 +237,7 @@ async fn open(
 fn policy(nats: &Nats) -> Policy {
     let mut policy = Policy::default();
     policy.groups = nats.groups();
-    policy.revoked = nats.texts("nats.revoked").into_iter().collect();
+    policy.revoked = nats.list(keys::NATS_REVOKED).into_iter().collect();
     policy.attestation = match (nats.evidence(), nats.environment()) {
         (None, Environment::Development) => Attestation::TrustSubjects,
         (None, Environment::Production) => Attestation::Missing,

@@ -229,7 +229,8 @@ impl Part {
         for setting in &profile.settings {
             if let Some(Value::Secret(secret @ (Secret::File(_) | Secret::Variable(_)))) =
                 &setting.value
-                && setting.name != config::cdc::PROPERTIES
+                // Only commands that create or update a connector use this secret.
+                && setting.name != config::keys::CDC_PROPERTIES.name
                 && Self::of_secret(profile, &setting.name) == self
             {
                 bytes.extend(

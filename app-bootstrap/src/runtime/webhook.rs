@@ -1,6 +1,6 @@
 //! Builds a subscription's webhook client and checks its contract names.
 
-use crate::config::{Profile, Secret, Subscription};
+use crate::config::{Profile, Secret, Subscription, keys};
 use anyhow::Context as _;
 use application_core::relay::ports::PublishedContract;
 use outbound_callback_http::Callback;
@@ -9,23 +9,30 @@ use std::collections::BTreeSet;
 
 /// Builds the client from the current values of its secrets.
 pub(crate) fn callback(profile: &Profile, subscription: &Subscription) -> anyhow::Result<Callback> {
-    let key = |key: &str| format!("subscriptions.{}.{key}", subscription.consumer);
-    let read = |name, secret: &Secret| secret.read().with_context(|| key(name));
+    let name = subscription.consumer.as_str();
+    let read = |key: String, secret: &Secret| secret.read().context(key);
     let webhook = profile.webhook(subscription);
-    let mut callback = Callback::new(&subscription.url, &read("secret", &subscription.secret)?)?;
+    let mut callback = Callback::new(
+        &subscription.url,
+        &read(
+            keys::SUBSCRIPTION_SECRET.of(name).to_string(),
+            &subscription.secret,
+        )?,
+    )?;
     if let Some(credentials) = &webhook.basic_auth {
-        let credentials = read("basic-auth", credentials)?;
+        let key = keys::SUBSCRIPTION_BASIC_AUTH.of(name);
+        let credentials = read(key.to_string(), credentials)?;
         anyhow::ensure!(
             credentials.expose_secret().contains(':'),
-            "{}: expected `user:password`",
-            key("basic-auth")
+            "{key}: expected `user:password`"
         );
         callback = callback.with_basic_auth(&credentials);
     }
     if let Some(headers) = &webhook.headers {
+        let key = keys::SUBSCRIPTION_HEADERS.of(name);
         callback = callback
-            .with_headers(&read("headers", headers)?)
-            .with_context(|| key("headers"))?;
+            .with_headers(&read(key.to_string(), headers)?)
+            .with_context(|| key.to_string())?;
     }
     Ok(callback
         .with_timeout(webhook.timeout)

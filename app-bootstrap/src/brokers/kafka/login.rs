@@ -2,7 +2,7 @@
 //!
 //! Invariant: all unreadable secrets of a login are reported together, each by its profile key.
 
-use crate::config::{Login, LoginKind, Profile};
+use crate::config::{Login, LoginKind, Profile, keys, login_key};
 use crate::runtime::process::wall_clock;
 use anyhow::Context as _;
 use domain_core::failure::{Failure, FailureClass};
@@ -95,20 +95,21 @@ pub(crate) fn connection(profile: &Profile, login: &Login) -> anyhow::Result<Con
     Ok(Connection {
         brokers: profile.kafka.brokers.clone(),
         security,
-        timeout: profile.kafka_timeout(),
+        timeout: profile.get(keys::KAFKA_TIMEOUT),
     })
 }
 
 fn tls(login: &Login) -> anyhow::Result<Tls> {
     let secrets = read(login)?;
     let table = || login.table.clone();
-    let mut tls = match secrets.get("ca") {
+    let secret = |key| secrets.get(login_key(key));
+    let mut tls = match secret(keys::KAFKA_CA) {
         Some(pem) => Tls::with_cas(
             Authorities::parse(pem.expose_secret(), wall_clock()).context("kafka.ca")?,
         ),
         None => Tls::with_system_cas().context("kafka.ca is not set")?,
     };
-    if let Some((chain, key)) = secrets.get("certificate").zip(secrets.get("key")) {
+    if let Some((chain, key)) = secret(keys::KAFKA_CERTIFICATE).zip(secret(keys::KAFKA_KEY)) {
         let certificate =
             ClientCertificate::parse(chain.expose_secret(), key.clone(), wall_clock());
         tls = tls.client_certificate(certificate.with_context(table)?);
@@ -121,30 +122,30 @@ fn tls(login: &Login) -> anyhow::Result<Tls> {
 
 fn sasl(login: &Login, secrets: &Secrets<'_>) -> Result<Option<Sasl>, LoginError> {
     // The parser requires these keys, and the constructors reject empty values.
-    let secret = |key| secrets.get(key).cloned().unwrap_or_default();
-    let text = |key| login.text(key).unwrap_or_default();
+    let secret = |key| secrets.get(login_key(key)).cloned().unwrap_or_default();
+    let (username, password) = (secret(keys::KAFKA_USERNAME), secret(keys::KAFKA_PASSWORD));
     Ok(Some(match login.kind {
         LoginKind::Plaintext | LoginKind::MutualTls => return Ok(None),
-        LoginKind::Plain => Sasl::plain(secret("username"), secret("password"))?,
-        LoginKind::ScramSha256 => Sasl::scram_sha_256(secret("username"), secret("password"))?,
-        LoginKind::ScramSha512 => Sasl::scram_sha_512(secret("username"), secret("password"))?,
+        LoginKind::Plain => Sasl::plain(username, password)?,
+        LoginKind::ScramSha256 => Sasl::scram_sha_256(username, password)?,
+        LoginKind::ScramSha512 => Sasl::scram_sha_512(username, password)?,
         LoginKind::OAuthBearer => {
             let mut client = ClientCredentials::new(
-                text("oauth.token-url"),
-                secret("oauth.client-id"),
-                secret("oauth.client-secret"),
+                login.find(keys::KAFKA_OAUTH_TOKEN_URL).unwrap_or_default(),
+                secret(keys::KAFKA_OAUTH_CLIENT_ID),
+                secret(keys::KAFKA_OAUTH_CLIENT_SECRET),
             )?;
-            for scope in login.texts("oauth.scopes") {
+            for scope in login.find(keys::KAFKA_OAUTH_SCOPES).unwrap_or_default() {
                 client = client.scope(scope);
             }
-            for extension in login.texts("oauth.extensions") {
+            for extension in login.find(keys::KAFKA_OAUTH_EXTENSIONS).unwrap_or_default() {
                 client = client.extension(extension)?;
             }
             Sasl::oauth(client)
         }
         LoginKind::AwsMskIam => {
-            let mut iam = MskIam::new(text("aws.region"))?;
-            if let Some(role) = login.text("aws.role-arn") {
+            let mut iam = MskIam::new(login.find(keys::KAFKA_AWS_REGION).unwrap_or_default())?;
+            if let Some(role) = login.find(keys::KAFKA_AWS_ROLE_ARN) {
                 iam = iam.assume_role(role);
             }
             Sasl::msk_iam(iam)

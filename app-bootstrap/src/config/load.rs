@@ -1,0 +1,206 @@
+//! Loads a profile's file and builds a [`Profile`] from its settings.
+
+use super::login::LoginKind;
+use super::profile::{
+    Destination, Environment, Evidence, Kafka, Profile, Protection, Relay, Subscription,
+};
+use super::read::{self, Problem, Setting};
+use super::value::Value;
+use super::values::{Values, narrow};
+use super::{keys, layout1, operators, validate};
+use domain_core::capacity::BacklogQuota;
+use domain_core::hashing::Sha256Digest;
+use domain_core::identity::{ConsumerId, LogicalDestinationId, TenantMode};
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+/// A profile cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+pub enum ProfileError {
+    /// The file cannot be read.
+    #[error("cannot read the profile {}; create one with `countersign init` or pass its path with --profile", file.display())]
+    Unreadable {
+        /// The file.
+        file: PathBuf,
+        /// The I/O error.
+        #[source]
+        source: std::io::Error,
+    },
+    /// The file is not a valid profile.
+    #[error(transparent)]
+    Refused(Problems),
+}
+
+/// All errors in a profile.
+#[derive(Debug, thiserror::Error)]
+pub struct Problems {
+    /// The file.
+    pub file: PathBuf,
+    /// Errors in single keys by line, followed by those that involve several keys.
+    pub problems: Vec<Problem>,
+}
+
+impl fmt::Display for Problems {
+    /// One `FILE:LINE: KEY: MESSAGE` per line.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, problem) in self.problems.iter().enumerate() {
+            let between = if index == 0 { "" } else { "\n" };
+            write!(f, "{between}{}:", self.file.display())?;
+            if let Some(line) = problem.line {
+                write!(f, "{line}:")?;
+            }
+            write!(f, " {problem}")?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads and validates a profile.
+///
+/// # Errors
+/// [`ProfileError`].
+pub fn load(file: &Path) -> Result<Profile, ProfileError> {
+    let bytes = std::fs::read(file).map_err(|source| ProfileError::Unreadable {
+        file: file.to_owned(),
+        source,
+    })?;
+    let text = String::from_utf8(bytes).map_err(|error| {
+        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+        vec![Problem {
+            line: Some(valid.split(|byte| *byte == b'\n').count()),
+            key: String::new(),
+            what: "the file is not valid UTF-8; save it as UTF-8".to_owned(),
+        }]
+    });
+    text.and_then(|text| parse(&text, file))
+        .map_err(|problems| {
+            ProfileError::Refused(Problems {
+                file: file.to_owned(),
+                problems,
+            })
+        })
+}
+
+/// Parses and validates a profile's text. Relative paths start at the directory of `file`.
+///
+/// # Errors
+/// All errors in the text.
+pub fn parse(text: &str, file: &Path) -> Result<Profile, Vec<Problem>> {
+    layout1::reject(text)?;
+    let (settings, mut problems) = read::read(text);
+    problems.extend(validate::profile(Values(&settings)));
+    match problems.is_empty() {
+        true => Ok(build(file, settings)),
+        false => Err(problems),
+    }
+}
+
+const VALIDATED: &str = "the profile was validated";
+
+fn build(file: &Path, mut settings: Vec<Setting>) -> Profile {
+    for setting in &mut settings {
+        if keys::RUNTIME_DIRECTORY.matches(&setting.name) {
+            let default = || Value::Path(default_runtime_directory(file));
+            setting.value.get_or_insert_with(default);
+        }
+    }
+    let values = Values(&settings);
+    let directory = file.parent().unwrap_or(Path::new(""));
+    Profile {
+        file: file.to_owned(),
+        environment: Environment::of(values),
+        active: values.get(keys::EXPECTED_STATE) == "ACTIVE",
+        database: values.get(keys::DATABASE).clone(),
+        contracts: directory.join(values.get(keys::CONTRACTS)),
+        tenants: TenantMode::from_name(values.get(keys::TENANTS)).expect(VALIDATED),
+        runtime_directory: directory.join(values.find(keys::RUNTIME_DIRECTORY).expect("set above")),
+        kafka: kafka(values, directory),
+        destinations: destinations(values),
+        subscriptions: subscriptions(values),
+        relay: Relay {
+            window_records: narrow(values.get(keys::RELAY_BATCH_SIZE)),
+            look_every: values.get(keys::RELAY_POLL_INTERVAL),
+            lease: values.get(keys::RELAY_LEASE),
+        },
+        keep: values.get(keys::RETENTION_PERIOD),
+        backlog: BacklogQuota {
+            unresolved: values.get(keys::BACKLOG_MAXIMUM_EVENTS),
+            oldest_age: values.get(keys::BACKLOG_MAXIMUM_AGE),
+            growth_per_second: values
+                .find(keys::BACKLOG_MAXIMUM_GROWTH)
+                .unwrap_or(u64::MAX),
+            store_bytes: values.find(keys::BACKLOG_MAXIMUM_BYTES).unwrap_or(u64::MAX),
+        },
+        operators_database: values.find(keys::OPERATORS_DATABASE).cloned(),
+        operators: operators::of(values, directory),
+        metrics: values.find(keys::METRICS_LISTEN),
+        settings,
+    }
+}
+
+fn kafka(values: Values<'_>, directory: &Path) -> Kafka {
+    let scram = [keys::KAFKA_USERNAME, keys::KAFKA_PASSWORD, keys::KAFKA_CA];
+    let protection = match scram.map(|key| values.find(key).cloned()) {
+        [Some(username), Some(password), Some(ca)]
+            if LoginKind::of(values) == Some(LoginKind::ScramSha512) =>
+        {
+            Some(Protection {
+                username,
+                password,
+                ca,
+            })
+        }
+        _ => None,
+    };
+    Kafka {
+        brokers: values.get(keys::KAFKA_BROKERS).to_vec(),
+        protection,
+        evidence: values.find(keys::KAFKA_EVIDENCE).map(|file| Evidence {
+            file: directory.join(file),
+            keys: values.list(keys::KAFKA_EVIDENCE_KEYS).to_vec(),
+        }),
+    }
+}
+
+fn destinations(values: Values<'_>) -> Vec<Destination> {
+    let destination = |(name, topic): (&str, &str)| Destination {
+        id: LogicalDestinationId::parse(name).expect(VALIDATED),
+        topic: topic.to_owned(),
+        minimum_in_sync_replicas: narrow(
+            values.get(keys::DESTINATION_MINIMUM_IN_SYNC_REPLICAS.of(name)),
+        ),
+        record_bytes: narrow(values.get(keys::DESTINATION_RECORD_BYTES.of(name))),
+    };
+    values
+        .each(keys::DESTINATION_TOPIC)
+        .map(destination)
+        .collect()
+}
+
+fn subscriptions(values: Values<'_>) -> Vec<Subscription> {
+    let subscription = |(name, destination): (&str, &str)| Subscription {
+        consumer: ConsumerId::parse(name).expect(VALIDATED),
+        destination: destination.to_owned(),
+        topic: values
+            .get(keys::DESTINATION_TOPIC.of(destination))
+            .to_owned(),
+        record_bytes: narrow(values.get(keys::DESTINATION_RECORD_BYTES.of(destination))),
+        contracts: values.get(keys::SUBSCRIPTION_CONTRACTS.of(name)).to_vec(),
+        url: values.get(keys::SUBSCRIPTION_URL.of(name)).to_owned(),
+        secret: values.get(keys::SUBSCRIPTION_SECRET.of(name)).clone(),
+        dead_letter_topic: values
+            .find(keys::SUBSCRIPTION_DEAD_LETTER_TOPIC.of(name))
+            .map(str::to_owned),
+    };
+    values
+        .each(keys::SUBSCRIPTION_DESTINATION)
+        .map(subscription)
+        .collect()
+}
+
+/// Named after the profile's path, so that the sockets of several profiles on one machine stay apart.
+fn default_runtime_directory(file: &Path) -> PathBuf {
+    let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
+    let digest = Sha256Digest::of(file.as_os_str().as_encoded_bytes()).to_hex();
+    std::env::temp_dir().join(format!("countersign-{}", &digest[..12]))
+}

@@ -1,0 +1,73 @@
+//! The rules that involve several keys. `read.rs` has checked each key by itself, and left an invalid one without a value.
+
+use super::nats::rules as nats;
+use super::read::Problem;
+use super::values::{Validation, Values};
+use super::{cdc, formats, keys, login, mapping, operators, topics};
+use domain_core::identity::{ConsumerId, LogicalDestinationId};
+
+/// Every violation in a profile with an outbox.
+pub(super) fn profile(values: Values<'_>) -> Vec<Problem> {
+    let mut validation = Validation::new(values);
+    login::check(&mut validation);
+    nats::check(&mut validation);
+    topics::check(&mut validation);
+    formats::check(&mut validation);
+    mapping::check(&mut validation);
+    cdc::check(&mut validation);
+    let (file, trusted) = (keys::KAFKA_EVIDENCE, keys::KAFKA_EVIDENCE_KEYS);
+    let are_set = [values.find(file).is_some(), values.find(trusted).is_some()];
+    validation.require_together([file.name, trusted.name], are_set);
+    validation.reject_literal_secrets();
+    check_destinations(&mut validation);
+    check_subscriptions(&mut validation);
+    operators::check(&mut validation);
+    validation.problems
+}
+
+fn check_destinations(validation: &mut Validation<'_>) {
+    let mut topics = Vec::new();
+    for (name, topic) in validation.values.each(keys::DESTINATION_TOPIC) {
+        let key = keys::DESTINATION_TOPIC.of(name);
+        if let Err(error) = LogicalDestinationId::parse(name) {
+            validation.reject(key, error);
+        }
+        if topics.contains(&topic) {
+            validation.reject(
+                key,
+                "another destination already uses this topic; give each destination its own topic",
+            );
+        }
+        topics.push(topic);
+    }
+}
+
+fn check_subscriptions(validation: &mut Validation<'_>) {
+    let values = validation.values;
+    for (name, destination) in values.each(keys::SUBSCRIPTION_DESTINATION) {
+        let key = keys::SUBSCRIPTION_DESTINATION.of(name);
+        if let Err(error) = ConsumerId::parse(name) {
+            validation.reject(key, error);
+        }
+        if values
+            .find(keys::DESTINATION_TOPIC.of(destination))
+            .is_none()
+        {
+            validation.reject(
+                key,
+                "unknown destination; use the NAME of a [destinations.NAME] table in this profile",
+            );
+        }
+    }
+    for (name, url) in values.each(keys::SUBSCRIPTION_URL) {
+        let key = keys::SUBSCRIPTION_URL.of(name);
+        if !url.starts_with("https://") && !url.starts_with("http://") {
+            validation.reject(
+                key,
+                "must be an http or https URL, such as https://billing.internal/events",
+            );
+        } else if validation.is_production() && !url.starts_with("https://") {
+            validation.reject(key, "must be an https URL in production");
+        }
+    }
+}

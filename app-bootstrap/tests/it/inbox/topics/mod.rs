@@ -1,6 +1,7 @@
 //! Topics that are recreated, truncated or grown under a webhook subscription.
 
 mod operation;
+mod recovery;
 
 use crate::scene::{LIMIT, Scene, Serving, eventually};
 use fixture::{

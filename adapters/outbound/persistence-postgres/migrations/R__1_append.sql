@@ -283,6 +283,48 @@ AS $$
                               correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256)
 $$;
 
+-- Appends a JSON array of events in order, and returns their ids. An event's members are the arguments of `append`;
+-- `payload` is an object, or a string of JSON text. Errors are those of `append`, and the message of CS001 has the
+-- event's index, from 0. The batch is one subtransaction.
+CREATE OR REPLACE FUNCTION append_many(events json) RETURNS text[] LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+    ids    text[] := '{}';
+    event  record;
+    detail text;
+BEGIN
+    IF json_typeof(events) IS DISTINCT FROM 'array' THEN
+        PERFORM countersign.refuse('events: must be a JSON array of objects');
+    END IF;
+    BEGIN
+        FOR event IN
+            SELECT given.*, ARRAY(
+                       SELECT name || ': no such argument' FROM json_object_keys(members) AS name
+                        WHERE name <> ALL ('{contract,aggregate_id,payload,schema_sha256,version,sequence,event_index,event_id,'
+                            'occurred_at,correlation_id,causation_id,traceparent,tracestate,tenant_id}'::text[])) AS unknown
+              FROM json_array_elements(events) AS element,
+                   -- Anything but an object is rejected for the arguments that it lacks.
+                   coalesce(CASE json_typeof(element) WHEN 'object' THEN element END, '{}') AS members,
+                   json_to_record(members) AS given (
+                       contract text, aggregate_id text, payload text, sequence bigint, event_index integer, version integer,
+                       event_id text, occurred_at timestamptz, correlation_id text, causation_id text,
+                       traceparent text, tracestate text, tenant_id text, schema_sha256 text)
+        LOOP
+            IF event.unknown <> '{}' THEN
+                PERFORM countersign.refuse(array_to_string(event.unknown, E'\n'));
+            END IF;
+            ids := ids || countersign.append(
+                event.contract, event.aggregate_id, event.payload, event.sequence, coalesce(event.event_index, 0),
+                coalesce(event.version, 1), event.event_id, event.occurred_at, event.correlation_id, event.causation_id,
+                event.traceparent, event.tracestate, event.tenant_id, event.schema_sha256);
+        END LOOP;
+    EXCEPTION WHEN SQLSTATE 'CS001' THEN
+        GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
+        RAISE EXCEPTION 'the event at index % was rejected', cardinality(ids) USING ERRCODE = 'CS001', DETAIL = detail;
+    END;
+    RETURN ids;
+END $$;
+
 -- Gives an event that another authority publishes a delivery row, so that operators can count, list and resolve it.
 CREATE OR REPLACE FUNCTION record_unverified() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$

@@ -36,6 +36,20 @@ EXCEPTION WHEN OTHERS THEN
     RETURN fail_commit(SQLSTATE, SQLERRM, detail, hint, broken);
 END $$;
 
+-- The value is the ids, separated by commas.
+CREATE OR REPLACE FUNCTION try_append_many(events text) RETURNS json LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    detail text;
+    hint   text;
+    broken text;
+BEGIN
+    RETURN json_build_object('value', array_to_string(append_many(events::json), ','));
+EXCEPTION WHEN OTHERS THEN
+    GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL, hint = PG_EXCEPTION_HINT, broken = CONSTRAINT_NAME;
+    RETURN fail_commit(SQLSTATE, SQLERRM, detail, hint, broken);
+END $$;
+
 -- `content` is in base64.
 CREATE OR REPLACE FUNCTION try_receive(
     consumer text, event_id text, content text, tenant_id text, written_at text, retention text

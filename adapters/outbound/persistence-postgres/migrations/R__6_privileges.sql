@@ -48,6 +48,7 @@ GRANT EXECUTE ON FUNCTION receive, purge_receipts TO countersign_consumer;
 
 -- Wrappers of `append` and `receive`, which run with the caller's privileges.
 GRANT EXECUTE ON FUNCTION try_append, fail_commit TO countersign_business;
+GRANT EXECUTE ON FUNCTION append_many, try_append_many TO countersign_business;
 GRANT EXECUTE ON FUNCTION try_receive, fail_commit, refuse TO countersign_consumer;
 
 -- Readers and operators see status and history, but no payloads.

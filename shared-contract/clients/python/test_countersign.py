@@ -240,9 +240,13 @@ def test_the_page_shows_what_runs(url, connection):
     page = (SHARED.parent / "docs/guides/clients.md").read_text("utf-8")
     blocks = dict(re.findall(r"^```(\w+)\n(.*?)^```$", page, re.DOTALL | re.MULTILINE))
     del blocks["sh"]  # A command of the program, which has tests of its own.
+    del blocks["sql"]
+    single, batch = re.findall(r"^```sql\n(.*?)^```$", page, re.DOTALL | re.MULTILINE)
     with psycopg.connect(url, autocommit=True) as psql:
-        psql.execute(blocks.pop("sql"))
-    assert left(connection) == (1, 1)
+        psql.execute(single)
+        assert left(connection) == (1, 1)
+        psql.execute(batch)
+    assert left(connection) == (1, 3)
     assert blocks.keys() == sources.keys()
     for language, block in blocks.items():
         source = lines(sources[language].read_text("utf-8"))

@@ -11,6 +11,8 @@ from inspect import iscoroutinefunction
 from itertools import count
 from typing import Any, NamedTuple, Protocol
 
+from ._misuse import WROTE_NOTHING, check_django_test_case, check_session_binds, expect_commit
+
 
 class Handle(Protocol):
     """Django's `connection`, a SQLAlchemy `Session` or `Connection`, or a psycopg 2 or 3 connection."""
@@ -45,9 +47,9 @@ class _Transaction(NamedTuple):
     mark_for_rollback: Callable[[], None] = lambda: None
 
 
-def run(handle: object, prepare: Prepare, translate: Translate) -> Any:
-    """Returns the statement's single value."""
-    transaction = _adapt(handle)
+def run(handle: object, prepare: Prepare, translate: Translate, appends: bool = False) -> Any:
+    """Returns the statement's single value. If it `appends` events, the caller is expected to commit."""
+    transaction = _adapt(handle, appends)
     try:
         return transaction.fetch(*prepare())
     except BaseException as error:
@@ -59,12 +61,12 @@ def run(handle: object, prepare: Prepare, translate: Translate) -> Any:
         raise
 
 
-async def run_async(handle: Any, prepare: Prepare, translate: Translate) -> Any:
+async def run_async(handle: Any, prepare: Prepare, translate: Translate, appends: bool = False) -> Any:
     """`run` for asynchronous handles."""
     if _is(handle, "sqlalchemy.ext.asyncio", "async_scoped_session"):
         handle = handle()
     if _is(handle, "sqlalchemy.ext.asyncio", "AsyncSession", "AsyncConnection"):
-        return await handle.run_sync(run, prepare, translate)
+        return await handle.run_sync(run, prepare, translate, appends)
     fetch = _adapt_async(handle)
     try:
         return await fetch(*prepare())
@@ -98,11 +100,11 @@ def _diagnostics(error: BaseException | None) -> object:
     return found
 
 
-def _adapt(handle: Any) -> _Transaction:
+def _adapt(handle: Any, appends: bool) -> _Transaction:
     if _is(handle, "sqlalchemy.orm", "scoped_session"):
         handle = handle()
     if _is(handle, "sqlalchemy.orm", "Session") or _is(handle, "sqlalchemy", "Connection"):
-        return _sqlalchemy(handle)
+        return _sqlalchemy(handle, appends)
     # Attributes, not classes, identify the rest, because they often come wrapped in proxies.
     if hasattr(handle, "in_atomic_block"):
         return _django(handle)
@@ -127,35 +129,56 @@ def _adapt_async(handle: Any) -> Callable[[str, list[Any]], Awaitable[Any]]:
         " Synchronous handles need append or receive")
 
 
-def _django(connection: Any) -> _Transaction:
+def require_atomic_block(connection: Any) -> None:
+    """Raises unless the application has opened a transaction on this Django connection."""
     from django.db.transaction import TransactionManagementError
 
     if not connection.in_atomic_block:
         raise TransactionManagementError(f"{_AUTOCOMMIT}: use transaction.atomic(using={connection.alias!r})")
+    check_django_test_case(connection)
+
+
+def _django(connection: Any) -> _Transaction:
+    _require_postgresql(connection.vendor)
+    require_atomic_block(connection)
     return _Transaction(_through_cursor(connection.cursor), lambda: connection.set_rollback(True))
 
 
-def _sqlalchemy(handle: Any) -> _Transaction:
+def _sqlalchemy(handle: Any, appends: bool) -> _Transaction:
     from sqlalchemy import Connection, event, exc, text
 
     # Autobegin would open a second transaction, which the caller may never commit.
     if not handle.in_transaction():
         raise exc.InvalidRequestError(f"this {type(handle).__name__} is not in a transaction: call its begin() first")
     connection: Any = handle if isinstance(handle, Connection) else handle.connection()
+    _require_postgresql(connection.dialect.name)
     if connection.connection.dbapi_connection.autocommit:
         raise exc.InvalidRequestError(f"{_AUTOCOMMIT}: use another isolation_level")
     if connection is not handle:
         handle.flush()  # takes the row locks that order an aggregate's events
+        check_session_binds(handle, connection, _abort_sqlalchemy)
 
     def fetch(sql: str, parameters: list[Any]) -> Any:
         named = {f"p{number}": value for number, value in enumerate(parameters, 1)}
+        sql = sql.replace("SELECT", f"SELECT {WROTE_NOTHING},", 1)  # evaluated before the call
         try:
-            return connection.scalar(text(_number(sql, "(:p{})")), named)
+            is_first_write, value = connection.execute(text(_number(sql, "(:p{})")), named).one()
         except exc.StatementError as error:
             error.hide_parameters = True  # the message would quote the payload
             raise
+        if appends and is_first_write and value:
+            expect_commit(connection)
+        return value
 
     return _Transaction(fetch, lambda: event.listen(connection, "commit", _fail_commit_if_aborted))
+
+
+def _abort_sqlalchemy(connection: Any) -> None:
+    from sqlalchemy import event
+
+    with suppress(Exception):  # it fails also in a database without the function
+        connection.exec_driver_sql("SELECT countersign.refuse('the event was appended on another connection')")
+    event.listen(connection, "commit", _fail_commit_if_aborted)
 
 
 def _fail_commit_if_aborted(connection: Any) -> None:
@@ -173,6 +196,7 @@ def _psycopg(connection: Any) -> _Transaction:
     import psycopg
 
     _reject_autocommit(connection, psycopg.ProgrammingError)
+    _check_django_owner(connection)
     fetch = _through_cursor(lambda: psycopg.Cursor(connection, row_factory=psycopg.rows.tuple_row))
     return _Transaction(fetch, lambda: _mark_django_owner(connection))
 
@@ -181,6 +205,7 @@ def _psycopg2(connection: Any) -> _Transaction:
     import psycopg2
 
     _reject_autocommit(connection, psycopg2.ProgrammingError)
+    _check_django_owner(connection)
     fetch = _through_cursor(lambda: connection.cursor(cursor_factory=psycopg2.extensions.cursor))
     return _Transaction(fetch, lambda: _mark_django_owner(connection))
 
@@ -205,15 +230,33 @@ def _asyncpg(connection: Any) -> Callable[[str, list[Any]], Awaitable[Any]]:
     return lambda sql, parameters: connection.fetchval(_number(sql, "${}"), *parameters)
 
 
-def _mark_django_owner(driver_connection: object) -> None:
-    """Marks the atomic block for rollback if the caller passed Django's underlying `connection.connection`."""
+def _django_owner(driver_connection: object) -> Any:
+    """The Django connection whose atomic block is in charge, if the caller passed its `connection.connection`."""
     if "django.db" not in sys.modules or not sys.modules["django.conf"].settings.configured:
-        return
+        return None
     if getattr(driver_connection, "_num_transactions", 0):
-        return  # psycopg's own transaction() block rolls back to its savepoint, and the rest may commit
+        return None  # psycopg's own transaction() block rolls back to its savepoint, and the rest may commit
     for connection in sys.modules["django.db"].connections.all(initialized_only=True):
         if connection.connection is driver_connection and connection.in_atomic_block:
-            connection.set_rollback(True)
+            return connection
+    return None
+
+
+def _check_django_owner(driver_connection: object) -> None:
+    if owner := _django_owner(driver_connection):
+        check_django_test_case(owner)
+
+
+def _mark_django_owner(driver_connection: object) -> None:
+    if owner := _django_owner(driver_connection):
+        owner.set_rollback(True)
+
+
+def _require_postgresql(vendor: str) -> None:
+    if vendor != "postgresql":
+        raise TypeError(
+            f"Countersign needs PostgreSQL, but this connection is to {vendor};"
+            " in tests, wrap the code in countersign.testing.recording(outbox)")
 
 
 def _reject_autocommit(connection: Any, error: type[Exception]) -> None:

@@ -1,14 +1,20 @@
-"""An outbox for unit tests, which needs no database."""
+"""Support for an application's tests: outboxes that need no database, and the setup of a test database."""
 
 from __future__ import annotations
 
 import json
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from os import PathLike
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
 from uuid import uuid4
 
-from . import Id, Options, Outbox, Payload
+from . import Handle, Id, NewEvent, Options, Outbox, Payload
+from ._transactions import detail, require_atomic_block, run, sqlstate
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -32,8 +38,8 @@ class RecordingOutbox(Outbox):
     The database's own checks do not run: id syntax, payload size, duplicates and the tenant policy.
     """
 
-    def __init__(self, contracts: str | PathLike[str]) -> None:
-        super().__init__(contracts)
+    def __init__(self, contracts: str | PathLike[str], *, newest_version: bool = False) -> None:
+        super().__init__(contracts, newest_version=newest_version)
         self.events: list[RecordedEvent] = []
 
     def append(
@@ -41,10 +47,9 @@ class RecordingOutbox(Outbox):
         **options: Unpack[Options],
     ) -> str:
         """Records the event and returns its id. Raises `Refused`."""
+        self._check_handle(connection)
         _, (_, _, text, *_) = self._call(contract, aggregate_id, sequence, payload, **options)
-        event_id = str(uuid4() if options.get("event_id") is None else options["event_id"])
-        self.events.append(RecordedEvent(event_id, contract, str(aggregate_id), sequence, json.loads(text), options))
-        return event_id
+        return self._record(NewEvent(contract, aggregate_id, sequence, payload, **options), text)
 
     async def append_async(
         self, connection: object, contract: str, aggregate_id: Id, sequence: int | None, payload: Payload,
@@ -52,3 +57,89 @@ class RecordingOutbox(Outbox):
     ) -> str:
         """The same as `append`."""
         return self.append(connection, contract, aggregate_id, sequence, payload, **options)
+
+    def append_many(self, connection: object, events: Iterable[NewEvent]) -> list[str]:
+        """Records all the events and returns their ids, or raises `Refused` and records none."""
+        self._check_handle(connection)
+        batch: list[NewEvent] = []
+        _, [text] = self._call_many(events, batch)
+        return [self._record(event, sent["payload"]) for event, sent in zip(batch, json.loads(text), strict=True)]
+
+    async def append_many_async(self, connection: object, events: Iterable[NewEvent]) -> list[str]:
+        """The same as `append_many`."""
+        return self.append_many(connection, events)
+
+    def _check_handle(self, connection: object) -> None:
+        pass
+
+    def _record(self, event: NewEvent, payload: str) -> str:
+        event_id = str(uuid4() if event.options.get("event_id") is None else event.options["event_id"])
+        self.events.append(RecordedEvent(
+            event_id, event.contract, str(event.aggregate_id), event.sequence, json.loads(payload), event.options))
+        return event_id
+
+
+class _Recorder(RecordingOutbox):
+    def __init__(self, outbox: Outbox) -> None:
+        self._schemas, self._default_versions = outbox._schemas, outbox._default_versions
+        self.events = []
+
+    def _check_handle(self, connection: object) -> None:
+        if hasattr(connection, "in_atomic_block"):
+            require_atomic_block(connection)
+
+
+@contextmanager
+def recording(outbox: Outbox) -> Iterator[list[RecordedEvent]]:
+    """Makes the application's own `outbox` record its appends, as a `RecordingOutbox` does, and yields the events.
+
+    It suits tests on SQLite. A Django connection must still be in an atomic block.
+    """
+    recorder = _Recorder(outbox)
+    methods = ("append", "append_async", "append_many", "append_many_async")
+    with patch.multiple(outbox, **{name: getattr(recorder, name) for name in methods}):
+        yield recorder.events
+
+
+_REQUIRE_UNUSED = """SELECT CASE
+    WHEN EXISTS (TABLE countersign.outbox_worker) OR EXISTS (TABLE countersign.outbox_window)
+    THEN countersign.refuse('a relay has run on this database, so it is not treated as a test database')::text END"""
+_DELETE_EVENTS = """WITH
+    events AS (DELETE FROM countersign.outbox_event), pending AS (DELETE FROM countersign.outbox_waiting),
+    receipts AS (DELETE FROM countersign.inbox_receipt), horizons AS (DELETE FROM countersign.inbox_receipt_horizon)
+    SELECT 1"""
+_PUBLISH_DESTINATION = """SELECT count(countersign.publish_destination(name, name, 1, 1000000))
+    FROM CAST(%s AS text) AS name
+    WHERE name NOT IN (SELECT destination FROM countersign.outbox_destination)"""
+_PUBLISH_CONTRACT = """SELECT count(countersign.publish_contract(id, version, %s, %s, %s, '7 days', 'internal', %s))
+    FROM CAST(%s AS text) AS id, CAST(%s AS integer) AS version
+    WHERE (id, version) NOT IN (SELECT contract_id, payload_version FROM countersign.outbox_contract)"""
+
+
+def prepare_database(connection: Handle, contracts: str | PathLike[str]) -> None:
+    """Deletes a migrated test database's events and receipts, and publishes the contracts that it lacks.
+
+    Call it in a transaction, as the schema's owner. It raises `ValueError` for a database on which a relay has run.
+    Destinations get default settings, because the profile is not read.
+    """
+    def execute(sql: str, *parameters: object) -> None:
+        run(connection, lambda: (sql, list(parameters)),
+            lambda error: ValueError(detail(error)) if sqlstate(error) == "CS001" else None)
+
+    execute(_REQUIRE_UNUSED)
+    execute(_DELETE_EVENTS)
+    for file in sorted(Path(contracts).iterdir()):
+        if name := re.fullmatch(r"((.+)\.v([0-9]+))\.schema\.json", file.name):
+            settings = _read_settings(file.with_name(f"{name[1]}.toml"))
+            execute(_PUBLISH_DESTINATION, settings["destination"])
+            execute(
+                _PUBLISH_CONTRACT, settings["destination"], settings["aggregate"], settings.get("ordering") != "none",
+                file.read_text("utf-8-sig"), name[2], int(name[3]))
+
+
+def _read_settings(file: Path) -> dict[str, str]:
+    """The string values of a contract's flat TOML file. Python 3.10 has no TOML parser."""
+    settings = dict(re.findall(r"""^\s*([\w-]+)\s*=\s*["']([^"']*)""", file.read_text("utf-8-sig"), re.MULTILINE))
+    if missing := {"destination", "aggregate"} - settings.keys():
+        raise ValueError(f"{file}: missing {' and '.join(sorted(missing))}")
+    return settings

@@ -4,7 +4,7 @@ import asyncio
 import os
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from decimal import Decimal
 from functools import partial
@@ -25,7 +25,7 @@ from django.db import models, transaction
 from sqlalchemy import orm
 from sqlalchemy.ext import asyncio as sqlalchemy_async
 
-from countersign import Event, Inbox, Outbox
+from countersign import Event, Inbox, NewEvent, Outbox
 
 from test_countersign import CONTRACTS
 
@@ -35,7 +35,10 @@ EVENT_TOTALS = (
     " ORDER BY position")
 UPSERT = "INSERT INTO orders VALUES ('{}', {}) ON CONFLICT (id) DO UPDATE SET total = excluded.total"
 
-settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.postgresql"}})
+settings.configure(ALLOWED_HOSTS=["testserver"], DATABASES={
+    "default": {"ENGINE": "django.db.backends.postgresql"},
+    "sqlite": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
+})
 if os.environ.get("DJANGO_ON_PSYCOPG2"):
     # Django uses psycopg 3 whenever it can import it.
     sys.modules["psycopg"] = None
@@ -119,6 +122,9 @@ class Framework(ExitStack):
         append = outbox.append_async if self.is_async else outbox.append
         payload = {"total": total}
         return self.wait(append(handle, "shop.order.placed", aggregate_id, sequence, payload, version=2, **options))
+
+    def append_many(self, handle: Any, events: Iterable[NewEvent]) -> list[str]:
+        return self.wait((outbox.append_many_async if self.is_async else outbox.append_many)(handle, events))
 
     def receive(self, handle: Any, event: Event, consumer: str = "billing") -> bool:
         inbox = Inbox(consumer)

@@ -17,12 +17,13 @@ from sqlalchemy import orm
 from sqlalchemy.exc import PendingRollbackError
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
 
-from countersign import Event, IdentityCollision, Inbox, MalformedEvent, Refused, TooOld, sqlstate
+from countersign import Event, IdentityCollision, Inbox, MalformedEvent, NewEvent, Refused, TooOld, sqlstate
 
 from frameworks import EVENT_TOTALS, FRAMEWORKS, Order, outbox, wait_until
 
 Query = Callable[..., list[Any]]
 BLOCKED = "SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
+pytestmark = pytest.mark.filterwarnings("error::countersign.TransactionWarning")
 EVENT = Event("e-1", b"\x00\xff{}")
 
 
@@ -102,6 +103,42 @@ def test_caught_duplicate(framework: Any, query: Query) -> None:
     assert sqlstate(duplicate.value) == "23505"
     assert '"total"' not in str(duplicate.value)
     assert (committed(query), fired) == (([], []), [])
+
+
+def test_transaction_with_only_an_event(framework: Any, query: Query) -> None:
+    with pytest.raises(Abandon), framework.transaction() as handle:
+        framework.append(handle, "a", 1)
+        raise Abandon
+    with framework.transaction() as handle:
+        framework.append(handle, "a", 2)
+    assert committed(query) == ([], [2])
+
+
+def placed(aggregate_id: Any, total: Any = 1, **options: Any) -> NewEvent:
+    return NewEvent("shop.order.placed", aggregate_id, None, {"total": total}, version=2, **options)
+
+
+def test_batch(framework: Any, query: Query) -> None:
+    event_id = uuid4()
+    with framework.transaction() as handle:
+        framework.write(handle, "a", 1)
+        assert framework.append_many(handle, []) == []
+        ids = framework.append_many(handle, iter([placed("a", 3), placed(7, 1, event_id=event_id), placed("a", 2)]))
+    assert committed(query) == ([1], [3, 1, 2])
+    assert ids == query("SELECT event_id FROM countersign.outbox_event WHERE vouched ORDER BY position")
+    assert ids[1] == str(event_id)
+
+
+def test_caught_rejection_of_a_batch(framework: Any, query: Query) -> None:
+    fired = []
+    cases = [(placed("b", "one"), "payload/total"), (placed(" b"), "aggregate_id"), (placed("\0"), "NUL")]
+    for invalid, finding in cases:
+        with suppress(PendingRollbackError), framework.transaction() as handle:
+            framework.on_commit(handle, lambda: fired.append(1))
+            framework.write(handle, "a", 1)
+            with pytest.raises(Refused, match=f"at index 1 is refused: .*{finding}") as refused:
+                framework.append_many(handle, [placed("a"), invalid, placed("c")])
+        assert (refused.value.index, committed(query), fired) == (1, ([], []), [])
 
 
 def test_wrong_handle(framework: Any, query: Query) -> None:

@@ -1,0 +1,114 @@
+"""Detects appends that a framework would not commit together with the application's writes.
+
+Proven misuse raises. Anything that a correct program might also do is only a `TransactionWarning`.
+"""
+
+import sys
+import warnings
+import weakref
+from collections.abc import Callable, Iterator
+from types import FrameType
+from typing import Any
+
+WROTE_NOTHING = "pg_current_xact_id_if_assigned() IS NULL"
+
+
+class TransactionWarning(RuntimeWarning):
+    """An event was probably not committed together with the write that it describes."""
+
+
+def check_django_test_case(connection: Any) -> None:
+    """`TestCase` wraps each test in `atomic()`, which hides that the code under test has no transaction of its own."""
+    from django.db.transaction import TransactionManagementError
+
+    blocks = getattr(connection, "atomic_blocks", ())
+    if not blocks or not all(getattr(block, "_from_testcase", False) for block in blocks):
+        return
+    problem = (
+        "only TestCase's own transaction is open, so in production the row would commit and this call would fail:"
+        f" use transaction.atomic(using={connection.alias!r}) or ATOMIC_REQUESTS")
+    # Below a request, the whole call chain is production code. Otherwise the test may stand in for a caller's block.
+    if any(_module(frame) == "django.core.handlers.base" for frame in _frames()):
+        raise TransactionManagementError(problem)
+    _warning(problem)()
+
+
+def check_session_binds(session: Any, connection: Any, abort: Callable[[Any], None]) -> None:
+    """A session commits its connections one after another, so an event is atomic only with writes on its own."""
+    from sqlalchemy import exc
+
+    # SQLAlchemy has no public list of a transaction's connections.
+    others = {entry[0] for entry in getattr(session.get_transaction(), "_connections", {}).values()} - {connection}
+    writers = [other for other in others if other.dialect.name != "postgresql" or _has_written(other)]
+    if not writers or session.twophase:
+        return
+    remedy = 'flush and pass session.connection(bind_arguments={"mapper": YourModel})'
+    if _has_written(connection) or any(other.dialect.name != "postgresql" for other in writers):
+        _warning(f"this Session uses several connections, and the call is atomic only with the default one: {remedy}")()
+        return
+    for other in writers:
+        abort(other)
+    raise exc.InvalidRequestError(f"this Session has written only on another connection than its default: {remedy}")
+
+
+_uncommitted: "weakref.WeakKeyDictionary[Any, Any]" = weakref.WeakKeyDictionary()
+
+
+def expect_commit(connection: Any) -> None:
+    """Warns if the SQLAlchemy transaction is dropped without `commit()`, `rollback()` or an exception.
+
+    For a transaction whose first write is an event: its row, if it has one, was committed earlier.
+    """
+    from sqlalchemy import event
+
+    transaction = connection.get_transaction()
+    _uncommitted[transaction] = weakref.finalize(transaction, _warning(
+        "this event was never stored: its transaction held no earlier write and was closed without a commit."
+        " Append before the commit() that stores the row"))
+    if not event.contains(connection, "rollback", _on_rollback):
+        event.listen(connection, "rollback", _on_rollback)
+        for name in ("commit", "commit_twophase", "rollback_twophase"):
+            event.listen(connection, name, _on_end)
+
+
+def _on_end(connection: Any, *_: object) -> None:
+    transaction = connection.get_transaction()
+    if transaction is not None and (warn := _uncommitted.pop(transaction, None)):
+        warn.detach()
+
+
+def _on_rollback(connection: Any) -> None:
+    # The event is the same for rollback() and close().
+    requested = any(
+        frame.f_code.co_name == "rollback" and _module(frame).startswith("sqlalchemy.") for frame in _frames())
+    transaction = connection.get_transaction()
+    if not requested and sys.exc_info()[0] is None and transaction in _uncommitted:
+        try:
+            _uncommitted.pop(transaction)()
+        except TransactionWarning:  # a filter made it an error, which must not keep the transaction open
+            connection.connection.rollback()
+            raise
+    _on_end(connection)
+
+
+def _has_written(connection: Any) -> bool:
+    return not connection.exec_driver_sql(f"SELECT {WROTE_NOTHING}").scalar()
+
+
+def _warning(message: str) -> Callable[[], None]:
+    """Returns a function that issues the warning, attributed to the application's current line."""
+    libraries = (__package__, "sqlalchemy")
+    caller = next((frame for frame in _frames() if _module(frame).partition(".")[0] not in libraries), sys._getframe())
+    file, line, module = caller.f_code.co_filename, caller.f_lineno, _module(caller)
+    return lambda: warnings.warn_explicit(message, TransactionWarning, file, line, module)
+
+
+def _frames() -> Iterator[FrameType]:
+    frame: FrameType | None = sys._getframe(1)
+    while frame:
+        yield frame
+        frame = frame.f_back
+
+
+def _module(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__", ""))

@@ -1,0 +1,98 @@
+"""`append_many` stores and rejects what single appends do, in the client and in SQL."""
+
+import json
+import os
+import re
+import subprocess
+from collections.abc import Callable, Iterator
+from datetime import datetime
+from typing import Any
+
+import psycopg
+import pytest
+
+from countersign import NewEvent, Outbox, Refused
+
+from frameworks import EVENT_TOTALS, Order, outbox
+from test_countersign import CONTRACTS, GOLDEN, SHARED, golden
+
+APPEND_MANY = "SELECT countersign.append_many(%s)"
+VALID = {"contract": "shop.order.placed", "version": 2, "aggregate_id": "a", "payload": {"total": 1}}
+ENVELOPES = "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event ORDER BY position"
+
+
+@pytest.fixture
+def connection(url: str) -> Iterator[psycopg.Connection]:
+    with psycopg.connect(url) as connection:
+        yield connection
+        connection.rollback()
+
+
+def new_event(given: dict[str, Any]) -> NewEvent:
+    arguments = {name: value for name, value in given.items() if name != "schema_sha256"}
+    return NewEvent(**{**arguments, "occurred_at": datetime.fromisoformat(given["occurred_at"].replace("Z", "+00:00"))})
+
+
+def test_valid_vectors_have_their_golden_bytes(connection: psycopg.Connection) -> None:
+    for vector in GOLDEN["valid"]["vectors"]:
+        assert outbox.append_many(connection, [new_event(vector["append"])]) == [vector["append"]["event_id"]]
+        assert connection.execute(ENVELOPES).fetchall() == [(vector["envelope"],)], vector["name"]
+        connection.rollback()
+
+
+def test_invalid_vectors_have_the_findings_of_a_single_append(connection: psycopg.Connection) -> None:
+    first = NewEvent("shop.order.placed", "first", None, {"total": 1}, version=2)
+    cases = [case for case in GOLDEN["invalid"]["refused"] if "schema_sha256" not in case["append"]]
+    for case in cases + GOLDEN["invalid"]["refused_by_schema"]:
+        with pytest.raises(Refused) as single:
+            golden(connection, case["append"])
+        connection.rollback()
+        with pytest.raises(Refused) as batch:
+            outbox.append_many(connection, [first, new_event(case["append"])])
+        connection.rollback()
+        assert (batch.value.index, batch.value.findings) == (1, single.value.findings), case["name"]
+
+
+def test_sql_keeps_the_text_of_an_object_payload(connection: psycopg.Connection) -> None:
+    connection.execute("SET LOCAL ROLE countersign_business")
+    connection.execute(APPEND_MANY, [json.dumps([VALID]).replace('"total": 1', '"total":  1.10')])
+    connection.execute("RESET ROLE")
+    assert connection.execute(ENVELOPES).fetchone()[0].endswith('"payload":{"total":  1.10}}')
+
+
+@pytest.mark.parametrize("events, message, finding", [
+    ([VALID, {**VALID, "tenant": "acme"}], "at index 1", "tenant: no such argument"),
+    ([VALID, VALID, None], "at index 2", "contract: not published"),
+    (VALID, "the event was rejected", "events: must be a JSON array"),
+])
+def test_sql_rejects_a_malformed_batch(connection: psycopg.Connection, events: Any, message: str, finding: str) -> None:
+    with pytest.raises(psycopg.Error, match=message) as error:
+        connection.execute(APPEND_MANY, [json.dumps(events)])
+    assert error.value.sqlstate == "CS001"
+    assert finding in error.value.diag.message_detail
+
+
+def test_a_freeze_keeps_its_sqlstate(connection: psycopg.Connection) -> None:
+    connection.execute("UPDATE countersign.outbox_gate SET admission = 'FROZEN'")
+    with pytest.raises(psycopg.Error) as error:
+        connection.execute(APPEND_MANY, [json.dumps([VALID])])
+    assert error.value.sqlstate == "CS002"
+
+
+def test_newest_version_replaces_only_the_default(connection: psycopg.Connection) -> None:
+    outbox = Outbox(CONTRACTS, newest_version=True)
+    orders = [Order(id="a", total=1), Order(id="b", total=2)]
+    ids = outbox.append_many(connection, [
+        NewEvent("shop.order.placed", order.id, None, {"total": order.total}) for order in orders])
+    ids.append(outbox.append(connection, "shop.order.placed", "c", None, {"total": 3}))
+    stored = connection.execute("SELECT event_id, payload_version FROM countersign.outbox_event ORDER BY position")
+    assert stored.fetchall() == [(event_id, 2) for event_id in ids]
+    with pytest.raises(Refused, match="required"):
+        outbox.append(connection, "shop.order.placed", "c", None, {"total": 3}, version=1)
+
+
+def test_the_recipe_for_a_language_without_a_client(url: str, query: Callable[..., list[Any]]) -> None:
+    page = (SHARED.parent / "docs/guides/recipes.md").read_text("utf-8")
+    [script] = re.findall(r"^```sh\n(psql .*?)^```$", page, re.DOTALL | re.MULTILINE)
+    subprocess.run(["sh", "-ec", script], env={**os.environ, "DATABASE_URL": url}, check=True)
+    assert query("SELECT total FROM orders") == query(EVENT_TOTALS) == [42.5]

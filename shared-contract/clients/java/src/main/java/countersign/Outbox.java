@@ -8,10 +8,13 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
+import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.UUID;
+import java.util.regex.Pattern;
 import javax.sql.DataSource;
 import org.postgresql.util.PSQLException;
 import tools.jackson.databind.ObjectMapper;
@@ -31,7 +34,15 @@ public final class Outbox {
     /** Its only answer is an error, which leaves the transaction nothing but to roll back. */
     private static final String REFUSE = "SELECT countersign.refuse(?)";
 
+    private static final String APPEND_MANY = "SELECT array_to_string(countersign.append_many(?::json), ',')";
+    /** The parameters of {@code countersign.append}, in order. */
+    private static final List<String> ARGUMENTS = List.of("contract", "aggregate_id", "payload", "sequence",
+            "event_index", "version", "event_id", "occurred_at", "correlation_id", "causation_id", "traceparent",
+            "tracestate", "tenant_id", "schema_sha256");
+    private static final Pattern REJECTED_INDEX = Pattern.compile("the event at index (\\d+)");
+
     private static final String ENDING = ".schema.json";
+    private static final Pattern STEM = Pattern.compile("(.+)\\.v(\\d{1,9})");
 
     private final Map<String, Contract> contracts;
     private final ObjectMapper json;
@@ -66,6 +77,23 @@ public final class Outbox {
     /** The contract version. Defaults to 1. */
     public Outbox version(int version) {
         return say("version", version);
+    }
+
+    /** Uses each contract's highest version in the directory, unless {@link #version} is called afterwards. */
+    public Outbox newestVersion() {
+        Map<String, Integer> newest = new HashMap<>();
+        for (String stem : contracts.keySet()) {
+            var parts = STEM.matcher(stem);
+            if (parts.matches()) {
+                newest.merge(parts.group(1), Integer.valueOf(parts.group(2)), Math::max);
+            }
+        }
+        return say("version", newest);
+    }
+
+    private Object versionOf(String contract) {
+        Object version = said.get("version");
+        return version instanceof Map<?, ?> newest ? Objects.requireNonNullElse(newest.get(contract), 1) : version;
     }
 
     /** Orders events that share a sequence. Defaults to 0. */
@@ -160,7 +188,7 @@ public final class Outbox {
     private String append(Connection connection, String contract, String aggregateId, Long sequence, Object payload)
             throws SQLException {
         if (recorded != null) {
-            return record(contract, aggregateId, sequence, judge(contract, aggregateId, sequence, payload));
+            return record(recorded, contract, aggregateId, sequence, judge(contract, aggregateId, sequence, payload));
         }
         return Transactions.run(connection, "append", open -> {
             Call call = judge(contract, aggregateId, sequence, payload);
@@ -175,21 +203,99 @@ public final class Outbox {
         });
     }
 
-    private String record(String contract, String aggregateId, Long sequence, Call call) throws Refused {
+    /** An event for {@link #appendMany}, with this outbox's metadata. The outbox numbers it. */
+    public NewEvent event(String contract, String aggregateId, Object payload) {
+        return new NewEvent(this, contract, aggregateId, null, payload);
+    }
+
+    /** An event for {@link #appendMany}, with this outbox's metadata. */
+    public NewEvent event(String contract, String aggregateId, long sequence, Object payload) {
+        return new NewEvent(this, contract, aggregateId, sequence, payload);
+    }
+
+    /**
+     * Appends events in order, in one round trip, and returns their ids. It stores and rejects what {@code append}
+     * would. Each event has the metadata of the outbox that created it.
+     *
+     * @throws Refused with the index of an invalid event; then none is stored
+     */
+    public List<String> appendMany(Connection connection, List<NewEvent> events) throws SQLException {
+        if (recorded != null) {
+            List<Call> calls = judgeAll(events);
+            List<String> ids = new ArrayList<>();
+            for (NewEvent event : events) {
+                ids.add(event.outbox.record(
+                        recorded, event.contract, event.aggregateId, event.sequence, calls.get(ids.size())));
+            }
+            return ids;
+        }
+        return Transactions.run(connection, "appendMany", open -> {
+            String batch = Json.MAPPER.writeValueAsString(judgeAll(events).stream().map(Outbox::members).toList());
+            try {
+                String ids = Transactions.query(open, APPEND_MANY, batch);
+                return ids.isEmpty() ? List.of() : List.of(ids.split(","));
+            } catch (PSQLException error) {
+                var position = REJECTED_INDEX.matcher(error.getMessage());
+                if (REFUSED.equals(error.getSQLState()) && position.find()) {
+                    int index = Integer.parseInt(position.group(1));
+                    List<String> findings = error.getServerErrorMessage().getDetail().lines().toList();
+                    throw new Refused(events.get(index).contract, findings, index);
+                }
+                throw error;
+            }
+        });
+    }
+
+    /** {@link #appendMany(Connection, List)} in the current Spring transaction, with Spring's unchecked exceptions. */
+    public List<String> appendMany(DataSource dataSource, List<NewEvent> events) {
+        Transactions.Work<List<String>> work = connection -> appendMany(connection, events);
+        return recorded == null ? Spring.withConnection(dataSource, work) : Spring.unchecked(null, work);
+    }
+
+    private static List<Call> judgeAll(List<NewEvent> events) throws Refused {
+        List<Call> calls = new ArrayList<>();
+        for (NewEvent event : events) {
+            Call call = event.outbox.judge(event.contract, event.aggregateId, event.sequence, event.payload);
+            List<String> findings = call.sql.equals(REFUSE)
+                    ? call.values[0].toString().lines().toList()
+                    // PostgreSQL's error for this character would quote part of the batch.
+                    : members(call).entrySet().stream().filter(member -> member.getValue().toString().contains("\0"))
+                            .map(member -> member.getKey() + ": must not contain a NUL character").toList();
+            if (!findings.isEmpty()) {
+                throw new Refused(event.contract, findings, calls.size());
+            }
+            calls.add(call);
+        }
+        return calls;
+    }
+
+    private static Map<String, Object> members(Call call) {
+        Map<String, Object> members = new HashMap<>();
+        for (int i = 0; i < ARGUMENTS.size(); i++) {
+            if (call.values[i] != null) {
+                members.put(ARGUMENTS.get(i), call.values[i]);
+            }
+        }
+        return members;
+    }
+
+    private String record(List<RecordingOutbox.RecordedEvent> into, String contract, String aggregateId, Long sequence,
+            Call call) throws Refused {
         if (call.sql.equals(REFUSE)) {
             throw new Refused(contract, call.values[0].toString().lines().toList());
         }
         Map<String, Object> options = new HashMap<>(said);
+        options.put("version", call.values[ARGUMENTS.indexOf("version")]);
         options.values().removeIf(value -> value == null);
         String id = options.getOrDefault("event_id", UUID.randomUUID()).toString();
-        recorded.add(new RecordingOutbox.RecordedEvent(
+        into.add(new RecordingOutbox.RecordedEvent(
                 id, contract, aggregateId, sequence, Json.parse(call.values[2].toString()), Map.copyOf(options)));
         return id;
     }
 
     /** The statement to run: the append, or the refusal that keeps the transaction from committing. */
     private Call judge(String name, String aggregateId, Long sequence, Object payload) {
-        String stem = name + ".v" + said.get("version");
+        String stem = name + ".v" + versionOf(name);
         Contract contract = contracts.get(stem);
         if (contract == null) {
             return new Call(REFUSE, "contract, version: " + stem + ENDING + " is not in the contracts directory");
@@ -211,7 +317,7 @@ public final class Outbox {
         if (!findings.isEmpty()) {
             return new Call(REFUSE, String.join("\n", findings));
         }
-        return new Call(APPEND, name, aggregateId, text, sequence, said.get("event_index"), said.get("version"),
+        return new Call(APPEND, name, aggregateId, text, sequence, said.get("event_index"), versionOf(name),
                 said.get("event_id"), said.get("occurred_at"), said.get("correlation_id"), said.get("causation_id"),
                 said.get("traceparent"), said.get("tracestate"), said.get("tenant_id"), contract.sha256);
     }

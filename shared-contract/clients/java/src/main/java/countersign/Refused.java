@@ -10,8 +10,17 @@ public final class Refused extends SQLException {
     /** Up to 20 offending fields and rules, without payload values. */
     public final List<String> findings;
 
+    /** The event's position in the argument of {@link Outbox#appendMany}; -1 after a single append. */
+    public final int index;
+
     Refused(String contract, List<String> findings) {
-        super(contract + " is refused: " + String.join("; ", findings), Outbox.REFUSED);
+        this(contract, findings, -1);
+    }
+
+    Refused(String contract, List<String> findings, int index) {
+        super(contract + (index < 0 ? "" : " at index " + index) + " is refused: " + String.join("; ", findings),
+                Outbox.REFUSED);
         this.findings = findings;
+        this.index = index;
     }
 }

@@ -2,7 +2,6 @@ package countersign;
 
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.util.ArrayList;
 import java.util.List;
 import java.util.function.BooleanSupplier;
 import javax.sql.DataSource;
@@ -31,24 +30,36 @@ final class Spring {
 
     /** Runs on the connection of the current transaction. */
     static <T> T withConnection(DataSource dataSource, Transactions.Work<T> work) {
+        if (SpringCompletion.inAfterCompletion()) {
+            throw new IllegalTransactionStateException(new SpringCompletion.Completed("the client").getMessage());
+        }
         if (!inTransaction()) {
             throw new IllegalTransactionStateException(
                     "no Spring transaction is active; use @Transactional or a TransactionTemplate");
         }
+        // The application cannot commit a connection that it did not pass, so it must be the transaction's.
+        Transactions.Work<T> inTransaction = connection -> {
+            SpringConnections bound = SpringConnections.current();
+            if (bound.excludes(connection)) {
+                throw preventCommit(bound, new SQLException("this DataSource is not the current Spring transaction's;"
+                        + " pass the transaction manager's DataSource"));
+            }
+            return work.run(connection);
+        };
         if (TransactionSynchronizationManager.getResource(dataSource) instanceof ConnectionHolder holder) {
-            return unchecked(holder.getConnection(), work);
+            return unchecked(holder.getConnection(), inTransaction);
         }
         // A transaction-aware proxy returns the transaction's connection. DataSourceUtils would bind any other
         // connection to the thread too, after which it would pass for the transaction's.
         return unchecked(null, none -> {
-            if (managedConnections().isEmpty()) {
+            if (SpringConnections.current().managed().isEmpty()) {
                 var error = new IllegalTransactionStateException("the current Spring transaction has no PostgreSQL"
                         + " connection; set the transaction manager's DataSource, or pass a Connection");
                 failCommitIf(() -> true, error);
                 throw error;
             }
             try (Connection connection = dataSource.getConnection()) {
-                return work.run(connection);
+                return inTransaction.run(connection);
             }
         });
     }
@@ -56,6 +67,8 @@ final class Spring {
     static <T> T unchecked(Connection connection, Transactions.Work<T> work) {
         try {
             return work.run(connection);
+        } catch (SpringCompletion.Completed error) {
+            throw new IllegalTransactionStateException(error.getMessage(), error);
         } catch (Refused error) {
             throw new DataIntegrityViolationException(error.getMessage(), error);
         } catch (SQLException error) {
@@ -64,24 +77,40 @@ final class Spring {
         }
     }
 
+    /** Checks a connection that Spring has bound although no transaction is in progress. */
+    static void checkOutsideTransaction(BaseConnection physical, String operation) throws SQLException {
+        if (SpringCompletion.inAfterCompletion()) {
+            SpringConnections bound = SpringConnections.current();
+            if (bound.managed().contains(physical)) {
+                SpringCompletion.tooLate(bound.sources().get(physical), operation);
+            }
+        } else if (TransactionSynchronizationManager.isSynchronizationActive()
+                && SpringConnections.current().borrowed().contains(physical)) {
+            SpringCompletion.expectOwnCommit(physical, operation, false);
+        }
+    }
+
     /** {@link Transactions#run} while a Spring transaction is active. */
     static <T> T run(Connection connection, String operation, Transactions.Work<T> work) throws SQLException {
-        List<Connection> managed = managedConnections();
+        SpringConnections bound = SpringConnections.current();
+        boolean separate = bound.excludes(connection);
         BaseConnection physical;
-        boolean separate;
         try {
             Transactions.requireTransaction(connection, operation);
             physical = connection.unwrap(BaseConnection.class);
-            separate = !managed.isEmpty() && !managed.contains(physical);
             // A pool with auto-commit off hands out such connections. One with writes is the caller's own transaction.
             if (separate && Transactions.query(connection, "SELECT pg_current_xact_id_if_assigned()") == null) {
                 throw new SQLException(operation + " was given a connection outside the current Spring transaction;"
                         + " pass the transaction manager's DataSource");
             }
         } catch (SQLException | RuntimeException error) {
-            managed.forEach(Transactions::abort);
-            failCommitIf(() -> true, error);
+            preventCommit(bound, error);
             throw error;
+        }
+        if (bound.borrowed().contains(physical)) {
+            SpringCompletion.expectOwnCommit(physical, operation, bound.managed().contains(physical));
+        } else if (bound.managed().contains(physical)) {
+            SpringCompletion.requireUncommitted(physical, bound.sources().get(physical), operation);
         }
         if (separate) {
             return Transactions.abortOnFailure(connection, work);
@@ -99,16 +128,10 @@ final class Spring {
         }
     }
 
-    /** The PostgreSQL connections of this thread's transactions, without their proxies. */
-    private static List<Connection> managedConnections() throws SQLException {
-        List<Connection> connections = new ArrayList<>();
-        for (Object resource : List.copyOf(TransactionSynchronizationManager.getResourceMap().values())) {
-            if (resource instanceof ConnectionHolder holder && holder.getConnectionHandle() != null
-                    && holder.getConnection().isWrapperFor(BaseConnection.class)) {
-                connections.add(holder.getConnection().unwrap(BaseConnection.class));
-            }
-        }
-        return connections;
+    private static <E extends Exception> E preventCommit(SpringConnections bound, E cause) {
+        bound.managed().forEach(Transactions::abort);
+        failCommitIf(() -> true, cause);
+        return cause;
     }
 
     /**

@@ -22,10 +22,18 @@ final class Transactions {
             return Spring.run(connection, operation, work);
         }
         requireTransaction(connection, operation);
+        if (SPRING) {
+            Spring.checkOutsideTransaction(connection.unwrap(BaseConnection.class), operation);
+        }
         return abortOnFailure(connection, work);
     }
 
     static void requireTransaction(Connection connection, String operation) throws SQLException {
+        if (!connection.isWrapperFor(PGConnection.class)) {
+            throw new SQLException(operation + " needs a connection of PostgreSQL's JDBC driver, but this one is to "
+                    + connection.getMetaData().getDatabaseProductName()
+                    + "; in tests on another database, use new RecordingOutbox(contracts).outbox()");
+        }
         if (connection.getAutoCommit()) {
             throw new SQLException(operation + " must run inside your business transaction; call setAutoCommit(false),"
                     + " or with Spring pass the DataSource");

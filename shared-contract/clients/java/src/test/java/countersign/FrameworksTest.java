@@ -32,6 +32,7 @@ import org.springframework.context.annotation.AnnotationConfigApplicationContext
 import org.springframework.dao.DataIntegrityViolationException;
 import org.springframework.dao.DuplicateKeyException;
 import org.springframework.dao.InvalidDataAccessApiUsageException;
+import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
@@ -129,6 +130,11 @@ class FrameworksTest {
             }
         }
 
+        List<String> appendMany(NewEvent... events) throws SQLException {
+            return framework.passesDataSource
+                    ? outbox.appendMany(database.pool, List.of(events)) : outbox.appendMany(connection, List.of(events));
+        }
+
         void placeInvalid(String id) {
             assertInstanceOf(Refused.class, framework.passesDataSource
                     ? assertThrows(DataIntegrityViolationException.class, () -> place(id, -1)).getCause()
@@ -207,6 +213,43 @@ class FrameworksTest {
     @MethodSource("all")
     void caughtRejection(Framework framework) throws Exception {
         framework.doomed(transaction -> transaction.placeInvalid("a"));
+    }
+
+    @ParameterizedTest
+    @MethodSource("all")
+    void batchIsStoredAsSingleAppendsAre(Framework framework) throws Exception {
+        Outbox said = outbox.occurredAt(Instant.EPOCH).eventIndex(3).tenantId("acme").causationId("c");
+        String payload = " {\"total\": 1.10}";
+        String stored = "SELECT (to_jsonb(e) - 'position' - 'created_at')::text FROM countersign.outbox_event e"
+                + " ORDER BY position";
+        framework.transaction(transaction -> {
+            said.eventId("e-2").append(transaction.connection, PLACED, "a\"é?", 1L << 52, payload);
+            said.eventId("e-1").append(transaction.connection, PLACED, "a\"é?", 1, payload);
+        });
+        List<String> singles = database.jdbc.queryForList(stored, String.class);
+        database.empty();
+        framework.transaction(transaction -> {
+            assertEquals(List.of(), transaction.appendMany());
+            assertEquals(List.of("e-2", "e-1"), transaction.appendMany(
+                    said.eventId("e-2").event(PLACED, "a\"é?", 1L << 52, payload),
+                    said.eventId("e-1").event(PLACED, "a\"é?", 1, payload)));
+        });
+        assertEquals(singles, database.jdbc.queryForList(stored, String.class));
+    }
+
+    @ParameterizedTest
+    @MethodSource("all")
+    void caughtRejectionOfABatch(Framework framework) throws Exception {
+        NewEvent valid = outbox.event(PLACED, "a", new Placed(1));
+        for (NewEvent invalid : List.of(outbox.event(PLACED, "b", new Placed(-1)),
+                outbox.event(PLACED, " b", new Placed(1)), outbox.event(PLACED, "b\0", new Placed(1)))) {
+            framework.doomed(transaction -> {
+                transaction.write("a", 1);
+                Exception error = assertThrows(Exception.class, () -> transaction.appendMany(valid, invalid, valid));
+                Throwable refused = framework.passesDataSource ? error.getCause() : error;
+                assertEquals(1, assertInstanceOf(Refused.class, refused).index);
+            });
+        }
     }
 
     /** With Spring the row must not commit, whether the exception is caught or not, and in either pool mode. */
@@ -304,6 +347,23 @@ class FrameworksTest {
         framework.doomed(transaction -> {
             transaction.write("a", 1);
             assertThrows(RuntimeException.class, () -> outbox.append(manualPool, PLACED, "a", new Placed(1)));
+        });
+    }
+
+    @ParameterizedTest
+    @MethodSource("spring")
+    void rejectsAnotherDataSourceThatAQueryHasBound(Framework framework) throws Exception {
+        for (String statement : List.of("SELECT 1", "INSERT INTO orders VALUES ('other', 1)")) {
+            framework.doomed(transaction -> {
+                transaction.write("a", 1);
+                new JdbcTemplate(manualPool).execute(statement);
+                assertThrows(RuntimeException.class, () -> outbox.append(manualPool, PLACED, "a", new Placed(1)));
+            });
+        }
+        framework.doomed(transaction -> {
+            transaction.write("a", 1);
+            Connection bound = DataSourceUtils.getConnection(manualPool);
+            assertThrows(SQLException.class, () -> outbox.append(bound, PLACED, "a", new Placed(1)));
         });
     }
 

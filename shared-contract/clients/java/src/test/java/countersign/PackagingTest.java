@@ -11,12 +11,17 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.util.List;
+import java.util.Map;
 import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.springframework.dao.DataAccessException;
+import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.transaction.support.TransactionTemplate;
 import tools.jackson.databind.JsonNode;
 
 /** The jar, the guide, the test helper and schema identity. Tests run in shared-contract. */
@@ -81,6 +86,33 @@ class PackagingTest {
     }
 
     @Test
+    void recordsABatchOfTheNewestVersion() throws Exception {
+        var recording = new RecordingOutbox(Path.of("messaging/contracts"));
+        Outbox outbox = recording.outbox().newestVersion();
+        DataSource dataSource = null;
+        List<String> ids = outbox.appendMany(dataSource, List.of(
+                outbox.event("shop.order.placed", "order-1", new Placed(42)),
+                outbox.tenantId("acme").event("shop.order.placed", "order-2", new Placed(7))));
+        assertEquals(ids, recording.events().stream().map(RecordingOutbox.RecordedEvent::id).toList());
+        assertEquals(Map.of("version", 2, "event_index", 0, "tenant_id", "acme"), recording.events().get(1).options());
+
+        var events = List.of(outbox.event("shop.order.placed", "a", new Placed(1)),
+                outbox.version(1).event("shop.order.placed", "a", new Placed(1)));
+        assertEquals(1, assertThrows(Refused.class, () -> outbox.appendMany((Connection) null, events)).index);
+        assertEquals(2, recording.events().size());
+    }
+
+    @Test
+    void namesAnotherDatabase() throws Exception {
+        var outbox = new Outbox(Path.of("messaging/contracts"));
+        var h2 = new DriverManagerDataSource("jdbc:h2:mem:");
+        var transactions = new TransactionTemplate(new DataSourceTransactionManager(h2));
+        var error = assertThrows(DataAccessException.class, () -> transactions.execute(
+                status -> outbox.version(2).append(h2, "shop.order.placed", "a", new Placed(1))));
+        assertTrue(error.getMessage().matches(".*this one is to H2.*RecordingOutbox.*"), error.getMessage());
+    }
+
+    @Test
     void guideExamplesAreShortAndComeFromTheTests() throws Exception {
         var sources = new StringBuilder();
         for (String name : List.of("Shop", "ConsumersTest", "PackagingTest")) {
@@ -89,7 +121,7 @@ class PackagingTest {
         String tests = sources.toString().replaceAll("\\s+", " ");
         List<String> examples = Pattern.compile("```java\n(.*?)\n```", Pattern.DOTALL)
                 .matcher(Files.readString(Path.of("../docs/guides/java.md"))).results().map(m -> m.group(1)).toList();
-        assertEquals(6, examples.size());
+        assertEquals(7, examples.size());
         for (String example : examples) {
             assertTrue(example.lines().count() <= 10 && tests.contains(example.replaceAll("\\s+", " ")), example);
         }

@@ -4,6 +4,7 @@
 package countersign
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -11,6 +12,7 @@ import (
 	"io/fs"
 	"math"
 	"regexp"
+	"strconv"
 	"strings"
 	"time"
 
@@ -27,6 +29,8 @@ const (
 
 // What encoding/json writes for a part of a character; a replacement character that was there it writes as it is.
 var cut = regexp.MustCompile(`(^|[^\\])(\\\\)*\\ufffd`)
+
+var versioned = regexp.MustCompile(`^(.+)\.v(\d{1,9})$`)
 
 // Unsequenced, given as an event's sequence, leaves the order to the outbox.
 const Unsequenced int64 = math.MinInt64
@@ -46,6 +50,8 @@ func (r *Refused) Error() string {
 type Outbox struct {
 	schemas  map[string]*schema
 	recorder *RecordingOutbox // takes the place of the database if set
+	// By contract; 1 for a contract that is absent.
+	defaultVersions map[string]int
 }
 
 // Load reads the contracts of a folder: os.DirFS("messaging/contracts"), or one that is embedded.
@@ -66,10 +72,23 @@ func Load(contracts fs.FS) (*Outbox, error) {
 	return outbox, err
 }
 
+// WithNewestVersion returns an outbox in which an append without [Version] uses its contract's highest loaded version.
+func (o *Outbox) WithNewestVersion() *Outbox {
+	newest := *o
+	newest.defaultVersions = map[string]int{}
+	for stem := range o.schemas {
+		if match := versioned.FindStringSubmatch(stem); match != nil {
+			version, _ := strconv.Atoi(match[2])
+			newest.defaultVersions[match[1]] = max(version, newest.defaultVersions[match[1]])
+		}
+	}
+	return &newest
+}
+
 // Option sets optional event metadata.
 type Option func(pgx.NamedArgs)
 
-// Version sets the contract version. It defaults to 1.
+// Version sets the contract version. It defaults to 1; see also [Outbox.WithNewestVersion].
 func Version(version int) Option { return say("version", version) }
 
 // EventIndex orders events that share a sequence. It defaults to 0.
@@ -122,22 +141,17 @@ func (o *Outbox) AppendSQL(
 func (o *Outbox) append(
 	ctx context.Context, tx transaction, contract, aggregateID string, sequence int64, payload any, options []Option,
 ) (string, error) {
-	event := pgx.NamedArgs{
-		"contract": contract, "aggregate_id": aggregateID, "sequence": sequence, "event_index": 0, "version": 1,
-	}
-	if sequence == Unsequenced {
-		event["sequence"] = nil
-	}
-	for _, option := range options {
-		option(event)
-	}
+	event := o.arguments(NewEvent(contract, aggregateID, sequence, payload, options...))
 	findings := o.judge(event, payload)
-	if o.recorder != nil {
-		if len(findings) > 0 {
-			return "", &Refused{contract, findings}
-		}
+	switch {
+	case len(findings) > 0 && (o.recorder != nil || isDryRun(tx)):
+		return "", &Refused{contract, findings}
+	case o.recorder != nil:
 		return o.recorder.record(event), nil
+	case isDryRun(tx):
+		return "", nil
 	}
+	warnOfHookWithoutWrite(ctx, tx)
 	query, arguments := refuseEvent, []any{strings.Join(findings, "\n")}
 	if len(findings) == 0 {
 		query, arguments = appendEvent, []any{
@@ -151,6 +165,21 @@ func (o *Outbox) append(
 		return "", &Refused{contract, strings.Split(detail(err), "\n")}
 	}
 	return id, err
+}
+
+// arguments returns an event's SQL arguments by name, except those that judge adds.
+func (o *Outbox) arguments(event OutgoingEvent) pgx.NamedArgs {
+	arguments := pgx.NamedArgs{
+		"contract": event.contract, "aggregate_id": event.aggregateID, "sequence": event.sequence, "event_index": 0,
+		"version": cmp.Or(o.defaultVersions[event.contract], 1),
+	}
+	if event.sequence == Unsequenced {
+		arguments["sequence"] = nil
+	}
+	for _, option := range event.options {
+		option(arguments)
+	}
+	return arguments
 }
 
 // judge writes the payload, once, and holds it against the schema.

@@ -44,6 +44,9 @@ func (i Inbox) ReceiveSQL(ctx context.Context, tx SQLTx, event Event) (bool, err
 }
 
 func (i Inbox) receive(ctx context.Context, tx transaction, event Event) (bool, error) {
+	if isDryRun(tx) {
+		return false, nil
+	}
 	if ids := event.ID + " " + event.TenantID; !utf8.ValidString(ids) || strings.Contains(ids, "\x00") {
 		abort(ctx, tx)
 		return false, fmt.Errorf("%w: the event id or tenant id contains NUL or invalid UTF-8", ErrMalformedEvent)

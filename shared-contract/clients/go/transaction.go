@@ -12,14 +12,14 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// SQLTx is a *sql.Tx, or a wrapper of one that also has Commit and Rollback. With GORM, pass tx.Statement.ConnPool.
+// SQLTx is a *sql.Tx, or a wrapper of one that also has Commit and Rollback. With GORM, pass GORM(tx).
 type SQLTx interface {
 	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
 }
 
 // ErrNoTransaction is the error for a handle on which the event would commit by itself, such as a *sql.DB.
 var ErrNoTransaction = errors.New(
-	"not a transaction: pass the *sql.Tx, or with GORM tx.Statement.ConnPool inside db.Transaction")
+	"not a transaction: pass the *sql.Tx, or with GORM countersign.GORM(tx) inside db.Transaction")
 
 type serverError interface {
 	error
@@ -87,6 +87,20 @@ func (t sqlTransaction) query(ctx context.Context, statement string, arguments .
 	if _, ok := t.tx.(driver.Tx); !ok {
 		return "", fmt.Errorf("%T is %w", t.tx, ErrNoTransaction)
 	}
+	// A wrapper that can also begin a transaction may stand for a pool. Only the server knows.
+	if reflect.ValueOf(t.tx).MethodByName("BeginTx").IsValid() {
+		for _, probe := range []string{"SAVEPOINT countersign_probe", "RELEASE countersign_probe"} {
+			if _, err := t.value(ctx, probe); SQLState(err) == "25P01" {
+				return "", fmt.Errorf("%T is %w", t.tx, ErrNoTransaction)
+			} else if err != nil {
+				return "", err
+			}
+		}
+	}
+	return t.value(ctx, statement, arguments...)
+}
+
+func (t sqlTransaction) value(ctx context.Context, statement string, arguments ...any) (value string, err error) {
 	// With PrepareStmt, GORM's QueryRowContext drops errors.
 	rows, err := t.tx.QueryContext(ctx, statement, arguments...)
 	if err != nil {

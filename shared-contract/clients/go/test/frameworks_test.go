@@ -54,6 +54,17 @@ func (tx transaction) append(ctx context.Context, id string, total int) (err err
 	return err
 }
 
+func (tx transaction) appendMany(events ...countersign.OutgoingEvent) ([]string, error) {
+	if tx.pgx != nil {
+		return tx.outbox.AppendMany(ctx, tx.pgx, events...)
+	}
+	return tx.outbox.AppendManySQL(ctx, tx.sql, events...)
+}
+
+func placed(id string, total int, options ...countersign.Option) countersign.OutgoingEvent {
+	return countersign.NewEvent("shop.order.placed", id, countersign.Unsequenced, Placed{total}, options...)
+}
+
 func (tx transaction) place(id string, total int) error {
 	check(tx.write(id, total))
 	return tx.append(ctx, id, total)
@@ -183,6 +194,36 @@ var cases = map[string]func(*testing.T, framework, database){
 		end()
 		doomed(t, f, d, func(tx transaction) error { return tx.append(ended, "a", 1) })
 		doomed(t, f, d, func(tx transaction) error { return tx.append(ctx, "a\x00", 1) })
+	},
+	"batch": func(t *testing.T, f framework, d database) {
+		instant := time.Date(2026, 1, 2, 4, 4, 5, 678_999_999, time.FixedZone("", 3600))
+		check(f.transaction(func(tx transaction) error {
+			equal(t, must(tx.appendMany()), "[]")
+			ids, err := tx.appendMany(placed(`a"<é`, 2, countersign.EventID("e-2"), countersign.OccurredAt(instant)),
+				placed(`a"<é`, 1, countersign.EventID("e-1")))
+			equal(t, ids, "[e-2 e-1]")
+			return err
+		}))
+		equal(t, d.committed(), "{} {2,1}")
+		equal(t, d.column(`SELECT event_id FROM countersign.outbox_event
+			WHERE vouched AND convert_from(envelope_bytes, 'UTF8') LIKE '%"a\\"<é"%2026-01-02T03:04:05.678Z%'`), "{e-2}")
+	},
+	"caught rejection of a batch": func(t *testing.T, f framework, d database) {
+		for finding, invalid := range map[string]countersign.OutgoingEvent{
+			"payload/total: minimum 0":    placed("b", -1),
+			"aggregate_id: must be 1 to":  placed(" b", 1),
+			"aggregate_id: must be valid": placed("b\xff", 1),
+			"occurred_at: the year":       placed("b", 1, countersign.OccurredAt(time.Unix(1<<40, 0))),
+		} {
+			err := doomed(t, f, d, func(tx transaction) error {
+				_, err := tx.appendMany(placed("a", 1), invalid, placed("c", 1))
+				return err
+			})
+			var batch *countersign.BatchError
+			if !errors.As(err, &batch) || batch.Index != 1 || !strings.HasPrefix(batch.Refused.Findings[0], finding) {
+				t.Errorf("got %v, want %s", err, finding)
+			}
+		}
 	},
 	"busy connection": func(t *testing.T, f framework, d database) {
 		doomed(t, f, d, func(tx transaction) error {

@@ -33,7 +33,7 @@ func placeWithGORM(db *gorm.DB, outbox *countersign.Outbox, id string, total int
 		if err := tx.Create(&Order{ID: id, Total: total}).Error; err != nil {
 			return err
 		}
-		_, err := outbox.AppendSQL(ctx, tx.Statement.ConnPool, "shop.order.placed", id, 1, Placed{total})
+		_, err := outbox.AppendSQL(ctx, countersign.GORM(tx), "shop.order.placed", id, 1, Placed{total})
 		return err
 	})
 }
@@ -86,12 +86,30 @@ func TestRecordsWithoutADatabase(t *testing.T) {
 	equal(t, errors.As(err, new(*countersign.Refused)) && len(recording.Events()) == 1, "true")
 }
 
+func TestRecordsABatchOfTheNewestVersion(t *testing.T) {
+	recording := must(countersign.LoadRecording(os.DirFS("../../../messaging/contracts")))
+	outbox := recording.WithNewestVersion()
+	var tx pgx.Tx
+	ids, err := outbox.AppendMany(ctx, tx,
+		countersign.NewEvent("shop.order.placed", "order-1", 1, Placed{42}),
+		countersign.NewEvent("shop.order.placed", "order-2", 1, Placed{7}, countersign.TenantID("acme")))
+
+	check(err)
+	equal(t, ids[1], recording.Events()[1].ID)
+	equal(t, recording.Events()[1].Options, "map[event_index:0 tenant_id:acme version:2]")
+	_, err = outbox.AppendMany(ctx, tx, countersign.NewEvent("shop.order.placed", "a", 1, Placed{1}),
+		countersign.NewEvent("shop.order.placed", "a", 2, Placed{1}, countersign.Version(1)))
+	equal(t, errors.As(err, new(*countersign.Refused)) && len(recording.Events()) == 2, "true")
+	_, err = recording.Append(ctx, tx, "shop.order.placed", "a", 1, Placed{1})
+	equal(t, errors.As(err, new(*countersign.Refused)), "true")
+}
+
 func TestGuideExamplesAreShortAndComeFromTheTests(t *testing.T) {
 	words := func(text string) string { return strings.Join(strings.Fields(text), " ") }
 	sources := words(string(must(os.ReadFile("guide_test.go"))) + string(must(os.ReadFile("consumers_test.go"))))
 	guide := string(must(os.ReadFile("../../../../docs/guides/go.md")))
 	examples := regexp.MustCompile("(?s)```go\n(.*?)\n```").FindAllStringSubmatch(guide, -1)
-	equal(t, len(examples), "8")
+	equal(t, len(examples), "9")
 	for _, example := range examples {
 		if strings.Count(example[1], "\n") >= 10 || !strings.Contains(sources, words(example[1])) {
 			t.Error(example[1])

@@ -39,10 +39,13 @@ pub(crate) fn run_suite(commit: &str, language: &str) {
     let released =
         run(crate::release::git().args(["ls-tree", "-r", "--name-only", commit, &client]));
     let current = current_files(&client);
+    // npm reads the root manifest when it installs the TypeScript client from a git URL.
+    let manifest = (language == "typescript").then_some("package.json");
     let mut changed = false;
     for file in released
         .lines()
         .chain(current.iter().map(String::as_str))
+        .chain(manifest)
         .filter(is_library)
     {
         let (target, content) = (tree.join(file), fs::read(root().join(file)).ok());

@@ -7,7 +7,7 @@
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { Schema } from "./schema.js";
-import { type Call, diagnostics, type Handle, invoke, preventCommit, transactionOf } from "./transactions.js";
+import { type Call, diagnostics, type Handle, invoke, parameter, preventCommit, transactionOf } from "./transactions.js";
 
 export * from "./inbox.js";
 export { type Handle, sqlstate } from "./transactions.js";
@@ -17,11 +17,20 @@ const APPEND: Call = {
     $7::text, $8::text::timestamptz, $9::text, $10::text, $11::text, $12::text, $13::text, $14::text)`,
   guarded: "countersign.try_append",
 };
+const APPEND_MANY: Call = {
+  expression: "array_to_string(countersign.append_many($1::text::json), ',')",
+  guarded: "countersign.try_append_many",
+};
+/** The parameters of `countersign.append`, in order. */
+const ARGUMENTS = [
+  "contract", "aggregate_id", "payload", "sequence", "event_index", "version", "event_id", "occurred_at",
+  "correlation_id", "causation_id", "traceparent", "tracestate", "tenant_id", "schema_sha256",
+];
 const SCHEMA = ".schema.json";
 
 /** Optional event metadata. */
 export interface Options {
-  /** The contract version. Defaults to 1. */
+  /** The contract version. Defaults to 1, or to the newest if the outbox was created with `newestVersion`. */
   version?: number;
   /** Orders events that share a sequence. Defaults to 0. */
   eventIndex?: number;
@@ -38,6 +47,15 @@ export interface Options {
   tenantId?: string;
 }
 
+/** An event for `appendMany`: the arguments and options of `append`. */
+export interface NewEvent extends Options {
+  contract: string;
+  aggregateId: string;
+  /** Omit it to leave the order to the outbox. */
+  sequence?: number | bigint | string | null;
+  payload: object | string;
+}
+
 /** The event failed validation. `findings` lists up to 20 offending fields and rules, without payload values. */
 export class Refused extends Error {
   override readonly name = "Refused";
@@ -45,22 +63,30 @@ export class Refused extends Error {
   constructor(
     contract: string,
     readonly findings: readonly string[],
+    /** The event's position in the argument of `appendMany`. */
+    readonly index?: number,
   ) {
-    super(`${contract} is refused: ${findings.join("; ")}`);
+    super(`${contract}${index === undefined ? "" : ` at index ${index}`} is refused: ${findings.join("; ")}`);
   }
 }
 
 /** Appends events for the contracts in a directory. Create one at startup. */
 export class Outbox {
   readonly #schemas = new Map<string, Schema>();
+  readonly #defaultVersions = new Map<string, number>();
 
-  constructor(contracts: string) {
+  /** With `newestVersion`, an append without a `version` uses its contract's highest version in the directory. */
+  constructor(contracts: string, { newestVersion = false }: { newestVersion?: boolean } = {}) {
     for (const file of readdirSync(contracts).filter((name) => name.endsWith(SCHEMA))) {
       const schema = readFileSync(join(contracts, file), "utf8").replace(/^\uFEFF/, "");
       try {
         this.#schemas.set(file.slice(0, -SCHEMA.length), new Schema(schema));
       } catch (error) {
         throw new Error(`${join(contracts, file)}: ${error}`, { cause: error });
+      }
+      const [, contract, version] = /^(.+)\.v(\d+)\.schema\.json$/.exec(file) ?? [];
+      if (newestVersion && contract) {
+        this.#defaultVersions.set(contract, Math.max(Number(version), this.#defaultVersions.get(contract) ?? 1));
       }
     }
   }
@@ -97,6 +123,32 @@ export class Outbox {
     throw new Refused(contract, call.split("\n"));
   }
 
+  /**
+   * Appends events in order, in one round trip, and returns their ids.
+   *
+   * It stores and rejects what `append` would. If one event is rejected, none is stored, and `Refused` has its index.
+   */
+  async appendMany(handle: Handle, events: readonly NewEvent[]): Promise<string[]> {
+    const transaction = transactionOf(handle);
+    const calls = events.map(({ contract, aggregateId, sequence = null, payload, ...options }) =>
+      this.#call(contract, aggregateId, sequence, payload, options));
+    const refused = (index: number, findings: string): Refused => new Refused(events[index]!.contract, findings.split("\n"), index);
+    const invalid = calls.findIndex((call) => typeof call === "string");
+    try {
+      if (invalid < 0) {
+        const batch = calls.map((call) => Object.fromEntries(ARGUMENTS.map((name, at) => [name, member(call[at])])));
+        const ids = await invoke(transaction, APPEND_MANY, [JSON.stringify(batch)]);
+        return ids === "" ? [] : ids.split(",");
+      }
+      await preventCommit(transaction, calls[invalid] as string);
+    } catch (error) {
+      const { code, message = "", detail } = diagnostics(error);
+      const index = Number(/at index (\d+)/.exec(message)?.[1] ?? invalid);
+      throw code === "CS001" && index >= 0 ? refused(index, detail) : error;
+    }
+    throw refused(invalid, calls[invalid] as string);
+  }
+
   /** The arguments of the append, or the findings that reject it, one per line. */
   #call(
     contract: string,
@@ -104,8 +156,8 @@ export class Outbox {
     sequence: number | bigint | string | null,
     payload: object | string,
     {
-      version = 1, eventIndex = 0, eventId, occurredAt, correlationId, causationId, traceparent, tracestate, tenantId,
-      ...unknown
+      version = this.#defaultVersions.get(contract) ?? 1, eventIndex = 0, eventId, occurredAt, correlationId,
+      causationId, traceparent, tracestate, tenantId, ...unknown
     }: Options,
   ): unknown[] | string {
     // Without a compiler, a misspelt tenant would be none.
@@ -143,4 +195,10 @@ export class Outbox {
       traceparent, tracestate, tenantId, schema.sha256,
     ];
   }
+}
+
+/** An argument as a member of a batch. An unpaired surrogate is replaced, as a driver does in a parameter. */
+function member(value: unknown): unknown {
+  const text = parameter(value);
+  return typeof text === "string" ? text.replaceAll(/\p{Surrogate}/gu, "\uFFFD") : (text ?? undefined);
 }

@@ -1,8 +1,8 @@
 /** An outbox for unit tests, which needs no database. */
 
 import { randomUUID } from "node:crypto";
-import { type Options, Outbox } from "./countersign.js";
-import { REFUSE } from "./transactions.js";
+import { type NewEvent, type Options, Outbox } from "./countersign.js";
+import { type Handle, REFUSE } from "./transactions.js";
 
 /** An accepted append. `payload` is the parsed JSON that consumers would receive. */
 export interface RecordedEvent {
@@ -31,14 +31,28 @@ export class RecordingOutbox extends Outbox {
     payload: object | string,
     options?: Options,
   ): Promise<string> {
-    const query = (statement: string, values: unknown[] = []): Promise<{ rows: unknown[] }> => {
-      const id = options?.eventId ?? randomUUID();
-      if (statement !== REFUSE) {
-        const sent: unknown = JSON.parse(values[2] as string);
-        this.events.push({ id, contract, aggregateId, sequence, payload: sent, options: { ...options } });
-      }
-      return Promise.resolve({ rows: [{ id }] });
-    };
-    return super.append({ query, getTransactionStatus: () => "T" }, contract, aggregateId, sequence, payload, options);
+    const handle = answering((values) => this.#record({ ...options, contract, aggregateId, sequence, payload }, values[2]!));
+    return super.append(handle, contract, aggregateId, sequence, payload, options);
   }
+
+  /** Records all the events and returns their ids, or throws `Refused` and records none. */
+  override appendMany(_handle: unknown, events: readonly NewEvent[]): Promise<string[]> {
+    const handle = answering(([batch]) =>
+      (JSON.parse(batch!) as { payload: string }[]).map(({ payload }, index) => this.#record(events[index]!, payload)).join());
+    return super.appendMany(handle, events);
+  }
+
+  #record(event: NewEvent, sent: string): string {
+    const { contract, aggregateId, sequence = null, payload, ...options } = { ...event, payload: JSON.parse(sent) as unknown };
+    const id = options.eventId ?? randomUUID();
+    this.events.push({ id, contract, aggregateId, sequence, payload, options });
+    return id;
+  }
+}
+
+/** An open transaction in which `accept` takes the place of the database. */
+function answering(accept: (values: string[]) => string): Handle {
+  const query = (statement: string, values: unknown[] = []): Promise<{ rows: unknown[] }> =>
+    Promise.resolve({ rows: statement === REFUSE ? [] : [{ id: accept(values as string[]) }] });
+  return { query, getTransactionStatus: () => "T" };
 }

@@ -1,13 +1,15 @@
 /** Runs a statement in the caller's transaction. Handles are recognized by shape, so no framework is imported. */
 
 import { randomUUID } from "node:crypto";
+import { type DrizzleInternals, requireOpen } from "./drizzle.js";
 
-/** An open transaction of pg, postgres.js, Prisma, Drizzle, Knex or Kysely. */
-export type Handle = PgClient | PostgresJs | Prisma | Drizzle | Knex | Kysely;
+/** An open transaction of pg, postgres.js, Prisma, Drizzle, Knex, Kysely, TypeORM, Sequelize or MikroORM. */
+export type Handle = PgClient | PostgresJs | Prisma | Drizzle | Knex | Kysely | TypeOrm | Sequelize | MikroOrm;
 
 interface PgClient {
   query(text: string, values?: unknown[]): Promise<{ rows: unknown[] }>;
   getTransactionStatus?(): string | null;
+  readyForQuery?: boolean;
   /** Only a pool has this. */
   totalCount?: never;
 }
@@ -35,6 +37,24 @@ interface Knex {
 interface Kysely {
   executeQuery(query: never): Promise<{ rows: unknown[] }>;
   isTransaction: boolean;
+  withoutPlugins?(): Kysely;
+}
+
+/** A `QueryRunner`, an `EntityManager` or a `Repository`. */
+type TypeOrm = QueryRunner | { queryRunner?: QueryRunner; getRepository: unknown } | { manager: { getRepository: unknown } };
+
+interface QueryRunner {
+  isTransactionActive: boolean;
+  isReleased: boolean;
+}
+
+interface Sequelize {
+  afterCommit(hook: never): unknown;
+}
+
+interface MikroOrm {
+  flush(): Promise<void>;
+  getTransactionContext(): unknown;
 }
 
 /** What the client needs from a handle. */
@@ -44,6 +64,8 @@ export interface Transaction {
   probe?: boolean;
   /** The framework sends COMMIT, and reports success even if the server answers ROLLBACK. */
   ignoresRollback?: boolean;
+  /** Writes the framework's pending changes, whose row locks order an aggregate's events. */
+  flush?: () => Promise<void>;
 }
 
 export const REFUSE = "SELECT countersign.refuse($1::text)";
@@ -60,8 +82,9 @@ export function transactionOf(handle: Handle): Transaction {
     return { query: (text, values) => prisma.$queryRawUnsafe(text, ...values), ignoresRollback: true };
   }
   if (has(handle, "executeQuery")) {
-    const kysely = handle as Kysely;
-    rejectPool(!kysely.isTransaction, "the argument of db.transaction().execute(async (trx) => …)");
+    rejectPool(!(handle as Kysely).isTransaction, "the argument of db.transaction().execute(async (trx) => …)");
+    // Plugins rewrite results: ParseJSONResultsPlugin, for one, parses the text that the client expects.
+    const kysely = (handle as Kysely).withoutPlugins?.() ?? (handle as Kysely);
     const query = async (sql: string, parameters: unknown[]): Promise<unknown> => {
       const node = { kind: "RawNode", sqlFragments: [sql], parameters: [] };
       const compiled = { sql, parameters, query: node, queryId: { queryId: randomUUID() } };
@@ -78,8 +101,23 @@ export function transactionOf(handle: Handle): Transaction {
   }
   if (has(handle, "execute") && has(handle, "selectDistinctOn")) {
     rejectPool(!has(handle, "rollback"), "the argument of db.transaction(async (tx) => …)");
-    // Drizzle's own errors quote the parameters, and it does not notice that a transaction has ended.
-    return { ...transactionOf((handle as unknown as { session: { client: Handle } }).session.client), ignoresRollback: true };
+    const drizzle = handle as unknown as DrizzleInternals;
+    requireOpen(drizzle);
+    return throughDriver(drizzle.session.client);
+  }
+  if (has(handle, "getTransactionContext")) {
+    return mikroOrm(handle as MikroOrm);
+  }
+  if (has(handle, "afterCommit") && "sequelize" in handle) {
+    const { finished, connection } = handle as { finished?: string; connection?: unknown };
+    if (finished) {
+      throw new Error("this Sequelize transaction has ended; await append and receive before its commit or rollback");
+    }
+    return throughDriver(requirePg(connection));
+  }
+  rejectPool(has(handle, "getQueryInterface"), "the argument of sequelize.transaction(async (transaction) => …)");
+  if (has(handle, "createQueryBuilder") || has(handle, "createTable")) {
+    return typeOrm(handle);
   }
   if (has(handle, "unsafe")) {
     rejectPool(has(handle, "end"), "the argument of sql.begin(async (tx) => …)");
@@ -88,13 +126,55 @@ export function transactionOf(handle: Handle): Transaction {
   if (has(handle, "query")) {
     rejectPool("totalCount" in handle, "a client from pool.connect(), after BEGIN");
     const client = handle as PgClient;
-    const status = client.getTransactionStatus?.();
+    // A busy client's status is out of date: the statement in flight may be a COMMIT or a ROLLBACK.
+    const status = client.readyForQuery === false ? undefined : client.getTransactionStatus?.();
     if (status === "I") {
       throw new Error(NO_TRANSACTION);
     }
-    return { query: async (text, values) => (await client.query(text, values)).rows, probe: !status };
+    const query = async (text: string, values: unknown[]): Promise<unknown> => {
+      const result = await client.query(text, values);
+      return Array.isArray(result) ? result : result.rows; // a wrapper may return only the rows
+    };
+    return { query, probe: !status };
   }
-  throw new TypeError("expected a transaction of pg, postgres.js, Prisma, Drizzle, Knex or Kysely");
+  throw new TypeError(
+    "expected a transaction of pg, postgres.js, Prisma, Drizzle, Knex, Kysely, TypeORM, Sequelize or MikroORM");
+}
+
+/** Bypasses a framework whose errors and logs would quote the payload. */
+function throughDriver(connection: unknown): Transaction {
+  return { ...transactionOf(connection as Handle), ignoresRollback: true };
+}
+
+function requirePg(connection: unknown): unknown {
+  if (!has(connection, "setTypeParser")) {
+    throw new TypeError("the outbox needs PostgreSQL; in tests on another database, use RecordingOutbox from countersign/testing");
+  }
+  return connection;
+}
+
+function typeOrm(handle: object): Transaction {
+  type Runner = QueryRunner & { databaseConnection?: unknown };
+  const { queryRunner, manager } = handle as { queryRunner?: Runner; manager?: { queryRunner?: Runner } };
+  const runner = has(handle, "createTable") ? (handle as Runner) : (queryRunner ?? manager?.queryRunner);
+  rejectPool(!runner, "the argument of dataSource.transaction(async (manager) => …)");
+  if (!runner?.isTransactionActive || runner.isReleased) {
+    throw new Error("this TypeORM handle has no open transaction; await append and receive inside dataSource.transaction");
+  }
+  return throughDriver(requirePg(runner.databaseConnection));
+}
+
+function mikroOrm(em: MikroOrm): Transaction {
+  const context = em.getTransactionContext();
+  rejectPool(!context, "the argument of em.transactional(async (em) => …)");
+  const flush = (): Promise<void> =>
+    em.flush().catch((error: unknown) => {
+      // A lifecycle hook runs within a flush, and MikroORM has no API to detect one.
+      if (!(error as Error).message.includes("from inside lifecycle hook")) {
+        throw error;
+      }
+    });
+  return { ...transactionOf(context as Handle), flush };
 }
 
 /** A call of an SQL function. Its parameters must be cast from text, the one type that all drivers agree on. */
@@ -106,6 +186,13 @@ export interface Call {
 
 /** Returns the call's result as text. After an error, a framework does not report a successful commit. */
 export async function invoke(transaction: Transaction, call: Call, values: unknown[]): Promise<string> {
+  if (transaction.flush) {
+    await transaction.flush().catch(async (error: unknown) => {
+      // This fails in turn if the flush has aborted the transaction.
+      await preventCommit(transaction, "the flush before the call failed").catch(() => undefined);
+      throw error;
+    });
+  }
   if (!transaction.ignoresRollback) {
     return evaluate(transaction, call.expression, values);
   }
@@ -149,24 +236,27 @@ export function sqlstate(error: unknown): string | undefined {
 interface DatabaseError {
   code?: string;
   originalCode?: string;
+  message?: string;
   detail?: string;
   cause?: DatabaseError;
+  original?: DatabaseError;
   meta?: DatabaseError & { driverAdapterError?: DatabaseError };
 }
 
-export function diagnostics(error: unknown): { code?: string; detail: string } {
+export function diagnostics(error: unknown): { code?: string; message?: string; detail: string } {
   const outer = error as DatabaseError | undefined;
-  for (const inner of [outer, outer?.cause, outer?.meta?.driverAdapterError?.cause, outer?.meta]) {
+  for (const inner of [outer, outer?.cause, outer?.original, outer?.meta?.driverAdapterError?.cause, outer?.meta]) {
     const code = inner?.originalCode ?? inner?.code;
     // Prisma's P2010 and Node's EPIPE also have five characters.
     if (typeof code === "string" && /^(\d\w|CS|F0|HV|P0|XX)\w{3}$/.test(code)) {
-      return { code, detail: inner?.detail ?? "" };
+      return { code, message: inner?.message, detail: inner?.detail ?? "" };
     }
   }
   return { detail: "" };
 }
 
-function parameter(value: unknown): unknown {
+/** A value as text, or null. */
+export function parameter(value: unknown): unknown {
   if (value instanceof Date) {
     // PostgreSQL cannot parse other years in this notation. It rejects infinity with the argument's name.
     return value.getUTCFullYear() >= 1 && value.getUTCFullYear() <= 9999 ? value.toISOString() : "infinity";

@@ -1,15 +1,18 @@
 /** Each framework behind one interface. The `example` functions are the snippets in docs/guides/nodejs.md. */
 
 import { createRequire } from "node:module";
+import { type EntityManager, EntitySchema, MikroORM } from "@mikro-orm/postgresql";
 import { PrismaPg } from "@prisma/adapter-pg";
 import { sql as drizzleSql } from "drizzle-orm";
 import { drizzle as drizzlePg } from "drizzle-orm/node-postgres";
 import { integer, type PgDatabase, type PgQueryResultHKT, pgTable, text } from "drizzle-orm/pg-core";
 import { drizzle as drizzlePostgresJs } from "drizzle-orm/postgres-js";
 import createKnex, { type Knex } from "knex";
-import { CamelCasePlugin, CompiledQuery, Kysely, PostgresDialect } from "kysely";
+import { CamelCasePlugin, CompiledQuery, Kysely, ParseJSONResultsPlugin, PostgresDialect } from "kysely";
 import pg from "pg";
 import postgres from "postgres";
+import { DataTypes, Sequelize, type Transaction } from "sequelize";
+import * as typeorm from "typeorm";
 import { type Handle, Outbox } from "../src/countersign.js";
 import { CONTRACTS } from "./database.js";
 import { type Prisma, PrismaClient } from "./generated/client.js";
@@ -50,6 +53,9 @@ export const FRAMEWORKS: Record<string, (url: string) => Framework> = {
   },
   "Knex": useKnex,
   "Kysely": useKysely,
+  "TypeORM": useTypeOrm,
+  "Sequelize": useSequelize,
+  "MikroORM": useMikroOrm,
 };
 
 /** For handles without savepoints of their own. */
@@ -182,7 +188,7 @@ function useKnex(url: string): Framework {
 
 function useKysely(url: string): Framework {
   const dialect = new PostgresDialect({ pool: new pg.Pool({ connectionString: url }) });
-  const db = new Kysely<{ orders: { id: string; total: number } }>({ dialect, plugins: [new CamelCasePlugin()] });
+  const db = new Kysely<{ orders: { id: string; total: number } }>({ dialect, plugins: [new CamelCasePlugin(), new ParseJSONResultsPlugin()] });
   return {
     pool: db,
     close: () => db.destroy(),
@@ -192,6 +198,87 @@ function useKysely(url: string): Framework {
       await db.transaction().execute(async (trx) => {
         await trx.insertInto("orders").values({ id: "order-1", total: 42 }).execute();
         await outbox.append(trx, "shop.order.placed", "order-1", null, { total: 42 }, { version: 2 });
+      });
+    },
+  };
+}
+
+export class Order {
+  id = "";
+  total = 0;
+}
+
+export function typeOrmDataSource(url: string): typeorm.DataSource {
+  const columns = { id: { type: "text", primary: true }, total: { type: "integer" } } as const;
+  const entities = [new typeorm.EntitySchema<Order>({ name: "Order", target: Order, tableName: "orders", columns })];
+  return new typeorm.DataSource({ type: "postgres", url, entities });
+}
+
+function useTypeOrm(url: string): Framework {
+  const dataSource = typeOrmDataSource(url);
+  const ready = dataSource.initialize();
+  const work = (manager: typeorm.EntityManager): Work => ({
+    handle: manager,
+    execute: (statement) => manager.query(statement),
+    savepoint: (body) => manager.transaction((nested) => body(work(nested))),
+  });
+  return {
+    pool: dataSource,
+    close: () => ready.then(() => dataSource.destroy()),
+    transaction: (body) => ready.then(() => dataSource.transaction((manager) => body(work(manager)))),
+    async example() {
+      await ready;
+      await dataSource.transaction(async (manager) => {
+        await manager.insert(Order, { id: "order-1", total: 42 });
+        await outbox.append(manager, "shop.order.placed", "order-1", null, { total: 42 }, { version: 2 });
+      });
+    },
+  };
+}
+
+function useSequelize(url: string): Framework {
+  const sequelize = new Sequelize(url, { logging: false });
+  const columns = { id: { type: DataTypes.TEXT, primaryKey: true }, total: DataTypes.INTEGER };
+  const Order = sequelize.define("order", columns, { timestamps: false });
+  const work = (transaction: Transaction): Work => ({
+    handle: transaction,
+    execute: (statement) => sequelize.query(statement, { transaction }),
+    savepoint: (body) => sequelize.transaction({ transaction }, (nested) => body(work(nested))),
+  });
+  return {
+    pool: sequelize,
+    close: () => sequelize.close(),
+    transaction: (body) => sequelize.transaction((transaction) => body(work(transaction))),
+    async example() {
+      await sequelize.transaction(async (transaction) => {
+        await Order.create({ id: "order-1", total: 42 }, { transaction });
+        await outbox.append(transaction, "shop.order.placed", "order-1", null, { total: 42 }, { version: 2 });
+      });
+    },
+  };
+}
+
+export function mikroOrm(clientUrl: string): MikroORM {
+  const properties = { id: { type: "text", primary: true }, total: { type: "integer" } } as const;
+  const entities = [new EntitySchema<Order>({ class: Order, tableName: "orders", properties })];
+  return MikroORM.initSync({ clientUrl, entities, schemaGenerator: { ignoreSchema: ["countersign"] } });
+}
+
+function useMikroOrm(url: string): Framework {
+  const orm = mikroOrm(url);
+  const work = (em: EntityManager): Work => ({
+    handle: em,
+    execute: (statement) => em.execute(statement),
+    savepoint: (body) => em.transactional((nested) => body(work(nested))),
+  });
+  return {
+    pool: orm.em.fork(), // orm.em itself follows the caller's transaction
+    close: () => orm.close(),
+    transaction: (body) => orm.em.fork().transactional((em) => body(work(em))),
+    async example() {
+      await orm.em.transactional(async (em) => {
+        em.create(Order, { id: "order-1", total: 42 });
+        await outbox.append(em, "shop.order.placed", "order-1", null, { total: 42 }, { version: 2 });
       });
     },
   };

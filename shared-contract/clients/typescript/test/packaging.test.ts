@@ -15,6 +15,9 @@ const PROGRAM = `
   await outbox.append(null, "shop.order.placed", "a", 1, { total: 42 }, { version: 2 });
   console.log(outbox instanceof Outbox, Inbox.name, JSON.stringify(outbox.events[0].payload));`;
 
+/** Jest's default loader, like Node.js before 20.19, cannot require an ES module. */
+const COMMONJS = PROGRAM.replace("await outbox", "void outbox").replace("});\n  console", "}).then(() => console").replace(/;$/, ");");
+
 function run(cwd: string, program: string, ...args: string[]): string {
   const env = { ...process.env, npm_config_prefer_offline: "true", npm_config_audit: "false", npm_config_fund: "false" };
   return execFileSync(program, args, { cwd, env, encoding: "utf8", stdio: "pipe" }).trim();
@@ -25,10 +28,14 @@ function installAndUse(directory: string, source: string): void {
   mkdirSync(project);
   writeFileSync(join(project, "package.json"), '{"type":"module"}');
   writeFileSync(join(project, "main.ts"), PROGRAM);
+  writeFileSync(join(project, "common.cts"), COMMONJS);
   run(project, "npm", "install", source);
   assert.ok(existsSync(join(project, "node_modules/pg")));
-  run(project, join(CLIENT, "node_modules/.bin/tsc"), "main.ts", "--strict", "--lib", "es2022", "--module", "nodenext");
+  run(project, join(CLIENT, "node_modules/.bin/tsc"), "main.ts", "common.cts", "--strict", "--lib", "es2022", "--module", "node16");
+  run(project, "npm", "prune", "--omit", "optional", "--offline");
+  assert.ok(!existsSync(join(project, "node_modules/pg")));
   assert.equal(run(project, process.execPath, "main.js"), 'true Inbox {"total":42}');
+  assert.equal(run(project, process.execPath, "--no-experimental-require-module", "common.cjs"), 'true Inbox {"total":42}');
 }
 
 test("installs from a packed tarball", (t) => {
@@ -61,7 +68,7 @@ test("the root package.json describes the same package", () => {
     const text = readFileSync(join(directory, "package.json"), "utf8").replaceAll("./target/npm/", "./dist/");
     return JSON.parse(text) as Record<string, object>;
   });
-  for (const key of ["name", "version", "type", "main", "types", "exports", "engines", "dependencies", "peerDependencies"]) {
+  for (const key of ["name", "version", "type", "main", "types", "typesVersions", "exports", "engines", "dependencies", "optionalDependencies"]) {
     assert.deepEqual(root![key], client![key], key);
   }
   assert.deepEqual({ ...client!["devDependencies"], ...root!["devDependencies"] }, client!["devDependencies"]);

@@ -124,6 +124,12 @@ test("the recording outbox keeps only valid events", async () => {
   assert.deepEqual(outbox.events[1], {
     id: "e-1", contract: "shop.order.placed", aggregateId: "b", sequence: 7, payload: { total: 1 }, options: { version: 2, eventId: "e-1" },
   });
+
+  const valid = { contract: "shop.order.placed", aggregateId: "c", payload: { total: 3 }, version: 2 };
+  await assert.rejects(outbox.appendMany(null, [valid, { ...valid, payload: {} }]), { index: 1, findings: ["payload/total: required"] });
+  const [id] = await outbox.appendMany(null, [valid]);
+  assert.deepEqual(outbox.events.slice(2), [
+    { id, contract: "shop.order.placed", aggregateId: "c", sequence: null, payload: { total: 3 }, options: { version: 2 } }]);
 });
 
 test("each snippet in the guide has at most ten lines and comes from a test", () => {
@@ -132,7 +138,7 @@ test("each snippet in the guide has at most ten lines and comes from a test", ()
   const tests = unindented(files.map((name) => readFileSync(join(CLIENT, "test", name), "utf8")).join("\n"));
   // The first block only sets up.
   const [, ...snippets] = readFileSync(join(ROOT, "docs/guides/nodejs.md"), "utf8").match(/(?<=```typescript\n)[^]*?(?=\n```)/g)!;
-  assert.equal(snippets.length, 9);
+  assert.equal(snippets.length, 13);
   for (const snippet of snippets) {
     assert.ok(snippet.split("\n").length <= 10 && tests.includes(unindented(snippet)), snippet);
   }

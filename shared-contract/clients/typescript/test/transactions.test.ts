@@ -1,14 +1,17 @@
 /** One table of cases, on every framework, against PostgreSQL. */
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
+import { execFileSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, afterEach, describe, test } from "node:test";
+import { setImmediate as setImmediateAsync } from "node:timers/promises";
 import { inspect } from "node:util";
 import postgres from "postgres";
-import { type Handle, IdentityCollision, Inbox, MalformedEvent, type Options, Outbox, Refused, sqlstate, TooOld } from "../src/countersign.js";
-import { CONTRACTS, shopDatabase, temporaryDirectory, waitUntil } from "./database.js";
-import { type Body, FRAMEWORKS, oldPg, type Work } from "./frameworks.js";
+import { type Handle, IdentityCollision, Inbox, MalformedEvent, type NewEvent, type Options, Outbox, Refused, sqlstate, TooOld } from "../src/countersign.js";
+import { CLIENT, CONTRACTS, shopDatabase, temporaryDirectory, waitUntil } from "./database.js";
+import { type Body, FRAMEWORKS, mikroOrm, oldPg, Order, typeOrmDataSource, type Work } from "./frameworks.js";
 
 const { url, column, drop } = await shopDatabase();
 const outbox = new Outbox(CONTRACTS);
@@ -22,6 +25,9 @@ async function place({ handle, execute }: Work, id: string, total: unknown = 1, 
   await execute(`INSERT INTO orders VALUES ('${id}', 1)`);
   return append(handle, id, total, options);
 }
+
+const event = (aggregateId: string, total: unknown = 1): NewEvent =>
+  ({ contract: "shop.order.placed", version: 2, aggregateId, payload: { total } });
 
 interface Envelope {
   aggregate: { id: string };
@@ -132,6 +138,72 @@ for (const [name, connect] of Object.entries(FRAMEWORKS)) {
       await committed();
     });
 
+    // A pg client is the connection itself, and postgres.js 3 does not say when its transaction ends.
+    if (!name.startsWith("pg") && name !== "postgres.js 3") {
+      test("an ended transaction whose connection is in use again", async () => {
+        let ended: unknown;
+        await transaction(({ handle }) => Promise.resolve(void (ended = handle)));
+        const unrelated = AsyncLocalStorage.bind(() => append(ended, "a")); // MikroORM follows the async context
+        await transaction(() => assert.rejects(unrelated(), /transaction/i));
+        await committed();
+      });
+    }
+
+    // postgres.js 3 never settles a query that is queued behind a ROLLBACK.
+    if (name !== "postgres.js 3") {
+      test("an append that races the rollback", async () => {
+        const attempts: Promise<unknown>[] = [];
+        let isEnding = true;
+        await assert.rejects(transaction(({ handle }) => {
+          const attempt = (): void => {
+            attempts.push(append(handle, "a").catch(() => undefined));
+            if (isEnding && attempts.length < 20) {
+              setImmediate(attempt);
+            }
+          };
+          setImmediate(attempt);
+          return Promise.reject(new Error("declined"));
+        }).finally(() => (isEnding = false)), /declined/);
+        await setImmediateAsync();
+        await Promise.all(attempts);
+        await committed();
+      });
+    }
+
+    test("a batch is stored as single appends are", async () => {
+      const shared = { version: 2, eventIndex: 3, occurredAt: new Date(86_400_001), tenantId: "acme", correlationId: "c", causationId: "d" };
+      const payload = ' {"total": 1.10, "customer": "Zoë ? $1 \\" \\u0041"}';
+      const events = ["b", 'a"é', "b"].map((aggregateId, index) =>
+        ({ ...shared, contract: "shop.order.placed", aggregateId, sequence: 2n ** 52n + BigInt(index), payload, eventId: `e-${index}` }));
+      const stored = async (): Promise<unknown[]> =>
+        column("SELECT to_jsonb(e) - 'position' - 'created_at' FROM countersign.outbox_event e ORDER BY position");
+      await transaction(async ({ handle }) => {
+        for (const { contract, aggregateId, sequence, payload, ...options } of events) {
+          await outbox.append(handle, contract, aggregateId, sequence, payload, options);
+        }
+      });
+      const singles = await stored();
+      await reset();
+      await transaction(async ({ handle, execute }) => {
+        await execute("SET LOCAL ROLE countersign_business");
+        assert.deepEqual(await outbox.appendMany(handle, events), ["e-0", "e-1", "e-2"]);
+        assert.deepEqual(await outbox.appendMany(handle, []), []);
+      });
+      assert.deepEqual(await stored(), singles);
+    });
+
+    test("caught rejection of a batch", async () => {
+      for (const [invalid, finding] of [[event("b", "x"), /^payload\/total: type number$/], [event(" b"), /^aggregate_id: /]] as const) {
+        const error = await caught(({ handle }) => outbox.appendMany(handle, [event("a"), invalid, event("c")]));
+        assert.ok(error instanceof Refused, String(error));
+        assert.match(error.findings.join(), finding);
+        assert.equal(error.index, 1);
+      }
+      const twice = { ...event("a"), eventId: "e-1" };
+      assert.equal(sqlstate(await caught(({ handle }) => outbox.appendMany(handle, [twice, twice]))), "23505");
+      await committed();
+    });
+
     test("savepoint", async () => {
       await transaction(async (work) => {
         await work.savepoint((nested) => place(nested, "a"));
@@ -239,6 +311,80 @@ describe("drivers that cannot report their transaction state", () => {
     for (const handle of [undefined, null, {}, url, connected]) {
       await assert.rejects(append(handle, "a"), /TypeError: expected a transaction/);
     }
+  });
+});
+
+describe("framework specifics", () => {
+  afterEach(reset);
+
+  test("Drizzle warns about a transaction that ended before the first append of the process", () => {
+    const program = `
+      import { drizzle } from "drizzle-orm/node-postgres";
+      import { Outbox } from "./dist/src/countersign.js";
+      const [db, outbox] = [drizzle(process.env.URL), new Outbox(process.env.CONTRACTS)];
+      process.on("warning", ({ code }) => console.log(code));
+      const ended = await db.transaction(async (tx) => tx);
+      await db.transaction((tx) => outbox.append(process.env.ENDED ? ended : tx, "shop.order.placed", "a", null, { total: 1 }, { version: 2 }));
+      await db.$client.end();`;
+    const warnings = (ENDED: string): string => execFileSync(process.execPath, ["--input-type=module", "--no-warnings", "-e", program],
+      { cwd: CLIENT, env: { ...process.env, URL: url, CONTRACTS, ENDED }, encoding: "utf8" }).trim();
+    assert.deepEqual([warnings(""), warnings("yes")], ["", "COUNTERSIGN_ENDED_TRANSACTION"]);
+  });
+
+  test("TypeORM's query runners and repositories need a transaction", async (t) => {
+    const dataSource = await typeOrmDataSource(url).initialize();
+    const runner = dataSource.createQueryRunner();
+    t.after(() => dataSource.destroy());
+    for (const handle of [dataSource.manager, dataSource.getRepository(Order), runner, runner.manager]) {
+      await assert.rejects(append(handle, "a"), /dataSource\.transaction/);
+    }
+    await runner.startTransaction();
+    const orders = runner.manager.getRepository(Order);
+    await orders.insert([{ id: "a", total: 1 }, { id: "b", total: 1 }]);
+    await outbox.appendMany(runner, [event("a")]);
+    await outbox.appendMany(orders, [event("b")]);
+    await runner.commitTransaction();
+    await committed("a", "b");
+  });
+
+  test("MikroORM is flushed before an append, but not from a lifecycle hook", async (t) => {
+    const orm = mikroOrm(url);
+    t.after(() => orm.close());
+    await orm.em.transactional(async (em) => {
+      em.create(Order, { id: "a", total: 1 });
+      await append(em, "a");
+      assert.deepEqual(await em.execute("SELECT id FROM orders"), [{ id: "a" }]);
+    });
+    const em = orm.em.fork();
+    em.getEventManager().registerSubscriber({ afterCreate: async (created) => void (await append(created.em, "b")) });
+    em.create(Order, { id: "b", total: 1 });
+    await em.flush();
+    await committed("a", "b");
+  });
+
+  test("schema synchronization keeps the outbox", async (t) => {
+    const tables = "SELECT tablename FROM pg_tables WHERE schemaname = 'countersign' ORDER BY 1";
+    const [before, orm, dataSource] = [await column(tables), mikroOrm(url), await typeOrmDataSource(url).initialize()];
+    t.after(() => Promise.all([orm.close(), dataSource.destroy()]));
+    assert.doesNotMatch(await orm.schema.getUpdateSchemaSQL(), /countersign/);
+    await orm.schema.updateSchema();
+    await dataSource.synchronize();
+    assert.deepEqual(await column(tables), before);
+  });
+
+  test("newestVersion replaces the default version only", async (t) => {
+    const framework = FRAMEWORKS["pg"]!(url);
+    t.after(framework.close);
+    const outbox = new Outbox(CONTRACTS, { newestVersion: true });
+    await framework.transaction(async ({ handle: tx }) => {
+      const orders = [{ id: "a", total: 1 }, { id: "b", total: 2 }];
+      const ids = await outbox.appendMany(tx, orders.map(({ id, total }) => (
+        { contract: "shop.order.placed", aggregateId: id, payload: { total } })));
+      assert.equal(new Set(ids).size, 2);
+    });
+    assert.deepEqual(await column("SELECT payload_version FROM countersign.outbox_event"), [2, 2]);
+    await assert.rejects(async () => framework.transaction(({ handle }) =>
+      outbox.append(handle, "shop.order.placed", "a", null, { total: 1 }, { version: 1 })), /required/);
   });
 });
 

@@ -21,3 +21,17 @@ pub enum Error {
     #[error("cannot append the event: database error")]
     Database(#[source] sqlx::Error),
 }
+
+impl Error {
+    /// Adds the event's position in a batch to a rejection, in the words of `countersign.append_many`.
+    pub(crate) fn at_index(self, index: usize) -> Self {
+        self.prefixed(format!("the event at index {index} was rejected"))
+    }
+
+    pub(crate) fn prefixed(mut self, finding: String) -> Self {
+        if let Self::Refused(findings) = &mut self {
+            findings.0.insert(0, finding);
+        }
+        self
+    }
+}

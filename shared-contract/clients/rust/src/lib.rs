@@ -39,4 +39,4 @@ mod sqlite;
 pub use contract::{Contract, Event};
 pub use countersign_derive::Event;
 pub use error::Error;
-pub use outbox::{Append, Outbox, Sequence, Writer};
+pub use outbox::{Append, NewEvent, Outbox, Sequence, Writer};

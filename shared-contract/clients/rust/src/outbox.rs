@@ -1,6 +1,7 @@
 //! The outbox as a writer sees it.
 
 use crate::{Contract, Error, Event};
+use shared_contract::findings::Findings;
 use std::fmt::Display;
 use std::time::SystemTime;
 use uuid::Uuid;
@@ -41,35 +42,59 @@ impl Outbox {
         sequence: impl Into<Sequence>,
         event: &E,
     ) -> Result<String, Error> {
-        let contract = E::contract();
-        let (payload, schema_sha256) = match contract.payload(event) {
-            Ok(written) => written,
+        let event = self.event(aggregate_id, sequence, event);
+        match event.as_append() {
+            Ok(append) => transaction.append(&append).await?,
             Err(findings) => {
                 transaction.refuse(&findings.to_string()).await;
                 return Err(Error::Refused(findings));
             }
-        };
-        let event_id = self
-            .event_id
-            .clone()
-            .unwrap_or_else(|| Uuid::now_v7().to_string());
-        let append = Append {
+        }
+        Ok(event.id)
+    }
+
+    /// Serializes an event for [`Outbox::append_many`], with this outbox's metadata.
+    pub fn event<E: Event>(
+        &self,
+        aggregate_id: impl Display,
+        sequence: impl Into<Sequence>,
+        event: &E,
+    ) -> NewEvent {
+        let contract = E::contract();
+        let id = self.event_id.clone();
+        NewEvent {
+            id: id.unwrap_or_else(|| Uuid::now_v7().to_string()),
             contract,
-            aggregate_id: &aggregate_id.to_string(),
+            aggregate_id: aggregate_id.to_string(),
             sequence: sequence.into().0,
-            event_id: &event_id,
-            payload: &payload,
-            schema_sha256: Some(schema_sha256),
-            index: self.index,
-            occurred_at: self.occurred_at,
-            correlation_id: self.correlation_id.as_deref(),
-            causation_id: self.causation_id.as_deref(),
-            traceparent: self.traceparent.as_deref(),
-            tracestate: self.tracestate.as_deref(),
-            tenant_id: self.tenant_id.as_deref(),
-        };
-        transaction.append(&append).await?;
-        Ok(event_id)
+            payload: contract.payload(event),
+            metadata: self.clone(),
+        }
+    }
+
+    /// Appends events in order and returns their ids. On PostgreSQL it takes one round trip.
+    ///
+    /// It stores and rejects what [`Outbox::append`] would. Each event has the metadata of the outbox that created it.
+    ///
+    /// # Errors
+    /// [`Error`]; the transaction cannot commit then. The first finding of [`Error::Refused`] has the event's index.
+    pub async fn append_many(
+        &self,
+        transaction: &mut impl Writer,
+        events: &[NewEvent],
+    ) -> Result<Vec<String>, Error> {
+        let mut appends = Vec::with_capacity(events.len());
+        for (index, event) in events.iter().enumerate() {
+            match event.as_append() {
+                Ok(append) => appends.push(append),
+                Err(findings) => {
+                    transaction.refuse(&findings.to_string()).await;
+                    return Err(Error::Refused(findings).at_index(index));
+                }
+            }
+        }
+        transaction.append_many(&appends).await?;
+        Ok(events.iter().map(|event| event.id.clone()).collect())
     }
 
     /// The next event's id; a new UUIDv7 unless said.
@@ -123,6 +148,49 @@ impl Outbox {
         let mut outbox = self.clone();
         say(&mut outbox);
         outbox
+    }
+}
+
+/// An event for [`Outbox::append_many`]. [`Outbox::event`] creates one.
+#[derive(Clone)]
+#[must_use]
+pub struct NewEvent {
+    id: String,
+    contract: &'static Contract,
+    aggregate_id: String,
+    sequence: Option<i64>,
+    /// The text and the schema's hash.
+    payload: Result<(String, &'static str), Findings>,
+    metadata: Outbox,
+}
+
+impl NewEvent {
+    fn as_append(&self) -> Result<Append<'_>, Findings> {
+        let (payload, schema_sha256) = self.payload.as_ref().map_err(Findings::clone)?;
+        let metadata = &self.metadata;
+        Ok(Append {
+            contract: self.contract,
+            aggregate_id: &self.aggregate_id,
+            sequence: self.sequence,
+            event_id: &self.id,
+            payload,
+            schema_sha256: Some(schema_sha256),
+            index: metadata.index,
+            occurred_at: metadata.occurred_at,
+            correlation_id: metadata.correlation_id.as_deref(),
+            causation_id: metadata.causation_id.as_deref(),
+            traceparent: metadata.traceparent.as_deref(),
+            tracestate: metadata.tracestate.as_deref(),
+            tenant_id: metadata.tenant_id.as_deref(),
+        })
+    }
+}
+
+/// Leaves out the payload, so that an event can be logged.
+impl std::fmt::Debug for NewEvent {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut event = formatter.debug_struct("NewEvent");
+        event.field("id", &self.id).finish_non_exhaustive()
     }
 }
 
@@ -183,6 +251,20 @@ pub struct Append<'a> {
 pub trait Writer: Send {
     /// Appends the event. After an error the transaction MUST be unable to commit.
     fn append(&mut self, append: &Append<'_>) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Appends the events in order, one at a time by default. After an error the transaction MUST be unable to commit.
+    fn append_many(
+        &mut self,
+        appends: &[Append<'_>],
+    ) -> impl Future<Output = Result<(), Error>> + Send {
+        async move {
+            for (index, append) in appends.iter().enumerate() {
+                let appended = self.append(append).await;
+                appended.map_err(|error| error.at_index(index))?;
+            }
+            Ok(())
+        }
+    }
 
     /// Makes the transaction unable to commit, since an event was refused before the database was asked.
     fn refuse(&mut self, reason: &str) -> impl Future<Output = ()> + Send;

@@ -2,6 +2,7 @@
 
 use crate::{Append, Error, Writer};
 use shared_contract::findings::Findings;
+use sqlx::error::DatabaseError;
 use sqlx::pool::PoolConnection;
 use sqlx::postgres::{PgConnection, PgDatabaseError, Postgres};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -9,12 +10,21 @@ use std::time::{SystemTime, UNIX_EPOCH};
 const APPEND: &str = "SELECT countersign.append($1, $2, $3, $4, $5, $6, $7, \
      timestamptz 'epoch' + $8::bigint * interval '1 microsecond', $9, $10, $11, $12, $13, $14)";
 
+/// Times are converted as in `APPEND`, and `$2` holds those of the events in `$1`.
+const APPEND_MANY: &str = "SELECT countersign.append_many(coalesce(json_agg(event || jsonb_build_object( \
+         'occurred_at', timestamptz 'epoch' + ($2::bigint[])[place] * interval '1 microsecond') ORDER BY place), '[]')) \
+     FROM jsonb_array_elements($1::text::jsonb) WITH ORDINALITY AS batch (event, place)";
+
 /// What a writer holds: a transaction, a connection of a pool, or one of its own.
 macro_rules! writer {
     ($($connection:ty)*) => {$(
         impl Writer for $connection {
             async fn append(&mut self, event: &Append<'_>) -> Result<(), Error> {
                 append(self, event).await
+            }
+
+            async fn append_many(&mut self, events: &[Append<'_>]) -> Result<(), Error> {
+                append_many(self, events).await
             }
 
             async fn refuse(&mut self, reason: &str) {
@@ -42,6 +52,36 @@ async fn append(connection: &mut PgConnection, event: &Append<'_>) -> Result<(),
         .bind(event.tenant_id)
         .bind(event.schema_sha256);
     query.execute(connection).await.map(|_| ()).map_err(refusal)
+}
+
+async fn append_many(connection: &mut PgConnection, events: &[Append<'_>]) -> Result<(), Error> {
+    let members = events.iter().map(|event| {
+        serde_json::json!({
+            "contract": event.contract.id(),
+            "aggregate_id": event.aggregate_id,
+            "payload": event.payload,
+            "sequence": event.sequence,
+            "event_index": event.index,
+            "version": event.contract.version(),
+            "event_id": event.event_id,
+            "correlation_id": event.correlation_id,
+            "causation_id": event.causation_id,
+            "traceparent": event.traceparent,
+            "tracestate": event.tracestate,
+            "tenant_id": event.tenant_id,
+            "schema_sha256": event.schema_sha256,
+        })
+    });
+    let times = events.iter().map(|event| event.occurred_at);
+    let times: Vec<_> = times.map(|time| time.map(epoch_micros)).collect();
+    let query = sqlx::query(APPEND_MANY)
+        .bind(members.collect::<serde_json::Value>().to_string())
+        .bind(times);
+    query.execute(connection).await.map(drop).map_err(|error| {
+        let message = error.as_database_error().map(DatabaseError::message);
+        let position = message.unwrap_or_default().to_owned();
+        refusal(error).prefixed(position)
+    })
 }
 
 /// The function's only answer is an error, which leaves the transaction nothing but to roll back. Where it

@@ -41,6 +41,57 @@ async fn left(pool: &PgPool) -> (Vec<String>, i64) {
 }
 
 #[test]
+fn a_batch_is_stored_as_single_appends_are() {
+    with_outbox("batch", |pool| async move {
+        let stored = "SELECT (to_jsonb(e) - 'position' - 'created_at')::text FROM countersign.outbox_event e ORDER BY position";
+        let instant = std::time::UNIX_EPOCH + std::time::Duration::from_nanos(1_999_999_999);
+        let outbox = Outbox::new().occurred_at(instant).tenant_id("acme");
+        let (first, second) = (outbox.event_id("e-2").index(3), outbox.event_id("e-1"));
+
+        let mut tx = pool.begin().await.expect("begun");
+        first
+            .append(&mut tx, "a\"é", 2, &GOOD)
+            .await
+            .expect("appended");
+        second
+            .append(&mut tx, "b", 1, &GOOD)
+            .await
+            .expect("appended");
+        let singles = sqlx::query_scalar::<_, String>(stored).fetch_all(&mut *tx);
+        let singles = singles.await.expect("read");
+        tx.rollback().await.expect("rolled back");
+
+        let mut tx = pool.begin().await.expect("begun");
+        let none = outbox.append_many(&mut tx, &[]).await;
+        assert!(none.expect("appended").is_empty());
+        let events = [first.event("a\"é", 2, &GOOD), second.event("b", 1, &GOOD)];
+        let ids = outbox.append_many(&mut tx, &events).await;
+        assert_eq!(ids.expect("appended"), ["e-2", "e-1"]);
+        let batch = sqlx::query_scalar::<_, String>(stored).fetch_all(&mut *tx);
+        assert_eq!(batch.await.expect("read"), singles);
+    });
+}
+
+#[test]
+fn a_rejected_batch_names_the_event_and_commits_nothing() {
+    with_outbox("rejected_batch", |pool| async move {
+        let outbox = Outbox::new();
+        for (id, payload, field) in [("b", &BAD, "total"), (" b", &GOOD, "aggregate_id")] {
+            let mut tx = pool.begin().await.expect("begun");
+            insert_order(&mut tx, "a").await;
+            let events = [outbox.event("a", 1, &GOOD), outbox.event(id, 1, payload)];
+            let Err(Error::Refused(findings)) = outbox.append_many(&mut tx, &events).await else {
+                panic!("{id} is not rejected");
+            };
+            assert_eq!(findings.0[0], "the event at index 1 was rejected");
+            assert!(findings.0[1].contains(field), "{findings}");
+            tx.commit().await.expect("answered with a rollback");
+            assert_eq!(left(&pool).await, (vec![], 0));
+        }
+    });
+}
+
+#[test]
 fn a_row_and_its_event_commit_together() {
     with_outbox("together", |pool| async move {
         let outbox = Outbox::new();

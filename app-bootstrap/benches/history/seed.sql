@@ -15,6 +15,9 @@ WITH event AS (
                   '"payload":{"customer": "Ada", "total": "19.90", "lines": [{"sku": "tea", "quantity": 2}]}}',
                   id, aggregate, n, id)::bytea
       FROM event
+), reconciled AS (
+    -- These events have no delivery history.
+    UPDATE countersign.outbox_reconciliation SET start_position = $2 + 1
 ), applied AS (
     INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256)
     SELECT 'billing', 0, 'system', id, sha256(id::bytea) FROM event WHERE n > $3 * 0.9

@@ -340,7 +340,8 @@ impl Scene {
                    FROM countersign.outbox_event, generate_series(1, {events}) i; \
                  DELETE FROM countersign.outbox_event \
                   WHERE position = (SELECT position FROM countersign.outbox_waiting); \
-                 DELETE FROM countersign.outbox_waiting"
+                 DELETE FROM countersign.outbox_waiting; \
+                 UPDATE countersign.outbox_reconciliation SET start_position = currval('countersign.outbox_position') + 1"
             ))
             .await;
         // Not among other statements: those are one transaction.

@@ -44,6 +44,8 @@ pub struct Cli {
 enum RootCommand {
     #[command(flatten)]
     Outbox(Command<Secret>),
+    /// Show whether every event is accounted for, and list and resend the missing ones
+    Reconciliation(inbound_cli::Group<inbound_cli::Reconciliation, Secret>),
     /// Develop without Kafka: migrate, reload contracts, print events, deliver webhooks and serve the console
     Dev(dev::Dev),
     /// Take over an outbox table from Debezium, without changing its producers or consumers
@@ -109,6 +111,11 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         RootCommand::Outbox(command) => {
             let profile = profile.unwrap_or(Path::new("countersign.toml"));
             dispatch(command, profile, json).await
+        }
+        RootCommand::Reconciliation(group) => {
+            let profile = profile.unwrap_or(Path::new("countersign.toml"));
+            let connect = |endpoint| operator::connect(endpoint, profile, json);
+            Ok(group.run(connect).await?.into())
         }
         RootCommand::Dev(options) => {
             let profile = config::load(profile.unwrap_or(Path::new("countersign.toml")))?;

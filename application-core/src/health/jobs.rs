@@ -1,5 +1,6 @@
 //! The results that background jobs report, for logs and metrics.
 
+use super::accounts::Account;
 use crate::store::StoreError;
 use std::time::Duration;
 
@@ -27,6 +28,9 @@ pub enum Observation<'a> {
     },
     /// This destination now uses its topic's added partitions.
     HandoverCompleted(&'a str),
+    /// The accounts of this process's destinations; empty if the store did not provide them.
+    #[doc(hidden)]
+    Reconciled(&'a [Account]),
 }
 
 /// Receives [`Observation`]s. It must not block.

@@ -2,6 +2,7 @@
 //!
 //! Invariant: normal operation produces no log line. A finding is logged once when it starts and once when it clears.
 
+pub(crate) mod accounts;
 mod finding;
 pub(crate) mod jobs;
 mod readiness;

@@ -3,6 +3,7 @@
 mod erasure;
 pub mod ports;
 pub mod reconcile;
+mod reconciliation;
 mod republish;
 mod search;
 mod verification;

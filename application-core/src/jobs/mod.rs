@@ -8,6 +8,7 @@ mod erasure;
 mod handover;
 mod history;
 pub mod ports;
+mod reconciliation;
 
 pub use crate::health::jobs::{FailureReporter, Observation, Observer};
 pub use adoption::adoption_findings;
@@ -91,6 +92,9 @@ impl BackgroundJobs {
         if let Some(topics) = &self.topics {
             jobs.push(Box::pin(self.record_topic_ids(topics)));
             jobs.push(Box::pin(self.complete_handovers(topics)));
+            if let Some(store) = self.store.reconciliation() {
+                jobs.push(Box::pin(self.reconcile(store, topics.inspector.as_ref())));
+            }
         }
         join_all(jobs).await;
     }

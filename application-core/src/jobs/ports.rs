@@ -88,6 +88,11 @@ pub trait TopicInspector: Send + Sync {
         partitions: i32,
     ) -> Result<(TopicIdentity, Vec<PartitionOffsets>), String>;
 
+    /// Whether a destination's topic may be compacted.
+    fn allows_compaction(&self, _destination: &str) -> bool {
+        false
+    }
+
     /// Closes the connections that [`group_offsets`](Self::group_offsets) opened.
     fn disconnect(&self);
 }

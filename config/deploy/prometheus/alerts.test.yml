@@ -184,6 +184,21 @@ tests:
               impact: Publishing to Kafka or a subscription is delayed. The runbook says whether it recovers automatically.
               runbook: runbooks/HANDOVER_WAITS.md
 
+  - name: a discrepancy pages at once, and only once
+    interval: 1m
+    input_series:
+      - {series: 'countersign_reason_seconds{code="EVENTS_MISSING"}', values: '0+60x5'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: CountersignStandsStill}
+      - eval_time: 0m
+        alertname: CountersignDiscrepancy
+        exp_alerts:
+          - exp_labels: {severity: page, code: EVENTS_MISSING}
+            exp_annotations:
+              summary: 'Reconciliation found a discrepancy: EVENTS_MISSING'
+              impact: Consumers lack committed events, or have events that the database lost. This needs an operator.
+              runbook: runbooks/EVENTS_MISSING.md
+
   - name: a data gap pages at once, a connector outage after two minutes, and a shadow opens a ticket
     interval: 1m
     input_series:

@@ -17,7 +17,7 @@ groups:
 
       # The threshold ignores leader elections and short outages.
       - alert: CountersignStandsStill
-        expr: max by (job, code) (countersign_reason_seconds{code!~"TOPIC_RECREATED|TROUBLE|RECORDS_HELD|UNVERIFIED_EVENTS|FROZEN|FENCED|BACKLOG_.*|CDC_.*|DATA_GAP_SUSPECTED"}) > 60
+        expr: max by (job, code) (countersign_reason_seconds{code!~"TOPIC_RECREATED|TROUBLE|RECORDS_HELD|UNVERIFIED_EVENTS|FROZEN|FENCED|BACKLOG_.*|CDC_.*|EVENTS_MISSING|UNEXPLAINED_RECORDS|DATA_GAP_SUSPECTED"}) > 60
         labels: {severity: page}
         annotations:
           summary: 'Event delivery is stalled or degraded: {{ $labels.code }} for {{ $value | humanizeDuration }}'
@@ -102,6 +102,14 @@ groups:
           summary: The Debezium connector may have skipped events
           impact: Consumers may lack events until a backfill resends them. They are still in the outbox.
           runbook: runbooks/DATA_GAP_SUSPECTED.md
+
+      - alert: CountersignDiscrepancy
+        expr: max by (job, code) (countersign_reason_seconds{code=~"EVENTS_MISSING|UNEXPLAINED_RECORDS"}) >= 0
+        labels: {severity: page}
+        annotations:
+          summary: 'Reconciliation found a discrepancy: {{ $labels.code }}'
+          impact: Consumers lack committed events, or have events that the database lost. This needs an operator.
+          runbook: 'runbooks/{{ $labels.code }}.md'
 
       # The threshold ignores a rebalance and the automatic restart of a failed task.
       - alert: CountersignConnector

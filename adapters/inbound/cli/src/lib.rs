@@ -28,6 +28,8 @@ pub use debezium::cdc::{CdcCommand, CdcSession};
 pub use debezium::cutover::{CutoverCommand, CutoverJustification, CutoverPrinter, CutoverSession};
 pub use exit::Exit;
 pub use health::describe;
+#[doc(hidden)]
+pub use history::reconciliation::Reconciliation;
 pub use init::init;
 pub use manual::{print_completions, write_man_pages};
 pub use migrate::script::MigrationScript;

@@ -17,6 +17,7 @@ mod dead_letters;
 mod deprecated;
 mod error;
 mod feed;
+mod filter;
 mod inspector;
 mod log;
 mod member;

@@ -3,6 +3,7 @@
 //! Invariant: the consumer joins its group only after the store has accepted the topic's identity.
 
 use crate::error::ConsumerError;
+use crate::filter::RENEWAL_INTERVAL;
 use crate::inspector::Inspector;
 use crate::member::Member;
 use crate::session::Session;
@@ -123,7 +124,10 @@ impl Member {
             .attach(topic, self.group(), &observed, partitions)
             .await?
         {
-            AttachOutcome::Ready(state) => self.adopt_moved_offsets(store, inspector, state).await,
+            AttachOutcome::Ready(state) => {
+                self.record_filter(store, inspector, &state).await?;
+                self.adopt_moved_offsets(store, inspector, state).await
+            }
             AttachOutcome::StaleMetadata => Err(AttachError::Transient(format!(
                 "topic {topic} was recreated, but a broker still reports its old id; waiting for current metadata"
             ))),
@@ -223,6 +227,7 @@ impl Member {
 
     /// Measures lag and reports it to the store. Returns when an operator or another member has reset the subscription.
     async fn monitor(&self, session: &Session, inspector: &Inspector) -> Result<(), StoreError> {
+        let mut filter_recorded = Instant::now();
         loop {
             Sleep.sleep(REPORT_INTERVAL).await;
             let report = self.measure(session, inspector).await;
@@ -236,6 +241,11 @@ impl Member {
                     Ok(state) if state.stamp != session.stamp => return Ok(()),
                     Ok(state) => {
                         self.status.checkpointed(&state);
+                        if filter_recorded.elapsed() >= RENEWAL_INTERVAL {
+                            filter_recorded = Instant::now();
+                            // The next renewal is the retry.
+                            let _ = self.record_filter(store, inspector, &state).await;
+                        }
                         *lock(&session.state) = state;
                     }
                     Err(error @ StoreError::Refused { .. }) => return Err(error),

@@ -73,6 +73,12 @@ impl Subscription {
         self.contracts.is_empty()
     }
 
+    /// The ids of the contracts, in ascending order.
+    #[doc(hidden)]
+    pub fn contract_ids(&self) -> Vec<&str> {
+        self.contracts.keys().map(String::as_str).collect()
+    }
+
     /// Reads a record.
     pub fn read(&self, mut record: Record) -> Reading {
         // Operators select held records by these headers. A held record's earlier mapping is replaced.

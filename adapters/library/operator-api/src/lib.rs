@@ -17,6 +17,8 @@ pub mod findings;
 pub mod history;
 pub mod inbox;
 pub mod payload;
+#[doc(hidden)]
+pub mod reconciliation;
 pub mod replay;
 pub mod republish;
 mod schema;

@@ -22,6 +22,9 @@ use tokio::sync::{mpsc, oneshot};
 const BATCH_RECORDS: usize = 2_000;
 const BATCH_BYTES: usize = 4 << 20;
 const POLL: Duration = Duration::from_millis(100);
+/// How long one attempt waits for other producers' transactions.
+const TRANSACTION_WAIT: Duration = Duration::from_secs(5);
+const COMMITTED: &str = "read_committed";
 
 type Batch = Result<Option<Vec<TopicRecord>>, TopicReadError>;
 
@@ -56,7 +59,7 @@ impl KafkaTopicReader {
         let (opened, ends) = oneshot::channel();
         let (sender, batches) = mpsc::channel(1);
         tokio::task::spawn_blocking(move || {
-            let open = Client::new(&connection, &name).and_then(|client| {
+            let open = Client::new(&connection, &name, COMMITTED).and_then(|client| {
                 let assigned = client.assign(from.as_ref());
                 Ok((assigned.map_err(|error| client.explain(&error))?, client))
             });
@@ -96,9 +99,20 @@ impl TopicReader for KafkaTopicReader {
 impl TopicDescriber for KafkaTopicReader {
     async fn describe(&self, topic: &str) -> Result<TopicFacts, TopicReadError> {
         let (connection, name) = (self.connection.clone(), topic.to_owned());
-        let facts =
-            tokio::task::spawn_blocking(move || Client::new(&connection, &name)?.describe());
+        let facts = tokio::task::spawn_blocking(move || {
+            Client::new(&connection, &name, COMMITTED)?.describe()
+        });
         facts.await.map_err(|_| interrupted(topic))?
+    }
+
+    async fn wait_for_transactions(&self, topic: &str) -> Result<(), TopicReadError> {
+        let (connection, name) = (self.connection.clone(), topic.to_owned());
+        let waited = tokio::task::spawn_blocking(move || {
+            // The end offset is the high watermark for this client, and the last stable offset for the other.
+            let written = Client::new(&connection, &name, "read_uncommitted")?.ends()?;
+            Client::new(&connection, &name, COMMITTED)?.wait_until_stable(&written)
+        });
+        waited.await.map_err(|_| interrupted(topic))?
     }
 }
 
@@ -120,7 +134,7 @@ impl TopicCursor for Cursor {
 }
 
 impl Client {
-    fn new(connection: &Connection, topic: &str) -> Result<Self, TopicReadError> {
+    fn new(connection: &Connection, topic: &str, isolation: &str) -> Result<Self, TopicReadError> {
         let explain = |error| unavailable(topic, creation_failure(&error).reason);
         let consumer = connection
             .client_config()
@@ -129,7 +143,7 @@ impl Client {
             .set("enable.auto.commit", "false")
             .set("enable.auto.offset.store", "false")
             .set("auto.offset.reset", "earliest")
-            .set("isolation.level", "read_committed")
+            .set("isolation.level", isolation)
             // A partition may end with a transaction marker instead of a record.
             .set("enable.partition.eof", "true")
             .set("queued.max.messages.kbytes", "8192")
@@ -162,6 +176,33 @@ impl Client {
             cleanup: Cleanup::from_settings(&topic.map_err(explain)?.settings),
             start_offsets,
         })
+    }
+
+    fn ends(&self) -> Result<Offsets, TopicReadError> {
+        let ends = (self.partitions()).and_then(|all| self.look_up(&all, Offset::End));
+        ends.map_err(|error| self.explain(&error))
+    }
+
+    fn wait_until_stable(&self, written: &Offsets) -> Result<(), TopicReadError> {
+        let start = Instant::now();
+        loop {
+            let stable = self.ends()?;
+            let hidden = stable
+                .iter()
+                .find(|(partition, end)| written.get(partition) > Some(end));
+            let Some((partition, offset)) = hidden else {
+                return Ok(());
+            };
+            if start.elapsed() > TRANSACTION_WAIT {
+                let reason = format!(
+                    "another producer's open transaction hides partition {partition} from offset {offset}, so the \
+                     verification cannot tell what is missing until it ends"
+                );
+                return Err(unavailable(&self.topic, reason));
+            }
+            // Nothing is assigned, so this only waits.
+            drop(self.consumer.poll(POLL));
+        }
     }
 
     fn partitions(&self) -> KafkaResult<Vec<i32>> {

@@ -164,8 +164,9 @@ CREATE OR REPLACE FUNCTION delivered_positions(after bigint, last bigint) RETURN
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$ SELECT position FROM outbox_status WHERE position > after AND position <= last AND state = 'DELIVERY_RECORDED' $$;
 
--- The events that were resolved before `cutoff` and have no legal hold. An event is resolved by a settled batch, an
--- operator's decision (O4) or a CDC proof. It has no settings, so that it is inlined into its caller's statement.
+-- The events that were resolved before `cutoff`, have no legal hold and are not reported as missing. An event is resolved
+-- by a settled batch, an operator's decision (O4) or a CDC proof. It has no settings, so that it is inlined into its
+-- caller's statement.
 CREATE OR REPLACE FUNCTION resolved_before(cutoff timestamptz) RETURNS TABLE ("position" bigint, placed_at timestamptz)
     LANGUAGE sql STABLE
 AS $$
@@ -176,6 +177,7 @@ AS $$
            AND NOT EXISTS (SELECT FROM outbox_parked p WHERE p.position = e.position)
            AND e.position < (SELECT republish_floor())
            AND NOT EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = e.position)
+           AND NOT EXISTS (SELECT FROM outbox_discrepancy m WHERE m.position = e.position AND m.acknowledged_at IS NULL)
            AND CASE WHEN d.state <> 'READY' THEN d.state IN ('SKIPPED', 'COMPENSATED', 'LEGACY_ACCEPTED_UNVERIFIED')
                     WHEN e.lane IS NULL THEN e.position < (SELECT cdc_proved_below())
                          AND (SELECT c.dispatch_authority = 'CDC' FROM outbox_event c WHERE c.position = e.position)
@@ -251,6 +253,7 @@ BEGIN
         bound := position_at(cutoff);
         SELECT array_agg(r.position), array_agg(r.placed_at) INTO positions, placed
           FROM (SELECT * FROM resolved_before(cutoff) e WHERE e.position < bound ORDER BY e.position LIMIT most) AS r;
+        PERFORM note_expiry(positions, cutoff);
         RETURN delete_expired(positions, placed, cutoff - older_than, most);
     END IF;
     LOCK TABLE outbox_retention_cursor IN EXCLUSIVE MODE;
@@ -268,6 +271,7 @@ BEGIN
              CROSS JOIN LATERAL (SELECT * FROM resolved_before(cutoff) e WHERE e.position = due.position OFFSET 0) AS e
              WHERE due.period = of_period ORDER BY due.position LIMIT most - cardinality(positions)) AS r;
     END LOOP;
+    PERFORM note_expiry(positions, clock_timestamp() - least(older_than, (SELECT min(period) FROM outbox_contract_retention)));
     removed := delete_expired(positions, placed, clock_timestamp() - 2 * older_than, most);
     DELETE FROM outbox_retention_due due WHERE NOT EXISTS (SELECT FROM outbox_event e WHERE e.position = due.position);
     RETURN removed;

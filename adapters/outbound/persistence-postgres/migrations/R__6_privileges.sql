@@ -203,3 +203,11 @@ GRANT EXECUTE ON FUNCTION advance_erasure, step_erasure, finish_erasure, erasure
 -- Republishing. Only its functions change these tables.
 GRANT SELECT ON outbox_republish, outbox_republish_key TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION select_republish, republish_batch TO countersign_operator;
+
+-- Reconciliation. Only its functions change its tables.
+GRANT SELECT ON outbox_acknowledged_batch TO countersign_relay, countersign_reader, countersign_operator;
+GRANT SELECT ON outbox_discrepancy, inbox_filter TO countersign_reader, countersign_operator;
+GRANT EXECUTE ON FUNCTION reconciliation_status TO countersign_relay, countersign_reader, countersign_operator;
+GRANT EXECUTE ON FUNCTION reconcile, record_unexplained TO countersign_relay;
+GRANT EXECUTE ON FUNCTION record_filter TO countersign_consumer;
+GRANT EXECUTE ON FUNCTION matches_discrepancy, repair_discrepancies, acknowledge_discrepancies TO countersign_operator;

@@ -119,6 +119,10 @@ impl TopicInspector for KafkaInspector {
         Ok((identity, offsets.into_values().collect()))
     }
 
+    fn allows_compaction(&self, destination: &str) -> bool {
+        self.profile.allows_compaction(destination)
+    }
+
     fn disconnect(&self) {
         self.clients().clear();
     }

@@ -1,6 +1,7 @@
 //! Event history: search, verification, republishing and erasure.
 
 pub(crate) mod erasure;
+mod reconciliation;
 mod republish;
 mod search;
 mod verify;

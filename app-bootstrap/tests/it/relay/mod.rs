@@ -4,5 +4,5 @@ mod attested;
 mod bounds;
 mod outage;
 mod releases;
-mod scale;
+pub(crate) mod scale;
 mod serve;

@@ -249,7 +249,7 @@ const COPIES: &str = "
            encode(sha256((CASE WHEN n <= RECORDED + TROUBLED THEN n ELSE (n - TROUBLED - RECORDED) * 10 + RECORDED END)
                          ::text::bytea), 'hex'), envelope_sha256, envelope_bytes
       FROM outbox_event, generate_series(1, RECORDED + TROUBLED * 11 / 10) AS n;
-    SELECT setval('outbox_position', max(position)) FROM outbox_event;
+    UPDATE outbox_reconciliation SET start_position = (SELECT setval('outbox_position', max(position)) + 1 FROM outbox_event);
     INSERT INTO outbox_window (window_id, phase, lane, first_position, last_position, positions, sent, written_at)
     SELECT sha256(n::text::bytea), 'SETTLED', lane, n * 100, n * 100 + 99, '', 100,
            clock_timestamp() - interval '1 hour' * (1 - n * 100.0 / RECORDED)
@@ -338,7 +338,7 @@ async fn a_million_in_trouble_are_looked_at_page_by_page() {
 }
 
 /// Asks for a page as whoever the token names.
-fn look(door: &[(String, String)], path: &str) -> String {
+pub(crate) fn look(door: &[(String, String)], path: &str) -> String {
     let (address, token) = (door[0].1.strip_prefix("http://").unwrap(), &door[1].1);
     let mut stream = TcpStream::connect(address).unwrap();
     write!(

@@ -30,6 +30,12 @@ pub trait TopicReader: Send + Sync {
 pub trait TopicDescriber: TopicReader {
     /// The topic's incarnation, cleanup settings and start offsets, as the brokers report them now.
     async fn describe(&self, topic: &str) -> Result<TopicFacts, TopicReadError>;
+
+    /// Waits a few seconds at most until a read would return every record that is in the topic now. Another producer's
+    /// open transaction hides the records behind it; if it stays open, the error is [`TopicReadError::Unavailable`].
+    async fn wait_for_transactions(&self, _topic: &str) -> Result<(), TopicReadError> {
+        Ok(())
+    }
 }
 
 /// A read in progress. Dropping it ends the read.

@@ -53,6 +53,25 @@ pub trait VerificationRun: Send + Sync {
     /// Counts the absent events by position, and adds the problems to the report.
     async fn record(&mut self, absences: &[(i64, Absence)]) -> Result<(), StoreError>;
 
+    /// For a verification of recent events: the time, in Unix milliseconds, from which their records are expected.
+    #[doc(hidden)]
+    fn recent_from(&self) -> Option<i64> {
+        None
+    }
+
+    /// Whether any event is left in the expected set.
+    #[doc(hidden)]
+    async fn has_unmatched(&mut self) -> Result<bool, StoreError> {
+        Ok(true)
+    }
+
+    /// Reports those of the records that name the verified destination and have no event, unless the event was erased
+    /// or may have expired.
+    #[doc(hidden)]
+    async fn record_unexplained(&mut self, _records: &[OutboxRecord]) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Ends the run and discards its expected set.
     async fn end(&mut self, end: RunEnd<'_>) -> Result<(), StoreError>;
 }
@@ -100,6 +119,22 @@ pub struct ObservedRecord {
     pub partition: i32,
     /// Its offset.
     pub offset: i64,
+}
+
+/// A record that an outbox published, as its event id and destination show.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OutboxRecord {
+    /// The destination that it names.
+    pub destination: String,
+    /// The event id that it carries.
+    pub event_id: EventId,
+    /// Its partition.
+    pub partition: i32,
+    /// Its offset.
+    pub offset: i64,
+    /// Its timestamp in Unix milliseconds.
+    pub timestamp: Option<i64>,
 }
 
 /// How a run ended.

@@ -1,4 +1,5 @@
-//! Runs verifications: reads a whole topic and reports the delivered events that are missing or different.
+//! Runs verifications: reads a topic, and reports the delivered events that are missing or different and the records
+//! that have no event.
 //!
 //! Invariant: events are matched by content, never by offset, so every wire format and a mirrored topic can be
 //! verified. The expected set is fixed before the read begins, and memory use is one page of events or records.
@@ -8,14 +9,15 @@ use crate::clock::Timer;
 use crate::health::jobs::{FailureReporter, Observer};
 use crate::history::ports::topic_reader::{ReadFrom, TopicDescriber, TopicReadError, TopicRecord};
 use crate::history::ports::verification::{
-    DeliveredEvent, ObservedRecord, RecordDigest, RunEnd, VerificationQueue, VerificationRun,
+    DeliveredEvent, ObservedRecord, OutboxRecord, RecordDigest, RunEnd, VerificationQueue,
+    VerificationRun,
 };
 use crate::relay::render::render;
 use crate::store::StoreError;
 use crate::wire::metadata;
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{Sha256Digest, envelope_sha256};
-use domain_core::identity::{CommandId, EventId};
+use domain_core::identity::{CommandId, EventId, LogicalDestinationId};
 use domain_core::verification::{TopicFacts, TopicRead};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -86,16 +88,17 @@ impl Verifier {
         run.locate().await?;
         let mut first_timestamps = BTreeMap::new();
         if let Some(before) = &before {
-            let mut cursor = self.topics.read(topic, ReadFrom::Beginning).await?;
-            while let Some(records) = cursor.next_batch().await? {
-                for record in &records {
-                    let timestamp = record.timestamp.unwrap_or_default();
-                    first_timestamps
-                        .entry(record.partition)
-                        .or_insert(timestamp);
-                }
-                let observed: Vec<_> = records.iter().map(observed).collect();
-                run.observe(&observed, before.cleanup.compacts).await?;
+            self.topics.wait_for_transactions(topic).await?;
+            let (compacted, recent) = (before.cleanup.compacts, run.recent_from());
+            if let Some(time) = recent {
+                self.read(topic, ReadFrom::Time(time), compacted, run)
+                    .await?;
+            }
+            // Timestamps are only a shortcut: nothing is called missing without a complete read.
+            if recent.is_none() || run.has_unmatched().await? {
+                first_timestamps = self
+                    .read(topic, ReadFrom::Beginning, compacted, run)
+                    .await?;
             }
         }
         // Retention may have advanced during the read.
@@ -124,6 +127,35 @@ impl Verifier {
                 .map(|event| (event.position, read.explain(event)));
             run.record(&absences.collect::<Vec<_>>()).await?;
         }
+    }
+
+    /// Passes a topic's records to the run, and returns the timestamp of each partition's first.
+    async fn read(
+        &self,
+        topic: &str,
+        from: ReadFrom,
+        compacted: bool,
+        run: &mut dyn VerificationRun,
+    ) -> Result<BTreeMap<i32, i64>, ReconcileError> {
+        let mut first_timestamps = BTreeMap::new();
+        let mut cursor = self.topics.read(topic, from).await?;
+        while let Some(records) = cursor.next_batch().await? {
+            for record in &records {
+                let timestamp = record.timestamp.unwrap_or_default();
+                first_timestamps
+                    .entry(record.partition)
+                    .or_insert(timestamp);
+            }
+            let observed: Vec<_> = records.iter().map(observed).collect();
+            run.observe(&observed, compacted).await?;
+            let published: Vec<_> = records
+                .iter()
+                .zip(observed)
+                .filter_map(outbox_record)
+                .collect();
+            run.record_unexplained(&published).await?;
+        }
+        Ok(first_timestamps)
     }
 
     async fn describe(&self, topic: &str) -> Result<Option<TopicFacts>, TopicReadError> {
@@ -173,6 +205,32 @@ fn observed(record: &TopicRecord) -> ObservedRecord {
         partition: record.partition,
         offset: record.offset,
     }
+}
+
+/// Recognizes the wire formats that name a destination, which are all but `record`.
+fn outbox_record((record, observed): (&TopicRecord, ObservedRecord)) -> Option<OutboxRecord> {
+    // Both documents have the destination among their first members, ahead of any free text.
+    let member = |start: &str, name: &str| {
+        let rest = record.value.as_deref()?.strip_prefix(start.as_bytes())?;
+        let mut parts = rest.split(|byte| *byte == b'"').take(40);
+        parts.find(|part| *part == name.as_bytes())?;
+        std::str::from_utf8(parts.nth(1)?).ok()
+    };
+    let source = || {
+        record
+            .header("ce_source")
+            .or_else(|| member(STRUCTURED_START, "source"))
+    };
+    let destination = member(ENVELOPE_START, "logicalDestination")
+        .or_else(|| record.header(metadata::DESTINATION.header))
+        .or_else(|| source()?.strip_prefix('/'))?;
+    Some(OutboxRecord {
+        destination: LogicalDestinationId::parse(destination).ok()?.to_string(),
+        event_id: observed.event_id?,
+        partition: record.partition,
+        offset: record.offset,
+        timestamp: record.timestamp,
+    })
 }
 
 /// Leaves out trace headers, which differ between sends, and all headers of an envelope, which repeat its fields and

@@ -62,6 +62,18 @@ pub trait TopicStore: Send + Sync {
         offset: i64,
     ) -> Result<(), StoreError>;
 
+    /// Records the contracts that a member accepts, and the group's next offset in each partition, for reconciliation.
+    #[doc(hidden)]
+    async fn record_filter(
+        &self,
+        _topic: &str,
+        _identity: &TopicIdentity,
+        _contracts: &[&str],
+        _next_offsets: &[i64],
+    ) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Ties a replay to the observed incarnation unless it has one already, and returns the one that it has.
     async fn pin_replay(
         &self,

@@ -5,12 +5,15 @@
 mod descriptor;
 mod force_handover;
 mod invocation;
+mod reconciliation;
 mod reset_subscription;
 #[cfg(test)]
 mod tests;
 
 pub use descriptor::{Descriptor, Format, Parameter};
 pub use invocation::{InvalidArgument, Invocation, Rejection};
+
+use reconciliation::{acknowledge, repair};
 
 macro_rules! actions {
     ($($kind:ident => $module:ident,)+) => {
@@ -37,4 +40,6 @@ macro_rules! actions {
 actions! {
     ResetSubscription => reset_subscription,
     ForceHandover => force_handover,
+    RepairMissingEvents => repair,
+    AcknowledgeDiscrepancies => acknowledge,
 }

@@ -7,6 +7,8 @@ mod disposition;
 pub mod erasure;
 mod filter;
 mod hold;
+#[doc(hidden)]
+pub mod reconciliation;
 mod refusal;
 #[doc(hidden)]
 pub mod republish;

@@ -4,6 +4,7 @@
 //! and an action on an event names the generation and row version that the operator saw.
 
 use super::erasure::ErasureStore;
+use super::reconciliation::ReconciliationStore;
 use super::republish::Republisher;
 use super::verification::VerificationReports;
 use super::{ActionContext, ActionOutcome, OperatorAction, Refusal, SubscriptionAdmin};
@@ -69,6 +70,12 @@ pub trait OperatorStore: Send + Sync {
 
     /// Topic verifications, if this store supports them.
     fn verifications(&self) -> Option<&dyn VerificationReports> {
+        None
+    }
+
+    /// Continuous reconciliation, if this store supports it.
+    #[doc(hidden)]
+    fn reconciliation(&self) -> Option<&dyn ReconciliationStore> {
         None
     }
 

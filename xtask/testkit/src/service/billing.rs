@@ -198,17 +198,22 @@ pub async fn audited(scene: &Scene, action: &str) -> Vec<Value> {
         .collect()
 }
 
-/// Runs the runbook's statement that resends missed events.
+/// Repairs what reconciliation finds, until the subscription has every event of its replaced topics.
 pub async fn resend_missed(scene: &Scene) {
-    let (_, sql) = include_str!("../../../../runbooks/TOPIC_RECREATED.md")
-        .rsplit_once("```sql")
-        .unwrap();
-    let sql = format!(
-        "SET ROLE countersign_operator; {}",
-        sql.split_once("```").unwrap().0
-    );
-    sqlx::raw_sql(sqlx::AssertSqlSafe(sql))
-        .execute(&mut scene.connect().await)
-        .await
-        .unwrap();
+    let unsent = "SELECT event_id FROM countersign.outbox_discrepancy WHERE consumer_id = 'billing' AND resent_at IS NULL";
+    let missed = "SELECT event_id FROM countersign.inbox_missed_event";
+    eventually("the missed events are repaired", async || {
+        if !texts(scene, unsent).await.is_empty() {
+            // It is rejected if the events have arrived meanwhile.
+            scene.output(
+                &[
+                    &["reconciliation", "repair", "--subscription", "billing"][..],
+                    &REASON,
+                ]
+                .concat(),
+            );
+        }
+        texts(scene, missed).await.is_empty().then_some(())
+    })
+    .await;
 }

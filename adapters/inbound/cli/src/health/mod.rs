@@ -21,7 +21,7 @@ pub async fn describe<B: AsRef<[u8]>>(
             Ok(None) => continue,
             Ok(Some(body)) => {
                 let descriptor: Value = serde_json::from_slice(body.as_ref())?;
-                ready &= descriptor["ready"] == true;
+                ready &= descriptor["ready"] == true && is_accounted_for(&descriptor);
                 match json {
                     true => say(&descriptor)?,
                     false => say(render(&descriptor))?,
@@ -46,6 +46,17 @@ pub async fn describe<B: AsRef<[u8]>>(
         return Ok(Exit::NotRunning);
     }
     Ok(if ready { Exit::Done } else { Exit::NotReady })
+}
+
+/// Discrepancies leave a process ready, because restarting it would repair nothing. It is not healthy, though.
+fn is_accounted_for(descriptor: &Value) -> bool {
+    let mut reasons = descriptor["reasons"].as_array().into_iter().flatten();
+    !reasons.any(|reason| {
+        matches!(
+            text(&reason["code"]),
+            "EVENTS_MISSING" | "UNEXPLAINED_RECORDS"
+        )
+    })
 }
 
 /// Tolerates missing fields, because the process may run another version.

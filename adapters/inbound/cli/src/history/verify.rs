@@ -1,5 +1,6 @@
 //! `countersign outbox verify`: compares a topic with the events recorded as delivered to it.
 
+use super::reconciliation::{DISCREPANCIES, discrepancy};
 use crate::operator::render::plural;
 use crate::operator::session::{Session, segment};
 use crate::operator::suggestion::{AUDIT_FLAGS, SERVER};
@@ -7,6 +8,8 @@ use crate::{Exit, complain, say};
 use anyhow::bail;
 use clap::Args;
 use domain_core::identity::CommandId;
+use library_operator_api::CallError;
+use library_operator_api::reconciliation::{DiscrepancyQuery, ReconciliationStatus};
 use library_operator_api::verification::{
     PageQuery, Verification, VerificationItem, VerifyRequest,
 };
@@ -65,8 +68,9 @@ impl Verify {
             );
         }
         session.print(&report, summary)?;
+        let unexplained = list_unexplained(session, &report.destination, self.limit).await?;
         if report.missing + report.different == 0 {
-            return Ok(Exit::Done);
+            return Ok(unexplained);
         }
         let (path, query) = (format!("{path}/events"), PageQuery::default());
         session
@@ -85,6 +89,39 @@ impl Verify {
         }
         Ok(Exit::NotReady)
     }
+}
+
+/// Lists the destination's records that have no event, which every verification adds to reconciliation's discrepancies.
+async fn list_unexplained(
+    session: &Session,
+    destination: &str,
+    limit: usize,
+) -> anyhow::Result<Exit> {
+    let status: ReconciliationStatus = match session.get("reconciliation").await {
+        // An earlier release has no such route.
+        Err(CallError::Refused(problem)) if problem.status == 404 => return Ok(Exit::Done),
+        status => status?,
+    };
+    let accounts = status.accounts.iter();
+    let accounts = accounts.filter(|account| account.destination.as_deref() == Some(destination));
+    let records: u64 = accounts.map(|account| account.unexplained).sum();
+    if records == 0 {
+        return Ok(Exit::Done);
+    }
+    if !session.json {
+        say(format_args!(
+            "{records:>10}  unexplained: in the topic without an event; see runbooks/UNEXPLAINED_RECORDS.md"
+        ))?;
+    }
+    let query = DiscrepancyQuery {
+        destination: Some(destination.to_owned()),
+        kind: Some("UNEXPLAINED".to_owned()),
+        ..DiscrepancyQuery::default()
+    };
+    session
+        .list(DISCREPANCIES, "discrepancies", &query, limit, discrepancy)
+        .await?;
+    Ok(Exit::NotReady)
 }
 
 /// Waits until the verification has ended. Without a server, this process runs it unless another one does.

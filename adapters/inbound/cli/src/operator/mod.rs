@@ -21,7 +21,7 @@ pub use session::Session;
 
 use crate::Exit;
 use crate::command::SecretRef;
-use crate::history::erasures;
+use crate::history::{erasures, reconciliation};
 use crate::inbox::{records, replay, subscriptions};
 use clap::Subcommand;
 use group::Commands;
@@ -95,6 +95,7 @@ groups! {
     "bulk" => bulk::Bulk,
     "erasures" => erasures::Erasures,
     "replay" => replay::Replay,
+    "reconciliation" => reconciliation::Reconciliation,
 }
 
 impl Commands for audit::Audit {

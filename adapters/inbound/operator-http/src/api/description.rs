@@ -34,6 +34,7 @@ pub fn description() -> OpenApi {
         .schema_from::<TailQuery>()
         .schema_from::<ScopeQuery>()
         .schema_from::<library_operator_api::erasure::ErasureQuery>()
+        .schema_from::<library_operator_api::reconciliation::DiscrepancyQuery>()
         .schema_from::<library_operator_api::verification::PageQuery>()
         .build();
     let token = HttpBuilder::new()

@@ -1,7 +1,7 @@
 //! The operator API's route table.
 
 use crate::api::{Api, ApiError, BASE, Code, description, problem, request};
-use crate::history::api::{erasure, republish, search, verification};
+use crate::history::api::{erasure, reconciliation, republish, search, verification};
 use crate::inbox::api::{attempts, bulk_records, records, replay, subscriptions};
 use crate::operator::api::{
     actions, audit, bulk, causes, described, event_actions, payload, reads, throughput,
@@ -68,6 +68,8 @@ pub(crate) fn paths() -> OpenApiRouter<Api> {
         ))
         .routes(routes!(verification::verification))
         .routes(routes!(verification::verification_items))
+        .routes(routes!(reconciliation::reconciliation_status))
+        .routes(routes!(reconciliation::discrepancies))
         .routes(routes!(audit::audit))
         .routes(routes!(replay::replays, replay::ask))
         .routes(routes!(replay::standing))

@@ -1,6 +1,7 @@
 //! Event history: search, verification, republishing and erasure.
 
 mod erasure;
+pub(crate) mod reconciliation;
 pub(crate) mod republish;
 pub(crate) mod search;
 mod verification;

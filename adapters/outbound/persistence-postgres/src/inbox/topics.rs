@@ -68,6 +68,32 @@ impl TopicStore for PostgresInbox {
             .await
     }
 
+    async fn record_filter(
+        &self,
+        topic: &str,
+        identity: &TopicIdentity,
+        contracts: &[&str],
+        next_offsets: &[i64],
+    ) -> Result<(), StoreError> {
+        // Reconciliation covers the live generation only.
+        if self.consumer.effect_generation != 0 {
+            return Ok(());
+        }
+        self.store
+            .run(async |tx| {
+                let record =
+                    sqlx::query("SELECT countersign.record_filter($1, $2, $3, $4, $5, $6)")
+                        .bind(self.consumer.id.as_str())
+                        .bind(topic)
+                        .bind(&identity.cluster_id)
+                        .bind(&identity.topic_id)
+                        .bind(contracts)
+                        .bind(next_offsets);
+                tx.fetch_and_commit(record).await.map(drop)
+            })
+            .await
+    }
+
     async fn pin_replay(
         &self,
         replay: &CommandId,

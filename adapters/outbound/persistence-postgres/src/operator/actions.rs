@@ -2,6 +2,7 @@
 
 use super::subscriptions;
 use crate::errors::Result;
+use crate::history::reconciliation;
 use crate::store::Tx;
 use application_core::operator::actions::{ActionKind, Invocation, Rejection};
 use application_core::operator::execute::Effect;
@@ -16,8 +17,8 @@ impl Effect<Tx> for Invocation {
     async fn apply(
         &self,
         tx: &mut Tx,
-        _id: &CommandId,
-        _context: &ActionContext,
+        id: &CommandId,
+        context: &ActionContext,
     ) -> Result<Result<Value, Rejection>> {
         Ok(match self.kind() {
             ActionKind::ResetSubscription => subscriptions::reset(tx, self.subject())
@@ -26,6 +27,10 @@ impl Effect<Tx> for Invocation {
             ActionKind::ForceHandover => subscriptions::force_handover(tx, self.subject())
                 .await?
                 .map_err(Into::into),
+            ActionKind::RepairMissingEvents => {
+                reconciliation::repair(tx, id, context, self).await?
+            }
+            ActionKind::AcknowledgeDiscrepancies => reconciliation::acknowledge(tx, self).await?,
         })
     }
 }

@@ -70,6 +70,12 @@ impl OperatorStore for PostgresStore {
         Some(self)
     }
 
+    fn reconciliation(
+        &self,
+    ) -> Option<&dyn application_core::operator::ports::reconciliation::ReconciliationStore> {
+        Some(self)
+    }
+
     fn erasure_store(
         &self,
     ) -> Option<&dyn application_core::history::ports::erasure::ErasureStore> {

@@ -8,6 +8,7 @@ mod consumer;
 mod names;
 mod nats;
 mod producer;
+mod reconciliation;
 #[cfg(test)]
 mod tests;
 
@@ -79,7 +80,10 @@ impl Metrics {
         registry.register(RETRIES.0, RETRIES.1, retries.clone());
         let process_gauges = [LANES, STALLED_LANES, READY, REASON, LAG, HELD];
         let gauges = process_gauges.into_iter().chain(PRODUCER_GAUGES);
-        let gauges = gauges.chain(STORE_GAUGES).chain(cdc::CDC_GAUGES);
+        let gauges = gauges
+            .chain(STORE_GAUGES)
+            .chain(cdc::CDC_GAUGES)
+            .chain(reconciliation::GAUGES);
         let gauges = gauges.map(|(name, about)| {
             let gauge = Gauges::default();
             registry.register(name, about, gauge.clone());
@@ -266,6 +270,7 @@ impl jobs::Observer for Metrics {
                 depth,
                 blocked_aggregates,
             } => self.set_backlog(depth, blocked_aggregates),
+            jobs::Observation::Reconciled(accounts) => self.set_accounts(accounts),
             other => crate::log::log_job(other),
         }
     }

@@ -134,6 +134,22 @@ pub(super) const CDC_RETAINED: Metric = (
     "countersign_cdc_retained_wal_bytes",
     "WAL that the connector's replication slot keeps on disk",
 );
+pub(super) const MISSING: Metric = (
+    "countersign_reconciliation_missing_events",
+    "Events that reconciliation found missing from the topic or from a subscription",
+);
+pub(super) const UNEXPLAINED: Metric = (
+    "countersign_reconciliation_unexplained_records",
+    "Records in the topic that have no event",
+);
+pub(super) const UNCHECKED: Metric = (
+    "countersign_reconciliation_unchecked_events",
+    "Events without usable evidence, or deleted by retention before they were checked",
+);
+pub(super) const RECONCILIATION_LAG: Metric = (
+    "countersign_reconciliation_lag_seconds",
+    "Age of the oldest event that reconciliation has not examined",
+);
 pub(super) const NATS_READY: Metric = (
     "countersign_nats_ready",
     "1 while the NATS executor is connected and its store answers, otherwise 0",

@@ -5,6 +5,7 @@ use application_core::inbox::consume;
 use application_core::inbox::consume::Observation as Consumed;
 use application_core::jobs::ports::{Depth, Waiting};
 use application_core::nats;
+use application_core::operator::ports::reconciliation::Account;
 use application_core::relay::{Observation, Observer as _, Times};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;
@@ -115,6 +116,10 @@ fn everything() -> Arc<Metrics> {
         domain_core::cdc::ConnectorRole::Production,
         Some(Default::default()),
     );
+    metrics.set_accounts(&[Account {
+        destination: Some("shop-events".parse().unwrap()),
+        ..Account::default()
+    }]);
     metrics.set_consumer("billing", 17, Some(2));
     let nats = NatsMetrics::default();
     metrics.include_nats(&nats);

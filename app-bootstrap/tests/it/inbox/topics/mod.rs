@@ -156,7 +156,7 @@ async fn lists_events_lost_with_a_topic_and_ignores_a_stale_commit() {
     scene.append(15..23).await;
     commit(&scene, &group, 5).await;
 
-    let _serving = scene.serve();
+    let _serving = scene.serve_fast();
     billing.receives(13).await;
     rows(&scene, "inbox_consumption", 13).await;
     rows(&scene, "inbox_missed_event", 10).await;

@@ -2,6 +2,7 @@
 
 pub(crate) mod erasure_actions;
 pub(crate) mod erasures;
+mod reconciliation;
 pub(crate) mod recovery;
 pub(crate) mod recovery_actions;
 pub(crate) mod search;

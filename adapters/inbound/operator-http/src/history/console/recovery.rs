@@ -10,7 +10,8 @@ use axum::response::Response;
 use library_operator_api::verification::{Verification, VerificationItems, VerificationList};
 use maud::{Markup, html};
 
-pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
+pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
+    let reconciliation = super::reconciliation::section(&context, &params).await?;
     let list: VerificationList = context.get("/verifications").await?;
     let actions = [
         about_verification(&context.who),
@@ -23,6 +24,7 @@ pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
     let body = html! {
         (buttons("/console/recovery", "", &actions))
         p.fine { "Republishes are listed with the " a href="/console/bulk" { "bulk actions" } "." }
+        (reconciliation)
         h2 { "Verifications" }
         @if list.verifications.is_empty() { p.empty { "No verifications yet." } }
         @else { (table("Verifications", &head, &html! { @for one in &list.verifications { (row(one)) } })) }

@@ -9,19 +9,26 @@ use application_core::operator::actions::{ActionKind, Descriptor, Format};
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use maud::html;
+use maud::{Markup, html};
 use serde_json::json;
 
 pub(crate) const URL: &str = "/console/actions";
 
 pub(crate) async fn list(context: Context) -> Response {
-    let params = Params::default();
-    let actions = descriptors().map(|descriptor| action(descriptor, &context.who, &params));
     page(
         &context,
         "More actions",
-        &buttons(URL, "", &actions.collect::<Vec<_>>()),
+        &buttons_of(&context.who, ActionKind::ALL),
     )
+}
+
+/// The buttons that open these actions' forms.
+pub(crate) fn buttons_of(who: &Principal, kinds: &[ActionKind]) -> Markup {
+    let params = Params::default();
+    let actions = kinds
+        .iter()
+        .map(|kind| action(kind.descriptor(), who, &params));
+    buttons(URL, "", &actions.collect::<Vec<_>>())
 }
 
 /// Executes a submitted form and shows the result. Otherwise, or if the action is rejected, shows the form.

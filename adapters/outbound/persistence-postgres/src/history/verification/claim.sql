@@ -7,5 +7,7 @@ UPDATE countersign.outbox_verification
                      WHERE state IN ('PENDING', 'RUNNING') AND lease_until < clock_timestamp() AND ($1::text IS NULL OR report_id = $1)
                      ORDER BY requested_at LIMIT 1 FOR NO KEY UPDATE SKIP LOCKED)
 RETURNING report_id, run, topic, attempts,
+          CASE WHEN requested_by = 'system:reconciliation'
+               THEN (extract(epoch FROM since - interval '15 minutes') * 1000)::bigint END AS recent_from,
           -- The search assumes that positions increase with time, which holds only approximately.
           CASE WHEN since IS NULL THEN 0 ELSE countersign.position_at(since - interval '1 minute') - 1 END AS start_after

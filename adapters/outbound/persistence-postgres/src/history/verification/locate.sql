@@ -7,14 +7,12 @@ WITH page AS MATERIALIZED (
     SELECT DISTINCT ON (sent.position) sent.position, l.partition, nullif(sent.record_offset, -1) AS record_offset, w.sent_at
       FROM page
      CROSS JOIN LATERAL (
-            SELECT s.*, coalesce((SELECT o.written_at FROM countersign.outbox_window o
-                                   WHERE o.window_id = s.window_id AND o.phase = 'OPENED'), s.written_at) AS sent_at
-              FROM countersign.outbox_window s
-             WHERE s.written_at > page.after AND s.written_at <= page.last AND s.phase = 'SETTLED' OFFSET 0) AS w
+            SELECT * FROM countersign.outbox_acknowledged_batch b
+             WHERE b.acknowledged_at > page.after AND b.acknowledged_at <= page.last OFFSET 0) AS w
       JOIN countersign.outbox_lane l ON l.lane = w.lane
-     CROSS JOIN LATERAL unnest(countersign.numbers(w.positions), countersign.numbers(w.offsets)) AS sent (position, record_offset)
+     CROSS JOIN LATERAL unnest(w.positions, w.offsets) AS sent (position, record_offset)
      WHERE l.destination = (SELECT destination FROM countersign.outbox_verification WHERE report_id = $1)
-     ORDER BY sent.position, w.written_at DESC
+     ORDER BY sent.position, w.acknowledged_at DESC
 ), located AS (
     UPDATE countersign.outbox_verification_expected x
        SET partition = a.partition, record_offset = a.record_offset, sent_at = a.sent_at

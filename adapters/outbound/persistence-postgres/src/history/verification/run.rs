@@ -7,8 +7,8 @@ use crate::columns::{Columns, Rows};
 use crate::errors::{Fault, Result};
 use crate::store::Statement;
 use application_core::history::ports::verification::{
-    ClaimedVerification, DeliveredEvent, ObservedRecord, RecordDigest, RunEnd, VerificationQueue,
-    VerificationRun,
+    ClaimedVerification, DeliveredEvent, ObservedRecord, OutboxRecord, RecordDigest, RunEnd,
+    VerificationQueue, VerificationRun,
 };
 use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
 use application_core::relay::ports::OutboxEvent;
@@ -33,6 +33,7 @@ struct Run {
     delivered_to: i64,
     /// The last position that `next_unmatched` has returned.
     unmatched_to: i64,
+    recent_from: Option<i64>,
 }
 
 #[async_trait::async_trait]
@@ -52,6 +53,7 @@ impl VerificationQueue for PostgresStore {
                     number: row.get("run")?,
                     delivered_to: row.get("start_after")?,
                     unmatched_to: 0,
+                    recent_from: row.get("recent_from")?,
                 };
                 Ok((
                     run,
@@ -165,6 +167,29 @@ impl VerificationRun for Run {
             (self.query(include_str!("record.sql")))
                 .bind(column(absences, |(position, _)| *position))
                 .bind(column(absences, |(_, absence)| absence.as_str()))
+        };
+        self.step(record).await.map(drop)
+    }
+
+    fn recent_from(&self) -> Option<i64> {
+        self.recent_from
+    }
+
+    async fn has_unmatched(&mut self) -> Result<bool, StoreError> {
+        let any = "SELECT FROM countersign.outbox_verification_expected WHERE run = $1 LIMIT 1";
+        let (_, rows) = self.step(|| sqlx::query(any).bind(self.number)).await?;
+        Ok(!rows.0.is_empty())
+    }
+
+    async fn record_unexplained(&mut self, records: &[OutboxRecord]) -> Result<(), StoreError> {
+        let record = || {
+            sqlx::query("SELECT countersign.record_unexplained($1, $2, $3, $4, $5, $6)")
+                .bind(&self.report)
+                .bind(column(records, |one| one.destination.as_str()))
+                .bind(column(records, |one| one.event_id.as_str()))
+                .bind(column(records, |one| one.partition))
+                .bind(column(records, |one| one.offset))
+                .bind(column(records, |one| one.timestamp))
         };
         self.step(record).await.map(drop)
     }

@@ -1,0 +1,153 @@
+//! `countersign reconciliation`: how far the events are accounted for, and those that are not.
+
+use crate::Exit;
+use crate::operator::session::Session;
+use crate::operator::suggestion::{AUDIT_FLAGS, SERVER};
+use application_core::operator::ports::reconciliation as port;
+use clap::Subcommand;
+use library_operator_api::reconciliation::{
+    Discrepancy, DiscrepancyQuery, ReconciliationAccount, ReconciliationStatus,
+};
+
+pub(crate) const DISCREPANCIES: &str = "reconciliation/discrepancies";
+
+// A doc comment here would replace the group's help text.
+#[doc(hidden)]
+#[derive(Debug, Subcommand)]
+pub enum Reconciliation {
+    /// Show how far each destination and subscription is checked; exits with 7 while anything is missing or unexplained
+    Status,
+    /// List missing events and unexplained records
+    List {
+        /// Only this destination
+        #[arg(long, value_name = "NAME")]
+        destination: Option<String>,
+        /// Only events that this subscription lacks
+        #[arg(long, value_name = "NAME")]
+        subscription: Option<String>,
+        /// Only this kind
+        #[arg(long, value_parser = port::Discrepancy::KINDS)]
+        kind: Option<String>,
+        /// Only this event
+        #[arg(long, value_name = "ID")]
+        event: Option<String>,
+        /// List the acknowledged discrepancies instead of the open ones
+        #[arg(long)]
+        acknowledged: bool,
+        /// Maximum number of discrepancies to list
+        #[arg(long, value_name = "COUNT", default_value_t = 1000)]
+        limit: usize,
+    },
+}
+
+impl Reconciliation {
+    pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
+        match self {
+            Self::Status => {
+                let status: ReconciliationStatus = session.get("reconciliation").await?;
+                session.print(&status, summary)?;
+                Ok(match status.missing + status.unexplained {
+                    0 => Exit::Done,
+                    _ => Exit::NotReady,
+                })
+            }
+            Self::List {
+                destination,
+                subscription,
+                kind,
+                event,
+                acknowledged,
+                limit,
+            } => {
+                let query = DiscrepancyQuery {
+                    destination,
+                    subscription,
+                    kind,
+                    event,
+                    state: acknowledged.then(|| "ACKNOWLEDGED".to_owned()),
+                    ..DiscrepancyQuery::default()
+                };
+                session
+                    .list(DISCREPANCIES, "discrepancies", &query, limit, discrepancy)
+                    .await
+            }
+        }
+    }
+}
+
+fn summary(status: &ReconciliationStatus) -> String {
+    let mut lines: Vec<_> = status.accounts.iter().map(account).collect();
+    if lines.is_empty() {
+        lines.push("no destination is published".to_owned());
+    }
+    if status.missing > 0 {
+        lines.push(format!(
+            "To list and resend the missing events:\n  countersign reconciliation list{SERVER}\n  \
+             countersign reconciliation repair {AUDIT_FLAGS}"
+        ));
+    }
+    if status.unexplained > 0 {
+        lines.push(format!(
+            "To list the unexplained records, and acknowledge them after following runbooks/UNEXPLAINED_RECORDS.md:\n  \
+             countersign reconciliation list --kind UNEXPLAINED{SERVER}\n  \
+             countersign reconciliation acknowledge --kind UNEXPLAINED {AUDIT_FLAGS}"
+        ));
+    }
+    lines.join("\n")
+}
+
+fn account(account: &ReconciliationAccount) -> String {
+    let mut facts = Vec::new();
+    for (count, label) in [
+        (account.missing, "missing"),
+        (account.unexplained, "unexplained"),
+        (account.acknowledged, "acknowledged"),
+        (account.in_transit, "in transit"),
+        (account.behind_seconds, "s behind"),
+    ] {
+        if count > 0 {
+            facts.push(format!("{count} {label}"));
+        }
+    }
+    facts.extend(
+        account
+            .checked_through
+            .iter()
+            .map(|at| format!("checked through {at}")),
+    );
+    facts.extend(
+        account
+            .topic_checked_at
+            .iter()
+            .map(|at| format!("topic verified at {at}")),
+    );
+    let name = subject(
+        account.destination.as_deref(),
+        account.subscription.as_deref(),
+    );
+    let head = format!("{:<13}  {name}  {}", account.state, facts.join(", "));
+    let mut lines = vec![head.trim_end().to_owned()];
+    lines.extend(
+        account
+            .not_checked
+            .iter()
+            .map(|reason| format!("  not checked: {reason}")),
+    );
+    lines.join("\n")
+}
+
+pub(crate) fn discrepancy(one: &Discrepancy) -> String {
+    let mut parts = vec![
+        format!("{:<13}", one.kind),
+        one.event_id.clone(),
+        subject(Some(one.destination.as_str()), one.subscription.as_deref()),
+    ];
+    parts.extend(one.place());
+    parts.extend(one.resent_at.iter().map(|at| format!("resent at {at}")));
+    parts.join("  ")
+}
+
+fn subject(destination: Option<&str>, subscription: Option<&str>) -> String {
+    let names: Vec<_> = destination.into_iter().chain(subscription).collect();
+    names.join(" -> ")
+}

@@ -1,0 +1,240 @@
+-- The evidence that reconciliation reads, and the verdicts that it draws from it. The verdict functions are STABLE, so
+-- each sees one snapshot: an event that moves from one table to another is never absent from both.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- Delivery history. Reconciliation and verification read it only through this view.
+CREATE OR REPLACE VIEW outbox_acknowledged_batch AS
+SELECT w.window_id AS batch_id, w.lane, w.first_position, w.last_position, w.written_at AS acknowledged_at,
+       coalesce((SELECT o.written_at FROM outbox_window o WHERE o.window_id = w.window_id AND o.phase = 'OPENED'),
+                w.written_at) AS sent_at,
+       numbers(w.positions) AS positions, numbers(w.offsets) AS offsets
+  FROM outbox_window w WHERE w.phase = 'SETTLED';
+
+CREATE OR REPLACE FUNCTION positions_except(positions bigint[], others bigint[]) RETURNS bigint[] LANGUAGE sql IMMUTABLE PARALLEL SAFE
+AS $$ SELECT ARRAY(SELECT unnest(positions) EXCEPT SELECT unnest(others) ORDER BY 1) $$;
+
+-- The acknowledgements of events. Without `thorough` it reads one batch per event, which has the first acknowledgement
+-- of an event that was sent in order. With it, it scans the lanes' later history and returns all of them.
+CREATE OR REPLACE FUNCTION acknowledgements(wanted bigint[], thorough boolean)
+    RETURNS TABLE ("position" bigint, partition integer, record_offset bigint, sent_at timestamptz, acknowledged_at timestamptz)
+    LANGUAGE sql STABLE SET search_path FROM CURRENT
+AS $$
+    WITH placed AS MATERIALIZED (
+        SELECT DISTINCT e.position, lanes.lane
+          FROM outbox_event e LEFT JOIN outbox_placement p USING (position), LATERAL (VALUES (e.lane), (p.lane)) AS lanes (lane)
+         WHERE e.position = ANY (wanted) AND lanes.lane IS NOT NULL
+    ), batch AS MATERIALIZED (
+        SELECT (SELECT b.batch_id FROM outbox_acknowledged_batch b
+                 WHERE b.lane = p.lane AND b.last_position >= p.position ORDER BY b.last_position LIMIT 1) AS batch_id
+          FROM placed p WHERE NOT thorough
+         UNION
+        SELECT b.batch_id
+          FROM (SELECT lane, array_agg(position ORDER BY position) AS sorted FROM placed WHERE thorough GROUP BY lane) AS l
+         CROSS JOIN LATERAL (
+                -- `width_bucket` is a binary search.
+                SELECT b.batch_id FROM outbox_acknowledged_batch b
+                 WHERE b.lane = l.lane AND b.last_position >= l.sorted[1]
+                   AND width_bucket(b.last_position, l.sorted) > width_bucket(b.first_position - 1, l.sorted) OFFSET 0) AS b
+    )
+    SELECT sent.position, l.partition, nullif(sent.record_offset, -1), b.sent_at, b.acknowledged_at
+      FROM batch CROSS JOIN LATERAL (SELECT * FROM outbox_acknowledged_batch b WHERE b.batch_id = batch.batch_id OFFSET 0) AS b
+      JOIN outbox_lane l USING (lane)
+     CROSS JOIN LATERAL unnest(b.positions, b.offsets) AS sent (position, record_offset)
+     -- The double negation keeps the set in a hash table.
+     WHERE (sent.position NOT IN (SELECT unnest(wanted))) IS FALSE
+$$;
+
+-- Those of the events that still exist and that no operator has resolved. `pending` means queued, parked or failed.
+-- `external` means that a connector or another authority publishes the event, which has its own proof.
+CREATE OR REPLACE FUNCTION unresolved_events(wanted bigint[])
+    RETURNS TABLE ("position" bigint, pending boolean, external boolean, generation bigint)
+    LANGUAGE sql STABLE SET search_path FROM CURRENT
+AS $$
+    SELECT e.position,
+           coalesce(d.state <> 'READY', false)
+           OR EXISTS (SELECT FROM outbox_waiting w WHERE w.lane = e.lane AND w.position = e.position OFFSET 0)
+           OR EXISTS (SELECT FROM outbox_parked p WHERE p.position = e.position OFFSET 0),
+           e.lane IS NULL, coalesce(d.delivery_generation, 1)
+      FROM outbox_event_lane e LEFT JOIN outbox_delivery d ON d.position = e.position
+     WHERE e.position = ANY (wanted) AND coalesce(d.state IN ('READY', 'EXHAUSTED', 'HOLD'), true)
+$$;
+
+-- Sorts out the events that are neither acknowledged nor resolved.
+CREATE OR REPLACE FUNCTION judge_publication(wanted bigint[], OUT in_transit bigint[], OUT missing bigint[])
+    LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+AS $$
+BEGIN
+    SELECT coalesce(array_agg(position) FILTER (WHERE pending), '{}'), array_agg(position) FILTER (WHERE NOT pending)
+      INTO in_transit, missing FROM unresolved_events(wanted) WHERE NOT external;
+    missing := positions_except(missing, ARRAY(SELECT position FROM acknowledgements(missing, false)));
+    missing := positions_except(missing, ARRAY(SELECT position FROM acknowledgements(missing, true)));
+END $$;
+
+-- An envelope's tenant, or an empty string. It parses no JSON and accepts a corrupt envelope.
+CREATE OR REPLACE FUNCTION envelope_tenant(envelope bytea) RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE
+    RETURN split_part(split_part(encode(substring(envelope FOR position(',"contentType":'::bytea IN substring(envelope FOR 3000))),
+                                        'escape') COLLATE "C", '","tenantId":"', 2), '"', 1);
+
+-- Those of the events that exist and that the consumer has not applied, skipped or dead-lettered.
+CREATE OR REPLACE FUNCTION unconsumed_events(consumer text, wanted bigint[]) RETURNS bigint[]
+    LANGUAGE sql STABLE SET search_path FROM CURRENT
+AS $$
+    SELECT ARRAY(
+        SELECT e.position FROM outbox_event e
+         WHERE e.position = ANY (wanted) AND CASE
+               WHEN EXISTS (SELECT FROM inbox_consumption c
+                             WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id)
+                                 = (consumer, 0, 'system', e.event_id) OFFSET 0) THEN false
+               WHEN EXISTS (SELECT FROM inbox_consumption c
+                             WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id)
+                                 = (consumer, 0, envelope_tenant(e.envelope_bytes), e.event_id) OFFSET 0) THEN false
+               ELSE NOT EXISTS (SELECT FROM inbox_dead_letter d
+                                 WHERE (d.position, d.consumer_id, d.effect_generation) = (e.position, consumer, 0) OFFSET 0) END)
+$$;
+
+-- Those of the events that the consumer has stored.
+CREATE OR REPLACE FUNCTION stored_events(consumer text, wanted bigint[]) RETURNS bigint[]
+    LANGUAGE sql STABLE SET search_path FROM CURRENT
+AS $$
+    SELECT ARRAY(
+        SELECT e.position FROM outbox_event e
+         WHERE e.position = ANY (wanted)
+           AND (e.event_id NOT IN (SELECT h.event_id COLLATE "C" FROM inbox_hold h
+                                    WHERE h.consumer_id = consumer AND h.effect_generation = 0 AND h.event_id IS NOT NULL)) IS FALSE)
+$$;
+
+-- Whether an event with this id exists or was erased.
+CREATE OR REPLACE FUNCTION is_known_event(id text) RETURNS boolean LANGUAGE sql STABLE
+AS $$
+    SELECT EXISTS (SELECT FROM countersign.outbox_event e WHERE e.event_id = id COLLATE "C")
+        OR EXISTS (SELECT FROM countersign.outbox_erased_event e WHERE e.event_id = id COLLATE "C")
+$$;
+
+-- Whether a subscription's or filter's topic is this incarnation. An id that a broker does not report matches any.
+CREATE OR REPLACE FUNCTION is_incarnation(t outbox_topic, topic text, cluster_id text, topic_id text) RETURNS boolean
+    LANGUAGE sql IMMUTABLE PARALLEL SAFE
+AS $$ SELECT t.topic = $2 AND (t.cluster_id = $3) IS NOT FALSE AND (t.topic_id = $4) IS NOT FALSE $$;
+
+-- For each acknowledgement of the events: whether the consumer has read past it, and whether its filters included the
+-- event there. A batch that was acknowledged between two sightings of different incarnations is judged in both.
+CREATE OR REPLACE FUNCTION consumer_progress(name text, consumer text, wanted bigint[], thorough boolean)
+    RETURNS TABLE ("position" bigint, passed boolean, expected boolean, topic text, partition integer, record_offset bigint,
+                   acknowledged_at timestamptz)
+    LANGUAGE sql STABLE SET search_path FROM CURRENT
+AS $$
+    WITH incarnation AS MATERIALIZED (
+        SELECT t.incarnation, t.topic, t.first_seen_at, t.last_seen_at,
+               lag(t.last_seen_at) OVER (ORDER BY t.incarnation) AS earliest,
+               lead(t.first_seen_at) OVER (ORDER BY t.incarnation) AS replaced_at,
+               EXISTS (SELECT FROM inbox_subscription s
+                        WHERE s.consumer_id = consumer AND s.moved_to IS NULL
+                          AND is_incarnation(t, s.topic, s.cluster_id, s.topic_id)) AS reading,
+               EXISTS (SELECT FROM outbox_topic later, inbox_subscription s
+                        WHERE later.destination = name AND later.incarnation > t.incarnation AND s.consumer_id = consumer
+                          AND s.moved_to IS NULL AND is_incarnation(later, s.topic, s.cluster_id, s.topic_id)) AS left_behind
+          FROM outbox_topic t WHERE t.destination = name
+    ), own_filter AS MATERIALIZED (
+        SELECT t.incarnation, f.contracts, f.from_offsets, f.until_offsets FROM outbox_topic t, inbox_filter f
+         WHERE t.destination = name AND f.consumer_id = consumer AND is_incarnation(t, f.topic, f.cluster_id, f.topic_id)
+    ), filter AS MATERIALIZED (
+        TABLE own_filter
+         UNION ALL
+        -- An incarnation that the consumer never saw inherits the filters that were current before it.
+        SELECT i.incarnation, f.contracts, '{}', NULL FROM incarnation i JOIN own_filter f
+            ON f.incarnation = (SELECT max(o.incarnation) FROM own_filter o WHERE o.incarnation <= i.incarnation)
+         WHERE f.incarnation < i.incarnation AND f.until_offsets IS NULL
+    )
+    SELECT a.position,
+           CASE WHEN i.incarnation IS NULL OR i.replaced_at IS NULL AND a.acknowledged_at > i.last_seen_at THEN false
+                WHEN NOT i.reading THEN i.left_behind
+                WHEN p.next_offset > a.record_offset THEN true
+                -- The offset is unknown or may belong to the other incarnation: only a lag of zero shows that it is not ahead.
+                WHEN a.record_offset IS NULL OR a.acknowledged_at > i.last_seen_at OR i.incarnation > 1 AND a.sent_at < i.first_seen_at
+                THEN coalesce(p.next_offset >= p.end_offset AND p.measured_at > a.acknowledged_at + interval '5 seconds', false)
+                ELSE false END,
+           (SELECT bool_and(e.contract_id = ANY (f.contracts)) FROM filter f
+             WHERE f.incarnation = i.incarnation AND a.record_offset >= coalesce(f.from_offsets[a.partition + 1], 0)
+               AND (f.until_offsets IS NULL OR a.record_offset < coalesce(f.until_offsets[a.partition + 1], 0))) IS TRUE,
+           i.topic, a.partition, a.record_offset, a.acknowledged_at
+      FROM acknowledgements(wanted, thorough) AS a
+     CROSS JOIN LATERAL (SELECT contract_id FROM outbox_event WHERE position = a.position OFFSET 0) AS e
+      LEFT JOIN incarnation i ON (i.incarnation = 1 OR a.acknowledged_at > i.earliest) AND (a.sent_at < i.replaced_at) IS NOT FALSE
+      LEFT JOIN LATERAL (SELECT * FROM inbox_partition p
+                          WHERE (p.consumer_id, p.topic, p.partition) = (consumer, i.topic, a.partition) OFFSET 0) AS p ON true
+$$;
+
+-- A verdict for each event that the consumer has not finished: IN_TRANSIT, MISSING or UNDECIDABLE. An event that was
+-- filtered out, or published before the subscription's start, has none.
+CREATE OR REPLACE FUNCTION judge_consumption(name text, consumer text, compacted boolean, wanted bigint[])
+    RETURNS TABLE ("position" bigint, verdict text, topic text, partition integer, record_offset bigint)
+    LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+AS $$
+#variable_conflict use_column
+DECLARE
+    rest      bigint[] := unconsumed_events(consumer, wanted);
+    waiting   bigint[];
+    unknown   bigint[];
+    forgotten timestamptz;
+BEGIN
+    IF rest = '{}' THEN
+        RETURN;
+    END IF;
+    -- The `record` format carries no event id, and a connector reports no offsets.
+    WITH event AS MATERIALIZED (
+        SELECT u.position, u.external OR e.wire_format IS NOT DISTINCT FROM 'record' AS opaque, u.pending OR d.position IS NOT NULL AS pending
+          FROM unresolved_events(rest) AS u
+         CROSS JOIN LATERAL (SELECT wire_format FROM outbox_event WHERE position = u.position OFFSET 0) AS e
+          LEFT JOIN LATERAL (SELECT * FROM outbox_discrepancy d WHERE d.position = u.position AND d.kind = 'NOT_PUBLISHED' LIMIT 1) AS d ON true
+         WHERE d.acknowledged_at IS NULL
+    )
+    SELECT array_agg(position) FILTER (WHERE opaque), array_agg(position) FILTER (WHERE NOT opaque AND pending),
+           array_agg(position) FILTER (WHERE NOT opaque AND NOT pending)
+      INTO unknown, waiting, rest FROM event;
+    waiting := waiting || stored_events(consumer, rest);
+    rest := positions_except(rest, waiting);
+    -- The cheap lookup settles the usual cases: a consumer that lags, and history from before its start.
+    WITH progress AS MATERIALIZED (
+        SELECT p.position, bool_and(p.passed) AS passed, bool_or(p.expected) AS expected
+          FROM consumer_progress(name, consumer, rest, false) AS p GROUP BY p.position
+    )
+    SELECT waiting || ARRAY(SELECT position FROM progress WHERE NOT passed),
+           positions_except(rest, ARRAY(SELECT position FROM progress WHERE NOT (passed AND expected)))
+      INTO waiting, rest;
+    RETURN QUERY SELECT unnest(waiting), 'IN_TRANSIT', NULL::text, NULL::integer, NULL::bigint
+                  UNION ALL SELECT unnest(unknown), 'UNDECIDABLE', NULL, NULL, NULL;
+    forgotten := (SELECT f.before FROM inbox_forgotten f WHERE f.consumer_id = consumer AND f.effect_generation = 0);
+    RETURN QUERY
+    SELECT DISTINCT ON (p.position) p.position,
+           CASE WHEN NOT p.passed THEN 'IN_TRANSIT'
+                WHEN compacted OR p.acknowledged_at <= forgotten THEN 'UNDECIDABLE' ELSE 'MISSING' END,
+           p.topic COLLATE "default", p.partition, p.record_offset
+      FROM consumer_progress(name, consumer, rest, true) AS p
+     WHERE p.expected OR NOT p.passed
+     ORDER BY p.position, p.passed, p.acknowledged_at DESC;
+END $$;
+
+-- Records that a member of a subscription accepts these contracts. `next_offsets` is where its group stands. A filter
+-- that no member has reported for a minute is closed at that position.
+CREATE OR REPLACE FUNCTION record_filter(consumer text, topic_name text, cluster text, id text, accepted text[], next_offsets bigint[])
+    RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    own inbox_filter;
+BEGIN
+    PERFORM FROM inbox_subscription s WHERE (s.consumer_id, s.topic) = (consumer, topic_name) FOR NO KEY UPDATE;
+    UPDATE inbox_filter f SET last_seen_at = clock_timestamp()
+     WHERE (f.consumer_id, f.topic, f.contracts) = (consumer, topic_name, accepted) AND f.until_offsets IS NULL
+       AND (f.cluster_id, f.topic_id) IS NOT DISTINCT FROM (cluster, id)
+    RETURNING * INTO own;
+    IF NOT FOUND THEN
+        INSERT INTO inbox_filter (consumer_id, topic, number, cluster_id, topic_id, contracts, from_offsets)
+        SELECT consumer, topic_name, coalesce(max(f.number), 0) + 1, cluster, id, accepted, next_offsets
+          FROM inbox_filter f WHERE (f.consumer_id, f.topic) = (consumer, topic_name)
+            ON CONFLICT DO NOTHING;
+    ELSIF own.first_seen_at < clock_timestamp() - interval '1 minute' THEN
+        UPDATE inbox_filter f SET until_offsets = next_offsets
+         WHERE (f.consumer_id, f.topic) = (consumer, topic_name) AND f.until_offsets IS NULL
+           AND (f.cluster_id = cluster) IS NOT FALSE AND (f.topic_id = id) IS NOT FALSE
+           AND f.last_seen_at < clock_timestamp() - interval '1 minute';
+    END IF;
+END $$;

@@ -1,0 +1,384 @@
+-- The reconciliation job, its status, and the operator actions on its results.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- The subscriptions that read, or have read, a topic of each destination.
+CREATE OR REPLACE VIEW outbox_subscriber AS
+SELECT DISTINCT t.destination, s.consumer_id
+  FROM (SELECT destination, topic FROM outbox_topic UNION SELECT destination, topic COLLATE "C" FROM outbox_destination) AS t
+  JOIN inbox_subscription s USING (topic);
+
+-- Deletes the discrepancies of one page whose events have arrived, or were resolved or erased, and returns whether there
+-- were any. An acknowledged one is deleted too, so that the table does not outgrow the outbox.
+CREATE OR REPLACE FUNCTION clear_discrepancies(INOUT account outbox_account, most integer, OUT cleared boolean)
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    page     bigint[] := ARRAY(SELECT d.position FROM outbox_discrepancy d
+                                WHERE d.position > account.rechecked_to
+                                  AND (d.destination, d.consumer_id) = (account.destination, account.consumer_id)
+                                ORDER BY d.position LIMIT most);
+    arrived  bigint[];
+BEGIN
+    account.rechecked_to := coalesce(page[most], 0);
+    cleared := false;
+    IF page = '{}' THEN
+        RETURN;
+    ELSIF account.consumer_id <> '' THEN
+        arrived := positions_except(page, ARRAY(SELECT position FROM unresolved_events(unconsumed_events(account.consumer_id, page))))
+                || stored_events(account.consumer_id, page);
+        DELETE FROM outbox_discrepancy d
+         WHERE d.position = ANY (arrived) AND (d.destination, d.consumer_id) = (account.destination, account.consumer_id);
+    ELSE
+        -- Only a resent event can have an acknowledgement that the cheap lookup does not find.
+        arrived := ARRAY(SELECT position FROM acknowledgements(page, false)
+                          UNION SELECT position FROM acknowledgements(ARRAY(
+                                SELECT u.position FROM unresolved_events(page) AS u
+                                 WHERE NOT u.pending AND u.generation > 1), true));
+        DELETE FROM outbox_discrepancy d
+         WHERE d.position = ANY (page) AND (d.destination, d.consumer_id) = (account.destination, '')
+           AND NOT EXISTS (SELECT FROM unresolved_events(ARRAY[d.position]) AS u
+                            WHERE u.pending OR u.generation <= d.generation OR d.position NOT IN (SELECT unnest(arrived))
+                                  AND d.kind = 'NOT_PUBLISHED');
+    END IF;
+    cleared := FOUND;
+END $$;
+
+-- Examines up to `most` of an account's events in transit, in rotation, and as many new ones below `bound`. With 10,000
+-- events in transit the watermark waits, which bounds the size of the account.
+CREATE OR REPLACE FUNCTION advance_account(INOUT account outbox_account, bound bigint, compacted boolean, most integer)
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    low     bigint := account.checked_below;
+    wanted  text[] := ARRAY(SELECT c.contract_id FROM outbox_contract c WHERE c.destination = account.destination);
+    later   bigint[] := account.in_transit[most + 1:];
+    events  bigint[];
+    verdict record;
+BEGIN
+    -- A full account of a subscription that no process serves cannot change.
+    IF cardinality(account.in_transit) >= 10000 AND account.consumer_id <> '' AND NOT EXISTS (
+        SELECT FROM inbox_partition p WHERE p.consumer_id = account.consumer_id AND p.reported_at > clock_timestamp() - interval '5 minutes'
+    ) THEN
+        RETURN;
+    ELSIF cardinality(account.in_transit) < 10000 AND low < bound THEN
+        account.checked_below := least(bound, (SELECT position FROM outbox_event WHERE position >= low ORDER BY position OFFSET most LIMIT 1));
+    ELSIF account.in_transit = '{}' THEN
+        RETURN;
+    END IF;
+    IF account.consumer_id <> '' THEN
+        wanted := ARRAY(SELECT unnest(wanted) INTERSECT SELECT unnest(f.contracts) FROM inbox_filter f WHERE f.consumer_id = account.consumer_id);
+    END IF;
+    events := ARRAY(SELECT e.position FROM outbox_event e
+                     WHERE e.position >= low AND e.position < account.checked_below AND e.contract_id = ANY (wanted));
+    IF account.consumer_id <> '' THEN
+        WITH judged AS MATERIALIZED (
+            SELECT * FROM judge_consumption(account.destination, account.consumer_id, compacted, account.in_transit[:most] || events)
+        ), found AS (
+            INSERT INTO outbox_discrepancy (position, destination, consumer_id, kind, event_id, topic, partition, record_offset)
+            SELECT j.position, account.destination, account.consumer_id, 'NOT_CONSUMED', e.event_id, j.topic, j.partition, j.record_offset
+              FROM judged j CROSS JOIN LATERAL (SELECT event_id FROM outbox_event WHERE position = j.position OFFSET 0) AS e
+             WHERE j.verdict = 'MISSING'
+                ON CONFLICT DO NOTHING
+        )
+        SELECT later || ARRAY(SELECT j.position FROM judged j WHERE j.verdict = 'IN_TRANSIT' ORDER BY 1),
+               account.undecidable + (SELECT count(*) FROM judged j WHERE j.verdict = 'UNDECIDABLE')
+          INTO account.in_transit, account.undecidable;
+        RETURN;
+    END IF;
+    -- The range's batches account for nearly all of its events. Only the others are looked up one by one.
+    IF events <> '{}' THEN
+        events := positions_except(events, ARRAY(
+            SELECT unnest(b.positions) FROM outbox_lane l CROSS JOIN LATERAL (
+                SELECT b.positions FROM outbox_acknowledged_batch b
+                 WHERE b.lane = l.lane AND b.last_position >= low AND b.last_position < account.checked_below OFFSET 0) AS b
+             WHERE l.destination = account.destination));
+    END IF;
+    verdict := judge_publication(account.in_transit[:most] || events);
+    account.in_transit := later || ARRAY(SELECT unnest(verdict.in_transit) ORDER BY 1);
+    INSERT INTO outbox_discrepancy (position, destination, consumer_id, kind, event_id)
+    SELECT e.position, account.destination, '', 'NOT_PUBLISHED', e.event_id FROM outbox_event e WHERE e.position = ANY (verdict.missing)
+        ON CONFLICT DO NOTHING;
+END $$;
+
+-- Starts a verification of the topic's recent range after a sign of a restore, a failover or a new topic, and turns its
+-- report into discrepancies, up to `most` per call. A verification that failed is repeated with a growing delay.
+CREATE OR REPLACE FUNCTION watch_topic(INOUT account outbox_account, most integer, OUT more boolean)
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    -- A promoted standby or a physical restore has another start time, and a logical one has other files.
+    server  text := concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), pg_relation_filepath('outbox_gate'));
+    latest  integer := (SELECT max(t.incarnation) FROM outbox_topic t WHERE t.destination = account.destination);
+    report  outbox_verification;
+    items   bigint[];
+BEGIN
+    more := false;
+    SELECT * INTO report FROM outbox_verification v WHERE v.report_id = account.report_id;
+    IF account.server <> server OR account.incarnation <> latest THEN
+        -- An unfinished verification is replaced by one that includes its range.
+        UPDATE outbox_verification v SET state = 'FAILED', run = NULL, error = 'a later verification has replaced it'
+         WHERE v.report_id = report.report_id AND v.state <> 'DONE';
+        account.report_id := 'reconciliation-' || gen_random_uuid();
+        INSERT INTO outbox_verification (report_id, destination, topic, since, last_position, requested_by)
+        SELECT account.report_id, d.destination, d.topic,
+               least(report.since, least(clock_timestamp(), (SELECT e.created_at FROM outbox_event e WHERE e.position < account.checked_below
+                                                              ORDER BY e.position DESC LIMIT 1)) - interval '10 minutes',
+                     -- With no checked event to go by, the whole topic is recent.
+                     CASE WHEN NOT EXISTS (SELECT FROM outbox_event e WHERE e.position < account.checked_below)
+                          THEN (SELECT r.expired_before FROM outbox_reconciliation r) END),
+               coalesce((SELECT max(position) FROM outbox_event), 0), 'system:reconciliation'
+          FROM outbox_destination d WHERE d.destination = account.destination;
+    ELSIF report.state = 'FAILED' THEN
+        UPDATE outbox_verification v SET state = 'PENDING', attempts = 0
+         WHERE v.report_id = report.report_id
+           AND v.lease_until + greatest(interval '30 seconds', (v.lease_until - v.requested_at) / 2) < clock_timestamp();
+    ELSIF report.state = 'DONE' THEN
+        items := ARRAY(SELECT i.position FROM outbox_verification_item i
+                        WHERE i.report_id = report.report_id AND i.position > account.imported_to ORDER BY i.position LIMIT most);
+        INSERT INTO outbox_discrepancy (position, destination, consumer_id, kind, event_id, topic, partition, record_offset, generation)
+        SELECT i.position, account.destination, '', 'NOT_IN_TOPIC', i.event_id, report.topic, i.partition, i.record_offset, u.generation
+          FROM unresolved_events(items) AS u
+         CROSS JOIN LATERAL (SELECT * FROM outbox_verification_item i
+                              WHERE (i.report_id, i.position) = (report.report_id, u.position) OFFSET 0) AS i
+         WHERE NOT u.pending AND u.position >= (SELECT start_position FROM outbox_reconciliation)
+           -- An event that was resent during the verification may be back.
+           AND NOT EXISTS (SELECT FROM outbox_delivery d WHERE d.position = u.position AND d.resent_at > report.requested_at)
+           AND NOT EXISTS (SELECT FROM outbox_discrepancy d WHERE d.position = u.position AND d.kind = 'NOT_PUBLISHED')
+            ON CONFLICT (position, destination, consumer_id, kind, event_id) DO UPDATE SET generation = excluded.generation;
+        more := cardinality(items) = most;
+        IF NOT more THEN
+            account.report_id := NULL;
+            account.topic_checked_at := report.finished_at;
+        END IF;
+    END IF;
+    account.imported_to := coalesce(items[most], 0);
+    account.server := server;
+    account.incarnation := latest;
+END $$;
+
+-- One bounded step for a destination and its subscriptions. Returns whether another is due at once. An idle call writes
+-- nothing, and a call beside another process's does nothing. Needs READ COMMITTED.
+CREATE OR REPLACE FUNCTION reconcile(name text, compacted boolean, most integer) RETURNS boolean
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+    SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off
+    SET jit = off SET work_mem = '16MB' SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    start   bigint := coalesce((SELECT start_position FROM outbox_reconciliation), 0);
+    before  outbox_account;
+    account outbox_account;
+    bound   bigint;
+    step    record;
+    more    boolean := false;
+BEGIN
+    -- An import of layout 1 draws its positions in one transaction and fills them in later ones.
+    IF NOT pg_try_advisory_xact_lock('outbox_account'::regclass::oid::integer, hashtext(name)) OR EXISTS (SELECT FROM layout1_plan) THEN
+        RETURN false;
+    END IF;
+    WITH current (consumer_id) AS MATERIALIZED (
+        SELECT '' COLLATE "C" FROM outbox_destination d WHERE d.destination = name
+         UNION ALL
+        SELECT s.consumer_id FROM outbox_subscriber s
+         WHERE s.destination = name AND EXISTS (SELECT FROM inbox_filter f WHERE f.consumer_id = s.consumer_id)
+    ), opened AS (
+        INSERT INTO outbox_account (destination, consumer_id, checked_below)
+        SELECT name, consumer_id, start FROM current ON CONFLICT DO NOTHING
+    ), closed AS (
+        DELETE FROM outbox_account a WHERE a.destination = name AND a.consumer_id NOT IN (TABLE current) RETURNING a.consumer_id
+    ), filters AS (
+        DELETE FROM inbox_filter f WHERE f.consumer_id = ANY (ARRAY(TABLE closed))
+           AND NOT EXISTS (SELECT FROM inbox_subscription s WHERE s.consumer_id = f.consumer_id)
+    )
+    DELETE FROM outbox_discrepancy d WHERE EXISTS (TABLE closed) AND d.destination = name AND d.consumer_id IN (TABLE closed);
+
+    -- Publication comes first, and no subscription overtakes it.
+    FOR before IN SELECT * FROM outbox_account a WHERE a.destination = name ORDER BY a.consumer_id LOOP
+        account := before;
+        account.checked_below := greatest(account.checked_below, start);
+        IF account.consumer_id = '' THEN
+            step := watch_topic(account, most);
+            account := step.account;
+            more := step.more;
+            -- The bound is one call behind the writers, so that most events have arrived when they are examined.
+            IF writers_ended(account.writers) THEN
+                account.closed_below := account.closing_below;
+                account.closing_below := coalesce((SELECT max(position) + 1 FROM outbox_event), 0);
+                account.writers := CASE WHEN account.closing_below > account.closed_below THEN open_writers() ELSE '{}' END;
+            END IF;
+            bound := account.closed_below;
+            DELETE FROM outbox_discrepancy d
+             WHERE d.position = 0 AND d.destination = name AND d.acknowledged_at IS NULL AND is_known_event(d.event_id);
+        END IF;
+        step := clear_discrepancies(account, most);
+        account := advance_account(step.account, bound, compacted, most);
+        more := more OR step.cleared AND account.rechecked_to > 0
+             OR cardinality(before.in_transit) > greatest(most, cardinality(account.in_transit) + most / 2)
+             OR account.checked_below < bound AND cardinality(account.in_transit) < 10000;
+        IF account.consumer_id = '' THEN
+            bound := account.checked_below;
+        END IF;
+        IF account IS DISTINCT FROM before THEN
+            -- Retention updates `expired` meanwhile.
+            UPDATE outbox_account a
+               SET (checked_below, in_transit, rechecked_to, undecidable, closed_below, closing_below, writers, server, incarnation,
+                    report_id, imported_to, topic_checked_at)
+                 = (account.checked_below, account.in_transit, account.rechecked_to, account.undecidable, account.closed_below,
+                    account.closing_below, account.writers, account.server, account.incarnation, account.report_id,
+                    account.imported_to, account.topic_checked_at)
+             WHERE (a.destination, a.consumer_id) = (name, account.consumer_id);
+        END IF;
+    END LOOP;
+    RETURN more;
+END $$;
+
+-- Reports those of a verification's records that name its destination, have no event, and were written too late for
+-- retention to have deleted it. Timestamps are in Unix milliseconds.
+CREATE OR REPLACE FUNCTION record_unexplained(
+    report text, destinations text[], ids text[], partitions integer[], offsets bigint[], timestamps bigint[]
+) RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    INSERT INTO outbox_discrepancy (position, destination, consumer_id, kind, event_id, topic, partition, record_offset)
+    SELECT 0, v.destination, '', 'UNEXPLAINED', r.id, v.topic, r.partition, r.record_offset
+      FROM outbox_verification v,
+           unnest(destinations, ids, partitions, offsets, timestamps) AS r (destination, id, partition, record_offset, millis)
+     WHERE v.report_id = report AND r.destination = v.destination
+       AND r.millis >= (SELECT extract(epoch FROM expired_before) * 1000 FROM outbox_reconciliation)
+       AND NOT is_known_event(r.id)
+        ON CONFLICT DO NOTHING
+$$;
+
+-- Called by retention before it deletes events that were resolved before `cutoff`. Counts those without a result.
+CREATE OR REPLACE FUNCTION note_expiry(positions bigint[], cutoff timestamptz) RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+BEGIN
+    IF positions <> '{}' IS NOT TRUE THEN
+        RETURN;
+    END IF;
+    -- The minute allows for the difference between the database's clock and the relay's.
+    UPDATE outbox_reconciliation SET expired_before = greatest(expired_before, cutoff + interval '1 minute');
+    INSERT INTO outbox_account (destination, consumer_id, checked_below)
+    SELECT d.destination, '', r.start_position FROM outbox_destination d, outbox_reconciliation r ON CONFLICT DO NOTHING;
+    UPDATE outbox_account a SET expired = a.expired + counted.events
+      FROM (SELECT a.destination, a.consumer_id, (
+                SELECT count(*) FROM outbox_event e JOIN outbox_contract c USING (contract_id, payload_version)
+                 WHERE c.destination = a.destination AND e.position = ANY (ARRAY(
+                        SELECT one FROM unnest(positions) AS one WHERE one >= a.checked_below
+                         UNION (SELECT unnest(a.in_transit) INTERSECT SELECT unnest(positions))))) AS events
+              FROM outbox_account a OFFSET 0) AS counted
+     WHERE (a.destination, a.consumer_id) = (counted.destination, counted.consumer_id) AND counted.events > 0;
+END $$;
+
+-- Imported events may have no delivery history, and layout 1 deleted events by its own retention.
+CREATE OR REPLACE FUNCTION skip_imported_events() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    UPDATE outbox_reconciliation
+       SET start_position = greatest(start_position, (SELECT max(position) + 1 FROM outbox_event)),
+           expired_before = greatest(expired_before, clock_timestamp());
+    RETURN NULL;
+END $$;
+CREATE OR REPLACE TRIGGER skip_imported_events AFTER UPDATE OF phase ON layout1_import FOR EACH ROW
+    WHEN (old.phase = 'EVENTS' AND new.phase <> 'EVENTS') EXECUTE FUNCTION skip_imported_events();
+
+-- A copy that gets its own store id owes nothing for the events that it inherited.
+CREATE OR REPLACE FUNCTION skip_inherited_events() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    PERFORM pg_advisory_xact_lock('outbox_account'::regclass::oid::integer, hashtext(destination)) FROM outbox_destination;
+    UPDATE outbox_reconciliation
+       SET start_position = greatest(start_position, (SELECT max(position) + 1 FROM outbox_event)), expired_before = clock_timestamp();
+    DELETE FROM outbox_account;
+    DELETE FROM outbox_discrepancy;
+    RETURN NULL;
+END $$;
+CREATE OR REPLACE TRIGGER skip_inherited_events AFTER UPDATE OF store_id ON outbox_gate FOR EACH ROW
+    WHEN (old.store_id <> new.store_id) EXECUTE FUNCTION skip_inherited_events();
+
+-- One row per destination and per subscription, including those that cannot be checked. Times are in microseconds.
+CREATE OR REPLACE FUNCTION reconciliation_status() RETURNS TABLE (
+    destination text, consumer_id text, checked_through bigint, behind bigint, in_transit bigint, missing bigint, unexplained bigint,
+    acknowledged bigint, undecidable bigint, expired bigint, not_checked text, topic_checking boolean, topic_error text,
+    topic_checked_at bigint
+) LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET jit = off
+AS $$
+    WITH subject (destination, consumer_id) AS (
+        SELECT d.destination, '' COLLATE "C" FROM outbox_destination d
+         UNION
+        SELECT o.destination, s.consumer_id FROM inbox_subscription s LEFT JOIN outbox_subscriber o USING (consumer_id)
+    ), counted AS MATERIALIZED (
+        SELECT d.destination, d.consumer_id,
+               count(*) FILTER (WHERE d.acknowledged_at IS NULL AND d.position > 0) AS missing,
+               count(*) FILTER (WHERE d.acknowledged_at IS NULL AND d.position = 0) AS unexplained,
+               count(d.acknowledged_at) AS acknowledged
+          FROM outbox_discrepancy d GROUP BY d.destination, d.consumer_id
+    )
+    SELECT s.destination, nullif(s.consumer_id, ''),
+           (SELECT (extract(epoch FROM e.created_at) * 1000000)::bigint FROM outbox_event e
+             WHERE e.position < a.checked_below AND e.position >= (SELECT start_position FROM outbox_reconciliation)
+             ORDER BY e.position DESC LIMIT 1),
+           (SELECT greatest((extract(epoch FROM statement_timestamp() - e.created_at) * 1000000)::bigint, 1) FROM outbox_event e
+             WHERE e.position >= a.checked_below ORDER BY e.position LIMIT 1),
+           coalesce(cardinality(a.in_transit), 0)::bigint, coalesce(c.missing, 0), coalesce(c.unexplained, 0),
+           coalesce(c.acknowledged, 0), coalesce(a.undecidable, 0), coalesce(a.expired, 0),
+           CASE WHEN s.destination IS NULL THEN 'FOREIGN_TOPIC'
+                WHEN s.consumer_id <> '' AND NOT EXISTS (SELECT FROM inbox_filter f WHERE f.consumer_id = s.consumer_id) THEN 'NO_FILTER'
+                WHEN a.destination IS NULL OR a.consumer_id = '' AND a.server IS NULL THEN 'NOT_STARTED' END,
+           a.report_id IS NOT NULL, CASE WHEN a.report_id IS NOT NULL AND v.state IS DISTINCT FROM 'DONE'
+                                         THEN CASE WHEN v.report_id IS NULL THEN 'the verification has expired' ELSE v.error END END,
+           (extract(epoch FROM a.topic_checked_at) * 1000000)::bigint
+      FROM subject s LEFT JOIN outbox_account a USING (destination, consumer_id) LEFT JOIN counted c USING (destination, consumer_id)
+      LEFT JOIN outbox_verification v ON v.report_id = a.report_id
+     ORDER BY s.destination, s.consumer_id
+$$;
+
+-- Whether a discrepancy matches a filter with the optional members `destinations`, `subscription`, `kind` and `event`.
+CREATE OR REPLACE FUNCTION matches_discrepancy(d outbox_discrepancy, filter jsonb) RETURNS boolean LANGUAGE sql IMMUTABLE PARALLEL SAFE
+AS $$
+    SELECT (filter ->> 'destinations' IS NULL OR filter -> 'destinations' ? d.destination)
+       AND (d.consumer_id = filter ->> 'subscription') IS NOT FALSE AND (d.kind = filter ->> 'kind') IS NOT FALSE
+       AND (d.event_id = filter ->> 'event') IS NOT FALSE
+$$;
+
+-- Resends up to `most` missing events, oldest first, and republishes the later events of their keys as the bulk action
+-- `bulk`, so that an old event is not its key's last record. An event past its requeue horizon needs `approved`.
+-- `remaining` counts the events that were never resent and are left for another call. The caller writes the audit row.
+CREATE OR REPLACE FUNCTION repair_discrepancies(
+    filter jsonb, bulk text, approved boolean, most integer,
+    OUT selected bigint, OUT resent bigint, OUT remaining bigint, OUT past_horizon bigint, OUT unexplained bigint, OUT republishes boolean
+) LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    positions bigint[];
+BEGIN
+    WITH event AS MATERIALIZED (
+        SELECT d.position, min(d.resent_at) AS resent_at, bool_or(d.resent_at IS NULL) AS fresh,
+               bool_or(approved OR e.created_at + c.requeue_horizon > clock_timestamp()) AS allowed
+          FROM outbox_discrepancy d JOIN outbox_event e USING (position) JOIN outbox_contract c USING (contract_id, payload_version)
+         WHERE d.position > 0 AND d.acknowledged_at IS NULL AND matches_discrepancy(d, filter) GROUP BY d.position
+    )
+    SELECT ARRAY(SELECT position FROM event WHERE allowed ORDER BY fresh DESC, resent_at, position LIMIT most),
+           greatest(count(*) FILTER (WHERE allowed AND fresh) - most, 0), count(*) FILTER (WHERE NOT allowed)
+      INTO positions, remaining, past_horizon FROM event;
+    unexplained := (SELECT count(*) FROM outbox_discrepancy d
+                     WHERE d.position = 0 AND d.acknowledged_at IS NULL AND matches_discrepancy(d, filter));
+    selected := cardinality(positions);
+    resent := 0;
+    IF positions <> '{}' THEN
+        resent := resend(positions);
+        PERFORM republish_successors(bulk, positions, true);
+        UPDATE outbox_discrepancy d SET resent_at = clock_timestamp() WHERE d.position = ANY (positions);
+    END IF;
+    republishes := EXISTS (SELECT FROM outbox_republish r WHERE r.bulk_id = bulk);
+END $$;
+
+-- Acknowledges the open discrepancies that match a filter, and returns their number and the first event ids. The caller
+-- writes the audit row.
+CREATE OR REPLACE FUNCTION acknowledge_discrepancies(filter jsonb, OUT acknowledged bigint, OUT event_ids text[])
+    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    WITH changed AS (
+        UPDATE outbox_discrepancy d SET acknowledged_at = clock_timestamp()
+         WHERE d.acknowledged_at IS NULL AND matches_discrepancy(d, filter) RETURNING d.position, d.event_id
+    )
+    SELECT count(*), ARRAY(SELECT event_id FROM changed ORDER BY position, event_id LIMIT 100) FROM changed
+$$;

@@ -1,0 +1,197 @@
+//! Calls of the functions in `R__5_reconciliation_job.sql`.
+
+use crate::PostgresStore;
+use crate::columns::Columns;
+use crate::errors::Result;
+use crate::store::Tx;
+use application_core::operator::actions::{Invocation, Rejection};
+use application_core::operator::ports::reconciliation::{
+    Account, Discrepancy, DiscrepancyFilter, NotChecked, ReconciliationStore, Step,
+};
+use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
+use application_core::operator::ports::{ActionContext, ControlTransaction as _};
+use application_core::store::StoreError;
+use domain_core::authority::Authority;
+use domain_core::identity::CommandId;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// The new events that one step examines for each account.
+const STEP_EVENTS: i32 = 2_000;
+/// A step covers all subscriptions of a destination. It holds no lock that delivery needs.
+const STEP_DEADLINE: Duration = Duration::from_secs(60);
+/// The events that one repair resends. Its transaction locks every lane.
+const REPAIR_EVENTS: i32 = 5_000;
+const NO_MATCH: &str = "No open discrepancy matches. Check `countersign reconciliation list`.";
+
+#[async_trait::async_trait]
+impl ReconciliationStore for PostgresStore {
+    async fn advance(&self, destination: &str, compacted: bool) -> Result<Step, StoreError> {
+        self.run_for(STEP_DEADLINE, async |tx| {
+            let step = sqlx::query("SELECT countersign.reconcile($1, $2, $3) AS more")
+                .bind(destination)
+                .bind(compacted)
+                .bind(STEP_EVENTS);
+            let more: Option<bool> = tx
+                .fetch_and_commit(step)
+                .await?
+                .first(|row| row.get("more"))?;
+            Ok(if more == Some(true) {
+                Step::Behind
+            } else {
+                Step::CaughtUp
+            })
+        })
+        .await
+    }
+
+    async fn accounts(&self) -> Result<Vec<Account>, StoreError> {
+        self.run(async |tx| {
+            let status = sqlx::query("SELECT * FROM countersign.reconciliation_status()");
+            tx.fetch_and_commit(status).await?.each(account)
+        })
+        .await
+    }
+
+    async fn discrepancies(
+        &self,
+        filter: &DiscrepancyFilter,
+        limit: u32,
+    ) -> Result<Vec<Discrepancy>, StoreError> {
+        let destinations: Option<Vec<&str>> = (filter.destinations.as_ref()).map(|all| {
+            all.iter()
+                .map(domain_core::identity::LogicalDestinationId::as_str)
+                .collect()
+        });
+        let wanted = json!({
+            "destinations": destinations,
+            "subscription": filter.subscription,
+            "kind": filter.kind,
+            "event": filter.event,
+        });
+        let mut after = filter.after.as_deref().unwrap_or_default().split('~');
+        let position: i64 = after
+            .next()
+            .and_then(|text| text.parse().ok())
+            .unwrap_or(-1);
+        let after: Vec<&str> = after.chain([""; 4]).take(4).collect();
+        self.run(async |tx| {
+            let list = sqlx::query(include_str!("sql/discrepancies.sql"))
+                .bind(wanted.to_string())
+                .bind(filter.acknowledged)
+                .bind(position)
+                .bind(&after)
+                .bind(i64::from(limit));
+            tx.fetch_and_commit(list).await?.each(discrepancy)
+        })
+        .await
+    }
+}
+
+/// Resends missing events. The republish of their keys' later events gets the action's id.
+pub(crate) async fn repair(
+    tx: &mut Tx,
+    id: &CommandId,
+    context: &ActionContext,
+    action: &Invocation,
+) -> Result<Result<Value, Rejection>> {
+    if tx.epoch().await?.authority != Authority::PollingV2 {
+        let reason = "Only the relay can resend events. Switch the publication authority to POLLING_V2 first.";
+        return Ok(Err(Rejection::NotAllowed(reason.to_owned())));
+    }
+    let repair =
+        sqlx::query("SELECT * FROM countersign.repair_discrepancies($1::jsonb, $2, $3, $4)")
+            .bind(filter(action))
+            .bind(id.as_str())
+            .bind(context.approval.is_some())
+            .bind(REPAIR_EVENTS);
+    let row = tx.one(repair).await?;
+    let row = Columns(&row);
+    let (past_horizon, unexplained) = (row.count("past_horizon")?, row.count("unexplained")?);
+    if row.count("selected")? == 0 {
+        return Ok(Err(match (past_horizon, unexplained) {
+            (0, 0) => Rejection::Unchanged(NO_MATCH.to_owned()),
+            (0, _) => Rejection::Unchanged(
+                "Unexplained records have no event to resend. Follow runbooks/UNEXPLAINED_RECORDS.md.".to_owned(),
+            ),
+            _ => Rejection::NotAllowed(
+                "The missing events are past their requeue horizon, so inboxes may not recognize a duplicate. \
+                 Repeat the request with an approval reference."
+                    .to_owned(),
+            ),
+        }));
+    }
+    let republishes: bool = row.get("republishes")?;
+    Ok(Ok(json!({
+        "resent": row.count("resent")?,
+        "remaining": row.count("remaining")?,
+        "pastHorizon": past_horizon,
+        "unexplained": unexplained,
+        "bulkId": republishes.then_some(id.as_str()),
+    })))
+}
+
+pub(crate) async fn acknowledge(
+    tx: &mut Tx,
+    action: &Invocation,
+) -> Result<Result<Value, Rejection>> {
+    let acknowledge = sqlx::query("SELECT * FROM countersign.acknowledge_discrepancies($1::jsonb)")
+        .bind(filter(action));
+    let row = tx.one(acknowledge).await?;
+    let event_ids: Vec<String> = Columns(&row).get("event_ids")?;
+    Ok(match Columns(&row).count("acknowledged")? {
+        0 => Err(Rejection::Unchanged(NO_MATCH.to_owned())),
+        count => Ok(json!({ "acknowledged": count, "eventIds": event_ids })),
+    })
+}
+
+fn filter(action: &Invocation) -> String {
+    let filter = json!({
+        "destinations": action.option("destination").map(|name| [name]),
+        "subscription": action.option("subscription"),
+        "kind": action.option("kind"),
+        "event": action.option("event"),
+    });
+    filter.to_string()
+}
+
+fn account(row: Columns<'_>) -> Decoded<Account> {
+    let destination: Option<&str> = row.get("destination")?;
+    let behind: Option<i64> = row.get("behind")?;
+    Ok(Account {
+        destination: destination.map(str::parse).transpose()?,
+        subscription: row.get("consumer_id")?,
+        not_checked: row.optional_variant("not_checked", |name| match name {
+            "FOREIGN_TOPIC" => Some(NotChecked::ForeignTopic),
+            "NO_FILTER" => Some(NotChecked::NoFilter),
+            "NOT_STARTED" => Some(NotChecked::NotStarted),
+            _ => None,
+        })?,
+        checked_through: row.optional_instant("checked_through")?,
+        behind: behind.map(|micros| Duration::from_micros(micros.unsigned_abs())),
+        in_transit: row.count("in_transit")?,
+        missing: row.count("missing")?,
+        unexplained: row.count("unexplained")?,
+        acknowledged: row.count("acknowledged")?,
+        undecidable: row.count("undecidable")?,
+        expired: row.count("expired")?,
+        topic_pending: row.get("topic_checking")?,
+        topic_error: row.get("topic_error")?,
+        topic_checked_at: row.optional_instant("topic_checked_at")?,
+    })
+}
+
+fn discrepancy(row: Columns<'_>) -> Decoded<Discrepancy> {
+    Ok(Discrepancy {
+        cursor: row.get("cursor")?,
+        kind: row.get("kind")?,
+        event_id: row.get("event_id")?,
+        destination: row.get("destination")?,
+        subscription: row.get("subscription")?,
+        topic: row.get("topic")?,
+        partition: row.get("partition")?,
+        offset: row.offset("record_offset")?,
+        found_at: row.instant("found_at")?,
+        resent_at: row.optional_instant("resent_at")?,
+    })
+}

@@ -1,0 +1,214 @@
+//! Continuous reconciliation: events are lost in ways that nothing else notices, and repaired with the documented commands.
+
+mod quiet;
+mod subscriptions;
+mod topic;
+
+use super::verify::use_least_privilege;
+use crate::inbox::topics::fixture::{Billing, REASON, audited, operate, recreate, rows, texts};
+use crate::operator::actions::door;
+use crate::relay::scale::look;
+use crate::scene::{Scene, eventually, get};
+use crate::wire::{sql, wait_for};
+use serde_json::Value;
+use sqlx::{Executor as _, PgConnection};
+use std::collections::BTreeSet;
+
+/// A published destination with one partition. The product runs with its documented roles.
+async fn scene() -> Scene {
+    let scene = Scene::migrated().await;
+    recreate(&scene, 1).await;
+    scene.prepare();
+    use_least_privilege(&scene).await;
+    scene
+}
+
+/// The statement that appends `e-FIRST` to `e-LAST`, each to an aggregate of its own.
+fn events(first: u32, last: u32) -> String {
+    format!(
+        "SELECT countersign.append('shop.order.placed', 'order-' || n, \
+         '{{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}}', event_id => 'e-' || n) \
+         FROM generate_series({first}, {last}) AS n"
+    )
+}
+
+/// Appends one event and deletes its queue row in the same transaction.
+async fn append_and_dequeue(scene: &Scene, number: u32) {
+    let delete = "DELETE FROM countersign.outbox_waiting WHERE position = currval('countersign.outbox_position')";
+    sql(scene, &format!("{}; {delete}", events(number, number))).await;
+}
+
+/// Leaves a transaction open that has appended this event. The watermark cannot pass it.
+async fn open_writer(scene: &Scene, number: u32) -> PgConnection {
+    let mut writer = scene.connect().await;
+    let begin = sqlx::AssertSqlSafe(format!("BEGIN; {}", events(number, number)));
+    writer.execute(begin).await.unwrap();
+    writer
+}
+
+fn ids(numbers: impl IntoIterator<Item = u32>) -> BTreeSet<String> {
+    numbers
+        .into_iter()
+        .map(|number| format!("e-{number}"))
+        .collect()
+}
+
+fn list(scene: &Scene, options: &[&str]) -> Vec<Value> {
+    let list = scene.run(&[&["--json", "reconciliation", "list"], options].concat());
+    list.lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
+}
+
+/// Waits until exactly these events are listed with this kind.
+async fn lists(scene: &Scene, kind: &str, wanted: &BTreeSet<String>) {
+    eventually(&format!("{kind} lists {wanted:?}"), async || {
+        let listed = list(scene, &["--kind", kind]);
+        let listed = listed
+            .iter()
+            .map(|one| one["eventId"].as_str().unwrap().to_owned());
+        (listed.collect::<BTreeSet<_>>() == *wanted).then_some(())
+    })
+    .await;
+}
+
+fn status(scene: &Scene) -> (Option<i32>, Value) {
+    let output = scene.output(&["--json", "reconciliation", "status"]);
+    (
+        output.status.code(),
+        serde_json::from_slice(&output.stdout).unwrap(),
+    )
+}
+
+/// Waits until this many accounts have a verdict for every event, and nothing is missing.
+async fn balances(scene: &Scene, accounts: usize) {
+    eventually("the accounts balance", async || {
+        let (exit, status) = status(scene);
+        let all = status["accounts"].as_array()?;
+        let settled = |one: &Value| one["state"] == "CHECKED" && one["inTransit"] == 0;
+        (exit == Some(0) && all.len() == accounts && all.iter().all(settled)).then_some(())
+    })
+    .await;
+}
+
+/// Waits until `describe` fails with this finding, or succeeds if there is none.
+async fn describes(scene: &Scene, finding: Option<&str>) {
+    eventually(&format!("describe shows {finding:?}"), async || {
+        let output = scene.output(&["describe"]);
+        let text = String::from_utf8(output.stdout).unwrap();
+        let shown = match finding {
+            Some(code) => {
+                output.status.code() == Some(7)
+                    && text.contains(code)
+                    && !text.contains("not ready")
+            }
+            None => output.status.success(),
+        };
+        shown.then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reports_and_repairs_a_deleted_queue_row() {
+    let scene = scene().await;
+    let billing = Billing::subscribe(&scene, "").await;
+    sql(&scene, &events(1, 2)).await;
+    append_and_dequeue(&scene, 3).await;
+    let metrics = crate::health::watch(&scene);
+    let serving = scene.serve_fast();
+    lists(&scene, "NOT_PUBLISHED", &ids([3])).await;
+    describes(&scene, Some("EVENTS_MISSING")).await;
+    assert_eq!(status(&scene).0, Some(7));
+    assert_eq!(list(&scene, &[]).len(), 1);
+    let gauge = "countersign_reconciliation_missing_events{messaging_destination_name=\"shop-events\",messaging_consumer_group_name=\"\"} 1.0";
+    eventually(gauge, async || {
+        get(&metrics, "/metrics")?.contains(gauge).then_some(())
+    })
+    .await;
+    let page = look(&door(&serving).await, "/console/recovery");
+    for part in ["/console/events/e-3", "Resend missing events"] {
+        assert!(page.contains(part), "{page}");
+    }
+
+    let mut repair = scene.command(&["--json", "reconciliation", "repair"]);
+    let repaired = repair
+        .args(REASON)
+        .envs(door(&serving).await)
+        .output()
+        .unwrap();
+    assert!(repaired.status.success(), "{repaired:?}");
+    billing.receives(3).await;
+    balances(&scene, 2).await;
+    describes(&scene, None).await;
+    assert_eq!(
+        audited(&scene, "repair_missing_events").await[0]["resent"],
+        1
+    );
+    let again = scene.output(&[&["reconciliation", "repair"][..], &REASON].concat());
+    assert_eq!(again.status.code(), Some(10));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retention_keeps_missing_events_and_counts_unchecked_ones() {
+    let scene = scene().await;
+    append_and_dequeue(&scene, 1).await;
+    let serving = scene.serve_fast();
+    lists(&scene, "NOT_PUBLISHED", &ids([1])).await;
+    let _writer = open_writer(&scene, 99).await;
+    sql(&scene, &events(2, 4)).await;
+    rows(&scene, "outbox_waiting", 0).await;
+    assert_eq!(serving.stop().await, Some(0));
+
+    let retention = "SELECT countersign.remove_old('0 s', 100)::text";
+    assert_eq!(texts(&scene, retention).await, ["3"]);
+    let account = status(&scene).1["accounts"][0].clone();
+    assert_eq!(account["missing"], 1);
+    assert_eq!(
+        account["notChecked"][0],
+        "events that retention deleted first: 3"
+    );
+
+    operate(&scene, "reconciliation acknowledge --event e-1");
+    assert_eq!(status(&scene).0, Some(0));
+    assert_eq!(list(&scene, &["--acknowledged"])[0]["eventId"], "e-1");
+    assert_eq!(
+        audited(&scene, "acknowledge_discrepancies").await[0]["eventIds"][0],
+        "e-1"
+    );
+    assert_eq!(texts(&scene, retention).await, ["1"]);
+}
+
+mod soak {
+    use super::{Billing, describes, events, ids, lists, open_writer, scene, sql, wait_for};
+    use sqlx::Executor as _;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn reports_deleted_rows_within_two_minutes_at_default_intervals() {
+        let scene = scene().await;
+        let _billing = Billing::subscribe(&scene, "").await;
+        let mut writer = open_writer(&scene, 1).await;
+        let _serving = scene.serve();
+        sql(&scene, &events(2, 4)).await;
+        wait_for(
+            &scene,
+            "(SELECT count(*) = 3 FROM countersign.inbox_consumption)",
+        )
+        .await;
+        sql(
+            &scene,
+            "DELETE FROM countersign.inbox_consumption WHERE event_id = 'e-3'",
+        )
+        .await;
+        super::append_and_dequeue(&scene, 5).await;
+        writer.execute("COMMIT").await.unwrap();
+        let reported = async {
+            lists(&scene, "NOT_CONSUMED", &ids([3])).await;
+            lists(&scene, "NOT_PUBLISHED", &ids([5])).await;
+            describes(&scene, Some("EVENTS_MISSING")).await;
+        };
+        tokio::time::timeout(std::time::Duration::from_mins(2), reported)
+            .await
+            .unwrap();
+    }
+}

@@ -1,0 +1,48 @@
+//! Authorization of the results of continuous reconciliation.
+//!
+//! Invariant: the accounts mix tenants, so a principal limited to some tenants sees none.
+
+use crate::operator::access::{covers_destination, may_read, narrowed};
+use crate::operator::ports::reconciliation::{Account, Discrepancy, DiscrepancyFilter};
+use crate::operator::{Denial, Operators, Principal, Reach};
+
+impl Operators {
+    /// The accounts that the principal may see.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    #[doc(hidden)]
+    pub async fn reconciliation_accounts(&self, who: &Principal) -> Result<Vec<Account>, Denial> {
+        may_read(who)?;
+        let Some(store) = self.store.reconciliation() else {
+            return Ok(Vec::new());
+        };
+        let mut accounts = store.accounts().await?;
+        accounts.retain(|account| match &account.destination {
+            Some(destination) => covers_destination(who, destination),
+            None => !who.is_limited(),
+        });
+        Ok(accounts)
+    }
+
+    /// A page of the discrepancies that the principal may see.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    #[doc(hidden)]
+    pub async fn discrepancies(
+        &self,
+        who: &Principal,
+        mut filter: DiscrepancyFilter,
+        limit: u32,
+    ) -> Result<Vec<Discrepancy>, Denial> {
+        may_read(who)?;
+        filter.destinations = narrowed(&who.destinations, filter.destinations);
+        match self.store.reconciliation() {
+            Some(store) if who.tenants == Reach::All => {
+                Ok(store.discrepancies(&filter, limit).await?)
+            }
+            _ => Ok(Vec::new()),
+        }
+    }
+}

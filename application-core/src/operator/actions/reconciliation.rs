@@ -1,0 +1,102 @@
+//! `reconciliation repair` and `reconciliation acknowledge`, which select discrepancies with the same options.
+
+use super::{Descriptor, Format, Parameter};
+use domain_core::permission::Permission;
+use serde_json::Value;
+
+const FILTER: &[Parameter] = &[
+    Parameter {
+        name: "destination",
+        cli: "--destination",
+        label: "Destination",
+        help: "Only this destination",
+        format: Format::Destination,
+        required: false,
+    },
+    Parameter {
+        name: "subscription",
+        cli: "--subscription",
+        label: "Subscription",
+        help: "Only events that this subscription lacks",
+        format: Format::Id,
+        required: false,
+    },
+    Parameter {
+        name: "kind",
+        cli: "--kind",
+        label: "Kind",
+        help: "Only this kind: NOT_PUBLISHED, NOT_IN_TOPIC, NOT_CONSUMED or UNEXPLAINED",
+        format: Format::Id,
+        required: false,
+    },
+    Parameter {
+        name: "event",
+        cli: "--event",
+        label: "Event id",
+        help: "Only this event",
+        format: Format::Id,
+        required: false,
+    },
+];
+
+pub(super) mod repair {
+    use super::{Descriptor, FILTER, Permission, repaired};
+
+    pub(crate) static DESCRIPTOR: Descriptor = Descriptor {
+        name: "repair_missing_events",
+        permissions: &[Permission::Dispose],
+        needs_approval: false,
+        route: "/reconciliation/repair",
+        command: ["reconciliation", "repair"],
+        title: "Resend missing events",
+        summary: "Resend the events that reconciliation found missing, followed by the later events of their aggregates",
+        subject: None,
+        options: FILTER,
+        success: |_, outcome| repaired(outcome),
+    };
+}
+
+pub(super) mod acknowledge {
+    use super::{Descriptor, FILTER, Permission};
+
+    pub(crate) static DESCRIPTOR: Descriptor = Descriptor {
+        name: "acknowledge_discrepancies",
+        permissions: &[Permission::Dispose],
+        needs_approval: false,
+        route: "/reconciliation/acknowledge",
+        command: ["reconciliation", "acknowledge"],
+        title: "Acknowledge discrepancies",
+        summary: "Stop reporting missing events or unexplained records without resending anything",
+        subject: None,
+        options: FILTER,
+        success: |_, outcome| format!("discrepancies acknowledged: {}", outcome["acknowledged"]),
+    };
+}
+
+fn repaired(outcome: &Value) -> String {
+    let mut lines = vec![format!(
+        "events queued again: {}; each stays listed until it has arrived",
+        outcome["resent"]
+    )];
+    if let Some(bulk) = outcome["bulkId"].as_str() {
+        lines.push(format!(
+            "later events of their aggregates follow; see `countersign bulk follow {bulk}`"
+        ));
+    }
+    for (member, text) in [
+        ("remaining", "events left for another run of this command"),
+        (
+            "pastHorizon",
+            "events past their requeue horizon, which need --approval",
+        ),
+        (
+            "unexplained",
+            "unexplained records, which have no event to resend",
+        ),
+    ] {
+        if let Some(count) = outcome[member].as_u64().filter(|count| *count > 0) {
+            lines.push(format!("{text}: {count}"));
+        }
+    }
+    lines.join("\n")
+}

@@ -1,10 +1,11 @@
 //! Restores and topic moves under a webhook subscription.
 
 use super::fixture::{Billing, RELAY_ONLY, audited, listed, operate, rows};
-use super::scene;
-use crate::scene::Scene;
+use super::{client, scene};
+use crate::scene::{LIMIT, Scene};
 use countersign_consumer::{Configuration, Connection, Consumer, Received};
 use rdkafka::admin::AdminOptions;
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use serde_json::json;
 use std::sync::Arc;
 use testkit::snapshot::Snapshot;
@@ -70,6 +71,56 @@ async fn posts_events_whose_backoff_was_lost_in_a_restore() {
         audited(&scene, "offset_rewound").await,
         [json!({"topic": scene.topic, "partition": 0, "checkpoint": 1, "committed": 4})]
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn posts_lost_retries_before_later_events_after_a_failover_under_a_running_subscription() {
+    let scene = scene(1).await;
+    let billing = Billing::subscribe(&scene, r#"retry-schedule = ["1h"]"#).await;
+    // Another producer, because a failover of this outbox would reuse its sequence numbers.
+    let producer: BaseProducer = client(&scene).create().unwrap();
+    let produce = |sequence: u32| {
+        let envelope = format!(
+            r#"{{"envelopeVersion":1,"eventId":"e-{sequence}","contractId":"shop.order.placed","payloadVersion":1,"logicalDestination":"shop-events","aggregate":{{"type":"order","id":"a","sequence":{sequence},"eventIndex":0}},"occurredAt":"2026-07-28T05:10:30.123Z","correlationId":"c","contentType":"application/json","payload":{{}}}}"#
+        );
+        let record = BaseRecord::to(&scene.topic).key("a").payload(&envelope);
+        producer.send(record).unwrap();
+        producer.flush(LIMIT).unwrap();
+    };
+    let _serving = scene.serve();
+    produce(1);
+    rows(&scene, "inbox_partition WHERE next_offset = 1", 1).await;
+    let standby = Snapshot::take(&scene.topic).await;
+
+    billing.respond(|_| 500);
+    (2..=3).for_each(produce);
+    rows(&scene, "inbox_partition WHERE next_offset = 3", 1).await;
+    billing.respond(|_| 200);
+    standby.restore().await;
+    produce(4);
+    billing.receives(4).await;
+    billing.assert_order();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ignores_the_previous_topic_when_the_rule_is_disabled_in_sql() {
+    let scene = scene(1).await;
+    let billing = Billing::subscribe(&scene, "").await;
+    let serving = scene.serve();
+    rows(&scene, "inbox_partition", 1).await;
+    serving.stop().await;
+    relay(&scene, 0..3).await;
+    let topic = move_destination(&scene, 1).await;
+    let disable = "CREATE OR REPLACE FUNCTION countersign.previous_topics(
+                       consumer text, topic_name text, declared text[], single_topic boolean
+                   ) RETURNS TABLE (topic text, is_read boolean) LANGUAGE sql AS 'SELECT NULL, false WHERE false'";
+    testkit::postgres::execute(&scene.url, disable).await;
+
+    scene.append(3..4).await;
+    let _serving = scene.serve();
+    let finished = format!("inbox_partition WHERE topic = '{topic}' AND next_offset = 1");
+    rows(&scene, &finished, 1).await;
+    assert_eq!(billing.ids().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -146,7 +197,7 @@ async fn a_rust_consumer_in_the_outboxs_database_follows_a_topic_move() {
             .subscribe(Configuration::new(Connection::plaintext(&brokers), topic))
             .unwrap();
         let done = async { drop(seen.wait_for(|ids| ids.len() >= events).await) };
-        let run = tokio::time::timeout(crate::scene::LIMIT, consumer.run(done));
+        let run = tokio::time::timeout(LIMIT, consumer.run(done));
         run.await.unwrap().unwrap();
     };
     let serving = scene.serve();

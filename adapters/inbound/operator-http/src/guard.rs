@@ -2,20 +2,16 @@
 //!
 //! Invariant: no request reaches an API route without a principal. Requests without a valid token are counted, not stored.
 
-use crate::api::{ApiError, Code, router};
-use crate::console;
+use crate::api::{ApiError, Code};
 use crate::identity::Authenticator;
-use crate::operator::api::findings::Findings;
 use crate::sessions::{MESSAGE_BYTES, SESSIONS};
-use application_core::operator::{Operators, Principal};
-use application_core::sessions::Host;
+use application_core::operator::Principal;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, HeaderValue};
-use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use axum::{Extension, Router};
 use domain_core::identity::OperatorId;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,43 +29,6 @@ const ANSWER_TIME: Duration = Duration::from_secs(35);
 /// Each principal's token bucket: its capacity, and its refill per second.
 const RATE: (f64, f64) = (200.0, 50.0);
 
-/// The operator API, the console and the runbooks. The API and the console need a valid token with a role.
-///
-/// `sessions` streams operator actions, and `findings` are added to the status of the outbox.
-pub fn surface(
-    operators: Operators,
-    sessions: Host,
-    authenticator: Authenticator,
-    findings: Findings,
-) -> Router {
-    let guard = Guard::new(authenticator, true);
-    let api = router(operators).layer(Extension(findings));
-    let console = console::router(api.clone().layer(from_fn(assign_request_id)), &guard);
-    let paths = api.merge(crate::sessions::sessions(sessions));
-    behind(guard, paths).merge(console)
-}
-
-/// A service's own sessions, open to any valid token.
-pub fn sessions(host: Host, authenticator: Authenticator) -> Router {
-    behind(
-        Guard::new(authenticator, false),
-        crate::sessions::sessions(host),
-    )
-}
-
-fn behind(guard: Arc<Guard>, paths: Router) -> Router {
-    paths
-        .layer(from_fn_with_state(guard, admit))
-        .layer(from_fn(assign_request_id))
-}
-
-/// The operator API for one principal within this process, without authentication.
-pub fn local(operators: Operators, principal: Principal) -> Router {
-    router(operators)
-        .layer(Extension(principal))
-        .layer(from_fn(assign_request_id))
-}
-
 pub(crate) struct Guard {
     pub(crate) authenticator: Authenticator,
     /// Whether a token must grant a permission. Otherwise a principal without roles could fill the audit log with
@@ -81,7 +40,7 @@ pub(crate) struct Guard {
 }
 
 /// Gives the request an id that appears in the log and in the response.
-async fn assign_request_id(request: Request, next: Next) -> Response {
+pub(crate) async fn assign_request_id(request: Request, next: Next) -> Response {
     let id = uuid::Uuid::new_v4().simple().to_string();
     let span = tracing::info_span!("request", id);
     let mut answer = next.run(request).instrument(span).await;
@@ -95,7 +54,12 @@ async fn assign_request_id(request: Request, next: Next) -> Response {
     answer
 }
 
-async fn admit(State(guard): State<Arc<Guard>>, request: Request, next: Next) -> Response {
+/// Authenticates the bearer token, and runs the request within the limits.
+pub(crate) async fn admit(
+    State(guard): State<Arc<Guard>>,
+    request: Request,
+    next: Next,
+) -> Response {
     let answer = match guard.recognize(bearer(request.headers())).await {
         Ok(who) => guard.pass(who, request, next).await,
         Err(error) => Err(error),
@@ -113,7 +77,7 @@ pub(crate) async fn read_body(body: Body, most: usize) -> Result<Bytes, ApiError
 }
 
 impl Guard {
-    fn new(authenticator: Authenticator, needs_role: bool) -> Arc<Self> {
+    pub(crate) fn new(authenticator: Authenticator, needs_role: bool) -> Arc<Self> {
         Arc::new(Self {
             authenticator,
             needs_role,

@@ -17,6 +17,7 @@ mod listener;
 mod operator;
 mod remote;
 mod request_scope;
+mod routers;
 mod server;
 mod sessions;
 
@@ -24,11 +25,11 @@ pub use application_core::advice;
 pub use caller::Caller;
 pub use client::{fetch, sockets};
 pub use deprecated::root::*;
-pub use guard::{local, sessions, surface};
 pub use identity::{Authenticator, Issuer, KeySource};
 pub use library_operator_api::CallError;
 pub use listener::OperatorServer;
 #[doc(hidden)]
 pub use request_scope::is_handling_request;
+pub use routers::{local, sessions, surface};
 pub use server::{Answer, Body, LocalServer, Page, pages};
 pub use sessions::{SESSIONS, work};

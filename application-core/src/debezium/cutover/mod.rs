@@ -15,4 +15,7 @@ mod store;
 pub use context::{Context, Runner};
 pub use procedure::{Outcome, Procedure, Step, StepError};
 pub use progress::{Error, Event, Observer};
-pub use store::{Conflict, Cutover, CutoverGate, CutoverStore, PlannedStep, RunnerLock, Ticket};
+pub use store::{Conflict, CutoverGate, CutoverStore, RunnerLock, Ticket};
+
+#[doc(inline)]
+pub use crate::operator::ports::{Cutover, PlannedStep};

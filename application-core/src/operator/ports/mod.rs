@@ -2,6 +2,7 @@
 
 mod action;
 mod command_store;
+mod cutover;
 mod disposition;
 #[doc(hidden)]
 pub mod erasure;
@@ -25,6 +26,8 @@ mod view;
 pub use crate::audit::ActionContext;
 pub use action::{ActionOutcome, Fence, OperatorAction};
 pub use command_store::{CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported};
+#[doc(hidden)]
+pub use cutover::{Cutover, PlannedStep};
 pub use disposition::{DeliveryStatus, DispositionRequest, Selection};
 pub use filter::Filter;
 pub use hold::{HeldRecord, Hold, ResumeRequest};

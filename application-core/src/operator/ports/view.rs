@@ -297,7 +297,7 @@ pub trait OperatorView: Send + Sync {
     async fn outbox(&self, enough: u64) -> Result<OutboxStatus, StoreError>;
 
     /// The latest cutover. The default suits a store without cutovers.
-    async fn cutover(&self) -> Result<Option<crate::debezium::cutover::Cutover>, StoreError> {
+    async fn cutover(&self) -> Result<Option<super::Cutover>, StoreError> {
         Ok(None)
     }
 

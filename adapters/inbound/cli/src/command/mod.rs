@@ -3,8 +3,11 @@
 //! Doc comments on commands and arguments are their help text. A renamed command or flag keeps its released
 //! spelling as a hidden alias.
 
+mod database;
 #[cfg(test)]
 mod tests;
+
+pub use database::{Database, SecretRef};
 
 use crate::operator::OperatorCommand;
 use crate::relay::contract::ContractsCommand;
@@ -21,15 +24,6 @@ Exit codes:
   0  every process is ready
   7  a process is starting, stalled or not responding
   8  no process serves the profile on this machine";
-
-/// A secret's location, in the profile's syntax. The CLI parses it and passes it back unread.
-pub trait SecretRef: Clone + Send + Sync + 'static {
-    /// Parses a command-line argument.
-    ///
-    /// # Errors
-    /// A description of the accepted syntax.
-    fn parse(text: &str) -> Result<Self, String>;
-}
 
 /// Options that every command accepts.
 #[derive(Debug, Args)]
@@ -99,12 +93,4 @@ pub enum ConfigCommand {
         #[arg(long, value_name = "DIRECTORY", default_value = ".")]
         to: PathBuf,
     },
-}
-
-/// Overrides the profile's database user.
-#[derive(Debug, Args)]
-pub struct Database<S: SecretRef> {
-    /// Connect as another database user: secret://env/NAME or secret://file/PATH holding the connection URL
-    #[arg(long, value_name = "SECRET", value_parser = S::parse)]
-    pub database: Option<S>,
 }

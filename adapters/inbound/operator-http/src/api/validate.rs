@@ -4,14 +4,13 @@
 //! accepts, and repeats no submitted value. Strings with control characters are rejected, because stores cannot keep
 //! all of them.
 
-use super::description;
 use jsonschema::Validator;
 use jsonschema::error::{ValidationError, ValidationErrorKind};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use shared_contract::findings::Findings;
 use std::collections::BTreeMap;
-use std::sync::{LazyLock, OnceLock};
+use std::sync::{Arc, Mutex, PoisonError};
 use utoipa::ToSchema;
 
 const MAX_ERRORS: usize = 20;
@@ -19,34 +18,49 @@ const MAX_ERRORS: usize = 20;
 const MAX_NAME: usize = 64;
 pub(crate) const TIMESTAMP: &str = "an RFC 3339 timestamp, such as 2026-01-31T03:00:00Z";
 
-static COMPONENTS: LazyLock<Value> = LazyLock::new(|| json!(description())["components"].take());
+/// The schemas used so far, by Rust type or action. A CLI command compiles only the one that it needs.
+static COMPILED: Mutex<BTreeMap<&str, Arc<Compiled>>> = Mutex::new(BTreeMap::new());
 
-/// Each is compiled on first use, because a CLI command needs only one of them.
-static VALIDATORS: LazyLock<BTreeMap<&str, OnceLock<Validator>>> = LazyLock::new(|| {
-    let names = keys(&COMPONENTS["schemas"]);
-    names.map(|name| (name.as_str(), OnceLock::new())).collect()
-});
+/// A schema, ready for validation.
+pub(crate) struct Compiled {
+    /// The schema, with those that it refers to under `components`.
+    schema: Value,
+    validator: Validator,
+}
 
-fn validator(name: &str) -> &'static Validator {
-    VALIDATORS[name].get_or_init(|| {
-        let schema =
-            json!({ "$ref": format!("#/components/schemas/{name}"), "components": *COMPONENTS });
-        // OpenAPI's `int32` and `int64` are not JSON Schema formats.
-        let options = shared_contract::schema::options().should_ignore_unknown_formats(true);
-        options
-            .build(&schema)
-            .expect("the generated schemas are valid")
+/// The schema that `build` returns, which is compiled once per `key`.
+pub(crate) fn compiled(key: &'static str, build: impl FnOnce() -> Value) -> Arc<Compiled> {
+    let mut all = COMPILED.lock().unwrap_or_else(PoisonError::into_inner);
+    Arc::clone(all.entry(key).or_insert_with(|| Arc::new(compile(build()))))
+}
+
+fn compiled_for<T: ToSchema>() -> Arc<Compiled> {
+    compiled(std::any::type_name::<T>(), || {
+        let mut referenced = Vec::new();
+        T::schemas(&mut referenced);
+        let mut schema = json!(T::schema());
+        schema["components"] = json!({ "schemas": BTreeMap::from_iter(referenced) });
+        schema
     })
 }
 
-/// Validates a value against the schema with this name.
-pub(crate) fn check(name: &str, value: &Value) -> Result<(), Findings> {
-    let schema = &COMPONENTS["schemas"][name];
+fn compile(schema: Value) -> Compiled {
+    // OpenAPI's `int32` and `int64` are not JSON Schema formats.
+    let options = shared_contract::schema::options().should_ignore_unknown_formats(true);
+    let validator = options
+        .build(&schema)
+        .expect("the generated schemas are valid");
+    Compiled { schema, validator }
+}
+
+/// Validates a value against a schema.
+pub(crate) fn check(compiled: &Compiled, value: &Value) -> Result<(), Findings> {
+    let Compiled { schema, validator } = compiled;
     if !value.is_object() {
         return Err("request body: must be a JSON object".to_owned().into());
     }
     let mut errors = Vec::new();
-    for error in validator(name).iter_errors(value).take(MAX_ERRORS) {
+    for error in validator.iter_errors(value).take(MAX_ERRORS) {
         errors.extend(explain(schema, &error));
     }
     // One field can violate several keywords.
@@ -62,9 +76,9 @@ pub(crate) fn check(name: &str, value: &Value) -> Result<(), Findings> {
 
 /// Validates a value against `T`'s schema and deserializes it.
 pub(crate) fn parse<T: ToSchema + DeserializeOwned>(value: &Value) -> Result<T, Findings> {
-    let name = T::name();
-    let schema = &COMPONENTS["schemas"][&*name];
-    check(&name, value)?;
+    let compiled = compiled_for::<T>();
+    check(&compiled, value)?;
+    let schema = &compiled.schema;
     // The schema also admits integers that overflow their Rust type, and integers written as `1.0`.
     T::deserialize(value).map_err(|_| {
         check_scalars(value, "", &|value, pointer| {
@@ -87,7 +101,7 @@ pub(crate) fn parse<T: ToSchema + DeserializeOwned>(value: &Value) -> Result<T, 
 
 /// Whether `T`'s field of this name is an integer.
 pub(crate) fn is_integer<T: ToSchema>(name: &str) -> bool {
-    type_of(&COMPONENTS["schemas"][&*T::name()]["properties"][name]) == "integer"
+    type_of(&compiled_for::<T>().schema["properties"][name]) == "integer"
 }
 
 /// The JSON pointer of a top-level field with a client-supplied name, escaped and truncated for display.
@@ -177,12 +191,8 @@ fn describe_pattern(pattern: &str) -> String {
 fn schema_at<'a>(root: &'a Value, pointer: &str) -> &'a Value {
     pointer.split('/').skip(1).fold(root, |schema, name| {
         let child = schema.get("items").unwrap_or(&schema["properties"][name]);
-        let reference = child["$ref"]
-            .as_str()
-            .and_then(|to| to.strip_prefix("#/components"));
-        reference
-            .and_then(|to| COMPONENTS.pointer(to))
-            .unwrap_or(child)
+        let reference = child["$ref"].as_str().and_then(|to| to.strip_prefix('#'));
+        reference.and_then(|to| root.pointer(to)).unwrap_or(child)
     })
 }
 
@@ -223,9 +233,12 @@ mod tests {
 
     #[test]
     fn every_schema_compiles() {
-        assert!(!VALIDATORS.is_empty());
-        for name in VALIDATORS.keys() {
-            validator(name);
+        let components = json!(crate::api::description())["components"].take();
+        assert_ne!(keys(&components["schemas"]).count(), 0);
+        for name in keys(&components["schemas"]) {
+            compile(
+                json!({ "$ref": format!("#/components/schemas/{name}"), "components": components }),
+            );
         }
     }
 }

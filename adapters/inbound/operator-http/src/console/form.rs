@@ -3,12 +3,10 @@
 //! Invariant: an action carries the version that the operator saw. A form keeps one idempotency key from its first display
 //! until it succeeds, so submitting it twice acts once.
 
-use super::action::{Action, Field, about_outbox as outbox_actions};
-use super::context::{Context, Form, Params, segment};
+use super::action::{Action, Field};
+use super::context::{Context, Form, Params};
 use super::page::{ErrorPage, badge, command, count, missing, page};
-use crate::api::view::{EventDetails, OutboxStatus};
 use crate::operator::api::payload::Payload;
-use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
@@ -32,50 +30,6 @@ pub(crate) fn buttons(below: &str, query: &str, actions: &[Action]) -> Markup {
             }
         } }
     }
-}
-
-pub(crate) async fn about_event(
-    context: Context,
-    Path((id, word)): Path<(String, String)>,
-    form: Form,
-) -> Result<Response, ErrorPage> {
-    let event: EventDetails = context.get(&format!("/outbox/{}", segment(&id))).await?;
-    let subject = html! {
-        p.subject { a href={ "/console/events/" (id) } { (id) } " " (badge(&event.state))
-            @if let Some(failure) = &event.failure { " " (failure) } }
-    };
-    let actions = crate::operator::console::event::actions(&context, &event, &form.params).await?;
-    let back = format!("/console/events/{id}");
-    // The fragment highlights the newest history entry.
-    handle(
-        &context,
-        actions,
-        &word,
-        form,
-        &back,
-        &format!("{back}#latest"),
-        &subject,
-    )
-    .await
-}
-
-pub(crate) async fn about_outbox(
-    context: Context,
-    Path(word): Path<String>,
-    form: Form,
-) -> Result<Response, ErrorPage> {
-    let status: OutboxStatus = context.get("/standing").await?;
-    let actions = outbox_actions(&context.who, &status, &form.params);
-    handle(
-        &context,
-        actions,
-        &word,
-        form,
-        "/console",
-        "/console",
-        &html! {},
-    )
-    .await
 }
 
 /// Executes a submitted form. Otherwise, or if the action is rejected, shows the form.

@@ -8,6 +8,7 @@ pub(crate) mod auth;
 pub(crate) mod context;
 pub(crate) mod form;
 pub(crate) mod page;
+mod runbook_page;
 pub(crate) mod runbooks;
 pub(crate) mod search;
 pub(crate) mod table;
@@ -33,7 +34,7 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>) -> Router {
         .route("/console/history", get(history_search::list))
         .route("/console/events", get(events::list))
         .route("/console/events/{id}", get(event::show))
-        .route("/console/events/{id}/{act}", any(form::about_event))
+        .route("/console/events/{id}/{act}", any(event::action_form))
         .route("/console/select/{act}", any(bulk::select))
         .route("/console/select-records/{act}", any(bulk::select_records))
         .route("/console/selected/events/{act}", any(selected::events))
@@ -42,7 +43,7 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>) -> Router {
         .route("/console/bulk", get(bulk::list))
         .route("/console/bulk/{id}", get(bulk::progress))
         .route("/console/bulk/{id}/{act}", any(bulk::step))
-        .route("/console/outbox/{act}", any(form::about_outbox))
+        .route("/console/outbox/{act}", any(overview::action_form))
         .route(described::URL, get(described::list))
         .route("/console/actions/{name}", any(described::form))
         .route("/console/inbox", get(records::list))
@@ -66,8 +67,8 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>) -> Router {
     let open = Router::new()
         .route("/console/sign-in", get(auth::link).post(auth::sign_in))
         .route("/console/sign-out", post(auth::sign_out))
-        .route("/console/runbooks", get(runbooks::show))
-        .route("/console/runbooks/{name}", get(runbooks::show))
+        .route("/console/runbooks", get(runbook_page::show))
+        .route("/console/runbooks/{name}", get(runbook_page::show))
         .with_state(guard.clone());
     let files = [
         ("style.css", "text/css", include_str!("assets/style.css")),

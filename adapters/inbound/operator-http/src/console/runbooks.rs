@@ -3,18 +3,12 @@
 //! Invariant: a runbook is static documentation with no data of this deployment. It is served without sign-in, because
 //! some runbooks explain why signing in fails. The rendered HTML needs no exception from the content security policy.
 
-use super::auth::signed_in_user;
-use super::page::{ErrorPage, layout};
-use crate::guard::Guard;
-use axum::extract::{Path, State};
-use axum::http::HeaderMap;
-use axum::response::Response;
 use domain_core::inbox::TroubleClass;
 use domain_core::trouble::State as EventState;
 use maud::{Markup, PreEscaped, html};
 use pulldown_cmark::{Alignment, Event, HeadingLevel, Options, Parser, Tag, TagEnd};
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 /// The name and the Markdown of every file in `runbooks/`.
 const SOURCES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/runbooks.rs"));
@@ -30,29 +24,17 @@ struct Runbook {
     html: String,
 }
 
-/// Serves one runbook, or the index. `CODE.md` is accepted too, as the API's `runbook` field spells it.
-pub(crate) async fn show(
-    State(guard): State<Arc<Guard>>,
-    name: Option<Path<String>>,
-    headers: HeaderMap,
-) -> Result<Response, ErrorPage> {
-    let name = name
-        .as_ref()
-        .map_or(INDEX, |Path(name)| name.trim_end_matches(".md"));
+/// A runbook's title and content, or the index's. `CODE.md` is accepted too, as the API's `runbook` field spells it.
+pub(crate) fn find(name: Option<&str>) -> Option<(&'static str, Markup)> {
+    let name = name.map_or(INDEX, |name| name.trim_end_matches(".md"));
     // Held records show their failure class, and one runbook covers them all.
     let name = match TroubleClass::from_name(name) {
         Some(_) if !RUNBOOKS.contains_key(name) => "RECORDS_HELD",
         _ => name,
     };
-    let runbook = RUNBOOKS.get(name).ok_or_else(|| {
-        ErrorPage::new(
-            404,
-            "There is no runbook with this name. `/console/runbooks` lists all of them.",
-        )
-    })?;
-    let who = signed_in_user(&guard, &headers).await;
+    let runbook: &'static Runbook = RUNBOOKS.get(name)?;
     let body = html! { article.runbook { (PreEscaped(&runbook.html)) } };
-    Ok(layout(who.as_ref(), &runbook.title, &body))
+    Some((runbook.title.as_str(), body))
 }
 
 /// A link to the runbook for a code, or nothing if it has none.

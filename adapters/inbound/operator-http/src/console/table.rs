@@ -6,8 +6,12 @@
 use super::action::Action;
 use super::context::{Params, segment, url};
 use super::page::quantity;
-use crate::operator::console::selected::{MOST, PREFIX};
 use maud::{Markup, html};
+
+/// A selected row is the parameter with this prefix and its id. The value is the version that the operator saw.
+pub(crate) const PREFIX: &str = "row.";
+/// The largest selection. It keeps the URL within the 8 KB that proxies commonly allow.
+pub(crate) const MOST: usize = 100;
 
 /// A table with one header row.
 pub(crate) fn table(label: &str, head: &Markup, rows: &Markup) -> Markup {

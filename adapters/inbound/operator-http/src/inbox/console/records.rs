@@ -6,11 +6,10 @@ use crate::console::form::{buttons, handle};
 use crate::console::page::{ErrorPage, badge, command, count, page, quantity, timestamp};
 use crate::console::runbooks;
 use crate::console::table::{
-    checkbox, event_link, pagination, select_header, table, time, toolbar,
+    MOST, checkbox, event_link, pagination, select_header, table, time, toolbar,
 };
 use crate::inbox::api::records::{HeldLine, HeldRecords};
 use crate::inbox::api::subscriptions::{SubscriptionLine, SubscriptionList};
-use crate::operator::console::selected::MOST;
 use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};

@@ -6,6 +6,7 @@ use crate::api::request::{Body, Key, PathId, Reasoned as _, Who, field, optional
 use crate::api::wire::{
     EpochRequest, EventActionRequest, FreezeRequest, LegalHoldRequest, PauseRequest, RebindRequest,
 };
+use application_core::operator::actions::Rejection;
 use application_core::operator::ports::{ActionOutcome, DispositionRequest, Fence, OperatorAction};
 use application_core::operator::{ActionRequest, Principal};
 use axum::extract::State;
@@ -161,6 +162,15 @@ pub(crate) fn respond(ActionOutcome { outcome, again }: ActionOutcome) -> Respon
     // A repeated request gets the same body, so only this header identifies it.
     let replayed = again.then_some([("idempotency-replayed", "true")]);
     (headers, replayed, outcome).into_response()
+}
+
+pub(crate) fn rejected(rejection: Rejection) -> ApiError {
+    match rejection {
+        Rejection::NotFound(detail) => ApiError::detailed(Code::NOT_FOUND, detail),
+        Rejection::NotAllowed(detail) => ApiError::detailed(Code::NO_SUCH_STEP, detail),
+        Rejection::Unchanged(detail) => ApiError::detailed(Code::UNCHANGED, detail),
+        Rejection::Refused(refusal) => refusal.into(),
+    }
 }
 
 /// Performs a step of a bulk action or replay, for which `NO_APPROVAL` always means a second operator's.

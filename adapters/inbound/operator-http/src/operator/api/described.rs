@@ -1,16 +1,15 @@
 //! The route and the OpenAPI operation of each action that has a descriptor.
 
-use super::actions::respond;
+use super::actions::{rejected, respond};
 use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Key, PathId, Reasoned as _, Who, read_json};
 use crate::api::wire::{Outcome, ReasonRequest, Reasons};
 use crate::api::{Api, BASE, validate};
-use application_core::operator::actions::{
-    ActionKind, Descriptor, Format, Invocation, Parameter, Rejection,
-};
+use application_core::operator::actions::{ActionKind, Descriptor, Format, Invocation, Parameter};
 use axum::extract::{FromRequestParts as _, Request, State};
 use axum::response::Response;
 use axum::routing::post;
+use serde_json::json;
 use utoipa::openapi::path::{
     HttpMethod, Operation, OperationBuilder, ParameterBuilder, ParameterIn, Paths,
 };
@@ -45,7 +44,8 @@ async fn handle(kind: ActionKind, api: Api, request: Request) -> Result<Response
     }
     let Key(key) = Key::from_request_parts(&mut parts, &api).await?;
     let body = read_json(Request::from_parts(parts, body)).await?;
-    validate::check(&schema_name(descriptor), &body)?;
+    let schema = validate::compiled(descriptor.name, || json!(body_schema(descriptor)));
+    validate::check(&schema, &body)?;
     let argument = |name: &str| match &subject {
         Some((parameter, value)) if *parameter == name => Some(value.as_str()),
         _ => body[name].as_str(),
@@ -60,12 +60,7 @@ async fn handle(kind: ActionKind, api: Api, request: Request) -> Result<Response
         approval: text("approval"),
     };
     let outcome = api.invoke(&who, &key, reasons.why()?, &invocation).await?;
-    outcome.map(respond).map_err(|rejection| match rejection {
-        Rejection::NotFound(detail) => ApiError::detailed(Code::NOT_FOUND, detail),
-        Rejection::NotAllowed(detail) => ApiError::detailed(Code::NO_SUCH_STEP, detail),
-        Rejection::Unchanged(detail) => ApiError::detailed(Code::UNCHANGED, detail),
-        Rejection::Refused(refusal) => refusal.into(),
-    })
+    outcome.map(respond).map_err(rejected)
 }
 
 fn operation(descriptor: &Descriptor) -> Operation {

@@ -4,8 +4,8 @@ use super::aggregates::{aggregate_pause_url, pause_target, pause_url};
 use super::audit::approval;
 use crate::api::view::EventDetails;
 use crate::console::action::{Action, about_event};
-use crate::console::context::{Context, Params, segment};
-use crate::console::form::buttons;
+use crate::console::context::{Context, Form, Params, segment};
+use crate::console::form::{buttons, handle};
 use crate::console::page::{ErrorPage, at_least, badge, command, page, prose, quantity, timestamp};
 use crate::console::runbooks;
 use crate::console::table::{aggregate_link, table};
@@ -15,6 +15,32 @@ use axum::response::Response;
 use library_operator_api::event_actions::EventActions;
 use library_operator_api::history::{EventTimeline, SubscriptionDelivery, TimelineEntry};
 use maud::{Markup, html};
+
+/// The form of an action on the event.
+pub(crate) async fn action_form(
+    context: Context,
+    Path((id, word)): Path<(String, String)>,
+    form: Form,
+) -> Result<Response, ErrorPage> {
+    let event: EventDetails = context.get(&format!("/outbox/{}", segment(&id))).await?;
+    let subject = html! {
+        p.subject { a href={ "/console/events/" (id) } { (id) } " " (badge(&event.state))
+            @if let Some(failure) = &event.failure { " " (failure) } }
+    };
+    let actions = actions(&context, &event, &form.params).await?;
+    let back = format!("/console/events/{id}");
+    // The fragment highlights the newest history entry.
+    handle(
+        &context,
+        actions,
+        &word,
+        form,
+        &back,
+        &format!("{back}#latest"),
+        &subject,
+    )
+    .await
+}
 
 pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Response, ErrorPage> {
     let event: EventTimeline = context.get(&format!("/outbox/{}", segment(&id))).await?;

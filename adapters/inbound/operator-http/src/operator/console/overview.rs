@@ -5,8 +5,8 @@ use super::chart::last_hour;
 use crate::advice;
 use crate::api::view::OutboxStatus;
 use crate::console::action::about_outbox;
-use crate::console::context::{Context, Params};
-use crate::console::form::buttons;
+use crate::console::context::{Context, Form, Params};
+use crate::console::form::{buttons, handle};
 use crate::console::page::{
     ErrorPage, age, at_least, badge, command, duration, page, prose, quantity, timestamp,
 };
@@ -15,6 +15,7 @@ use crate::inbox::api::records::HeldRecords;
 use crate::operator::api::causes::{Cause, Causes};
 use crate::operator::api::findings::Finding;
 use crate::operator::api::throughput::Throughput;
+use axum::extract::Path;
 use axum::response::Response;
 use domain_core::failure::FailureClass;
 use maud::{Markup, html};
@@ -50,6 +51,26 @@ pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
         }
     };
     Ok(page(&context, "Outbox", &body))
+}
+
+/// The form of an action on the outbox.
+pub(crate) async fn action_form(
+    context: Context,
+    Path(word): Path<String>,
+    form: Form,
+) -> Result<Response, ErrorPage> {
+    let status: OutboxStatus = context.get("/standing").await?;
+    let actions = about_outbox(&context.who, &status, &form.params);
+    handle(
+        &context,
+        actions,
+        &word,
+        form,
+        "/console",
+        "/console",
+        &html! {},
+    )
+    .await
 }
 
 fn figures(status: &OutboxStatus) -> Markup {

@@ -11,18 +11,13 @@ use crate::console::action::{
 use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{confirmation, label_errors};
 use crate::console::page::{ErrorPage, badge, missing, page, prose, quantity};
-use crate::console::table::{aggregate_link, event_link, table};
+use crate::console::table::{MOST, PREFIX, aggregate_link, event_link, table};
 use crate::inbox::api::records::HeldLine;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use maud::{Markup, html};
 use serde_json::{Value, json};
-
-/// A selected row is the parameter with this prefix and its id. The value is the version that the operator saw.
-pub(crate) const PREFIX: &str = "row.";
-/// The largest selection. It keeps the URL within the 8 KB that proxies commonly allow.
-pub(crate) const MOST: usize = 100;
 
 /// A selected row.
 struct Row {

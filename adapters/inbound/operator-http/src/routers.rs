@@ -1,0 +1,49 @@
+//! The routers that a process serves, each behind its guard.
+
+use crate::api::router;
+use crate::console;
+use crate::guard::{Guard, admit, assign_request_id};
+use crate::identity::Authenticator;
+use crate::operator::api::findings::Findings;
+use application_core::operator::{Operators, Principal};
+use application_core::sessions::Host;
+use axum::middleware::{from_fn, from_fn_with_state};
+use axum::{Extension, Router};
+use std::sync::Arc;
+
+/// The operator API, the console and the runbooks. The API and the console need a valid token with a role.
+///
+/// `sessions` streams operator actions, and `findings` are added to the status of the outbox.
+pub fn surface(
+    operators: Operators,
+    sessions: Host,
+    authenticator: Authenticator,
+    findings: Findings,
+) -> Router {
+    let guard = Guard::new(authenticator, true);
+    let api = router(operators).layer(Extension(findings));
+    let console = console::router(api.clone().layer(from_fn(assign_request_id)), &guard);
+    let paths = api.merge(crate::sessions::sessions(sessions));
+    behind(guard, paths).merge(console)
+}
+
+/// A service's own sessions, open to any valid token.
+pub fn sessions(host: Host, authenticator: Authenticator) -> Router {
+    behind(
+        Guard::new(authenticator, false),
+        crate::sessions::sessions(host),
+    )
+}
+
+fn behind(guard: Arc<Guard>, paths: Router) -> Router {
+    paths
+        .layer(from_fn_with_state(guard, admit))
+        .layer(from_fn(assign_request_id))
+}
+
+/// The operator API for one principal within this process, without authentication.
+pub fn local(operators: Operators, principal: Principal) -> Router {
+    router(operators)
+        .layer(Extension(principal))
+        .layer(from_fn(assign_request_id))
+}

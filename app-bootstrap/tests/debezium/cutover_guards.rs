@@ -76,7 +76,7 @@ async fn needs_an_approval_and_audits_every_transition() {
                    FROM countersign.outbox_audit WHERE subject = 'cutover-1' OR act = 'switch_epoch'";
     assert_eq!(
         outbox.value(audit).await,
-        "plan_cutover approve_cutover:CAB-1 run_cutover check prepare start-connector catch-up freeze drain \
+        "plan_cutover denied approve_cutover:CAB-1 run_cutover check prepare start-connector catch-up freeze drain \
          switch_epoch switch confirm unfreeze reconcile finish_cutover"
     );
     as_operator("cutover plan --to polling --recover");

@@ -13,10 +13,15 @@ use domain_core::permission::Permission;
 use std::collections::BTreeSet;
 
 /// The actions by which an operator approves the bulk action, replay or erasure that is their subject.
-const APPROVING: [&str; 3] = ["approve_bulk", "approve_replay", "approve_erasure"];
+const APPROVING: &[&str] = &["approve_bulk", "approve_replay", "approve_erasure"];
 
 /// The actions that create the bulk action that is their subject.
-const SELECTING: [&str; 3] = ["select_bulk", "select_held_records", "select_republish"];
+const SELECTING: &[&str] = &[
+    "select_bulk",
+    "select_held_records",
+    "select_listed",
+    "select_republish",
+];
 
 /// How an audited action was approved. At least one of the two kinds is present.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,14 +86,14 @@ impl Operators {
     async fn rows_about(
         &self,
         subjects: BTreeSet<&str>,
-        actions: [&str; 3],
+        actions: &[&str],
     ) -> Result<Vec<AuditRow>, Denial> {
         if subjects.is_empty() {
             return Ok(Vec::new());
         }
         let criteria = AuditCriteria {
             subjects: Some(subjects.into_iter().map(str::to_owned).collect()),
-            actions: Some(actions.map(str::to_owned).into()),
+            actions: Some(actions.iter().copied().map(str::to_owned).collect()),
             ..AuditCriteria::default()
         };
         let all = PageRequest {

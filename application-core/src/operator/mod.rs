@@ -15,6 +15,7 @@ mod audit;
 mod available;
 pub mod execute;
 mod invoke;
+mod listed;
 mod outbox;
 mod payload;
 pub mod ports;

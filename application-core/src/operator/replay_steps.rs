@@ -4,6 +4,7 @@
 //! needs an approver who neither requested it nor starts it.
 
 use crate::inbox::ports::ReplayStatus;
+use crate::operator::approval::is_second_operator;
 use crate::operator::ports::Refusal;
 use domain_core::bulk::{BulkState, BulkStep};
 use domain_core::identity::OperatorId;
@@ -21,10 +22,7 @@ impl ReplayStatus {
         }
         let lacks_second_person = match step {
             BulkStep::Approve => operator.is_person(&self.asked_by),
-            BulkStep::Apply => {
-                let approver = self.approver.as_deref();
-                approver.is_none_or(|who| operator.is_person(who))
-            }
+            BulkStep::Apply => !is_second_operator(operator.as_str(), self.approver.as_deref()),
             _ => false,
         };
         match self.is_anew() && lacks_second_person {

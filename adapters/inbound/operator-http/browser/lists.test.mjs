@@ -9,6 +9,19 @@ const open = (options) => signIn(browser, service.link, options);
 const tab = (page, name) => page.getByRole("navigation", { name: "Event states" }).getByRole("link", { name });
 const row = (page, order) => page.locator("tbody tr").filter({ has: page.getByRole("link", { name: order, exact: true }) });
 
+/** Approves the page's bulk action as the local user, starts it as the signed-in operator, and waits for its end. */
+async function approveAndStart(page) {
+  run("bulk", "approve", new URL(page.url()).pathname.split("/").pop(), "--reference", "CHG-12", "--reason", "reviewed");
+  await page.reload();
+  await page.getByRole("link", { name: "Start" }).click();
+  await page.getByRole("button", { name: "Start" }).click();
+  await page.waitForURL((url) => !url.pathname.endsWith("/apply"));
+  await eventually("the bulk action is done", async () => {
+    await page.reload();
+    return (await page.locator("[data-state=DONE]").count()) > 0;
+  });
+}
+
 before(async () => {
   service = await start();
   browser = await launch();
@@ -71,10 +84,13 @@ test("select-all and shift-click select rows, and a refresh keeps them", async (
   await skip.click();
   await page.getByText("5 events selected").waitFor();
   await checkBothWidths(page, "selected");
-  await page.getByLabel("Approval").fill("CHG-12");
+  assert.equal(await page.getByLabel("Approval").count(), 0);
   await submit(page, "Skip selected");
-  await page.getByText("Applied to 5 of 5 events").waitFor();
-  await page.getByRole("link", { name: "Back to the list" }).click();
+  await page.getByText("5 events of 5 aggregates").waitFor();
+  await page.getByText("a second operator must approve it first").waitFor();
+  await checkBothWidths(page, "selected-bulk");
+  await approveAndStart(page);
+  await page.goto("/console/events");
   assert.equal(await tab(page, "On hold").innerText(), "On hold 95");
   assert.equal(await tab(page, "Skipped").innerText(), "Skipped 5");
   await page.context().close();
@@ -86,20 +102,22 @@ test("multi-select works without a script, and leaves a changed event alone", as
   const ids = await page.locator("tbody .event a").allInnerTexts();
   for (const id of ids.slice(0, 3)) await page.getByLabel(`Select ${id}`).check();
   await page.getByRole("button", { name: "Skip selected" }).click();
-  await page.getByLabel("Approval").fill("CHG-12");
   const form = page.url();
   run("events", "skip", ids[1], "--reference", "INC-2", "--reason", "another operator", "--approval", "CHG-2");
   await submit(page, "Skip selected");
-  await page.getByText("Applied to 2 of 3 events").waitFor();
-  assert.match(await page.locator("tbody tr", { hasText: ids[1] }).innerText(), /CHANGED/);
+  await page.getByText("2 events of 2 aggregates").waitFor();
+  assert.deepEqual((await page.locator("tbody a").allInnerTexts()).sort(), [ids[0], ids[2]].sort());
+  await approveAndStart(page);
   await page.context().close();
 
   // axe needs a script. All three events have changed by now.
   const again = await open();
   await again.goto(form);
-  await again.getByLabel("Approval").fill("CHG-12");
-  await submit(again, "Skip selected");
+  await again.getByText("it applies to none of the selected events").waitFor();
+  await again.goto(form.replace("/events/skip?", "/events/requeue?"));
+  await submit(again, "Requeue selected");
   await again.getByText("Applied to 0 of 3 events").waitFor();
+  assert.match(await again.locator("tbody tr", { hasText: ids[1] }).innerText(), /CHANGED/);
   await checkBothWidths(again, "selected-results");
   await again.context().close();
 });

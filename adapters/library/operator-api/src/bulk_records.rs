@@ -44,6 +44,9 @@ pub struct BulkTarget {
     /// Who requested it, and why. Absent if Countersign created it, as a CDC backfill does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requested: Option<Requested>,
+    /// Present if the requester listed the items instead of giving a filter: each one's id, `@` and its version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listed: Option<Vec<String>>,
 }
 
 /// The audited request that created a bulk action.
@@ -90,6 +93,7 @@ impl From<Option<RecordFilter>> for BulkTarget {
             records,
             republish: None,
             requested: None,
+            listed: None,
         }
     }
 }
@@ -107,11 +111,21 @@ impl BulkDetails {
 
     /// The filter in words. Empty if there is none.
     pub fn filter(&self) -> String {
+        if self.extra.listed.is_some() {
+            return format!("only {}", self.listed_ids().collect::<Vec<_>>().join(", "));
+        }
         match (&self.extra.records, &self.extra.republish) {
             (Some(records), _) => records.to_string(),
             (_, Some(republish)) => republish.events.to_string(),
             _ => self.events.to_string(),
         }
+    }
+
+    /// The ids of the listed events or records, without their versions. Empty for a selection by filter.
+    #[doc(hidden)]
+    pub fn listed_ids(&self) -> impl Iterator<Item = &str> {
+        let targets = self.extra.listed.iter().flatten();
+        targets.filter_map(|target| Some(target.rsplit_once('@')?.0))
     }
 
     /// For a preview of failed events, the parameters of the event list that shows them. The list can have more: those
@@ -135,8 +149,11 @@ impl BulkDetails {
             .into_iter()
             .filter_map(|(name, value)| Some((name, value?.as_str())));
         let is_preview = self.state == BulkState::Previewed.as_str();
-        (is_preview && extra.records.is_none() && extra.republish.is_none())
-            .then(|| present.collect())
+        (is_preview
+            && extra.records.is_none()
+            && extra.republish.is_none()
+            && extra.listed.is_none())
+        .then(|| present.collect())
     }
 
     /// The plural noun for the selected items.

@@ -16,6 +16,8 @@ mod extended;
 pub mod findings;
 pub mod history;
 pub mod inbox;
+#[doc(hidden)]
+pub mod listed;
 pub mod payload;
 #[doc(hidden)]
 pub mod reconciliation;

@@ -4,7 +4,7 @@
 
 use super::execute::Execution;
 use super::{Context, Cutover, Error, PlannedStep, Procedure, Runner, Step, StepError};
-use crate::audit::ActionContext;
+use crate::audit::{ActionContext, self_approval_entry};
 use domain_core::cutover::{CutoverState, Transition};
 use serde_json::json;
 
@@ -183,6 +183,9 @@ impl Runner {
     ) -> Result<Cutover, Error> {
         let state = next(&cutover, Transition::Approve)?;
         if action.approval.is_none() && action.operator.is_person(&cutover.planned_by) {
+            let (subject, planner) = (cutover.audit_subject(), &cutover.planned_by);
+            let entry = self_approval_entry(&action.operator, "approve_cutover", &subject, planner);
+            self.store.save(&cutover, Some(&entry)).await?;
             return Err(no_approval());
         }
         let cx = Context::new(self, action, cutover);

@@ -97,6 +97,10 @@ impl Cutover {
     }
 
     pub(super) fn audit(&self, action: &ActionContext, act: &str, details: &Value) -> AuditEntry {
-        action.entry(act, &format!("cutover-{}", self.id), details)
+        action.entry(act, &self.audit_subject(), details)
+    }
+
+    pub(super) fn audit_subject(&self) -> String {
+        format!("cutover-{}", self.id)
     }
 }

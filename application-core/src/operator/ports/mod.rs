@@ -9,6 +9,8 @@ pub mod erasure;
 mod filter;
 mod hold;
 #[doc(hidden)]
+pub mod listed;
+#[doc(hidden)]
 pub mod reconciliation;
 mod refusal;
 #[doc(hidden)]

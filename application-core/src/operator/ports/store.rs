@@ -4,6 +4,7 @@
 //! and an action on an event names the generation and row version that the operator saw.
 
 use super::erasure::ErasureStore;
+use super::listed::ListedSelection;
 use super::reconciliation::ReconciliationStore;
 use super::republish::Republisher;
 use super::verification::VerificationReports;
@@ -37,6 +38,19 @@ pub trait OperatorStore: Send + Sync {
         context: &ActionContext,
         action: &OperatorAction,
     ) -> Result<Result<ActionOutcome, Refusal>, StoreError>;
+
+    /// Like [`perform`](Self::perform), for the preview of a bulk action on listed items. It MUST be rejected if an item
+    /// is missing or has another version. The default suits a store that selects only by filter.
+    #[doc(hidden)]
+    async fn select_listed(
+        &self,
+        _: &CommandId,
+        _: &ActionContext,
+        _: &ListedSelection,
+    ) -> Result<Result<ActionOutcome, Rejection>, StoreError> {
+        let message = "This store cannot create a bulk action from a list. Act on one item at a time, or on all that match a filter.";
+        Ok(Err(Rejection::NotAllowed(message.to_owned())))
+    }
 
     /// Processes up to `limit` items of a running bulk action, and returns how many. Concurrent calls and crashes are safe.
     /// A republish, whose events are cheaper, MAY process a multiple of `limit`.

@@ -294,10 +294,11 @@ pub(crate) fn bulk_summary(bulk: &BulkDetails) -> String {
         );
     }
     match &bulk.extra.records {
-        Some(filter) => format!(
-            "{verb} {} of {} ({filter}), with {waiting} more stored behind them",
+        Some(_) => format!(
+            "{verb} {} of {} ({}), with {waiting} more stored behind them",
             plural(bulk.matched, "held record"),
-            plural(bulk.scopes, "key")
+            plural(bulk.scopes, "key"),
+            bulk.filter()
         ),
         None => format!(
             "{verb} {} of {}, with {waiting} more parked behind them",

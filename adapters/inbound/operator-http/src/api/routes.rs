@@ -4,7 +4,7 @@ use crate::api::{Api, ApiError, BASE, Code, description, problem, request};
 use crate::history::api::{erasure, reconciliation, republish, search, verification};
 use crate::inbox::api::{attempts, bulk_records, records, replay, subscriptions};
 use crate::operator::api::{
-    actions, audit, bulk, causes, described, event_actions, payload, reads, throughput,
+    actions, audit, bulk, causes, described, event_actions, listed, payload, reads, throughput,
 };
 use application_core::operator::Operators;
 use application_core::operator::actions::ActionKind;
@@ -50,6 +50,7 @@ pub(crate) fn paths() -> OpenApiRouter<Api> {
         .routes(routes!(erasure::erasure_offsets))
         .routes(routes!(causes::causes))
         .routes(routes!(bulk::list, bulk::select))
+        .routes(routes!(listed::select_listed))
         .routes(routes!(bulk::progress))
         .routes(routes!(republish::republish))
         .routes(routes!(bulk::step))

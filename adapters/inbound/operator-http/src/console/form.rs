@@ -110,7 +110,7 @@ pub(crate) fn confirmation(
                 @if refused.is_some() { a href={ "?" (form.params.target(&names).query()) } { "Reload" } }
             }
         }
-        (command(&action.as_command(&form.params)))
+        @if !action.command.is_empty() { (command(&action.as_command(&form.params))) }
     }
 }
 

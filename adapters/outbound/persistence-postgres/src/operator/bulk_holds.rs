@@ -15,11 +15,12 @@ use domain_core::trouble::Disposition;
 use serde_json::{Value, json};
 use sqlx::Row as _;
 
-/// Freezes a selection and adds its counts to `outcome`.
+/// Freezes a selection, or only its `listed` records, and adds its counts to `outcome`.
 pub(super) async fn select(
     tx: &mut Tx,
     id: &CommandId,
     selection: &HoldSelection,
+    listed: Option<&[String]>,
     mut outcome: Value,
 ) -> Result<Applied> {
     // With no destinations or tenants at the top level, the decision is hidden from limited principals.
@@ -34,9 +35,13 @@ pub(super) async fn select(
         // A concurrent command has this id; admission reports it.
         return Ok(Ok(None));
     }
+    let mut wanted = selection.filter();
+    if let Some(listed) = listed {
+        wanted["listed"] = listed.into();
+    }
     let select = sqlx::query(include_str!("sql/select_holds.sql"))
         .bind(id.as_str())
-        .bind(selection.filter().to_string());
+        .bind(wanted.to_string());
     let counts = tx.one(select).await?;
     outcome["bulkId"] = id.as_str().into();
     for column in ["matched", "scopes", "waiting"] {

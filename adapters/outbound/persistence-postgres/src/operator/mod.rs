@@ -9,6 +9,7 @@ mod bulk_holds;
 mod dispose;
 pub(crate) mod gate;
 mod holds;
+mod listed;
 mod replays;
 mod retention;
 mod subscriptions;
@@ -23,6 +24,7 @@ use crate::store::Tx;
 use application_core::history::ports::republish::Republisher;
 use application_core::operator::actions::{Invocation, Rejection};
 use application_core::operator::execute;
+use application_core::operator::ports::listed::ListedSelection;
 use application_core::operator::ports::{
     ActionContext, ActionOutcome, OperatorAction, OperatorStore, Refusal, Retention,
     SubscriptionAdmin,
@@ -88,6 +90,17 @@ impl OperatorStore for PostgresStore {
 
     fn republisher(&self) -> Option<&dyn Republisher> {
         Some(self)
+    }
+
+    async fn select_listed(
+        &self,
+        id: &CommandId,
+        context: &ActionContext,
+        selection: &ListedSelection,
+    ) -> Result<Result<ActionOutcome, Rejection>, StoreError> {
+        let command = selection.command(id, context);
+        self.run_action(SELECTING, &command, context, id.as_str(), selection)
+            .await
     }
 
     async fn advance(&self, most: u32) -> Result<u32, StoreError> {

@@ -109,7 +109,7 @@ impl Effect<Tx> for SubscriptionAction {
                 return force_handover(tx, destination.as_str()).await;
             }
             Self::Select(selection) => {
-                bulk_holds::select(tx, id, selection, self.arguments()).await?
+                bulk_holds::select(tx, id, selection, None, self.arguments()).await?
             }
             Self::Replay(request, _) => {
                 let scope = self.arguments()["scope"].take();

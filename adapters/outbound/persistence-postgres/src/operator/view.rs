@@ -259,7 +259,7 @@ pub(super) fn bind<'q>(query: Statement<'q>, filter: &Filter) -> Statement<'q> {
         .bind(filter.aggregate.as_ref().map(ToString::to_string))
 }
 
-fn texts<T: AsRef<str>>(values: Option<&[T]>) -> Option<Vec<String>> {
+pub(super) fn texts<T: AsRef<str>>(values: Option<&[T]>) -> Option<Vec<String>> {
     let owned = |values: &[T]| values.iter().map(|one| one.as_ref().to_owned()).collect();
     values.map(owned)
 }

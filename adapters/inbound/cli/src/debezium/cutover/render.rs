@@ -59,7 +59,7 @@ pub(super) fn status(cutover: &Cutover) -> String {
     lines.push(format!("parameters: {}", cutover.parameters));
     lines.push(format!("planned by: {}", cutover.planned_by));
     let approval = match &cutover.approved_by {
-        Some(name) if name.eq_ignore_ascii_case(&cutover.planned_by) => {
+        Some(name) if domain_core::identity::is_same_person(name, &cutover.planned_by) => {
             "self-approved with an unverified approval reference by"
         }
         _ => "approved by",

@@ -46,7 +46,7 @@ pub(crate) struct Action {
     pub(crate) body: Value,
     /// The form's fields, besides the reference, reason and approval.
     pub(crate) fields: Vec<Field>,
-    /// The equivalent CLI command, without the form's fields.
+    /// The equivalent CLI command, without the form's fields. Empty if there is none.
     pub(crate) command: String,
 }
 

@@ -32,10 +32,17 @@ pub(crate) async fn details(
             .iter()
             .find(|row| row.entry.subject == bulk.id.as_str());
         extra.requested = request.map(Into::into);
+        extra.listed = request.and_then(|row| listed(&row.entry.details));
         let base = bulk.into();
         BulkDetails { base, extra }
     });
     Ok(details.collect())
+}
+
+/// The listed items in the audit details of a bulk action's request.
+fn listed(details: &str) -> Option<Vec<String>> {
+    let mut details: Value = serde_json::from_str(details).ok()?;
+    serde_json::from_value(details.get_mut("listed")?.take()).ok()
 }
 
 fn stored_filter(stored: &Value) -> RecordFilter {

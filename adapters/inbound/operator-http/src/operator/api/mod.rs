@@ -7,6 +7,7 @@ pub mod causes;
 pub(crate) mod described;
 pub mod event_actions;
 pub mod findings;
+pub(crate) mod listed;
 pub mod payload;
 pub(crate) mod reads;
 pub mod throughput;

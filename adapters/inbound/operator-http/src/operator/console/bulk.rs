@@ -134,7 +134,8 @@ fn summary(bulk: &BulkDetails) -> Markup {
                 dt { "Reason" } dd { (request.reason) " (" (request.reference) ")" }
             }
             dt { "Selected" } dd { (quantity(&count(bulk.matched), bulk.noun())) " of " (quantity(&count(bulk.scopes), "aggregates")) ": "
-                @if chosen.is_empty() { "all that needed an operator" } @else { (chosen) } }
+                @if bulk.extra.listed.is_some() { "those listed below" }
+                @else if chosen.is_empty() { "all that needed an operator" } @else { (chosen) } }
             @if let Some(republish) = republish {
                 dt { "Matching the filter" } dd { (count(republish.selected))
                     @if bulk.matched > republish.selected { "; later events of their aggregates follow, so that old state does not overwrite new" } }
@@ -151,6 +152,13 @@ fn summary(bulk: &BulkDetails) -> Markup {
             }
             dt { "Changed since the preview" } dd { (count(bulk.conflicted)) }
             dt { "Rejected" } dd { (count(bulk.failed)) }
+        }
+        @if bulk.extra.listed.is_some() {
+            (table("Selection", &html! { th { "Selected " (bulk.noun()) } }, &html! { @for id in bulk.listed_ids() {
+                tr { td.line.wrap { @if bulk.extra.records.is_some() {
+                    a href={ "/console/inbox/" (segment(id)) } { (id) }
+                } @else { (event_link(id)) } } }
+            } }))
         }
     }
 }

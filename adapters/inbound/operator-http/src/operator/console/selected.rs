@@ -1,7 +1,8 @@
 //! One action on several selected events or held records.
 //!
-//! Invariant: each row is its own API request, with the version that the operator saw and an idempotency key derived
-//! from the form's. Submitting the form twice acts once, and a row that has changed is left alone.
+//! Invariant: a destructive action on more than one row only creates a bulk action, which a second operator must
+//! approve. Otherwise each row is its own API request, with an idempotency key derived from the form's. Either way,
+//! submitting the form twice acts once, and a row that has changed since the operator saw it is left alone.
 
 use crate::api::Code;
 use crate::api::view::EventDetails;
@@ -15,7 +16,8 @@ use crate::console::table::{MOST, PREFIX, aggregate_link, event_link, table};
 use crate::inbox::api::records::HeldLine;
 use axum::extract::Path;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use domain_core::trouble::Disposition;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
@@ -25,16 +27,25 @@ struct Row {
     seen: String,
     /// The request members that carry `seen`.
     version: Value,
+    /// Whether it still exists in that version.
+    current: bool,
     /// Its cells in the table.
     cells: Markup,
     /// Why the action does not apply to it.
     excluded: Option<String>,
 }
 
+impl Row {
+    /// Its id and version, as the CLI and the API take them.
+    fn target(&self) -> String {
+        format!("{}@{}", self.id, self.seen)
+    }
+}
+
 /// The list that the rows were selected from.
 struct Source {
     url: String,
-    /// In the plural.
+    /// In the plural. It is also the request member that lists the rows of a bulk action.
     noun: &'static str,
     head: Markup,
 }
@@ -70,6 +81,7 @@ pub(crate) async fn events(
             id: id.to_owned(),
             seen: seen.to_owned(),
             version: json!({ "deliveryGeneration": generation, "rowVersion": row_version }),
+            current: unchanged.is_some(),
             cells: html! {
                 td.name { @if let Some(event) = &event { (aggregate_link(&event.aggregate)) } }
                 td.event { (event_link(id)) }
@@ -82,7 +94,7 @@ pub(crate) async fn events(
         noun: "events",
         head: html! { th { "Aggregate" } th { "Event" } },
     };
-    handle(&context, action, &form, &source, &rows).await
+    handle(&context, action, &form, &source, rows).await
 }
 
 pub(crate) async fn records(
@@ -101,6 +113,7 @@ pub(crate) async fn records(
             id: id.to_owned(),
             seen: seen.to_owned(),
             version: json!({ "rowVersion": number(seen) }),
+            current: held.as_ref().is_some_and(|held| !held.released && held.row_version == number(seen)),
             cells: html! {
                 td.name { span.id title=(id) { (id) } }
                 td.event { @if let Some(event) = held.and_then(|held| held.event_id) { (event_link(&event)) } }
@@ -116,7 +129,7 @@ pub(crate) async fn records(
         noun: "records",
         head: html! { th { "Record" } th { "Event" } },
     };
-    handle(&context, action, &form, &source, &rows).await
+    handle(&context, action, &form, &source, rows).await
 }
 
 /// The id and version of each selected row.
@@ -142,21 +155,20 @@ async fn handle(
     mut action: Action,
     form: &Form,
     source: &Source,
-    rows: &[Row],
+    mut rows: Vec<Row>,
 ) -> Result<Response, ErrorPage> {
-    let mut refused = None;
-    if form.sent {
-        match apply(context, &action, form, rows).await {
-            Ok(results) => return Ok(page(context, action.name, &report(source, rows, &results))),
-            Err(mut error) => {
-                label_errors(&mut error, &action.all_fields());
-                refused = Some(error);
-            }
-        }
+    let is_bulk = action.destructive && rows.len() > 1;
+    for row in rows.iter_mut().filter(|row| is_bulk && !row.current) {
+        row.excluded = Some("it has changed since you selected it".to_owned());
     }
-    let included: Vec<_> = rows.iter().filter(|row| row.excluded.is_none()).collect();
-    for row in &included {
-        action.command += &format!(" {}", quoted(&format!("{}@{}", row.id, row.seen)));
+    let included = rows.iter().filter(|row| row.excluded.is_none());
+    let included: Vec<_> = included.map(Row::target).collect();
+    if is_bulk {
+        action = as_bulk(action, source, &included);
+    } else {
+        for target in &included {
+            action.command += &format!(" {}", quoted(target));
+        }
     }
     if included.is_empty() && action.unavailable.is_none() {
         action.unavailable = Some(format!(
@@ -164,11 +176,28 @@ async fn handle(
             source.noun
         ));
     }
+    let mut refused = None;
+    if form.sent && !(is_bulk && included.is_empty()) {
+        let response = match is_bulk {
+            true => preview(context, &action, form).await,
+            false => {
+                let results = apply(context, &action, form, &rows).await;
+                results.map(|results| page(context, action.name, &report(source, &rows, &results)))
+            }
+        };
+        match response {
+            Ok(response) => return Ok(response),
+            Err(mut error) => {
+                label_errors(&mut error, &action.all_fields());
+                refused = Some(error);
+            }
+        }
+    }
     let subject = html! {
         p.subject { (quantity(&rows.len().to_string(), source.noun)) " selected"
             @if included.len() < rows.len() { "; the action applies to " (included.len()) } }
     };
-    let body = html! { @for row in rows { tr {
+    let body = html! { @for row in &rows { tr {
         (row.cells)
         td.line.wrap { @if let Some(why) = &row.excluded { "Left out: " (why) "." } }
     } } };
@@ -180,6 +209,34 @@ async fn handle(
     let status = refused.as_ref().map_or(200, |error| error.0.status);
     let status = StatusCode::from_u16(status).unwrap_or_default();
     Ok((status, page(context, action.name, &body)).into_response())
+}
+
+/// Turns a destructive action on single rows into the preview of a bulk action on `targets`.
+fn as_bulk(action: Action, source: &Source, targets: &[String]) -> Action {
+    let disposition = match action.word {
+        "accept" => Disposition::AcceptLegacy,
+        _ => Disposition::Skip,
+    };
+    Action {
+        effect: format!(
+            "{} This creates a bulk action, which a second operator must approve before anything changes.",
+            action.effect
+        ),
+        approval: false,
+        path: "/selections".to_owned(),
+        body: json!({ "disposition": disposition.as_str(), source.noun: targets }),
+        // The CLI selects bulk actions only by filter.
+        command: String::new(),
+        ..action
+    }
+}
+
+/// Creates the bulk action, whose id is the form's key, and redirects to it.
+async fn preview(context: &Context, action: &Action, form: &Form) -> Result<Response, ErrorPage> {
+    let request = action.request(&form.params);
+    context.post(&action.path, &form.key, &request).await?;
+    let bulk = format!("/console/bulk/{}?{}", form.key, form.params.reasons());
+    Ok(Redirect::to(&bulk).into_response())
 }
 
 /// The result for each row. Fails, having changed nothing, if the API rejects the form's own fields.

@@ -712,6 +712,7 @@ fn every_path_declares_its_permission() {
             "post /replays/{id}/steps: outbox:disposition outbox:disposition:destructive",
             "post /replays: outbox:disposition outbox:disposition:destructive",
             "post /republications: outbox:read outbox:disposition",
+            "post /selections: outbox:read outbox:disposition outbox:disposition:destructive",
             "post /subscriptions/{name}/reset: outbox:control",
             "post /verifications: outbox:read outbox:disposition",
         ]

@@ -15,22 +15,26 @@ use domain_core::permission::Permission;
 use domain_core::trouble::State;
 use tower::ServiceExt as _;
 
-const FORM: &str = "key=k&seen=1.1&reference=INC-1&reason=it+is+a+test";
+pub(super) const FORM: &str = "key=k&seen=1.1&reference=INC-1&reason=it+is+a+test";
 
-async fn answer(router: &Router, request: request::Builder, body: &str) -> Response<String> {
+pub(super) async fn answer(
+    router: &Router,
+    request: request::Builder,
+    body: &str,
+) -> Response<String> {
     let request = request.body(Body::from(body.to_owned())).unwrap();
     let (head, body) = router.clone().oneshot(request).await.unwrap().into_parts();
     let body = to_bytes(body, usize::MAX).await.unwrap();
     Response::from_parts(head, String::from_utf8(body.to_vec()).unwrap())
 }
 
-fn signed_in(request: request::Builder) -> request::Builder {
+pub(super) fn signed_in(request: request::Builder) -> request::Builder {
     request
         .header("cookie", format!("other=x; countersign={TOKEN}"))
         .header("sec-fetch-site", "same-origin")
 }
 
-async fn see(router: &Router, path: &str) -> String {
+pub(super) async fn see(router: &Router, path: &str) -> String {
     let answer = answer(router, signed_in(Request::get(path)), "").await;
     assert_eq!(answer.status(), StatusCode::OK, "{path}: {}", answer.body());
     answer.into_body()
@@ -452,27 +456,38 @@ async fn applies_an_action_once_to_the_selected_events_only() {
     let stale = fail_another(&world, "b").await;
     let unselected = fail_another(&world, "c").await;
     let form = format!(
-        "/console/selected/events/skip?row.{}=1.1&row.{stale}=1.7&row.gone=1.1",
+        "/console/selected/events/hold?row.{}=1.1&row.{stale}=1.7&row.gone=1.1",
         world.event
     );
     let page = see(&router, &form).await;
     assert!(page.contains(&format!(" {}@1.1", world.event)), "{page}");
 
+    for _ in 0..2 {
+        let page = answer(&router, signed_in(Request::post(&form)), FORM)
+            .await
+            .into_body();
+        for part in ["Applied to 1 of 3 events", "CHANGED", "NOT_FOUND"] {
+            assert!(page.contains(part), "{part}\n{page}");
+        }
+    }
+    assert_eq!(state_of(&world, &world.event).await, State::Hold);
+    assert_eq!(state_of(&world, &stale).await, State::Exhausted);
+    assert_eq!(state_of(&world, &unselected).await, State::Exhausted);
+}
+
+#[tokio::test]
+async fn skips_one_selected_event_with_an_approval_reference() {
+    let world = World::new().await;
+    let router = world.guarded();
+    let form = format!("/console/selected/events/skip?row.{}=1.1", world.event);
     let submit = async |body: &str| answer(&router, signed_in(Request::post(&form)), body).await;
     let unapproved = submit(FORM).await;
     assert_eq!(unapproved.status(), StatusCode::UNPROCESSABLE_ENTITY);
     assert!(unapproved.body().contains("value=\"it is a test\""));
     assert_eq!(state_of(&world, &world.event).await, State::Exhausted);
 
-    for _ in 0..2 {
-        let page = submit(&format!("{FORM}&approval=CHG-1")).await.into_body();
-        for part in ["Applied to 1 of 3 events", "CHANGED", "NOT_FOUND"] {
-            assert!(page.contains(part), "{part}\n{page}");
-        }
-    }
+    submit(&format!("{FORM}&approval=CHG-1")).await;
     assert_eq!(state_of(&world, &world.event).await, State::Skipped);
-    assert_eq!(state_of(&world, &stale).await, State::Exhausted);
-    assert_eq!(state_of(&world, &unselected).await, State::Exhausted);
 }
 
 #[tokio::test]

@@ -1,6 +1,9 @@
 //! Operator actions and queries.
 
 mod api;
+mod approval;
 mod bulk;
 mod console;
+mod database;
+mod described;
 mod messages;

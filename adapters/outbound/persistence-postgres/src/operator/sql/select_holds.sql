@@ -1,4 +1,5 @@
 -- Freezes the held records that match the filter $2, and counts their keys and the other records stored for those.
+-- `listed` names records as `ListedSelection::targets` does.
 WITH selected AS (
     INSERT INTO countersign.inbox_bulk_item (bulk_id, position, consumer_id, effect_generation, topic, scope, row_version)
     SELECT $1, came, consumer_id, effect_generation, topic, scope, row_version
@@ -10,6 +11,8 @@ WITH selected AS (
        AND (f->>'contract' IS NULL OR contract_id = f->>'contract')
        AND (f->>'tenant' IS NULL OR tenant_scope = f->>'tenant')
        AND (f->>'before' IS NULL OR extract(epoch FROM stored_at) * 1000000 < (f->>'before')::bigint)
+       AND (f->'listed' IS NULL OR f->'listed' ? format('%s%s:%s:%s:%s@%s', consumer_id, '@' || nullif(effect_generation, 0),
+                                                        topic, partition, record_offset, row_version))
     RETURNING consumer_id, effect_generation, topic, scope
 ), keys AS MATERIALIZED (
     SELECT count(*) AS matched,

@@ -1,0 +1,79 @@
+//! Bulk actions on listed events or held records. After the preview they use the routes of [`super::bulk`].
+
+use super::actions::{rejected, respond};
+use crate::api::Api;
+use crate::api::problem::ApiError;
+use crate::api::request::{Body, Key, Reasoned as _, Who, variant};
+use application_core::operator::ports::listed::{ListedItems, ListedSelection};
+use application_core::operator::ports::{Filter, HeldRecord};
+use axum::extract::State;
+use axum::response::Response;
+use domain_core::identity::EventId;
+use domain_core::trouble::Disposition;
+use library_operator_api::listed::ListedRequest;
+
+/// Preview a destructive bulk action on up to 100 listed events or held records
+///
+/// The request is rejected if any of them has changed. Approve and apply it with `POST /bulk/{bulkId}/steps`.
+#[utoipa::path(post, path = "/internal/operations/messaging/selections", tag = "bulk", request_body = ListedRequest,
+    responses((status = OK, description = "The preview; its `bulkId` is the `Idempotency-Key`", body = crate::api::wire::Outcome)),
+    security(("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
+pub(crate) async fn select_listed(
+    State(api): State<Api>,
+    Who(who): Who,
+    Key(key): Key,
+    Body(request): Body<ListedRequest>,
+) -> Result<Response, ApiError> {
+    let (items, allowed) = match (&request.events[..], &request.records[..]) {
+        (events @ [_, ..], []) => {
+            let events = parse_all("events", "EVENT_ID@GENERATION.VERSION", events, event)?;
+            (ListedItems::Events(events), Disposition::ALL)
+        }
+        ([], records @ [_, ..]) => {
+            let records = parse_all("records", "RECORD@VERSION", records, record)?;
+            (ListedItems::HeldRecords(records), &[Disposition::Skip][..])
+        }
+        _ => {
+            return Err(ApiError::invalid(
+                "request body: must have either `events` or `records`",
+            ));
+        }
+    };
+    let selection = ListedSelection {
+        items,
+        disposition: variant("disposition", allowed, &request.disposition)?,
+        filter: Filter::default(),
+    };
+    let outcome = api
+        .select_listed(&who, &key, request.why()?, selection)
+        .await?;
+    outcome.map(respond).map_err(rejected)
+}
+
+fn parse_all<T>(
+    member: &str,
+    syntax: &str,
+    targets: &[String],
+    parse: fn(&str) -> Option<T>,
+) -> Result<Vec<T>, ApiError> {
+    let parsed = targets.iter().enumerate().map(|(index, target)| {
+        parse(target)
+            .ok_or_else(|| ApiError::invalid(format!("/{member}/{index}: must be {syntax}")))
+    });
+    parsed.collect()
+}
+
+fn event(target: &str) -> Option<(EventId, i64, i64)> {
+    let (id, version) = target.rsplit_once('@')?;
+    let (generation, version) = version.split_once('.')?;
+    Some((
+        id.parse().ok()?,
+        generation.parse().ok()?,
+        version.parse().ok()?,
+    ))
+}
+
+fn record(target: &str) -> Option<(HeldRecord, i64)> {
+    let (record, version) = target.rsplit_once('@')?;
+    Some((record.parse().ok()?, version.parse().ok()?))
+}

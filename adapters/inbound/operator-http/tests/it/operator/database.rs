@@ -1,0 +1,133 @@
+//! The API and the console on a PostgreSQL database of one test, with the operator role's privileges.
+
+use crate::world::{BASE, TOKEN, ask, get, order, post};
+use application_core::inbox::ports::{Handler, Inbox as _};
+use application_core::operator::ports::OperatorStore as _;
+use application_core::operator::{Operators, Principal};
+use application_core::relay::ports::PublishedContract;
+use application_core::sessions::{self, Host};
+use axum::Router;
+use conformance::fixture::{CONTRACTS, DESTINATIONS, HORIZON, SENSITIVITY};
+use conformance::suite::inbox::{consumer, event};
+use domain_core::identity::TenantMode;
+use domain_core::inbox::{Trouble, TroubleClass};
+use inbound_operator_http::{Authenticator, surface};
+use outbound_persistence_postgres::{Destination, PostgresStore};
+use serde_json::{Value, json};
+use sqlx::postgres::PgConnectOptions;
+use sqlx::{AssertSqlSafe, ConnectOptions as _, Executor as _, Postgres, Transaction};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) struct Database {
+    owner: PgConnectOptions,
+    pub(super) store: Arc<PostgresStore>,
+}
+
+pub(super) async fn with_database(test: impl AsyncFnOnce(&Database)) {
+    let url = std::env::var("COUNTERSIGN_TEST_POSTGRES_URL")
+        .expect("COUNTERSIGN_TEST_POSTGRES_URL is set; `cargo xtask test` starts what is needed");
+    let server: PgConnectOptions = url.parse().unwrap();
+    let name = format!("operators_{}", uuid::Uuid::new_v4().simple());
+    let mut admin = server.connect().await.unwrap();
+    let create = AssertSqlSafe(format!("CREATE DATABASE {name}"));
+    admin.execute(create).await.unwrap();
+    let owner = server.database(&name);
+    publish(&store(owner.clone())).await;
+    let operator = owner.clone().options([("role", "countersign_operator")]);
+    let store = Arc::new(store(operator));
+    test(&Database { owner, store }).await;
+    let drop = AssertSqlSafe(format!("DROP DATABASE {name} WITH (FORCE)"));
+    admin.execute(drop).await.unwrap();
+}
+
+fn store(options: PgConnectOptions) -> PostgresStore {
+    PostgresStore::with_deadline(options, 4, Duration::from_mins(1))
+}
+
+async fn publish(store: &PostgresStore) {
+    store.migrate().await.unwrap();
+    let destinations = DESTINATIONS.map(|(name, partitions)| Destination {
+        name: name.to_owned(),
+        topic: name.replace('-', "."),
+        partitions,
+        maximum_payload_bytes: 1_000,
+        tenants: TenantMode::Optional,
+    });
+    let contracts = CONTRACTS.map(|contract| PublishedContract {
+        name: contract.id.to_owned(),
+        version: contract.version,
+        destination: contract.destination.to_owned(),
+        aggregate: contract.aggregate_type.to_owned(),
+        ordered: contract.ordered,
+        requeue_horizon: HORIZON,
+        sensitivity: SENSITIVITY.to_owned(),
+        schema: contract.schema.to_owned(),
+    });
+    let published = store.publish(&destinations, &contracts, Duration::from_secs(10));
+    published.await.unwrap();
+}
+
+impl Database {
+    /// The routes, for an operator with every permission.
+    pub(super) fn operator(&self, name: &str) -> Router {
+        self.principal(Principal::owner(name.parse().unwrap()))
+    }
+
+    pub(super) fn principal(&self, who: Principal) -> Router {
+        let operators = Operators {
+            store: self.store.clone(),
+            view: self.store.clone(),
+        };
+        let sessions = Host::new(self.store.clone(), [sessions::operators()]);
+        let authenticator = Authenticator::for_one(TOKEN, who);
+        surface(operators, sessions, authenticator, Arc::new(Vec::new))
+    }
+
+    /// Runs statements as the database's owner.
+    pub(super) async fn execute(&self, sql: &str) -> sqlx::Result<()> {
+        let mut connection = self.owner.connect().await?;
+        connection.execute(AssertSqlSafe(sql)).await.map(drop)
+    }
+
+    /// Appends an event and puts it on hold, which makes its version `1.1`.
+    pub(super) async fn fail_event(&self, id: &str) {
+        let append = format!(
+            "SELECT countersign.append('shop.order.placed', '{id}', '{{}}'::text, event_id => '{id}')"
+        );
+        self.execute(&append).await.unwrap();
+        let hold = json!({ "disposition": "HOLD", "deliveryGeneration": 1, "rowVersion": 0 });
+        let path = format!("{BASE}/outbox/{id}/dispositions");
+        let request = post(&path, &format!("hold-{id}"), &order(&hold));
+        let (status, outcome) = ask(&self.operator("setup"), request).await;
+        assert!(status.is_success(), "{outcome}");
+    }
+
+    /// Stores the held record `revenue:shop.events:0:OFFSET` in version 1.
+    pub(super) async fn hold_record(&self, offset: i64) {
+        let handler: Handler<Transaction<'static, Postgres>> =
+            Arc::new(|tx, _| Box::pin(async move { Ok(tx) }));
+        let inbox = store(self.owner.clone()).inbox(consumer("revenue"), handler, 4, 100);
+        let record = event(&format!("e-{offset}"), &format!("k-{offset}"), offset).record;
+        let failure = Trouble::new(TroubleClass::HandlerFailed, "no stock");
+        inbox.hold(&record, &failure).await.unwrap();
+    }
+
+    pub(super) async fn finish_bulk_actions(&self) {
+        while self.store.advance(100).await.unwrap() > 0 {}
+    }
+
+    pub(super) async fn read(&self, path: &str) -> Value {
+        let (status, body) = ask(&self.operator("reader"), get(&format!("{BASE}{path}"))).await;
+        assert!(status.is_success(), "{path}: {body}");
+        body
+    }
+
+    /// The audit rows of an action as operator, subject and details, oldest first.
+    pub(super) async fn audited(&self, action: &str) -> Vec<String> {
+        let rows = "SELECT concat_ws(' ', operator, subject, details) FROM countersign.outbox_audit WHERE act = $1 ORDER BY number";
+        let mut connection = self.owner.connect().await.unwrap();
+        let rows = sqlx::query_scalar(rows).bind(action);
+        rows.fetch_all(&mut connection).await.unwrap()
+    }
+}

@@ -1,0 +1,88 @@
+//! Actions that have a descriptor, through the API and the console.
+
+use super::console::{answer, see, signed_in};
+use super::database::with_database;
+use crate::world::{BASE, World, ask, order, post};
+use application_core::operator::actions::ActionKind;
+use application_core::operator::ports::SubscriptionAction;
+use application_core::operator::{Justification, Operators, Principal};
+use axum::http::Request;
+use domain_core::permission::Permission;
+use serde_json::json;
+
+#[tokio::test]
+async fn the_console_has_a_form_for_every_descriptor() {
+    let router = World::new().await.guarded();
+    let list = see(&router, "/console/actions").await;
+    for descriptor in ActionKind::ALL.iter().map(|kind| kind.descriptor()) {
+        let url = format!("/console/actions/{}", descriptor.name);
+        assert!(list.contains(&format!("href=\"{url}\"")), "{url}\n{list}");
+        let form = see(&router, &url).await;
+        for parameter in descriptor.subject.iter().chain(descriptor.options) {
+            assert!(
+                form.contains(&format!("name=\"{}\"", parameter.name)),
+                "{form}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn checks_the_descriptors_permission_and_the_subjects_destination() {
+    let world = World::new().await;
+    let limited = world.with(&[Permission::Control], Some("mail"));
+    for (router, path, code) in [
+        (
+            &world.with(&[Permission::Read], None),
+            "/handovers/mail/force",
+            "MISSING_PERMISSION",
+        ),
+        (&limited, "/handovers/shop-events/force", "BEYOND_ROLE"),
+        (&limited, "/subscriptions/mail/reset", "BEYOND_ROLE"),
+        // Authorized, but the in-memory store has no handovers.
+        (&limited, "/handovers/mail/force", "NOT_FOUND"),
+    ] {
+        let (_, problem) = ask(
+            router,
+            post(&format!("{BASE}{path}"), "k", &order(&json!({}))),
+        )
+        .await;
+        assert_eq!(problem["code"], code, "{path}: {problem}");
+    }
+}
+
+#[tokio::test]
+async fn a_key_from_the_released_call_deduplicates_the_described_action() {
+    with_database(async |database| {
+        database.execute("INSERT INTO countersign.outbox_handover VALUES ('shop-events', 1, 'shop.events', 6, '{billing}')").await.unwrap();
+        let operators = Operators {
+            store: database.store.clone(),
+            view: database.store.clone(),
+        };
+        let why = Justification {
+            reason_code: "OPERATOR".parse().unwrap(),
+            reason: "retired".parse().unwrap(),
+            reference: "INC-1".parse().unwrap(),
+            approval: None,
+        };
+        let (ada, key) = (
+            Principal::owner("ada".parse().unwrap()),
+            "k".parse().unwrap(),
+        );
+        let action = SubscriptionAction::ForceHandover("shop-events".parse().unwrap());
+        operators
+            .administer(&ada, &key, why, &action)
+            .await
+            .unwrap();
+
+        let router = database.operator("ada");
+        for (key, expected) in [("k", "no longer waits for consumers"), ("new", "UNCHANGED")] {
+            let form = format!("key={key}&destination=shop-events&reference=INC-1&reason=retired");
+            let request = signed_in(Request::post("/console/actions/force_handover"));
+            let page = answer(&router, request, &form).await.into_body();
+            assert!(page.contains(expected), "{key}: {page}");
+        }
+        assert_eq!(database.audited("force_handover").await.len(), 1);
+    })
+    .await;
+}

@@ -1,0 +1,29 @@
+//! Bulk actions on events or held records that are listed by id.
+
+use crate::schema::one_of;
+use crate::wire::{Reasons, requests};
+use domain_core::trouble::Disposition;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa::openapi::schema::Schema;
+
+requests! {
+    /// Previews a destructive bulk action on listed items. Give either `events` or `records`.
+    ListedRequest {
+        /// The action to apply to each item. Held records can only be skipped.
+        #[schema(schema_with = dispositions)]
+        disposition: String,
+        /// Failed events, each as `EVENT_ID@DELIVERY_GENERATION.ROW_VERSION`.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        #[schema(max_items = 100)]
+        events: Vec<String>,
+        /// Held records, each as `RECORD@ROW_VERSION`.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        #[schema(max_items = 100)]
+        records: Vec<String>,
+    }
+}
+
+fn dispositions() -> Schema {
+    one_of([Disposition::Skip, Disposition::AcceptLegacy].map(Disposition::as_str))
+}

@@ -1,0 +1,95 @@
+//! The preview of a bulk action on listed events or held records.
+
+use super::view::texts;
+use super::{bulk, bulk_holds};
+use crate::columns::Columns;
+use crate::errors::Result;
+use crate::store::Tx;
+use application_core::operator::actions::Rejection;
+use application_core::operator::execute::Effect;
+use application_core::operator::ports::listed::{ListedItems, ListedSelection};
+use application_core::operator::ports::{ActionContext, Applied, HoldSelection, rows};
+use domain_core::identity::{CommandId, EventId};
+use domain_core::inbox::Resume;
+use serde_json::Value;
+
+const ALL_HELD_RECORDS: HoldSelection = HoldSelection {
+    how: Resume::Skip,
+    consumer: None,
+    topic: None,
+    class: None,
+    contract: None,
+    tenant: None,
+    before: None,
+    canary: 0,
+    rate: 0,
+};
+
+#[async_trait::async_trait]
+impl Effect<Tx> for ListedSelection {
+    type Refusal = Rejection;
+
+    async fn apply(
+        &self,
+        tx: &mut Tx,
+        id: &CommandId,
+        _: &ActionContext,
+    ) -> Result<Result<Value, Rejection>> {
+        let targets = self.targets();
+        let selected = match &self.items {
+            ListedItems::Events(events) => select_events(tx, id, self, events).await?,
+            ListedItems::HeldRecords(_) => {
+                let listed = Some(targets.as_slice());
+                bulk_holds::select(tx, id, &ALL_HELD_RECORDS, listed, self.arguments()).await?
+            }
+        };
+        // Without an outcome, another request has the id, and admission reports that instead.
+        let outcome = selected.ok().flatten();
+        let complete = outcome.filter(|outcome| outcome["matched"] == targets.len());
+        Ok(complete.ok_or_else(|| {
+            let message = "Nothing was selected, because an item is listed twice, has changed since you read it, does not \
+                           exist or is outside your roles. Read the items again and repeat the request.";
+            Rejection::NotAllowed(message.to_owned())
+        }))
+    }
+}
+
+async fn select_events(
+    tx: &mut Tx,
+    id: &CommandId,
+    selection: &ListedSelection,
+    events: &[(EventId, i64, i64)],
+) -> Result<Applied> {
+    let filter = &selection.filter;
+    let create = sqlx::query(bulk::CREATE)
+        .bind(id.as_str())
+        .bind(selection.disposition.as_str())
+        .bind(filter.facts().to_string())
+        .bind(0_i64)
+        .bind(0_i64);
+    if tx.change(create).await? == 0 {
+        return Ok(Ok(None));
+    }
+    let ids: Vec<_> = events.iter().map(|(id, ..)| id.as_str()).collect();
+    let (generations, versions): (Vec<i64>, Vec<i64>) = events
+        .iter()
+        .map(|&(_, generation, version)| (generation, version))
+        .unzip();
+    let items = sqlx::query(include_str!("sql/select_listed.sql"))
+        .bind(id.as_str())
+        .bind(ids)
+        .bind(generations)
+        .bind(versions)
+        .bind(filter.state_names())
+        .bind(texts(filter.destinations.as_deref()))
+        .bind(texts(filter.tenants.as_deref()));
+    tx.change(items).await?;
+    let counts = sqlx::query(include_str!("sql/bulk_effect.sql")).bind(id.as_str());
+    let counts = rows::bulk_counts(Columns(&tx.one(counts).await?))?;
+    let mut outcome = selection.arguments();
+    outcome["bulkId"] = id.as_str().into();
+    for (member, count) in ["matched", "scopes", "waiting"].into_iter().zip(counts) {
+        outcome[member] = count.into();
+    }
+    Ok(Ok(Some(outcome)))
+}

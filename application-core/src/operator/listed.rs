@@ -1,0 +1,53 @@
+//! Previews a destructive bulk action on listed events or held records.
+
+use super::access::within_reach;
+use super::action::{Action, Requirements};
+use super::actions::Rejection;
+use super::ports::listed::{ListedItems, ListedSelection};
+use super::ports::{ActionContext, ActionOutcome, OperatorStore};
+use super::{Denial, Justification, Operators, Principal};
+use domain_core::identity::CommandId;
+use domain_core::permission::Permission;
+
+impl Operators {
+    /// Previews the bulk action `id`. Nothing changes until a second operator has approved it and it is applied.
+    ///
+    /// # Errors
+    /// [`Denial`]; inside, why the selection was rejected.
+    #[doc(hidden)]
+    pub async fn select_listed(
+        &self,
+        who: &Principal,
+        id: &CommandId,
+        why: Justification,
+        mut selection: ListedSelection,
+    ) -> Result<Result<ActionOutcome, Rejection>, Denial> {
+        selection.filter = within_reach(who, selection.filter);
+        self.submit(who, id, why, &selection).await
+    }
+}
+
+#[async_trait::async_trait]
+impl Action for ListedSelection {
+    type Refusal = Rejection;
+
+    fn audited_as(&self, id: &CommandId) -> (String, String) {
+        (Self::ACTION.to_owned(), id.to_string())
+    }
+
+    async fn requirements(&self, _: &Operators, who: &Principal) -> Result<Requirements, Denial> {
+        use Permission::{Destroy, Dispose, Read};
+        // The filter limits events, but a topic's records mix destinations and tenants.
+        let in_reach = matches!(self.items, ListedItems::Events(_)) || !who.is_limited();
+        Ok(Requirements::new(&[Read, Dispose, Destroy], in_reach))
+    }
+
+    async fn call(
+        &self,
+        store: &dyn OperatorStore,
+        id: &CommandId,
+        context: &ActionContext,
+    ) -> Result<Result<ActionOutcome, Rejection>, Denial> {
+        Ok(store.select_listed(id, context, self).await?)
+    }
+}

@@ -8,7 +8,7 @@
 use crate::config::Profile;
 use crate::runtime::{BrokerStatus, ManagedBroker};
 use anyhow::Context as _;
-use application_core::relay::ports::{Broker, OutboxEvent, Published, Shipment, TopicCheck};
+use application_core::relay::ports::{Batch, Broker, OutboxEvent, PublishResult, TopicCheck};
 use application_core::wire::WireRecords;
 use domain_core::failure::Failure;
 use domain_core::lane::Lane;
@@ -81,8 +81,8 @@ impl DevJournal {
 
 #[async_trait::async_trait]
 impl Broker for DevJournal {
-    fn publish(&self, shipment: Shipment) -> BoxFuture<'static, Published> {
-        let events = Arc::clone(&shipment.events);
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
+        let events = Arc::clone(&batch.events);
         let (mut fragments, mut last_fragments) = (Vec::new(), Vec::new());
         for event in events.iter() {
             fragments.extend(
@@ -100,9 +100,9 @@ impl Broker for DevJournal {
             );
             last_fragments.push(fragments.len() - 1);
         }
-        let written = self.broker.publish(Shipment {
+        let written = self.broker.publish(Batch {
             events: Arc::new(fragments),
-            ..shipment
+            ..batch
         });
         let (offset_base, listener) = (self.offset_base, Arc::clone(&self.listener));
         Box::pin(async move {
@@ -113,17 +113,13 @@ impl Broker for DevJournal {
             for event in &events[..offsets.len()] {
                 listener(&event.envelope);
             }
-            Published { offsets, ..written }
+            PublishResult { offsets, ..written }
         })
     }
 
     /// Stores envelopes whatever the wire format, because its only readers are webhooks, which post envelopes.
-    fn publish_formatted(
-        &self,
-        shipment: Shipment,
-        _: WireRecords,
-    ) -> BoxFuture<'static, Published> {
-        self.publish(shipment)
+    fn publish_formatted(&self, batch: Batch, _: WireRecords) -> BoxFuture<'static, PublishResult> {
+        self.publish(batch)
     }
 
     fn reachable(&self) -> Result<(), Failure> {

@@ -3,7 +3,9 @@
 //! Invariant: nothing is invented. The event is at the broker, only nobody knows; so it goes again, and the
 //! consumer's inbox has something to do.
 
-use application_core::relay::ports::{Broker, End, Fault, Published, Shipment, TopicCheck};
+use application_core::relay::ports::{
+    Batch, BatchOutcome, Broker, PublishResult, SendFailure, TopicCheck,
+};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::lane::Lane;
 use futures_util::FutureExt as _;
@@ -27,18 +29,18 @@ impl LosesOneAnswer {
 
 #[async_trait::async_trait]
 impl Broker for LosesOneAnswer {
-    fn publish(&self, shipment: Shipment) -> BoxFuture<'static, Published> {
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
-        if lost.is_some() && shipment.follows == *lost {
-            return ready(Published::nothing(End::Short)).boxed();
+        if lost.is_some() && batch.follows == *lost {
+            return ready(PublishResult::nothing(BatchOutcome::Short)).boxed();
         }
         let first = lost.is_none();
-        lost.get_or_insert(shipment.window);
-        let publishing = self.broker.publish(shipment);
+        lost.get_or_insert(batch.window);
+        let publishing = self.broker.publish(batch);
         if !first {
             return publishing;
         }
-        let lose = |mut published: Published| {
+        let lose = |mut published: PublishResult| {
             if published.offsets.pop().is_some() {
                 let reason = "the demo dropped this acknowledgement to show a retry";
                 let failure = Failure::new(
@@ -46,7 +48,7 @@ impl Broker for LosesOneAnswer {
                     FailureClass::DeadlineExceeded,
                     reason,
                 );
-                published.end = End::Failed(Fault {
+                published.end = BatchOutcome::Failed(SendFailure {
                     failure,
                     lane_only: false,
                 });

@@ -6,7 +6,7 @@ use super::hand::{
 };
 use super::{Append, StoreSubject};
 use application_core::operator::ports::{AttemptEnd, EventHistory, Minute, OperatorAction};
-use application_core::relay::ports::{Entry, Written};
+use application_core::relay::ports::{LaneWrite, WriteOutcome};
 use domain_core::identity::EventId;
 use domain_core::trouble::Disposition;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub async fn it_tells_every_attempt_and_decision(subject: &dyn StoreSubject) {
     let (first, second) = (&events[0], &events[1]);
     let worker = Worker::alone(subject).await;
     let read = worker.read(first.lane).await;
-    let refusal = Entry::Settle {
+    let refusal = LaneWrite::Settle {
         window: [1; 16],
         lane: first.lane,
         positions: Vec::new(),
@@ -34,12 +34,12 @@ pub async fn it_tells_every_attempt_and_decision(subject: &dyn StoreSubject) {
     let written = worker
         .write(&[open(1, &read, &positions(&read)), refusal])
         .await;
-    assert_eq!(written, [Written::Done; 2]);
+    assert_eq!(written, [WriteOutcome::Done; 2]);
     worker.give_up(first.lane, first.position).await;
     let read = worker.read(first.lane).await;
     assert_eq!(
         worker.write_one(park(&read, &[second.position])).await,
-        Written::Done
+        WriteOutcome::Done
     );
     assert_eq!(
         history(subject, &second.id).await.waits_for.as_ref(),
@@ -52,7 +52,7 @@ pub async fn it_tells_every_attempt_and_decision(subject: &dyn StoreSubject) {
     let read = worker.read(first.lane).await;
     assert_eq!(
         worker.write_one(open(2, &read, &[first.position])).await,
-        Written::Done
+        WriteOutcome::Done
     );
     let told = history(subject, &first.id).await;
     let ends: Vec<_> = told
@@ -74,7 +74,7 @@ pub async fn it_tells_every_attempt_and_decision(subject: &dyn StoreSubject) {
         worker
             .write_one(settle(2, first.lane, &[first.position]))
             .await,
-        Written::Done
+        WriteOutcome::Done
     );
     let told = history(subject, &first.id).await;
     let offset = story(subject, &first.id).await.offset;
@@ -130,13 +130,13 @@ pub async fn the_last_hour_is_told_by_the_minute(subject: &dyn StoreSubject) {
         settle(2, lane, &positions[2..3]),
     ];
     for _ in 0..2 {
-        assert_eq!(worker.write(&two_windows).await, [Written::Done; 4]);
+        assert_eq!(worker.write(&two_windows).await, [WriteOutcome::Done; 4]);
     }
     let late = open(3, &read, &positions[3..]);
-    assert_eq!(worker.write_one(late).await, Written::Done);
+    assert_eq!(worker.write_one(late).await, WriteOutcome::Done);
     subject.pass(LEASE * 3 / 2).await;
     let late = settle(3, lane, &positions[3..]);
-    assert_eq!(worker.write_one(late).await, Written::Fenced);
+    assert_eq!(worker.write_one(late).await, WriteOutcome::Fenced);
 
     let other = commit_one(subject, Append::order("b")).await;
     worker.lease(&[]).await;

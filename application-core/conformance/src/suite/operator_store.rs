@@ -9,7 +9,7 @@ use application_core::operator::ports::{
     ActionContext, AuditFilter, DeliveryStatus, EventSummary, Fence, Filter, Groups,
     OperatorAction, Refusal, Retention, Selection,
 };
-use application_core::relay::ports::Written;
+use application_core::relay::ports::WriteOutcome;
 use domain_core::audit::{AuditCheck, AuditEntry};
 use domain_core::authority::{Authority, Epoch};
 use domain_core::bulk::{BulkState, BulkStep};
@@ -138,7 +138,10 @@ pub async fn a_story_says_why_and_who_waits(subject: &dyn StoreSubject) {
     worker.give_up(events[0].lane, events[0].position).await;
     let read = worker.read(events[0].lane).await;
     let behind = [events[1].position, events[2].position];
-    assert_eq!(worker.write_one(park(&read, &behind)).await, Written::Done);
+    assert_eq!(
+        worker.write_one(park(&read, &behind)).await,
+        WriteOutcome::Done
+    );
     let given_up = story(subject, &events[0].id).await;
     assert_eq!(given_up.standing.state, State::Exhausted);
     assert_eq!((given_up.failure, given_up.blocks), (Some(refused()), 2));
@@ -216,7 +219,7 @@ pub async fn an_event_in_flight_is_left_alone(subject: &dyn StoreSubject) {
     let worker = Worker::alone(subject).await;
     let read = worker.read(events[0].lane).await;
     let opened = worker.write_one(open(1, &read, &positions(&read))).await;
-    assert_eq!(opened, Written::Done);
+    assert_eq!(opened, WriteOutcome::Done);
     assert_eq!(
         story(subject, &events[0].id).await.standing.state,
         State::Claimed
@@ -228,7 +231,7 @@ pub async fn an_event_in_flight_is_left_alone(subject: &dyn StoreSubject) {
     let settled = worker
         .write_one(settle(1, read.lane, &[events[0].position]))
         .await;
-    assert_eq!(settled, Written::Done);
+    assert_eq!(settled, WriteOutcome::Done);
     let recorded = dispose(subject, &events[0], Disposition::Hold).await;
     assert_eq!(recorded, Err(Refusal::State(State::DeliveryRecorded)));
     dispose(subject, &events[1], Disposition::Hold)
@@ -272,7 +275,7 @@ pub async fn fences_keep_back_what_they_name(subject: &dyn StoreSubject) {
         assert_eq!(standing.fences, std::slice::from_ref(&one));
         assert_eq!(keeps_back(subject, &events[0].id).await, Some(one.clone()));
         let opened = worker.write_one(open(9, &read, &positions(&read))).await;
-        assert_eq!(opened, Written::Stale, "{one:?}");
+        assert_eq!(opened, WriteOutcome::Stale, "{one:?}");
         assert!(
             worker.read(events[0].lane).await.events.is_empty(),
             "{one:?}"
@@ -303,7 +306,7 @@ pub async fn fences_keep_back_what_they_name(subject: &dyn StoreSubject) {
     assert_eq!(keeps_back(subject, &events[1].id).await, None);
     assert_eq!(
         worker.write_one(park(&read, &[events[0].position])).await,
-        Written::Done
+        WriteOutcome::Done
     );
     let other = worker.read(events[1].lane).await;
     assert!(!other.events[0].blocked && positions(&other) == [events[1].position]);
@@ -915,7 +918,10 @@ pub async fn scopes_that_stand_still_are_told_by_their_first_event(subject: &dyn
         let parked = read.events.iter().filter(|one| one.blocked);
         let parked: Vec<_> = parked.map(|one| one.event.position).collect();
         if !parked.is_empty() {
-            assert_eq!(worker.write_one(park(&read, &parked)).await, Written::Done);
+            assert_eq!(
+                worker.write_one(park(&read, &parked)).await,
+                WriteOutcome::Done
+            );
         }
     }
     let scopes = async |destination: Option<&str>, after, limit| {

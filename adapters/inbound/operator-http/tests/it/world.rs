@@ -2,7 +2,7 @@
 
 use application_core::operator::ports::OperatorView as _;
 use application_core::operator::{Operators, Principal, Reach, Role};
-use application_core::relay::ports::{Entry, FetchRequest, Lease, RelayStore as _};
+use application_core::relay::ports::{FetchRequest, LaneWrite, LeaseRequest, RelayStore as _};
 use application_core::sessions;
 use application_core::sessions::Host;
 use axum::Router;
@@ -43,7 +43,7 @@ impl World {
             ["a"; 3].map(|aggregate| transaction.append(&Append::order(aggregate)).unwrap());
         transaction.commit().unwrap();
         let worker = ClaimToken::from_random([1; 16]);
-        let lease = Lease {
+        let lease = LeaseRequest {
             worker: "worker-1".to_owned(),
             workers: 1,
             token: worker,
@@ -70,7 +70,7 @@ impl World {
             ..FetchRequest::default()
         };
         let read = self.store.read(&[ask]).await.unwrap().remove(0);
-        let entry = Entry::Trouble {
+        let entry = LaneWrite::Trouble {
             lane,
             revision: read.revision,
             position,
@@ -93,7 +93,7 @@ impl World {
             ..FetchRequest::default()
         };
         let revision = self.store.read(&[ask]).await.unwrap()[0].revision;
-        let entry = Entry::Open {
+        let entry = LaneWrite::Open {
             window: [9; 16],
             lane,
             revision,

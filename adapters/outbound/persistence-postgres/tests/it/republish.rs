@@ -11,7 +11,7 @@ use application_core::operator::ports::{
     Refusal,
 };
 use application_core::operator::{Justification, Operators, Principal, Reach};
-use application_core::relay::ports::Written;
+use application_core::relay::ports::WriteOutcome;
 use conformance::fixture::HORIZON;
 use domain_core::bulk::{BulkState, BulkStep};
 use domain_core::identity::{CommandId, OperatorId, TenantScope};
@@ -212,7 +212,7 @@ fn resends_a_key_from_its_first_match_through_its_latest_ahead_of_live_events() 
         outbox.finish().await;
         let [open, _] = outbox.worker.window(&fetched[0]);
         let written = outbox.worker.write(&[open]).await.expect("an answer");
-        assert_eq!(written, [Written::Stale]);
+        assert_eq!(written, [WriteOutcome::Stale]);
 
         assert_eq!(outbox.drain().await, [2, 4, 6, 8, 9, 10]);
         let (bulk, _) = outbox.status().await;

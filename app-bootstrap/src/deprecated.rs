@@ -22,7 +22,7 @@ pub mod health {
 
     use application_core::clock::Clock;
     use application_core::health::{HealthMonitor, HealthState};
-    use application_core::relay::ports::Broker;
+    use application_core::relay::ports::{Broker, RouteProblem};
     use application_core::relay::{Observation, Observer};
     use domain_core::failure::Failure;
     use domain_core::instant::MonotonicInstant;
@@ -70,6 +70,9 @@ pub mod health {
     impl Observer for Health {
         fn observe(&self, observation: Observation) {
             self.0.observe(observation);
+        }
+        fn observe_routes(&self, problems: &[RouteProblem]) {
+            self.0.observe_routes(problems);
         }
     }
 

@@ -289,18 +289,20 @@ impl NewDestinations {
     /// `DESTINATION_MISSING` would ask for a change that the profile already has.
     pub(super) fn are_loading(&mut self, health: &HealthMonitor, loaded: &[String]) -> bool {
         let report = health.report();
-        let names = report.lanes.iter().map(|lane| &lane.destination);
-        let unloaded: BTreeSet<_> = names.filter(|name| !loaded.contains(name)).collect();
-        for name in &unloaded {
-            if self.seen.insert((*name).clone()) && self.is_in_file(name) {
+        let missing = FailureClass::DestinationMissing.as_str();
+        let findings = report.reasons.iter().map(|reason| &reason.finding);
+        let stalled: BTreeSet<_> = findings
+            .filter(|finding| finding.code == missing)
+            .map(|finding| finding.about.to_string())
+            .collect();
+        for name in stalled.iter().filter(|name| !loaded.contains(name)) {
+            if self.seen.insert(name.clone()) && self.is_in_file(name) {
                 self.deadline = Some(Instant::now() + LOAD_TIMEOUT);
                 self.triggers.check.notify_one();
             }
         }
-        let missing = FailureClass::DestinationMissing.as_str();
-        let stalled = report.reasons.iter().any(|one| one.finding.code == missing);
         self.deadline
-            .take_if(|deadline| unloaded.is_empty() && !stalled || *deadline <= Instant::now());
+            .take_if(|deadline| stalled.is_empty() || *deadline <= Instant::now());
         self.deadline.is_some()
     }
 

@@ -7,6 +7,7 @@ mod finding;
 pub(crate) mod jobs;
 mod readiness;
 mod report;
+mod routes;
 mod state;
 #[cfg(test)]
 mod state_tests;
@@ -17,7 +18,7 @@ pub use report::{LaneReport, Level, Line, Reason, Report};
 pub use state::HealthState;
 
 use crate::clock::Clock;
-use crate::relay::ports::Broker;
+use crate::relay::ports::{Broker, RouteProblem};
 use crate::relay::{Observation, Observer};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -106,5 +107,9 @@ impl Observer for HealthMonitor {
     fn observe(&self, observation: Observation) {
         let now = self.clock.now();
         self.state().observe(observation, now);
+    }
+
+    fn observe_routes(&self, problems: &[RouteProblem]) {
+        self.set_findings("routes", problems.iter().map(routes::finding).collect());
     }
 }

@@ -43,7 +43,10 @@ impl BackgroundJobs {
     pub(super) async fn complete_handovers(&self, watch: &TopicWatch) {
         let mut failures = self.failures("partition handovers");
         loop {
-            if let Some(due) = failures.check(watch.store.due_handovers().await) {
+            if let Some(mut due) = failures.check(watch.store.due_handovers().await) {
+                // Another service's destination may be on another cluster, or need another login.
+                let own = watch.inspector.topics();
+                due.retain(|handover| own.iter().any(|(name, _)| *name == handover.destination));
                 if due.is_empty() {
                     watch.inspector.disconnect();
                 }

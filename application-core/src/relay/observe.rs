@@ -1,5 +1,6 @@
 //! What people should know of a relay, as it happens.
 
+use super::ports::RouteProblem;
 use domain_core::failure::Failure;
 use domain_core::lane::Lane;
 use domain_core::trouble::State;
@@ -76,6 +77,9 @@ pub enum Observation {
 pub trait Observer: Send + Sync {
     /// Something happened.
     fn observe(&self, observation: Observation);
+
+    /// Receives all current problems with the relay's routes, whenever they change.
+    fn observe_routes(&self, _problems: &[RouteProblem]) {}
 }
 
 /// Both are told.
@@ -83,5 +87,10 @@ impl<A: Observer, B: Observer> Observer for (Arc<A>, Arc<B>) {
     fn observe(&self, observation: Observation) {
         self.0.observe(observation.clone());
         self.1.observe(observation);
+    }
+
+    fn observe_routes(&self, problems: &[RouteProblem]) {
+        self.0.observe_routes(problems);
+        self.1.observe_routes(problems);
     }
 }

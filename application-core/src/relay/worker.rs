@@ -11,7 +11,8 @@ use super::id::{BatchId, LaneId, Position};
 use super::lane::{ActiveLane, Completed, LaneEvent};
 use super::{Observation, Polling, Relay, Times};
 use crate::relay::ports::{
-    BatchOutcome, LaneWrite, LeaseRequest, OutboxEvent, PublishResult, Revision, TopicCheck,
+    BatchOutcome, LaneWrite, LeaseRequest, OutboxEvent, PublishResult, Revision, RouteProblem,
+    Routes, TopicCheck,
 };
 use crate::store::StoreError;
 use domain_core::failure::Failure;
@@ -23,6 +24,7 @@ use futures_util::future::{BoxFuture, Either, select};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 use write::FollowUp;
 
@@ -62,6 +64,9 @@ pub(super) struct Worker<'r> {
     store_unavailable: bool,
     /// The last reported assignment.
     reported_lanes: Option<Vec<Lane>>,
+    /// The broker's routes at the last lease renewal, for which the lanes were granted.
+    routes: Option<Arc<Routes>>,
+    reported_problems: Vec<RouteProblem>,
 }
 
 impl<'r> Worker<'r> {
@@ -78,6 +83,8 @@ impl<'r> Worker<'r> {
             brokers_unavailable: true,
             store_unavailable: false,
             reported_lanes: None,
+            routes: None,
+            reported_problems: Vec::new(),
         }
     }
 
@@ -158,14 +165,17 @@ impl<'r> Worker<'r> {
         self.relay.observer.observe(observation);
     }
 
-    /// Renews the lease at least three times per lease period, and at once when the brokers recover or a lane can be
-    /// handed over.
+    /// Renews the lease at least three times per lease period, and at once when the brokers recover, their routes
+    /// change or a lane can be handed over.
     async fn renew(&mut self) {
         let now = self.now();
         let unavailable = self.relay.broker.reachable().is_err();
         let can_hand_over = |lane: &ActiveLane| lane.state().is_lost() && !lane.is_busy();
-        let urgent =
-            !unavailable && (self.brokers_unavailable || self.lanes.values().any(can_hand_over));
+        let routes = self.relay.broker.routes();
+        let urgent = !unavailable
+            && (self.brokers_unavailable
+                || routes != self.routes
+                || self.lanes.values().any(can_hand_over));
         if !urgent && self.renew_at.is_some_and(|due| now < due) {
             return;
         }
@@ -182,11 +192,21 @@ impl<'r> Worker<'r> {
             busy: busy.map(|(id, _)| id.0).collect(),
             leaving,
         };
-        match self.relay.store.lease(&lease).await {
-            Ok(held) => {
+        let store = &self.relay.store;
+        let granted = match &routes {
+            Some(routes) => store.lease_routes(&lease, routes).await,
+            None => store.lease(&lease).await.map(|held| (held, Vec::new())),
+        };
+        match granted {
+            Ok((held, problems)) => {
                 self.renew_at = Some(now.plus(MAX_RENEWAL_INTERVAL.min(duration / 3)));
                 self.store_succeeded();
+                self.routes = routes;
                 self.assign(held);
+                if problems != self.reported_problems {
+                    self.relay.observer.observe_routes(&problems);
+                    self.reported_problems = problems;
+                }
             }
             Err(error) => {
                 self.renew_at = Some(now.plus(STORE_RETRY));

@@ -170,7 +170,10 @@ fn a_handover_completes_only_at_the_saved_end_offsets() {
             .times(if completes { 5 } else { 0 })
             .returning(|_| Ok(()));
         let mut inspector = MockInspector::new();
-        inspector.expect_topics().returning(Vec::new);
+        inspector
+            .expect_topics()
+            .returning(|| vec![("shop-events".to_owned(), "shop.events".to_owned())]);
+        inspector.expect_identify().returning(|_| None);
         inspector.expect_group_offsets().returning(move |_, _, _| {
             let stamp = None;
             let offsets = PartitionOffsets {

@@ -6,13 +6,14 @@
 
 use crate::configuration::{Configuration, Setup};
 use crate::producer::Producer;
+use application_core::relay::ports::Routes;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;
 use domain_core::lane::Lane;
 use library_kafka::{Options, Throttle, Topic, TopicBinding, cluster_id, inspect};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Notify;
 
@@ -33,11 +34,14 @@ type Topics = BTreeMap<String, Result<Topic, Failure>>;
 /// The result of a probe.
 pub(crate) struct View {
     pub(crate) brokers: Result<(), Failure>,
+    cluster_id: Option<String>,
     topics: BTreeMap<LogicalDestinationId, Result<Partitions, Failure>>,
 }
 
 pub(crate) struct ClusterStatus {
     view: RwLock<View>,
+    /// Keeps its cluster id while the brokers are unavailable.
+    routes: RwLock<Arc<Routes>>,
     probe_now: Notify,
     /// A lane needs a partition that the last probe did not find, or an unscheduled probe failed.
     probe_soon: Notify,
@@ -56,11 +60,22 @@ impl ClusterStatus {
         );
         Self {
             view: RwLock::new(View::of(unseen)),
+            routes: RwLock::default(),
             probe_now: Notify::new(),
             probe_soon: Notify::new(),
             last_probe_failed: AtomicBool::new(false),
             throttle: Throttle::default(),
         }
+    }
+
+    pub(crate) fn routes(&self) -> Arc<Routes> {
+        Arc::clone(&self.routes.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn set_destinations(&self, configuration: &Configuration) {
+        let mut routes = self.routes.write().unwrap_or_else(PoisonError::into_inner);
+        Arc::make_mut(&mut routes).destinations =
+            configuration.destinations.keys().cloned().collect();
     }
 
     /// Whether the brokers answered the last probe and accepted the credentials.
@@ -158,6 +173,11 @@ impl ClusterStatus {
     }
 
     pub(crate) fn update(&self, mut view: View) {
+        // Before the view, so that no lane is ready on a cluster that the routes do not name.
+        if let Some(id) = view.cluster_id.take() {
+            let mut routes = self.routes.write().unwrap_or_else(PoisonError::into_inner);
+            Arc::make_mut(&mut routes).cluster_id = Some(id);
+        }
         view.brokers = view.brokers.map_err(|failure| self.explain(failure));
         self.last_probe_failed
             .store(view.brokers.is_err(), Ordering::Relaxed);
@@ -212,6 +232,7 @@ impl View {
         match found.and_then(|found| check_evidence(producer, configuration, found)) {
             Ok(mut found) => Self {
                 brokers: Ok(()),
+                cluster_id: producer.cluster_id(),
                 topics: configuration
                     .destinations
                     .iter()
@@ -241,6 +262,7 @@ impl View {
     pub(crate) fn of(failure: Failure) -> Self {
         Self {
             brokers: Err(failure),
+            cluster_id: None,
             topics: BTreeMap::new(),
         }
     }
@@ -323,6 +345,7 @@ mod tests {
         };
         let view = |a: Result<(), Failure>, b: Result<(), Failure>| View {
             brokers: Ok(()),
+            cluster_id: None,
             topics: [("a", a), ("b", b)]
                 .map(|(name, topic)| {
                     let name = LogicalDestinationId::parse(name).expect("valid");
@@ -349,6 +372,7 @@ mod tests {
         assert_eq!(cluster.probe_timeout(REQUEST), REQUEST);
         cluster.update(View {
             brokers: Ok(()),
+            cluster_id: None,
             topics: BTreeMap::new(),
         });
         assert_eq!(cluster.probe_timeout(REQUEST), PROBE_TIMEOUT);

@@ -11,7 +11,7 @@ use crate::producer::{Producer, Record, headers_of};
 use crate::reports::{Landing, Trouble};
 use crate::usage::{Told, Usage};
 use application_core::relay::ports::{
-    Batch, BatchOutcome, Broker, PublishResult, SendFailure, TopicCheck,
+    Batch, BatchOutcome, Broker, PublishResult, Routes, SendFailure, TopicCheck,
 };
 use application_core::wire::WireRecords;
 use domain_core::failure::{Certainty, Failure, FailureClass};
@@ -77,6 +77,7 @@ impl Kafka {
             keep_aside: AtomicBool::new(false),
             cluster: Arc::new(ClusterStatus::new()),
         });
+        parts.cluster.set_destinations(&parts.setup().configuration);
         let made = parts.producer(Role::Shared);
         made.map_err(|failure| ConfigurationError(vec![failure.reason]))?;
         let watch = tokio::spawn(watch(Arc::clone(&parts)));
@@ -217,6 +218,7 @@ impl Kafka {
         *lock(&parts.shared) = Some(producer);
         *lock(&parts.aside) = None;
         parts.cluster.update(view);
+        parts.cluster.set_destinations(&parts.setup().configuration);
         Ok(())
     }
 
@@ -266,7 +268,7 @@ impl Broker for Kafka {
         batch: Batch,
         records: WireRecords,
     ) -> BoxFuture<'static, PublishResult> {
-        let called = Instant::now();
+        let (called, routes) = (Instant::now(), self.parts.cluster.routes());
         let parts = Arc::clone(&self.parts);
         let (ended, end) = oneshot::channel::<()>();
         let before = lock(&self.windows).insert(batch.lane.number, end);
@@ -277,7 +279,7 @@ impl Broker for Kafka {
             if let Some(before) = before {
                 let _ = before.await;
             }
-            let published = parts.publish(&batch, &records, called).await;
+            let published = parts.publish(&batch, &records, &routes, called).await;
             drop(ended);
             published
         });
@@ -295,6 +297,10 @@ impl Broker for Kafka {
 
     fn ready(&self, lane: &Lane) -> Result<(), Failure> {
         self.parts.cluster.ready(lane)
+    }
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        Some(self.parts.cluster.routes())
     }
 
     async fn check_topic(&self, lane: &Lane) -> TopicCheck {
@@ -353,6 +359,7 @@ impl Parts {
         &self,
         batch: &Batch,
         records: &WireRecords,
+        routes: &Routes,
         called: Instant,
     ) -> PublishResult {
         let role = match batch.alone {
@@ -372,6 +379,21 @@ impl Parts {
             let flight = producer.depart(&topic, batch, records);
             (called.elapsed(), flight.landing().await)
         };
+        // A client that reconnects can reach another cluster at the same address. Its acknowledgements do not count.
+        if let (Some(expected), Some(actual)) = (&routes.cluster_id, producer.cluster_id())
+            && *expected != actual
+        {
+            let reason =
+                format!("the brokers now belong to cluster {actual} instead of {expected}");
+            let failure = Failure::new(
+                Certainty::Indeterminate,
+                FailureClass::DestinationChanged,
+                reason,
+            );
+            self.retire(&producer, role);
+            self.cluster.request_probe(Some(failure.clone()));
+            return PublishResult::nothing(fault(failure));
+        }
         let end = match landing.trouble {
             None if landing.offsets.len() == batch.events.len() => BatchOutcome::Complete,
             None => BatchOutcome::Short,

@@ -93,6 +93,11 @@ impl Producer {
         self.client.client()
     }
 
+    /// The cluster id in the latest metadata that this client has received. Does not block.
+    pub(crate) fn cluster_id(&self) -> Option<String> {
+        library_kafka::cluster_id(self.client(), Duration::ZERO)
+    }
+
     pub(crate) fn reports(&self) -> &Reports {
         self.client().context()
     }

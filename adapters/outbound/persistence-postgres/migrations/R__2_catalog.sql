@@ -128,6 +128,7 @@ BEGIN
         RETURN bound.binding_revision;
     END IF;
     PERFORM hold_appends();
+    PERFORM correct_clock_step();
     -- Read again: a concurrent call may have changed the binding.
     SELECT * INTO bound FROM outbox_destination d WHERE d.destination = destination;
     format := coalesce(format, bound.format, 'envelope');
@@ -167,7 +168,8 @@ BEGIN
                    'and if the topic has lost partitions, add them back first',
                    destination, bound.topic, bound.partitions);
     -- A relay reads its topics at startup.
-    ELSIF bound.topic <> topic AND EXISTS (SELECT FROM outbox_worker WHERE lease_until > clock_timestamp()) THEN
+    ELSIF bound.topic <> topic AND EXISTS (SELECT FROM outbox_worker w
+                                            WHERE w.lease_until > clock_timestamp() AND can_serve(w.destinations, destination)) THEN
         RAISE EXCEPTION 'cannot change the destination' USING ERRCODE = 'CS001', DETAIL =
             format('%s: relays are running that send to topic %s; stop them first', destination, bound.topic);
     END IF;

@@ -83,6 +83,12 @@ GRANT EXECUTE ON FUNCTION hold_appends, publish_destination, publish_contract, p
 -- Production profiles reject a development database. Only the owner can set or remove the mark.
 GRANT SELECT ON outbox_development TO countersign_relay, countersign_operator;
 
+-- Leases and clusters. Only the functions change `outbox_cluster`.
+GRANT SELECT ON outbox_cluster TO countersign_relay, countersign_reader, countersign_operator;
+GRANT SELECT (destinations) ON outbox_worker TO countersign_operator;
+GRANT EXECUTE ON FUNCTION renew_worker, can_serve, is_active_cluster TO countersign_relay;
+GRANT EXECUTE ON FUNCTION accept_cluster, can_serve, correct_clock_step TO countersign_operator;
+
 -- Wire formats.
 GRANT SELECT (key_hash) ON outbox_event TO countersign_operator;
 GRANT SELECT (knows_formats) ON outbox_worker TO countersign_operator;

@@ -27,5 +27,7 @@ pub use connection::url::UrlError;
 pub use fitness::Fitness;
 pub use inbox::PostgresInbox;
 pub use migrate::{Layout1, Layout1Import, Platform, SCHEMA_VERSION, migration_script};
+#[doc(hidden)]
+pub use relay::clusters::DestinationCluster;
 pub use sessions::queue::PostgresSessions;
 pub use store::PostgresStore;

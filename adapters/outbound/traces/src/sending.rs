@@ -1,7 +1,9 @@
 //! The relay's spans: from handing a record over until the broker's answer.
 
 use crate::spans::Spans;
-use application_core::relay::ports::{Batch, BatchOutcome, Broker, PublishResult, TopicCheck};
+use application_core::relay::ports::{
+    Batch, BatchOutcome, Broker, PublishResult, Routes, TopicCheck,
+};
 use application_core::wire::WireRecords;
 use domain_core::failure::Failure;
 use domain_core::identity::LogicalDestinationId;
@@ -86,6 +88,10 @@ impl Broker for Sending {
 
     fn ready(&self, lane: &Lane) -> Result<(), Failure> {
         self.broker.ready(lane)
+    }
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        self.broker.routes()
     }
 
     async fn check_topic(&self, lane: &Lane) -> TopicCheck {

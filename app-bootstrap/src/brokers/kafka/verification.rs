@@ -30,8 +30,10 @@ pub(super) fn spawn(
         stores.relay.clone(),
         runtime.metrics.clone(),
     );
+    let queue = store.verifications_of(&runtime.worker);
     runtime.spawn_reloadable("topic verification", move || {
-        let (verifier, metrics) = (open(&profile, store.clone())?, metrics.clone());
+        let (mut verifier, metrics) = (open(&profile, store.clone())?, metrics.clone());
+        verifier.queue = queue.clone();
         Ok(async move { verifier.run(&IntervalTimer, metrics.as_ref()).await })
     })
 }

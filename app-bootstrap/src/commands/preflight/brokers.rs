@@ -97,6 +97,9 @@ async fn destinations(
     // What is wrong is asked for topic by topic.
     let _ = kafka.partitions().await;
     let partitions = kafka.topics();
+    if let Some(routes) = kafka.routes().filter(|_| !bound.is_empty()) {
+        super::clusters::check(profile, &routes, findings).await;
+    }
     for destination in &profile.destinations {
         let what = format!("topic {}", destination.topic);
         let lane = first_lane(&destination.id);

@@ -5,6 +5,7 @@
 
 mod adoption;
 mod brokers;
+mod clusters;
 
 use crate::config::{Environment, Profile, Secret, Value};
 use crate::release::cards::Tuple;

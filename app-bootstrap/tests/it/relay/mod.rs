@@ -2,7 +2,11 @@
 
 mod attested;
 mod bounds;
+mod clock;
+mod clusters;
 mod outage;
 mod releases;
 pub(crate) mod scale;
 mod serve;
+mod shared_database;
+mod workers;

@@ -2,6 +2,7 @@
 //!
 //! `CONTRIBUTING.md` lists the steps to add one.
 
+mod accept_cluster;
 mod descriptor;
 mod force_handover;
 mod invocation;
@@ -42,4 +43,5 @@ actions! {
     ForceHandover => force_handover,
     RepairMissingEvents => repair,
     AcknowledgeDiscrepancies => acknowledge,
+    AcceptCluster => accept_cluster,
 }

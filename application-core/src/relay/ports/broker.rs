@@ -7,6 +7,7 @@
 //! no later record of that lane is reported as acknowledged. The relay resends from the first unacknowledged event,
 //! so delivery is at least once and in order.
 
+use super::routes::Routes;
 use super::store::OutboxEvent;
 use crate::wire::WireRecords;
 use domain_core::failure::{Certainty, Failure, FailureClass};
@@ -57,6 +58,12 @@ pub trait Broker: Send + Sync {
 
     /// Checks that the lane's partition accepts records. Called before every fetch, so it MUST answer from cached state.
     fn ready(&self, lane: &Lane) -> Result<(), Failure>;
+
+    /// The configured destinations and the connected cluster, from cached state. With the default, `None`, the relay
+    /// shares in the lanes of every destination and its cluster is not checked. A wrapper MUST forward this method.
+    fn routes(&self) -> Option<Arc<Routes>> {
+        None
+    }
 
     /// Fetches fresh metadata for the lane's topic. The relay calls this before it fails a rejected event, to rule out
     /// a misconfigured topic as the cause. MUST time out by itself.

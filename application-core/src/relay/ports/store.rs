@@ -7,6 +7,7 @@
 //! Invariant: every write is fenced by the worker's lease. An event stays pending until a write records its
 //! acknowledgement, fails it or parks it, so a crash at any point causes at most a redelivery.
 
+use super::routes::{RouteProblem, Routes};
 use crate::store::StoreError;
 use crate::wire::EventFormats;
 use domain_core::failure::Failure;
@@ -29,6 +30,19 @@ pub trait RelayStore: Send + Sync {
     /// # Errors
     /// [`StoreError`]. The worker MAY then hold lanes that it does not know about.
     async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError>;
+
+    /// Like [`Self::lease`], but only for the destinations in `routes` that are served on its cluster. The relay calls
+    /// this method if its broker has routes. The default implementation ignores them, so a wrapper MUST forward it.
+    ///
+    /// # Errors
+    /// Those of [`Self::lease`].
+    async fn lease_routes(
+        &self,
+        lease: &LeaseRequest,
+        _routes: &Routes,
+    ) -> Result<(Vec<Lane>, Vec<RouteProblem>), StoreError> {
+        Ok((self.lease(lease).await?, Vec::new()))
+    }
 
     /// Fetches the first pending events of each lane, from one snapshot. Lanes without any are omitted.
     ///

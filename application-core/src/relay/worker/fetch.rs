@@ -7,7 +7,7 @@ use super::{FailedEvent, Observation, Worker};
 use crate::relay::check::{unknown_contract, validate};
 use crate::relay::id::{BatchId, LaneId};
 use crate::relay::lane::{ActiveLane, Prefetched};
-use crate::relay::ports::{FetchedLane, LaneWrite};
+use crate::relay::ports::{FetchedLane, LaneWrite, Routes};
 use crate::wire::{EventFormats, WireRecords};
 use domain_core::instant::MonotonicInstant;
 use futures_util::future::{Either, select};
@@ -24,6 +24,8 @@ const PREFETCH_BUDGET: usize = 1 << 16;
 /// State that the lanes of one fetch share.
 struct Cycle {
     fetched_at: MonotonicInstant,
+    /// The routes for which the fetched lanes were granted.
+    routes: Option<Arc<Routes>>,
     failures: usize,
     /// Whether refreshing the contracts succeeded, once that has been tried.
     contracts_refreshed: Option<bool>,
@@ -55,6 +57,7 @@ impl Worker<'_> {
         if requests.is_empty() {
             return;
         }
+        let routes = self.routes.clone();
         let mut fetch = relay.store.read_formatted(&requests);
         let fetched = loop {
             match select(fetch, relay.timer.sleep(relay.settings.lease / 3)).await {
@@ -70,6 +73,7 @@ impl Worker<'_> {
         };
         let mut cycle = Cycle {
             fetched_at: self.now(),
+            routes,
             failures: 0,
             contracts_refreshed: None,
         };
@@ -170,6 +174,7 @@ impl Worker<'_> {
                 }),
                 age,
                 fetched_at: cycle.fetched_at,
+                routes: cycle.routes.clone(),
             };
             self.queue(entry, FollowUp::Send(prepared));
         }

@@ -7,7 +7,7 @@ use crate::relay::Times;
 use crate::relay::id::{BatchId, LaneId};
 use crate::relay::lane::{InFlightBatch, LaneEvent, Prefetched};
 use crate::relay::ports::{
-    Batch, BatchOutcome, LaneWrite, OutboxEvent, PublishResult, Revision, WriteOutcome,
+    Batch, BatchOutcome, LaneWrite, OutboxEvent, PublishResult, Revision, Routes, WriteOutcome,
 };
 use crate::store::StoreError;
 use crate::wire::WireRecords;
@@ -40,6 +40,8 @@ pub(super) struct Prepared {
     /// The age of its oldest event at `fetched_at`.
     pub(super) age: Duration,
     pub(super) fetched_at: MonotonicInstant,
+    /// The routes for which its lane was granted.
+    pub(super) routes: Option<Arc<Routes>>,
 }
 
 /// How the store's answers were obtained.
@@ -173,22 +175,21 @@ impl Worker<'_> {
             return;
         };
         let predecessor = lane.start(batch, prepared.prefetched);
-        let published = match commit {
-            Commit::Confirmed => self.relay.broker.publish_formatted(
-                Batch {
+        // After a repeated commit, another owner or an operator may have acted on the lane (S5). After a change of routes,
+        // the broker may be connected to a cluster that the store has not admitted (L11). The batch is settled unsent.
+        let published =
+            if commit == Commit::Repeated || self.relay.broker.routes() != prepared.routes {
+                std::future::ready(PublishResult::nothing(BatchOutcome::Short)).boxed()
+            } else {
+                let batch = Batch {
                     lane: lane.lane.clone(),
                     window: batch_id.0,
                     follows: predecessor.map(|batch| batch.0),
                     alone: lane.is_isolated(),
                     events: prepared.events,
-                },
-                prepared.records,
-            ),
-            // Another owner or an operator may have acted since the batch was opened, so it is settled unsent (S5).
-            Commit::Repeated => {
-                std::future::ready(PublishResult::nothing(BatchOutcome::Short)).boxed()
-            }
-        };
+                };
+                self.relay.broker.publish_formatted(batch, prepared.records)
+            };
         let outcome = published.map(move |published| Outcome::Published(id, batch_id, published));
         self.in_flight.push(Box::pin(outcome));
     }

@@ -3,6 +3,8 @@
 //! Invariant: a handover is created in the transaction that creates its lanes, so they are never open before it.
 
 use crate::PostgresStore;
+use crate::errors::Fault;
+use crate::store::Tx;
 use application_core::jobs::ports::{Handover, HandoverStore};
 use application_core::store::StoreError;
 use domain_core::topic::TopicIdentity;
@@ -53,6 +55,7 @@ impl HandoverStore for PostgresStore {
 
     async fn save_handover(&self, handover: &Handover) -> Result<(), StoreError> {
         self.run(async |mut tx| {
+            require_active_cluster(&mut tx, handover).await?;
             let save = "UPDATE countersign.outbox_handover SET cluster_id = $3, topic_id = $4, end_offsets = $5 \
                          WHERE destination = $1 AND binding_revision = $2";
             let save = sqlx::query(save).bind(&handover.destination).bind(handover.binding_revision)
@@ -65,11 +68,26 @@ impl HandoverStore for PostgresStore {
 
     async fn complete_handover(&self, handover: &Handover) -> Result<(), StoreError> {
         self.run(async |mut tx| {
+            require_active_cluster(&mut tx, handover).await?;
             let complete = "DELETE FROM countersign.outbox_handover WHERE destination = $1 AND binding_revision = $2";
             tx.change(sqlx::query(complete).bind(&handover.destination).bind(handover.binding_revision)).await?;
             tx.commit().await
         })
         .await
+    }
+}
+
+/// Offsets from another cluster say nothing about the destination's consumers.
+async fn require_active_cluster(tx: &mut Tx, handover: &Handover) -> Result<(), Fault> {
+    let check = sqlx::query("SELECT countersign.is_active_cluster($1, $2) AS active")
+        .bind(&handover.destination)
+        .bind(&handover.identity.cluster_id);
+    match tx.one(check).await?.try_get("active")? {
+        true => Ok(()),
+        false => Err(Fault::Refused(
+            "this process is not connected to the cluster that the destination is served on"
+                .to_owned(),
+        )),
     }
 }
 

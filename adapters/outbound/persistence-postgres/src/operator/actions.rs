@@ -24,6 +24,7 @@ impl Effect<Tx> for Invocation {
             ActionKind::ResetSubscription => subscriptions::reset(tx, self.subject())
                 .await?
                 .map_err(Into::into),
+            ActionKind::AcceptCluster => crate::relay::clusters::accept(tx, self).await?,
             ActionKind::ForceHandover => subscriptions::force_handover(tx, self.subject())
                 .await?
                 .map_err(Into::into),

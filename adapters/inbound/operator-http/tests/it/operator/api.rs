@@ -695,6 +695,7 @@ fn every_path_declares_its_permission() {
             "post /admission: outbox:control",
             "post /bulk/{bulkId}/steps: outbox:read outbox:disposition outbox:disposition:destructive",
             "post /bulk: outbox:read outbox:disposition outbox:disposition:destructive",
+            "post /destinations/{destination}/accept-cluster: outbox:control",
             "post /epoch: outbox:control",
             "post /erasures/{erasureId}/steps: outbox:read outbox:disposition outbox:disposition:destructive",
             "post /erasures: outbox:read outbox:disposition outbox:disposition:destructive",

@@ -1,5 +1,5 @@
 -- Extends a destination's latest incarnation or starts the next. A broker with stale metadata can report a topic id that
--- has been replaced already; that is ignored.
+-- has been replaced already; that is ignored, and so is a cluster that the destination is not served on.
 WITH latest AS MATERIALIZED (
     SELECT incarnation, topic = $2 AND (cluster_id = $3) IS NOT FALSE AS same_place, (topic_id = $4) IS NOT FALSE AS same_id
       FROM countersign.outbox_topic WHERE destination = $1 ORDER BY incarnation DESC LIMIT 1
@@ -10,7 +10,8 @@ WITH latest AS MATERIALIZED (
 )
 INSERT INTO countersign.outbox_topic (destination, incarnation, topic, cluster_id, topic_id)
 SELECT $1, coalesce((SELECT incarnation FROM latest), 0) + 1, $2, $3, $4
- WHERE NOT EXISTS (SELECT FROM latest
+ WHERE countersign.is_active_cluster($1, $3)
+   AND NOT EXISTS (SELECT FROM latest
                     WHERE same_place
                       AND (same_id OR EXISTS (SELECT FROM countersign.outbox_topic WHERE destination = $1 AND topic_id = $4)))
     ON CONFLICT DO NOTHING

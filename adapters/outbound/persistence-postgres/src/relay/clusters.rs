@@ -1,0 +1,87 @@
+//! The cluster that each destination is served on, as operators see and change it.
+
+use crate::PostgresStore;
+use crate::errors::Result;
+use crate::store::Tx;
+use application_core::operator::actions::{Invocation, Rejection};
+use application_core::store::StoreError;
+use serde_json::{Value, json};
+use sqlx::{FromRow, Row as _};
+
+/// A row of `outbox_cluster`.
+#[doc(hidden)]
+#[derive(Debug, FromRow)]
+#[non_exhaustive]
+pub struct DestinationCluster {
+    /// The destination.
+    pub destination: String,
+    /// The cluster that its events are sent to.
+    pub cluster_id: String,
+    /// The clusters that an operator must accept before they are used.
+    pub refused_cluster_ids: Vec<String>,
+    /// The cluster before a change that no operator has accepted.
+    previous_cluster_id: Option<String>,
+}
+
+impl PostgresStore {
+    /// The cluster of each destination that a relay has served.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn destination_clusters(&self) -> Result<Vec<DestinationCluster>, StoreError> {
+        self.run(async |mut tx| {
+            let clusters = clusters(&mut tx).await?;
+            tx.commit().await?;
+            Ok(clusters)
+        })
+        .await
+    }
+}
+
+async fn clusters(tx: &mut Tx) -> sqlx::Result<Vec<DestinationCluster>> {
+    let query = "SELECT destination, cluster_id, refused_cluster_ids, previous_cluster_id FROM countersign.outbox_cluster";
+    let rows = tx.all(sqlx::query(query)).await?;
+    rows.iter().map(DestinationCluster::from_row).collect()
+}
+
+/// The store call of `outbox accept-cluster`.
+pub(crate) async fn accept(tx: &mut Tx, action: &Invocation) -> Result<Result<Value, Rejection>> {
+    let (destination, cluster) = (
+        action.subject(),
+        action.option("clusterId").unwrap_or_default(),
+    );
+    let clusters = clusters(tx).await?;
+    let Some(known) = clusters.iter().find(|one| one.destination == destination) else {
+        return Ok(Err(Rejection::NotFound(format!(
+            "No relay has served a destination named {destination}. Check the name with `countersign describe`."
+        ))));
+    };
+    if known.cluster_id == cluster && known.previous_cluster_id.is_none() {
+        return Ok(Err(Rejection::Unchanged(format!(
+            "Destination {destination} is already served on cluster {cluster}."
+        ))));
+    }
+    let accept = sqlx::query("SELECT countersign.accept_cluster($1, $2) AS previous")
+        .bind(destination)
+        .bind(cluster);
+    let Some(previous) = tx
+        .one(accept)
+        .await?
+        .try_get::<Option<String>, _>("previous")?
+    else {
+        return Ok(Err(Rejection::NotAllowed(format!(
+            "Cluster {cluster} has not been refused for destination {destination}, which is served on cluster {}. Start \
+             a relay on the new cluster, and copy its id from `countersign describe`.",
+            known.cluster_id
+        ))));
+    };
+    // Confirming the active cluster records the change that it acknowledges.
+    let confirmed = known
+        .previous_cluster_id
+        .as_ref()
+        .filter(|_| previous == cluster);
+    Ok(Ok(
+        json!({ "clusterId": cluster, "previousClusterId": confirmed.unwrap_or(&previous) }),
+    ))
+}

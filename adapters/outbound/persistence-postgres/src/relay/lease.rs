@@ -1,0 +1,106 @@
+//! Renews a worker's lease and rebalances the lanes. `migrations/R__3_leases.sql` decides which destinations it serves.
+
+use crate::errors::Fault;
+use crate::store::Tx;
+use application_core::relay::ports::{LeaseRequest, RouteProblem, RouteProblemKind, Routes};
+use domain_core::identity::LogicalDestinationId;
+use domain_core::lane::Lane;
+use sqlx::FromRow;
+use sqlx::postgres::PgRow;
+use std::time::Duration;
+
+/// A row of `share_lanes.sql`.
+#[derive(FromRow)]
+struct LaneRow {
+    lane: i32,
+    destination: String,
+    partition: i32,
+}
+
+/// A row of `renew_worker`.
+#[derive(FromRow)]
+struct ProblemRow {
+    kind: String,
+    destination: String,
+    active_cluster_id: Option<String>,
+    other_cluster_id: Option<String>,
+}
+
+/// Without `routes`, the worker serves every destination.
+pub(super) async fn renew(
+    mut tx: Tx,
+    lease: &LeaseRequest,
+    routes: Option<&Routes>,
+) -> Result<(Vec<Lane>, Vec<RouteProblem>), Fault> {
+    let token = &lease.token.as_bytes()[..];
+    // A leaving worker with no batch in flight ends its lease at once.
+    let duration = match lease.leaving && lease.busy.is_empty() {
+        true => Duration::ZERO,
+        false => lease.duration,
+    };
+    let destinations: Option<Vec<_>> = routes.map(|routes| {
+        routes
+            .destinations
+            .iter()
+            .map(LogicalDestinationId::as_str)
+            .collect()
+    });
+    // Refuses the lease while the position sequence is behind the stored events (L9).
+    tx.simple("SELECT countersign.check_consistency()").await?;
+    let renew = "SELECT kind, destination, active_cluster_id, other_cluster_id \
+                   FROM countersign.renew_worker($1, $2, $3, $4 * interval '1 second', $5, $6, $7)";
+    let renew = sqlx::query(renew)
+        .bind(token)
+        .bind(&lease.worker)
+        .bind(lease.workers)
+        .bind(duration.as_secs_f64())
+        .bind(lease.leaving)
+        .bind(destinations)
+        .bind(routes.and_then(|routes| routes.cluster_id.as_deref()));
+    let problems = tx.all(renew).await?;
+    let share = sqlx::query(include_str!("sql/share_lanes.sql"))
+        .bind(token)
+        .bind(&lease.busy);
+    let lanes = tx.all(share).await?;
+    tx.commit().await?;
+    let problems = problems.iter().filter_map(|row| problem(row).transpose());
+    Ok((
+        lanes.iter().map(lane).collect::<Result<_, _>>()?,
+        problems.collect::<Result<_, _>>()?,
+    ))
+}
+
+fn lane(row: &PgRow) -> Result<Lane, Fault> {
+    let row = LaneRow::from_row(row)?;
+    Ok(Lane {
+        number: row.lane,
+        destination: destination(row.destination)?,
+        partition: row.partition,
+    })
+}
+
+/// `None` for a kind that a later release has added, which must not stop this relay.
+fn problem(row: &PgRow) -> Result<Option<RouteProblem>, Fault> {
+    let row = ProblemRow::from_row(row)?;
+    let kind = match (
+        row.kind.as_str(),
+        row.active_cluster_id.zip(row.other_cluster_id),
+    ) {
+        ("REFUSED", Some((active, own))) => RouteProblemKind::ClusterRefused { active, own },
+        ("CHANGED", Some((active, previous))) => {
+            RouteProblemKind::ClusterChanged { active, previous }
+        }
+        ("SPLIT", Some((active, other))) => RouteProblemKind::ClusterSplit { active, other },
+        ("UNSERVED", _) => RouteProblemKind::Unserved,
+        _ => return Ok(None),
+    };
+    Ok(Some(RouteProblem::new(destination(row.destination)?, kind)))
+}
+
+fn destination(name: String) -> Result<LogicalDestinationId, Fault> {
+    LogicalDestinationId::parse(name).map_err(|error| {
+        Fault::Refused(format!(
+            "table outbox_lane has an invalid destination: {error}"
+        ))
+    })
+}

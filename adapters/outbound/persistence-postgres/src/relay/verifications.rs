@@ -1,0 +1,48 @@
+//! Limits a process to the topic verifications of the destinations that its relay serves. Another service, or a refused
+//! process, would read the wrong cluster or lack the ACLs, and report events as missing.
+
+use crate::PostgresStore;
+use application_core::history::ports::verification::{ClaimedVerification, VerificationQueue};
+use application_core::store::StoreError;
+use domain_core::identity::CommandId;
+use sqlx::Row as _;
+use std::sync::Arc;
+
+struct WorkerQueue {
+    store: PostgresStore,
+    worker: String,
+}
+
+impl PostgresStore {
+    /// The requested verifications of the destinations that the process named `worker` serves.
+    #[doc(hidden)]
+    pub fn verifications_of(&self, worker: &str) -> Arc<dyn VerificationQueue> {
+        Arc::new(WorkerQueue {
+            store: self.clone(),
+            worker: worker.to_owned(),
+        })
+    }
+}
+
+#[async_trait::async_trait]
+impl VerificationQueue for WorkerQueue {
+    async fn claim(
+        &self,
+        id: Option<&CommandId>,
+    ) -> Result<Option<ClaimedVerification>, StoreError> {
+        let next = self.store.run(async |mut tx| {
+            let next = sqlx::query(include_str!("sql/next_verification.sql"))
+                .bind(&self.worker)
+                .bind(id.map(CommandId::as_str));
+            let row = tx.all(next).await?.pop();
+            tx.commit().await?;
+            Ok(row
+                .map(|row| row.try_get::<String, _>("report_id"))
+                .transpose()?)
+        });
+        match next.await?.and_then(|id| CommandId::parse(id).ok()) {
+            Some(id) => self.store.claim(Some(&id)).await,
+            None => Ok(None),
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! A destination is served on one Kafka cluster at a time.
+
+use super::workers::{Worker, copy_with, described, execute, use_documented_roles};
+use crate::scene::{Scene, eventually};
+use application_core::relay::ports::RouteProblemKind;
+use testkit::server::Server;
+use testkit::service::billing::{REASON, audited, operate, rows, texts};
+
+const MAIN: &str = "countersign.toml";
+const OTHER: &str = "other.toml";
+const OTHER_CLUSTER: &str = "b3RoZXItY2x1c3Rlci1pZA";
+
+fn refused(active: &str, own: &str) -> (usize, Vec<RouteProblemKind>) {
+    let (active, own) = (active.to_owned(), own.to_owned());
+    (0, vec![RouteProblemKind::ClusterRefused { active, own }])
+}
+
+async fn expire_lease(scene: &Scene, worker: &str) {
+    let expire = format!(
+        "UPDATE countersign.outbox_worker SET lease_until = now() WHERE worker = '{worker}'"
+    );
+    execute(scene, &expire).await;
+}
+
+/// Waits until a relay has renewed its lease, and so has had the chance to take lanes.
+async fn next_renewal(scene: &Scene) {
+    let query = "SELECT max(lease_until)::text FROM countersign.outbox_worker";
+    let before = texts(scene, query).await;
+    eventually("a lease renewal", async || {
+        (texts(scene, query).await != before).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
+    let mut second = Server::start("kafka", &["", "1", "", OTHER_CLUSTER]);
+    let mut scene = Scene::ready().await;
+    use_documented_roles(&scene).await;
+    let serve = |scene: &Scene, profile| scene.serve_with(profile, &[Scene::SHORT_INTERVALS]);
+    let relay = serve(&scene, MAIN);
+    described(&scene, MAIN, true, &[]).await;
+    rows(&scene, "outbox_cluster", 1).await;
+
+    let mut brokers = second.url().await;
+    copy_with(&scene, MAIN, OTHER, &[(&scene.brokers, &brokers)]);
+    std::mem::swap(&mut scene.brokers, &mut brokers);
+    scene.create_topic(&scene.topic, 6).await;
+    std::mem::swap(&mut scene.brokers, &mut brokers);
+    let _other = serve(&scene, OTHER);
+    rows(&scene, "outbox_audit WHERE act = 'refuse_cluster'", 1).await;
+    scene.append(0..120).await;
+    assert_eq!(scene.records(120).await.len(), 120);
+    let reasons = described(&scene, OTHER, false, &["CLUSTER_CHANGED"]).await;
+    let accept = format!("outbox accept-cluster shop-events --cluster-id={OTHER_CLUSTER}");
+    assert!(
+        reasons[0]["text"].as_str().unwrap().contains(&accept),
+        "{reasons:?}"
+    );
+    described(&scene, MAIN, true, &[]).await;
+    let preflight = scene.output(&["--profile", OTHER, "preflight"]);
+    let report = String::from_utf8(preflight.stdout).unwrap();
+    assert!(
+        !preflight.status.success() && report.contains("! cluster of shop-events"),
+        "{report}"
+    );
+
+    // The refusal outlasts the first relay.
+    assert_eq!(relay.stop().await, Some(0));
+    scene.append(120..130).await;
+    next_renewal(&scene).await;
+    rows(&scene, "outbox_lane WHERE owner IS NULL", 6).await;
+    rows(&scene, "outbox_waiting", 10).await;
+    rows(&scene, "outbox_topic", 1).await;
+
+    let typo = [
+        "outbox",
+        "accept-cluster",
+        "shop-events",
+        "--cluster-id=typo",
+    ];
+    let typo = scene.output(&[typo, REASON].concat());
+    let error = String::from_utf8(typo.stderr).unwrap();
+    assert!(
+        !typo.status.success() && error.contains("has not been refused"),
+        "{error}"
+    );
+    operate(&scene, &accept);
+    scene.brokers = brokers;
+    assert_eq!(scene.records(10).await.len(), 10);
+    described(&scene, OTHER, true, &[]).await;
+    assert_eq!(
+        audited(&scene, "accept_cluster").await[0]["clusterId"],
+        OTHER_CLUSTER
+    );
+    assert_eq!(audited(&scene, "refuse_cluster").await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn admits_one_of_two_clusters_that_start_at_once() {
+    let scene = Scene::ready().await;
+    for round in 0..10 {
+        let (a, b) = (Worker::new(&scene, 1, "a"), Worker::new(&scene, 2, "b"));
+        let ((lanes_a, _), (lanes_b, _)) = tokio::join!(a.renew(), b.renew());
+        assert!(
+            matches!((lanes_a, lanes_b), (6, 0) | (0, 6)),
+            "round {round}: {lanes_a} and {lanes_b} lanes"
+        );
+        execute(&scene, "DELETE FROM countersign.outbox_worker").await;
+        // Every other round starts with a recorded cluster.
+        let reset = match round % 2 {
+            0 => "UPDATE countersign.outbox_cluster SET refused_cluster_ids = '{}'",
+            _ => "DELETE FROM countersign.outbox_cluster",
+        };
+        execute(&scene, reset).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn audits_and_reports_a_change_of_cluster_after_the_old_relay_is_killed() {
+    let scene = Scene::ready().await;
+    let (old, new) = (Worker::new(&scene, 1, "a"), Worker::new(&scene, 2, "b"));
+    assert_eq!(old.renew().await, (6, vec![]));
+    // A lease that is never renewed delays the new cluster, but does not refuse it for good.
+    for _ in 0..2 {
+        assert_eq!(new.renew().await, refused("a", "b"));
+    }
+    expire_lease(&scene, "worker-1").await;
+    let (active, previous) = ("b".to_owned(), "a".to_owned());
+    assert_eq!(
+        new.renew().await,
+        (
+            6,
+            vec![RouteProblemKind::ClusterChanged { active, previous }]
+        )
+    );
+    let changes = audited(&scene, "change_cluster").await;
+    assert_eq!(changes.len(), 1);
+    assert_eq!(
+        [&changes[0]["recordedClusterId"], &changes[0]["clusterId"]],
+        ["a", "b"]
+    );
+
+    operate(&scene, "outbox accept-cluster shop-events --cluster-id=b");
+    assert_eq!(new.renew().await, (6, vec![]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn accepting_a_cluster_takes_the_lanes_from_the_previous_one() {
+    let scene = Scene::ready().await;
+    let (old, new) = (Worker::new(&scene, 1, "a"), Worker::new(&scene, 2, "b"));
+    for _ in 0..2 {
+        assert_eq!(old.renew().await, (6, vec![]));
+        assert_eq!(new.renew().await, refused("a", "b"));
+    }
+    operate(&scene, "outbox accept-cluster shop-events --cluster-id=b");
+    rows(&scene, "outbox_lane WHERE owner IS NULL", 6).await;
+    // No worker serves the new cluster yet, and the destination still does not move back.
+    assert_eq!(old.renew().await, refused("b", "a"));
+    assert_eq!(new.renew().await, (6, vec![]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn counts_a_released_relay_as_serving_the_recorded_cluster() {
+    let scene = Scene::ready().await;
+    // The rows that a released relay leaves, and the one that the migration derives from them.
+    let released = "SET search_path = countersign;
+        INSERT INTO outbox_worker (token, worker, workers, lease_until, leaving, knows_formats)
+        VALUES ('released', 'released', 1, now() + interval '5 minutes', false, true);
+        INSERT INTO outbox_topic (destination, incarnation, topic, cluster_id) VALUES ('shop-events', 1, 'shop', 'a');
+        INSERT INTO outbox_cluster (destination, cluster_id) VALUES ('shop-events', 'a')";
+    execute(&scene, released).await;
+    assert_eq!(Worker::new(&scene, 2, "b").renew().await, refused("a", "b"));
+    // A released relay reserves lanes for every worker that is not leaving.
+    rows(&scene, "outbox_worker WHERE NOT leaving", 1).await;
+    let upgraded = Worker::new(&scene, 1, "a");
+    assert_eq!(upgraded.renew().await, (3, vec![]));
+
+    let sees_another_cluster =
+        "INSERT INTO countersign.outbox_topic (destination, incarnation, topic, cluster_id)
+                                VALUES ('shop-events', 2, 'shop', 'c')";
+    execute(&scene, sees_another_cluster).await;
+    let (active, other) = ("a".to_owned(), "c".to_owned());
+    assert_eq!(
+        upgraded.renew().await,
+        (3, vec![RouteProblemKind::ClusterSplit { active, other }])
+    );
+    expire_lease(&scene, "released").await;
+    assert_eq!(upgraded.renew().await, (6, vec![]));
+}

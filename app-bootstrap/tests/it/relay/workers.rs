@@ -1,0 +1,103 @@
+//! Helpers for tests with several relays on one database.
+
+use crate::scene::{Scene, eventually};
+use application_core::relay::ports::{LeaseRequest, RelayStore as _, RouteProblemKind, Routes};
+use domain_core::identity::ClaimToken;
+use outbound_persistence_postgres::PostgresStore;
+use serde_json::Value;
+use sqlx::AssertSqlSafe;
+use std::time::Duration;
+
+/// A worker that renews its lease only when the test says so, which fixes the order of events.
+pub(super) struct Worker {
+    store: PostgresStore,
+    lease: LeaseRequest,
+    routes: Routes,
+}
+
+impl Worker {
+    /// A worker for `shop-events` on a cluster.
+    pub(super) fn new(scene: &Scene, number: u8, cluster: &str) -> Self {
+        let mut routes = Routes::default();
+        routes.destinations.push("shop-events".parse().unwrap());
+        routes.cluster_id = Some(cluster.to_owned());
+        Self {
+            store: PostgresStore::new(scene.url.parse().unwrap(), 1),
+            lease: LeaseRequest {
+                worker: format!("worker-{number}"),
+                workers: 1,
+                token: ClaimToken::from_random([number; 16]),
+                duration: Duration::from_mins(5),
+                busy: Vec::new(),
+                leaving: false,
+            },
+            routes,
+        }
+    }
+
+    /// Returns the number of its lanes, and the problems that it would report.
+    pub(super) async fn renew(&self) -> (usize, Vec<RouteProblemKind>) {
+        let (lanes, problems) = self
+            .store
+            .lease_routes(&self.lease, &self.routes)
+            .await
+            .unwrap();
+        (
+            lanes.len(),
+            problems.into_iter().map(|one| one.kind).collect(),
+        )
+    }
+}
+
+pub(super) async fn execute(scene: &Scene, sql: &str) {
+    let sql = sqlx::raw_sql(AssertSqlSafe(sql));
+    sql.execute(&mut scene.connect().await).await.unwrap();
+}
+
+/// Makes `countersign.toml` use database users that have only the documented roles.
+pub(super) async fn use_documented_roles(scene: &Scene) {
+    let (name, (_, server)) = (&scene.topic, scene.url.split_once('@').unwrap());
+    let users = format!(
+        "CREATE ROLE {name}_relay LOGIN PASSWORD 'test' IN ROLE countersign_relay; \
+         CREATE ROLE {name}_operator LOGIN PASSWORD 'test' IN ROLE countersign_operator"
+    );
+    execute(scene, &users).await;
+    scene.edit(
+        "secret://env/DATABASE_URL",
+        &format!("postgres://{name}_relay:test@{server}"),
+    );
+    let operators =
+        format!("[operators]\ndatabase = \"postgres://{name}_operator:test@{server}\"\n\n[kafka]");
+    scene.edit("[kafka]", &operators);
+}
+
+/// Copies a file within the scene's folder, with replacements.
+pub(super) fn copy_with(scene: &Scene, from: &str, to: &str, replacements: &[(&str, &str)]) {
+    let mut text = std::fs::read_to_string(scene.path().join(from)).unwrap();
+    for (old, new) in replacements {
+        assert!(text.contains(old), "{old}\n{text}");
+        text = text.replace(old, new);
+    }
+    std::fs::write(scene.path().join(to), text).unwrap();
+}
+
+/// Waits until `describe` shows a profile's relay with this readiness and exactly these codes, and returns the reasons.
+pub(super) async fn described(
+    scene: &Scene,
+    profile: &str,
+    ready: bool,
+    codes: &[&str],
+) -> Vec<Value> {
+    let condition = format!("{profile} has readiness {ready} and reports {codes:?}");
+    eventually(&condition, async || {
+        let output = scene.output(&["--profile", profile, "describe", "--json"]);
+        let description: Value = serde_json::from_slice(&output.stdout).ok()?;
+        let reasons = description["reasons"].as_array()?;
+        let has_codes = reasons
+            .iter()
+            .map(|one| one["code"].as_str().unwrap())
+            .eq(codes.iter().copied());
+        (has_codes && output.status.success() == ready).then(|| reasons.clone())
+    })
+    .await
+}

@@ -1,0 +1,57 @@
+//! The findings for problems with the relay's routes.
+
+use super::{About, Finding, Role};
+use crate::relay::ports::{RouteProblem, RouteProblemKind};
+use domain_core::failure::FailureClass;
+
+const CLUSTER_CHANGED: &str = "CLUSTER_CHANGED";
+
+pub(super) fn finding(problem: &RouteProblem) -> Finding {
+    let destination = &problem.destination;
+    let accept = |cluster: &str| {
+        format!("`countersign outbox accept-cluster {destination} --cluster-id={cluster}`")
+    };
+    let (code, stops, text): (_, &[Role], _) = match &problem.kind {
+        RouteProblemKind::ClusterRefused { active, own } => (
+            CLUSTER_CHANGED,
+            &[Role::Relay],
+            format!(
+                "this destination is served on Kafka cluster {active}, so this process, which is connected to cluster \
+                 {own}, sends none of its events. Correct kafka.brokers, or move the destination with {}",
+                accept(own)
+            ),
+        ),
+        RouteProblemKind::ClusterChanged { active, previous } => (
+            CLUSTER_CHANGED,
+            &[],
+            format!(
+                "events now go to Kafka cluster {active}, and earlier ones went to cluster {previous}. If that is \
+                 intended, confirm it with {}; otherwise correct kafka.brokers",
+                accept(active)
+            ),
+        ),
+        RouteProblemKind::ClusterSplit { active, other } => (
+            CLUSTER_CHANGED,
+            &[Role::Relay],
+            format!(
+                "this destination is served on Kafka cluster {active}, but a relay of an earlier release sends some of \
+                 its events to cluster {other}. Stop that relay, then find those events with `countersign outbox verify`"
+            ),
+        ),
+        // Readiness is unaffected, because the destination may belong to another service.
+        RouteProblemKind::Unserved => (
+            FailureClass::DestinationMissing.as_str(),
+            &[],
+            format!(
+                "events are pending, and no running relay serves this destination. Start the relay of its service, or \
+                 add [destinations.{destination}] to this profile"
+            ),
+        ),
+    };
+    Finding {
+        code,
+        about: About::Destination(destination.clone()),
+        stops,
+        text,
+    }
+}

@@ -62,6 +62,8 @@ pub(super) async fn serve(profile: &Profile, nats: Option<&NatsMetrics>) -> anyh
 
     // Start the tasks. If any of them dies, the process shuts down.
     kafka::spawn_readers(&mut runtime, profile, &stores, &traces)?;
+    let mut relay = RelayOptions::of(profile);
+    relay.start = Some(kafka::copies::spawn(&mut runtime, profile, &stores));
     let new_destinations = Some(NewDestinations::new(&reloader));
     runtime.spawn_health_probe(broker.clone(), descriptor.clone(), new_destinations);
     let topics = profile
@@ -75,12 +77,7 @@ pub(super) async fn serve(profile: &Profile, nats: Option<&NatsMetrics>) -> anyh
         tuple = capabilities.tuple_id,
         "relay started"
     );
-    runtime.spawn_relay(
-        stores.relay.clone(),
-        producer,
-        contracts,
-        RelayOptions::of(profile),
-    );
+    runtime.spawn_relay(stores.relay.clone(), producer, contracts, relay);
     runtime.spawn_jobs(
         profile,
         &stores,

@@ -17,7 +17,7 @@ use domain_core::lane::Limits;
 use outbound_telemetry::{Metrics, log_health};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 /// The first and the longest delay before the relay retries a failed batch.
@@ -41,6 +41,8 @@ pub(crate) struct RelayOptions {
     pub(crate) polling: Polling,
     /// Replaces the health monitor and the metrics as the relay's observer.
     pub(crate) observer: Option<Arc<dyn Observer>>,
+    /// The relay starts only when this receives its value.
+    pub(crate) start: Option<oneshot::Receiver<()>>,
 }
 
 impl RelayOptions {
@@ -58,6 +60,7 @@ impl RelayOptions {
             },
             polling: profile.polling(),
             observer: None,
+            start: None,
         }
     }
 }
@@ -100,7 +103,15 @@ impl Runtime {
             settings: options.settings,
         };
         let (polling, stopped) = (options.polling, self.supervisor.stopped());
+        let start = options.start;
         self.supervisor.spawn_worker("relay", async move {
+            let mut stopped = std::pin::pin!(stopped);
+            if let Some(start) = start {
+                tokio::select! {
+                    Ok(()) = start => {}
+                    () = &mut stopped => return Ok(()),
+                }
+            }
             relay.run_with(polling, stopped).await;
             Ok(())
         });

@@ -4,6 +4,7 @@
 
 pub(crate) mod accounts;
 mod finding;
+mod identity;
 pub(crate) mod jobs;
 mod readiness;
 mod report;

@@ -232,3 +232,29 @@ tests:
               summary: 'The shadow connector is failing'
               impact: The CDC rehearsal is incomplete, and its replication slot retains WAL.
               runbook: runbooks/CDC_SHADOW_FAILED.md
+
+  - name: a database copy pages, and an unserved subscription opens a ticket
+    interval: 15s
+    input_series:
+      - {series: 'countersign_reason_seconds{code="DATABASE_COPY"}', values: '0+15x60'}
+      - {series: 'countersign_reason_seconds{code="SUBSCRIPTION_UNSERVED"}', values: '0+15x60'}
+    alert_rule_test:
+      - {eval_time: 15s, alertname: CountersignDatabaseCopy}
+      - {eval_time: 5m, alertname: CountersignStandsStill}
+      - {eval_time: 5m, alertname: CountersignSubscriptionUnserved}
+      - eval_time: 1m
+        alertname: CountersignDatabaseCopy
+        exp_alerts:
+          - exp_labels: {severity: page, code: DATABASE_COPY}
+            exp_annotations:
+              summary: Another copy of this database is using its consumer groups
+              impact: This database neither publishes nor consumes. Its events wait in PostgreSQL.
+              runbook: runbooks/DATABASE_COPY.md
+      - eval_time: 11m
+        alertname: CountersignSubscriptionUnserved
+        exp_alerts:
+          - exp_labels: {severity: ticket, code: SUBSCRIPTION_UNSERVED}
+            exp_annotations:
+              summary: A subscription has stored records, but no process serves it
+              impact: The records are not delivered, and their payloads stay in PostgreSQL.
+              runbook: runbooks/SUBSCRIPTION_UNSERVED.md

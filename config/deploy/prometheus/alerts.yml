@@ -17,7 +17,7 @@ groups:
 
       # The threshold ignores leader elections and short outages.
       - alert: CountersignStandsStill
-        expr: max by (job, code) (countersign_reason_seconds{code!~"TOPIC_RECREATED|TROUBLE|RECORDS_HELD|UNVERIFIED_EVENTS|FROZEN|FENCED|BACKLOG_.*|CDC_.*|EVENTS_MISSING|UNEXPLAINED_RECORDS|DATA_GAP_SUSPECTED"}) > 60
+        expr: max by (job, code) (countersign_reason_seconds{code!~"DATABASE_COPY|SUBSCRIPTION_UNSERVED|TOPIC_RECREATED|TROUBLE|RECORDS_HELD|UNVERIFIED_EVENTS|FROZEN|FENCED|BACKLOG_.*|CDC_.*|EVENTS_MISSING|UNEXPLAINED_RECORDS|DATA_GAP_SUSPECTED"}) > 60
         labels: {severity: page}
         annotations:
           summary: 'Event delivery is stalled or degraded: {{ $labels.code }} for {{ $value | humanizeDuration }}'
@@ -74,6 +74,24 @@ groups:
           summary: Relay leases on partitions are expiring repeatedly
           impact: Batches are resent, so delivery is slower and topics may contain duplicates.
           runbook: runbooks/LEASE_LAPSED.md
+
+      # The threshold ignores a process that crashed during a failover.
+      - alert: CountersignDatabaseCopy
+        expr: max by (job, code) (countersign_reason_seconds{code="DATABASE_COPY"}) > 30
+        labels: {severity: page}
+        annotations:
+          summary: Another copy of this database is using its consumer groups
+          impact: This database neither publishes nor consumes. Its events wait in PostgreSQL.
+          runbook: runbooks/DATABASE_COPY.md
+
+      # The threshold ignores a deployment.
+      - alert: CountersignSubscriptionUnserved
+        expr: max by (job, code) (countersign_reason_seconds{code="SUBSCRIPTION_UNSERVED"}) > 600
+        labels: {severity: ticket}
+        annotations:
+          summary: A subscription has stored records, but no process serves it
+          impact: The records are not delivered, and their payloads stay in PostgreSQL.
+          runbook: runbooks/SUBSCRIPTION_UNSERVED.md
 
       # Consumption continues by itself; the reason is shown for one hour.
       - alert: CountersignTopicRecreated

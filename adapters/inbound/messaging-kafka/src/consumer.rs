@@ -46,6 +46,7 @@ impl KafkaConsumer {
             observer: None,
             moved_from: Vec::new(),
             replay: None,
+            client_id: None,
         };
         Ok(Self { member })
     }
@@ -101,9 +102,6 @@ impl KafkaConsumer {
     /// # Errors
     /// [`ConsumerError`]; the group continues without this member.
     pub async fn run(&self, stop: impl Future<Output = ()>) -> Result<(), ConsumerError> {
-        tokio::select! {
-            end = self.member.follow_topics(stop) => end,
-            never = self.member.serve_replays() => match never {},
-        }
+        crate::ownership::run(&self.member, stop).await
     }
 }

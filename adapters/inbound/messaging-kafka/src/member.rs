@@ -27,6 +27,8 @@ pub(crate) struct Member {
     pub(crate) moved_from: Vec<String>,
     /// Set in a member of a replay's group.
     pub(crate) replay: Option<Arc<Plan>>,
+    /// Replaces the usual Kafka client id, to carry the database's rank in the group.
+    pub(crate) client_id: Option<String>,
 }
 
 impl Member {

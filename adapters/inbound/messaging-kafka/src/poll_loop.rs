@@ -95,9 +95,11 @@ impl Member {
             client: OnceLock::new(),
             workers: std::sync::Mutex::default(),
         };
-        let client = self
-            .configuration
-            .consumer(&self.consumer.id)
+        let mut config = self.configuration.consumer(&self.consumer.id);
+        if let Some(client_id) = &self.client_id {
+            config.set("client.id", client_id);
+        }
+        let client = config
             // Statistics show refused commits and quota delays.
             .set("statistics.interval.ms", "5000")
             .create_with_context(membership);

@@ -143,6 +143,7 @@ impl Session for KafkaSession<'_> {
             observer: live.observer.clone(),
             moved_from: Vec::new(),
             replay: Some(plan),
+            client_id: None,
         };
         let result = member.consume(stop).await;
         result.map_err(|error| chain(&error))

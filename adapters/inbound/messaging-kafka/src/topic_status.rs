@@ -23,18 +23,20 @@ pub struct TopicIncident {
 #[derive(Debug, Default)]
 pub(crate) struct TopicStatus {
     unavailable: Option<String>,
+    copy: Option<String>,
     cluster_changed: Option<String>,
     recreated: Option<String>,
     truncated: BTreeSet<i32>,
 }
 
 impl ConsumerStatus {
-    /// A cluster change or truncation that stops the consumer, and a recreation during the last hour.
+    /// A database copy, cluster change or truncation that stops the consumer, and a recreation during the last hour.
     pub fn topic_incidents(&self) -> Vec<TopicIncident> {
         let status = lock(&self.topic);
         let truncated =
             (!status.truncated.is_empty()).then(|| self.describe_truncation(&status.truncated));
         [
+            ("DATABASE_COPY", true, status.copy.clone()),
             ("CLUSTER_CHANGED", true, status.cluster_changed.clone()),
             ("LOG_TRUNCATED", true, truncated),
             ("TOPIC_RECREATED", false, status.recreated.clone()),
@@ -88,6 +90,12 @@ impl ConsumerStatus {
                 reason,
                 "cannot verify the topic; retrying"
             );
+        }
+    }
+
+    pub(crate) fn refused_as_copy(&self, reason: Option<String>) {
+        if let Some(reason) = update(&mut lock(&self.topic).copy, reason) {
+            report!(self, warn, "DATABASE_COPY", "{reason}");
         }
     }
 

@@ -47,8 +47,8 @@ AS $$
                             WHEN substring(value FOR 18) = '{"envelopeVersion"'::bytea THEN value END), head(''))::json
 $$;
 
--- Whether a stored record is a copy of an erased event: by its id, or else by its offset. Another producer may use the
--- same id, and an application may append it again.
+-- The rule: whether a consumer's record is a copy of an erased event, by its id or else by its offset. Another producer may
+-- use the same id, and an application may append it again. A dead letter counts as a record of the subscription's topic.
 CREATE OR REPLACE FUNCTION is_erased_record(h inbox_hold) RETURNS boolean LANGUAGE plpgsql STABLE
     SET search_path FROM CURRENT SET enable_seqscan = off
 AS $$
@@ -57,11 +57,22 @@ BEGIN
         SELECT FROM outbox_erased_event m JOIN outbox_destination d USING (destination)
          WHERE m.event_id = h.event_id COLLATE "C" AND NOT EXISTS (SELECT FROM outbox_event e WHERE e.event_id = m.event_id)
            AND coalesce(sha256(convert_to(record_header(h.record_value) #>> '{aggregate,id}', 'UTF8')) = m.aggregate_sha256,
-                        d.topic = h.topic)
+                        d.topic = h.topic OR EXISTS (SELECT FROM inbox_subscription s WHERE (s.consumer_id, s.topic) = (h.consumer_id, d.topic)))
     ) OR EXISTS (
         SELECT FROM outbox_erased_offset o JOIN inbox_subscription s USING (topic, topic_id)
          WHERE (o.record_offset, o.partition, o.topic) = (h.record_offset, h.partition, h.topic)
-           AND s.consumer_id = h.consumer_id AND record_header(h.record_value) IS NULL);
+           AND s.consumer_id = h.consumer_id AND (o.event_id = h.event_id COLLATE "C" OR record_header(h.record_value) IS NULL));
+END $$;
+
+-- `is_erased_record` for a record that is about to be dead-lettered or replayed. `value` needs only the envelope's header.
+CREATE OR REPLACE FUNCTION is_erased(consumer text, topic_name text, part integer, at bigint, event text, value bytea) RETURNS boolean
+    LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    h inbox_hold;
+BEGIN
+    SELECT consumer, topic_name, part, at, event, value INTO h.consumer_id, h.topic, h.partition, h.record_offset, h.event_id, h.record_value;
+    RETURN is_erased_record(h);
 END $$;
 
 -- The stored records that a job erases. One without an envelope is identified by its event in this outbox or, if it

@@ -205,6 +205,14 @@ GRANT INSERT (erasure_id, aggregate_id, aggregate_sha256, aggregate_type, tenant
    ON outbox_erasure TO countersign_operator;
 GRANT EXECUTE ON FUNCTION advance_erasure, step_erasure, finish_erasure, erasure_row_key, is_erasable_row, publish_retention
    TO countersign_operator;
+GRANT EXECUTE ON FUNCTION is_erased TO countersign_consumer;
+
+-- Database copies and retired subscriptions. Only these functions change their tables.
+GRANT SELECT ON inbox_group, outbox_former_store TO countersign_reader, countersign_operator;
+GRANT EXECUTE ON FUNCTION own_group, unchecked_groups, check_group, refusing_group TO countersign_relay, countersign_consumer;
+GRANT EXECUTE ON FUNCTION mark_served, unserved_subscriptions TO countersign_relay;
+GRANT EXECUTE ON FUNCTION refusing_group, is_in_service, claim_groups, detach_outbox, is_served, retire_subscription
+   TO countersign_operator;
 
 -- Republishing. Only its functions change these tables.
 GRANT SELECT ON outbox_republish, outbox_republish_key TO countersign_reader, countersign_operator;

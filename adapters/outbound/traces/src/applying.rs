@@ -76,6 +76,14 @@ impl Inbox for Applying {
         self.inbox.dead_lettered(record, trouble).await
     }
 
+    async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {
+        self.inbox.erased(records).await
+    }
+
+    fn groups(&self) -> Option<&dyn application_core::inbox::ports::GroupStore> {
+        self.inbox.groups()
+    }
+
     fn topics(&self) -> Option<&dyn application_core::inbox::ports::TopicStore> {
         self.inbox.topics()
     }

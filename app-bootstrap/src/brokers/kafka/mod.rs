@@ -1,6 +1,7 @@
 //! Wires Kafka: the producer, the subscriptions and the jobs that read topics.
 
 pub(crate) mod cdc;
+pub(crate) mod copies;
 pub(crate) mod login;
 mod producer;
 mod subscriptions;

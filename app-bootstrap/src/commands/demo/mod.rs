@@ -119,6 +119,7 @@ async fn relay<S: RelayStore + OperatorView + 'static>(
     let observer = Arc::new(Quiet::default());
     let options = RelayOptions {
         observer: Some(observer.clone()),
+        start: None,
         polling: Polling::Fixed,
         settings: Settings {
             limits: Limits {

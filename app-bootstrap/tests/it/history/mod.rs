@@ -4,4 +4,4 @@ pub(crate) mod erasure;
 mod reconciliation;
 mod republish;
 mod search;
-mod verify;
+pub(crate) mod verify;

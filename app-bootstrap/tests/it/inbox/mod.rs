@@ -1,5 +1,9 @@
 //! The inbox: consuming, delivery by key and replays.
 
+mod copies;
+mod erased;
+mod retirement;
+mod rust_consumer;
 mod subscriptions;
 pub(crate) mod topics;
 mod webhooks;

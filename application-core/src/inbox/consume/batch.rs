@@ -248,7 +248,8 @@ impl Consume {
         }
     }
 
-    /// Returns whether the dead-letter topic acknowledged the record within a few tries.
+    /// Returns whether the dead-letter topic acknowledged the record within a few tries. An erased event is not sent:
+    /// the caller holds it instead, and the store discards it.
     pub(super) async fn dead_letter(
         &self,
         topic: &dyn DeadLetters,
@@ -256,6 +257,10 @@ impl Consume {
         trouble: &Trouble,
         failing_for: Duration,
     ) -> bool {
+        let erased = self.erased(std::slice::from_ref(record)).await;
+        if !erased.is_ok_and(|erased| erased == [false]) {
+            return false;
+        }
         let mut waited = 0;
         while waited < DEAD_LETTER_TRIES {
             match topic.send_after(record, trouble, failing_for).await {

@@ -6,6 +6,7 @@
 
 mod backlog;
 mod batch;
+mod erased;
 mod keyed;
 mod ports;
 mod state;

@@ -6,6 +6,7 @@
 //! backoff, and [`TopicStore`] tracks the topic's identity and the consumer's offsets.
 
 mod checkpoints;
+mod groups;
 mod handler;
 mod moves;
 mod record;
@@ -19,6 +20,7 @@ pub use checkpoints::{
     AssignedPartition, CheckpointOwner, CheckpointStore, CheckpointUpdate, CommitOrigin,
     DatabaseEpoch, ResumePoints, SaveOutcome,
 };
+pub use groups::{CopyRefusal, GroupCheck, GroupRole, GroupStore, RankedMember};
 pub use handler::{
     ApplyError, Consumer, Endpoint, FailedAttempt, Handler, Later, Response, call_handler,
 };

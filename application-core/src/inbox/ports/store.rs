@@ -3,6 +3,7 @@
 //! Invariant: a handler's effects, the event's inbox row and the events that the handler appends commit in one
 //! transaction. A held record blocks only its own key: later records of that key are stored behind it.
 
+use super::groups::GroupStore;
 use super::handler::{ApplyError, FailedAttempt};
 use super::record::{Received, Record};
 use super::replay::{Replay, ReplayReport};
@@ -58,6 +59,21 @@ pub trait Inbox: Send + Sync {
     /// [`StoreError`].
     async fn dead_lettered(&self, _record: &Record, _failure: &Trouble) -> Result<(), StoreError> {
         Ok(())
+    }
+
+    /// Whether each record, in the order given, is of an erased event. A store that reports any MUST also discard it
+    /// instead of storing it. A wrapper MUST forward it.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {
+        Ok(vec![false; records.len()])
+    }
+
+    /// Ownership of consumer groups, if this store can tell itself from its copies. A wrapper MUST forward it.
+    #[doc(hidden)]
+    fn groups(&self) -> Option<&dyn GroupStore> {
+        None
     }
 
     /// Topic and offset tracking, if this store supports it. A wrapper MUST forward it.

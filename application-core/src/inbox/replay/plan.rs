@@ -80,6 +80,8 @@ impl Plan {
         if let Some(delay) = self.reserve(records.len()) {
             consume.timer.sleep(delay).await;
         }
+        let mut erased = consume.erased(&records).await?.into_iter();
+        records.retain(|_| erased.next() != Some(true));
         // `Source::more` is withheld, because its records would bypass the selection.
         consume.take(records, &|next| source.passed(next)).await?;
         source.passed(next);

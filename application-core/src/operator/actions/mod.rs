@@ -3,11 +3,14 @@
 //! `CONTRIBUTING.md` lists the steps to add one.
 
 mod accept_cluster;
+mod claim_outbox;
 mod descriptor;
+mod detach_outbox;
 mod force_handover;
 mod invocation;
 mod reconciliation;
 mod reset_subscription;
+mod retire_subscription;
 #[cfg(test)]
 mod tests;
 
@@ -44,4 +47,7 @@ actions! {
     RepairMissingEvents => repair,
     AcknowledgeDiscrepancies => acknowledge,
     AcceptCluster => accept_cluster,
+    RetireSubscription => retire_subscription,
+    ClaimOutbox => claim_outbox,
+    DetachOutbox => detach_outbox,
 }

@@ -6,6 +6,8 @@
 mod apply;
 mod checkpoints;
 mod endpoint;
+mod erased;
+mod groups;
 mod handle;
 mod holds;
 mod replays;
@@ -79,6 +81,15 @@ impl Inbox for PostgresInbox {
         };
         let note = async |tx| record_dead_letter(tx, &self.consumer, event_id, trouble).await;
         self.store.run(note).await
+    }
+
+    async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {
+        let check = async |tx| erased::erased(tx, &self.consumer, records).await;
+        self.store.run(check).await
+    }
+
+    fn groups(&self) -> Option<&dyn application_core::inbox::ports::GroupStore> {
+        Some(&self.store)
     }
 
     fn topics(&self) -> Option<&dyn application_core::inbox::ports::TopicStore> {

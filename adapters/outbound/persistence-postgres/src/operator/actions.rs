@@ -1,6 +1,6 @@
 //! The store call of each action that has a descriptor.
 
-use super::subscriptions;
+use super::{copies, retirement, subscriptions};
 use crate::errors::Result;
 use crate::history::reconciliation;
 use crate::store::Tx;
@@ -32,6 +32,11 @@ impl Effect<Tx> for Invocation {
                 reconciliation::repair(tx, id, context, self).await?
             }
             ActionKind::AcknowledgeDiscrepancies => reconciliation::acknowledge(tx, self).await?,
+            ActionKind::RetireSubscription => {
+                retirement::retire(tx, self.subject(), self.option("transferTo")).await?
+            }
+            ActionKind::ClaimOutbox => copies::claim(tx).await?,
+            ActionKind::DetachOutbox => copies::detach(tx, self.option("confirm")).await?,
         })
     }
 }

@@ -162,7 +162,7 @@ fn changes(member: &str, rows: &[PgRow]) -> Result<Result<Value, Refusal>> {
 }
 
 /// Parses the JSON text in a row's first column; null if there is none.
-fn json_of(row: Option<&PgRow>) -> Result<Value> {
+pub(super) fn json_of(row: Option<&PgRow>) -> Result<Value> {
     let text: Option<&str> = row.map_or(Ok(None), |row| row.try_get(0))?;
     serde_json::from_str(text.unwrap_or("null"))
         .map_err(|error| Fault::Refused(format!("stored JSON is invalid: {error}")))

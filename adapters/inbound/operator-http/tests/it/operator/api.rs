@@ -695,6 +695,8 @@ fn every_path_declares_its_permission() {
             "post /admission: outbox:control",
             "post /bulk/{bulkId}/steps: outbox:read outbox:disposition outbox:disposition:destructive",
             "post /bulk: outbox:read outbox:disposition outbox:disposition:destructive",
+            "post /database/claim: outbox:control",
+            "post /database/detach: outbox:control",
             "post /destinations/{destination}/accept-cluster: outbox:control",
             "post /epoch: outbox:control",
             "post /erasures/{erasureId}/steps: outbox:read outbox:disposition outbox:disposition:destructive",
@@ -715,6 +717,7 @@ fn every_path_declares_its_permission() {
             "post /republications: outbox:read outbox:disposition",
             "post /selections: outbox:read outbox:disposition outbox:disposition:destructive",
             "post /subscriptions/{name}/reset: outbox:control",
+            "post /subscriptions/{name}/retire: outbox:control outbox:disposition:destructive",
             "post /verifications: outbox:read outbox:disposition",
         ]
     );

@@ -5,7 +5,13 @@ SELECT s.consumer_id, s.topic, s.group_id, s.cluster_id, s.topic_id, s.loss, p.u
             WHEN p.live IS NOT TRUE THEN 'INACTIVE'
             WHEN p.reason IS NOT NULL THEN 'STALLED'
             ELSE 'ACTIVE' END AS state,
-       coalesce('the offsets belong to cluster ' || s.cluster_id || ', the brokers to ' || s.found_cluster_id, p.reason) AS reason
+       coalesce('the offsets belong to cluster ' || s.cluster_id || ', the brokers to ' || s.found_cluster_id,
+                (SELECT 'this database is refused as a copy (DATABASE_COPY)' FROM countersign.inbox_group
+                  WHERE group_id = s.group_id COLLATE "C" AND refused_since IS NOT NULL LIMIT 1),
+                CASE WHEN h.stored > 0 AND p.live IS NOT TRUE
+                     THEN 'no process delivers its stored records; start one, or run `countersign subscriptions retire '
+                          || s.consumer_id || '`' END,
+                p.reason) AS reason
   FROM countersign.inbox_subscription s
  CROSS JOIN LATERAL (
         SELECT coalesce(sum(greatest(end_offset - next_offset - ahead.stored, 0)), 0)::bigint AS unread,

@@ -1,0 +1,240 @@
+//! Keeps a copy of the database out of its original's consumer group. See [`GroupStore`] for the rule.
+//!
+//! Invariant: a consumer reads records, also for a replay, only while its database has a rank in its group.
+
+mod probe;
+mod survey;
+
+pub use survey::{GroupSurvey, SurveyError};
+
+use crate::error::ConsumerError;
+use crate::log::report;
+use crate::member::Member;
+use crate::time::Sleep;
+use application_core::clock::Timer as _;
+use application_core::inbox::consume::chain;
+use application_core::inbox::ports::{
+    CopyRefusal, GroupCheck, GroupRole, GroupStore, RankedMember,
+};
+use application_core::store::StoreError;
+use probe::{Members, Probe, ProbeError};
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+/// The pause between attempts to join.
+const RETRY: Duration = Duration::from_secs(1);
+/// Failures shorter than this, such as a leader election, are not reported.
+const GRACE: Duration = Duration::from_secs(3);
+/// How often a member confirms its rank in the database.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a member inspects its group while its assignment does not change.
+const INSPECT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The right to join a group.
+struct Admission {
+    group: String,
+    cluster: String,
+    rank: i64,
+}
+
+enum NotAdmitted {
+    Copy(CopyRefusal),
+    Denied(String),
+    Transient(String),
+    Store(StoreError),
+}
+
+/// One consumer's attempts to join, and then its watch over the group.
+struct Ownership<'a> {
+    member: &'a Member,
+    store: &'a dyn GroupStore,
+    /// The group's name can change between attempts, when the database is detached.
+    probe: Option<(String, Probe)>,
+}
+
+impl From<StoreError> for NotAdmitted {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::Refused { .. } => Self::Store(error),
+            _ => Self::Transient(chain(&error)),
+        }
+    }
+}
+
+impl From<SurveyError> for NotAdmitted {
+    fn from(error: SurveyError) -> Self {
+        match error {
+            SurveyError::Store(error) => error.into(),
+            SurveyError::Brokers(reason) => Self::Transient(reason),
+        }
+    }
+}
+
+impl From<ProbeError> for NotAdmitted {
+    fn from(error: ProbeError) -> Self {
+        match error {
+            ProbeError::Denied(reason) => Self::Denied(reason),
+            ProbeError::Unavailable(reason) => Self::Transient(reason),
+        }
+    }
+}
+
+/// Consumes and serves replays until `stop` completes, whenever the member's database owns the group.
+pub(crate) async fn run(
+    member: &Member,
+    stop: impl Future<Output = ()>,
+) -> Result<(), ConsumerError> {
+    let Some(store) = member.inbox.groups() else {
+        return consume(member, stop).await;
+    };
+    let mut ownership = Ownership {
+        member,
+        store,
+        probe: None,
+    };
+    let (mut stop, mut stopped) = (pin!(stop), false);
+    while !stopped {
+        let admission = tokio::select! {
+            () = &mut stop => break,
+            admission = ownership.admit() => admission.map_err(ConsumerError::Store)?,
+        };
+        let mut admitted = member.clone();
+        admitted.configuration.group = Some(admission.group.clone());
+        admitted.client_id = Some(probe::client_id(admission.rank));
+        let leave = async {
+            tokio::select! {
+                () = &mut stop => stopped = true,
+                () = ownership.confirm(&admission) => {}
+                () = ownership.inspect(&admission) => {}
+            }
+        };
+        consume(&admitted, leave).await?;
+    }
+    Ok(())
+}
+
+async fn consume(member: &Member, stop: impl Future<Output = ()>) -> Result<(), ConsumerError> {
+    tokio::select! {
+        end = member.follow_topics(stop) => end,
+        never = member.serve_replays() => match never {},
+    }
+}
+
+impl Ownership<'_> {
+    /// Retries until the database has a rank in the group.
+    async fn admit(&mut self) -> Result<Admission, StoreError> {
+        let status = &self.member.status;
+        let mut survey = GroupSurvey::new(&self.member.configuration.topic);
+        let mut since = Instant::now();
+        loop {
+            match self.try_admit(&mut survey).await {
+                Ok(admission) => {
+                    status.refused_as_copy(None);
+                    status.topic_unavailable(None);
+                    return Ok(admission);
+                }
+                Err(NotAdmitted::Store(error)) => return Err(error),
+                Err(NotAdmitted::Copy(refusal)) => {
+                    since = Instant::now();
+                    status.topic_unavailable(None);
+                    status.refused_as_copy(Some(refusal.to_string()));
+                }
+                Err(NotAdmitted::Transient(_)) if since.elapsed() < GRACE => {}
+                Err(NotAdmitted::Denied(reason) | NotAdmitted::Transient(reason)) => {
+                    status.topic_unavailable(Some(reason));
+                }
+            }
+            Sleep.sleep(RETRY).await;
+        }
+    }
+
+    async fn try_admit(&mut self, survey: &mut GroupSurvey) -> Result<Admission, NotAdmitted> {
+        let (store, configuration) = (self.store, &self.member.configuration);
+        let group = store.own_group(self.member.group()).await?;
+        self.probe.take_if(|(name, _)| *name != group);
+        let (_, probe) = self.probe.get_or_insert_with(|| {
+            let connection = configuration.connection.clone();
+            let probe = Probe::new(connection, &configuration.topic, &group);
+            (group.clone(), probe)
+        });
+        let view = probe.view().await?;
+        let mut check = GroupCheck {
+            group: &group,
+            cluster: &view.cluster,
+            members: view.members.listed(),
+            role: GroupRole::Observer,
+        };
+        // An ordinary start ends here, because the database has its rank already.
+        let mut rank = store.check_group(check).await?;
+        if rank.is_none() {
+            match &view.members {
+                Members::Listed(_) => {}
+                Members::Failed(reason) => return Err(NotAdmitted::Transient(reason.clone())),
+                Members::Unlistable(reason) => report!(
+                    self.member.status,
+                    warn,
+                    "CONSUMER_WAITS",
+                    reason,
+                    "joining the group without checking for a database copy"
+                ),
+            }
+            let login = |_: &str| Ok(configuration.connection.clone());
+            survey.run(store, &[], &login).await?;
+            check.role = GroupRole::Candidate;
+            rank = store.check_group(check).await?;
+        }
+        match rank {
+            Some(rank) => Ok(Admission {
+                group,
+                cluster: view.cluster,
+                rank,
+            }),
+            None => Err(match store.refusal().await? {
+                Some(refusal) => NotAdmitted::Copy(refusal),
+                None => NotAdmitted::Transient(format!("the owner of group {group} has changed")),
+            }),
+        }
+    }
+
+    /// Returns when the database has lost the admission's rank, or has a better one.
+    async fn confirm(&self, admission: &Admission) {
+        loop {
+            Sleep.sleep(CONFIRM_INTERVAL).await;
+            if self.is_revoked(admission, None).await {
+                return;
+            }
+        }
+    }
+
+    /// Returns when a database with precedence has joined the group. A new member usually changes the assignment.
+    async fn inspect(&self, admission: &Admission) {
+        let (mut assignment, mut inspected) = (Vec::new(), Instant::now());
+        while let Some((_, probe)) = &self.probe {
+            Sleep.sleep(RETRY).await;
+            let previous = std::mem::replace(&mut assignment, self.member.status.partitions());
+            if previous == assignment && inspected.elapsed() < INSPECT_INTERVAL {
+                continue;
+            }
+            // The consumer's own client reports unavailable brokers.
+            if let Ok(view) = probe.view().await
+                && (view.cluster != admission.cluster
+                    || self.is_revoked(admission, view.members.listed()).await)
+            {
+                return;
+            }
+            inspected = Instant::now();
+        }
+    }
+
+    /// A failed request revokes nothing: the partitions report an unavailable database.
+    async fn is_revoked(&self, admission: &Admission, members: Option<&[RankedMember]>) -> bool {
+        let check = GroupCheck {
+            group: &admission.group,
+            cluster: &admission.cluster,
+            members,
+            role: GroupRole::Member(admission.rank),
+        };
+        let rank = self.store.check_group(check).await;
+        rank.is_ok_and(|rank| rank != Some(admission.rank))
+    }
+}

@@ -1,0 +1,224 @@
+//! Lists a consumer group's members without joining it.
+//!
+//! librdkafka's `DescribeConsumerGroups` frees its request twice if a broker lacks the API or the connection drops
+//! (confluentinc/librdkafka#4605), which aborts the process. The probe therefore uses the older `list_groups`.
+//!
+//! Invariant: a group counts as empty only if its coordinator has answered this principal. `list_groups` alone omits a
+//! group that the principal may not describe.
+
+use application_core::inbox::ports::RankedMember;
+use library_kafka::{Connection, Diagnostics, cluster_id, creation_failure};
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::error::{KafkaError, KafkaResult};
+use rdkafka::topic_partition_list::TopicPartitionList;
+use rdkafka::types::RDKafkaErrorCode as Code;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+
+/// A member's Kafka client id is this prefix and its rank.
+const CLIENT_ID_PREFIX: &str = "countersign.";
+/// A denied group shows as a timeout and a queued error, so the first request waits only this long.
+const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a group may be unlistable, while the brokers answer, before it is used without the check.
+const PATIENCE: Duration = Duration::from_mins(1);
+/// The most client events that are served at once.
+const MAX_EVENTS: usize = 1_000;
+
+/// A client for one group, on a thread of its own. The thread ends when this is dropped.
+pub(super) struct Probe(mpsc::Sender<Reply>);
+
+/// A group as the brokers describe it.
+pub(super) struct View {
+    pub(super) cluster: String,
+    pub(super) members: Members,
+}
+
+pub(super) enum Members {
+    Listed(Vec<RankedMember>),
+    /// The listing failed for this reason, and should be retried.
+    Failed(String),
+    /// It has failed for longer than [`PATIENCE`].
+    Unlistable(String),
+}
+
+/// Why the brokers told nothing about a group.
+pub(super) enum ProbeError {
+    /// They rejected the login, or the principal lacks Describe on the group.
+    Denied(String),
+    Unavailable(String),
+}
+
+type Reply = oneshot::Sender<Result<View, ProbeError>>;
+type Client = BaseConsumer<Diagnostics>;
+
+struct Blocking {
+    connection: Connection,
+    topic: String,
+    group: String,
+    failing_since: Option<Instant>,
+}
+
+/// The Kafka client id of a member with this rank.
+pub(super) fn client_id(rank: i64) -> String {
+    format!("{CLIENT_ID_PREFIX}{rank}")
+}
+
+fn rank_in(client_id: &str) -> Option<i64> {
+    client_id.strip_prefix(CLIENT_ID_PREFIX)?.parse().ok()
+}
+
+impl Members {
+    pub(super) fn listed(&self) -> Option<&[RankedMember]> {
+        match self {
+            Self::Listed(members) => Some(members),
+            Self::Failed(_) | Self::Unlistable(_) => None,
+        }
+    }
+}
+
+impl Probe {
+    /// `topic` only limits the metadata that is fetched. It need not exist.
+    pub(super) fn new(connection: Connection, topic: &str, group: &str) -> Self {
+        let (sender, requests) = mpsc::channel();
+        let blocking = Blocking {
+            connection,
+            topic: topic.to_owned(),
+            group: group.to_owned(),
+            failing_since: None,
+        };
+        // If no thread can be started, every request fails and says so.
+        let thread = std::thread::Builder::new().name("kafka-group-probe".to_owned());
+        let _ = thread.spawn(move || blocking.serve(&requests));
+        Self(sender)
+    }
+
+    /// Starts the request at once, so that several probes work in parallel.
+    pub(super) fn view(&self) -> impl Future<Output = Result<View, ProbeError>> + use<> {
+        let (reply, replied) = oneshot::channel();
+        // A failed send drops `reply`, which is reported below.
+        let _ = self.0.send(reply);
+        async {
+            let stopped = "the thread that inspects the consumer group has stopped";
+            let stopped = |_| Err(ProbeError::Unavailable(stopped.to_owned()));
+            replied.await.unwrap_or_else(stopped)
+        }
+    }
+}
+
+impl Blocking {
+    fn serve(mut self, requests: &mpsc::Receiver<Reply>) {
+        let mut kept = None;
+        for reply in requests {
+            let client = match kept.take().map_or_else(|| self.connect(), Ok) {
+                Ok(client) => client,
+                Err(error) => {
+                    let _ = reply.send(Err(ProbeError::Denied(creation_failure(&error).reason)));
+                    continue;
+                }
+            };
+            let view = self.view(&client);
+            let is_listed = matches!(&view, Ok(view) if view.members.listed().is_some());
+            let _ = reply.send(view);
+            // A client reports a denial only once, and may remember a broker that is gone.
+            kept = is_listed.then_some(client);
+        }
+    }
+
+    fn connect(&self) -> KafkaResult<Arc<Client>> {
+        let client = (self.connection.client_config())
+            .set("group.id", &self.group)
+            .set("enable.auto.commit", "false")
+            .set("isolation.level", "read_uncommitted")
+            .create_with_context(Diagnostics::default());
+        let client: Arc<Client> = Arc::new(client?);
+        (self.connection.security).supply_tokens(&client, |client| client.client())?;
+        Ok(client)
+    }
+
+    fn view(&mut self, client: &Client) -> Result<View, ProbeError> {
+        let (start, timeout) = (Instant::now(), self.connection.timeout);
+        if let Err(error) = client.fetch_metadata(Some(&self.topic), timeout) {
+            self.failing_since = None;
+            serve_events(client);
+            let rejection = (self.connection.security.token_failure())
+                .or_else(|| client.context().rejection(start));
+            return Err(match rejection {
+                Some(failure) => ProbeError::Denied(failure.to_string()),
+                None => ProbeError::Unavailable(format!("no Kafka broker answered: {error}")),
+            });
+        }
+        let listed = self
+            .reach_coordinator(client)
+            .and_then(|()| self.list(client));
+        let group = &self.group;
+        let members = match listed {
+            Ok(members) => {
+                self.failing_since = None;
+                Members::Listed(members)
+            }
+            Err(error) if is_denial(&error) => {
+                return Err(ProbeError::Denied(format!(
+                    "Group authorization failed for consumer group {group}; grant the principal Read on it, or Describe \
+                     if it only inspects the group"
+                )));
+            }
+            Err(error) => {
+                let reason = format!("cannot list the members of consumer group {group}: {error}");
+                if self.failing_since.get_or_insert(start).elapsed() > PATIENCE {
+                    Members::Unlistable(reason)
+                } else {
+                    Members::Failed(reason)
+                }
+            }
+        };
+        Ok(View {
+            cluster: cluster_id(client.client(), Duration::ZERO).unwrap_or_default(),
+            members,
+        })
+    }
+
+    /// Fetches one committed offset, which needs Describe on the group and a coordinator that has loaded it.
+    fn reach_coordinator(&self, client: &Client) -> KafkaResult<()> {
+        let fetch = |timeout| {
+            let mut partitions = TopicPartitionList::new();
+            partitions.add_partition(&self.topic, 0);
+            let fetched = client.committed_offsets(partitions, timeout);
+            let denial = serve_events(client);
+            fetched.map(drop).map_err(|error| denial.unwrap_or(error))
+        };
+        match fetch(FIRST_TIMEOUT) {
+            Err(error) if !is_denial(&error) => fetch(self.connection.timeout),
+            result => result,
+        }
+    }
+
+    fn list(&self, client: &Client) -> KafkaResult<Vec<RankedMember>> {
+        let list = client.fetch_group_list(Some(&self.group), self.connection.timeout)?;
+        let mut ranked = Vec::new();
+        for group in list.groups() {
+            // The wrapper hides a group's error code, but a group with an error has no state.
+            if group.state().is_empty() {
+                return Err(KafkaError::GroupListFetch(Code::CoordinatorNotAvailable));
+            }
+            ranked.extend(group.members().iter().filter_map(|member| {
+                Some(RankedMember {
+                    rank: rank_in(member.client_id())?,
+                    host: member.client_host().to_owned(),
+                })
+            }));
+        }
+        Ok(ranked)
+    }
+}
+
+/// Passes queued errors and log lines to the client's context. Returns the denial of the group, if there was one.
+fn serve_events(client: &Client) -> Option<KafkaError> {
+    let events = std::iter::from_fn(|| client.poll(Duration::from_millis(5)));
+    let errors = events.take(MAX_EVENTS).filter_map(Result::err);
+    errors.filter(is_denial).last()
+}
+
+fn is_denial(error: &KafkaError) -> bool {
+    error.rdkafka_error_code() == Some(Code::GroupAuthorizationFailed)
+}

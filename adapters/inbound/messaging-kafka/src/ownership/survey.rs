@@ -1,0 +1,101 @@
+//! Inspects every group that could show that the database is a copy.
+//!
+//! Invariant: a survey succeeds only if each such group was inspected, or cannot be inspected with the login given.
+
+use super::probe::{Members, Probe, ProbeError, View};
+use application_core::inbox::ports::{GroupCheck, GroupRole, GroupStore};
+use application_core::store::StoreError;
+use library_kafka::Connection;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// How long a group that could not be inspected is left alone.
+const SKIP: Duration = Duration::from_mins(1);
+
+/// Keeps its Kafka clients only for groups that must be inspected again.
+#[doc(hidden)]
+pub struct GroupSurvey {
+    topic: String,
+    probes: BTreeMap<String, Probe>,
+    skipped: BTreeMap<String, Instant>,
+}
+
+/// Why a survey must be repeated.
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+pub enum SurveyError {
+    /// The database failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The brokers are unavailable.
+    #[error("{0}")]
+    Brokers(String),
+}
+
+impl GroupSurvey {
+    /// `topic` only limits the metadata that is fetched. It need not exist.
+    pub fn new(topic: &str) -> Self {
+        Self {
+            topic: topic.to_owned(),
+            probes: BTreeMap::new(),
+            skipped: BTreeMap::new(),
+        }
+    }
+
+    /// Inspects the store's [unchecked groups](GroupStore::unchecked_groups), and records their members there. `login`
+    /// returns the connection for a group.
+    ///
+    /// # Errors
+    /// [`SurveyError`].
+    pub async fn run(
+        &mut self,
+        store: &dyn GroupStore,
+        configured: &[String],
+        login: &(dyn Fn(&str) -> Result<Connection, String> + Sync),
+    ) -> Result<(), SurveyError> {
+        let mut groups = store.unchecked_groups(configured).await?;
+        self.skipped.retain(|_, since| since.elapsed() < SKIP);
+        groups.retain(|group| !self.skipped.contains_key(group));
+        let mut earlier = std::mem::take(&mut self.probes);
+        let mut requests = Vec::new();
+        for group in groups {
+            let create = || login(&group).map(|login| Probe::new(login, &self.topic, &group));
+            match earlier.remove(&group).map_or_else(create, Ok) {
+                Ok(probe) => requests.push((probe.view(), probe, group)),
+                Err(reason) => self.skip(group, &reason),
+            }
+        }
+        let mut result = Ok(());
+        for (view, probe, group) in requests {
+            match view.await {
+                Ok(View { cluster, members }) => {
+                    let check = GroupCheck {
+                        group: &group,
+                        cluster: &cluster,
+                        members: members.listed(),
+                        role: GroupRole::Observer,
+                    };
+                    store.check_group(check).await?;
+                    match members {
+                        Members::Listed(_) => {}
+                        Members::Failed(reason) => result = Err(SurveyError::Brokers(reason)),
+                        Members::Unlistable(reason) => self.skip(group.clone(), &reason),
+                    }
+                    self.probes.insert(group, probe);
+                }
+                Err(ProbeError::Denied(reason)) => self.skip(group, &reason),
+                Err(ProbeError::Unavailable(reason)) => result = Err(SurveyError::Brokers(reason)),
+            }
+        }
+        result
+    }
+
+    fn skip(&mut self, group: String, reason: &str) {
+        tracing::info!(
+            group,
+            reason,
+            "cannot inspect a consumer group, so it is not used to detect a database copy"
+        );
+        self.skipped.insert(group, Instant::now());
+    }
+}

@@ -1,0 +1,77 @@
+-- Current definitions of the functions for subscriptions that were renamed or removed.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- The rule: whether a process serves a subscription. Members report every 2 seconds.
+CREATE OR REPLACE FUNCTION is_served(consumer text) RETURNS boolean LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    SELECT EXISTS (SELECT FROM inbox_partition WHERE consumer_id = consumer AND reported_at > clock_timestamp() - interval '1 minute')
+$$;
+
+-- The subscriptions that have stored records and no process. It probes the index once per subscription, and counts up to
+-- 10,000 records of each.
+CREATE OR REPLACE FUNCTION unserved_subscriptions() RETURNS TABLE (consumer text, records bigint)
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    WITH RECURSIVE storing (name) AS (
+        SELECT min(consumer_id) FROM inbox_hold
+         UNION ALL
+        SELECT (SELECT min(consumer_id) FROM inbox_hold WHERE consumer_id > name) FROM storing WHERE name IS NOT NULL
+    )
+    SELECT name, (SELECT count(*) FROM (SELECT FROM inbox_hold WHERE consumer_id = name LIMIT 10000) AS counted)
+      FROM storing WHERE name IS NOT NULL AND NOT is_served(name)
+$$;
+
+-- Removes a subscription and returns the audit details. Its stored records count as skipped. With a `successor`, those
+-- that it has neither applied nor stored become its own, ahead of its later records of the same key. Their offsets are
+-- negative, as after a topic's recreation, so that they cannot collide with records that the successor reads.
+CREATE OR REPLACE FUNCTION retire_subscription(consumer text, successor text) RETURNS json
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    source      record;
+    moved       bigint;
+    transferred bigint := 0;
+    discarded   bigint;
+    replays     text[];
+BEGIN
+    INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256)
+    SELECT consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256 FROM inbox_hold
+     WHERE consumer_id = consumer AND event_id IS NOT NULL
+        ON CONFLICT DO NOTHING;
+    DELETE FROM inbox_hold h
+     WHERE consumer_id = consumer
+       AND (effect_generation > 0 OR topic NOT IN (SELECT topic FROM inbox_subscription WHERE consumer_id = successor)
+            OR envelope_sha256 IN (SELECT envelope_sha256 FROM inbox_hold WHERE consumer_id = successor AND effect_generation = 0)
+            OR EXISTS (SELECT FROM inbox_consumption c
+                        WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id) = (successor, 0, h.tenant_scope, h.event_id)
+                       OFFSET 0));
+    GET DIAGNOSTICS discarded = ROW_COUNT;
+    FOR source IN SELECT a.topic, b.cluster_id, b.topic_id,
+                         -- Another incarnation of the topic may have fewer partitions, so its records go to the first.
+                         ((a.topic_id = b.topic_id) IS TRUE)::integer AS same
+                    FROM inbox_subscription a LEFT JOIN inbox_subscription b ON (b.consumer_id, b.topic) = (consumer, a.topic)
+                   WHERE a.consumer_id = successor LOOP
+        UPDATE inbox_hold
+           SET consumer_id = successor, partition = partition * source.same, record_offset = -came, row_version = row_version + 1,
+               scope = CASE WHEN record_key IS NULL THEN convert_to(partition * source.same || '/' || -came, 'UTF8') ELSE scope END,
+               original_cluster_id = coalesce(original_cluster_id, source.cluster_id),
+               original_topic_id = coalesce(original_topic_id, source.topic_id),
+               original_partition = coalesce(original_partition, partition), original_offset = coalesce(original_offset, record_offset),
+               -- The failures were those of the former receiver.
+               trouble = NULL, reason = NULL, released = false, attempts = 0, retry_at = NULL, failures = '[]'
+         WHERE consumer_id = consumer AND topic = source.topic;
+        GET DIAGNOSTICS moved = ROW_COUNT;
+        transferred := transferred + moved;
+    END LOOP;
+    WITH cancelled AS (
+        UPDATE inbox_replay SET state = 'CANCELLED', trouble = 'the subscription was retired'
+         WHERE consumer_id = consumer AND state NOT IN ('DONE', 'CANCELLED') RETURNING replay_id
+    )
+    SELECT coalesce(array_agg(replay_id ORDER BY replay_id), '{}') INTO replays FROM cancelled;
+    -- A handover would wait for its group for ever.
+    UPDATE outbox_handover
+       SET groups = ARRAY(SELECT name FROM unnest(groups) AS name
+                           WHERE name NOT IN (SELECT group_id FROM inbox_subscription GROUP BY group_id HAVING bool_and(consumer_id = consumer)));
+    DELETE FROM inbox_subscription WHERE consumer_id = consumer;
+    RETURN json_build_object('transferred', transferred, 'discarded', discarded, 'cancelledReplays', replays);
+END $$;

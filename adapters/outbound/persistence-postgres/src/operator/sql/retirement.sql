@@ -1,0 +1,8 @@
+-- Whether subscription $1 can be retired, and its stored records transferred to $2.
+SELECT EXISTS (SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1)
+       OR EXISTS (SELECT FROM countersign.inbox_hold WHERE consumer_id = $1) AS known,
+       countersign.is_served($1) AS served,
+       EXISTS (SELECT FROM countersign.inbox_subscription WHERE consumer_id = $2) AS successor_known,
+       (SELECT min(topic) FROM countersign.inbox_hold
+         WHERE consumer_id = $1 AND effect_generation = 0
+           AND topic NOT IN (SELECT topic FROM countersign.inbox_subscription WHERE consumer_id = $2)) AS unread_topic

@@ -1,0 +1,133 @@
+//! Checks that the database is not a copy of one that is in service, and reports subscriptions that no process serves.
+//!
+//! Invariant: the relay starts only after the consumer groups were inspected. From then on, the database itself closes
+//! the lanes while it is refused.
+
+use crate::brokers::kafka::login::connection;
+use crate::brokers::kafka::producer::configuration;
+use crate::brokers::kafka::topics::group;
+use crate::config::Profile;
+use crate::runtime::Runtime;
+use crate::runtime::database::Stores;
+use crate::runtime::intervals::IntervalTimer;
+use application_core::clock::Timer as _;
+use application_core::health::{About, Finding, HealthMonitor, Role};
+use application_core::inbox::consume::chain;
+use inbound_messaging_kafka::{GroupSurvey, SurveyError};
+use outbound_persistence_postgres::PostgresStore;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// The source of the findings about copies.
+const COPIES: &str = "database copies";
+/// The interval while the relay is waiting or refused.
+const RETRY: Duration = Duration::from_secs(1);
+/// The interval otherwise.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+struct Watch {
+    profile: Profile,
+    store: Arc<PostgresStore>,
+    health: Arc<HealthMonitor>,
+    survey: GroupSurvey,
+}
+
+/// Starts the checks. The returned channel receives its value when the relay may start; until then the process is not ready.
+pub(crate) fn spawn(
+    runtime: &mut Runtime,
+    profile: &Profile,
+    stores: &Stores,
+) -> oneshot::Receiver<()> {
+    let topic = profile.destinations.first().map(|one| one.topic.as_str());
+    let watch = Watch {
+        profile: profile.clone(),
+        store: stores.relay.clone(),
+        health: runtime.health.clone(),
+        survey: GroupSurvey::new(topic.unwrap_or("countersign")),
+    };
+    watch.report_wait(&SurveyError::Brokers("no answer yet".to_owned()));
+    let (inspected, may_start) = oneshot::channel();
+    (runtime.supervisor).spawn_background("database copy check", watch.run(inspected));
+    may_start
+}
+
+impl Watch {
+    async fn run(mut self, inspected: oneshot::Sender<()>) {
+        let mut is_refused = loop {
+            match self.check(true).await {
+                Ok(is_refused) => break is_refused,
+                Err(error) => self.report_wait(&error),
+            }
+            IntervalTimer.sleep(RETRY).await;
+        };
+        let _ = inspected.send(());
+        loop {
+            self.report_unserved().await;
+            let pause = if is_refused { RETRY } else { INTERVAL };
+            IntervalTimer.sleep(pause).await;
+            // The relay reports an outage, and the last finding stays meanwhile.
+            is_refused = self.check(is_refused).await.unwrap_or(is_refused);
+        }
+    }
+
+    /// Updates the finding, and returns whether the database is refused.
+    async fn check(&mut self, inspect: bool) -> Result<bool, SurveyError> {
+        if inspect {
+            self.inspect_groups().await?;
+        }
+        let refusal = self.store.enter_service().await?;
+        let findings = refusal.iter().map(ToString::to_string);
+        let findings = findings.map(Finding::database_copy).collect();
+        self.health.set_findings(COPIES, findings);
+        Ok(refusal.is_some())
+    }
+
+    /// Uses a subscription's login for its own group, and the relay's for any other.
+    async fn inspect_groups(&mut self) -> Result<(), SurveyError> {
+        let profile = &self.profile;
+        let mut groups = Vec::new();
+        for subscription in &profile.subscriptions {
+            groups.push(group(&self.store, subscription).await?);
+        }
+        let login = |name: &str| {
+            let mut subscriptions = groups.iter().zip(&profile.subscriptions);
+            let login = match subscriptions.find(|(group, _)| *group == name) {
+                Some((_, own)) => connection(profile, &profile.subscription_login(own)),
+                None => configuration(profile).map(|relay| relay.connection),
+            };
+            login.map_err(|error| format!("{error:#}"))
+        };
+        self.survey.run(&*self.store, &groups, &login).await
+    }
+
+    fn report_wait(&self, error: &SurveyError) {
+        let code = match error {
+            SurveyError::Store(_) => "STORE_AWAY",
+            SurveyError::Brokers(_) => "BROKER_UNAVAILABLE",
+        };
+        let finding = Finding {
+            code,
+            about: About::Whole("consumer groups"),
+            stops: &[Role::Relay],
+            text: format!(
+                "the relay starts once the groups show that this database is not a copy: {}",
+                chain(error)
+            ),
+        };
+        self.health.set_findings(COPIES, vec![finding]);
+    }
+
+    /// The profile's own subscriptions have findings of their own when they cannot run.
+    async fn report_unserved(&self) {
+        let Ok(unserved) = self.store.unserved_subscriptions().await else {
+            return;
+        };
+        let own = &self.profile.subscriptions;
+        let findings = unserved
+            .iter()
+            .filter(|(name, _)| own.iter().all(|one| one.consumer.as_str() != name))
+            .map(|(name, records)| Finding::subscription_unserved(name, *records));
+        (self.health).set_findings("unserved subscriptions", findings.collect());
+    }
+}

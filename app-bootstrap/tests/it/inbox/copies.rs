@@ -1,0 +1,257 @@
+//! Copies of the database beside their original: refusal, takeover, `outbox claim` and `outbox detach`.
+
+use super::rust_consumer::{Revenue, configuration};
+use super::topics::fixture::{Billing, REASON, audited, operate, rows, texts};
+use crate::history::verify::use_least_privilege;
+use crate::scene::{Scene, environment, eventually};
+use crate::wire::{append, sql, wait_until_delivered};
+use application_core::inbox::ports::{GroupCheck, GroupRole, GroupStore as _, RankedMember};
+use outbound_persistence_postgres::PostgresStore;
+use rdkafka::ClientConfig;
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use serde_json::Value;
+use std::process::Command;
+use std::time::Duration;
+use testkit::server::Server;
+
+const ORDER: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
+
+/// Restores a dump of the original into a new database. The copy has a topic of its own, which is not published yet.
+async fn logical_copy(original: &Scene) -> Scene {
+    let copy = Scene::new().await;
+    let fetch = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/services/fetch.sh");
+    let script = r#"set -o pipefail; source "$0"; bin=$(postgres_home)/bin
+                    "$bin/pg_dump" "$1" | "$bin/psql" -q -1 -v ON_ERROR_STOP=1 "$2""#;
+    let restored = Command::new("bash")
+        .args(["-ec", script, fetch, &original.url, &copy.url])
+        .output()
+        .unwrap();
+    let errors = String::from_utf8_lossy(&restored.stderr);
+    assert!(restored.status.success(), "{errors}");
+    copy
+}
+
+/// Waits until the scene's process reports a finding, and returns it.
+pub(super) async fn finding(scene: &Scene, code: &str) -> Value {
+    eventually(code, async || {
+        let described = scene.described();
+        let mut reasons = described.first()?["reasons"].as_array()?.iter();
+        reasons.find(|reason| reason["code"] == code).cloned()
+    })
+    .await
+}
+
+async fn becomes_ready(scene: &Scene) {
+    eventually("the process is ready", async || {
+        scene.output(&["describe"]).status.success().then_some(())
+    })
+    .await;
+}
+
+/// Runs an audited command that must be rejected, and returns the message.
+pub(super) fn rejected(scene: &Scene, command: &str) -> String {
+    let output = scene.output(&command.split(' ').chain(REASON).collect::<Vec<_>>());
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(10), "{command}: {message}");
+    message
+}
+
+/// The events that a relay of this database has handed to Kafka.
+async fn sent(scene: &Scene) -> Vec<String> {
+    let query = "SELECT DISTINCT event_id FROM countersign.outbox_window JOIN countersign.outbox_event \
+                     ON position = ANY (countersign.numbers(positions)) ORDER BY 1";
+    texts(scene, query).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_physical_copy_is_refused_until_its_original_is_gone() {
+    let mut server = Server::start("postgres", &[]);
+    let brokers = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
+    let original = Scene::on(server.url().await, brokers).await;
+    original.prepare();
+    let production = Billing::subscribe(&original, "").await;
+    let serving = original.serve_fast();
+    original.append(0..1).await;
+    production.receives(1).await;
+    rows(&original, "inbox_consumption", 1).await;
+
+    // This also restarts the original's server under its running process.
+    let mut clone = Server::start_on(server.copy().await, "postgres", &[]);
+    let mut copy = Scene::new().await;
+    copy.url = testkit::postgres::url(&clone.url().await, &original.topic);
+    copy.edit(&copy.topic, &original.topic);
+    let staging = Billing::subscribe(&copy, "").await;
+    append(&copy, "shop.order.placed", "test", "test", ORDER).await;
+    let _refused = copy.serve_fast();
+
+    let text = finding(&copy, "DATABASE_COPY").await["text"].to_string();
+    assert!(text.contains("countersign outbox detach"), "{text}");
+    assert!(!copy.output(&["describe"]).status.success());
+    original.append(1..61).await;
+    production.receives(61).await;
+    assert!(staging.ids().is_empty());
+    assert!(!sent(&copy).await.contains(&"test".to_owned()));
+    assert!(!serving.log().contains("DATABASE_COPY"));
+
+    // The copy now stands for a restore. The update spares the test the takeover delay.
+    assert_eq!(serving.stop().await, Some(0));
+    let shorten = "UPDATE countersign.inbox_group SET refused_since = rival_seen_at";
+    sql(&copy, shorten).await;
+    eventually("the restore continues", async || {
+        staging.ids().contains("test").then_some(())
+    })
+    .await;
+    becomes_ready(&copy).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
+    let original = Scene::ready().await;
+    let production = Revenue::start(&original, configuration(&original));
+    let _relay = original.serve();
+    append(&original, "shop.order.placed", "applied", "a", ORDER).await;
+    production.applies(1).await;
+    operate(&original, "outbox pause --all");
+    append(&original, "shop.order.placed", "pending", "a", ORDER).await;
+    let copy = logical_copy(&original).await;
+    operate(&original, "outbox unpause --all");
+    use_least_privilege(&copy).await;
+    operate(&copy, "outbox unpause --all");
+
+    // The copy's profile has no subscription, so its relay knows the group only from the database.
+    copy.edit(
+        &format!("\"{}\"", copy.topic),
+        &format!("\"{}\"", original.topic),
+    );
+    let _refused = copy.serve_fast();
+    finding(&copy, "DATABASE_COPY").await;
+    let staging = Revenue::start(&copy, configuration(&original));
+    staging.is_refused().await;
+    production.applies(2).await;
+    assert_eq!(sent(&copy).await, ["applied"]);
+
+    let message = rejected(&original, "outbox detach --approval CHG-1");
+    assert!(message.contains("may be the original"), "{message}");
+    let message = rejected(&original, "outbox detach --approval CHG-1 --confirm 0");
+    assert!(message.contains("is not 0"), "{message}");
+    assert!(rejected(&copy, "outbox detach").contains("approval"));
+    operate(&copy, "outbox detach --approval CHG-1");
+    let audit = audited(&copy, "detach_outbox").await.remove(0);
+    let id = audit["storeId"].as_str().unwrap();
+    assert_ne!(audit["formerStoreId"], id);
+    assert_eq!(audit["heldEvents"], 1, "{audit}");
+
+    // Both consumers now get every event, and the held event blocks no later one of its aggregate.
+    append(&copy, "shop.order.placed", "later", "a", ORDER).await;
+    staging.applies(2).await;
+    production.applies(3).await;
+    let groups = texts(&copy, "SELECT group_id FROM countersign.inbox_group").await;
+    assert_eq!(groups, [format!("{}.{id}", original.topic)]);
+    assert_eq!(sent(&copy).await, ["applied", "later"]);
+    assert!(copy.run(&["events", "list"]).contains("pending"));
+    operate(&copy, "events requeue pending");
+    wait_until_delivered(&copy).await;
+    assert_eq!(sent(&copy).await, ["applied", "later", "pending"]);
+    becomes_ready(&copy).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_returning_original_displaces_its_copy_unless_the_copy_is_claimed() {
+    let original = Scene::ready().await;
+    let production = Revenue::start(&original, configuration(&original));
+    production.owns_every_partition().await;
+    production.stop().await;
+    let copy = logical_copy(&original).await;
+    let restored = Revenue::start(&copy, configuration(&original));
+    restored.owns_every_partition().await;
+
+    let production = Revenue::start(&original, configuration(&original));
+    restored.is_refused().await;
+    production.owns_every_partition().await;
+
+    operate(&copy, "outbox claim --approval CHG-1");
+    production.is_refused().await;
+    restored.owns_every_partition().await;
+    let audit = audited(&copy, "claim_outbox").await;
+    assert_eq!(audit[0]["groups"][0], original.topic);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_without_a_rank_and_crashed_members_are_not_copies() {
+    let scene = Scene::ready().await;
+    let _billing = Billing::subscribe(&scene, "").await;
+    let store = PostgresStore::new(scene.url.parse().unwrap(), 1);
+    let id = store.store_id().await.unwrap();
+    let released: BaseConsumer = ClientConfig::new()
+        .set("bootstrap.servers", &scene.brokers)
+        .set("group.id", format!("{}.billing.{id}", scene.topic))
+        .set("client.id", "countersign")
+        .set("partition.assignment.strategy", "cooperative-sticky")
+        .create()
+        .unwrap();
+    released.subscribe(&[&scene.topic]).unwrap();
+    let owns = async |partitions| {
+        eventually("the group has rebalanced", async || {
+            drop(released.poll(Duration::ZERO));
+            (released.assignment().unwrap().count() == partitions).then_some(())
+        })
+        .await;
+    };
+    owns(6).await;
+    let mut crashed = scene.serve();
+    owns(3).await;
+
+    crashed.kill();
+    let replacement = scene.serve();
+    becomes_ready(&scene).await;
+    assert_eq!(store.refusal().await.unwrap(), None);
+    for log in [crashed.log(), replacement.log()] {
+        assert!(!log.contains("DATABASE_COPY"), "{log}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_outlasts_its_rival_only_if_the_rival_outlived_a_session() {
+    let scene = Scene::migrated().await;
+    let store = PostgresStore::new(scene.url.parse().unwrap(), 1);
+    let check = async |ranks: Option<&[i64]>, role| {
+        let member = |&rank| RankedMember {
+            rank,
+            host: "/10.0.0.7".to_owned(),
+        };
+        let members: Option<Vec<_>> = ranks.map(|ranks| ranks.iter().map(member).collect());
+        let check = GroupCheck {
+            group: "g",
+            cluster: "c",
+            members: members.as_deref(),
+            role,
+        };
+        store.check_group(check).await.unwrap()
+    };
+    let update = async |columns: &str| {
+        let update = format!("UPDATE countersign.inbox_group SET {columns}");
+        sql(&scene, &update).await;
+    };
+    let (candidate, restart) = (GroupRole::Candidate, "instance = 'before the restart'");
+    let first = check(Some(&[]), candidate).await.unwrap();
+    assert_eq!(check(Some(&[first]), candidate).await, Some(first));
+
+    // After a restart of the server, a member is a rival until it confirms its rank or leaves.
+    update(restart).await;
+    assert_eq!(check(Some(&[first]), candidate).await, None);
+    assert_eq!(store.refusal().await.unwrap().unwrap().host, "10.0.0.7");
+    assert_eq!(check(None, GroupRole::Member(first)).await, Some(first));
+    assert_eq!(store.refusal().await.unwrap(), None);
+    update(restart).await;
+    assert_eq!(check(Some(&[first]), candidate).await, None);
+    assert_eq!(check(None, candidate).await, None);
+    let second = check(Some(&[]), candidate).await.unwrap();
+    assert!(second > first);
+
+    // A rival that was alive may only be restarting.
+    assert_eq!(check(Some(&[first]), candidate).await, None);
+    update("refused_since = refused_since - interval '1 hour'").await;
+    assert_eq!(check(Some(&[]), candidate).await, None);
+    update("rival_seen_at = rival_seen_at - interval '30 s'").await;
+    assert!(check(Some(&[]), candidate).await > Some(second));
+}

@@ -1,0 +1,87 @@
+//! A Rust consumer named `revenue` that runs in the test's process and applies its partitions in batches.
+
+use crate::scene::{Scene, eventually};
+use countersign::{Contract, Event};
+use countersign_consumer::{Configuration, Connection, Consumer, ConsumerStatus, Received};
+use serde::{Deserialize, Serialize};
+use sqlx::PgPool;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+pub(super) struct Revenue {
+    pub(super) status: Arc<ConsumerStatus>,
+    stop: oneshot::Sender<()>,
+    task: JoinHandle<()>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct OrderPlaced {}
+
+impl Event for OrderPlaced {
+    fn contract() -> &'static Contract {
+        static CONTRACT: Contract = Contract::new("shop.order.placed", 1, "{}");
+        &CONTRACT
+    }
+}
+
+/// Reads a scene's topic, in a group with the topic's name.
+pub(super) fn configuration(scene: &Scene) -> Configuration {
+    let brokers = Connection::plaintext(&[scene.brokers.as_str()]);
+    let mut configuration = Configuration::new(brokers, &scene.topic);
+    configuration.group = Some(scene.topic.clone());
+    configuration.tries.most = 1;
+    configuration
+}
+
+impl Revenue {
+    /// Uses the scene's database. The handler fails on events whose id starts with `bad`.
+    pub(super) fn start(scene: &Scene, configuration: Configuration) -> Self {
+        let pool = PgPool::connect_lazy(&scene.url).unwrap();
+        let consumer = Consumer::new("revenue", &pool)
+            .on(|tx, order: Received<OrderPlaced>| async move {
+                match order.event.event_id.as_str().starts_with("bad") {
+                    true => Err("rejected".into()),
+                    false => Ok(tx),
+                }
+            })
+            .subscribe(configuration)
+            .unwrap();
+        let (status, (stop, stopped)) = (consumer.status(), oneshot::channel());
+        let task = tokio::spawn(async move {
+            consumer.run(async { drop(stopped.await) }).await.unwrap();
+        });
+        Self { status, stop, task }
+    }
+
+    pub(super) async fn applies(&self, events: u64) {
+        eventually(&format!("{events} events are applied"), async || {
+            (self.status.progress().applied >= events).then_some(())
+        })
+        .await;
+        assert_eq!(self.status.progress().applied, events);
+    }
+
+    pub(super) async fn owns_every_partition(&self) {
+        let all: Vec<_> = (0..crate::scene::PARTITIONS).collect();
+        eventually("it owns every partition", async || {
+            (self.status.partitions() == all).then_some(())
+        })
+        .await;
+    }
+
+    pub(super) async fn is_refused(&self) {
+        eventually("it is refused as a copy", async || {
+            let incidents = self.status.topic_incidents();
+            (incidents.first()?.code == "DATABASE_COPY").then_some(())
+        })
+        .await;
+        assert!(self.status.reasons()[0].contains("countersign outbox detach"));
+        assert!(self.status.partitions().is_empty());
+    }
+
+    pub(super) async fn stop(self) {
+        drop(self.stop);
+        self.task.await.unwrap();
+    }
+}

@@ -1,0 +1,30 @@
+//! Findings about a copy of the database, and about subscriptions that were renamed or removed.
+
+use super::{About, Finding, Role};
+
+impl Finding {
+    /// Another copy of the database owns one of its consumer groups.
+    #[doc(hidden)]
+    pub fn database_copy(text: String) -> Self {
+        Self {
+            code: "DATABASE_COPY",
+            about: About::Whole("database"),
+            stops: &[Role::Relay, Role::Consumer],
+            text,
+        }
+    }
+
+    /// A subscription has stored records, and no process to deliver them.
+    #[doc(hidden)]
+    pub fn subscription_unserved(name: &str, records: u64) -> Self {
+        Self {
+            code: "SUBSCRIPTION_UNSERVED",
+            about: About::Subscription(name.to_owned()),
+            stops: &[],
+            text: format!(
+                "no process serves this subscription, so its stored records ({records}) are not delivered. Start its \
+                 consumer or, if it was renamed or removed, run `countersign subscriptions retire {name}`"
+            ),
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! Keeps erased events, which the topics still contain, out of dead-letter topics and replays.
+//!
+//! Invariant: live delivery does not use this, because a lagging consumer needs the event that tells it to delete.
+
+use super::batch::Consume;
+use super::chain;
+use crate::inbox::ports::Record;
+use crate::store::StoreError;
+
+impl Consume {
+    /// Whether each record of a partition is of an erased event. Waits for an unavailable store.
+    pub(crate) async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {
+        let Some(first) = records.first() else {
+            return Ok(Vec::new());
+        };
+        let mut waited = 0;
+        loop {
+            let reason = match self.inbox.erased(records).await {
+                result @ (Ok(_) | Err(StoreError::Refused { .. })) => return result,
+                Err(error) => chain(&error),
+            };
+            self.wait(first.partition, &reason, &mut waited).await;
+        }
+    }
+}

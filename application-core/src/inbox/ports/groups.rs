@@ -1,0 +1,86 @@
+//! Which database owns a consumer group: the original, or one of its copies.
+//!
+//! A database takes a *rank* when it first joins a group, and its members carry that rank. A copy does not inherit it.
+//!
+//! Invariant: a database that sees a member with a lower rank than its own, or that has no rank, is refused. It then
+//! publishes nothing and takes no rank in any group.
+
+use crate::store::StoreError;
+use std::fmt;
+
+/// The database's side of group ownership. Each method is one transaction and MAY fail with any [`StoreError`].
+#[doc(hidden)]
+#[async_trait::async_trait]
+pub trait GroupStore: Send + Sync {
+    /// The group that a consumer joins. It differs from the configured one in a detached copy.
+    async fn own_group(&self, configured: &str) -> Result<String, StoreError>;
+
+    /// The groups to inspect before anything is published or a rank is taken: those that another database owns, and the
+    /// configured and recorded ones that were not inspected since this database was started or copied.
+    async fn unchecked_groups(&self, configured: &[String]) -> Result<Vec<String>, StoreError>;
+
+    /// Records a group's members, and returns this database's rank in the group if it has one.
+    async fn check_group(&self, check: GroupCheck<'_>) -> Result<Option<i64>, StoreError>;
+
+    /// Why this database is refused, if it is.
+    async fn refusal(&self) -> Result<Option<CopyRefusal>, StoreError>;
+}
+
+/// What a process knows about a group.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub struct GroupCheck<'a> {
+    /// The group's name.
+    pub group: &'a str,
+    /// The Kafka cluster's id.
+    pub cluster: &'a str,
+    /// The members that carry a rank; `None` if the group was not inspected.
+    pub members: Option<&'a [RankedMember]>,
+    /// The process's part in the group.
+    pub role: GroupRole,
+}
+
+/// A process's part in a group.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GroupRole {
+    /// It takes no rank.
+    Observer,
+    /// It takes a rank if the database has none and is not refused.
+    Candidate,
+    /// It has joined with this rank, and restores it after a restart or failover of the database.
+    Member(i64),
+}
+
+/// A member of a group. Those of earlier releases and of other programs carry no rank, and are ignored.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RankedMember {
+    /// The rank of its database.
+    pub rank: i64,
+    /// Its address, as the broker sees it.
+    pub host: String,
+}
+
+/// A group that another database owns. It displays as the message for operators.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CopyRefusal {
+    /// The group.
+    pub group: String,
+    /// The address of one of the other database's members.
+    pub host: String,
+}
+
+impl fmt::Display for CopyRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { group, host } = self;
+        write!(
+            f,
+            "consumer group {group} has a member at {host} that uses another copy of this database, so this one neither \
+             consumes nor publishes. After a restore, stop that process; this one then continues automatically. To make \
+             a staging copy independent, give it its own topics and run `countersign outbox detach`. If this database \
+             is the production one, run `countersign outbox claim`"
+        )
+    }
+}

@@ -1,0 +1,36 @@
+//! `subscriptions retire`: removes a renamed or deleted subscription, and discards or transfers its stored records.
+
+use super::{Descriptor, Format, Parameter};
+use domain_core::permission::Permission;
+
+pub(super) static DESCRIPTOR: Descriptor = Descriptor {
+    name: "retire_subscription",
+    permissions: &[Permission::Control, Permission::Destroy],
+    needs_approval: true,
+    route: "/subscriptions/{name}/retire",
+    command: ["subscriptions", "retire"],
+    title: "Retire subscription",
+    summary: "Remove a subscription that no process serves, and discard its stored records or transfer them to another",
+    subject: Some(Parameter {
+        name: "name",
+        cli: "SUBSCRIPTION",
+        label: "Subscription",
+        help: "Subscription name",
+        format: Format::Id,
+        required: true,
+    }),
+    options: &[Parameter {
+        name: "transferTo",
+        cli: "--transfer-to",
+        label: "Transfer to",
+        help: "Subscription on the same topic that delivers the stored records instead",
+        format: Format::Id,
+        required: false,
+    }],
+    success: |subscription, outcome| {
+        format!(
+            "{subscription}: retired; stored records transferred: {}, discarded: {}",
+            outcome["transferred"], outcome["discarded"]
+        )
+    },
+};

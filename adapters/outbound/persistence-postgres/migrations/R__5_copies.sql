@@ -148,6 +148,9 @@ BEGIN
     -- A running republish or requeue would queue more of the original's events.
     WITH paused AS (UPDATE outbox_bulk SET state = 'PAUSED' WHERE state = 'RUNNING' RETURNING bulk_id)
     SELECT coalesce(array_agg(bulk_id ORDER BY bulk_id), '{}') INTO bulks FROM paused;
+    -- The copy chooses its own Kafka cluster, and the original answers for the events that were missing.
+    DELETE FROM outbox_cluster;
+    DELETE FROM outbox_discrepancy;
 
     -- Stops a worker from sending an event that it has already fetched (L6).
     PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;

@@ -3,8 +3,10 @@
 use crate::brokers::{Brokers, Door, USERS};
 use crate::kafka_process;
 use crate::scene::{PARTITIONS, Scene};
+use application_core::inbox::ports::GroupStore as _;
 use countersign_consumer::{Authorities, Configuration, Connection, Credentials, Security};
 use domain_core::instant::DatabaseInstant;
+use inbound_messaging_kafka::GroupSurvey;
 use std::time::UNIX_EPOCH;
 
 fn secure(scene: &Scene, brokers: &Brokers, user: &str, password: &str) -> Configuration {
@@ -28,7 +30,7 @@ async fn who_is_not_let_in_consumes_nothing_and_says_why() {
     let scene = Scene::at(brokers.addresses(Door::Plain).join(",")).await;
     scene.order("a", 1);
     scene.flush();
-    let [(user, password), _] = USERS;
+    let [(user, password), stranger] = USERS;
     let guessed = scene.consume(secure(&scene, brokers, user, "guessed"));
     guessed.says("uthentication").await;
     guessed.stop().await;
@@ -55,6 +57,16 @@ async fn who_is_not_let_in_consumes_nothing_and_says_why() {
     change(&["--add", "--consumer", "--group", &topic]).await;
     scene.applied(1).await;
     consumer.owns(usize::try_from(PARTITIONS).unwrap()).await;
+    // Another database sees this member with the group's ACLs alone. Without them, it does not take the group for empty.
+    let copy = Scene::at(scene.brokers.clone()).await;
+    let group = [topic.clone()];
+    for ((user, password), is_refused) in [(stranger, false), ((user, password), true)] {
+        let login = |_: &str| Ok(secure(&scene, brokers, user, password).connection);
+        let mut survey = GroupSurvey::new(&topic);
+        survey.run(&copy.store, &group, &login).await.unwrap();
+        assert_eq!(copy.store.refusal().await.unwrap().is_some(), is_refused);
+        assert_eq!(copy.store.unchecked_groups(&group).await.unwrap(), group);
+    }
     // It says so when it may read no more, and when it may again, though nothing comes.
     consumer.is_well().await;
     change(&["--remove", "--force", "--operation", "Read"]).await;

@@ -110,6 +110,16 @@ AS $$
         OR EXISTS (SELECT FROM countersign.outbox_erased_event e WHERE e.event_id = id COLLATE "C")
 $$;
 
+-- Whether a later verification of the same topic covered an event and did not miss it, as after a mirror has caught up.
+CREATE OR REPLACE FUNCTION is_verified_later(d outbox_discrepancy) RETURNS boolean LANGUAGE sql STABLE SET search_path FROM CURRENT
+AS $$
+    SELECT EXISTS (
+        SELECT FROM outbox_verification v, outbox_event e
+         WHERE (v.state, v.destination, v.topic) = ('DONE', d.destination, d.topic) AND v.requested_at > d.found_at
+           AND e.position = d.position AND e.position <= v.last_position AND (e.created_at >= v.since) IS NOT FALSE
+           AND NOT EXISTS (SELECT FROM outbox_verification_item i WHERE (i.report_id, i.position) = (v.report_id, d.position)))
+$$;
+
 -- Whether a subscription's or filter's topic is this incarnation. An id that a broker does not report matches any.
 CREATE OR REPLACE FUNCTION is_incarnation(t outbox_topic, topic text, cluster_id text, topic_id text) RETURNS boolean
     LANGUAGE sql IMMUTABLE PARALLEL SAFE

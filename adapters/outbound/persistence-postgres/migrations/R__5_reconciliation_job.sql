@@ -37,8 +37,8 @@ BEGIN
         DELETE FROM outbox_discrepancy d
          WHERE d.position = ANY (page) AND (d.destination, d.consumer_id) = (account.destination, '')
            AND NOT EXISTS (SELECT FROM unresolved_events(ARRAY[d.position]) AS u
-                            WHERE u.pending OR u.generation <= d.generation OR d.position NOT IN (SELECT unnest(arrived))
-                                  AND d.kind = 'NOT_PUBLISHED');
+                            WHERE u.pending OR CASE d.kind WHEN 'NOT_PUBLISHED' THEN d.position NOT IN (SELECT unnest(arrived))
+                                                           ELSE u.generation <= d.generation AND NOT is_verified_later(d) END);
     END IF;
     cleared := FOUND;
 END $$;
@@ -144,7 +144,8 @@ BEGIN
            -- An event that was resent during the verification may be back.
            AND NOT EXISTS (SELECT FROM outbox_delivery d WHERE d.position = u.position AND d.resent_at > report.requested_at)
            AND NOT EXISTS (SELECT FROM outbox_discrepancy d WHERE d.position = u.position AND d.kind = 'NOT_PUBLISHED')
-            ON CONFLICT (position, destination, consumer_id, kind, event_id) DO UPDATE SET generation = excluded.generation;
+            ON CONFLICT (position, destination, consumer_id, kind, event_id) DO UPDATE
+           SET generation = excluded.generation, topic = excluded.topic, found_at = excluded.found_at;
         more := cardinality(items) = most;
         IF NOT more THEN
             account.report_id := NULL;

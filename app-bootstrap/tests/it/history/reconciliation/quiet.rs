@@ -1,10 +1,13 @@
 //! Situations in which an event is rightly absent from an inbox, and must raise no alarm.
 
+use super::subscriptions::{fall_behind, move_offset};
 use super::{balances, events, open_writer, scene, status};
-use crate::inbox::topics::fixture::{Billing, rows, texts};
+use crate::history::erasure::erase;
+use crate::inbox::topics::fixture::{Billing, RELAY_ONLY, rows, texts};
 use crate::scene::{Scene, eventually};
-use crate::wire::{sql, wait_for};
+use crate::wire::{add_contract, append, sql, wait_for};
 use sqlx::Executor as _;
+use testkit::snapshot::Snapshot;
 
 /// Logs every discrepancy, so that one that ends by itself is noticed too.
 async fn log_alarms(scene: &Scene) {
@@ -46,6 +49,93 @@ async fn accounts_for_dead_letters_tenants_and_open_transactions_in_two_processe
 
     writer.execute("COMMIT").await.unwrap();
     billing.receives(4).await;
+    balances(&scene, 2).await;
+    assert_no_alarm(&scene).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn accounts_for_a_late_start_and_a_widened_filter() {
+    let scene = scene().await;
+    log_alarms(&scene).await;
+    add_contract(&scene, "shop.order.paid", "");
+    scene.run(&["contracts", "publish"]);
+    let billing = Billing::subscribe(&scene, "").await;
+    // Nothing is examined before the filter has changed.
+    let mut writer = open_writer(&scene, 99).await;
+    sql(&scene, &events(1, 3)).await;
+    let _relay = scene.serve_profile(RELAY_ONLY);
+    rows(&scene, "outbox_waiting", 0).await;
+    let group = "SELECT current_database() || '.billing.' || left(store_id::text, 8) FROM countersign.outbox_gate";
+    move_offset(&scene, &texts(&scene, group).await[0], 3).await;
+
+    append(&scene, "shop.order.paid", "filtered", "a", "{}").await;
+    sql(&scene, &events(4, 4)).await;
+    let serving = scene.serve_fast();
+    rows(&scene, "inbox_partition WHERE next_offset = 5", 1).await;
+    assert_eq!(serving.stop().await, Some(0));
+    scene.edit(
+        "contracts = [\"shop.order.placed\"]",
+        "contracts = [\"shop.order.placed\", \"shop.order.paid\"]",
+    );
+    let _serving = scene.serve_fast();
+    append(&scene, "shop.order.paid", "accepted", "a", "{}").await;
+    billing.receives(2).await;
+
+    writer.execute("ROLLBACK").await.unwrap();
+    balances(&scene, 2).await;
+    assert_no_alarm(&scene).await;
+    rows(&scene, "inbox_filter", 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn accounts_for_an_erasure_and_a_restore_of_the_watermark() {
+    let scene = scene().await;
+    log_alarms(&scene).await;
+    let billing = Billing::subscribe(&scene, "").await;
+    sql(&scene, &events(1, 3)).await;
+    let serving = scene.serve_fast();
+    balances(&scene, 2).await;
+    erase(&scene, "--aggregate order-2").await;
+    assert_eq!(serving.stop().await, Some(0));
+    sql(&scene, &events(4, 5)).await;
+    let backup = Snapshot::take(&scene.topic).await;
+    let serving = scene.serve_fast();
+    balances(&scene, 2).await;
+    assert_eq!(serving.stop().await, Some(0));
+
+    // The topic now has the erased event, and two events that the restored database will send again.
+    backup.restore().await;
+    let _serving = scene.serve_fast();
+    rows(
+        &scene,
+        "outbox_account WHERE topic_checked_at IS NOT NULL",
+        1,
+    )
+    .await;
+    balances(&scene, 2).await;
+    billing.receives(5).await;
+    assert_no_alarm(&scene).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn accounts_for_a_topic_move_with_unread_events() {
+    let scene = scene().await;
+    log_alarms(&scene).await;
+    let billing = fall_behind(&scene).await;
+    let topic = format!("{}.new", scene.topic);
+    scene.create_topic(&topic, 1).await;
+    let setting = |topic: &str| format!("topic = \"{topic}\"");
+    scene.edit(&setting(&scene.topic), &setting(&topic));
+    scene.run(&["contracts", "publish"]);
+    sql(&scene, &events(11, 12)).await;
+    let _serving = scene.serve_fast();
+    billing.receives(12).await;
+    rows(
+        &scene,
+        "outbox_account WHERE topic_checked_at IS NOT NULL",
+        1,
+    )
+    .await;
     balances(&scene, 2).await;
     assert_no_alarm(&scene).await;
 }

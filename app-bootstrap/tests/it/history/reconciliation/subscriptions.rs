@@ -30,11 +30,12 @@ pub(super) async fn move_offset(scene: &Scene, group: &str, next: i64) {
 }
 
 /// Delivers `e-1` and `e-2`, and publishes `e-3` to `e-10` while the subscription is stopped.
-async fn fall_behind(scene: &Scene) -> Billing {
+pub(super) async fn fall_behind(scene: &Scene) -> Billing {
     let billing = Billing::subscribe(scene, "").await;
     sql(scene, &events(1, 2)).await;
     let serving = scene.serve_fast();
     rows(scene, "inbox_partition WHERE next_offset = 2", 1).await;
+    rows(scene, "outbox_account WHERE incarnation = 1", 1).await;
     assert_eq!(serving.stop().await, Some(0));
     sql(scene, &events(3, 10)).await;
     let relay = scene.serve_profile(RELAY_ONLY);

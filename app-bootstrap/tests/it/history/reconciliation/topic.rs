@@ -1,7 +1,7 @@
 //! Topics that disagree with the database after a failover or a recreation.
 
 use super::{balances, describes, events, ids, list, lists, scene, status};
-use crate::inbox::topics::fixture::{operate, recreate, rows};
+use crate::inbox::topics::fixture::{operate, recreate, rows, texts};
 use crate::scene::{Scene, environment};
 use crate::wire::{sql, wait_for};
 use rdkafka::ClientConfig;
@@ -81,6 +81,26 @@ async fn reports_and_restores_the_events_of_a_recreated_topic() {
         .iter()
         .map(|one| one["eventId"].as_str().unwrap().to_owned());
     assert!(listed.eq((1..=1_100).map(|number| format!("e-{number}"))));
+
+    // A mirror brings one record back.
+    let first = "SELECT unnest(ARRAY[partition_key_text, convert_from(envelope_bytes, 'UTF8') COLLATE \"C\"]) \
+                   FROM countersign.outbox_event WHERE event_id = 'e-1'";
+    let first = texts(&scene, first).await;
+    let mut config = ClientConfig::new();
+    let mirror: BaseProducer = config
+        .set("bootstrap.servers", &scene.brokers)
+        .create()
+        .unwrap();
+    mirror
+        .send(
+            BaseRecord::to(&scene.topic)
+                .key(&first[0])
+                .payload(&first[1]),
+        )
+        .unwrap();
+    mirror.flush(LIMIT).unwrap();
+    assert_eq!(scene.output(&VERIFY).status.code(), Some(7));
+    rows(&scene, "outbox_discrepancy", 1_099).await;
 
     operate(&scene, "reconciliation repair");
     balances(&scene, 1).await;

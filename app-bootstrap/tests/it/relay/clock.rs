@@ -45,7 +45,7 @@ async fn moves_other_deadlines_back_once_by_the_same_step() {
         assert_eq!(worker.renew().await, (6, vec![]));
     }
     let corrected = "SELECT command_id FROM countersign.command_pending
-         WHERE command_id = 'a' AND due_at <= now() AND owned_until < now() + interval '2 minutes'
+         WHERE command_id = 'a' AND greatest(due_at, owned_until) < now() + interval '2 minutes'
             OR command_id = 'b' AND due_at - now() BETWEEN interval '58 minutes' AND interval '62 minutes'
             OR command_id = 'c' AND due_at = 'infinity'
          UNION ALL SELECT report_id FROM countersign.outbox_verification WHERE lease_until < now() + interval '3 minutes'

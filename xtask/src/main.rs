@@ -16,9 +16,10 @@ mod server;
 mod services;
 mod setup;
 mod suite;
+mod workspace;
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::path::PathBuf;
+use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
@@ -28,6 +29,7 @@ use run::Step;
 use server::Server;
 use services::Services;
 use suite::{Suite, Tier};
+use workspace::{cargo, root, state};
 
 /// Development tasks of this workspace.
 #[derive(Parser)]
@@ -215,30 +217,4 @@ fn bench(name: &str, peers: bool, arguments: &[String]) -> Result<bool> {
         command.args(["--connect-pid", &connect.pid().to_string()]);
     }
     run::steps(vec![Step::new(name, command)], &services)
-}
-
-/// The folder of the workspace.
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .unwrap_or(Path::new("/"))
-}
-
-/// A path below `target/services`.
-fn state(name: &str) -> PathBuf {
-    root().join("target/services").join(name)
-}
-
-/// A cargo command. It does not hear what `cargo run` told this program about its own package: some
-/// build scripts run again when that changes.
-fn cargo() -> Command {
-    let mut command = Command::new("cargo");
-    command.env("PATH", setup::path());
-    for (name, _) in std::env::vars_os() {
-        let text = name.to_string_lossy();
-        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
-            command.env_remove(&name);
-        }
-    }
-    command
 }

@@ -10,6 +10,7 @@ mod graph;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
+use std::sync::LazyLock;
 
 use graph::{Graph, cycles};
 
@@ -21,8 +22,8 @@ const FEATURES: [&str; 9] = [
     "debezium", "health", "history", "inbox", "jobs", "nats", "operator", "relay", "sessions",
 ];
 
-/// The import graph of each crate, by its folder.
-fn crates() -> BTreeMap<String, Graph> {
+/// The production files of each crate, by its folder: their paths below `src/`, and their text.
+fn sources() -> BTreeMap<String, BTreeMap<String, String>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let listed = Command::new("git")
         .args([
@@ -49,11 +50,16 @@ fn crates() -> BTreeMap<String, Graph> {
         }
     }
     assert!(sources.contains_key("application-core"));
-    let graphs = sources.into_iter();
+    sources
+}
+
+/// The import graph of each crate, by its folder.
+static CRATES: LazyLock<BTreeMap<String, Graph>> = LazyLock::new(|| {
+    let graphs = sources().into_iter();
     graphs
         .map(|(folder, files)| (folder, graph::build(&files)))
         .collect()
-}
+});
 
 /// The top-level module of a file.
 fn module_of(file: &str) -> &str {
@@ -103,14 +109,14 @@ fn feature_violations(core: &Graph) -> Vec<String> {
 
 #[test]
 fn features_import_only_what_the_rules_allow() {
-    assert_none(&feature_violations(&crates()["application-core"]));
+    assert_none(&feature_violations(&CRATES["application-core"]));
 }
 
 #[test]
 fn no_import_cycle_has_more_than_three_files() {
     let mut violations = Vec::new();
-    for (folder, graph) in crates() {
-        for cycle in cycles(&graph)
+    for (folder, graph) in CRATES.iter() {
+        for cycle in cycles(graph)
             .iter()
             .filter(|cycle| cycle.len() > LARGEST_CYCLE)
         {
@@ -130,10 +136,30 @@ fn no_import_cycle_has_more_than_three_files() {
 #[test]
 fn working_code_never_imports_deprecated_items() {
     let mut violations = Vec::new();
-    for (folder, graph) in crates() {
-        let found = imports(&graph)
+    for (folder, graph) in CRATES.iter() {
+        let found = imports(graph)
             .filter(|(from, to)| module_of(to) == "deprecated" && module_of(from) != "deprecated");
         violations.extend(found.map(|(from, to)| format!("{folder}: {from} -> {to}")));
+    }
+    assert_none(&violations);
+}
+
+#[test]
+fn other_crates_never_import_the_cores_deprecated_modules() {
+    let sources = sources();
+    let deprecated = graph::exports(&sources["application-core"]["deprecated/mod.rs"]);
+    assert!(deprecated.contains("ports") && deprecated.contains("interaction"));
+    let mut violations = Vec::new();
+    for (folder, files) in &sources {
+        for (file, text) in files
+            .iter()
+            .filter(|(file, _)| module_of(file) != "deprecated")
+        {
+            let paths = text.split("application_core::").skip(1);
+            let modules = paths.filter_map(|path| path.split([':', ';']).next());
+            let found = modules.filter(|module| deprecated.contains(*module));
+            violations.extend(found.map(|module| format!("{folder}: {file} -> {module}")));
+        }
     }
     assert_none(&violations);
 }
@@ -172,12 +198,12 @@ fn finds_planted_violations_through_reexports_and_ignores_tests() {
 #[test]
 fn the_composition_root_has_no_cycle_between_its_modules() {
     let mut modules = Graph::new();
-    for (from, to) in imports(&crates()["app-bootstrap"]) {
+    for (from, to) in imports(&CRATES["app-bootstrap"]) {
         modules
             .entry(module_of(from).into())
             .or_default()
             .insert(module_of(to).into());
     }
-    assert!(modules.contains_key("runtime") || modules.contains_key("serve"));
+    assert!(modules["commands"].contains("runtime"));
     assert_eq!(cycles(&modules), [].into());
 }

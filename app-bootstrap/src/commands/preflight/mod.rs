@@ -6,6 +6,7 @@
 mod adoption;
 mod brokers;
 mod clusters;
+mod findings;
 
 use crate::config::{Environment, Profile, Secret, Value};
 use crate::release::cards::Tuple;
@@ -15,6 +16,7 @@ use crate::runtime::webhook::{callback, unknown};
 use application_core::store::StoreError;
 use contracts::load;
 use domain_core::instant::DatabaseInstant;
+use findings::{Findings, Verdict};
 use inbound_cli::{Exit, say};
 use outbound_persistence_postgres::{Destination, Fitness, PostgresStore};
 use serde_json::json;
@@ -22,38 +24,6 @@ use std::process::ExitCode;
 
 /// Clocks that differ by more make ages and certificates hard to understand.
 const CLOCKS_DIFFER: i64 = 5_000_000;
-
-/// What was looked at, and what is wrong with it.
-#[derive(Default)]
-struct Findings(Vec<(String, Verdict)>);
-
-/// The result of one check. A warning does not change the exit code.
-enum Verdict {
-    Passed,
-    Warning(String),
-    Failed(String),
-}
-
-impl Findings {
-    fn fine(&mut self, what: impl Into<String>) {
-        self.0.push((what.into(), Verdict::Passed));
-    }
-
-    fn wrong(&mut self, what: impl Into<String>, why: impl Into<String>) {
-        self.0.push((what.into(), Verdict::Failed(why.into())));
-    }
-
-    fn warn(&mut self, what: impl Into<String>, why: impl Into<String>) {
-        self.0.push((what.into(), Verdict::Warning(why.into())));
-    }
-
-    fn judge(&mut self, what: &str, wrong: &[String]) {
-        match wrong {
-            [] => self.fine(what),
-            wrong => self.wrong(what, wrong.join("; ")),
-        }
-    }
-}
 
 pub(crate) async fn preflight(profile: &Profile, json: bool) -> anyhow::Result<ExitCode> {
     let mut findings = Findings::default();

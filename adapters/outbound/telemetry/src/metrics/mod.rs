@@ -83,7 +83,7 @@ impl Metrics {
         let gauges = gauges
             .chain(STORE_GAUGES)
             .chain(cdc::CDC_GAUGES)
-            .chain(reconciliation::GAUGES);
+            .chain(names::RECONCILIATION_GAUGES);
         let gauges = gauges.map(|(name, about)| {
             let gauge = Gauges::default();
             registry.register(name, about, gauge.clone());

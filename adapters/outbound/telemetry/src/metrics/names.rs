@@ -150,6 +150,8 @@ pub(super) const RECONCILIATION_LAG: Metric = (
     "countersign_reconciliation_lag_seconds",
     "Age of the oldest event that reconciliation has not examined",
 );
+pub(super) const RECONCILIATION_GAUGES: [Metric; 4] =
+    [MISSING, UNEXPLAINED, UNCHECKED, RECONCILIATION_LAG];
 pub(super) const NATS_READY: Metric = (
     "countersign_nats_ready",
     "1 while the NATS executor is connected and its store answers, otherwise 0",

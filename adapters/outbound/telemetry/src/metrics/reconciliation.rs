@@ -1,18 +1,17 @@
 //! The accounts of reconciliation.
 
 use super::names::{
-    CONSUMER, DESTINATION, MISSING, Metric, RECONCILIATION_LAG, UNCHECKED, UNEXPLAINED,
+    CONSUMER, DESTINATION, MISSING, RECONCILIATION_GAUGES, RECONCILIATION_LAG, UNCHECKED,
+    UNEXPLAINED,
 };
 use super::{Metrics, lock};
 use application_core::operator::ports::reconciliation::Account;
-
-pub(super) const GAUGES: [Metric; 4] = [MISSING, UNEXPLAINED, UNCHECKED, RECONCILIATION_LAG];
 
 impl Metrics {
     /// Replaces the gauges. An account that is not checked has none, because a zero would read as a result.
     pub(super) fn set_accounts(&self, accounts: &[Account]) {
         let _registry = lock(&self.registry);
-        for (name, _) in GAUGES {
+        for (name, _) in RECONCILIATION_GAUGES {
             self.gauges[name].clear();
         }
         for account in accounts {

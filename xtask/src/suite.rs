@@ -176,8 +176,12 @@ impl Suite {
             Self::Releases => {
                 let mut nats = nextest::run_only("binary(bundle)")?;
                 nats.envs([nextest::ALL_NATS_VERSIONS]);
+                let mut simulations =
+                    nextest::run_only("package(conformance) and test(/^simulation::/)")?;
+                simulations.env("COUNTERSIGN_SIM_SEEDS", "2000");
                 vec![
                     Step::new("soaks and releases", nextest::run("release")?),
+                    Step::new("more simulated histories", simulations),
                     Step::new("NATS versions", nats),
                 ]
             }

@@ -205,17 +205,6 @@ fn holds_nothing_while_some_replicas_reject_everything() {
 }
 
 #[test]
-fn a_run_of_poison_messages_longer_than_the_buffer_does_not_hide_a_healthy_event() {
-    let receiver: Receiver = Box::new(|_, key, _| (key < 6_000).then_some(Rejected));
-    let plan = Plan {
-        latency: SECOND / 50,
-        duration: SECOND * 10,
-        ..plan(6_001, 6_001, Duration::ZERO, receiver)
-    };
-    checked(1, plan, 1);
-}
-
-#[test]
 fn an_unanswered_event_stalls_its_partition_only_until_another_succeeds() {
     for (events, stalled) in [(1, true), (2, false)] {
         let receiver: Receiver = Box::new(|_, key, _| (key == 0).then_some(Transient));
@@ -264,4 +253,19 @@ fn holds_an_event_only_after_its_schedule_which_survives_restarts() {
         "{times:?}"
     );
     assert_eq!(history.holds, 1);
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    fn a_run_of_poison_messages_longer_than_the_buffer_does_not_hide_a_healthy_event() {
+        let receiver: Receiver = Box::new(|_, key, _| (key < 6_000).then_some(Rejected));
+        let plan = Plan {
+            latency: SECOND / 50,
+            duration: SECOND * 10,
+            ..plan(6_001, 6_001, Duration::ZERO, receiver)
+        };
+        checked(1, plan, 1);
+    }
 }

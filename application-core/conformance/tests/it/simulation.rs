@@ -40,7 +40,7 @@ fn seeds() -> std::ops::Range<u64> {
         std::env::var(name).map_or(otherwise, |text| text.parse().expect("a number"))
     };
     let first = number("COUNTERSIGN_SIM_FIRST", 0);
-    first..first + number("COUNTERSIGN_SIM_SEEDS", 1_000)
+    first..first + number("COUNTERSIGN_SIM_SEEDS", 250)
 }
 
 #[test]

@@ -30,6 +30,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
 /// If startup fails, or after an orderly shutdown if a task has died.
 pub(super) async fn serve(profile: &Profile, nats: Option<&NatsMetrics>) -> anyhow::Result<()> {
     let mut signals = Signals::listen().context("cannot install signal handlers")?;
+    // A profile with `expected-state` DISABLED starts nothing.
     if !profile.active {
         signals.idle().await;
         return Ok(());
@@ -63,7 +64,9 @@ pub(super) async fn serve(profile: &Profile, nats: Option<&NatsMetrics>) -> anyh
     // Start the tasks. If any of them dies, the process shuts down.
     kafka::spawn_readers(&mut runtime, profile, &stores, &traces)?;
     let mut relay = RelayOptions::of(profile);
+    // The relay waits until the consumer groups show that this database is not a copy of one that is in service.
     relay.start = Some(kafka::copies::spawn(&mut runtime, profile, &stores));
+    // The health probe triggers a reload when it finds a destination that was added to the profile after startup.
     let new_destinations = Some(NewDestinations::new(&reloader));
     runtime.spawn_health_probe(broker.clone(), descriptor.clone(), new_destinations);
     let topics = profile
@@ -87,6 +90,7 @@ pub(super) async fn serve(profile: &Profile, nats: Option<&NatsMetrics>) -> anyh
     runtime
         .supervisor
         .spawn_background("catalog refresh", refresh);
+    // SIGHUP forces a reload of the secrets and destinations.
     let reload = reloader.triggers();
     reloader.spawn(&mut runtime, stores, broker);
 

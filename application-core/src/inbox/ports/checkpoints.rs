@@ -17,7 +17,7 @@ pub struct CheckpointOwner {
     pub topic: String,
     /// The Kafka group.
     pub group: String,
-    /// The subscription's revision when the member attached.
+    /// The subscription's revision when the member attached. It rises whenever the offsets are discarded.
     pub revision: i64,
     /// Set for a replay's group, which has checkpoints of its own.
     pub replay: Option<CommandId>,
@@ -38,7 +38,7 @@ pub enum CommitOrigin {
     Checkpoint,
     /// A consumer of a release that commits without saving a checkpoint first.
     EarlierRelease,
-    /// A client that does not stamp its commits, such as Kafka's tools.
+    /// A client whose commits lack Countersign's metadata, such as Kafka's tools.
     OtherClient,
 }
 
@@ -48,7 +48,7 @@ pub enum CommitOrigin {
 pub struct AssignedPartition {
     /// The partition.
     pub partition: i32,
-    /// The group's committed offset, unless it is missing or belongs to another topic incarnation.
+    /// The group's committed offset, unless it is missing or belongs to an earlier topic of the same name.
     pub commit: Option<(i64, CommitOrigin)>,
 }
 

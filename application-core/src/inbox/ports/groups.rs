@@ -1,8 +1,10 @@
 //! Which database owns a consumer group: the original, or one of its copies.
 //!
-//! A database takes a *rank* when it first joins a group, and its members carry that rank. A copy does not inherit it.
+//! A copy, such as a restored backup or a staging clone, would otherwise join the original's groups and take its records.
+//! A database takes a *rank* when it first joins a group: a timestamp, so the earliest database has the lowest. Its
+//! members carry that rank in their Kafka client id. A copy does not inherit it.
 //!
-//! Invariant: a database that sees a member with a lower rank than its own, or that has no rank, is refused. It then
+//! Invariant: a database is *refused* if it sees a ranked member and its own rank is higher or missing. It then
 //! publishes nothing and takes no rank in any group.
 
 use crate::store::StoreError;
@@ -12,7 +14,7 @@ use std::fmt;
 #[doc(hidden)]
 #[async_trait::async_trait]
 pub trait GroupStore: Send + Sync {
-    /// The group that a consumer joins. It differs from the configured one in a detached copy.
+    /// The group that a consumer joins. It differs from the configured one after `countersign outbox detach`.
     async fn own_group(&self, configured: &str) -> Result<String, StoreError>;
 
     /// The groups to inspect before anything is published or a rank is taken: those that another database owns, and the

@@ -1,7 +1,8 @@
 //! Replay requests and their progress. In a replay, a consumer reads part of a topic again.
 //!
 //! Invariant: a replay's offset ranges are fixed and its events counted before it runs. Applied events are skipped as
-//! duplicates, unless the replay reprocesses them under a new effect generation.
+//! duplicates, unless the replay reprocesses them under a new *effect generation*, which is a separate deduplication
+//! namespace.
 
 use super::handler::Consumer;
 use domain_core::bulk::BulkState;

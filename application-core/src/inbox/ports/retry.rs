@@ -66,7 +66,8 @@ pub trait RetryStore: Send + Sync {
     /// [`StoreError`].
     async fn discard(&self, record: &Record) -> Result<(), StoreError>;
 
-    /// Gives a new retry schedule to the records that the receiver's failures put on hold during the last `outage`.
+    /// Called when the receiver recovers from an outage of this length. Schedules new retries for the records that its
+    /// failures put on hold during that time.
     ///
     /// # Errors
     /// [`StoreError`].

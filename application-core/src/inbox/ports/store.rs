@@ -61,8 +61,8 @@ pub trait Inbox: Send + Sync {
         Ok(())
     }
 
-    /// Whether each record, in the order given, is of an erased event. A store that reports any MUST also discard it
-    /// instead of storing it. A wrapper MUST forward it.
+    /// Whether each record, in the order given, is a copy of an event that an operator has erased from the outbox. A
+    /// store MUST discard such a record instead of storing it. A wrapper MUST forward this method.
     ///
     /// # Errors
     /// [`StoreError`].

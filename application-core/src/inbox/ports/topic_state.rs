@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 /// The stored state of one subscription.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TopicState {
-    /// The current incarnation and revision.
+    /// The topic's cluster id and topic id, and the *revision*, which counts how often the offsets were discarded.
     pub stamp: OffsetStamp,
     /// The revision at which the offsets of all partitions were last discarded; 0 if never.
     pub reset_revision: i64,

@@ -37,7 +37,8 @@ pub struct ContractFilter {
 #[async_trait::async_trait]
 pub trait TopicStore: Send + Sync {
     /// Compares the observed topic with the recorded one. After a recreation or an accepted cluster change it
-    /// discards the offsets, cancels counted replays, and moves stored records out of the new topic's offsets.
+    /// discards the offsets, cancels replays with fixed ranges, and gives stored records negative offsets, so that
+    /// they cannot collide with the new topic's.
     async fn attach(
         &self,
         topic: &str,
@@ -54,7 +55,8 @@ pub trait TopicStore: Send + Sync {
         report: &MemberReport,
     ) -> Result<TopicState, StoreError>;
 
-    /// Resumes a truncated partition whose offset was moved with Kafka's tools, and audits the move.
+    /// Resumes a partition that stopped because the log no longer had its offset, after that offset was moved with
+    /// Kafka's tools. Audits the move.
     async fn adopt_offset(
         &self,
         topic: &str,
@@ -62,7 +64,8 @@ pub trait TopicStore: Send + Sync {
         offset: i64,
     ) -> Result<(), StoreError>;
 
-    /// Records the contracts that a member accepts, and the group's next offset in each partition, for reconciliation.
+    /// Records the contracts that a member accepts, and the group's next offset in each partition, so that
+    /// reconciliation does not report an event that was filtered out as missing.
     #[doc(hidden)]
     async fn record_filter(
         &self,

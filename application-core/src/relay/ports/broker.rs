@@ -1,7 +1,7 @@
 //! The broker port: publishes batches of events to topic partitions. Implement [`Broker`] to add a broker.
 //!
-//! A *lane* is the outbox's queue of pending events for one partition of one destination. The relay sends each lane's
-//! events in order, with at most two batches in flight.
+//! A *destination* is a logical name that is bound to a topic. A *lane* is the outbox's queue of pending events for one
+//! partition of one destination. The relay sends each lane's events in order, with at most two batches in flight.
 //!
 //! Invariant: the acknowledged events of a lane are a prefix of the events that were sent. After one record fails,
 //! no later record of that lane is reported as acknowledged. The relay resends from the first unacknowledged event,
@@ -27,7 +27,8 @@ pub trait Broker: Send + Sync {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult>;
 
     /// Like [`Self::publish`], but an event that has an entry in `records` MUST be sent as exactly that record. The
-    /// relay calls this method. The default implementation stalls the lane unless every event is a plain envelope.
+    /// relay calls this method. The default implementation stalls the lane unless every event is sent as its
+    /// stored JSON envelope, rather than in another wire format such as `CloudEvents`.
     fn publish_formatted(
         &self,
         batch: Batch,
@@ -60,13 +61,13 @@ pub trait Broker: Send + Sync {
     fn ready(&self, lane: &Lane) -> Result<(), Failure>;
 
     /// The configured destinations and the connected cluster, from cached state. With the default, `None`, the relay
-    /// shares in the lanes of every destination and its cluster is not checked. A wrapper MUST forward this method.
+    /// may lease the lanes of every destination and its cluster is not checked. A wrapper MUST forward this method.
     fn routes(&self) -> Option<Arc<Routes>> {
         None
     }
 
-    /// Fetches fresh metadata for the lane's topic. The relay calls this before it fails a rejected event, to rule out
-    /// a misconfigured topic as the cause. MUST time out by itself.
+    /// Fetches fresh metadata for the lane's topic. The relay calls this before it marks a rejected event as failed,
+    /// to rule out a misconfigured topic as the cause. MUST time out by itself.
     async fn check_topic(&self, lane: &Lane) -> TopicCheck;
 }
 

@@ -1,11 +1,13 @@
 //! The relay's store port: leases lanes, fetches their pending events and records each delivery attempt.
 //!
-//! A *lane* is the outbox's queue of pending events for one partition of one destination. An event's *position* is its
-//! sequence number in the outbox. Each relay cycle renews the lease, fetches, and then commits one transaction that
-//! settles the finished batches and opens the next ones.
+//! A *lane* is the outbox's queue of pending events for one partition of one destination, which is a logical name for a
+//! topic. An event's *position* is its sequence number in the outbox. A *worker* is one relay loop. Each of its cycles
+//! renews its lease, fetches, and then commits one transaction that *settles* the finished batches (records their
+//! results) and *opens* the next ones (records the intent to send them).
 //!
 //! Invariant: every write is fenced by the worker's lease. An event stays pending until a write records its
-//! acknowledgement, fails it or parks it, so a crash at any point causes at most a redelivery.
+//! acknowledgement, marks it as failed or *parks* it (sets it aside behind a failed event or a pause of its key), so a
+//! crash at any point causes at most a redelivery.
 
 use super::routes::{RouteProblem, Routes};
 use crate::store::StoreError;
@@ -25,7 +27,7 @@ pub trait RelayStore: Send + Sync {
     ///
     /// Lanes beyond the worker's share are released. If such a lane is [busy](LeaseRequest::busy), the worker keeps it
     /// for now, but it is not returned, so that its batches drain. No lane is returned while an operator has paused its
-    /// destination or the outbox, or while another publisher, such as Debezium, has the publication authority.
+    /// destination or the outbox, or while another publisher, such as Debezium, publishes the outbox instead.
     ///
     /// # Errors
     /// [`StoreError`]. The worker MAY then hold lanes that it does not know about.

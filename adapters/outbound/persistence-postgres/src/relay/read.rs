@@ -1,4 +1,5 @@
-//! Fetches the pending events of a worker's lanes, in two statements.
+//! Fetches the pending events of a worker's lanes, in two statements. A *lane* is the queue of one topic partition,
+//! and a *position* is an event's sequence number in the outbox.
 //!
 //! 1. `read_lanes.sql` scans the head of each lane's queue and returns positions and sizes. A lane that still has
 //!    prefetched positions skips this step.
@@ -6,7 +7,7 @@
 //!
 //! Invariant: the first statement's snapshot alone decides which events are pending. The second may see a later one,
 //! which is safe: envelopes are immutable, and any action that requeues or pauses events in between changes the lane's
-//! revision, so that the batch cannot be opened.
+//! [`Revision`], so that the write that precedes sending the batch is rejected as stale.
 
 use crate::errors::Fault;
 use crate::store::Tx;

@@ -61,7 +61,13 @@ BEGIN
     ) OR EXISTS (
         SELECT FROM outbox_erased_offset o JOIN inbox_subscription s USING (topic, topic_id)
          WHERE (o.record_offset, o.partition, o.topic) = (h.record_offset, h.partition, h.topic)
-           AND s.consumer_id = h.consumer_id AND (o.event_id = h.event_id COLLATE "C" OR record_header(h.record_value) IS NULL));
+           AND s.consumer_id = h.consumer_id AND (o.event_id = h.event_id COLLATE "C" OR record_header(h.record_value) IS NULL))
+    -- A record that was transferred, as by a topic move, is listed under the offset at which it was read.
+    OR h.record_offset < 0 AND EXISTS (
+        SELECT FROM outbox_erased_offset o
+         WHERE o.record_offset = h.original_offset AND o.partition = h.original_partition
+           AND o.topic = coalesce(h.original_topic, h.topic) COLLATE "C" AND o.topic_id = h.original_topic_id
+           AND (o.event_id = h.event_id COLLATE "C" OR record_header(h.record_value) IS NULL));
 END $$;
 
 -- `is_erased_record` for a record that is about to be dead-lettered or replayed. `value` needs only the envelope's header.
@@ -284,13 +290,14 @@ DECLARE
 BEGIN
     FOR h IN SELECT * FROM erasure_records(job) ORDER BY came DESC LIMIT 5000 LOOP
         INSERT INTO outbox_erased_offset (erasure_id, number, topic, topic_id, partition, record_offset, event_id)
-        SELECT job.erasure_id, job.offsets + 1, h.topic,
+        SELECT job.erasure_id, job.offsets + 1, coalesce(h.original_topic, h.topic),
                CASE WHEN h.record_offset < 0 THEN h.original_topic_id
                     ELSE (SELECT topic_id FROM inbox_subscription WHERE (consumer_id, topic) = (h.consumer_id, h.topic)) END,
                place.partition, place.record_offset, h.event_id
           FROM (SELECT coalesce(h.original_partition, h.partition), coalesce(h.original_offset, h.record_offset)) AS place (partition, record_offset)
          WHERE NOT EXISTS (SELECT FROM (SELECT erasure_id FROM outbox_erased_offset o
-                                         WHERE (o.record_offset, o.partition, o.topic) = (place.record_offset, place.partition, h.topic)
+                                         WHERE (o.record_offset, o.partition, o.topic)
+                                             = (place.record_offset, place.partition, coalesce(h.original_topic, h.topic))
                                         OFFSET 0) AS known WHERE erasure_id = job.erasure_id);
         GET DIAGNOSTICS listed = ROW_COUNT;
         job.offsets := job.offsets + listed;

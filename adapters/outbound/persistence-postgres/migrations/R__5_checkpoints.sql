@@ -173,6 +173,8 @@ AS $$
                           AND earlier.topic <> t.topic AND s.consumer_id = consumer AND s.subscribed_at < t.first_seen_at) AS missed
           FROM outbox_destination d JOIN outbox_topic t USING (destination)
          WHERE d.topic = topic_name
+           -- A topic that was last used before `outbox detach` belongs to the original database.
+           AND NOT EXISTS (SELECT FROM outbox_former_store f WHERE f.detached_at > t.last_seen_at)
            AND (single_topic OR NOT EXISTS (SELECT FROM outbox_destination other
                                              WHERE other.destination <> d.destination AND other.topic IN (t.topic, topic_name)))
          UNION ALL

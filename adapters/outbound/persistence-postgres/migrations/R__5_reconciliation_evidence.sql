@@ -111,11 +111,12 @@ AS $$
 $$;
 
 -- Whether a later verification of the same topic covered an event and did not miss it, as after a mirror has caught up.
+-- A report does not list the events whose offsets Kafka's retention has passed, so one that has any proves nothing.
 CREATE OR REPLACE FUNCTION is_verified_later(d outbox_discrepancy) RETURNS boolean LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
     SELECT EXISTS (
         SELECT FROM outbox_verification v, outbox_event e
-         WHERE (v.state, v.destination, v.topic) = ('DONE', d.destination, d.topic) AND v.requested_at > d.found_at
+         WHERE (v.state, v.destination, v.topic) = ('DONE', d.destination, d.topic) AND v.requested_at > d.found_at AND v.expired = 0
            AND e.position = d.position AND e.position <= v.last_position AND (e.created_at >= v.since) IS NOT FALSE
            AND NOT EXISTS (SELECT FROM outbox_verification_item i WHERE (i.report_id, i.position) = (v.report_id, d.position)))
 $$;

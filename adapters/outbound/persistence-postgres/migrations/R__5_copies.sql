@@ -151,6 +151,9 @@ BEGIN
     -- The copy chooses its own Kafka cluster, and the original answers for the events that were missing.
     DELETE FROM outbox_cluster;
     DELETE FROM outbox_discrepancy;
+    -- These would go on reading the original's topics.
+    UPDATE outbox_verification SET state = 'FAILED', run = NULL, error = 'the outbox was detached' WHERE state IN ('PENDING', 'RUNNING');
+    UPDATE inbox_replay SET state = 'CANCELLED', trouble = 'the outbox was detached' WHERE state NOT IN ('DONE', 'CANCELLED');
 
     -- Stops a worker from sending an event that it has already fetched (L6).
     PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;

@@ -156,6 +156,28 @@ async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_detached_copy_with_its_own_topic_receives_nothing_from_production() {
+    let original = Scene::ready().await;
+    let production = Billing::subscribe(&original, "").await;
+    let _relay = original.serve_fast();
+    append(&original, "shop.order.placed", "before", "a", ORDER).await;
+    production.receives(1).await;
+    rows(&original, "outbox_topic", 1).await;
+    let copy = logical_copy(&original).await;
+    append(&original, "shop.order.placed", "production", "a", ORDER).await;
+    production.receives(2).await;
+
+    let staging = Billing::subscribe(&copy, "").await;
+    operate(&copy, "outbox detach --approval CHG-1");
+    copy.run(&["contracts", "publish"]);
+    append(&copy, "shop.order.placed", "staging", "a", ORDER).await;
+    let _staging = copy.serve_fast();
+    // A subscription that followed a move would finish production's topic before its own.
+    staging.receives(1).await;
+    assert_eq!(staging.ids(), ["staging".to_owned()].into());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_returning_original_displaces_its_copy_unless_the_copy_is_claimed() {
     let original = Scene::ready().await;
     let production = Revenue::start(&original, configuration(&original));

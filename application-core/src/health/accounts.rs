@@ -35,6 +35,17 @@ pub struct Account {
     pub topic_error: Option<String>,
     /// When the last one finished.
     pub topic_checked_at: Option<DatabaseInstant>,
+    /// Why events have had no verdict for ten minutes, if the cause may not end by itself.
+    pub stall: Option<Stall>,
+}
+
+/// Why an account's events get no verdict.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stall {
+    /// So many events are in transit that the watermark waits.
+    Full,
+    /// The destination has moved, and the subscription does not read its new topic.
+    OldTopic,
 }
 
 /// Why an account is not checked.

@@ -5,7 +5,7 @@
 use super::{BackgroundJobs, Observation};
 use crate::health::{About, Finding};
 use crate::jobs::ports::TopicInspector;
-use crate::operator::ports::reconciliation::{Account, ReconciliationStore, Step};
+use crate::operator::ports::reconciliation::{Account, ReconciliationStore, Stall, Step};
 use std::time::Duration;
 
 /// An event is examined one to two intervals after its commit.
@@ -77,13 +77,24 @@ fn findings(account: &Account) -> Vec<Finding> {
          their transactions. List them with `countersign reconciliation list --kind UNEXPLAINED`",
         account.unexplained
     );
+    let stalled = account.stall.map(|stall| match stall {
+        Stall::Full => {
+            "too many events are pending, failed or unread, so newer ones are not checked and a loss would go \
+             unnoticed. Resolve the backlog; see `countersign reconciliation status`"
+        }
+        Stall::OldTopic => {
+            "its destination has moved, but it does not read the new topic, so it receives no new events. Deploy the \
+             consumer with the new topic"
+        }
+    });
     [
         (account.missing, "EVENTS_MISSING", missing),
         (account.unexplained, "UNEXPLAINED_RECORDS", unexplained),
     ]
     .into_iter()
-    .filter(|(count, ..)| *count > 0)
-    .map(|(_, code, text)| Finding {
+    .filter_map(|(count, code, text)| (count > 0).then_some((code, text)))
+    .chain(stalled.map(|text| ("RECONCILIATION_STALLED", text.to_owned())))
+    .map(|(code, text)| Finding {
         code,
         about: about.clone(),
         stops: &[],

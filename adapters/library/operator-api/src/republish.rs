@@ -102,7 +102,7 @@ impl Republish {
     pub fn scope(&self, matched: u64) -> String {
         // Only `cdc backfill` creates a republish without a filter.
         if self.selected == 0 {
-            return "the successors of events that a CDC backfill resent".to_owned();
+            return "the successors of events that a repair or a CDC backfill resent".to_owned();
         }
         let filter = match self.events.to_string() {
             filter if filter.is_empty() => "the filter".to_owned(),

@@ -259,6 +259,11 @@ BEGIN
     UPDATE outbox_reconciliation SET expired_before = greatest(expired_before, cutoff + interval '1 minute');
     INSERT INTO outbox_account (destination, consumer_id, checked_below)
     SELECT d.destination, '', r.start_position FROM outbox_destination d, outbox_reconciliation r ON CONFLICT DO NOTHING;
+    -- Locks the affected accounts in the order of `reconcile`.
+    PERFORM FROM outbox_account a
+      WHERE a.checked_below <= (SELECT max(one) FROM unnest(positions) AS one)
+         OR EXISTS (SELECT unnest(a.in_transit) INTERSECT SELECT unnest(positions))
+      ORDER BY a.destination, a.consumer_id FOR NO KEY UPDATE;
     UPDATE outbox_account a SET expired = a.expired + counted.events
       FROM (SELECT a.destination, a.consumer_id, (
                 SELECT count(*) FROM outbox_event e JOIN outbox_contract c USING (contract_id, payload_version)
@@ -299,7 +304,7 @@ CREATE OR REPLACE TRIGGER skip_inherited_events AFTER UPDATE OF store_id ON outb
 CREATE OR REPLACE FUNCTION reconciliation_status() RETURNS TABLE (
     destination text, consumer_id text, checked_through bigint, behind bigint, in_transit bigint, missing bigint, unexplained bigint,
     acknowledged bigint, undecidable bigint, expired bigint, not_checked text, topic_checking boolean, topic_error text,
-    topic_checked_at bigint
+    topic_checked_at bigint, stall text
 ) LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET jit = off
 AS $$
     WITH subject (destination, consumer_id) AS (
@@ -326,7 +331,16 @@ AS $$
                 WHEN a.destination IS NULL OR a.consumer_id = '' AND a.server IS NULL THEN 'NOT_STARTED' END,
            a.report_id IS NOT NULL, CASE WHEN a.report_id IS NOT NULL AND v.state IS DISTINCT FROM 'DONE'
                                          THEN CASE WHEN v.report_id IS NULL THEN 'the verification has expired' ELSE v.error END END,
-           (extract(epoch FROM a.topic_checked_at) * 1000000)::bigint
+           (extract(epoch FROM a.topic_checked_at) * 1000000)::bigint,
+           -- A consumer subscribes to a destination's new topic only once it has finished the old one.
+           CASE WHEN s.consumer_id <> '' AND a.in_transit <> '{}' AND NOT EXISTS (
+                        SELECT FROM outbox_destination d JOIN inbox_subscription i ON i.topic = d.topic COLLATE "C"
+                         WHERE d.destination = s.destination AND i.consumer_id = s.consumer_id AND i.moved_to IS NULL)
+                 AND EXISTS (SELECT FROM outbox_event e WHERE e.position = a.in_transit[1]
+                                AND e.created_at < statement_timestamp() - interval '10 minutes') THEN 'OLD_TOPIC'
+                WHEN cardinality(a.in_transit) >= 10000
+                 AND (SELECT e.created_at FROM outbox_event e WHERE e.position >= a.checked_below ORDER BY e.position LIMIT 1)
+                     < statement_timestamp() - interval '10 minutes' THEN 'FULL' END
       FROM subject s LEFT JOIN outbox_account a USING (destination, consumer_id) LEFT JOIN counted c USING (destination, consumer_id)
       LEFT JOIN outbox_verification v ON v.report_id = a.report_id
      ORDER BY s.destination, s.consumer_id

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a discrepancy stays open until its event arrives, is resolved or erased, or an operator acknowledges it.
 
-pub use crate::health::accounts::{Account, NotChecked};
+pub use crate::health::accounts::{Account, NotChecked, Stall};
 
 use crate::store::StoreError;
 use async_trait::async_trait;

@@ -54,7 +54,7 @@ fn is_accounted_for(descriptor: &Value) -> bool {
     !reasons.any(|reason| {
         matches!(
             text(&reason["code"]),
-            "EVENTS_MISSING" | "UNEXPLAINED_RECORDS"
+            "EVENTS_MISSING" | "UNEXPLAINED_RECORDS" | "RECONCILIATION_STALLED"
         )
     })
 }

@@ -6,7 +6,7 @@ use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::actions::{Invocation, Rejection};
 use application_core::operator::ports::reconciliation::{
-    Account, Discrepancy, DiscrepancyFilter, NotChecked, ReconciliationStore, Step,
+    Account, Discrepancy, DiscrepancyFilter, NotChecked, ReconciliationStore, Stall, Step,
 };
 use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
 use application_core::operator::ports::{ActionContext, ControlTransaction as _};
@@ -178,6 +178,11 @@ fn account(row: Columns<'_>) -> Decoded<Account> {
         topic_pending: row.get("topic_checking")?,
         topic_error: row.get("topic_error")?,
         topic_checked_at: row.optional_instant("topic_checked_at")?,
+        stall: row.optional_variant("stall", |name| match name {
+            "FULL" => Some(Stall::Full),
+            "OLD_TOPIC" => Some(Stall::OldTopic),
+            _ => None,
+        })?,
     })
 }
 

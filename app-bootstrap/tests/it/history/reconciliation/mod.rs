@@ -179,6 +179,48 @@ async fn retention_keeps_missing_events_and_counts_unchecked_ones() {
     assert_eq!(texts(&scene, retention).await, ["1"]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn reports_a_full_account_and_a_consumer_on_an_old_topic() {
+    let scene = scene().await;
+    let age = "SET session_replication_role = replica; \
+               UPDATE countersign.outbox_event SET created_at = created_at - interval '11 minutes'";
+    let stalls = "SELECT stall FROM countersign.reconciliation_status() WHERE stall IS NOT NULL";
+    sql(&scene, &events(1, 1)).await;
+    let fill = "INSERT INTO countersign.outbox_account (destination, consumer_id, checked_below, in_transit) \
+                VALUES ('shop-events', '', 0, ARRAY(SELECT generate_series(-10000::bigint, -1)))";
+    sql(&scene, fill).await;
+    assert!(texts(&scene, stalls).await.is_empty());
+    sql(&scene, age).await;
+    assert_eq!(texts(&scene, stalls).await, ["FULL"]);
+    sql(&scene, "DELETE FROM countersign.outbox_account").await;
+
+    let billing = Billing::subscribe(&scene, "").await;
+    let serving = scene.serve_fast();
+    billing.receives(1).await;
+    balances(&scene, 2).await;
+    assert_eq!(serving.stop().await, Some(0));
+    let topic = format!("{}.new", scene.topic);
+    scene.create_topic(&topic, 1).await;
+    let setting = |topic: &str| format!("topic = \"{topic}\"");
+    scene.edit(&setting(&scene.topic), &setting(&topic));
+    scene.run(&["contracts", "publish"]);
+    sql(&scene, &events(2, 2)).await;
+    sql(&scene, age).await;
+    // The subscription stays on the old topic while no process has it.
+    scene.edit("[subscriptions.billing]", "[subscriptions.other]");
+    let serving = scene.serve_fast();
+    describes(&scene, Some("RECONCILIATION_STALLED")).await;
+    assert_eq!(texts(&scene, stalls).await, ["OLD_TOPIC"]);
+    assert_eq!(serving.stop().await, Some(0));
+
+    scene.edit("[subscriptions.other]", "[subscriptions.billing]");
+    let _serving = scene.serve_fast();
+    eventually("the stall ends", async || {
+        texts(&scene, stalls).await.is_empty().then_some(())
+    })
+    .await;
+}
+
 mod soak {
     use super::{Billing, describes, events, ids, lists, open_writer, scene, sql, wait_for};
     use sqlx::Executor as _;

@@ -6,7 +6,9 @@
 
 use crate::account::account;
 use crate::consumers::{Consumers, is_one};
-use crate::evidence::{committed, number, number_of, topic};
+use crate::evidence::{
+    KEEP_DISCREPANCIES, assert_no_discrepancy, committed, number, number_of, topic,
+};
 use crate::scene::{Scene, Serving, within};
 use crate::server::{Server, go_on, is_stopped, stop};
 use crate::writers::{BUSY, Writers, prepare};
@@ -66,6 +68,12 @@ async fn every_event_is_accounted_for_whatever_fails() {
     scene.prepare();
     prepare(&scene).await;
     scene.connect().await.execute(WINDOWS_STAY).await.unwrap();
+    scene
+        .connect()
+        .await
+        .execute(KEEP_DISCREPANCIES)
+        .await
+        .unwrap();
     let acts = number(&scene, ACTS).await;
 
     let mut relays = [(); 3].map(|()| scene.serve());
@@ -123,6 +131,7 @@ async fn every_event_is_accounted_for_whatever_fails() {
     ];
     assert!(!kinds.contains(&0), "{told:?}");
     consumers.finish().await;
+    assert_no_discrepancy(&scene).await;
 }
 
 /// What happened to relays; each was seen to take effect.

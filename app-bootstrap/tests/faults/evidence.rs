@@ -10,8 +10,34 @@ use rdkafka::{Offset, TopicPartitionList};
 use serde::Deserialize;
 use sqlx::{PgConnection, Row as _};
 use std::time::{Duration, Instant};
+use testkit::service::billing::texts;
 
 const PATIENCE: Duration = Duration::from_mins(10);
+
+/// Copies each discrepancy that reconciliation finds to the table `discrepancy`, where even a brief false alarm stays.
+pub(crate) const KEEP_DISCREPANCIES: &str = "
+    CREATE TABLE discrepancy (kind text, consumer_id text, event_id text);
+    CREATE FUNCTION keep_discrepancy() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$
+    BEGIN
+        INSERT INTO public.discrepancy VALUES (new.kind, new.consumer_id, new.event_id);
+        RETURN NULL;
+    END $$;
+    CREATE TRIGGER keep AFTER INSERT ON countersign.outbox_discrepancy FOR EACH ROW EXECUTE FUNCTION keep_discrepancy()";
+
+/// Lets reconciliation examine every remaining event, and asserts that it has found nothing since [`KEEP_DISCREPANCIES`].
+pub(crate) async fn assert_no_discrepancy(scene: &Scene) {
+    const STEP: &str = "SELECT countersign.reconcile('shop-events', false, 10000)::int::bigint";
+    const UNFINISHED: &str = "SELECT count(*) FROM countersign.reconciliation_status()
+                               WHERE behind IS NOT NULL OR not_checked IS NOT NULL";
+    within(
+        PATIENCE,
+        "reconciliation examines every event",
+        async || (number(scene, STEP).await + number(scene, UNFINISHED).await == 0).then_some(()),
+    )
+    .await;
+    let found = "SELECT concat_ws(' ', kind, consumer_id, event_id) FROM discrepancy LIMIT 20";
+    assert_eq!(texts(scene, found).await, [""; 0], "false alarms");
+}
 
 /// One number from a database that may be away for a while.
 pub(crate) async fn number(scene: &Scene, query: &'static str) -> i64 {

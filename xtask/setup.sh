@@ -99,6 +99,7 @@ need build-essential has c++
 need ca-certificates has update-ca-certificates
 need default-jdk-headless has_jdk
 need golang-go has go
+need libfaketime compgen -G '/usr/lib/*/faketime/libfaketime.so.1'
 need maven has mvn
 need postgresql-client has psql
 need procps type -P kill

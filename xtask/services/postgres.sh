@@ -5,6 +5,8 @@
 # FOLDER/url appears when it takes connections. It ends with its standard input, or by a signal to this very
 # process. Started again on the same folder (remove the old url first), it has its data. PostgreSQL refuses root:
 # root hands it and FOLDER to another user, so every folder above FOLDER must be open to all, as /var/tmp is.
+#
+# If FOLDER/clock exists, the server's clock is offset by the seconds in that file, such as +600, and follows changes.
 set -euo pipefail
 source "$(dirname "$0")/fetch.sh"
 folder=$(realpath "$1") port=$2
@@ -39,6 +41,17 @@ ready() {
 # the kernel has its writes.
 if ! is_benchmark && command -v eatmydata > /dev/null; then
     as+=(eatmydata)
+fi
+if [ -e clock ]; then
+    faketime=(/usr/lib/*/faketime/libfaketime.so.1)
+    if [ ! -e "${faketime[0]}" ]; then
+        echo "libfaketime is missing; xtask/setup.sh installs it" >&2
+        exit 1
+    fi
+    export FAKETIME_TIMESTAMP_FILE=$folder/clock FAKETIME_CACHE_DURATION=1 FAKETIME_DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1
+    # Only the server loads the library, because the process that loads it first owns its shared memory.
+    # shellcheck disable=SC2016 # The inner shell expands these.
+    as+=(bash -c 'LD_PRELOAD="${LD_PRELOAD:-} $0" exec "$@"' "${faketime[0]}")
 fi
 umask 077
 announce INT "postgres://postgres:$password@127.0.0.1:$port/postgres" ready

@@ -4,6 +4,7 @@
 //! exits with another code.
 #![forbid(unsafe_code)]
 
+mod admin;
 #[cfg(feature = "containers")]
 mod containers;
 mod count;
@@ -11,6 +12,15 @@ mod deployable;
 mod evidence;
 mod matrix;
 mod nextest;
+// Included by path, because depending on testkit would make this program compile the product first.
+#[path = "../testkit/src/ports.rs"]
+#[expect(
+    unreachable_pub,
+    dead_code,
+    clippy::unwrap_used,
+    reason = "testkit's module"
+)]
+mod ports;
 mod run;
 mod server;
 mod services;
@@ -98,6 +108,11 @@ enum Task {
         /// Decides which fault happens when.
         #[arg(long, default_value_t = 1)]
         seed: u64,
+        /// Run the administration test instead: restores, clones, topic changes and operator actions.
+        #[arg(long, conflicts_with = "minutes")]
+        admin: bool,
+        #[command(flatten)]
+        options: admin::Options,
     },
 }
 
@@ -180,9 +195,18 @@ fn perform(task: Task) -> Result<bool> {
             peers,
             arguments,
         } => bench(&name, peers, &arguments),
-        Task::Faults { minutes, seed } => {
+        Task::Faults {
+            minutes,
+            seed,
+            admin,
+            options,
+        } => {
             setup::install([])?;
-            run::steps(suite::faults(minutes, seed)?, &Services::find()?)
+            let steps = match admin {
+                true => options.steps(seed)?,
+                false => suite::faults(minutes, seed)?,
+            };
+            run::steps(steps, &Services::find()?)
         }
     }
 }
@@ -205,7 +229,7 @@ fn bench(name: &str, peers: bool, arguments: &[String]) -> Result<bool> {
     if peers && target != "outbox" {
         command.arg("--peers");
     } else if peers {
-        let port = server::free_ports(1);
+        let [port] = ports::reserve();
         let connect = peer.insert(Server::spawn(
             "connect",
             port,

@@ -4,8 +4,6 @@
 //! watches its standard input; nothing is ever looked for by name or stopped by a stored process id.
 
 use std::fs::File;
-use std::hash::BuildHasher as _;
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -96,19 +94,6 @@ impl Drop for Server {
         let ended = self.child.wait();
         if let Err(error) = ended.and_then(|_| std::fs::remove_dir_all(&self.folder)) {
             eprintln!("{} was not cleaned up: {error}", self.name);
-        }
-    }
-}
-
-/// The first of `count` consecutive loopback ports that nobody listens on. They lie below those that the
-/// kernel gives to clients, so that no client takes one before the server does.
-pub(crate) fn free_ports(count: u16) -> u16 {
-    loop {
-        let random = std::hash::RandomState::new().hash_one(()) % 12_000;
-        let first = 20_000 + u16::try_from(random).unwrap_or_default();
-        let free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-        if (first..first + count).all(free) {
-            return first;
         }
     }
 }

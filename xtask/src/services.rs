@@ -16,8 +16,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 
-use crate::server::{Server, free_ports, pause};
-use crate::{root, state};
+use crate::server::{Server, pause};
+use crate::{ports, root, state};
 
 const POSTGRES_URL: &str = "COUNTERSIGN_TEST_POSTGRES_URL";
 const KAFKA_BOOTSTRAP: &str = "COUNTERSIGN_TEST_KAFKA_BOOTSTRAP";
@@ -90,8 +90,9 @@ impl Services {
     #[cfg(feature = "containers")]
     fn containers() -> Result<Self> {
         println!("services: containers of the Docker engine");
-        let (postgres, postgres_url) = crate::containers::postgres(free_ports(1))?;
-        let (kafka, kafka_bootstrap) = crate::containers::kafka(free_ports(1))?;
+        let [postgres_port, kafka_port] = ports::reserve();
+        let (postgres, postgres_url) = crate::containers::postgres(postgres_port)?;
+        let (kafka, kafka_bootstrap) = crate::containers::kafka(kafka_port)?;
         Ok(Self {
             variables: variables(&postgres_url, &kafka_bootstrap, &[])?,
             servers: Vec::new(),
@@ -115,14 +116,15 @@ impl Services {
 
     fn processes(versions: &[(&str, &str)]) -> Result<Self> {
         println!("services: processes of this machine");
-        let port = free_ports(3);
+        // Kafka takes two.
+        let [postgres_port, kafka_port, _] = ports::reserve();
         // Autovacuum visits every database once per nap, and tests leave hundreds of them.
         let settings: &[&str] = match versions.contains(&BENCHMARK) {
             true => &[],
             false => &["-c", "autovacuum_naptime=1h"],
         };
-        let mut postgres = Server::spawn("postgres", port, settings, versions)?;
-        let mut kafka = Server::spawn("kafka", port + 1, &[TOPIC], versions)?;
+        let mut postgres = Server::spawn("postgres", postgres_port, settings, versions)?;
+        let mut kafka = Server::spawn("kafka", kafka_port, &[TOPIC], versions)?;
         postgres.wait()?;
         kafka.wait()?;
         let variables = variables(postgres.url(), kafka.url(), versions)?;

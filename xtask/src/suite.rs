@@ -10,7 +10,7 @@ use clap::ValueEnum as _;
 
 use crate::nextest::{self, Selection};
 use crate::run::Step;
-use crate::{cargo, root};
+use crate::{admin, cargo, root};
 
 /// Steps that are run together.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -55,6 +55,8 @@ pub(crate) enum Suite {
     Features,
     /// Ten minutes of fault injection, and the NATS fault tests on clusters.
     Faults,
+    /// Fifty seeds of the administration test.
+    Admin,
 }
 
 /// When a suite runs. CI also runs the default tier; the release tier runs only its own suites.
@@ -95,7 +97,8 @@ impl Suite {
             | Self::Features
             | Self::Benches
             | Self::Releases
-            | Self::Faults => Tier::Release,
+            | Self::Faults
+            | Self::Admin => Tier::Release,
         }
     }
 
@@ -186,6 +189,7 @@ impl Suite {
                 ]
             }
             Self::Faults => faults(10, 1)?,
+            Self::Admin => admin::Options::RELEASE.steps(1)?,
             Self::Xtask => vec![step("xtask and architecture", cargo(), "test -p xtask")],
             Self::Interleavings => {
                 // Everything it needs is compiled for this alone, so it has a folder of its own.
@@ -236,7 +240,7 @@ impl Suite {
 
 /// Fault injection for so many minutes, then the NATS fault tests on three-node clusters.
 pub(crate) fn faults(minutes: u64, seed: u64) -> Result<Vec<Step>> {
-    let mut faults = nextest::run_only("binary(faults)")?;
+    let mut faults = nextest::run_only("binary(faults) and not test(/^admin::soak::/)")?;
     faults
         .args(["--success-output", "immediate", "--test-threads", "2"])
         .env("COUNTERSIGN_FAULT_SECONDS", (minutes * 60).to_string())

@@ -76,7 +76,7 @@ fn assert_fails(scene: &Scene, arguments: &[&str], expected: &str) {
 }
 
 /// A client program of the PostgreSQL version under test.
-fn tool(name: &str) -> Command {
+pub(crate) fn tool(name: &str) -> Command {
     let fetch = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/services/fetch.sh");
     let mut command = Command::new("bash");
     command.args([

@@ -1,13 +1,12 @@
-//! Topic changes under load, and a replaced cluster.
+//! Topic changes under load.
 //!
 //! Invariant checked: every committed event reaches the webhook receiver in its aggregate's order, or was deleted with
 //! its topic and is listed as missed. The runbook's resend delivers the rest.
 
 use crate::scene::{Scene, within};
-use crate::server::Server;
 use crate::writers::{Writers, prepare};
 use crate::{Bounds, Choices};
-use fixture::{Billing, audited, grow, listed, operate, recreate, resend_missed, rows, texts};
+use fixture::{Billing, grow, listed, recreate, resend_missed, rows, texts};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -116,36 +115,4 @@ enum Fault {
     Grow,
     Recreate,
     Kill,
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn stops_on_another_cluster_until_reset() {
-    const CLUSTER: &str = "b3RoZXItY2x1c3Rlci1pZA";
-    let mut other = Server::start("kafka", &["", "1", "", CLUSTER]);
-    let mut scene = Scene::ready().await;
-    let billing = Billing::subscribe(&scene, "").await;
-    let serving = scene.serve();
-    scene.append(0..10).await;
-    billing.receives(10).await;
-    serving.stop().await;
-
-    let brokers = other.url().await;
-    scene.edit(&scene.brokers, &brokers);
-    scene.brokers = brokers;
-    scene.create_topic(&scene.topic, 6).await;
-    let serving = scene.serve();
-    scene.append(0..10).await;
-    rows(&scene, "outbox_waiting", 0).await;
-    listed(&scene, json!({"state": "CLUSTER_CHANGED"})).await;
-    serving.logged("CLUSTER_CHANGED").await;
-    assert_eq!(billing.ids().len(), 10);
-
-    operate(&scene, "subscriptions reset billing");
-    billing.receives(20).await;
-    listed(&scene, json!({"state": "ACTIVE", "clusterId": CLUSTER})).await;
-    assert_eq!(
-        audited(&scene, "reset_subscription").await[0]["topics"][0]["acceptedClusterId"],
-        CLUSTER
-    );
-    assert_eq!(audited(&scene, "cluster_changed").await.len(), 1);
 }

@@ -1,0 +1,177 @@
+//! Processes that are started beside production: on a clone of its database, on another cluster or for another service.
+
+use crate::admin::application::{PAYLOAD, PLACED};
+use crate::admin::database::Sql;
+use crate::admin::kafka::Kafka;
+use crate::admin::oracle;
+use crate::admin::world::{PROFILE, Site, World};
+use crate::scene::{Serving, eventually};
+use crate::server::Server;
+use std::sync::Arc;
+use std::time::Duration;
+use testkit::service::receiver::Receiver;
+
+const STAGING: &str = "staging.toml";
+
+/// A physical copy of the database, served with production's topic and a receiver of its own.
+pub(super) struct Staging {
+    pub(super) process: Serving,
+    pub(super) receiver: Arc<Receiver>,
+    url: String,
+    sql: Sql,
+    _server: Server,
+}
+
+impl Staging {
+    pub(super) async fn start(world: &mut World) -> Self {
+        // Only a member of production's group reveals that the original is alive.
+        world.await_delivery().await;
+        let backup = world.database.base_backup(&[]).await;
+        let mut server = world.database.start_copy(backup).await;
+        let url = testkit::postgres::url(&server.url().await, &world.database_name);
+        let receiver = Receiver::start(Duration::ZERO);
+        let site = Site {
+            database: &url,
+            receiver: Some(&receiver),
+            ..world.site()
+        };
+        world.write_profile(STAGING, &site);
+        Self {
+            process: world.serve(STAGING),
+            receiver,
+            sql: Sql::to(&url),
+            url,
+            _server: server,
+        }
+    }
+
+    /// Appends an event that production must never see.
+    async fn append(&self) {
+        let append = format!("SELECT countersign.append('{PLACED}', 'staging', '{PAYLOAD}')");
+        self.sql.execute(&append).await;
+    }
+
+    /// Waits until the copy is refused, or has taken a record from production.
+    async fn await_refusal(&self, world: &World) {
+        tokio::select! {
+            () = world.await_finding(&self.process, "DATABASE_COPY") => {}
+            () = self.receiver.accepts(1) => panic!("the copy consumes production's records"),
+        }
+    }
+}
+
+pub(super) async fn start_clone(world: &mut World, _: usize) {
+    let staging = Staging::start(world).await;
+    staging.append().await;
+    staging.await_refusal(world).await;
+    world.await_delivery().await;
+    assert!(staging.receiver.requests().is_empty());
+    assert_eq!(staging.process.stop().await, Some(0));
+}
+
+/// Turns a clone into an independent outbox with a topic of its own, as the backup guide says.
+pub(super) async fn detach_clone(world: &mut World, _: usize) {
+    let mut staging = Staging::start(world).await;
+    staging.await_refusal(world).await;
+    assert_eq!(staging.process.stop().await, Some(0));
+    let topic = world.create_topic(world.partitions).await;
+    let site = Site {
+        database: &staging.url,
+        receiver: Some(&staging.receiver),
+        topic: &topic,
+        ..world.site()
+    };
+    world.write_profile(STAGING, &site);
+    world.operate(&format!(
+        "--profile {STAGING} outbox detach --approval CHG-1"
+    ));
+    world.publish_move(STAGING).await;
+    staging.process = world.serve(STAGING);
+    staging.append().await;
+    eventually("the copy delivers its own event", async || {
+        let requests = staging.receiver.requests();
+        let mut aggregates = requests.iter().map(|request| &request.aggregate);
+        aggregates.any(|name| name == "staging").then_some(())
+    })
+    .await;
+    assert_eq!(
+        world.kafka.written(&topic).await,
+        1,
+        "inherited events were sent"
+    );
+    assert_eq!(staging.process.stop().await, Some(0));
+}
+
+/// Starts a relay on production's database whose profile names another Kafka cluster.
+pub(super) async fn start_stray_relay(world: &mut World) -> (Serving, Kafka) {
+    const CLUSTER: &str = "b3RoZXItY2x1c3Rlci1pZA";
+    let start = || Server::start("kafka", &["", "1", "", CLUSTER]);
+    let mut brokers = world.other_cluster.get_or_insert_with(start).url().await;
+    world.await_delivery().await;
+    let site = Site {
+        brokers: &brokers,
+        has_subscriptions: false,
+        ..world.site()
+    };
+    world.write_profile("stray.toml", &site);
+    std::mem::swap(&mut world.scene.brokers, &mut brokers);
+    let scene = &world.scene;
+    // `grow_topic` stops at this number.
+    scene.create_topic(&scene.topic, 6).await;
+    std::mem::swap(&mut world.scene.brokers, &mut brokers);
+    (world.serve("stray.toml"), Kafka::at(&brokers))
+}
+
+pub(super) async fn serve_on_other_cluster(world: &mut World, _: usize) {
+    let (stray, other) = start_stray_relay(world).await;
+    let assert_unused = async || assert_eq!(other.written(&world.scene.topic).await, 0);
+    eventually("the stray relay is refused", async || {
+        assert_unused().await;
+        let reasons = world.readiness(&stray)?["reasons"].to_string();
+        reasons.contains("CLUSTER_CHANGED").then_some(())
+    })
+    .await;
+    world.writers.commit(10).await;
+    assert_unused().await;
+    assert_eq!(stray.stop().await, Some(0));
+}
+
+/// Runs a second service's relay, with its own profile and destination, on the same database.
+pub(super) async fn serve_other_destination(world: &mut World, _: usize) {
+    let (name, topic) = (world.unique_name("stock"), world.create_topic(1).await);
+    let contract = format!("{}.item.counted", name.replace('-', ""));
+    let (ours, theirs) = (world.scene.path(), world.scene.path().join(&name));
+    std::fs::create_dir(&theirs).unwrap();
+    for suffix in ["v1.toml", "v1.schema.json"] {
+        let text =
+            std::fs::read_to_string(ours.join(format!("messaging/contracts/{PLACED}.{suffix}")));
+        let text = text.unwrap().replace("shop-events", &name);
+        std::fs::write(theirs.join(format!("{contract}.{suffix}")), text).unwrap();
+    }
+    let profile = std::fs::read_to_string(ours.join(PROFILE)).unwrap();
+    let (common, _) = profile.split_once("[destinations").unwrap();
+    let profile =
+        format!("{common}contracts = {name:?}\n[destinations.{name}]\ntopic = {topic:?}\n");
+    std::fs::write(ours.join("stock.toml"), profile).unwrap();
+    world
+        .scene
+        .run(&["--profile", "stock.toml", "contracts", "publish"]);
+
+    let neighbour = world.serve("stock.toml");
+    eventually("the other service starts", async || {
+        world.readiness(&neighbour)
+    })
+    .await;
+    // Lanes are shared out within a lease period.
+    world.writers.commit(30).await;
+    let append = format!(
+        "SELECT countersign.append('{contract}', 'item-' || n, '{PAYLOAD}') FROM generate_series(1, 20) AS n"
+    );
+    world.sql.execute(&append).await;
+    eventually("the other service's events are in its topic", async || {
+        (world.kafka.written(&topic).await >= 20).then_some(())
+    })
+    .await;
+    oracle::settle(world).await;
+    assert_eq!(neighbour.stop().await, Some(0));
+}

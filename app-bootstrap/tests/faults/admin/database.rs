@@ -1,0 +1,211 @@
+//! The private PostgreSQL server of a run: backups, restores, failover and its clock.
+//!
+//! Invariant: clients connect through one address, which leads to the current primary.
+
+use crate::line::Line;
+use crate::postgres::tool;
+use crate::scene::eventually;
+use crate::server::{Server, new_folder};
+use sqlx::postgres::{PgPoolOptions, PgRow};
+use sqlx::{AssertSqlSafe, FromRow, PgPool};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use testkit::postgres::{execute, url};
+
+const SETTINGS: &[&str] = &[
+    "--shared_buffers=16MB",
+    "--max_connections=100",
+    "--wal_keep_size=64MB",
+];
+
+pub(super) struct Database {
+    server: Server,
+    line: Line,
+    /// The superuser's URL of the maintenance database.
+    pub(super) server_url: String,
+    /// How many seconds the server's clock is ahead.
+    pub(super) clock_offset: u32,
+}
+
+/// A copy on disk, which is deleted unless it is used.
+pub(super) struct Backup {
+    folder: PathBuf,
+    is_physical: bool,
+}
+
+/// The test's own connections to a database. They survive a restore.
+#[derive(Clone)]
+pub(super) struct Sql(pub(super) PgPool);
+
+impl Database {
+    pub(super) async fn start() -> Self {
+        let folder = new_folder("postgres");
+        std::fs::create_dir(&folder).unwrap();
+        let mut server = start_server(folder, 0).await;
+        let line = Line::to(server.address()).await;
+        let (direct, stable) = (server.address().to_string(), line.address.to_string());
+        Self {
+            server_url: server.url().await.replace(&direct, &stable),
+            server,
+            line,
+            clock_offset: 0,
+        }
+    }
+
+    pub(super) async fn base_backup(&mut self, options: &[&str]) -> Backup {
+        let backup = Backup::empty(true);
+        let (original, data) = (self.server.folder().to_owned(), backup.folder.join("data"));
+        std::fs::copy(original.join("password"), backup.folder.join("password")).unwrap();
+        succeed(
+            tool("pg_basebackup")
+                .args(["--checkpoint=fast", "--no-sync", "--no-manifest", "-d"])
+                .arg(self.server.url().await)
+                .args(options)
+                .arg("-D")
+                .arg(&data),
+        );
+        succeed(
+            Command::new("chown")
+                .args(["-R", "--reference"])
+                .args([original.join("data"), data]),
+        );
+        backup
+    }
+
+    pub(super) fn dump(&self, database: &str) -> Backup {
+        let backup = Backup::empty(false);
+        succeed(
+            tool("pg_dump")
+                .arg("-f")
+                .arg(backup.folder.join("dump"))
+                .arg(url(&self.server_url, database)),
+        );
+        backup
+    }
+
+    /// Starts another server on a physical backup.
+    pub(super) async fn start_copy(&self, mut backup: Backup) -> Server {
+        start_server(std::mem::take(&mut backup.folder), self.clock_offset).await
+    }
+
+    pub(super) async fn restore(&mut self, backup: Backup, database: &str) {
+        if backup.is_physical {
+            let restored = self.start_copy(backup).await;
+            return self.fail_over_to(restored).await;
+        }
+        execute(&self.server_url, "CREATE DATABASE restored").await;
+        succeed(
+            tool("psql")
+                .args(["-Xq1", "-v", "ON_ERROR_STOP=1", "-f"])
+                .arg(backup.folder.join("dump"))
+                .arg(url(&self.server_url, "restored")),
+        );
+        for statement in [
+            format!("ALTER DATABASE {database} ALLOW_CONNECTIONS false"),
+            format!("DROP DATABASE {database} WITH (FORCE)"),
+            format!("ALTER DATABASE restored RENAME TO {database}"),
+        ] {
+            execute(&self.server_url, &statement).await;
+        }
+    }
+
+    /// Cuts every connection, ends the primary and sends clients to `next`.
+    pub(super) async fn fail_over_to(&mut self, next: Server) {
+        self.line.cut().await;
+        self.server = next;
+        self.line.lead_to(self.server.address()).await;
+    }
+
+    /// Steps this server's clock. The machine's clock is not touched.
+    pub(super) async fn set_clock(&mut self, offset: u32) {
+        self.clock_offset = offset;
+        write_clock(self.server.folder(), offset);
+        let sql = Sql::to(&self.server_url);
+        eventually("the database's clock is stepped", async || {
+            let query = "SELECT extract(epoch FROM clock_timestamp())::bigint";
+            let (seconds,): (i64,) = sql.rows(query).await[0];
+            let ahead = seconds - time::OffsetDateTime::now_utc().unix_timestamp();
+            (ahead.abs_diff(offset.into()) < 60).then_some(())
+        })
+        .await;
+    }
+}
+
+impl Backup {
+    fn empty(is_physical: bool) -> Self {
+        let folder = new_folder("postgres");
+        std::fs::create_dir(&folder).unwrap();
+        Self {
+            folder,
+            is_physical,
+        }
+    }
+}
+
+impl Drop for Backup {
+    fn drop(&mut self) {
+        // The path is empty if a server has taken the folder over.
+        let _ = std::fs::remove_dir_all(&self.folder);
+    }
+}
+
+impl Sql {
+    pub(super) fn to(url: &str) -> Self {
+        let options = PgPoolOptions::new().max_connections(4);
+        Self(options.connect_lazy(url).unwrap())
+    }
+
+    pub(super) async fn rows<T>(&self, query: &str) -> Vec<T>
+    where
+        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
+    {
+        let rows = sqlx::query_as(AssertSqlSafe(query)).fetch_all(&self.0);
+        rows.await
+            .unwrap_or_else(|error| panic!("{query}: {error}"))
+    }
+
+    /// The values of a query with one text column.
+    pub(super) async fn texts<C: FromIterator<String>>(&self, query: &str) -> C {
+        let rows = self.rows::<(String,)>(query).await;
+        rows.into_iter().map(|(text,)| text).collect()
+    }
+
+    pub(super) async fn is_true(&self, condition: &str) -> bool {
+        let query = format!("SELECT ({condition}) IS TRUE");
+        self.rows::<(bool,)>(&query).await[0].0
+    }
+
+    pub(super) async fn wait_until(&self, condition: &str) {
+        eventually(condition, async || {
+            self.is_true(condition).await.then_some(())
+        })
+        .await;
+    }
+
+    pub(super) async fn execute(&self, statements: &str) {
+        let result = sqlx::raw_sql(AssertSqlSafe(statements)).execute(&self.0);
+        result
+            .await
+            .unwrap_or_else(|error| panic!("{statements}: {error}"));
+    }
+}
+
+async fn start_server(folder: PathBuf, clock_offset: u32) -> Server {
+    write_clock(&folder, clock_offset);
+    let mut server = Server::start_on(folder, "postgres", SETTINGS);
+    server.url().await;
+    server
+}
+
+fn write_clock(folder: &Path, offset: u32) {
+    // The server must never read half of the file.
+    let draft = folder.join("clock.partial");
+    std::fs::write(&draft, format!("+{offset}\n")).unwrap();
+    std::fs::rename(draft, folder.join("clock")).unwrap();
+}
+
+fn succeed(command: &mut Command) {
+    let output = command.output().unwrap();
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{message}");
+}

@@ -1,0 +1,96 @@
+//! The administration test: restores, clones, topic changes and operator actions in a random order, under writers.
+//!
+//! A seeded generator picks among the [`actions`] that the state allows, after Materialize's Zippy. The [`oracle`]
+//! judges the result. A failed run prints its actions, and the same list can be run again or shortened.
+
+mod actions;
+mod application;
+mod database;
+mod kafka;
+mod operator;
+mod oracle;
+mod soak;
+mod webhook;
+mod world;
+
+use crate::Choices;
+use actions::{ACTIONS, Action};
+use std::time::Instant;
+use world::World;
+
+/// The seed yields a failing receiver, a killed process, added partitions, a restore and a recreated topic. Choose
+/// another one with these if a change to [`ACTIONS`] alters that.
+#[tokio::test(flavor = "multi_thread")]
+async fn accounts_for_every_event_after_a_short_seed() {
+    run_seed(30_125, 7).await;
+}
+
+/// Runs `count` generated actions.
+async fn run_seed(seed: u64, count: usize) {
+    let (mut choices, mut left) = (Choices(seed).branch(), 0..count);
+    run(seed, |world| {
+        left.next()?;
+        let allowed = ACTIONS.iter().filter(|action| (action.is_allowed)(world));
+        let lots = allowed.flat_map(|action| std::iter::repeat_n(action, action.weight));
+        let lots: Vec<_> = lots.collect();
+        Some((lots[choices.below(lots.len())], choices.below(48)))
+    })
+    .await;
+}
+
+/// Runs a comma-separated list of `NAME` or `NAME:PICK`. The seed drives only the writers.
+async fn run_list(seed: u64, list: &str) {
+    let steps: Vec<_> = list.split(',').map(|step| parse(step.trim())).collect();
+    let mut steps = steps.into_iter();
+    run(seed, |_| steps.next()).await;
+}
+
+fn parse(step: &str) -> (&'static Action, usize) {
+    let (name, pick) = step.split_once(':').unwrap_or((step, "0"));
+    let Some(action) = ACTIONS.iter().find(|action| action.name == name) else {
+        let names: Vec<_> = ACTIONS.iter().map(|action| action.name).collect();
+        panic!("unknown action {name:?}; use one of {}", names.join(", "));
+    };
+    let pick = pick.parse();
+    (action, pick.expect("a step is NAME or NAME:NUMBER"))
+}
+
+async fn run(seed: u64, mut next: impl FnMut(&World) -> Option<(&'static Action, usize)>) {
+    // Dropped last, so that it prints after the logs of the processes.
+    let mut history = History {
+        seed,
+        steps: Vec::new(),
+    };
+    let start = Instant::now();
+    let announce = |step: &str| println!("{:5.1} s {step}", start.elapsed().as_secs_f32());
+    let mut world = World::start(&mut Choices(seed)).await;
+    while let Some((action, pick)) = next(&world) {
+        let step = format!("{}:{pick}", action.name);
+        assert!((action.is_allowed)(&world), "{step} is not allowed now");
+        announce(&step);
+        history.steps.push(step);
+        (action.run)(&mut world, pick).await;
+        world.writers.commit(4).await;
+    }
+    announce("final check");
+    world.writers.stop().await;
+    oracle::settle(&mut world).await;
+    let events = world.committed().await.len();
+    world.end().await;
+    announce(&format!("seed {seed} passed with {events} events"));
+}
+
+/// Prints how to repeat a run that failed.
+struct History {
+    seed: u64,
+    steps: Vec<String>,
+}
+
+impl Drop for History {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let (seed, steps) = (self.seed, self.steps.join(","));
+            eprintln!("to repeat: cargo xtask faults --admin --seed {seed} --replay {steps}");
+        }
+    }
+}

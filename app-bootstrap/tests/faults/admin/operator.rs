@@ -1,0 +1,208 @@
+//! An operator who reads the product's status and runs the commands that the runbooks give for it.
+//!
+//! Invariant: the operator acts only on what the product reports. A loss that the product does not report is never
+//! repaired, and so fails the run.
+
+use super::application::Ids;
+use super::world::World;
+use serde_json::Value;
+use std::time::{Duration, Instant};
+use testkit::service::billing::REASON;
+
+/// Notices that stay for a fixed time after an incident and ask for nothing.
+const NOTICES: [&str; 1] = ["TOPIC_RECREATED"];
+
+/// How long resent events have to arrive before the repair is repeated.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(15);
+
+/// What the product says about itself.
+pub(super) struct Status {
+    /// Each process's readiness; null if it does not answer.
+    processes: Vec<Value>,
+    subscriptions: Vec<Value>,
+    /// Reconciliation's accounts for production's destination.
+    accounts: Vec<Value>,
+    discrepancies: Vec<Value>,
+    acknowledged: Vec<Value>,
+}
+
+impl Status {
+    pub(super) fn read(world: &World) -> Self {
+        let processes = world.processes.iter();
+        let processes = processes.map(|process| world.readiness(process).unwrap_or_default());
+        let status = world.query("reconciliation status").pop();
+        let status = status.expect("`reconciliation status` answers");
+        let mut accounts = status["accounts"].as_array().unwrap().clone();
+        accounts.retain(|account| account["destination"] == "shop-events");
+        let list = |counts: &[&str], command| {
+            let has_any = |account: &Value| counts.iter().any(|count| account[count] != 0);
+            match accounts.iter().any(has_any) {
+                true => world.query(command),
+                false => Vec::new(),
+            }
+        };
+        Self {
+            processes: processes.collect(),
+            subscriptions: world.query("subscriptions list"),
+            discrepancies: list(
+                &["missing", "unexplained"],
+                "reconciliation list --limit 100000",
+            ),
+            acknowledged: list(
+                &["acknowledged"],
+                "reconciliation list --acknowledged --limit 100000",
+            ),
+            accounts,
+        }
+    }
+
+    /// Everything that would make an operator look. With `is_idle`, that includes lag and unchecked events.
+    pub(super) fn alarms(&self, is_idle: bool) -> Vec<String> {
+        let mut alarms = Vec::new();
+        for process in &self.processes {
+            if process["ready"] != true {
+                alarms.push("a process is not ready".to_owned());
+            }
+            let reasons = process["reasons"].as_array().into_iter().flatten();
+            let reasons = reasons.filter(|reason| !NOTICES.contains(&text(&reason["code"])));
+            alarms.extend(reasons.map(Value::to_string));
+        }
+        let subscriptions = self.subscriptions.iter().filter(|line| {
+            line["state"] != "ACTIVE" || line["held"] != 0 || (is_idle && line["lag"] != 0)
+        });
+        let accounts = self.accounts.iter().filter(|account| {
+            let state = text(&account["state"]);
+            match is_idle {
+                true => state != "CHECKED" || account["inTransit"] != 0,
+                false => state != "CHECKED" && state != "CHECKING",
+            }
+        });
+        alarms.extend(subscriptions.chain(accounts).map(Value::to_string));
+        alarms
+    }
+
+    /// The events that are listed as missing for this subscription, or for all of them.
+    pub(super) fn missing(&self, subscription: &str) -> Ids {
+        let listed = self.discrepancies.iter().filter(|one| {
+            let name = &one["subscription"];
+            !is_unexplained(one) && (name.is_null() || name == subscription)
+        });
+        listed.map(event_id).collect()
+    }
+
+    /// The records that are listed as having no event, acknowledged or not.
+    pub(super) fn unexplained(&self) -> Ids {
+        let all = self.discrepancies.iter().chain(&self.acknowledged);
+        all.filter(|one| is_unexplained(one))
+            .map(event_id)
+            .collect()
+    }
+}
+
+/// Runs the commands that this status calls for.
+pub(super) async fn respond(world: &mut World, status: &Status) {
+    for line in &status.subscriptions {
+        let name = text(&line["name"]);
+        // A restore brings a retired subscription back.
+        if world.former_names.contains_key(name) {
+            retire(world, name).await;
+            continue;
+        }
+        if line["state"] == "LOG_TRUNCATED" {
+            assert!(world.losses.caused > 0, "false alarm: {line}");
+            attempt(world, &format!("subscriptions reset {name}"));
+        }
+        if line["held"] != 0 {
+            let retry = "inbox retry --all --no-input --failure HANDLER_FAILED --subscription";
+            attempt(world, &format!("{retry} {name}"));
+        }
+    }
+    let (unexplained, missing): (Vec<_>, Vec<_>) = status
+        .discrepancies
+        .iter()
+        .partition(|one| is_unexplained(one));
+    if !unexplained.is_empty() {
+        attempt(world, "reconciliation acknowledge --kind UNEXPLAINED");
+    }
+    let repaired_at = world.books.repaired_at;
+    let is_overdue = repaired_at.is_none_or(|time| time.elapsed() > REPAIR_INTERVAL);
+    if missing
+        .iter()
+        .any(|one| is_overdue || one["resentAt"].is_null())
+    {
+        attempt(world, "reconciliation repair");
+        world.books.repaired_at = Some(Instant::now());
+    }
+    let dead_letters = world.kafka.written(&dead_letter_topic(world)).await;
+    if dead_letters > world.books.replayed_dead_letters {
+        replay_dead_letters(world).await;
+    }
+}
+
+/// Retires a former subscription, and transfers its records if it was renamed. Returns whether that was accepted.
+pub(super) async fn retire(world: &World, name: &str) -> bool {
+    // Stands in for the minute that has to pass since its last report.
+    let age = format!(
+        "UPDATE countersign.inbox_partition SET reported_at = reported_at - interval '1 hour' WHERE consumer_id = '{name}'"
+    );
+    world.sql.execute(&age).await;
+    let transfer = world.former_names[name].as_ref();
+    let transfer = transfer.map_or_else(String::new, |to| format!(" --transfer-to {to}"));
+    attempt(
+        world,
+        &format!("subscriptions retire {name}{transfer} --approval CHG-1"),
+    )
+}
+
+pub(super) fn dead_letter_topic(world: &World) -> String {
+    world.webhooks[1].dead_letter_topic.clone().unwrap()
+}
+
+pub(super) async fn replay_dead_letters(world: &mut World) {
+    let topic = dead_letter_topic(world);
+    world.books.replayed_dead_letters = world.kafka.written(&topic).await;
+    let selection = format!("{} --topic {topic}", world.webhooks[1].name);
+    replay(world, &selection).await;
+}
+
+/// Counts, begins and awaits a replay. Returns its id.
+pub(super) async fn replay(world: &mut World, selection: &str) -> String {
+    let id = world.unique_name("replay");
+    let column =
+        |name| format!("(SELECT {name} FROM countersign.inbox_replay WHERE replay_id = '{id}')");
+    let counted = format!("{} IS NOT NULL", column("matched"));
+    let done = format!("{} = 'DONE'", column("state"));
+    println!("        operator: replay {selection}");
+    world.operate(&format!("replay count {selection} --key {id}"));
+    world.sql.wait_until(&counted).await;
+    world.operate(&format!("replay begin {id}"));
+    world.sql.wait_until(&done).await;
+    id
+}
+
+/// Runs a command that the product may refuse, because the status has changed since it was read.
+fn attempt(world: &World, command: &str) -> bool {
+    let arguments: Vec<_> = command.split(' ').chain(REASON).collect();
+    let output = world.scene.output(&arguments);
+    let message = String::from_utf8_lossy(&output.stderr);
+    let refusal = message.lines().last().filter(|_| !output.status.success());
+    println!(
+        "        operator: {command} {}",
+        refusal.unwrap_or_default()
+    );
+    output.status.success()
+}
+
+fn is_unexplained(discrepancy: &Value) -> bool {
+    discrepancy["kind"] == "UNEXPLAINED"
+}
+
+fn event_id(discrepancy: &Value) -> String {
+    text(&discrepancy["eventId"]).to_owned()
+}
+
+fn text(value: &Value) -> &str {
+    value
+        .as_str()
+        .unwrap_or_else(|| panic!("{value} is no text"))
+}

@@ -1,0 +1,260 @@
+//! Judges the product by the application's tables, the topic and the receivers' logs.
+//!
+//! Invariant checked: every event whose commit survives reaches every consumer in its aggregate's order, unless it was
+//! skipped or erased. After a loss it may arrive late, but only through commands that the product's status calls for.
+//! Records of lost commits are listed, and once everything has arrived no alarm remains.
+
+use super::application::{Ids, LEDGER, PAID, PLACED};
+use super::operator::{Status, dead_letter_topic, respond};
+use super::webhook::Behaviour;
+use super::world::World;
+use crate::pass;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// How long the product has to deliver or report an event.
+const LIMIT: Duration = Duration::from_mins(2);
+
+/// A row of `written`.
+struct Event {
+    id: String,
+    contract: String,
+    aggregate: String,
+    sequence: i64,
+}
+
+/// A consumer's obligations and what it has received.
+struct Account {
+    name: String,
+    contracts: &'static [&'static str],
+    received: Vec<String>,
+    excused: Ids,
+    late: Ids,
+}
+
+/// Ends the test's own faults, follows the product's advice, and checks everything that was committed before the call.
+pub(super) async fn settle(world: &mut World) {
+    for webhook in &mut world.webhooks {
+        webhook.behave(Behaviour::Accept);
+    }
+    if !world.is_consuming() {
+        let (processes, _) = world.stop_all().await;
+        world.start_all(processes, true);
+    }
+    // In this order, a record without an event can only belong to a lost commit.
+    let records = Ids::from_iter(world.kafka.event_ids(&world.scene.topic).await);
+    let due = events(world).await;
+    let lost_commits = &records - &due.iter().map(|event| event.id.clone()).collect();
+
+    poll(world, async |world, status| {
+        let is_idle = world.writers.are_stopped();
+        let mut problems = status.alarms(is_idle);
+        let claims_completion = is_idle && problems.is_empty();
+        for (name, ids) in missing(world, &due).await {
+            let problem = format!("{name} lacks {}", sample(&ids));
+            // A dead letter counts as reported.
+            let is_excusable = name == world.webhooks[1].name;
+            assert!(!claims_completion || is_excusable, "healthy, but {problem}");
+            problems.push(problem);
+        }
+        let unlisted = &lost_commits - &world.books.reported_unexplained;
+        if !unlisted.is_empty() {
+            problems.push(format!(
+                "lost commits are not listed: {}",
+                sample(&unlisted)
+            ));
+        }
+        if !problems.is_empty() {
+            respond(world, status).await;
+        }
+        problems
+    })
+    .await;
+    world.losses.repaired = world.losses.caused;
+    check_receptions(world, &due).await;
+}
+
+/// Waits until reconciliation lists every event that is missing, with no operator's help. There must be one.
+pub(super) async fn await_report(world: &mut World) {
+    let due = events(world).await;
+    poll(world, async |world, status| {
+        let missing = missing(world, &due).await;
+        assert!(!missing.is_empty(), "no event was lost");
+        let unlisted = missing.into_iter().filter_map(|(name, ids)| {
+            let ids = &ids - &status.missing(&name);
+            (!ids.is_empty()).then(|| format!("not listed for {name}: {}", sample(&ids)))
+        });
+        unlisted.collect()
+    })
+    .await;
+    for process in &world.processes {
+        world.await_finding(process, "EVENTS_MISSING").await;
+    }
+}
+
+/// Reads the status until `judge` finds no problem. A false report fails at once.
+async fn poll(world: &mut World, mut judge: impl AsyncFnMut(&mut World, &Status) -> Vec<String>) {
+    let (start, mut next_notice) = (Instant::now(), Duration::from_secs(15));
+    loop {
+        let status = Status::read(world);
+        world
+            .books
+            .reported_unexplained
+            .extend(status.unexplained());
+        check_for_false_alarms(world).await;
+        let problems = judge(world, &status).await;
+        if problems.is_empty() {
+            return;
+        }
+        assert!(
+            start.elapsed() < LIMIT,
+            "after {LIMIT:?}, with {} alarms: {problems:#?}",
+            status.alarms(false).len()
+        );
+        if start.elapsed() > next_notice {
+            next_notice *= 2;
+            println!("        waiting: {}", problems.join("; "));
+        }
+        pass(Duration::from_secs(1).max(start.elapsed() / 10)).await;
+    }
+}
+
+async fn check_for_false_alarms(world: &World) {
+    let found = "SELECT event_id, kind, consumer_id, event_id IN (SELECT event_id FROM written) FROM discrepancy";
+    for (id, kind, consumer, exists) in world
+        .sql
+        .rows::<(String, String, String, bool)>(found)
+        .await
+    {
+        let is_plausible = match kind.as_str() {
+            "UNEXPLAINED" => !exists,
+            _ => world.books.exposed.contains(&id),
+        };
+        assert!(is_plausible, "false alarm: {id} is {kind} {consumer}");
+    }
+}
+
+async fn check_receptions(world: &World, due: &[Event]) {
+    let records = Ids::from_iter(world.kafka.event_ids(&world.scene.topic).await);
+    let dead_letters = world.kafka.event_ids(&dead_letter_topic(world)).await;
+    let mut accounts = accounts(world).await;
+    let submitted = world.writers.submitted();
+    let foreign = &records - &submitted;
+    assert!(foreign.is_empty(), "never committed here: {foreign:?}");
+    if !world.books.topic_has_changed {
+        let ids: Ids = due.iter().map(|event| event.id.clone()).collect();
+        let absent = &(&ids - &records) - &world.books.erased;
+        assert!(absent.is_empty(), "not in the topic: {absent:?}");
+    }
+    accounts[1].late.extend(dead_letters);
+    for account in &accounts {
+        let (name, received) = (&account.name, Ids::from_iter(account.received.clone()));
+        let foreign = &received - &submitted;
+        assert!(foreign.is_empty(), "{name} received {foreign:?}");
+        if name == LEDGER {
+            assert_eq!(received.len(), account.received.len(), "repeated effects");
+        }
+        assert_eq!(account.misplaced(due), [""; 0], "at {name}");
+    }
+}
+
+async fn events(world: &World) -> Vec<Event> {
+    let query = "SELECT event_id, contract, aggregate, sequence FROM written";
+    let rows = world.sql.rows(query).await.into_iter();
+    let events = rows.map(|(id, contract, aggregate, sequence)| Event {
+        id,
+        contract,
+        aggregate,
+        sequence,
+    });
+    events.collect()
+}
+
+/// The events that each consumer still lacks.
+async fn missing(world: &World, due: &[Event]) -> BTreeMap<String, Ids> {
+    let accounts = accounts(world).await.into_iter();
+    let missing = accounts.map(|account| (account.name.clone(), account.missing(due)));
+    missing.filter(|(_, ids)| !ids.is_empty()).collect()
+}
+
+/// The webhooks' accounts in their order, then the Rust consumer's.
+async fn accounts(world: &World) -> Vec<Account> {
+    let webhooks = world.webhooks.iter().map(|webhook| Account {
+        name: webhook.name.clone(),
+        contracts: webhook.contracts,
+        received: webhook.received(),
+        excused: &webhook.excused | &world.books.erased,
+        late: webhook.late.clone(),
+    });
+    let ledger = Account {
+        name: LEDGER.to_owned(),
+        contracts: &[PLACED, PAID],
+        received: world.effects().await,
+        excused: world.books.erased.clone(),
+        late: world.books.late_in_ledger.clone(),
+    };
+    webhooks.chain([ledger]).collect()
+}
+
+impl Account {
+    fn missing(&self, due: &[Event]) -> Ids {
+        let subscribed = due.iter().filter(|event| self.subscribes_to(event));
+        let owed: Ids = subscribed.map(|event| event.id.clone()).collect();
+        &(&owed - &self.excused) - &Ids::from_iter(self.received.clone())
+    }
+
+    /// Events that were not subscribed to, or that first arrived after a later event of their aggregate.
+    fn misplaced(&self, due: &[Event]) -> Vec<String> {
+        let mut unseen: BTreeMap<_, _> = due.iter().map(|event| (&event.id, event)).collect();
+        let (mut latest, mut misplaced) = (BTreeMap::new(), Vec::new());
+        for event in self.received.iter().filter_map(|id| unseen.remove(id)) {
+            let (id, sequence) = (&event.id, event.sequence);
+            let latest = latest.entry(&event.aggregate).or_insert(0);
+            let may_be_late = self.late.contains(id) || self.excused.contains(id);
+            if !self.subscribes_to(event) {
+                misplaced.push(format!("{id} is a {}", event.contract));
+            } else if sequence < *latest && !may_be_late {
+                let aggregate = &event.aggregate;
+                misplaced.push(format!("{id}: {sequence} of {aggregate} after {latest}"));
+            }
+            *latest = sequence.max(*latest);
+        }
+        misplaced
+    }
+
+    fn subscribes_to(&self, event: &Event) -> bool {
+        self.contracts.contains(&event.contract.as_str())
+    }
+}
+
+fn sample(ids: &Ids) -> String {
+    let first: Vec<_> = ids.iter().take(3).collect();
+    format!("{} events, such as {first:?}", ids.len())
+}
+
+#[test]
+fn finds_missing_reordered_and_unsubscribed_events() {
+    let event = |(sequence, contract): (i64, &str)| Event {
+        id: format!("e{sequence}"),
+        contract: contract.to_owned(),
+        aggregate: "order".to_owned(),
+        sequence,
+    };
+    let due = [(1, PLACED), (2, PLACED), (3, PLACED), (4, PAID)].map(event);
+    let account = |received: &str| Account {
+        name: "billing".to_owned(),
+        contracts: &[PLACED],
+        received: received.split(' ').map(str::to_owned).collect(),
+        excused: Ids::new(),
+        late: Ids::new(),
+    };
+    let sound = account("e1 e2 e1 e3");
+    assert!(sound.missing(&due).is_empty() && sound.misplaced(&due).is_empty());
+    assert_eq!(account("e1 e3").missing(&due), Ids::from(["e2".to_owned()]));
+    assert_eq!(account("e4").misplaced(&due), ["e4 is a shop.order.paid"]);
+
+    let mut reordered = account("e1 e3 e2");
+    assert_eq!(reordered.misplaced(&due), ["e2: 2 of order after 3"]);
+    reordered.late.insert("e2".to_owned());
+    assert_eq!(reordered.misplaced(&due), [""; 0]);
+}

@@ -1,0 +1,51 @@
+//! The run that `cargo xtask faults --admin` asks for, and lists of actions that once lost events.
+
+use super::{run_list, run_seed};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn runs_the_requested_actions() {
+    let variable = |name| std::env::var(format!("COUNTERSIGN_ADMIN_{name}")).ok();
+    let seed = variable("SEED").map_or(1, |seed| seed.parse().unwrap());
+    let count = variable("ACTIONS").map_or(25, |count| count.parse().unwrap());
+    match variable("REPLAY") {
+        Some(list) => run_list(seed, &list).await,
+        None => run_seed(seed, count).await,
+    }
+}
+
+macro_rules! scenarios {
+    ($($name:ident: $list:literal;)*) => {$(
+        #[tokio::test(flavor = "multi_thread")]
+        async fn $name() {
+            super::run_list(1, $list).await;
+        }
+    )*};
+}
+
+mod survives {
+    scenarios! {
+        a_restore_of_unread_events: "stop_consumers, back_up, start_consumers, settle, restore:1";
+        a_restored_dump_of_unread_events: "fail_receiver, back_up:1, scale, restore:0";
+        a_promoted_standby: "promote_standby";
+        a_clone: "start_clone, detach_clone";
+        a_relay_on_another_cluster: "serve_on_other_cluster";
+        a_second_service: "serve_other_destination";
+        a_move_with_unread_events: "fail_receiver, stop_consumers, move_topic";
+        a_corrected_clock: "scale, step_clock, kill_process, step_clock";
+        retention_of_unread_records: "stop_consumers, truncate_topic";
+        a_rename_with_stored_records: "reject_aggregate, rename_subscription";
+        an_erased_dead_letter: "erase_dead_letter";
+    }
+}
+
+/// With one safeguard disabled, reconciliation alone must list the lost events, and its repair must deliver them.
+mod reports_loss {
+    scenarios! {
+        in_a_restore: "restore_without_checkpoints, await_report";
+        to_a_clone: "clone_without_detection, await_report";
+        to_another_cluster: "split_without_cluster_check, await_report";
+        in_a_move: "move_without_following, await_report";
+        of_an_inbox_row: "delete_inbox_row, await_report";
+        of_a_queue_row: "delete_queue_row, await_report";
+    }
+}

@@ -1,0 +1,103 @@
+//! A webhook subscription and its receiver.
+
+use super::application::Ids;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use testkit::service::receiver::{Receiver, Request};
+
+/// The file with the header that authenticates requests.
+pub(super) const SECRET_FILE: &str = "headers";
+
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Behaviour {
+    Accept,
+    Fail,
+    Throttle,
+    /// Rejects the events of one aggregate.
+    Reject(String),
+}
+
+pub(super) struct Webhook {
+    pub(super) name: String,
+    pub(super) contracts: &'static [&'static str],
+    pub(super) dead_letter_topic: Option<String>,
+    pub(super) receiver: Arc<Receiver>,
+    behaviour: Behaviour,
+    /// Events that it need not receive: they were skipped, or gone before it subscribed.
+    pub(super) excused: Ids,
+    /// Events that it may receive after later ones of their aggregate.
+    pub(super) late: Ids,
+}
+
+impl Webhook {
+    pub(super) fn new(name: &str, contracts: &'static [&'static str]) -> Self {
+        Self {
+            name: name.to_owned(),
+            contracts,
+            dead_letter_topic: None,
+            receiver: Receiver::start(Duration::ZERO),
+            behaviour: Behaviour::Accept,
+            excused: Ids::new(),
+            late: Ids::new(),
+        }
+    }
+
+    pub(super) fn behaviour(&self) -> &Behaviour {
+        &self.behaviour
+    }
+
+    pub(super) fn behave(&mut self, behaviour: Behaviour) {
+        self.behaviour = behaviour.clone();
+        self.receiver
+            .answer(move |aggregate, earlier| match &behaviour {
+                Behaviour::Fail => "503 Service Unavailable",
+                Behaviour::Throttle if earlier.is_multiple_of(12) => "429 Too Many Requests",
+                Behaviour::Reject(poison) if poison == aggregate => "422 Unprocessable Content",
+                _ => "200 OK",
+            });
+    }
+
+    /// The ids of the accepted requests, in order and with duplicates.
+    pub(super) fn received(&self) -> Vec<String> {
+        let requests = self.receiver.requests();
+        let accepted = requests.iter().filter(|request| request.accepted);
+        accepted.map(event_id).collect()
+    }
+
+    pub(super) fn refusals(&self) -> usize {
+        let requests = self.receiver.requests();
+        requests.iter().filter(|request| !request.accepted).count()
+    }
+
+    /// Its table in a profile. Requests go to `receiver`.
+    pub(super) fn table(&self, folder: &Path, receiver: &Receiver) -> String {
+        let dead_letters = self.dead_letter_topic.as_ref();
+        format!(
+            r#"
+[subscriptions.{}]
+destination = "shop-events"
+contracts = {:?}
+url = "http://{}/events"
+secret = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
+headers = "secret://file{}"
+retry-schedule = {:?}
+{}
+"#,
+            self.name,
+            self.contracts,
+            receiver.address,
+            folder.join(SECRET_FILE).display(),
+            ["1s"; 8],
+            dead_letters.map_or_else(String::new, |topic| format!(
+                "dead-letter-topic = {topic:?}"
+            )),
+        )
+    }
+}
+
+fn event_id(request: &Request) -> String {
+    let mut headers = request.head.lines();
+    let id = headers.find_map(|line| line.strip_prefix("webhook-id: "));
+    id.unwrap().to_owned()
+}

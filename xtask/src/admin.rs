@@ -1,0 +1,59 @@
+//! `cargo xtask faults --admin`: runs the administration test in `app-bootstrap/tests/faults/admin`.
+//!
+//! Invariant: each seed is a step of its own, so one failure neither hides nor stops the others.
+
+use anyhow::Result;
+
+use crate::nextest;
+use crate::run::Step;
+
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// With --admin: the number of actions for each seed.
+    #[arg(long, default_value_t = 25, requires = "admin", value_parser = clap::value_parser!(u64).range(1..=1000))]
+    actions: u64,
+    /// With --admin: the number of consecutive seeds to run.
+    #[arg(long, default_value_t = 1, requires = "admin", value_parser = clap::value_parser!(u64).range(1..=1000))]
+    seeds: u64,
+    /// With --admin: run these comma-separated actions, as a failed run prints them.
+    #[arg(long, value_name = "ACTIONS", requires = "admin", conflicts_with_all = ["actions", "seeds"])]
+    replay: Option<String>,
+    /// With --admin: disable each identity rule in turn, and expect reconciliation to report the loss.
+    #[arg(long, requires = "admin", conflicts_with_all = ["actions", "seeds", "replay"])]
+    without_rules: bool,
+}
+
+impl Options {
+    /// The run of the release tier.
+    pub(crate) const RELEASE: Self = Self {
+        actions: 25,
+        seeds: 50,
+        replay: None,
+        without_rules: false,
+    };
+
+    pub(crate) fn steps(&self, first_seed: u64) -> Result<Vec<Step>> {
+        if self.without_rules {
+            let tests = "binary(faults) and test(/^admin::soak::reports_loss::/)";
+            let mut command = nextest::run_only(tests)?;
+            command.args(["--test-threads", "2"]);
+            return Ok(vec![Step::new("administration without rules", command)]);
+        }
+        let seeds = (0..self.seeds).map(|number| first_seed.wrapping_add(number));
+        seeds.map(|seed| self.step(seed)).collect()
+    }
+
+    fn step(&self, seed: u64) -> Result<Step> {
+        let test = "binary(faults) and test(=admin::soak::runs_the_requested_actions)";
+        let mut command = nextest::run_only(test)?;
+        command
+            .args(["--success-output", "immediate"])
+            .env("COUNTERSIGN_ADMIN_SEED", seed.to_string())
+            .env("COUNTERSIGN_ADMIN_ACTIONS", self.actions.to_string());
+        match &self.replay {
+            Some(list) => command.env("COUNTERSIGN_ADMIN_REPLAY", list),
+            None => command.env_remove("COUNTERSIGN_ADMIN_REPLAY"),
+        };
+        Ok(Step::new(format!("administration, seed {seed}"), command))
+    }
+}

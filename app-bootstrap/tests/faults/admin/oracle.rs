@@ -12,8 +12,8 @@ use crate::pass;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// How long the product has to deliver or report an event.
-const LIMIT: Duration = Duration::from_mins(2);
+/// How long the product has to deliver or report an event. An interrupted topic verification alone waits 90 seconds.
+const LIMIT: Duration = Duration::from_mins(4);
 
 /// A row of `written`.
 struct Event {

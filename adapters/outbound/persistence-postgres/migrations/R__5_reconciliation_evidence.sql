@@ -133,13 +133,19 @@ CREATE OR REPLACE FUNCTION consumer_progress(name text, consumer text, wanted bi
                    acknowledged_at timestamptz)
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
-    WITH incarnation AS MATERIALIZED (
+    WITH reported AS MATERIALIZED (
+        SELECT p.topic, max(p.reported_at) AS at FROM inbox_partition p WHERE p.consumer_id = consumer GROUP BY p.topic
+    ), incarnation AS MATERIALIZED (
         SELECT t.incarnation, t.topic, t.first_seen_at, t.last_seen_at,
                lag(t.last_seen_at) OVER (ORDER BY t.incarnation) AS earliest,
                lead(t.first_seen_at) OVER (ORDER BY t.incarnation) AS replaced_at,
                EXISTS (SELECT FROM inbox_subscription s
                         WHERE s.consumer_id = consumer AND s.moved_to IS NULL
-                          AND is_incarnation(t, s.topic, s.cluster_id, s.topic_id)) AS reading,
+                          AND is_incarnation(t, s.topic, s.cluster_id, s.topic_id))
+               -- A consumer that has read only a later topic for a minute has left this one without finishing it.
+               AND NOT EXISTS (SELECT FROM outbox_topic later JOIN reported newer USING (topic), reported older
+                                WHERE later.destination = name AND later.incarnation > t.incarnation AND older.topic = t.topic
+                                  AND newer.at > older.at + interval '1 minute') AS reading,
                EXISTS (SELECT FROM outbox_topic later, inbox_subscription s
                         WHERE later.destination = name AND later.incarnation > t.incarnation AND s.consumer_id = consumer
                           AND s.moved_to IS NULL AND is_incarnation(later, s.topic, s.cluster_id, s.topic_id)) AS left_behind

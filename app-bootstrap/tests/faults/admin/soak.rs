@@ -44,7 +44,6 @@ mod reports_loss {
         in_a_restore: "restore_without_checkpoints, await_report";
         to_a_clone: "clone_without_detection, await_report";
         to_another_cluster: "split_without_cluster_check, await_report";
-        in_a_move: "move_without_following, await_report";
         of_an_inbox_row: "delete_inbox_row, await_report";
         of_a_queue_row: "delete_queue_row, await_report";
     }

@@ -169,6 +169,8 @@ async fn a_detached_copy_with_its_own_topic_receives_nothing_from_production() {
 
     let staging = Billing::subscribe(&copy, "").await;
     operate(&copy, "outbox detach --approval CHG-1");
+    // The copy has inherited the lease of production's relay.
+    rows(&copy, "outbox_worker WHERE lease_until > now()", 0).await;
     copy.run(&["contracts", "publish"]);
     append(&copy, "shop.order.placed", "staging", "a", ORDER).await;
     let _staging = copy.serve_fast();

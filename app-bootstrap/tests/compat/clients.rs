@@ -1,11 +1,8 @@
 //! The released Python, TypeScript, Java and Go test programs on the current database schema.
-//!
-//! They run with the released library, as a service that has not upgraded does, and again with the current library if
-//! it differs.
 
 use crate::release::{checkout, copy_directory, current_files, root, run};
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const MIGRATIONS: &str = "adapters/outbound/persistence-postgres/migrations";
@@ -18,21 +15,16 @@ pub(crate) fn checkout_with_current_schema(commit: &str, test: &str) -> PathBuf 
     tree
 }
 
+/// Runs a released suite with the released library, as a service that has not upgraded does.
+pub(crate) fn run_unchanged_suite(commit: &str, language: &str) {
+    let tree = checkout_with_current_schema(commit, &format!("{language}-unchanged"));
+    test(&tree, language);
+}
+
+/// Runs a released suite with the current library.
 pub(crate) fn run_suite(commit: &str, language: &str) {
     let client = format!("shared-contract/clients/{language}");
     let tree = checkout_with_current_schema(commit, language);
-    // The suites look for the binary in their own tree.
-    fs::create_dir(tree.join("target")).unwrap();
-    std::os::unix::fs::symlink(testkit::built(""), tree.join("target/debug")).unwrap();
-    let git = |arguments: &[&str]| run(Command::new("git").args(arguments).current_dir(&tree));
-    git(&["init", "--quiet"]);
-    let test = || {
-        // The packaging tests copy the files that Git tracks.
-        git(&["add", "--all"]);
-        run(Command::new("sh").arg(tree.join(&client).join("test.sh")))
-    };
-    test();
-
     let is_library = |file: &&str| {
         !file.ends_with(".md") && !file.split(['/', '_', '-', '.']).any(|word| word == "test")
     };
@@ -41,7 +33,6 @@ pub(crate) fn run_suite(commit: &str, language: &str) {
     let current = current_files(&client);
     // npm reads the root manifest when it installs the TypeScript client from a git URL.
     let manifest = (language == "typescript").then_some("package.json");
-    let mut changed = false;
     for file in released
         .lines()
         .chain(current.iter().map(String::as_str))
@@ -50,7 +41,6 @@ pub(crate) fn run_suite(commit: &str, language: &str) {
     {
         let (target, content) = (tree.join(file), fs::read(root().join(file)).ok());
         if fs::read(&target).ok() != content {
-            changed = true;
             fs::create_dir_all(target.parent().unwrap()).unwrap();
             match content {
                 Some(content) => fs::write(target, content).unwrap(),
@@ -58,7 +48,17 @@ pub(crate) fn run_suite(commit: &str, language: &str) {
             }
         }
     }
-    if changed {
-        test();
+    test(&tree, language);
+}
+
+fn test(tree: &Path, language: &str) {
+    // The suites look for the binary in their own tree.
+    fs::create_dir(tree.join("target")).unwrap();
+    std::os::unix::fs::symlink(testkit::built(""), tree.join("target/debug")).unwrap();
+    // The packaging tests copy the files that Git tracks.
+    for arguments in [["init", "--quiet"], ["add", "--all"]] {
+        run(Command::new("git").args(arguments).current_dir(tree));
     }
+    let script = format!("shared-contract/clients/{language}/test.sh");
+    run(Command::new("sh").arg(tree.join(script)));
 }

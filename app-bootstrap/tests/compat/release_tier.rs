@@ -18,6 +18,27 @@ macro_rules! older_releases {
 
 older_releases!(release_acd9e2c = "acd9e2c");
 
+/// Every release's client suites with its own libraries.
+mod unchanged_libraries {
+    macro_rules! suites {
+        ($($name:ident = $language:literal),+) => {
+            $(#[test]
+            fn $name() {
+                for release in crate::release::releases() {
+                    crate::clients::run_unchanged_suite(&release.commit, $language);
+                }
+            })+
+        };
+    }
+
+    suites!(
+        python_client_passes = "python",
+        typescript_client_passes = "typescript",
+        java_client_passes = "java",
+        go_client_passes = "go"
+    );
+}
+
 const AGGREGATES: u64 = 60;
 
 /// A relay of the released binary, which ends with the test.

@@ -106,8 +106,10 @@ CREATE OR REPLACE FUNCTION watch_topic(INOUT account outbox_account, most intege
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    -- A promoted standby or a physical restore has another start time, and a logical one has other files.
-    server  text := concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), pg_relation_filepath('outbox_gate'));
+    -- A promoted standby or a physical restore has another start time, and a logical one has other files. While a database
+    -- is refused, its original goes on publishing, so the end of a refusal is a sign too.
+    server  text := concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), pg_relation_filepath('outbox_gate'),
+                              (SELECT 'refused' FROM refusing_group()));
     latest  integer := (SELECT max(t.incarnation) FROM outbox_topic t WHERE t.destination = account.destination);
     report  outbox_verification;
     items   bigint[];

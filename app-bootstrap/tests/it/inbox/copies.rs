@@ -101,6 +101,10 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
         staging.ids().contains("test").then_some(())
     })
     .await;
+    // It lacks the transactions that the original committed meanwhile, and names them all.
+    rows(&copy, "outbox_discrepancy WHERE kind = 'UNEXPLAINED'", 60).await;
+    finding(&copy, "UNEXPLAINED_RECORDS").await;
+    operate(&copy, "reconciliation acknowledge --kind UNEXPLAINED");
     becomes_ready(&copy).await;
 }
 

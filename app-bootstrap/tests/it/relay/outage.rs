@@ -205,7 +205,12 @@ async fn a_topic_that_is_no_longer_what_it_was_is_said_and_waited_for() {
     assert!(deleted.unwrap()[0].is_ok());
     in_force("the topic is gone").await;
     scene.append(60..80).await;
-    let described = state(&scene, "ACTIVE_NOT_READY").await;
+    // The producer waits for the topic about as long as the relay may be silent, so SILENT can come first.
+    let described = eventually("a cause other than silence", async || {
+        let described = state(&scene, "ACTIVE_NOT_READY").await;
+        (described["reasons"][0]["code"] != "SILENT").then_some(described)
+    })
+    .await;
     assert_eq!(described["reasons"][0]["code"], "DESTINATION_MISSING");
     scene.create_topic(&scene.topic, PARTITIONS).await;
     assert_eq!(scene.records(20).await.len(), 20);

@@ -5,7 +5,7 @@
 use anyhow::Result;
 
 use crate::nextest;
-use crate::run::Step;
+use crate::step::Step;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {

@@ -25,6 +25,7 @@ mod run;
 mod server;
 mod services;
 mod setup;
+mod step;
 mod suite;
 mod workspace;
 
@@ -35,9 +36,9 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 
 use nextest::Selection;
-use run::Step;
 use server::Server;
 use services::Services;
+use step::Step;
 use suite::{Suite, Tier};
 use workspace::{cargo, root, state};
 

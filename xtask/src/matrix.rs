@@ -4,8 +4,9 @@
 
 use anyhow::Result;
 
-use crate::run::{Report, Step};
+use crate::run::Report;
 use crate::services::Services;
+use crate::step::Step;
 use crate::{nextest, setup};
 
 // The first version in each list is the default, which runs beside the other service's versions.

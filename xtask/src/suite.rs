@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use clap::ValueEnum as _;
 
 use crate::nextest::{self, Selection};
-use crate::run::Step;
+use crate::step::Step;
 use crate::{admin, cargo, root};
 
 /// Steps that are run together.

@@ -26,16 +26,6 @@ const SPEAKERS: &[&str] = &[
     "application-core/src/jobs",
 ];
 
-const PARTS: [&str; 7] = [
-    "Meaning",
-    "Impact",
-    "Confirm",
-    "Decide",
-    "Act",
-    "Verify recovery",
-    "Evidence and audit",
-];
-
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
@@ -109,39 +99,44 @@ fn metrics(text: &str) -> Words {
 }
 
 #[test]
-fn every_code_has_a_page_and_every_page_a_code() {
-    // Planned work has a name instead.
-    let (about_codes, planned): (Words, Words) =
-        pages().into_iter().partition(|page| is_code(page));
-    assert_eq!(about_codes, codes());
+fn every_code_has_one_section_and_a_file_that_links_to_it() {
     let index = read("runbooks/README.md");
-    for page in about_codes.union(&planned) {
+    let mut covered = Words::new();
+    for page in pages().into_iter().filter(|page| !is_code(page)) {
+        let text = read(&format!("runbooks/{page}.md"));
         assert!(
             index.contains(&format!("]({page}.md)")),
             "README.md lacks {page}"
         );
+        let title = text.lines().next().unwrap().trim_start_matches("# ");
+        let headings = text.lines().filter_map(|line| line.strip_prefix("## "));
+        for code in headings.filter(|heading| is_code(heading)) {
+            assert!(covered.insert(code.to_owned()), "{code} has two sections");
+            let target = format!("({page}.md#{})", code.to_lowercase());
+            assert!(index.contains(&target), "README.md lacks {target}");
+            // Alerts and the API's `runbook` field name this file.
+            let file = format!("runbooks/{code}.md");
+            let link = format!("[{title}: {code}]{target}\n");
+            if std::env::var_os("COUNTERSIGN_UPDATE").is_some() {
+                std::fs::write(root().join(&file), &link).unwrap();
+            }
+            assert_eq!(read(&file), link, "set COUNTERSIGN_UPDATE=1 to write it");
+        }
     }
+    assert_eq!(covered, codes());
+    let files: Words = pages().into_iter().filter(|page| is_code(page)).collect();
+    assert_eq!(files, covered);
 }
 
 #[test]
-fn every_page_has_the_same_parts() {
-    for page in pages() {
+fn every_runbook_ends_by_checking_for_missing_events() {
+    for page in pages().into_iter().filter(|page| !is_code(page)) {
         let text = read(&format!("runbooks/{page}.md"));
-        let parts: Vec<_> = text
-            .lines()
-            .filter_map(|line| line.strip_prefix("## "))
-            .collect();
-        assert_eq!(parts, PARTS, "{page}");
-        for (_, link) in text
-            .match_indices("](")
-            .map(|(at, _)| text[at + 2..].split_at(0))
-        {
-            let link = link.split([')', '#']).next().unwrap_or_default();
-            assert!(
-                root().join("runbooks").join(link).exists(),
-                "{page}: {link}"
-            );
-        }
+        let (_, last) = text.rsplit_once("\n## ").unwrap();
+        assert!(last.starts_with("Verify recovery\n"), "{page}");
+        let mut commands = last.lines().filter(|line| line.starts_with("countersign "));
+        let proof = "countersign reconciliation status";
+        assert!(commands.next_back().unwrap().starts_with(proof), "{page}");
     }
 }
 

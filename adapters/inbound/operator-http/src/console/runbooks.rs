@@ -15,9 +15,31 @@ const SOURCES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/runbooks.rs
 const INDEX: &str = "README";
 
 static RUNBOOKS: LazyLock<BTreeMap<&str, Runbook>> = LazyLock::new(|| {
-    let rendered = SOURCES.iter().map(|(name, text)| (*name, render(text)));
+    let rendered = SOURCES.iter().map(|(name, text)| {
+        let runbook = excerpt(name).map_or_else(|| render(text), |text| render(&text));
+        (*name, runbook)
+    });
     rendered.collect()
 });
+
+/// The runbook that covers a code, without the sections of its other codes.
+fn excerpt(code: &str) -> Option<String> {
+    let heading = format!("\n## {code}\n");
+    let (_, runbook) = SOURCES.iter().find(|(_, text)| text.contains(&heading))?;
+    let kept = runbook.split("\n## ").filter(|section| {
+        let title = section.lines().next().unwrap_or_default();
+        title == code || !is_code(title)
+    });
+    let text = kept.collect::<Vec<_>>().join("\n## ");
+    Some(text.replacen('\n', &format!(": {code}\n"), 1))
+}
+
+/// Every code has a file of its name, which links to its section.
+fn is_code(word: &str) -> bool {
+    word != INDEX
+        && word.starts_with(char::is_uppercase)
+        && SOURCES.iter().any(|(name, _)| *name == word)
+}
 
 struct Runbook {
     title: String,
@@ -134,7 +156,14 @@ fn render(markdown: &str) -> Runbook {
 
 /// The URL of a Markdown link's target, unless it is a repository file that the console does not serve.
 fn resolve(target: &str) -> Option<String> {
-    if target.starts_with("https://") || target.starts_with('#') {
+    if target.starts_with("https://") {
+        return Some(target.to_owned());
+    }
+    let section = target.split_once('#').map(|(_, id)| id.to_uppercase());
+    if let Some(code) = section.filter(|section| is_code(section)) {
+        return url(&code);
+    }
+    if target.starts_with('#') {
         return Some(target.to_owned());
     }
     let (name, fragment) = target.split_once(".md")?;
@@ -173,6 +202,18 @@ mod tests {
              <a href=\"/console/runbooks\">b</a> c (<code>docs/guides/kafka.md#logins</code>) \
              <a href=\"https://example.org/?a&amp;b\">d</a> e (<code>javascript:x</code>)</p>\n"
         );
+    }
+
+    #[test]
+    fn shows_a_code_with_the_shared_steps_and_without_other_codes() {
+        let (title, html) = find(Some("DOWN.md")).unwrap();
+        assert_eq!(title, "The relay is down or stuck: DOWN");
+        let html = html.into_string();
+        for kept in ["diagnose", "down", "verify-recovery"] {
+            assert!(html.contains(&format!("id=\"{kept}\"")), "{html}");
+        }
+        assert!(!html.contains("id=\"task_failed\""), "{html}");
+        assert!(html.contains("\"/console/runbooks/TASK_FAILED\""), "{html}");
     }
 
     #[test]

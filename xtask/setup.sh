@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing test tools on Debian or Ubuntu, as root or through sudo: setup.sh [EXTRA]...
 #
-# An EXTRA is a suite with tools of its own (console, deny, deployment, lint) or a PostgreSQL major version. On other
+# An EXTRA is a suite with tools of its own (auditable, console, deny, deployment, dist, lint) or a PostgreSQL major version. On other
 # systems it only lists the missing packages. With COUNTERSIGN_TEST_INSTALL=0 it does nothing.
 set -euo pipefail
 [ "${COUNTERSIGN_TEST_INSTALL:-1}" != 0 ] || exit 0
@@ -14,6 +14,10 @@ go_release=1.25.5
 node_release=20.19.5
 nextest_release=0.9.132
 deny_release=0.19.0
+auditable_release=0.7.7
+actionlint_release=1.7.12
+helm_release=4.2.0
+syft_release=1.44.0
 
 has() { command -v "$1" > /dev/null; }
 has_jdk() { [[ $(javac -version 2>&1) =~ javac\ ([0-9]+) ]] && ((BASH_REMATCH[1] >= 17)); }
@@ -82,14 +86,23 @@ install_node() {
     ln -sf "$tools/node/bin/node" "$tools/bin/node"
 }
 
-# install_cargo_tool NAME RELEASE: takes conda-forge's build if possible, because compiling one takes minutes.
-install_cargo_tool() {
-    echo "installing $1 $2"
+# install_tool NAME CONDA_PACKAGE COMMAND...: takes conda-forge's build if possible, because COMMAND compiles for minutes.
+install_tool() {
+    echo "installing $2"
     rm -rf "${tools:?}/$1"
     mkdir -p "$tools/bin"
     { has micromamba && micromamba create --quiet --yes --prefix "$tools/$1" --override-channels \
-        --channel conda-forge "$1=$2"; } || cargo install --quiet --locked --debug --root "$tools/$1" "$1@$2"
+        --channel conda-forge "$2"; } || GOBIN=$tools/$1/bin "${@:3}"
     ln -sf "$tools/$1/bin/$1" "$tools/bin/$1"
+}
+
+install_cargo_tool() {
+    install_tool "$1" "$1=$2" cargo install --quiet --locked --debug --root "$tools/$1" "$1@$2"
+}
+
+# need_go_tool NAME CONDA_NAME MODULE RELEASE
+need_go_tool() {
+    has "$1" || install_tool "$1" "$2=$4" go install "$3/cmd/$1@v$4"
 }
 
 for program in eatmydata git make mount npm openssl perl pgbouncer prometheus strace unzip; do
@@ -113,12 +126,13 @@ need_postgres 15
 for extra in "$@"; do
     case $extra in
         console) need chromium has chromium ;;
-        deny) ;; # Installed below, once there is a compiler.
+        auditable | deny) ;; # Installed below, once there is a compiler.
         deployment) need systemd has systemd-analyze ;;
+        dist) need binutils has readelf ;;
         lint) need shellcheck has shellcheck ;;
         16 | 17 | 18) need_postgres "$extra" ;;
         *)
-            echo "unknown argument '$extra'; use console, deny, deployment, lint, 16, 17 or 18" >&2
+            echo "unknown argument '$extra'; use auditable, console, deny, deployment, dist, lint, 16, 17 or 18" >&2
             exit 2
             ;;
     esac
@@ -140,6 +154,16 @@ if has npm && [[ $(node --version) != "v${node_release%%.*}".* ]]; then
 fi
 if [[ " $* " == *" deny "* ]] && ! cargo deny --version > /dev/null 2>&1; then
     install_cargo_tool cargo-deny "$deny_release"
+fi
+if [[ " $* " == *" deployment "* ]]; then
+    need_go_tool actionlint actionlint github.com/rhysd/actionlint "$actionlint_release"
+    need_go_tool helm kubernetes-helm helm.sh/helm/v4 "$helm_release"
+fi
+if [[ " $* " == *" dist "* ]]; then
+    need_go_tool syft syft github.com/anchore/syft "$syft_release"
+fi
+if [[ " $* " == *" auditable "* ]] && ! has cargo-auditable; then
+    install_cargo_tool cargo-auditable "$auditable_release"
 fi
 if ! cargo nextest show-config version > /dev/null 2>&1; then
     install_cargo_tool cargo-nextest "$nextest_release"

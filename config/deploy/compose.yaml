@@ -1,18 +1,27 @@
 # A local demo stack: docker compose -f config/deploy/compose.yaml up --build
-# The `shop` service appends one order per second. Ports: Prometheus 9090, Grafana 3000, Kafka 9092, console 8085.
+# The `shop` service appends one order per second. Ports, on loopback: Prometheus 9090, Grafana 3000, Kafka 9092, console 8085.
 # `docker compose -p countersign logs relay` prints the console's sign-in link.
 name: countersign
+
+x-countersign: &countersign
+  image: countersign
+  pull_policy: never
+  environment: {DATABASE_URL: "postgres://postgres:try-it@postgres/postgres"}
+  volumes:
+    - ./compose/countersign.toml:/etc/countersign/countersign.toml:ro
+    - ../../examples/orders/messaging/contracts:/etc/countersign/contracts:ro
 
 services:
   postgres:
     image: postgres:16
     command: [postgres, -c, wal_level=logical, -c, max_slot_wal_keep_size=8GB]
     environment: {POSTGRES_PASSWORD: try-it}
-    healthcheck: {test: [CMD, pg_isready, -U, postgres], interval: 2s, retries: 30}
+    # The temporary server that initializes the data directory does not listen on TCP.
+    healthcheck: {test: [CMD, pg_isready, -h, 127.0.0.1, -U, postgres], interval: 2s, retries: 30}
 
   kafka:
     image: apache/kafka:4.3.1
-    ports: ["9092:9092"]
+    ports: ["127.0.0.1:9092:9092"]
     environment:
       KAFKA_NODE_ID: 1
       KAFKA_PROCESS_ROLES: broker,controller
@@ -65,13 +74,11 @@ services:
         done
     depends_on: {kafka: {condition: service_healthy}}
 
-  migrate: &countersign
-    image: countersign
+  # Only this service builds the image. Concurrent builds of one tag fail with "image already exists".
+  migrate:
+    <<: *countersign
     build: {context: ../.., dockerfile: config/deploy/Dockerfile}
-    environment: {DATABASE_URL: "postgres://postgres:try-it@postgres/postgres"}
-    volumes:
-      - ./compose/countersign.toml:/etc/countersign/countersign.toml:ro
-      - ../../examples/orders/messaging/contracts:/etc/countersign/contracts:ro
+    pull_policy: build
     command: [migrate]
     depends_on: {postgres: {condition: service_healthy}}
 
@@ -99,12 +106,12 @@ services:
 
   prometheus:
     image: prom/prometheus:v3.5.0
-    ports: ["9090:9090"]
+    ports: ["127.0.0.1:9090:9090"]
     volumes: ["./prometheus:/etc/prometheus:ro"]
 
   grafana:
     image: grafana/grafana:12.1.0
-    ports: ["3000:3000"]
+    ports: ["127.0.0.1:3000:3000"]
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /dashboards/countersign.json

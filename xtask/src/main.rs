@@ -9,6 +9,7 @@ mod admin;
 mod containers;
 mod count;
 mod deployable;
+mod dist;
 mod evidence;
 mod matrix;
 mod nextest;
@@ -89,6 +90,12 @@ enum Task {
         /// What the benchmark itself takes, such as --quick.
         #[arg(last = true)]
         arguments: Vec<String>,
+    },
+    /// Build the packages of a release in target/dist, then install and run each one.
+    Dist {
+        /// Package this binary instead of building a stamped one. Skips the advisories and `cargo install`.
+        #[arg(long)]
+        binary: Option<PathBuf>,
     },
     /// Qualify this checkout's card, envelope schema and client versions by running every Rust test.
     Evidence {
@@ -185,6 +192,7 @@ fn perform(task: Task) -> Result<bool> {
             Ok(run::suites(&suites, &selection)?.finish())
         }
         Task::Matrix(matrix) => matrix.run(run::Report::default()),
+        Task::Dist { binary } => dist::build_and_check(binary),
         Task::Evidence { no_run } => evidence::record(!no_run),
         Task::Stamp { result } => {
             let result = result.unwrap_or_else(|| root().join(evidence::RESULT));

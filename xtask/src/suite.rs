@@ -109,8 +109,11 @@ impl Suite {
 
     /// Whether it runs binaries of the test build without building them.
     pub(crate) fn uses_test_build(self) -> bool {
-        use Suite::{Api, Clients, Console, Demo, Docs, Rust};
-        matches!(self, Rust | Clients | Console | Demo | Docs | Api)
+        use Suite::{Api, Clients, Console, Demo, Deployment, Docs, Rust};
+        matches!(
+            self,
+            Rust | Clients | Console | Demo | Deployment | Docs | Api
+        )
     }
 
     /// The argument of `xtask/setup.sh` for tools that only this suite needs.

@@ -1,0 +1,50 @@
+name: Release
+on:
+  push:
+    tags: ["v0.1.*"]
+permissions:
+  contents: read
+jobs:
+  ci:
+    uses: ./.github/workflows/ci.yml
+
+  packages:
+    needs: ci
+    runs-on: ubuntu-24.04
+    # The builder's glibc is the oldest that the binary runs on.
+    container:
+      image: rust:1.95.0-bookworm
+      options: --privileged
+    timeout-minutes: 360
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$PWD"
+      - name: Compare the tag with the version
+        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - run: cargo xtask test --release-tier
+      - uses: actions/download-artifact@v4
+        with:
+          name: evidence
+          path: target/evidence
+      - run: cargo xtask dist
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: target/dist
+
+  draft:
+    needs: packages
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --generate-notes -- *
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}

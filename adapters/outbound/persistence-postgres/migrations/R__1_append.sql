@@ -2,7 +2,7 @@
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Kafka's default partitioner, `positive(murmur2(key)) mod partitions`, for a 64-character key (L1). Reversing the key
--- lets its little-endian words be read as bit strings. `append` has a copy of the body.
+-- lets its little-endian words be read as bit strings. `build_event` has a copy of the body.
 CREATE OR REPLACE FUNCTION partition_of(key text, partitions integer) RETURNS integer
     LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE
 AS $$
@@ -94,7 +94,7 @@ CREATE OR REPLACE FUNCTION is_traceparent(value text) RETURNS boolean
         AND value ~ '^[0-9a-f]+-[0-9a-f]+-[0-9a-f]+-[0-9a-f]+$' COLLATE "C";
 
 -- Lists every reason why `append` rejected an event, naming the field and its limit but never the value (A4). Keep the
--- conditions in step with `append`.
+-- conditions in step with `build_event`.
 CREATE OR REPLACE FUNCTION findings(
     contract text, version integer, aggregate_id text, payload text, sequence bigint, event_index integer,
     event_id text, occurred_at timestamptz, correlation_id text, causation_id text,
@@ -134,35 +134,26 @@ AS $$
     WHERE wrong
 $$;
 
--- Appends one event and returns its id. The payload text is stored unchanged (A2). `schema_sha256` names the schema
--- that the caller validated the payload against, by its `json_sha256` or its text's hash; without it the relay validates (A5).
--- Errors: CS001, rejected, with all reasons in DETAIL; CS002, appends are frozen; 23505, duplicate event id or
--- aggregate sequence.
-CREATE OR REPLACE FUNCTION append(
-    contract text, aggregate_id text, payload text,
-    sequence bigint DEFAULT NULL, event_index integer DEFAULT 0, version integer DEFAULT 1,
-    event_id text DEFAULT NULL, occurred_at timestamptz DEFAULT NULL,
-    correlation_id text DEFAULT NULL, causation_id text DEFAULT NULL,
-    traceparent text DEFAULT NULL, tracestate text DEFAULT NULL,
-    tenant_id text DEFAULT NULL, schema_sha256 text DEFAULT NULL
-) RETURNS text LANGUAGE plpgsql SECURITY DEFINER
-    -- pg_temp comes last, so that a caller's temporary type cannot run code as the owner.
-    SET search_path = pg_catalog, pg_temp
+-- Validates an event, draws its position and computes its row, for `append` and `append_many` to insert. It runs with
+-- their privileges and search path. Changing the results needs a numbered migration that drops the function.
+CREATE OR REPLACE FUNCTION build_event(
+    contract text, aggregate_id text, payload text, INOUT sequence bigint, event_index integer, version integer,
+    INOUT event_id text, occurred_at timestamptz, correlation_id text, causation_id text,
+    INOUT traceparent text, INOUT tracestate text, tenant_id text, schema_sha256 text,
+    OUT place bigint, OUT now timestamptz, OUT lane integer, OUT key text, OUT key_hash integer,
+    OUT wire_format text, OUT envelope bytea, OUT envelope_sha256 bytea
+) LANGUAGE plpgsql
 AS $$
 DECLARE
-    -- Drawn first: the sequence lock orders this append against changes to the gate (see `hold_appends`).
-    place    bigint := nextval('countersign.outbox_position');
-    now      timestamptz := clock_timestamp();
     known    countersign.outbox_route;
     invalid  boolean;
     scope    bytea;
     members  text;
-    key      text;
-    lane     integer;
-    envelope bytea;
     sent_key bytea;
-    key_hash integer;
 BEGIN
+    -- Drawn first: the sequence lock orders this append against changes to the gate (see `hold_appends`).
+    place := nextval('countersign.outbox_position');
+    now := clock_timestamp();
     -- READ COMMITTED sees the current route. An older snapshot may not, so it locks the row and gets a serialization
     -- failure if the route has changed.
     IF current_setting('transaction_isolation') = 'read committed' THEN
@@ -242,7 +233,6 @@ BEGIN
             hash := (hash # (hash >> 13)) * 1540483477 & 4294967295;
             lane := known.first_lane + ((hash # (hash >> 15)) & 2147483647) % known.partitions;
         END;
-        INSERT INTO countersign.outbox_waiting VALUES (place >> 16 & 7, lane, octet_length(envelope), place);
     ELSIF known.key_source IS NOT NULL THEN
         sent_key := convert_to(CASE known.key_source WHEN 'record' THEN countersign.record_key(payload, aggregate_id)
                                                      ELSE aggregate_id END, 'UTF8');
@@ -254,18 +244,42 @@ BEGIN
             || int4send(octet_length(known.destination)) || convert_to(known.destination, 'UTF8') || int4send(0)
             || int4send(octet_length(sent_key)) || sent_key), 'hex');
         lane := known.first_lane + key_hash % known.partitions;
-        IF lane IS NOT NULL THEN
-            INSERT INTO countersign.outbox_waiting VALUES (place >> 16 & 7, lane, octet_length(envelope), place);
-        END IF;
+    END IF;
+    sequence := coalesce(sequence, place);
+    wire_format := known.wire_format;
+    envelope_sha256 := sha256('ca-skeleton.messaging.envelope.v1\000'::bytea || int4send(octet_length(envelope)) || envelope);
+END $$;
+
+-- Appends one event and returns its id. The payload text is stored unchanged (A2). `schema_sha256` names the schema
+-- that the caller validated the payload against, by its `json_sha256` or its text's hash; without it the relay validates (A5).
+-- Errors: CS001, rejected, with all reasons in DETAIL; CS002, appends are frozen; 23505, duplicate event id or
+-- aggregate sequence.
+CREATE OR REPLACE FUNCTION append(
+    contract text, aggregate_id text, payload text,
+    sequence bigint DEFAULT NULL, event_index integer DEFAULT 0, version integer DEFAULT 1,
+    event_id text DEFAULT NULL, occurred_at timestamptz DEFAULT NULL,
+    correlation_id text DEFAULT NULL, causation_id text DEFAULT NULL,
+    traceparent text DEFAULT NULL, tracestate text DEFAULT NULL,
+    tenant_id text DEFAULT NULL, schema_sha256 text DEFAULT NULL
+) RETURNS text LANGUAGE plpgsql SECURITY DEFINER
+    -- pg_temp comes last, so that a caller's temporary type cannot run code as the owner.
+    SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+    built record := countersign.build_event(contract, aggregate_id, payload, sequence, event_index, version, event_id,
+        occurred_at, correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256);
+BEGIN
+    -- `insert_events` has the same two statements. Keep them in step.
+    IF built.lane IS NOT NULL THEN
+        INSERT INTO countersign.outbox_waiting VALUES (built.place >> 16 & 7, built.lane, octet_length(built.envelope), built.place);
     END IF;
     INSERT INTO countersign.outbox_event (position, aggregate_sequence, created_at, aggregate_event_index, lane,
         payload_version, vouched, contract_id, event_id, partition_key_text, traceparent, tracestate, envelope_sha256,
         envelope_bytes, wire_format, key_hash)
-    VALUES (place, coalesce(sequence, place), now, event_index, lane, version,
-        schema_sha256 IS NOT NULL, contract, event_id, key, traceparent, tracestate,
-        sha256('ca-skeleton.messaging.envelope.v1\000'::bytea || int4send(octet_length(envelope)) || envelope),
-        envelope, known.wire_format, key_hash);
-    RETURN event_id;
+    VALUES (built.place, built.sequence, built.now, event_index, built.lane, version, schema_sha256 IS NOT NULL, contract,
+        built.event_id, built.key, built.traceparent, built.tracestate, built.envelope_sha256, built.envelope,
+        built.wire_format, built.key_hash);
+    RETURN built.event_id;
 END $$;
 
 -- `append` for a jsonb payload, which is stored in jsonb's text form. A literal or parameter of unknown type still
@@ -282,48 +296,6 @@ AS $$
     SELECT countersign.append(contract, aggregate_id, payload::text, sequence, event_index, version, event_id, occurred_at,
                               correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256)
 $$;
-
--- Appends a JSON array of events in order, and returns their ids. An event's members are the arguments of `append`;
--- `payload` is an object, or a string of JSON text. Errors are those of `append`, and the message of CS001 has the
--- event's index, from 0. The batch is one subtransaction.
-CREATE OR REPLACE FUNCTION append_many(events json) RETURNS text[] LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
-AS $$
-DECLARE
-    ids    text[] := '{}';
-    event  record;
-    detail text;
-BEGIN
-    IF json_typeof(events) IS DISTINCT FROM 'array' THEN
-        PERFORM countersign.refuse('events: must be a JSON array of objects');
-    END IF;
-    BEGIN
-        FOR event IN
-            SELECT given.*, ARRAY(
-                       SELECT name || ': no such argument' FROM json_object_keys(members) AS name
-                        WHERE name <> ALL ('{contract,aggregate_id,payload,schema_sha256,version,sequence,event_index,event_id,'
-                            'occurred_at,correlation_id,causation_id,traceparent,tracestate,tenant_id}'::text[])) AS unknown
-              FROM json_array_elements(events) AS element,
-                   -- Anything but an object is rejected for the arguments that it lacks.
-                   coalesce(CASE json_typeof(element) WHEN 'object' THEN element END, '{}') AS members,
-                   json_to_record(members) AS given (
-                       contract text, aggregate_id text, payload text, sequence bigint, event_index integer, version integer,
-                       event_id text, occurred_at timestamptz, correlation_id text, causation_id text,
-                       traceparent text, tracestate text, tenant_id text, schema_sha256 text)
-        LOOP
-            IF event.unknown <> '{}' THEN
-                PERFORM countersign.refuse(array_to_string(event.unknown, E'\n'));
-            END IF;
-            ids := ids || countersign.append(
-                event.contract, event.aggregate_id, event.payload, event.sequence, coalesce(event.event_index, 0),
-                coalesce(event.version, 1), event.event_id, event.occurred_at, event.correlation_id, event.causation_id,
-                event.traceparent, event.tracestate, event.tenant_id, event.schema_sha256);
-        END LOOP;
-    EXCEPTION WHEN SQLSTATE 'CS001' THEN
-        GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
-        RAISE EXCEPTION 'the event at index % was rejected', cardinality(ids) USING ERRCODE = 'CS001', DETAIL = detail;
-    END;
-    RETURN ids;
-END $$;
 
 -- Gives an event that another authority publishes a delivery row, so that operators can count, list and resolve it.
 CREATE OR REPLACE FUNCTION record_unverified() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT

@@ -62,7 +62,7 @@ def test_sql_keeps_the_text_of_an_object_payload(connection: psycopg.Connection)
 
 @pytest.mark.parametrize("events, message, finding", [
     ([VALID, {**VALID, "tenant": "acme"}], "at index 1", "tenant: no such argument"),
-    ([VALID, VALID, None], "at index 2", "contract: not published"),
+    ([VALID, VALID, None], "at index 2", "event: must be a JSON object"),
     (VALID, "the event was rejected", "events: must be a JSON array"),
 ])
 def test_sql_rejects_a_malformed_batch(connection: psycopg.Connection, events: Any, message: str, finding: str) -> None:
@@ -70,6 +70,41 @@ def test_sql_rejects_a_malformed_batch(connection: psycopg.Connection, events: A
         connection.execute(APPEND_MANY, [json.dumps(events)])
     assert error.value.sqlstate == "CS001"
     assert finding in error.value.diag.message_detail
+
+
+def test_stores_the_rows_of_single_appends(connection: psycopg.Connection) -> None:
+    """Every column of both tables, for routes with the hashed key, another key and no lane."""
+    rows = """SELECT to_jsonb(e) - 'position' - 'created_at', w.lane, w.bytes, w.part = position >> 16 & 7
+        FROM countersign.outbox_event e FULL JOIN countersign.outbox_waiting w USING (position) ORDER BY position"""
+    events = [new_event({**vector["append"], "event_id": f"e-{number}", "sequence": number})
+              for number, vector in enumerate(GOLDEN["valid"]["vectors"])]
+    for route in ("open = true", "key_source = 'aggregate-id', wire_format = 'payload'", "first_lane = NULL"):
+        stored = []
+        for append in (
+            lambda: outbox.append_many(connection, events),
+            lambda: [outbox.append(connection, e.contract, e.aggregate_id, e.sequence, e.payload, **e.options)
+                     for e in events],
+        ):
+            connection.execute(f"UPDATE countersign.outbox_route SET {route}")
+            stored.append((append(), connection.execute(rows).fetchall()))
+            connection.rollback()
+        assert stored[0] == stored[1], route
+        assert len(stored[0][1]) == len(events)
+
+
+def test_equal_events_are_stored_separately(connection: psycopg.Connection) -> None:
+    [ids] = connection.execute(APPEND_MANY, [json.dumps([VALID] * 3)]).fetchone()
+    assert len(set(ids)) == len(connection.execute(ENVELOPES).fetchall()) == 3
+
+
+@pytest.mark.parametrize("invalid", [{**VALID, "aggregate_id": " "}, {**VALID, "tenant": "acme"}])
+def test_the_first_failing_event_decides_the_error(connection: psycopg.Connection, invalid: dict[str, Any]) -> None:
+    named = {**VALID, "event_id": "e-1"}
+    for events, code in [([named, named, invalid], "23505"), ([named, invalid, named], "CS001")]:
+        with pytest.raises(psycopg.Error) as error:
+            connection.execute(APPEND_MANY, [json.dumps(events)])
+        connection.rollback()
+        assert error.value.sqlstate == code
 
 
 def test_a_freeze_keeps_its_sqlstate(connection: psycopg.Connection) -> None:

@@ -39,7 +39,7 @@ pub(crate) fn parse(text: &str, protected: bool) -> Result<Hosts, UrlError> {
     let (mut url, host_list) = split_host_list(text).ok_or(UrlError::Malformed)?;
     let mut parameters = Parameters::new(&url);
     let addresses = addresses(host_list, &mut parameters).ok_or(UrlError::Malformed)?;
-    let mode = parameters.take("sslmode").map(|mode| mode.parse());
+    let mode = take_ssl_mode(text, &mut parameters).map(|mode| mode.parse());
     let mode = mode.transpose().map_err(|_| UrlError::Malformed)?;
     let crl = parameters.take("sslcrl").map(PathBuf::from);
     let application = parameters
@@ -126,13 +126,45 @@ pub(crate) fn parse(text: &str, protected: bool) -> Result<Hosts, UrlError> {
 
 /// Replaces the host list, which is not valid in a standard URL, with `localhost` and returns it separately.
 fn split_host_list(text: &str) -> Option<(Url, &str)> {
-    let rest = text
-        .strip_prefix("postgres://")
-        .or(text.strip_prefix("postgresql://"))?;
+    let (_, rest) = text
+        .split_once("://")
+        .filter(|(scheme, _)| is_postgresql(scheme))?;
     let (authority, tail) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     let (user, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
     let url = Url::parse(&format!("postgres://{user}localhost{tail}")).ok()?;
     Some((url, hosts.trim_end()))
+}
+
+/// Accepts the schemes of libpq, JDBC and Django's URL parsers, with or without SQLAlchemy's `+driver`.
+fn is_postgresql(scheme: &str) -> bool {
+    let (name, driver) = scheme.split_once('+').unwrap_or((scheme, ""));
+    let names = [
+        "postgres",
+        "postgresql",
+        "jdbc:postgresql",
+        "postgis",
+        "pgsql",
+        "psql",
+    ];
+    names.contains(&name)
+        && driver
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || c == '_')
+}
+
+/// Takes `sslmode`, or `ssl` as asyncpg and JDBC spell it. In a libpq URL, `ssl` is only reported.
+fn take_ssl_mode(text: &str, parameters: &mut Parameters) -> Option<String> {
+    let is_libpq = text.starts_with("postgres://") || text.starts_with("postgresql://");
+    let mode = parameters.take("sslmode");
+    if mode.is_some() || is_libpq {
+        return mode;
+    }
+    let mode = parameters.take("ssl")?.to_ascii_lowercase();
+    match mode.as_str() {
+        "true" | "" => Some("verify-full".to_owned()),
+        "false" => None,
+        _ => Some(mode),
+    }
 }
 
 /// Combines the host list with `host`, `hostaddr` and `port`, which override it.

@@ -124,6 +124,40 @@ mod tests {
     }
 
     #[test]
+    fn accepts_the_urls_of_frameworks_with_their_tls_setting() {
+        for (scheme, query, mode) in [
+            ("postgresql+psycopg", "", PgSslMode::VerifyFull),
+            (
+                "postgres+psycopg_async",
+                "sslmode=require",
+                PgSslMode::Require,
+            ),
+            ("postgresql+asyncpg", "ssl=verify-ca", PgSslMode::VerifyCa),
+            ("jdbc:postgresql", "ssl=true", PgSslMode::VerifyFull),
+            ("postgis", "", PgSslMode::VerifyFull),
+        ] {
+            let url = format!("{scheme}://db:7/shop?user=u&password=p&{query}");
+            let hosts = parse(&url, true).expect(&url);
+            let options = &hosts.endpoints[0].options;
+            assert_eq!(hosts.endpoints[0].to_string(), "db:7");
+            assert_eq!(options.get_database(), Some("shop"));
+            assert_eq!(options.get_ssl_mode() as u8, mode as u8, "{url}");
+            assert!(hosts.warnings.is_empty(), "{url}");
+        }
+        for (url, error) in [
+            (
+                "postgresql+asyncpg://db/x?ssl=disable",
+                UrlError::Unprotected,
+            ),
+            ("postgresql+asyncpg://db/x?ssl=on", UrlError::Malformed),
+            ("mysql+pymysql://db/x", UrlError::Malformed),
+            ("postgresql+a b://db/x", UrlError::Malformed),
+        ] {
+            assert_eq!(parse(url, true).err(), Some(error), "{url}");
+        }
+    }
+
+    #[test]
     fn production_allows_plaintext_only_if_every_host_is_local() {
         let error = |url| parse(&format!("postgres://{url}sslmode=disable"), true).err();
         for url in [

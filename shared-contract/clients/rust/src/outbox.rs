@@ -33,6 +33,9 @@ impl Outbox {
     /// `sequence` is the aggregate's version; `None` leaves the order to the outbox. Append after the
     /// statement that locks or changes the aggregate's row: that keeps its events in order.
     ///
+    /// On a connection without a transaction, the event commits by itself, and the first such event of each contract
+    /// logs a `tracing` warning.
+    ///
     /// # Errors
     /// [`Error`]; the transaction cannot commit then.
     pub async fn append<E: Event>(

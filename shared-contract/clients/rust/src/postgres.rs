@@ -5,6 +5,9 @@ use shared_contract::findings::Findings;
 use sqlx::error::DatabaseError;
 use sqlx::pool::PoolConnection;
 use sqlx::postgres::{PgConnection, PgDatabaseError, Postgres};
+use sqlx::{Connection as _, Executor as _, Row as _};
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 const APPEND: &str = "SELECT countersign.append($1, $2, $3, $4, $5, $6, $7, \
@@ -36,6 +39,7 @@ macro_rules! writer {
 writer!(PgConnection PoolConnection<Postgres> sqlx::Transaction<'_, Postgres>);
 
 async fn append(connection: &mut PgConnection, event: &Append<'_>) -> Result<(), Error> {
+    warn_in_autocommit(connection, event).await?;
     let query = sqlx::query(APPEND)
         .bind(event.contract.id())
         .bind(event.aggregate_id)
@@ -55,6 +59,9 @@ async fn append(connection: &mut PgConnection, event: &Append<'_>) -> Result<(),
 }
 
 async fn append_many(connection: &mut PgConnection, events: &[Append<'_>]) -> Result<(), Error> {
+    if let Some(event) = events.first() {
+        warn_in_autocommit(connection, event).await?;
+    }
     let members = events.iter().map(|event| {
         serde_json::json!({
             "contract": event.contract.id(),
@@ -82,6 +89,31 @@ async fn append_many(connection: &mut PgConnection, events: &[Append<'_>]) -> Re
         let position = message.unwrap_or_default().to_owned();
         refusal(error).prefixed(position)
     })
+}
+
+/// Warns once per contract. It is not an error, because an event without a business row needs no transaction.
+async fn warn_in_autocommit(
+    connection: &mut PgConnection,
+    event: &Append<'_>,
+) -> Result<(), Error> {
+    static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let warned = || WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    let contract = event.contract.id();
+    if connection.is_in_transaction() || warned().contains(contract) {
+        return Ok(());
+    }
+    // sqlx does not see a BEGIN that was sent as a query. In the simple query protocol, the two times are equal only in
+    // a transaction's first statement.
+    let probe = connection.fetch_one("SELECT transaction_timestamp() = statement_timestamp()");
+    let autocommit = probe.await.and_then(|row| row.try_get::<bool, _>(0));
+    if autocommit.map_err(Error::Database)? && warned().insert(contract.to_owned()) {
+        tracing::warn!(
+            contract,
+            "event appended in autocommit mode, so it does not commit together with a business row; pass the \
+             transaction from `begin()` that writes the row"
+        );
+    }
+    Ok(())
 }
 
 /// The function's only answer is an error, which leaves the transaction nothing but to roll back. Where it

@@ -1,6 +1,7 @@
 //! The client on a real PostgreSQL, which `COUNTERSIGN_TEST_POSTGRES_URL` names.
 
 mod append;
+mod autocommit;
 mod database;
 mod everything;
 mod golden;

@@ -1,0 +1,61 @@
+//! An append that cannot commit together with a business row is reported.
+
+use crate::database::with_outbox;
+use countersign::{Contract, Event, Outbox};
+use serde::Serialize;
+use sqlx::{Connection as _, Executor as _};
+
+const SCHEMA: &str = r#"{"$schema": "https://json-schema.org/draft/2020-12/schema", "type": "object",
+    "properties": {"pages": {"type": "integer"}}, "additionalProperties": false}"#;
+
+/// No other test appends this contract, because the warning is logged once per process.
+#[derive(Serialize)]
+struct VisitEnded {
+    pages: u8,
+}
+
+impl Event for VisitEnded {
+    fn contract() -> &'static Contract {
+        static CONTRACT: Contract = Contract::new("shop.visit.ended", 1, SCHEMA);
+        &CONTRACT
+    }
+}
+
+#[test]
+fn warns_once_in_autocommit_and_never_in_a_transaction() {
+    let log = tempfile::NamedTempFile::new().expect("a file");
+    let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().expect("a file"));
+    let _logging = tracing::subscriber::set_default(subscriber.finish());
+    let warnings = || {
+        let log = std::fs::read_to_string(log.path()).expect("the log");
+        log.matches("autocommit mode").count()
+    };
+    with_outbox("autocommit", |pool| async move {
+        let publish = "SELECT countersign.publish_contract('shop.visit.ended', 1, 'shop-events', 'visit', true, \
+                       '7 days', 'internal', $1)";
+        let publish = sqlx::query(publish).bind(SCHEMA).execute(&pool);
+        publish.await.expect("published");
+        let (outbox, event) = (Outbox::new(), VisitEnded { pages: 1 });
+        let mut connection = pool.acquire().await.expect("a connection");
+
+        let mut tx = connection.begin().await.expect("begun");
+        let appended = outbox.append(&mut *tx, "a", None, &event).await;
+        appended.expect("appended");
+        tx.commit().await.expect("committed");
+        connection.execute("BEGIN").await.expect("begun");
+        let appended = outbox.append(&mut connection, "b", None, &event).await;
+        appended.expect("appended");
+        connection.execute("COMMIT").await.expect("committed");
+        assert_eq!(warnings(), 0);
+
+        let batch = [outbox.event("c", None, &event)];
+        let appended = outbox.append_many(&mut connection, &batch).await;
+        appended.expect("appended");
+        assert_eq!(warnings(), 1);
+        let appended = outbox.append(&mut connection, "d", None, &event).await;
+        appended.expect("appended");
+        assert_eq!(warnings(), 1);
+        let stored = sqlx::query_scalar::<_, i64>("SELECT count(*) FROM countersign.outbox_event");
+        assert_eq!(stored.fetch_one(&pool).await.expect("counted"), 4);
+    });
+}

@@ -72,7 +72,8 @@ impl Stores {
                 Ok((published, None)) => break published,
                 Ok((_, Some(reason))) => anyhow::bail!(reason),
                 Err(StoreError::Refused { what, .. }) => {
-                    anyhow::bail!("cannot read the outbox: {what}")
+                    let dropped = super::schema_watch::dropped_tables(&self.relay).await;
+                    anyhow::bail!("cannot read the outbox: {}", dropped.unwrap_or(what))
                 }
                 Err(error) => health.observe(Observation::StoreAway(chain(&error))),
             }

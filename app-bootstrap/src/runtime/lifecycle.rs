@@ -142,6 +142,8 @@ impl Runtime {
         };
         self.supervisor
             .spawn_background("background jobs", jobs.run());
+        let watch = super::schema_watch::run(stores.relay.clone(), self.health.clone());
+        self.supervisor.spawn_background("schema watch", watch);
     }
 
     /// Starts a background job that uses secrets. After each reload, `start` is called again and its job replaces the

@@ -17,6 +17,7 @@ mod panics;
 mod probe;
 pub(crate) mod process;
 pub(crate) mod reload;
+pub(crate) mod schema_watch;
 pub(crate) mod signals;
 pub(crate) mod status_endpoints;
 mod supervisor;

@@ -26,6 +26,8 @@ pub use application_core::relay::ports::Destination;
 pub use connection::url::UrlError;
 pub use fitness::Fitness;
 pub use inbox::PostgresInbox;
+#[doc(hidden)]
+pub use migrate::SchemaPresence;
 pub use migrate::{Layout1, Layout1Import, Platform, SCHEMA_VERSION, migration_script};
 #[doc(hidden)]
 pub use relay::clusters::DestinationCluster;

@@ -184,6 +184,10 @@ async fn schema(
     store: &PostgresStore,
     findings: &mut Findings,
 ) -> Result<(), StoreError> {
+    if let Some(reason) = crate::runtime::schema_watch::dropped_tables(store).await {
+        findings.wrong("schema", reason);
+        return Ok(());
+    }
     if !store.is_migrated().await? {
         findings.wrong(
             "schema",

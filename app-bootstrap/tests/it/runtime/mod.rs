@@ -4,6 +4,7 @@ mod background;
 mod demo;
 mod dev;
 mod dev_frameworks;
+mod missing_schema;
 mod reload;
 #[cfg(feature = "qualification")]
 mod supervision;

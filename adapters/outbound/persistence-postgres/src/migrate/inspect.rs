@@ -23,6 +23,18 @@ pub struct Platform {
     pub connection_limit: u32,
 }
 
+/// What a database has of the schema `countersign`.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SchemaPresence {
+    /// The tables of events and of pending events exist.
+    Present,
+    /// The functions exist without those tables, which is what an ORM's schema tool leaves.
+    TablesDropped,
+    /// The database was never migrated, or the whole schema was dropped.
+    Absent,
+}
+
 impl PostgresStore {
     /// Checks the server version, database encoding and commit mode.
     ///
@@ -69,6 +81,25 @@ impl PostgresStore {
         Ok(self.holds_true(&reached(LATEST_VERSION)).await?
             && self.holds_true(&installed).await?
             && self.holds_true(&imported).await?)
+    }
+
+    /// Whether the outbox's tables exist.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn schema_presence(&self) -> Result<SchemaPresence, StoreError> {
+        let tables = "2 = (SELECT count(*) FROM pg_class WHERE relnamespace = to_regnamespace('countersign') \
+                              AND relname IN ('outbox_event', 'outbox_waiting'))";
+        let functions = "EXISTS (SELECT FROM pg_proc WHERE pronamespace = to_regnamespace('countersign') \
+                                    AND proname = 'partition_of')";
+        Ok(if self.holds_true(tables).await? {
+            SchemaPresence::Present
+        } else if self.holds_true(functions).await? {
+            SchemaPresence::TablesDropped
+        } else {
+            SchemaPresence::Absent
+        })
     }
 
     /// Whether functions or privileges have changed since this release installed them.

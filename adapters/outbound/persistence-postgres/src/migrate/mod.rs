@@ -9,7 +9,7 @@ mod layout1;
 mod script;
 mod source;
 
-pub use inspect::Platform;
+pub use inspect::{Platform, SchemaPresence};
 pub use layout1::{Layout1, Layout1Import};
 pub use script::{SCHEMA_VERSION, migration_script};
 

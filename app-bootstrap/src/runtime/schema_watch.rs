@@ -1,0 +1,59 @@
+//! Reports a dropped schema as data loss. The relay's own errors cannot tell it from a pending migration.
+
+use super::intervals::IntervalTimer;
+use application_core::clock::Timer as _;
+use application_core::health::{About, Finding, HealthMonitor, Role};
+use outbound_persistence_postgres::{PostgresStore, SchemaPresence};
+use std::sync::Arc;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+
+const TABLES_DROPPED: &str = "the tables of schema `countersign` were dropped, with any pending events; an ORM's \
+     schema tool does this unless the schema is excluded from it";
+const SCHEMA_DROPPED: &str = "schema `countersign` has vanished, with any pending events; it was dropped or renamed, \
+     or the database was replaced by an empty one";
+const REMEDY: &str = "Restore the database from a backup. To start with an empty outbox instead, run `DROP SCHEMA IF \
+     EXISTS countersign CASCADE`, `countersign migrate` and `countersign contracts publish`, and restart the relay";
+const RECREATED: &str = "schema `countersign` vanished and was created again, so the events that were pending are \
+     lost. Restore the database from a backup, or restart the relay to accept the empty outbox";
+
+/// The cause and the remedy, if only the schema's functions are left.
+pub(crate) async fn dropped_tables(store: &PostgresStore) -> Option<String> {
+    let presence = store.schema_presence().await.ok()?;
+    (presence == SchemaPresence::TablesDropped).then(|| format!("{TABLES_DROPPED}. {REMEDY}"))
+}
+
+/// Keeps the finding until the same outbox is back. It is unchanged while the database does not answer.
+pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
+    let (mut known, mut vanished) = (None, false);
+    loop {
+        let problem = match store.schema_presence().await {
+            Ok(SchemaPresence::TablesDropped) => Some(format!("{TABLES_DROPPED}. {REMEDY}")),
+            Ok(SchemaPresence::Absent) => Some(format!("{SCHEMA_DROPPED}. {REMEDY}")),
+            Ok(SchemaPresence::Present) => match store.store_id().await {
+                Ok(id) if vanished && known.as_ref().is_some_and(|known| *known != id) => {
+                    Some(RECREATED.to_owned())
+                }
+                Ok(id) => {
+                    (known, vanished) = (Some(id), false);
+                    health.set_findings("schema", Vec::new());
+                    None
+                }
+                Err(_) => None,
+            },
+            Err(_) => None,
+        };
+        if let Some(text) = problem {
+            vanished = true;
+            let finding = Finding {
+                code: "SCHEMA_MISSING",
+                about: About::Whole("database"),
+                stops: &[Role::Relay, Role::Append, Role::Consumer],
+                text,
+            };
+            health.set_findings("schema", vec![finding]);
+        }
+        IntervalTimer.sleep(INTERVAL).await;
+    }
+}

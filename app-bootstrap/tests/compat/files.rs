@@ -17,6 +17,7 @@ fn released_migrations_are_unchanged() {
             &release.commit,
             "--",
             "adapters/*/migrations/[0-9]*",
+            "adapters/*/packaged/[0-9]*",
         ]));
         assert!(
             changed.is_empty(),

@@ -28,7 +28,11 @@ pub(crate) fn releases() -> Vec<Release> {
 pub(crate) fn recording() -> Option<Release> {
     std::env::var_os("COUNTERSIGN_RECORD_RELEASE")?;
     let outside_the_suite = ":!app-bootstrap/tests/compat";
-    let changes = run(git().args(["status", "--porcelain", "--", outside_the_suite]));
+    let recorded_script = ":!adapters/outbound/persistence-postgres/packaged/[0-9]*";
+    let status = ["status", "--porcelain", "--"];
+    let changes = run(git()
+        .args(status)
+        .args([outside_the_suite, recorded_script]));
     assert!(
         changes.is_empty(),
         "record from an unmodified commit:\n{changes}"

@@ -8,6 +8,7 @@ mod sqlite;
 
 use crate::interface::Interface;
 use crate::release::{read, recording, releases};
+use outbound_persistence_postgres::{SCHEMA_VERSION, migration_script};
 pub(crate) use postgres::dump;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -26,6 +27,10 @@ async fn released_interface_still_exists() {
         .unwrap();
         std::fs::write(scratch.path().join("interface.txt"), interface.to_string()).unwrap();
         crate::release::copy_directory(scratch.path(), &release.fixtures);
+        // Applications' migrations will keep asking the client packages for this version.
+        let script =
+            format!("adapters/outbound/persistence-postgres/packaged/{SCHEMA_VERSION:04}.sql");
+        std::fs::write(crate::release::root().join(script), migration_script()).unwrap();
     }
     for release in releases() {
         let missing = interface.missing(&read(release.fixtures.join("interface.txt")));

@@ -454,4 +454,8 @@ async fn the_migration_script_installs_upgrades_and_repeats() {
     assert!(
         failure(&scene, &["migrate", "--sql", "django", "--after", "0001"]).contains("APP.NAME")
     );
+    let java = ["migrate", "--sql", "flyway-java", "--after"];
+    assert!(failure(&scene, &[&java[..], &["7 {"]].concat()).contains("a Flyway version"));
+    let class = scene.run(&[&java[..], &["2.1"]].concat());
+    assert!(class.contains("class V2_1_1__Countersign "), "{class}");
 }

@@ -81,6 +81,7 @@ async fn django_and_alembic_run_the_migration_script() {
         "alembic psycopg2",
         "alembic asyncpg",
         "alembic-offline",
+        "--inline alembic psycopg",
     ] {
         assert_migrates(tool).await;
     }
@@ -98,7 +99,7 @@ async fn a_django_test_appends_to_its_test_database_and_locks_nothing() {
     let block = section.split_once("```python\n").unwrap().1;
     let setup = block.split_once("```").unwrap().0;
     let script = format!(
-        r#"'{TOOLS}/migrate.sh' django
+        r#"'{TOOLS}/migrate.sh' --inline django
 countersign init
 cat >shop/tests.py <<'PYTHON'
 {setup}
@@ -112,6 +113,7 @@ python manage.py test shop.tests.Orders.test_appends"#
     );
     let scene = Scene::new().await;
     run(&mut shell(&scene, &script));
+    assert_migrate_changes_nothing(&scene);
     let lock = "project/messaging/contracts/contracts.lock";
     assert!(!scene.path().join(lock).exists());
     assert_eq!(count(&scene, "countersign.outbox_contract").await, 0);

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -14,7 +13,7 @@ from unittest.mock import patch
 from uuid import uuid4
 
 from . import Handle, Id, NewEvent, Options, Outbox, Payload
-from ._transactions import detail, require_atomic_block, run, sqlstate
+from ._transactions import require_atomic_block, run, sqlstate
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -101,45 +100,13 @@ def recording(outbox: Outbox) -> Iterator[list[RecordedEvent]]:
         yield recorder.events
 
 
-_REQUIRE_UNUSED = """SELECT CASE
-    WHEN EXISTS (TABLE countersign.outbox_worker) OR EXISTS (TABLE countersign.outbox_window)
-    THEN countersign.refuse('a relay has run on this database, so it is not treated as a test database')::text END"""
-_DELETE_EVENTS = """WITH
-    events AS (DELETE FROM countersign.outbox_event), pending AS (DELETE FROM countersign.outbox_waiting),
-    receipts AS (DELETE FROM countersign.inbox_receipt), horizons AS (DELETE FROM countersign.inbox_receipt_horizon)
-    SELECT 1"""
-_PUBLISH_DESTINATION = """SELECT count(countersign.publish_destination(name, name, 1, 1000000))
-    FROM CAST(%s AS text) AS name
-    WHERE name NOT IN (SELECT destination FROM countersign.outbox_destination)"""
-_PUBLISH_CONTRACT = """SELECT count(countersign.publish_contract(id, version, %s, %s, %s, '7 days', 'internal', %s))
-    FROM CAST(%s AS text) AS id, CAST(%s AS integer) AS version
-    WHERE (id, version) NOT IN (SELECT contract_id, payload_version FROM countersign.outbox_contract)"""
-
-
 def prepare_database(connection: Handle, contracts: str | PathLike[str]) -> None:
     """Deletes a migrated test database's events and receipts, and publishes the contracts that it lacks.
 
     Call it in a transaction, as the schema's owner. It raises `ValueError` for a database on which a relay has run.
     Destinations get default settings, because the profile is not read.
     """
-    def execute(sql: str, *parameters: object) -> None:
-        run(connection, lambda: (sql, list(parameters)),
-            lambda error: ValueError(detail(error)) if sqlstate(error) == "CS001" else None)
-
-    execute(_REQUIRE_UNUSED)
-    execute(_DELETE_EVENTS)
-    for file in sorted(Path(contracts).iterdir()):
-        if name := re.fullmatch(r"((.+)\.v([0-9]+))\.schema\.json", file.name):
-            settings = _read_settings(file.with_name(f"{name[1]}.toml"))
-            execute(_PUBLISH_DESTINATION, settings["destination"])
-            execute(
-                _PUBLISH_CONTRACT, settings["destination"], settings["aggregate"], settings.get("ordering") != "none",
-                file.read_text("utf-8-sig"), name[2], int(name[3]))
-
-
-def _read_settings(file: Path) -> dict[str, str]:
-    """The string values of a contract's flat TOML file. Python 3.10 has no TOML parser."""
-    settings = dict(re.findall(r"""^\s*([\w-]+)\s*=\s*["']([^"']*)""", file.read_text("utf-8-sig"), re.MULTILINE))
-    if missing := {"destination", "aggregate"} - settings.keys():
-        raise ValueError(f"{file}: missing {' and '.join(sorted(missing))}")
-    return settings
+    files = {file.name: file.read_bytes().decode() for file in Path(contracts).iterdir()
+             if file.name.endswith((".schema.json", ".toml"))}
+    run(connection, lambda: ("SELECT countersign.prepare_test_database(%s::text::json)", [json.dumps(files)]),
+        lambda error: ValueError(str(error).splitlines()[0]) if sqlstate(error) == "CS001" else None)

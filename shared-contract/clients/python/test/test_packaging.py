@@ -1,4 +1,4 @@
-"""The client installs outside the checkout, loads without any driver, and carries its types."""
+"""The client installs outside the checkout, loads without any driver, and carries its types and its SQL."""
 
 import shutil
 import subprocess
@@ -8,15 +8,21 @@ from pathlib import Path
 import jsonschema_rs
 import pytest
 
-from test_countersign import CONTRACTS, SHARED
+from countersign.migrations import script
+
+from test_countersign import CONTRACTS, MIGRATIONS, SHARED
 
 CLIENT = "shared-contract/clients/python"
+ADAPTER = "adapters/outbound/persistence-postgres"
+VERSION = len(list(MIGRATIONS.glob("[0-9]*.sql")))
 PIP = [sys.executable, "-m", "pip", "--quiet"]
 OFFLINE = ["--no-index", "--no-deps", "--no-build-isolation"]
 PROGRAM = f"""
 from countersign import Outbox
+from countersign.migrations import script
 from countersign.testing import RecordingOutbox
 
+assert script({VERSION}) == open("script.sql", encoding="utf-8").read()
 outbox: Outbox = RecordingOutbox({str(CONTRACTS.resolve())!r})
 
 class Connection:
@@ -37,7 +43,9 @@ def run(*command: str | Path, cwd: Path) -> None:
 @pytest.mark.parametrize("source", ["wheel", "git"])
 def test_installs(source: str, tmp_path: Path) -> None:
     repository = tmp_path / "repository"
-    shutil.copytree(SHARED.parent / CLIENT, repository / CLIENT, ignore=shutil.ignore_patterns(".*", "build"))
+    for folder in (CLIENT, ADAPTER):
+        shutil.copytree(
+            SHARED.parent / folder, repository / folder, symlinks=True, ignore=shutil.ignore_patterns(".*", "build"))
     if source == "wheel":
         run(*PIP, "wheel", *OFFLINE, repository / CLIENT, cwd=tmp_path)
         [package] = tmp_path.glob("*.whl")
@@ -53,6 +61,8 @@ def test_installs(source: str, tmp_path: Path) -> None:
     run(*PIP, "install", *OFFLINE, "--target", packages, package, cwd=tmp_path)
     (packages / "jsonschema_rs").symlink_to(Path(jsonschema_rs.__file__).parent)
 
+    shutil.rmtree(repository)
+    (tmp_path / "script.sql").write_text(script(VERSION), "utf-8")
     (tmp_path / "program.py").write_text(PROGRAM)
     run(python, "program.py", cwd=tmp_path)
     assert (packages / "countersign/py.typed").exists()

@@ -1,5 +1,6 @@
 """The client in an existing project's test suite and beside its schema tool."""
 
+import unittest
 from typing import Any
 
 import psycopg
@@ -8,6 +9,7 @@ from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 from django.core.management import call_command
 from django.db import connection, connections, transaction
+from django.test.runner import DiscoverRunner
 from sqlalchemy import MetaData, create_engine
 
 from countersign import NewEvent, Outbox, Refused
@@ -40,6 +42,18 @@ def test_recording_switches_the_applications_outbox() -> None:
         assert outbox.append_many(None, [valid]) == [event.id for event in events]
     with pytest.raises(TypeError, match="needs PostgreSQL"):
         place_order(connection)
+
+
+class RecordingRunner(DiscoverRunner):
+    def run_suite(self, suite: Any, **options: Any) -> Any:
+        with recording(outbox):
+            return super().run_suite(suite, **options)
+
+
+def test_a_runner_records_for_the_whole_suite() -> None:
+    suite = unittest.TestSuite([unittest.FunctionTestCase(lambda: place_order(connections["sqlite"]))])
+    result = RecordingRunner(verbosity=0).run_suite(suite)
+    assert result.wasSuccessful() and result.testsRun == 1
 
 
 def test_prepares_a_test_database_without_the_binary(url: str, empty_url: str, request: pytest.FixtureRequest) -> None:

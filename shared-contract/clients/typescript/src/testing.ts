@@ -1,8 +1,10 @@
-/** An outbox for unit tests, which needs no database. */
+/** Support for an application's tests: an outbox that needs no database, and the setup of a test database. */
 
 import { randomUUID } from "node:crypto";
+import { readdirSync, readFileSync } from "node:fs";
+import { join } from "node:path";
 import { type NewEvent, type Options, Outbox } from "./countersign.js";
-import { type Handle, REFUSE } from "./transactions.js";
+import { evaluate, type Handle, REFUSE, transactionOf } from "./transactions.js";
 
 /** An accepted append. `payload` is the parsed JSON that consumers would receive. */
 export interface RecordedEvent {
@@ -48,6 +50,18 @@ export class RecordingOutbox extends Outbox {
     this.events.push({ id, contract, aggregateId, sequence, payload, options });
     return id;
   }
+}
+
+/**
+ * Deletes a migrated test database's events and receipts, and publishes the contracts that it lacks.
+ *
+ * Call it in a transaction, as the schema's owner. It throws for a database on which a relay has run. Destinations get
+ * default settings, because the profile is not read.
+ */
+export async function prepareDatabase(handle: Handle, contracts: string): Promise<void> {
+  const names = readdirSync(contracts).filter((name) => /\.(schema\.json|toml)$/.test(name));
+  const files = Object.fromEntries(names.map((name) => [name, readFileSync(join(contracts, name), "utf8")]));
+  await evaluate(transactionOf(handle), "countersign.prepare_test_database($1::text::json)", [JSON.stringify(files)]);
 }
 
 /** An open transaction in which `accept` takes the place of the database. */

@@ -205,7 +205,8 @@ export async function invoke(transaction: Transaction, call: Call, values: unkno
   return result.value;
 }
 
-async function evaluate(transaction: Transaction, expression: string, values: unknown[]): Promise<string> {
+/** Returns an SQL expression's value as text. */
+export async function evaluate(transaction: Transaction, expression: string, values: unknown[]): Promise<string> {
   const select = `SELECT ${expression}::text AS id`;
   // The statement is queued together with the probe, or a ROLLBACK could get between them and leave it in autocommit.
   const results = transaction.probe

@@ -23,14 +23,14 @@ function run(cwd: string, program: string, ...args: string[]): string {
   return execFileSync(program, args, { cwd, env, encoding: "utf8", stdio: "pipe" }).trim();
 }
 
-function installAndUse(directory: string, source: string): void {
+function installAndUse(directory: string, source: string, withPg = true): void {
   const project = join(directory, "project");
   mkdirSync(project);
   writeFileSync(join(project, "package.json"), '{"type":"module"}');
   writeFileSync(join(project, "main.ts"), PROGRAM);
   writeFileSync(join(project, "common.cts"), COMMONJS);
   run(project, "npm", "install", source);
-  assert.ok(existsSync(join(project, "node_modules/pg")));
+  assert.equal(existsSync(join(project, "node_modules/pg")), withPg);
   run(project, join(CLIENT, "node_modules/.bin/tsc"), "main.ts", "common.cts", "--strict", "--lib", "es2022", "--module", "node16");
   run(project, "npm", "prune", "--omit", "optional", "--offline");
   assert.ok(!existsSync(join(project, "node_modules/pg")));
@@ -38,7 +38,7 @@ function installAndUse(directory: string, source: string): void {
   assert.equal(run(project, process.execPath, "--no-experimental-require-module", "common.cjs"), 'true Inbox {"total":42}');
 }
 
-test("installs from a packed tarball", (t) => {
+test("installs from a packed tarball, which can leave pg out", (t) => {
   const directory = temporaryDirectory(t);
   const source = join(directory, "source");
   // Packing rebuilds dist, which the other tests are reading.
@@ -46,7 +46,8 @@ test("installs from a packed tarball", (t) => {
     cpSync(join(CLIENT, file), join(source, file), { recursive: true });
   }
   run(source, "ln", "-s", join(CLIENT, "node_modules"));
-  installAndUse(directory, join(source, run(source, "npm", "pack", "--silent")));
+  run(source, "npm", "pkg", "delete", "optionalDependencies");
+  installAndUse(directory, join(source, run(source, "npm", "pack", "--silent")), false);
 });
 
 test("installs from a git URL", (t) => {

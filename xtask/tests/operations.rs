@@ -17,6 +17,7 @@ const SPEAKERS: &[&str] = &[
     "adapters/outbound/telemetry/src/log.rs",
     "app-bootstrap/src/runtime/database.rs",
     "app-bootstrap/src/runtime/reload.rs",
+    "app-bootstrap/src/runtime/schema_watch.rs",
     "app-bootstrap/src/runtime/supervisor.rs",
     "app-bootstrap/src/commands/serve.rs",
     "app-bootstrap/src/runtime/status_endpoints.rs",

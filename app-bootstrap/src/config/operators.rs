@@ -3,11 +3,12 @@
 //! Invariant: every request needs a token. Only development may omit the issuer.
 
 use super::keys;
+use super::profile::Profile;
 use super::values::{Validation, Values};
 use application_core::operator::{Reach, Role};
 use domain_core::identity::{LogicalDestinationId, TenantId, TenantScope};
 use domain_core::permission::Permission;
-use inbound_operator_http::{Issuer, KeySource};
+use inbound_operator_http::{Authenticator, Issuer, KeySource, SignIn};
 use std::net::SocketAddr;
 use std::path::Path;
 
@@ -66,6 +67,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             );
         }
     }
+    check_sign_in(validation);
     for (role, permissions) in values.each(keys::ROLE_PERMISSIONS) {
         if permissions
             .iter()
@@ -99,6 +101,43 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         {
             validation.reject(keys::ROLE_TENANTS.of(role), error);
         }
+    }
+}
+
+fn check_sign_in(validation: &mut Validation<'_>) {
+    let values = validation.values;
+    for key in [keys::OPERATORS_NAME_CLAIM, keys::OPERATORS_TOKEN_HEADER] {
+        if values.is_written(key) && !values.is_written(keys::OPERATORS_ISSUER) {
+            validation.reject(
+                key,
+                "has no effect without a token issuer; set operators.issuer and operators.keys",
+            );
+        }
+    }
+    let is_header = |name: &str| {
+        name.bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    if values
+        .find(keys::OPERATORS_TOKEN_HEADER)
+        .is_some_and(|name| !is_header(name))
+    {
+        validation.reject(
+            keys::OPERATORS_TOKEN_HEADER,
+            "must be a header name, such as \"Authorization\" or \"X-Forwarded-Access-Token\"",
+        );
+    }
+}
+
+impl Profile {
+    /// Verifies operators' tokens. `None` without an issuer.
+    pub(crate) fn authenticator(&self) -> Option<Authenticator> {
+        let issuer = self.operators.as_ref()?.issuer.clone()?;
+        let sign_in = SignIn {
+            name_claim: self.find(keys::OPERATORS_NAME_CLAIM).map(str::to_owned),
+            token_header: self.find(keys::OPERATORS_TOKEN_HEADER).map(str::to_owned),
+        };
+        Some(Authenticator::with_sign_in(issuer, sign_in))
     }
 }
 

@@ -3,7 +3,7 @@
 //! Invariant: the endpoint listens only where the profile says so, and every request for data needs a token.
 
 use crate::chain;
-use crate::config::{self, Profile};
+use crate::config::Profile;
 use crate::runtime::Runtime;
 use crate::runtime::descriptor::Descriptor;
 use anyhow::Context as _;
@@ -36,7 +36,7 @@ pub(crate) async fn start(
         view: store.clone(),
     };
     let commands = Host::new(store.clone(), [sessions::operators()]);
-    let (authenticator, token) = authenticator(configured)?;
+    let (authenticator, token) = authenticator(profile)?;
     let routes = inbound_operator_http::surface(
         operators,
         commands,
@@ -111,11 +111,9 @@ pub(crate) async fn audit(
 }
 
 /// Trusts the configured issuer, or else generates one development token.
-fn authenticator(
-    configured: &config::Operators,
-) -> anyhow::Result<(Authenticator, Option<String>)> {
-    if let Some(issuer) = &configured.issuer {
-        return Ok((Authenticator::trusting(issuer.clone()), None));
+fn authenticator(profile: &Profile) -> anyhow::Result<(Authenticator, Option<String>)> {
+    if let Some(authenticator) = profile.authenticator() {
+        return Ok((authenticator, None));
     }
     let token = uuid::Uuid::new_v4().simple().to_string();
     let developer = Principal::owner(OperatorId::parse("developer")?);

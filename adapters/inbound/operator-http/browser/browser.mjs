@@ -7,11 +7,12 @@ import { chromium } from "playwright-core";
 const axe = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
 
 /** The directory for screenshots. */
-export const pictures = new URL("../../../../target/console/", import.meta.url).pathname;
+const pictures = new URL("../../../../target/console/", import.meta.url).pathname;
 
 export function launch() {
   mkdirSync(pictures, { recursive: true });
-  return chromium.launch({ executablePath: process.env.CHROMIUM, args: ["--no-sandbox", "--disable-background-networking"] });
+  const loopbackOnly = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1";
+  return chromium.launch({ executablePath: process.env.CHROMIUM, args: ["--no-sandbox", "--disable-background-networking", loopbackOnly] });
 }
 
 /**
@@ -33,23 +34,39 @@ export async function signIn(browser, link, { live = false, ...options } = {}) {
   return page;
 }
 
-/** Checks that the current page fits its width and passes axe, and saves a screenshot. */
-export async function check(page, picture) {
-  await page.screenshot({ path: `${pictures}${picture}.png`, fullPage: true });
-  const spare = await page.evaluate(() => innerWidth - document.documentElement.scrollWidth);
-  assert.ok(spare >= 0, `${picture} is ${-spare} px too wide`);
+/**
+ * Checks that the current page fits a phone, a tablet and a desktop. axe checks the phone in dark mode and the desktop
+ * in light mode. A failed page is saved as a screenshot, and so is every page if `SCREENSHOTS` is set.
+ *
+ * @param {import("playwright-core").Page} page
+ * @param {string} name
+ */
+export async function checkBothWidths(page, name) {
   await page.evaluate(axe);
-  const { violations } = await page.evaluate(() => axe.run({ resultTypes: ["violations"] }));
-  assert.deepEqual(violations.map((one) => `${one.id}: ${one.nodes.slice(0, 3).map((node) => node.html)}`), [], picture);
+  for (const [width, colorScheme] of [[390, "dark"], [820], [1440, "light"]]) {
+    await page.setViewportSize({ width, height: 900 });
+    if (colorScheme) await page.emulateMedia({ colorScheme, reducedMotion: "reduce" });
+    const problems = await page.evaluate(async (audit) => {
+      const excess = document.documentElement.scrollWidth - innerWidth;
+      const { violations } = audit ? await axe.run({ resultTypes: ["violations"] }) : { violations: [] };
+      const found = violations.map((one) => `${one.id}: ${one.nodes.slice(0, 3).map((node) => node.html)}`);
+      return excess > 0 ? [`${excess} px too wide`, ...found] : found;
+    }, Boolean(colorScheme));
+    if (problems.length || process.env.SCREENSHOTS) await page.screenshot({ path: `${pictures}${name}-${width}.png`, fullPage: true });
+    assert.deepEqual(problems, [], `${name} at ${width} px: ${problems}`);
+  }
 }
 
-/** Checks the current page on a phone in dark mode and on a desktop in light mode. */
-export async function checkBothWidths(page, name) {
-  for (const [width, colorScheme] of [[390, "dark"], [1440, "light"]]) {
-    await page.setViewportSize({ width, height: 900 });
-    await page.emulateMedia({ colorScheme, reducedMotion: "reduce" });
-    await check(page, `${name}-${width}-${colorScheme}`);
-  }
+/**
+ * Opens a page through the navigation.
+ *
+ * @param {import("playwright-core").Page} page
+ * @param {string} section
+ * @param {string} [tab]
+ */
+export async function navigate(page, section, tab) {
+  await page.getByRole("navigation", { name: "Console" }).getByRole("link", { name: section }).click();
+  if (tab) await page.getByRole("navigation", { name: `${section} pages` }).getByRole("link", { name: tab }).click();
 }
 
 /** Fills in an action's ticket and reason, and submits it. */

@@ -2,10 +2,9 @@
 import assert from "node:assert/strict";
 import { createServer } from "node:http";
 import { after, before, test } from "node:test";
-import { check, launch, pictures, signIn, submit } from "./browser.mjs";
+import { checkBothWidths, launch, navigate, signIn, submit } from "./browser.mjs";
 import { append, eventually, run, start } from "./service.mjs";
 
-const widths = [390, 820, 1440];
 let browser, service, origin;
 const bad = [];
 
@@ -35,7 +34,7 @@ after(async () => {
 
 const open = (options) => signIn(browser, service.link, options);
 
-test("every page fits and serves everybody, in three widths, by day and by night", async () => {
+test("every page fits three widths, and passes axe on a phone and a desktop", async () => {
   const pages = {
     overview: "/console",
     events: "/console/events",
@@ -52,21 +51,49 @@ test("every page fits and serves everybody, in three widths, by day and by night
     replay: "/console/replays/replay-1",
     count: "/console/replays/count",
     audit: "/console/audit",
+    controls: "/console/controls",
+    freeze: "/console/outbox/freeze",
+    deployment: "/console/deployment",
     runbooks: "/console/runbooks",
     runbook: "/console/runbooks/TROUBLE",
     refused: "/console/nothing",
     "sign-in": "/console/sign-in",
   };
-  for (const width of widths) {
-    for (const colorScheme of ["light", "dark"]) {
-      const page = await open({ colorScheme, viewport: { width, height: 900 } });
-      for (const [name, path] of Object.entries(pages)) {
-        await page.goto(origin + path);
-        await check(page, `${name}-${width}-${colorScheme}`);
-      }
-      await page.context().close();
-    }
+  const page = await open();
+  for (const [name, path] of Object.entries(pages)) {
+    const status = (await page.goto(path)).status();
+    assert.equal(status, { refused: 404, "sign-in": 401 }[name] ?? 200, path);
+    await checkBothWidths(page, name);
   }
+  await page.context().close();
+});
+
+test("failure reasons are shown whole, and a payload is formatted", async () => {
+  const page = await open({ viewport: { width: 390, height: 900 } });
+  for (const path of ["/console/events", "/console/scopes", "/console/history?state=HOLD"]) {
+    await page.goto(path);
+    const reason = page.locator("td", { hasText: "/total" }).first();
+    assert.ok(await reason.evaluate((cell) => cell.scrollWidth <= cell.clientWidth), `${path} cuts the reason off`);
+    assert.equal(await page.locator("[data-state=HOLD]").first().innerText(), "On hold");
+  }
+  await page.goto(`/console/events/${bad[0]}/payload`);
+  await submit(page, "Read payload");
+  assert.match(await page.locator("pre").first().innerText(), /^{\n {2}"customer": "Ada",\n/);
+  await checkBothWidths(page, "payload");
+  await page.context().close();
+});
+
+test("appends are frozen on the Controls page, and unfrozen on the overview", async () => {
+  const page = await open();
+  assert.doesNotMatch(await page.locator("main").innerText(), /Freeze appends|Switch authority/);
+  await navigate(page, "Admin", "Controls");
+  await page.getByRole("link", { name: "Freeze appends" }).click();
+  await submit(page, "Freeze appends");
+  await page.getByRole("link", { name: "Unfreeze appends" }).click();
+  await submit(page, "Unfreeze appends");
+  await page.waitForURL("**/console");
+  assert.equal(await page.locator("[data-state=FROZEN]").count(), 0);
+  await page.context().close();
 });
 
 /** Presses Tab until something with this text has the focus. */
@@ -117,7 +144,7 @@ test("an event is skipped by the keyboard alone", async () => {
   await page.keyboard.press("Enter");
   await page.waitForURL("**#latest");
   assert.match(await page.locator("#latest").innerText(), /nobody needs it \(INC-7\)\s+unverified approval reference "CHG-12"/);
-  assert.equal(await page.locator(".subject .state").innerText(), "SKIPPED");
+  assert.equal(await page.locator(".subject .state").innerText(), "Skipped");
   await page.context().close();
 });
 
@@ -133,7 +160,7 @@ test("without a script everything works, and a stale decision says what changed"
     await form.getByRole("button", { name: "Skip" }).click();
   }
   assert.match(await page.locator("#latest").innerText(), /we ask the shop/);
-  assert.match(await late.getByRole("alert").innerText(), /CHANGED[^]*SKIPPED generation 1, version 2/);
+  assert.match(await late.getByRole("alert").innerText(), /CHANGED[^]*Skipped generation 1, version 2/);
   await page.context().close();
 });
 
@@ -149,7 +176,6 @@ test("many events are decided about together, and the audit tells of it", async 
   await page.getByLabel("Reason").fill("the shop is ready");
   await page.getByRole("button", { name: "Requeue all" }).click();
   await page.locator("[data-state=PREVIEWED]").waitFor();
-  await page.screenshot({ path: `${pictures}bulk.png`, fullPage: true });
   await page.getByRole("link", { name: "Start" }).click();
   // The reasons are those of the selection.
   await page.getByRole("button", { name: "Start" }).click();
@@ -185,7 +211,7 @@ test("an aggregate is kept back and let go", async () => {
 
 test("a replay is asked for, followed and given up; an approver finds what waits for one", async () => {
   const page = await open();
-  await page.getByRole("link", { name: "Replays" }).click();
+  await navigate(page, "Consumers", "Replays");
   await page.getByRole("link", { name: "Preview a replay" }).click();
   await page.getByLabel("Consumer").fill("billing");
   await page.getByLabel("Topic").fill("shop.events");
@@ -196,8 +222,8 @@ test("a replay is asked for, followed and given up; an approver finds what waits
   // The reasons are those of the replay.
   await page.getByRole("button", { name: "Cancel" }).click();
   await page.locator("[data-state=CANCELLED]").waitFor();
-  await page.getByRole("link", { name: "Bulk actions" }).click();
-  await page.getByRole("link", { name: /^SKIP_WITH_GAP 4 events/ }).click();
+  await navigate(page, "Events", "Bulk actions");
+  await page.getByRole("link", { name: /^Skip 4 events/ }).click();
   await page.getByText("a second operator must approve it first").waitFor();
   assert.ok(page.url().endsWith("/console/bulk/selection-1"));
   await page.context().close();

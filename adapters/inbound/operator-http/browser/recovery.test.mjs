@@ -1,7 +1,7 @@
 // An on-call engineer's three requests: what happened to an order, restore a lost topic, and erase an order.
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import { checkBothWidths, launch, signIn, submit } from "./browser.mjs";
+import { checkBothWidths, launch, navigate, signIn, submit } from "./browser.mjs";
 import { age, append, eventually, receive, run, start, topics } from "./service.mjs";
 
 const topic = `console.${process.pid}.${Date.now()}`;
@@ -53,7 +53,7 @@ test("the search box leads from an order to the subscription that holds its even
   await page.keyboard.press("Enter");
   await page.waitForURL("**/console/history?aggregate=order-2");
   assert.deepEqual(await page.locator("tbody .event").allInnerTexts(), events["order-2"]);
-  assert.match(await page.locator("tbody").innerText(), /DELIVERY_RECORDED\s+billing HELD[^]*billing BLOCKED/);
+  assert.match(await page.locator("tbody").innerText(), /Delivered\s+billing Held[^]*billing Blocked/);
   await checkBothWidths(page, "history");
 
   await search(events["order-2"][0]);
@@ -166,6 +166,8 @@ test("an approver sees who requested a bulk action and why, and approves it", as
   await link("Approve").click();
   await submit(page, "Approve", "INC-6");
   await page.locator(".subject").getByText("approved by").waitFor();
+  await page.getByText("you approved it, so another operator must start it").waitFor();
+  assert.equal(await page.locator('a[href*="/apply"]').count(), 0);
   run("bulk", "apply", "bad-deploy", ...why);
   await reloadUntil(state("DONE"));
 });
@@ -191,7 +193,7 @@ test("an erasure needs a second operator, keeps a legal hold and leaves a marker
   await reloadUntil(state("DONE"));
   await page.getByRole("table", { name: "Records in Kafka" }).getByText(erased).first().waitFor();
   await checkBothWidths(page, "erasure");
-  await link("Erasures").click();
+  await navigate(page, "Admin", "Erasures");
   await checkBothWidths(page, "erasures");
 
   await search("order-3");

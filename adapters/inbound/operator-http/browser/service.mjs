@@ -29,7 +29,7 @@ export const topics = (...words) =>
 
 /** Looks again and again until there is something. */
 export async function eventually(what, look) {
-  for (const end = Date.now() + 60_000; Date.now() < end; await pause(100)) {
+  for (const end = Date.now() + 60_000; Date.now() < end; await pause(300)) {
     const found = await look();
     if (found) return found;
   }
@@ -101,7 +101,8 @@ secret = "secret://file${secret}"
   run("contracts", "publish");
   const log = join(folder, "log");
   const output = openSync(log, "w");
-  const relay = spawn("countersign", ["serve"], { cwd: folder, env: { ...process.env, DATABASE_URL: url }, stdio: ["ignore", "ignore", output] });
+  const env = { ...process.env, DATABASE_URL: url, COUNTERSIGN_TEST_MAX_INTERVAL_MS: "2000" };
+  const relay = spawn("countersign", ["serve"], { cwd: folder, env, stdio: ["ignore", "ignore", output] });
   closeSync(output);
   const stop = async () => {
     const ended = new Promise((resolve) => relay.once("exit", resolve));

@@ -1,5 +1,5 @@
 #!/bin/sh
-# The console in a real Chromium, on a relay of its own with the `countersign` on the path. Pictures of each page are
+# The console in a real Chromium, on a relay of its own with the `countersign` on the path. Screenshots of failed pages are
 # left in target/console. `test.sh pictures` takes those of the docs instead.
 set -eu
 cd "$(dirname "$0")"

@@ -3,18 +3,17 @@
 //! Invariant: no request reaches an API route without a principal. Requests without a valid token are counted, not stored.
 
 use crate::api::{ApiError, Code};
-use crate::identity::Authenticator;
+use crate::identity::{Authenticator, Reason, Rejection, RejectionLog};
 use crate::sessions::{MESSAGE_BYTES, SESSIONS};
 use application_core::operator::Principal;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::{Request, State};
-use axum::http::header::AUTHORIZATION;
-use axum::http::{HeaderMap, HeaderValue};
+use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use domain_core::identity::OperatorId;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -28,13 +27,14 @@ const BODY_TIME: Duration = Duration::from_secs(10);
 const ANSWER_TIME: Duration = Duration::from_secs(35);
 /// Each principal's token bucket: its capacity, and its refill per second.
 const RATE: (f64, f64) = (200.0, 50.0);
+pub(crate) const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 pub(crate) struct Guard {
     pub(crate) authenticator: Authenticator,
     /// Whether a token must grant a permission. Otherwise a principal without roles could fill the audit log with
     /// denials.
     needs_role: bool,
-    unauthenticated: AtomicU64,
+    pub(crate) rejections: RejectionLog,
     /// Each principal's remaining requests, and when they were counted.
     spent: Mutex<HashMap<OperatorId, (f64, Instant)>>,
 }
@@ -60,9 +60,9 @@ pub(crate) async fn admit(
     request: Request,
     next: Next,
 ) -> Response {
-    let answer = match guard.recognize(bearer(request.headers())).await {
+    let answer = match guard.api_principal(request.headers()).await {
         Ok(who) => guard.pass(who, request, next).await,
-        Err(error) => Err(error),
+        Err(_) => Err(Code::NO_TOKEN.into()),
     };
     answer.unwrap_or_else(ApiError::into_response)
 }
@@ -81,22 +81,39 @@ impl Guard {
         Arc::new(Self {
             authenticator,
             needs_role,
-            unauthenticated: AtomicU64::new(0),
+            rejections: RejectionLog::default(),
             spent: Mutex::default(),
         })
     }
 
-    /// Authenticates a token.
-    pub(crate) async fn recognize(&self, token: Option<&str>) -> Result<Principal, ApiError> {
-        let who = match token {
-            Some(token) => self.authenticator.recognize(token).await,
-            None => None,
-        };
-        let who = who.filter(|who| !self.needs_role || !who.permissions.is_empty());
-        who.ok_or_else(|| {
-            self.count_unauthenticated();
-            Code::NO_TOKEN.into()
-        })
+    /// Authenticates a token, and logs why it is rejected.
+    pub(crate) async fn recognize(&self, token: &str) -> Result<Principal, Reason> {
+        let verified = self.authenticator.verify(token, self.needs_role).await;
+        verified.map_err(|rejection| self.rejections.record(&rejection))
+    }
+
+    /// The token that an SSO proxy forwarded, with or without the `Bearer` scheme.
+    pub(crate) fn forwarded<'h>(&self, headers: &'h HeaderMap) -> Option<&'h str> {
+        let value = only(headers, self.authenticator.token_header()?)?;
+        bearer(value).or((!value.is_empty() && !value.contains(' ')).then_some(value))
+    }
+
+    async fn api_principal(&self, headers: &HeaderMap) -> Result<Principal, Reason> {
+        let reject = |rejection: Rejection| Err(self.rejections.record(&rejection));
+        // A proxy adds the token to every request of a signed-in browser, including another site's WebSocket.
+        if self.authenticator.token_header().is_some()
+            && headers.contains_key(ORIGIN)
+            && !is_same_origin(headers)
+        {
+            return reject(
+                Reason::CrossOrigin.because("the request's `Origin` is not the console's"),
+            );
+        }
+        let given = only(headers, &AUTHORIZATION).and_then(bearer);
+        match given.or_else(|| self.forwarded(headers)) {
+            Some(token) => self.recognize(token).await,
+            None => reject(Reason::MissingToken.because("the request has no bearer token")),
+        }
     }
 
     /// Runs a principal's request within the limits.
@@ -121,18 +138,6 @@ impl Guard {
         answer.map_err(|_| Code::OUTCOME_UNKNOWN.into())
     }
 
-    /// Logs at powers of two, so that a flood cannot fill the log.
-    fn count_unauthenticated(&self) {
-        let total = 1 + self.unauthenticated.fetch_add(1, Ordering::Relaxed);
-        if total.is_power_of_two() {
-            tracing::warn!(
-                code = "NO_TOKEN",
-                strangers = total,
-                "rejected a request without a valid bearer token; logged each time the total doubles"
-            );
-        }
-    }
-
     fn spend(&self, who: &OperatorId) -> bool {
         let (most, each_second) = RATE;
         let now = Instant::now();
@@ -150,12 +155,30 @@ impl Guard {
     }
 }
 
-fn bearer(headers: &HeaderMap) -> Option<&str> {
-    let mut given = headers.get_all(AUTHORIZATION).iter();
-    let (Some(given), None) = (given.next(), given.next()) else {
-        return None;
-    };
-    let (scheme, token) = given.to_str().ok()?.split_once(' ')?;
+/// Whether the request is same-origin. Browsers omit `Sec-Fetch-Site` over plain HTTP to another host.
+pub(crate) fn is_same_origin(headers: &HeaderMap) -> bool {
+    match (headers.get(SITE), headers.get(ORIGIN), headers.get(HOST)) {
+        (Some(site), ..) => site == "same-origin",
+        (None, Some(origin), Some(host)) => {
+            let origin = origin.to_str().unwrap_or_default();
+            let origin = origin.split_once("://").map(|(_, origin)| origin);
+            origin.is_some_and(|origin| *host == *origin)
+        }
+        _ => false,
+    }
+}
+
+/// A header's value, unless it is missing or repeated.
+fn only<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
+    let mut values = headers.get_all(name).iter();
+    match (values.next(), values.next()) {
+        (Some(value), None) => value.to_str().ok(),
+        _ => None,
+    }
+}
+
+fn bearer(value: &str) -> Option<&str> {
+    let (scheme, token) = value.split_once(' ')?;
     scheme
         .eq_ignore_ascii_case("bearer")
         .then_some(token.trim())

@@ -25,6 +25,8 @@ pub use application_core::advice;
 pub use caller::Caller;
 pub use client::{fetch, sockets};
 pub use deprecated::root::*;
+#[doc(hidden)]
+pub use identity::SignIn;
 pub use identity::{Authenticator, Issuer, KeySource};
 pub use library_operator_api::CallError;
 pub use listener::OperatorServer;

@@ -25,6 +25,32 @@ extended! {
     ReplayCount = ReplayRequest + ReplayContract
 }
 
+/// The operator who requested a replay.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ReplayRequester {
+    /// The operator who requested it. Absent in the list of replays.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested_by: Option<String>,
+}
+
+extended! {
+    /// A replay, with its requester.
+    #[doc(hidden)]
+    ReplayDetails = ReplayLine + ReplayRequester
+}
+
+impl From<ReplayStatus> for ReplayDetails {
+    fn from(status: ReplayStatus) -> Self {
+        let requested_by = Some(status.asked_by.clone());
+        Self {
+            base: status.into(),
+            extra: ReplayRequester { requested_by },
+        }
+    }
+}
+
 /// The latest replays.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Replays {

@@ -40,6 +40,11 @@ pub(crate) async fn preflight(profile: &Profile, json: bool) -> anyhow::Result<E
             Err(error) => findings.wrong(what, format!("{error:#}")),
         }
     }
+    if let Some(authenticator) = profile.authenticator() {
+        for (key, result) in authenticator.preflight().await {
+            findings.judge(key, result.err().as_slice());
+        }
+    }
     brokers::check(profile, &bound, &mut findings).await;
     let ready = !findings
         .0

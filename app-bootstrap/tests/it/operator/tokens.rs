@@ -58,8 +58,13 @@ fn signing_input(algorithm: &str, claims: &Value) -> String {
 async fn accepts_only_valid_jwts_and_audits_their_subject() {
     let scene = Scene::ready().await;
     let key = SigningKey::generate();
-    std::fs::write(scene.path().join("jwks.json"), key.jwks().to_string()).unwrap();
     scene.edit("[kafka]", PROFILE);
+    let preflight = String::from_utf8(scene.output(&["preflight"]).stdout).unwrap();
+    assert!(
+        preflight.contains("! operators.keys: cannot load"),
+        "{preflight}"
+    );
+    std::fs::write(scene.path().join("jwks.json"), key.jwks().to_string()).unwrap();
     let relay = scene.serve();
     let server = eventually("the operator API listens", async || {
         let log = relay.log();
@@ -145,6 +150,18 @@ async fn accepts_only_valid_jwts_and_audits_their_subject() {
             "ada@example.com remediate_and_requeue"
         ]
     );
+    for reason in [
+        "expired",
+        "not_yet_valid",
+        "wrong_issuer",
+        "wrong_audience",
+        "invalid_subject",
+        "missing_roles",
+        "bad_signature",
+        "malformed",
+    ] {
+        relay.logged(&format!("reason=\"{reason}\"")).await;
+    }
     let log = relay.log();
     assert!(
         !log.contains("COUNTERSIGN_TOKEN="),

@@ -18,8 +18,16 @@ use url::form_urlencoded::{Serializer, byte_serialize, parse};
 /// The signed-in principal, and an API client that acts as it.
 pub(crate) struct Context {
     pub(crate) who: Principal,
+    /// The page's path.
+    pub(crate) path: String,
+    /// Whether an SSO proxy supplied the token, so that the console cannot end the session.
+    pub(crate) forwarded: bool,
     caller: Caller,
 }
+
+/// Marks a request whose token an SSO proxy supplied.
+#[derive(Clone)]
+pub(crate) struct Forwarded;
 
 impl FromRequestParts<Router> for Context {
     type Rejection = Infallible;
@@ -28,7 +36,12 @@ impl FromRequestParts<Router> for Context {
         let who = parts.extensions.get::<Principal>().cloned();
         let who = who.expect("the authentication layer sets the principal");
         let caller = Caller::Here(api.clone().layer(Extension(who.clone())));
-        Ok(Self { who, caller })
+        Ok(Self {
+            who,
+            path: parts.uri.path().to_owned(),
+            forwarded: parts.extensions.get::<Forwarded>().is_some(),
+            caller,
+        })
     }
 }
 

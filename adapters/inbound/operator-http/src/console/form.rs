@@ -6,6 +6,7 @@
 use super::action::{Action, Field};
 use super::context::{Context, Form, Params};
 use super::page::{ErrorPage, badge, command, count, missing, page};
+use super::words::indented;
 use crate::operator::api::payload::Payload;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
@@ -78,7 +79,8 @@ pub(crate) async fn handle(
 fn shown(context: &Context, payload: &Payload, back: &str) -> Response {
     let body = html! {
         p.subject { a href=(back) { (payload.event_id) } " " (badge(&payload.sensitivity)) }
-        pre { (payload.payload) }
+        pre { (indented(&payload.payload)) }
+        details.filter { summary { "Exact stored text" } pre { (payload.payload) } }
     };
     page(context, "Payload", &body)
 }

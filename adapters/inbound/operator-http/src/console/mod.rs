@@ -6,18 +6,21 @@
 pub(crate) mod action;
 pub(crate) mod auth;
 pub(crate) mod context;
+mod cookies;
 pub(crate) mod form;
+mod navigation;
 pub(crate) mod page;
 mod runbook_page;
 pub(crate) mod runbooks;
 pub(crate) mod search;
 pub(crate) mod table;
+pub(crate) mod words;
 
 use crate::guard::Guard;
 use crate::history::console::{erasures, recovery, search as history_search};
 use crate::inbox::console::{records, replays};
 use crate::operator::console::{
-    aggregates, audit, bulk, described, event, events, overview, selected,
+    aggregates, audit, bulk, controls, described, event, events, overview, selected,
 };
 use axum::Router;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -44,7 +47,11 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>) -> Router {
         .route("/console/bulk/{id}", get(bulk::progress))
         .route("/console/bulk/{id}/{act}", any(bulk::step))
         .route("/console/outbox/{act}", any(overview::action_form))
-        .route(described::URL, get(described::list))
+        .route("/console/outbox/rebind", any(controls::form))
+        .route("/console/outbox/freeze", any(controls::form))
+        .route("/console/outbox/epoch", any(controls::form))
+        .route(controls::URL, get(controls::list))
+        .route(described::URL, get(controls::list))
         .route("/console/actions/{name}", any(described::form))
         .route("/console/inbox", get(records::list))
         .route("/console/inbox/{id}", get(records::record))

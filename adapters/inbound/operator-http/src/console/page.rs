@@ -1,7 +1,8 @@
 //! The page layout, error pages, and the formatting of times and numbers.
 
 use super::context::Context;
-use super::runbooks;
+use super::words::label;
+use super::{navigation, runbooks};
 use crate::api::ApiError;
 use crate::api::wire::Problem;
 use application_core::operator::Principal;
@@ -11,27 +12,29 @@ use maud::{DOCTYPE, Markup, html};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// The navigation. An entry is marked as current when its label is the page's title.
-const PLACES: &[(&str, &str)] = &[
-    ("Events", "/console/events"),
-    ("History", "/console/history"),
-    ("Aggregates", "/console/scopes"),
-    ("Bulk actions", "/console/bulk"),
-    ("Consumers", "/console/inbox"),
-    ("Replays", "/console/replays"),
-    ("Recovery", "/console/recovery"),
-    ("Erasures", "/console/erasures"),
-    ("Audit", "/console/audit"),
-    ("Runbooks", "/console/runbooks"),
-];
-
 /// A page for the signed-in principal.
 pub(crate) fn page(context: &Context, title: &str, body: &Markup) -> Response {
-    layout(Some(&context.who), title, body)
+    shell(
+        Some(&context.who),
+        !context.forwarded,
+        &context.path,
+        title,
+        body,
+    )
 }
 
-/// A page with the navigation.
+/// A runbook's page, which needs no sign-in.
 pub(crate) fn layout(who: Option<&Principal>, title: &str, body: &Markup) -> Response {
+    shell(who, true, "/console/runbooks", title, body)
+}
+
+fn shell(
+    who: Option<&Principal>,
+    can_sign_out: bool,
+    path: &str,
+    title: &str,
+    body: &Markup,
+) -> Response {
     let frame = frame(
         title,
         &html! {
@@ -40,24 +43,21 @@ pub(crate) fn layout(who: Option<&Principal>, title: &str, body: &Markup) -> Res
                 @if who.is_some() {
                     form.search role="search" action="/console/search" {
                         input type="search" name="q" aria-label="Search by id" required maxlength="256" autocomplete="off"
-                            placeholder="Aggregate id, event id, ticket or any other id";
+                            placeholder="Aggregate id, event id, subscription or ticket";
                         button { "Search" }
                     }
                 }
                 @if let Some(who) = who {
                     form.who method="post" action="/console/sign-out" {
                         span title="Signed in" { (who.name) }
-                        button.quiet { "Sign out" }
+                        @if can_sign_out { button.quiet { "Sign out" } }
                     }
                 } @else {
                     p.who { a href="/console" { "Sign in" } }
                 }
-                nav aria-label="Console" {
-                    @for &(name, to) in PLACES {
-                        a href=(to) aria-current=[(name == title).then_some("page")] { (name) }
-                    }
-                }
+                (navigation::sections(path))
             }
+            (navigation::pages(path))
             main #main { h1 { (title) } (body) }
             p #stale role="status" hidden { "This page may be out of date: the last refresh failed. Reload it to see why." }
         },
@@ -95,7 +95,8 @@ pub(crate) fn sign_in(to: &str, problem: Option<&str>) -> Response {
                     input type="hidden" name="to" value=(to);
                     label for="token" { "Bearer token" }
                     p #token-hint { "The token that API clients send as " code { "Authorization: Bearer" }
-                        ". It stays in this browser until it expires or you sign out." }
+                        ". Get one from your identity provider, as " code { "docs/guides/single-sign-on.md" }
+                        " describes. In development, " code { "countersign serve" } " prints one at startup." }
                     input #token type="password" name="token" required autocomplete="off" aria-describedby="token-hint" autofocus;
                     div.row { button { "Sign in" } }
                 }
@@ -208,9 +209,9 @@ pub(crate) fn quantity(count: &str, plural: &str) -> String {
     format!("{count} {}", noun.unwrap_or(plural))
 }
 
-/// A state's badge.
+/// A state in words. Its tooltip has the name that the CLI and the API use.
 pub(crate) fn badge(state: &str) -> Markup {
-    html! { span.state data-state=(state) { (state) } }
+    html! { span.state data-state=(state) title=(state) { (label(state)) } }
 }
 
 /// A time in UTC. The script appends the reader's local time.

@@ -1,4 +1,4 @@
-//! The search box: finds whatever has the given id.
+//! The search box: finds an aggregate, event, subscription, operator action or ticket by its id.
 
 use super::context::{Context, Params, segment, url};
 use super::page::{ErrorPage, page};
@@ -40,7 +40,8 @@ pub(crate) async fn search(context: Context, params: Params) -> Result<Response,
                 @if !text.is_empty() { p.subject { "Nothing has the id " code { (text) } ", as far as your roles allow you to see." } }
                 p.fine {
                     "Enter the whole id of an aggregate, event, held record, subscription, bulk action, replay, verification, erasure or ticket, "
-                    "or the ordering key of a blocked aggregate. To search by contract or time, filter the "
+                    "or the ordering key of a blocked aggregate. Correlation ids and payload fields are not indexed. "
+                    "To search by contract or time, filter the "
                     a href="/console/history" { "history" } "."
                 }
             } @else {

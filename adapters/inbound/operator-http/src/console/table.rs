@@ -6,6 +6,7 @@
 use super::action::Action;
 use super::context::{Params, segment, url};
 use super::page::quantity;
+use super::words;
 use maud::{Markup, html};
 
 /// A selected row is the parameter with this prefix and its id. The value is the version that the operator saw.
@@ -122,12 +123,12 @@ pub(crate) fn choice_filter(
     name: &str,
     label: &str,
     any: &str,
-    words: impl Iterator<Item = &'static str>,
+    names: impl Iterator<Item = &'static str>,
 ) -> Markup {
     html! {
         label { (label) select name=(name) {
             option value="" { (any) }
-            @for word in words { option selected[params.get(name) == Some(word)] { (word) } }
+            @for one in names { option value=(one) selected[params.get(name) == Some(one)] { (words::label(one)) } }
         } }
     }
 }

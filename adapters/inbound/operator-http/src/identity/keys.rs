@@ -3,8 +3,10 @@
 //! Invariant: only this source is ever asked, whatever a token says. A source that is away costs no key that
 //! was there, and nobody more than a few seconds.
 
+use super::signature::algorithms;
 use crate::remote;
 use application_core::inbox::consume::chain;
+use jsonwebtoken::DecodingKey;
 use jsonwebtoken::jwk::{Jwk, JwkSet, PublicKeyUse};
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -78,8 +80,7 @@ impl Keys {
         if !due {
             return key;
         }
-        let set = timeout(READ_TIME, load(self.source.clone())).await;
-        let set = set.unwrap_or_else(|_| Err(format!("no response within {READ_TIME:?}")));
+        let set = self.load().await;
         let mut known = self.known();
         known.read = Some(Instant::now());
         match set {
@@ -91,6 +92,27 @@ impl Keys {
             ),
         }
         known.set.find(id).cloned()
+    }
+
+    /// Loads the keys, and requires one that can verify a token.
+    pub(super) async fn check(&self) -> Result<(), String> {
+        let set = self.load().await.map_err(|error| {
+            format!("cannot load the keys: {error}; set it to a JWKS file or the issuer's https `jwks_uri`")
+        })?;
+        let usable = |key: &Jwk| {
+            key.common.key_id.is_some()
+                && !algorithms(key).is_empty()
+                && DecodingKey::from_jwk(key).is_ok()
+        };
+        match set.keys.iter().any(usable) {
+            true => Ok(()),
+            false => Err("no signing key has a `kid` and is for RS256, PS256, ES256 or EdDSA, so every token would be rejected".to_owned()),
+        }
+    }
+
+    async fn load(&self) -> Result<JwkSet, String> {
+        let set = timeout(READ_TIME, load(self.source.clone())).await;
+        set.unwrap_or_else(|_| Err(format!("no response within {READ_TIME:?}")))
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {

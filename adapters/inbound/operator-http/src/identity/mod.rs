@@ -1,19 +1,25 @@
-//! Who asks: a token of the deployment's own issuer, or the one that a development process drew for itself.
+//! Authentication: a JWT from the deployment's issuer, or the token that a development process generated.
 //!
-//! Invariant: a request without a valid token is nobody's, and the answer never says what was wrong with it.
+//! Invariant: a request without a valid token has no principal. The log says why a token was rejected; the API does not.
 
 mod keys;
+mod rejection;
 mod signature;
 #[cfg(test)]
 mod tests;
 
 pub use keys::KeySource;
+pub(crate) use rejection::{Reason, Rejection, RejectionLog};
 
 use application_core::operator::{Principal, Role};
+use axum::http::HeaderName;
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::OperatorId;
-use jsonwebtoken::{DecodingKey, Validation, decode, decode_header};
+use jsonwebtoken::dangerous::insecure_decode;
+use jsonwebtoken::errors::ErrorKind;
+use jsonwebtoken::{DecodingKey, Validation, decode};
 use keys::Keys;
+use rejection::excerpt;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
@@ -21,8 +27,12 @@ use std::collections::BTreeMap;
 const AHEAD: u64 = 60;
 /// What the audit's names of this program's own begin with: the local user, and processes. No issuer gives them.
 const OWN: [&str; 2] = ["local:", "serve:"];
-/// Bytes of the longest token.
-const TOKEN_BYTES: usize = 8 * 1024;
+/// The size limit of a token. Lists of groups make tokens of 10 KB and more.
+pub(crate) const TOKEN_BYTES: usize = 32 * 1024;
+/// The size limit of an [`OperatorId`].
+const NAME_BYTES: usize = 128;
+
+type Claims = Map<String, Value>;
 
 /// A token issuer, and the roles that its tokens can grant.
 #[derive(Debug, Clone)]
@@ -39,6 +49,16 @@ pub struct Issuer {
     pub roles: BTreeMap<String, Role>,
 }
 
+/// How operators sign in, besides presenting a bearer token.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct SignIn {
+    /// The claim that names the operator, if it is not `sub`.
+    pub name_claim: Option<String>,
+    /// The header in which an SSO proxy forwards the token.
+    pub token_header: Option<String>,
+}
+
 /// Maps a bearer token to a principal.
 #[derive(Debug)]
 pub enum Authenticator {
@@ -53,14 +73,43 @@ pub enum Authenticator {
 pub struct Tokens {
     issuer: Issuer,
     keys: Keys,
+    name_claim: String,
+    token_header: Option<HeaderName>,
 }
 
 impl Authenticator {
     /// Accepts JWTs signed by this issuer.
     pub fn trusting(issuer: Issuer) -> Self {
+        Self::with_sign_in(issuer, SignIn::default())
+    }
+
+    /// The same, with further ways to sign in.
+    #[doc(hidden)]
+    pub fn with_sign_in(issuer: Issuer, sign_in: SignIn) -> Self {
         signature::install();
-        let keys = Keys::new(issuer.keys.clone());
-        Self::Tokens(Tokens { issuer, keys })
+        Self::Tokens(Tokens {
+            keys: Keys::new(issuer.keys.clone()),
+            name_claim: sign_in.name_claim.unwrap_or_else(|| "sub".to_owned()),
+            token_header: sign_in.token_header.and_then(|name| name.parse().ok()),
+            issuer,
+        })
+    }
+
+    /// Loads what authentication depends on. Returns each checked profile key with its result.
+    #[doc(hidden)]
+    pub async fn preflight(&self) -> Vec<(&'static str, Result<(), String>)> {
+        let Self::Tokens(tokens) = self else {
+            return Vec::new();
+        };
+        vec![("operators.keys", tokens.keys.check().await)]
+    }
+
+    /// The header in which an SSO proxy forwards the token.
+    pub(crate) fn token_header(&self) -> Option<&HeaderName> {
+        match self {
+            Self::Tokens(tokens) => tokens.token_header.as_ref(),
+            Self::OneTime(..) => None,
+        }
     }
 
     /// Accepts only this token, for development.
@@ -75,50 +124,189 @@ impl Authenticator {
 
     /// The token's principal, or `None` if the token is invalid.
     pub async fn recognize(&self, token: &str) -> Option<Principal> {
-        if token.len() > TOKEN_BYTES {
-            return None;
-        }
+        self.verify(token, false).await.ok()
+    }
+
+    /// The token's principal. With `needs_role`, the token must also grant a permission.
+    pub(crate) async fn verify(
+        &self,
+        token: &str,
+        needs_role: bool,
+    ) -> Result<Principal, Rejection> {
         match self {
             // Hashes are compared, so that the time it takes tells nothing of the token.
-            Self::OneTime(hash, principal) => {
-                (Sha256Digest::of(token.as_bytes()) == *hash).then(|| principal.clone())
+            Self::OneTime(hash, principal) if Sha256Digest::of(token.as_bytes()) == *hash => {
+                match needs_role && principal.permissions.is_empty() {
+                    true => Err(Reason::MissingRoles.because("the token grants no permission")),
+                    false => Ok(principal.clone()),
+                }
             }
-            Self::Tokens(tokens) => tokens.recognize(token).await,
+            Self::OneTime(..) => Err(Reason::Malformed
+                .because("it is not the token that this process printed at startup")),
+            Self::Tokens(tokens) => tokens.principal(&tokens.claims(token).await?, needs_role),
         }
     }
 }
 
 impl Tokens {
-    async fn recognize(&self, token: &str) -> Option<Principal> {
-        let header = decode_header(token).ok()?;
-        let key = self.keys.find(&header.kid?).await?;
-        let algorithm = signature::algorithms(&key)
-            .into_iter()
-            .find(|algorithm| *algorithm == header.alg)?;
-        let mut asked = Validation::new(algorithm);
-        asked.set_issuer(&[&self.issuer.name]);
-        asked.set_audience(&[&self.issuer.audience]);
-        asked.set_required_spec_claims(&["iss", "aud", "exp", "sub"]);
-        asked.validate_nbf = true;
-        // Leeway is for `nbf` alone: the second takes it back for `exp`.
-        asked.leeway = AHEAD;
-        asked.reject_tokens_expiring_in_less_than = AHEAD;
-        let key = DecodingKey::from_jwk(&key).ok()?;
-        let claims = decode::<Map<String, Value>>(token, &key, &asked)
-            .ok()?
-            .claims;
-        let name = OperatorId::parse(claims.get("sub")?.as_str()?).ok()?;
-        let own = |own: &str| {
-            let start = name.as_str().get(..own.len());
-            start.is_some_and(|start| start.eq_ignore_ascii_case(own))
-        };
-        if OWN.into_iter().any(own) {
-            return None;
+    /// The claims of a token whose signature, issuer, audience and lifetime are valid.
+    async fn claims(&self, token: &str) -> Result<Claims, Rejection> {
+        if token.len() > TOKEN_BYTES {
+            return Err(Reason::TooLong.because(format!(
+                "the token has {} bytes and the limit is {TOKEN_BYTES}; have the issuer include fewer claims",
+                token.len()
+            )));
         }
-        let roles = named(claim(&claims, &self.issuer.roles_claim));
-        let roles = roles.iter().filter_map(|role| self.issuer.roles.get(*role));
-        Some(Principal::with_roles(name, roles))
+        // The unverified claims only select the key and explain a rejection.
+        let unverified = insecure_decode::<Claims>(token).map_err(|_| {
+            Reason::Malformed
+                .because("the token is not a signed JWT; opaque access tokens are not supported")
+        })?;
+        let shown = |name: &str| excerpt(unverified.claims.get(name));
+        let wrong_issuer = || {
+            Reason::WrongIssuer.because(format!(
+                "`iss` is {}, but operators.issuer is {:?}",
+                shown("iss"),
+                self.issuer.name
+            ))
+        };
+        let key = match &unverified.header.kid {
+            Some(id) => self.keys.find(id).await,
+            None => None,
+        };
+        let Some(key) = key else {
+            // Another issuer's token has an unknown key too, but the issuer is the cause.
+            if unverified.claims.get("iss").and_then(Value::as_str)
+                != Some(self.issuer.name.as_str())
+            {
+                return Err(wrong_issuer());
+            }
+            let id = excerpt(unverified.header.kid.clone().map(Value::from).as_ref());
+            return Err(Reason::UnknownKey.because(format!(
+                "the token's `kid` is {id}, which names no signing key in operators.keys"
+            )));
+        };
+        let algorithm = unverified.header.alg;
+        let bad_signature = || {
+            Reason::BadSignature.because(format!(
+                "the {algorithm:?} signature does not match its key in operators.keys"
+            ))
+        };
+        if !signature::algorithms(&key).contains(&algorithm) {
+            return Err(bad_signature());
+        }
+        let audiences = [&self.issuer.audience];
+        let mut rules = Validation::new(algorithm);
+        rules.set_issuer(&[&self.issuer.name]);
+        rules.set_audience(&audiences);
+        rules.set_required_spec_claims(&["iss", "aud", "exp"]);
+        rules.validate_nbf = true;
+        // Leeway is for `nbf` alone: the second takes it back for `exp`.
+        rules.leeway = AHEAD;
+        rules.reject_tokens_expiring_in_less_than = AHEAD;
+        let key = DecodingKey::from_jwk(&key).map_err(|_| bad_signature())?;
+        let error = match decode::<Claims>(token, &key, &rules) {
+            Ok(verified) => return Ok(verified.claims),
+            Err(error) => error.into_kind(),
+        };
+        let wrong_audience = || {
+            Reason::WrongAudience.because(format!(
+                "`aud` is {}, but must include one of {audiences:?}",
+                shown("aud")
+            ))
+        };
+        Err(match error {
+            ErrorKind::InvalidIssuer => wrong_issuer(),
+            ErrorKind::InvalidAudience => wrong_audience(),
+            ErrorKind::ExpiredSignature => {
+                Reason::Expired.because(format!("`exp` is {}, which has passed", shown("exp")))
+            }
+            ErrorKind::ImmatureSignature => Reason::NotYetValid.because(format!(
+                "`nbf` is {}, which is in the future; check the clocks",
+                shown("nbf")
+            )),
+            ErrorKind::MissingRequiredClaim(name) | ErrorKind::InvalidClaimFormat(name) => {
+                match name.as_str() {
+                    "iss" => wrong_issuer(),
+                    "aud" => wrong_audience(),
+                    _ => Reason::Malformed.because(format!(
+                        "`{name}` is {}, but must be a time in seconds",
+                        shown(&name)
+                    )),
+                }
+            }
+            ErrorKind::InvalidSignature => bad_signature(),
+            _ => Reason::Malformed.because("the token's signature or claims cannot be decoded"),
+        })
     }
+
+    fn principal(&self, claims: &Claims, needs_role: bool) -> Result<Principal, Rejection> {
+        let subject = claim(claims, &self.name_claim);
+        let Some(name) = subject.and_then(operator_name) else {
+            return Err(Reason::InvalidSubject.because(format!(
+                "`{}` is {}, but must be text without control characters that does not begin with {OWN:?}",
+                self.name_claim,
+                excerpt(subject)
+            )));
+        };
+        // Users can often set an unverified address themselves, and would then approve under another name.
+        let unverified = claims
+            .get("email_verified")
+            .is_some_and(|flag| *flag == false || *flag == "false");
+        if self.name_claim == "email" && unverified {
+            return Err(Reason::InvalidSubject
+                .because(format!("the issuer has not verified the address {name}")));
+        }
+        let granted = claim(claims, &self.issuer.roles_claim);
+        let roles = named(granted);
+        let roles = roles.iter().filter_map(|role| self.issuer.roles.get(*role));
+        let principal = Principal::with_roles(name, roles);
+        if needs_role && principal.permissions.is_empty() {
+            return Err(Reason::MissingRoles.because(format!(
+                "`{}` of {} is {}, but must include one of {:?}; see operators.roles-claim",
+                self.issuer.roles_claim,
+                principal.name,
+                excerpt(granted),
+                self.issuer.roles.keys()
+            )));
+        }
+        Ok(principal)
+    }
+}
+
+/// The audit log's name for a subject. It holds 128 bytes of visible ASCII, while OpenID Connect allows 255 and spaces,
+/// so other bytes are percent-encoded and a long name ends in a hash.
+fn operator_name(subject: &Value) -> Option<OperatorId> {
+    let subject = match subject {
+        Value::String(text) => text.clone(),
+        Value::Number(number) => number.to_string(),
+        _ => return None,
+    };
+    let lowercase = subject.to_ascii_lowercase();
+    if subject.trim().is_empty()
+        || subject.contains(char::is_control)
+        || OWN.iter().any(|own| lowercase.starts_with(own))
+    {
+        return None;
+    }
+    let mut name = String::new();
+    for byte in subject.bytes() {
+        match byte.is_ascii_graphic() {
+            true => name.push(byte.into()),
+            false => name += &format!("%{byte:02X}"),
+        }
+    }
+    if name.len() > NAME_BYTES {
+        // The two-person rule ignores case, so the hash must too.
+        let digest = Sha256Digest::of(lowercase.as_bytes());
+        let hash = digest
+            .as_bytes()
+            .iter()
+            .take(16)
+            .fold(0_u128, |all, byte| (all << 8) | u128::from(*byte));
+        name = format!("{}~{hash:032x}", &name[..NAME_BYTES - 33]);
+    }
+    OperatorId::parse(name).ok()
 }
 
 /// Finds a claim by name or dotted path. Names may contain dots; at each level the longest matching name wins.

@@ -126,7 +126,7 @@ async fn every_other_token_is_nobodys() {
         ("iss", Value::Null),
         ("iss", json!("https://login.example.com")),
         ("sub", Value::Null),
-        ("sub", json!("a b")),
+        ("sub", json!(" ")),
         ("sub", json!("local:root@vm")),
         ("sub", json!("Serve:vm:1")),
         ("sub", json!("")),
@@ -209,5 +209,158 @@ async fn reads_roles_from_nested_claims_and_from_names_with_dots() {
     ] {
         let principal = world.with_roles_claim(path).recognize(&token).await;
         assert_eq!(principal.unwrap().may(Permission::Read), granted, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn tells_the_reasons_for_a_rejection_apart() {
+    let world = World::new();
+    let authenticator = world.doorkeeper();
+    let header = json!({ "alg": "ES256", "kid": "k1" });
+    let with = |header: &Value, name: &str, value: Value| {
+        let mut claims = claims();
+        claims[name] = value;
+        world.token(header, &claims)
+    };
+    let other_key = json!({ "alg": "ES256", "kid": "k2" });
+    for (token, reason, detail) in [
+        (
+            with(&header, "iss", json!("https://login.example.com")),
+            Reason::WrongIssuer,
+            r#"`iss` is "https://login.example.com", but"#,
+        ),
+        (
+            with(&other_key, "iss", json!("a\nb")),
+            Reason::WrongIssuer,
+            r#""a\nb""#,
+        ),
+        (
+            with(&header, "aud", json!(["billing"])),
+            Reason::WrongAudience,
+            r#"["billing"], but must include one of ["countersign"]"#,
+        ),
+        (
+            with(&header, "aud", Value::Null),
+            Reason::WrongAudience,
+            "`aud` is null",
+        ),
+        (
+            with(&header, "exp", json!(1_000_000)),
+            Reason::Expired,
+            "1000000",
+        ),
+        (
+            with(&header, "exp", json!("soon")),
+            Reason::Malformed,
+            "`exp`",
+        ),
+        (
+            with(&header, "nbf", json!(now() + 3_600)),
+            Reason::NotYetValid,
+            "`nbf`",
+        ),
+        (
+            with(&header, "roles", json!(["baker"])),
+            Reason::MissingRoles,
+            r#"["baker"], but must include one of ["on-call"]"#,
+        ),
+        (
+            with(&header, "roles", json!(vec!["é"; 500])),
+            Reason::MissingRoles,
+            "…",
+        ),
+        (
+            with(&header, "sub", json!("local:root")),
+            Reason::InvalidSubject,
+            "local:root",
+        ),
+        (
+            with(&header, "groups", json!("x".repeat(TOKEN_BYTES))),
+            Reason::TooLong,
+            "32768",
+        ),
+        (
+            world.token(&other_key, &claims()),
+            Reason::UnknownKey,
+            r#""k2""#,
+        ),
+        (
+            World::new().token(&header, &claims()),
+            Reason::BadSignature,
+            "ES256",
+        ),
+        ("opaque".to_owned(), Reason::Malformed, "not a signed JWT"),
+    ] {
+        let rejection = authenticator.verify(&token, true).await.unwrap_err();
+        assert_eq!(rejection.reason, reason, "{rejection:?}");
+        assert!(
+            rejection.detail.contains(detail) && rejection.detail.len() < 400,
+            "{rejection:?}"
+        );
+    }
+    let long = with(&header, "groups", json!("x".repeat(24_000)));
+    assert!(authenticator.verify(&long, true).await.is_ok());
+}
+
+#[test]
+fn names_every_ordinary_subject_distinctly() {
+    let name = |subject: Value| operator_name(&subject).unwrap().to_string();
+    assert_eq!(name(json!("auth0|5f7c8e")), "auth0|5f7c8e");
+    assert_eq!(name(json!("CN=Zoë Lovelace")), "CN=Zo%C3%AB%20Lovelace");
+    assert_eq!(name(json!(4711)), "4711");
+    let long = |end: &str| name(json!("x".repeat(254) + end));
+    assert_eq!(long("a").len(), NAME_BYTES);
+    assert_ne!(long("a"), long("b"));
+    assert_eq!(long("a"), long("A"));
+}
+
+#[tokio::test]
+async fn names_the_operator_by_a_verified_email_address() {
+    let world = World::new();
+    let Authenticator::Tokens(mut tokens) = world.doorkeeper() else {
+        unreachable!()
+    };
+    tokens.name_claim = "email".to_owned();
+    let name = |claims: Value| {
+        tokens
+            .principal(claims.as_object().unwrap(), false)
+            .ok()
+            .map(|who| who.name.to_string())
+    };
+    assert_eq!(
+        name(json!({ "sub": "1", "email": "a@b.c" })).as_deref(),
+        Some("a@b.c")
+    );
+    assert_eq!(
+        name(json!({ "sub": "1", "email": "a@b.c", "email_verified": false })),
+        None
+    );
+    assert_eq!(name(json!({ "sub": "1" })), None);
+}
+
+#[tokio::test]
+async fn preflight_needs_a_key_that_can_verify_a_token() {
+    let world = World::new();
+    let authenticator = world.doorkeeper();
+    assert_eq!(
+        authenticator.preflight().await,
+        [("operators.keys", Ok(()))]
+    );
+    for (text, expected) in [
+        (r#"{"keys":[]}"#, "no signing key"),
+        (
+            r#"{"keys":[{"kty":"oct","kid":"k","k":"AA"}]}"#,
+            "no signing key",
+        ),
+        (
+            r#"{"keys":[{"kty":"OKP","crv":"Ed25519","x":"AA"}]}"#,
+            "no signing key",
+        ),
+        ("<html>", "not a valid JWKS"),
+        ("", "not a valid JWKS"),
+    ] {
+        std::fs::write(world.file.path(), text).unwrap();
+        let (_, result) = authenticator.preflight().await.remove(0);
+        assert!(result.unwrap_err().contains(expected), "{text}");
     }
 }

@@ -14,6 +14,10 @@ pub(crate) struct Steps<'c> {
     pub(crate) needs_approver: bool,
     /// Whether it came to need that approval after it started.
     pub(crate) approves_when_paused: bool,
+    /// The operator who requested it, if the approval rule forbids them to approve it.
+    pub(crate) requester: Option<&'c str>,
+    /// The operator who approved it, and who therefore cannot start it.
+    pub(crate) approver: Option<&'c str>,
     /// The effect of approving it.
     pub(crate) approve: &'c str,
     /// The CLI subcommand that starts it, and the effect of starting it.
@@ -63,6 +67,20 @@ impl Steps<'_> {
             BulkStep::Resume => self.unapproved.clone(),
             _ => None,
         };
+        let (earlier, why) = match step {
+            BulkStep::Approve => (
+                self.requester,
+                "you requested it, so another operator must approve",
+            ),
+            BulkStep::Apply => (
+                self.approver,
+                "you approved it, so another operator must start it",
+            ),
+            _ => (None, ""),
+        };
+        let same_person =
+            self.needs_approver && earlier.is_some_and(|name| who.name.is_person(name));
+        let early = same_person.then(|| why.to_owned()).or(early);
         let (command, id) = self.command;
         Action {
             word,

@@ -71,6 +71,8 @@ async function refresh() {
   if (document.hidden || busy()) return;
   try {
     const answer = await fetch(location.href);
+    // The session has ended, and polling would only fill the log.
+    if (answer.status === 401) clearInterval(timer);
     const page = new DOMParser().parseFromString(await answer.text(), "text/html");
     const fresh = page.getElementById("main");
     stale.hidden = answer.ok && fresh !== null;
@@ -85,4 +87,4 @@ async function refresh() {
     stale.hidden = false;
   }
 }
-if (live) setInterval(refresh, 5000);
+const timer = live ? setInterval(refresh, 5000) : undefined;

@@ -53,7 +53,7 @@ pub(crate) fn about_erasure(who: &Principal, erasure: &Erasure) -> Vec<Action> {
         fields: Vec::new(),
         command: format!("countersign erasures {word} {id}"),
     };
-    let me = who.name.as_str();
+    let is_me = |name: &str| who.name.is_person(name);
     let (approve, apply) = match erasure.state.as_str() {
         "COUNTING" => {
             let counting = Some("the preview is still counting");
@@ -61,14 +61,17 @@ pub(crate) fn about_erasure(who: &Principal, erasure: &Erasure) -> Vec<Action> {
         }
         "PREVIEWED" => (
             Some(
-                (erasure.requested_by == me)
+                is_me(&erasure.requested_by)
                     .then_some("you requested it, so another operator must approve"),
             ),
             Some("a second operator must approve it first"),
         ),
         "APPROVED" => (
             None,
-            (erasure.approved_by.as_deref() == Some(me))
+            erasure
+                .approved_by
+                .as_deref()
+                .is_some_and(is_me)
                 .then_some("you approved it, so another operator must start it"),
         ),
         _ => return Vec::new(),

@@ -33,12 +33,12 @@ pub(crate) async fn replays(
 /// Get a replay's progress
 #[utoipa::path(get, path = "/internal/operations/messaging/replays/{id}", tag = "inbox",
     params(("id" = String, Path, description = "The replay's id")),
-    responses((status = OK, description = "The replay", body = ReplayLine)), security(("token" = ["outbox:read"])))]
+    responses((status = OK, description = "The replay", body = ReplayDetails)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn standing(
     State(api): State<Api>,
     Who(who): Who,
     PathId(replay): PathId<CommandId>,
-) -> Result<Json<ReplayLine>, ApiError> {
+) -> Result<Json<ReplayDetails>, ApiError> {
     let found = api.replays(&who, Some(&replay), 1).await?.pop();
     found
         .map(|replay| Json(replay.into()))

@@ -4,7 +4,7 @@ use crate::console::action::steps::Steps;
 use crate::console::action::{Action, Field, field, missing, number, quoted};
 use crate::console::context::{Params, segment};
 use crate::console::page::{count, quantity};
-use crate::inbox::api::replay::ReplayLine;
+use crate::inbox::api::replay::ReplayDetails;
 use application_core::operator::Principal;
 use domain_core::permission::Permission;
 use domain_core::trouble::Disposition;
@@ -75,7 +75,7 @@ pub(crate) fn about_topic(who: &Principal, params: &Params) -> Action {
 }
 
 /// The next steps of a replay.
-pub(crate) fn about_replay(who: &Principal, replay: &ReplayLine) -> Vec<Action> {
+pub(crate) fn about_replay(who: &Principal, replay: &ReplayDetails) -> Vec<Action> {
     // Only a reprocessing replay has its own effect generation.
     let reprocess = replay.consumer.contains('@');
     let unapproved = reprocess && replay.approver.is_none();
@@ -86,6 +86,8 @@ pub(crate) fn about_replay(who: &Principal, replay: &ReplayLine) -> Vec<Action> 
         needed: needed(reprocess),
         needs_approver: reprocess,
         approves_when_paused: false,
+        requester: replay.extra.requested_by.as_deref(),
+        approver: replay.approver.as_deref(),
         approve: "Approves reprocessing events that were already applied, as requested by another operator.",
         begin: (
             "begin",

@@ -5,6 +5,7 @@ use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{buttons, handle};
 use crate::console::page::{ErrorPage, badge, command, count, page, prose, quantity, timestamp};
 use crate::console::table::{event_link, table};
+use crate::console::words;
 use crate::inbox::api::bulk_records::{BulkDetails, BulkList};
 use axum::extract::Path;
 use axum::response::Response;
@@ -57,10 +58,10 @@ pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
 }
 
 /// The action's name. The API reports a republish as a requeue.
-fn verb(bulk: &BulkDetails) -> &str {
+fn verb(bulk: &BulkDetails) -> String {
     match bulk.extra.republish {
-        Some(_) => "REPUBLISH",
-        None => &bulk.disposition,
+        Some(_) => "Republish".to_owned(),
+        None => words::verb(&bulk.disposition),
     }
 }
 
@@ -124,7 +125,7 @@ fn summary(bulk: &BulkDetails) -> Markup {
     let done = bulk.applied + bulk.conflicted + bulk.failed;
     let chosen = bulk.filter();
     html! {
-        p.subject { (badge(verb(bulk))) " " (badge(&bulk.state))
+        p.subject { strong { (verb(bulk)) } " " (badge(&bulk.state))
             @if let Some(approver) = &bulk.approver { " approved by " strong { (approver) } } }
         @if let Some(why) = republish.and_then(|republish| republish.blocked_by.as_ref()) { p.notice { "Blocked: " (prose(why)) } }
         progress max=(bulk.matched.max(1)) value=(done) aria-label="Progress" {}

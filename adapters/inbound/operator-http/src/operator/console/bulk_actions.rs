@@ -4,6 +4,7 @@ use crate::console::action::steps::Steps;
 use crate::console::action::{Action, Field, missing, number, quoted};
 use crate::console::context::Params;
 use crate::console::page::{count, quantity};
+use crate::console::words::verb;
 use crate::inbox::api::bulk_records::BulkDetails;
 use application_core::operator::Principal;
 use domain_core::failure::FailureClass;
@@ -168,7 +169,7 @@ pub(crate) fn about_bulk(who: &Principal, id: &str, progress: &BulkDetails) -> V
             "Approves permanently abandoning the selected items, as requested by another operator.",
             format!(
                 "Applies {} to {items}, with {} more parked behind.",
-                progress.disposition,
+                verb(&progress.disposition),
                 count(progress.waiting)
             ),
         ),
@@ -178,6 +179,8 @@ pub(crate) fn about_bulk(who: &Principal, id: &str, progress: &BulkDetails) -> V
         needed: disposition.map_or(&[][..], Permission::of),
         needs_approver: progress.needs_approval(),
         approves_when_paused: unapproved && progress.extra.republish.is_some(),
+        requester: None,
+        approver: progress.approver.as_deref(),
         approve,
         begin: ("apply", begin),
         uncounted: None,

@@ -14,14 +14,6 @@ use serde_json::json;
 
 pub(crate) const URL: &str = "/console/actions";
 
-pub(crate) async fn list(context: Context) -> Response {
-    page(
-        &context,
-        "More actions",
-        &buttons_of(&context.who, ActionKind::ALL),
-    )
-}
-
 /// The buttons that open these actions' forms.
 pub(crate) fn buttons_of(who: &Principal, kinds: &[ActionKind]) -> Markup {
     let params = Params::default();

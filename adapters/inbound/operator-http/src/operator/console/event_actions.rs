@@ -4,6 +4,7 @@ use crate::api::view::EventDetails;
 use crate::console::action::{Action, field, missing};
 use crate::console::context::Params;
 use crate::console::page::at_least;
+use crate::console::words::label;
 use application_core::operator::Principal;
 use domain_core::permission::Permission;
 use domain_core::trouble::{Disposition, State};
@@ -102,7 +103,10 @@ fn decision(
         effect,
         unavailable: match possible {
             true => missing(who, Permission::of(decision)),
-            false => Some(format!("the event is in state {}", event.state)),
+            false => Some(format!(
+                "the event is {}",
+                label(&event.state).to_lowercase()
+            )),
         },
         destructive: decision.is_destructive(),
         approval: decision.is_destructive(),

@@ -5,6 +5,7 @@ pub(crate) mod audit;
 pub(crate) mod bulk;
 pub(crate) mod bulk_actions;
 pub(crate) mod chart;
+pub(crate) mod controls;
 pub(crate) mod described;
 pub(crate) mod event;
 pub(crate) mod event_actions;

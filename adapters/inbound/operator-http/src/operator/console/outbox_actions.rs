@@ -10,32 +10,49 @@ use domain_core::authority::Authority;
 use domain_core::permission::Permission;
 use serde_json::{Value, json};
 
+/// The actions that the overview offers: pausing, and undoing a pause or a freeze.
 pub(crate) fn about_outbox(who: &Principal, status: &OutboxStatus, params: &Params) -> Vec<Action> {
     let denied = missing(who, &[Permission::Control]);
-    let denied_globally = denied.clone().or_else(|| {
-        who.is_limited()
-            .then(|| "your roles are limited to some destinations or tenants".to_owned())
-    });
     let not_paused = status
         .fences
         .is_empty()
         .then(|| "no operator pause is active".to_owned());
+    let mut actions = vec![
+        unless(denied.clone(), set_paused(true, params)),
+        unless(denied.or(not_paused), set_paused(false, params)),
+    ];
+    if status.frozen {
+        actions.push(unless(denied_globally(who), set_frozen(false)));
+    }
+    actions
+}
+
+/// The actions that only the Controls page offers, because they are rarely needed and can stop applications.
+pub(super) fn controls(who: &Principal, status: &OutboxStatus, params: &Params) -> Vec<Action> {
     let not_frozen = (!status.frozen).then(|| "freeze appends first".to_owned());
-    [
-        (set_paused(true, params), denied.clone()),
-        (set_paused(false, params), denied.clone().or(not_paused)),
-        (rebind(), denied),
-        (set_frozen(!status.frozen), denied_globally.clone()),
-        (
+    vec![
+        unless(missing(who, &[Permission::Control]), rebind()),
+        unless(denied_globally(who), set_frozen(!status.frozen)),
+        unless(
+            denied_globally(who).or(not_frozen),
             switch_authority(status, params),
-            denied_globally.or(not_frozen),
         ),
     ]
-    .map(|(action, unavailable)| Action {
+}
+
+fn denied_globally(who: &Principal) -> Option<String> {
+    let limited = || {
+        who.is_limited()
+            .then(|| "your roles are limited to some destinations or tenants".to_owned())
+    };
+    missing(who, &[Permission::Control]).or_else(limited)
+}
+
+fn unless(unavailable: Option<String>, action: Action) -> Action {
+    Action {
         unavailable,
         ..action
-    })
-    .into()
+    }
 }
 
 fn set_paused(paused: bool, params: &Params) -> Action {

@@ -13,6 +13,7 @@ use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{confirmation, label_errors};
 use crate::console::page::{ErrorPage, badge, missing, page, prose, quantity};
 use crate::console::table::{MOST, PREFIX, aggregate_link, event_link, table};
+use crate::console::words::label;
 use crate::inbox::api::records::HeldLine;
 use axum::extract::Path;
 use axum::http::StatusCode;
@@ -74,7 +75,10 @@ pub(crate) async fn events(
             let own = super::event::actions(&context, event, &Params::default()).await?;
             excluded = match own.into_iter().find(|own| own.word == word) {
                 Some(own) => own.unavailable,
-                None => Some(format!("the event is in state {}", event.state)),
+                None => Some(format!(
+                    "the event is {}",
+                    label(&event.state).to_lowercase()
+                )),
             };
         }
         rows.push(Row {

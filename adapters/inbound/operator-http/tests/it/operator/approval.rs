@@ -192,6 +192,15 @@ async fn a_local_user_on_two_hosts_cannot_approve_and_apply_a_bulk_skip() {
         }
         let denials = same.map(|operator| self_approval(operator, "b", "apply_bulk", approver));
         assert_eq!(database.audited("denied").await, denials);
+        for (operator, offered) in [(approver, false), (same[1], false), ("bob", true)] {
+            let page = see(&database.operator(operator), "/console/bulk/b").await;
+            assert_eq!(
+                page.contains("/console/bulk/b/apply"),
+                offered,
+                "{operator}"
+            );
+            assert_eq!(page.contains("you approved it"), !offered, "{operator}");
+        }
 
         assert_eq!(
             step(database, "local:bob@one", "/bulk/b", "APPLY").await,
@@ -212,6 +221,11 @@ async fn the_api_and_the_database_refuse_a_self_approved_erasure() {
         assert_eq!(step(database, "local:ada@two", "/erasures/x", "APPROVE").await, "NO_APPROVAL");
         let denial = self_approval("local:ada@two", "x", "approve_erasure", "local:ada@one");
         assert_eq!(database.audited("denied").await, [denial]);
+        database.execute("UPDATE countersign.outbox_erasure SET state = 'PREVIEWED'").await.unwrap();
+        for (operator, offered) in [("Ada@example.com", false), ("bob", true)] {
+            let page = see(&database.operator(operator), "/console/erasures/x").await;
+            assert_eq!(page.contains("/console/erasures/x/approve"), offered, "{operator}");
+        }
 
         for (approver, starter, allowed) in [
             ("local:ada@two", "carol", false),
@@ -228,6 +242,27 @@ async fn the_api_and_the_database_refuse_a_self_approved_erasure() {
             let expected = (!allowed).then_some("erasure_needs_two_users");
             assert_eq!((error.is_none(), violated), (allowed, expected), "{start}");
         }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_console_offers_a_replays_steps_only_to_operators_who_may_take_them() {
+    with_database(async |database| {
+        let replay = json!({ "consumer": "billing", "topic": "shop.events", "anew": true });
+        assert_eq!(
+            code(&database.operator("ada"), "/replays", "r", &replay).await,
+            "OK"
+        );
+        let count = "UPDATE countersign.inbox_replay SET matched = 1, sha256 = sha256('')";
+        database.execute(count).await.unwrap();
+        let offers = async |operator: &str, word: &str| {
+            let page = see(&database.operator(operator), "/console/replays/r").await;
+            page.contains(&format!("/console/replays/r/{word}"))
+        };
+        assert!(!offers("Ada", "approve").await && offers("bob", "approve").await);
+        assert_eq!(step(database, "bob", "/replays/r", "APPROVE").await, "OK");
+        assert!(!offers("bob", "begin").await && offers("ada", "begin").await);
     })
     .await;
 }

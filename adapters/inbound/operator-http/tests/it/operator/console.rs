@@ -51,7 +51,7 @@ async fn every_page_shows_what_the_api_says() {
             vec![
                 "Oldest undelivered",
                 "POLLING_V2",
-                "/console/outbox/freeze",
+                "/console/outbox/fence",
                 "BROKER_UNAVAILABLE",
                 "subscription billing is away",
                 "for 3 min",
@@ -63,8 +63,20 @@ async fn every_page_shows_what_the_api_says() {
             ],
         ),
         (
+            "/console/controls".to_owned(),
+            vec![
+                "/console/outbox/freeze",
+                "Switch authority",
+                "/console/actions/force_handover",
+            ],
+        ),
+        (
             "/console/events?state=&limit=1".to_owned(),
-            vec![event, "EXHAUSTED", "/console/runbooks/RECORD_TOO_LARGE"],
+            vec![
+                event,
+                "title=\"EXHAUSTED\">Exhausted<",
+                "/console/runbooks/RECORD_TOO_LARGE",
+            ],
         ),
         (
             "/console/events?state=SKIPPED".to_owned(),
@@ -144,6 +156,8 @@ async fn every_page_shows_what_the_api_says() {
             "{path}\n{page}"
         );
     }
+    let overview = see(&router, "/console").await;
+    assert!(!overview.contains("Freeze appends") && !overview.contains("Switch authority"));
     for path in [
         "/console/nothing",
         "/console/runbooks/NOTHING",

@@ -1,0 +1,117 @@
+//! Readable text for the API's state names and payloads.
+
+use serde::de::IgnoredAny;
+
+/// Deeper levels get no further indentation, which bounds the output for a deeply nested payload.
+const MAX_INDENT: usize = 16;
+
+/// A state, action or failure class in words, such as "On hold" for `HOLD`.
+pub(crate) fn label(name: &str) -> String {
+    let known = match name {
+        "READY" => "Pending",
+        "CLAIMED" => "In flight",
+        "RETRY_WAIT" => "Retrying",
+        "DELIVERY_RECORDED" => "Delivered",
+        "HOLD" => "On hold",
+        "LEGACY_RECORDED_UNVERIFIED" => "Unverified",
+        "LEGACY_ACCEPTED_UNVERIFIED" => "Accepted",
+        "PREVIEWED" => "Not started",
+        "POLLING_V2" => "Countersign relay",
+        "LEGACY_POLLING" => "Legacy poller",
+        "CDC" => "Change data capture",
+        _ => return sentence_case(name),
+    };
+    known.to_owned()
+}
+
+/// The verb of a bulk action's disposition.
+pub(crate) fn verb(disposition: &str) -> String {
+    sentence_case(match disposition {
+        "REMEDIATE_AND_REQUEUE" => "requeue",
+        "SKIP_WITH_GAP" => "skip",
+        "ACCEPT_LEGACY" => "accept",
+        other => other,
+    })
+}
+
+fn sentence_case(name: &str) -> String {
+    let mut text = name.to_ascii_lowercase().replace('_', " ");
+    if let Some(first) = text.get_mut(..1) {
+        first.make_ascii_uppercase();
+    }
+    text
+}
+
+/// JSON with one member or item per line. Other text is returned unchanged.
+///
+/// Only whitespace between tokens changes. Parsing and printing would reorder members, drop duplicates and round
+/// numbers, any of which may be why the event failed.
+pub(crate) fn indented(json: &str) -> String {
+    if serde_json::from_str::<IgnoredAny>(json).is_err() {
+        return json.to_owned();
+    }
+    let mut text = String::new();
+    let (mut depth, mut in_string, mut escaped, mut previous) = (0_usize, false, false, ' ');
+    for character in json.chars() {
+        if in_string {
+            in_string = escaped || character != '"';
+            escaped = !escaped && character == '\\';
+            text.push(character);
+            continue;
+        }
+        if character.is_ascii_whitespace() {
+            continue;
+        }
+        let (opened, closes) = (
+            matches!(previous, '{' | '['),
+            matches!(character, '}' | ']'),
+        );
+        depth = depth + usize::from(opened) - usize::from(closes);
+        if opened != closes || previous == ',' {
+            text.push('\n');
+            text.push_str(&"  ".repeat(depth.min(MAX_INDENT)));
+        } else if previous == ':' {
+            text.push(' ');
+        }
+        text.push(character);
+        (in_string, previous) = (character == '"', character);
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_states_and_actions_in_words() {
+        assert_eq!(
+            ["HOLD", "DEAD_LETTERED", "", "É"].map(label),
+            ["On hold", "Dead lettered", "", "É"]
+        );
+        assert_eq!(["HOLD", "SKIP_WITH_GAP"].map(verb), ["Hold", "Skip"]);
+    }
+
+    #[test]
+    fn indents_json_without_changing_order_duplicates_numbers_or_strings() {
+        let json =
+            r#"{"z":1.10,"z":[ ],"a":[12345678901234567890123,{"s":"a, \"b\": {c\\"}],"e":{}}"#;
+        let expected = r#"{
+  "z": 1.10,
+  "z": [],
+  "a": [
+    12345678901234567890123,
+    {
+      "s": "a, \"b\": {c\\"
+    }
+  ],
+  "e": {}
+}"#;
+        assert_eq!(indented(json), expected);
+        for unchanged in ["", "{\"a\":", "]", "not json", "\"a b\"", "null"] {
+            assert_eq!(indented(unchanged), unchanged);
+        }
+        let deep = "[".repeat(10_000) + &"]".repeat(10_000);
+        assert!(indented(&deep).len() < 40 * deep.len());
+    }
+}

@@ -1,0 +1,115 @@
+//! Why a token was rejected, and the log of those reasons.
+//!
+//! Invariant: a detail quotes single claims, never the token.
+
+use serde_json::Value;
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Each reason is logged at most this often, so that a flood can neither fill the log nor hide another reason.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+const EXCERPT_BYTES: usize = 200;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Reason {
+    MissingToken,
+    TooLong,
+    Malformed,
+    UnknownKey,
+    BadSignature,
+    WrongIssuer,
+    WrongAudience,
+    Expired,
+    NotYetValid,
+    InvalidSubject,
+    MissingRoles,
+    CrossOrigin,
+}
+
+#[derive(Debug)]
+pub(crate) struct Rejection {
+    pub(crate) reason: Reason,
+    /// For the log only, because it reveals the configuration.
+    pub(crate) detail: String,
+}
+
+impl Reason {
+    pub(crate) fn because(self, detail: impl Into<String>) -> Rejection {
+        Rejection {
+            reason: self,
+            detail: detail.into(),
+        }
+    }
+
+    /// The log's `reason` field.
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::MissingToken => "missing_token",
+            Self::TooLong => "too_long",
+            Self::Malformed => "malformed",
+            Self::UnknownKey => "unknown_key",
+            Self::BadSignature => "bad_signature",
+            Self::WrongIssuer => "wrong_issuer",
+            Self::WrongAudience => "wrong_audience",
+            Self::Expired => "expired",
+            Self::NotYetValid => "not_yet_valid",
+            Self::InvalidSubject => "invalid_subject",
+            Self::MissingRoles => "missing_roles",
+            Self::CrossOrigin => "cross_origin",
+        }
+    }
+
+    /// What the console tells the operator.
+    pub(crate) fn advice(self) -> &'static str {
+        match self {
+            Self::Expired => "Your session has expired. Sign in again.",
+            Self::MissingRoles => {
+                "Your account has none of the roles that Countersign accepts. Ask an administrator to assign one."
+            }
+            Self::TooLong => {
+                "The token exceeds the limit of 32 KiB. Configure your identity provider to include fewer claims."
+            }
+            _ => {
+                "The token is not valid here. The server's log gives the reason under the code NO_TOKEN."
+            }
+        }
+    }
+}
+
+/// A claim as JSON, which escapes line breaks, cut to a bounded length.
+pub(super) fn excerpt(claim: Option<&Value>) -> String {
+    let text = claim.map_or_else(|| "missing".to_owned(), Value::to_string);
+    match text.len() > EXCERPT_BYTES {
+        true => format!("{}…", &text[..text.floor_char_boundary(EXCERPT_BYTES)]),
+        false => text,
+    }
+}
+
+/// The number of rejections so far, and when each reason was last logged.
+#[derive(Default)]
+pub(crate) struct RejectionLog(Mutex<(u64, HashMap<Reason, Instant>)>);
+
+impl RejectionLog {
+    /// Counts and logs a rejection, and returns its reason.
+    pub(crate) fn record(&self, rejection: &Rejection) -> Reason {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (total, logged) = &mut *state;
+        *total += 1;
+        if logged
+            .get(&rejection.reason)
+            .is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
+        {
+            logged.insert(rejection.reason, Instant::now());
+            tracing::warn!(
+                code = "NO_TOKEN",
+                reason = rejection.reason.as_str(),
+                detail = rejection.detail,
+                strangers = *total,
+                "rejected a request without a valid token; each reason is logged at most every 10 seconds"
+            );
+        }
+        rejection.reason
+    }
+}

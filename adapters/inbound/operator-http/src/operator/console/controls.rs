@@ -1,0 +1,33 @@
+//! The Controls page: rarely needed actions that affect the whole outbox, and those that have a descriptor.
+
+use super::described::buttons_of;
+use super::outbox_actions::controls;
+use crate::api::view::OutboxStatus;
+use crate::console::context::{Context, Form, Params};
+use crate::console::form::{buttons, handle};
+use crate::console::page::{ErrorPage, page};
+use application_core::operator::actions::ActionKind;
+use axum::http::Uri;
+use axum::response::Response;
+use maud::html;
+
+pub(crate) const URL: &str = "/console/controls";
+
+pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
+    let status: OutboxStatus = context.get("/standing").await?;
+    let body = html! {
+        h2 { "Whole outbox" }
+        (buttons("/console/outbox", "", &controls(&context.who, &status, &Params::default())))
+        h2 { "Recovery and maintenance" }
+        (buttons_of(&context.who, ActionKind::ALL))
+    };
+    Ok(page(&context, "Controls", &body))
+}
+
+/// The form of the control that the path's last segment names.
+pub(crate) async fn form(context: Context, uri: Uri, form: Form) -> Result<Response, ErrorPage> {
+    let status: OutboxStatus = context.get("/standing").await?;
+    let actions = controls(&context.who, &status, &form.params);
+    let word = uri.path().rsplit('/').next().unwrap_or_default();
+    handle(&context, actions, word, form, URL, "/console", &html! {}).await
+}

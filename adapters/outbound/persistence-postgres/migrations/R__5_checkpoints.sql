@@ -166,25 +166,25 @@ CREATE OR REPLACE FUNCTION previous_topics(consumer text, topic_name text, decla
     RETURNS TABLE (topic text, is_read boolean) LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
     WITH used AS (
-        SELECT t.topic, t.first_seen_at AS since, NULL::bigint AS place,
+        SELECT t.topic, t.first_seen_tick AS since, NULL::bigint AS place,
                -- A topic that the consumer has never seen counts if the destination moved there after it subscribed.
                EXISTS (SELECT FROM outbox_topic earlier JOIN inbox_subscription s ON s.topic = earlier.topic
                         WHERE earlier.destination = t.destination AND earlier.incarnation < t.incarnation
-                          AND earlier.topic <> t.topic AND s.consumer_id = consumer AND s.subscribed_at < t.first_seen_at) AS missed
+                          AND earlier.topic <> t.topic AND s.consumer_id = consumer AND s.subscribed_tick < t.first_seen_tick) AS missed
           FROM outbox_destination d JOIN outbox_topic t USING (destination)
          WHERE d.topic = topic_name
            -- A topic that was last used before `outbox detach` belongs to the original database.
-           AND NOT EXISTS (SELECT FROM outbox_former_store f WHERE f.detached_at > t.last_seen_at)
+           AND NOT EXISTS (SELECT FROM outbox_former_store f WHERE f.detached_tick > t.last_seen_tick)
            AND (single_topic OR NOT EXISTS (SELECT FROM outbox_destination other
                                              WHERE other.destination <> d.destination AND other.topic IN (t.topic, topic_name)))
          UNION ALL
         SELECT name, NULL, place, false FROM unnest(declared) WITH ORDINALITY AS given (name, place)
     ), previous AS (
         SELECT u.topic, max(u.since) AS since, min(u.place) AS place,
-               s.moved_at IS NOT NULL AND s.moved_at >= coalesce(max(u.since), '-infinity') AS is_read
+               s.moved_tick IS NOT NULL AND s.moved_tick >= coalesce(max(u.since), 0) AS is_read
           FROM used u LEFT JOIN inbox_subscription s ON s.consumer_id = consumer AND s.topic = u.topic
          WHERE u.topic <> topic_name AND (s.topic IS NOT NULL OR u.missed)
-         GROUP BY u.topic, s.moved_at
+         GROUP BY u.topic, s.moved_tick
     )
     SELECT p.topic, p.is_read FROM previous p
      WHERE NOT p.is_read
@@ -209,7 +209,7 @@ BEGIN
     INSERT INTO inbox_subscription (consumer_id, topic, group_id) VALUES (consumer, new_topic, group_name)
         ON CONFLICT (consumer_id, topic) DO NOTHING;
     -- The destination has returned to a topic that it used before.
-    UPDATE inbox_subscription SET moved_to = NULL, moved_at = NULL
+    UPDATE inbox_subscription SET moved_to = NULL, moved_at = NULL, moved_tick = NULL
      WHERE (consumer_id, topic) = (consumer, new_topic) AND moved_at IS NOT NULL AND source.moved_to IS DISTINCT FROM new_topic;
     UPDATE inbox_hold
        SET topic = new_topic, record_offset = -came,
@@ -226,7 +226,8 @@ BEGIN
          WHERE (consumer_id, topic) = (consumer, old_topic) AND state NOT IN ('DONE', 'CANCELLED') RETURNING replay_id
     )
     SELECT coalesce(array_agg(replay_id), '{}') INTO cancelled FROM ended;
-    UPDATE inbox_subscription SET moved_to = new_topic, moved_at = clock_timestamp() WHERE (consumer_id, topic) = (consumer, old_topic);
+    UPDATE inbox_subscription SET moved_to = new_topic, moved_at = clock_timestamp(), moved_tick = nextval('logical_clock')
+     WHERE (consumer_id, topic) = (consumer, old_topic);
     -- Several members can finish at once.
     IF source.moved_to IS DISTINCT FROM new_topic OR transferred > 0 THEN
         PERFORM audit_offset_change('topic_moved', consumer, json_build_object(

@@ -237,7 +237,7 @@ CREATE OR REPLACE FUNCTION list_erased_offsets(INOUT job outbox_erasure) LANGUAG
 AS $$
 DECLARE
     -- The oldest event was erased last.
-    until    timestamptz := (SELECT erased_at FROM outbox_erased_event WHERE erasure_id = job.erasure_id ORDER BY position LIMIT 1);
+    until    timestamptz := batch_scan_end((SELECT erased_at FROM outbox_erased_event WHERE erasure_id = job.erasure_id ORDER BY position LIMIT 1));
     deadline timestamptz := clock_timestamp() + interval '1 second';
     last     timestamptz;
     listed   bigint;
@@ -254,7 +254,8 @@ BEGIN
                AND EXISTS (SELECT FROM outbox_erased_event m
                             WHERE m.erasure_id = job.erasure_id AND m.position BETWEEN o.first_position AND o.last_position OFFSET 0)
         ), copy AS MATERIALIZED (
-            SELECT o.lane, o.written_at, sent.* FROM batch o CROSS JOIN LATERAL (
+            SELECT o.lane, o.written_at, coalesce(o.tick, (extract(epoch FROM o.written_at) * 1000000)::bigint) AS tick, sent.*
+              FROM batch o CROSS JOIN LATERAL (
                 SELECT position, nullif(max(record_offset), -1) AS record_offset FROM (
                     SELECT acknowledged.* FROM outbox_window s,
                            unnest(numbers(s.positions), numbers(s.offsets)) AS acknowledged (position, record_offset)
@@ -271,7 +272,7 @@ BEGIN
           FROM copy c
          CROSS JOIN LATERAL (SELECT * FROM outbox_erased_event WHERE position = c.position OFFSET 0) AS m
           JOIN outbox_lane l ON l.lane = c.lane JOIN outbox_destination d ON d.destination = l.destination
-          LEFT JOIN LATERAL (SELECT * FROM outbox_topic WHERE destination = l.destination AND (incarnation = 1 OR first_seen_at <= c.written_at)
+          LEFT JOIN LATERAL (SELECT * FROM outbox_topic WHERE destination = l.destination AND (incarnation = 1 OR first_seen_tick <= c.tick)
                               ORDER BY incarnation DESC LIMIT 1) AS t ON true
          WHERE m.erasure_id = job.erasure_id;
         GET DIAGNOSTICS listed = ROW_COUNT;

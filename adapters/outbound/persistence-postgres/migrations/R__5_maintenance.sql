@@ -159,6 +159,10 @@ AS $$
      WHERE before < 20000
 $$;
 
+-- Where a scan by time must end to include every batch from before `moment`. That is later if the clock was set back.
+CREATE OR REPLACE FUNCTION batch_scan_end(moment timestamptz) RETURNS timestamptz LANGUAGE sql STRICT SET search_path FROM CURRENT
+AS $$ SELECT CASE WHEN newest > clock_timestamp() THEN greatest(newest, moment) ELSE moment END FROM (SELECT max(written_at) FROM outbox_window) AS w (newest) $$;
+
 -- The positions after `after` and up to `last` whose events are recorded as delivered.
 CREATE OR REPLACE FUNCTION delivered_positions(after bigint, last bigint) RETURNS SETOF bigint
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT

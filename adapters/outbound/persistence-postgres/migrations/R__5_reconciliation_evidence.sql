@@ -7,7 +7,10 @@ CREATE OR REPLACE VIEW outbox_acknowledged_batch AS
 SELECT w.window_id AS batch_id, w.lane, w.first_position, w.last_position, w.written_at AS acknowledged_at,
        coalesce((SELECT o.written_at FROM outbox_window o WHERE o.window_id = w.window_id AND o.phase = 'OPENED'),
                 w.written_at) AS sent_at,
-       numbers(w.positions) AS positions, numbers(w.offsets) AS offsets
+       numbers(w.positions) AS positions, numbers(w.offsets) AS offsets,
+       coalesce(w.tick, (extract(epoch FROM w.written_at) * 1000000)::bigint) AS acknowledged_tick,
+       coalesce((SELECT coalesce(o.tick, (extract(epoch FROM o.written_at) * 1000000)::bigint) FROM outbox_window o
+                  WHERE o.window_id = w.window_id AND o.phase = 'OPENED'), 0) AS sent_tick
   FROM outbox_window w WHERE w.phase = 'SETTLED';
 
 CREATE OR REPLACE FUNCTION positions_except(positions bigint[], others bigint[]) RETURNS bigint[] LANGUAGE sql IMMUTABLE PARALLEL SAFE
@@ -16,7 +19,8 @@ AS $$ SELECT ARRAY(SELECT unnest(positions) EXCEPT SELECT unnest(others) ORDER B
 -- The acknowledgements of events. Without `thorough` it reads one batch per event, which has the first acknowledgement
 -- of an event that was sent in order. With it, it scans the lanes' later history and returns all of them.
 CREATE OR REPLACE FUNCTION acknowledgements(wanted bigint[], thorough boolean)
-    RETURNS TABLE ("position" bigint, partition integer, record_offset bigint, sent_at timestamptz, acknowledged_at timestamptz)
+    RETURNS TABLE ("position" bigint, partition integer, record_offset bigint, sent_tick bigint, acknowledged_tick bigint,
+                   acknowledged_at timestamptz)
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
     WITH placed AS MATERIALIZED (
@@ -36,7 +40,7 @@ AS $$
                  WHERE b.lane = l.lane AND b.last_position >= l.sorted[1]
                    AND width_bucket(b.last_position, l.sorted) > width_bucket(b.first_position - 1, l.sorted) OFFSET 0) AS b
     )
-    SELECT sent.position, l.partition, nullif(sent.record_offset, -1), b.sent_at, b.acknowledged_at
+    SELECT sent.position, l.partition, nullif(sent.record_offset, -1), b.sent_tick, b.acknowledged_tick, b.acknowledged_at
       FROM batch CROSS JOIN LATERAL (SELECT * FROM outbox_acknowledged_batch b WHERE b.batch_id = batch.batch_id OFFSET 0) AS b
       JOIN outbox_lane l USING (lane)
      CROSS JOIN LATERAL unnest(b.positions, b.offsets) AS sent (position, record_offset)
@@ -116,7 +120,7 @@ CREATE OR REPLACE FUNCTION is_verified_later(d outbox_discrepancy) RETURNS boole
 AS $$
     SELECT EXISTS (
         SELECT FROM outbox_verification v, outbox_event e
-         WHERE (v.state, v.destination, v.topic) = ('DONE', d.destination, d.topic) AND v.requested_at > d.found_at AND v.expired = 0
+         WHERE (v.state, v.destination, v.topic) = ('DONE', d.destination, d.topic) AND v.requested_tick > d.found_tick AND v.expired = 0
            AND e.position = d.position AND e.position <= v.last_position AND (e.created_at >= v.since) IS NOT FALSE
            AND NOT EXISTS (SELECT FROM outbox_verification_item i WHERE (i.report_id, i.position) = (v.report_id, d.position)))
 $$;
@@ -125,6 +129,24 @@ $$;
 CREATE OR REPLACE FUNCTION is_incarnation(t outbox_topic, topic text, cluster_id text, topic_id text) RETURNS boolean
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
 AS $$ SELECT t.topic = $2 AND (t.cluster_id = $3) IS NOT FALSE AND (t.topic_id = $4) IS NOT FALSE $$;
+
+-- Whether a lag was measured well after an acknowledgement. A time in the future is from before the clock was set back.
+CREATE OR REPLACE FUNCTION is_measured_after(measured timestamptz, acknowledged timestamptz) RETURNS boolean LANGUAGE sql STABLE
+    RETURN measured < statement_timestamp() + interval '1 minute'
+       AND measured > CASE WHEN acknowledged > statement_timestamp() + interval '1 minute'
+                           THEN statement_timestamp() - interval '3 seconds' ELSE acknowledged + interval '5 seconds' END;
+
+-- Those of the events that compaction cannot have deleted, because each is the last of its record key and no tombstone.
+-- Record keys have no index, so an event with more than 50,000 successors is never among them.
+CREATE OR REPLACE FUNCTION last_events_of_keys(wanted bigint[]) RETURNS SETOF bigint LANGUAGE sql STABLE SET search_path FROM CURRENT
+AS $$
+    SELECT last.position
+      FROM (SELECT max(e.position) AS position FROM outbox_event e
+             WHERE e.position >= (SELECT min(one) FROM unnest(wanted) AS one WHERE one >= (SELECT max(position) - 50000 FROM outbox_event))
+             GROUP BY coalesce(e.key_hash::text, e.partition_key_text)) AS last
+     WHERE (last.position NOT IN (SELECT unnest(wanted))) IS FALSE
+       AND NOT (SELECT c.tombstone FROM outbox_event e JOIN outbox_contract c USING (contract_id, payload_version) WHERE e.position = last.position)
+$$;
 
 -- For each acknowledgement of the events: whether the consumer has read past it, and whether its filters included the
 -- event there. A batch that was acknowledged between two sightings of different incarnations is judged in both.
@@ -136,9 +158,9 @@ AS $$
     WITH reported AS MATERIALIZED (
         SELECT p.topic, max(p.reported_at) AS at FROM inbox_partition p WHERE p.consumer_id = consumer GROUP BY p.topic
     ), incarnation AS MATERIALIZED (
-        SELECT t.incarnation, t.topic, t.first_seen_at, t.last_seen_at,
-               lag(t.last_seen_at) OVER (ORDER BY t.incarnation) AS earliest,
-               lead(t.first_seen_at) OVER (ORDER BY t.incarnation) AS replaced_at,
+        SELECT t.incarnation, t.topic, t.first_seen_tick, t.last_seen_tick,
+               lag(t.last_seen_tick) OVER (ORDER BY t.incarnation) AS earliest,
+               lead(t.first_seen_tick) OVER (ORDER BY t.incarnation) AS replaced_tick,
                EXISTS (SELECT FROM inbox_subscription s
                         WHERE s.consumer_id = consumer AND s.moved_to IS NULL
                           AND is_incarnation(t, s.topic, s.cluster_id, s.topic_id))
@@ -162,12 +184,12 @@ AS $$
          WHERE f.incarnation < i.incarnation AND f.until_offsets IS NULL
     )
     SELECT a.position,
-           CASE WHEN i.incarnation IS NULL OR i.replaced_at IS NULL AND a.acknowledged_at > i.last_seen_at THEN false
+           CASE WHEN i.incarnation IS NULL OR i.replaced_tick IS NULL AND a.acknowledged_tick > i.last_seen_tick THEN false
                 WHEN NOT i.reading THEN i.left_behind
                 WHEN p.next_offset > a.record_offset THEN true
                 -- The offset is unknown or may belong to the other incarnation: only a lag of zero shows that it is not ahead.
-                WHEN a.record_offset IS NULL OR a.acknowledged_at > i.last_seen_at OR i.incarnation > 1 AND a.sent_at < i.first_seen_at
-                THEN coalesce(p.next_offset >= p.end_offset AND p.measured_at > a.acknowledged_at + interval '5 seconds', false)
+                WHEN a.record_offset IS NULL OR a.acknowledged_tick > i.last_seen_tick OR i.incarnation > 1 AND a.sent_tick < i.first_seen_tick
+                THEN coalesce(p.next_offset >= p.end_offset AND is_measured_after(p.measured_at, a.acknowledged_at), false)
                 ELSE false END,
            (SELECT bool_and(e.contract_id = ANY (f.contracts)) FROM filter f
              WHERE f.incarnation = i.incarnation AND a.record_offset >= coalesce(f.from_offsets[a.partition + 1], 0)
@@ -175,7 +197,7 @@ AS $$
            i.topic, a.partition, a.record_offset, a.acknowledged_at
       FROM acknowledgements(wanted, thorough) AS a
      CROSS JOIN LATERAL (SELECT contract_id FROM outbox_event WHERE position = a.position OFFSET 0) AS e
-      LEFT JOIN incarnation i ON (i.incarnation = 1 OR a.acknowledged_at > i.earliest) AND (a.sent_at < i.replaced_at) IS NOT FALSE
+      LEFT JOIN incarnation i ON (i.incarnation = 1 OR a.acknowledged_tick > i.earliest) AND (a.sent_tick < i.replaced_tick) IS NOT FALSE
       LEFT JOIN LATERAL (SELECT * FROM inbox_partition p
                           WHERE (p.consumer_id, p.topic, p.partition) = (consumer, i.topic, a.partition) OFFSET 0) AS p ON true
 $$;
@@ -196,19 +218,21 @@ BEGIN
     IF rest = '{}' THEN
         RETURN;
     END IF;
-    -- The `record` format carries no event id, and a connector reports no offsets.
+    -- A connector reports no offsets, so its events have no evidence once it has confirmed them.
     WITH event AS MATERIALIZED (
-        SELECT u.position, u.external OR e.wire_format IS NOT DISTINCT FROM 'record' AS opaque, u.pending OR d.position IS NOT NULL AS pending
+        SELECT u.position, u.external, u.pending OR d.position IS NOT NULL OR u.external AND EXISTS (
+                   SELECT FROM outbox_cdc_connector c JOIN outbox_cdc_pending p ON p.connector = c.id
+                    WHERE c.epoch IS NOT NULL AND p.position = u.position OFFSET 0) AS pending
           FROM unresolved_events(rest) AS u
-         CROSS JOIN LATERAL (SELECT wire_format FROM outbox_event WHERE position = u.position OFFSET 0) AS e
           LEFT JOIN LATERAL (SELECT * FROM outbox_discrepancy d WHERE d.position = u.position AND d.kind = 'NOT_PUBLISHED' LIMIT 1) AS d ON true
          WHERE d.acknowledged_at IS NULL
     )
-    SELECT array_agg(position) FILTER (WHERE opaque), array_agg(position) FILTER (WHERE NOT opaque AND pending),
-           array_agg(position) FILTER (WHERE NOT opaque AND NOT pending)
+    SELECT array_agg(position) FILTER (WHERE external AND NOT pending), array_agg(position) FILTER (WHERE pending),
+           array_agg(position) FILTER (WHERE NOT external AND NOT pending)
       INTO unknown, waiting, rest FROM event;
-    waiting := waiting || stored_events(consumer, rest);
+    waiting := waiting || stored_events(consumer, rest || unknown);
     rest := positions_except(rest, waiting);
+    unknown := positions_except(unknown, waiting);
     -- The cheap lookup settles the usual cases: a consumer that lags, and history from before its start.
     WITH progress AS MATERIALIZED (
         SELECT p.position, bool_and(p.passed) AS passed, bool_or(p.expected) AS expected
@@ -223,7 +247,10 @@ BEGIN
     RETURN QUERY
     SELECT DISTINCT ON (p.position) p.position,
            CASE WHEN NOT p.passed THEN 'IN_TRANSIT'
-                WHEN compacted OR p.acknowledged_at <= forgotten THEN 'UNDECIDABLE' ELSE 'MISSING' END,
+                WHEN compacted AND p.position NOT IN (SELECT last_events_of_keys(rest)) OR p.acknowledged_at <= forgotten
+                  -- The `record` format need not carry the event id.
+                  OR (SELECT e.wire_format = 'record' FROM outbox_event e WHERE e.position = p.position) THEN 'UNDECIDABLE'
+                ELSE 'MISSING' END,
            p.topic COLLATE "default", p.partition, p.record_offset
       FROM consumer_progress(name, consumer, rest, true) AS p
      WHERE p.expected OR NOT p.passed

@@ -100,8 +100,19 @@ BEGIN
         ON CONFLICT DO NOTHING;
 END $$;
 
+-- Requests a verification of the events from `since` up to `last_position`, and returns its id.
+CREATE OR REPLACE FUNCTION request_verification(destination text, topic text, last_position bigint, since timestamptz) RETURNS text
+    LANGUAGE sql SET search_path FROM CURRENT
+AS $$
+    INSERT INTO outbox_verification (report_id, destination, topic, last_position, since, requested_by)
+    VALUES ('reconciliation-' || gen_random_uuid(), $1, $2, $3, $4, 'system:reconciliation') RETURNING report_id
+$$;
+
 -- Starts a verification of the topic's recent range after a sign of a restore, a failover or a new topic, and turns its
 -- report into discrepancies, up to `most` per call. A verification that failed is repeated with a growing delay.
+--
+-- Transactions that a restore lost may have been published before a move, so the former topics are searched afterwards.
+-- Such a verification expects no event, and therefore finds only unexplained records.
 CREATE OR REPLACE FUNCTION watch_topic(INOUT account outbox_account, most integer, OUT more boolean)
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -111,30 +122,37 @@ DECLARE
     server  text := concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), pg_relation_filepath('outbox_gate'),
                               (SELECT 'refused' FROM refusing_group()));
     latest  integer := (SELECT max(t.incarnation) FROM outbox_topic t WHERE t.destination = account.destination);
+    current text := (SELECT d.topic FROM outbox_destination d WHERE d.destination = account.destination);
     report  outbox_verification;
     items   bigint[];
 BEGIN
     more := false;
     SELECT * INTO report FROM outbox_verification v WHERE v.report_id = account.report_id;
-    IF account.server <> server OR account.incarnation <> latest THEN
+    -- The last condition holds if retention has deleted a report that kept failing.
+    IF account.server <> server OR account.server IS NOT NULL AND coalesce(account.incarnation, 1) <> latest
+       OR account.report_id IS NOT NULL AND report.report_id IS NULL THEN
+        account.former_topics := ARRAY(
+            SELECT t.topic FROM outbox_topic t
+             WHERE t.destination = account.destination AND t.incarnation >= coalesce(account.incarnation, 1) AND account.server <> server
+               AND NOT EXISTS (SELECT FROM outbox_former_store f WHERE f.detached_tick > t.last_seen_tick)
+             UNION SELECT unnest(account.former_topics || report.topic) EXCEPT VALUES (current), (NULL) ORDER BY 1);
         -- An unfinished verification is replaced by one that includes its range.
         UPDATE outbox_verification v SET state = 'FAILED', run = NULL, error = 'a later verification has replaced it'
          WHERE v.report_id = report.report_id AND v.state <> 'DONE';
-        account.report_id := 'reconciliation-' || gen_random_uuid();
-        INSERT INTO outbox_verification (report_id, destination, topic, since, last_position, requested_by)
-        SELECT account.report_id, d.destination, d.topic,
-               least(report.since, least(clock_timestamp(), (SELECT e.created_at FROM outbox_event e WHERE e.position < account.checked_below
-                                                              ORDER BY e.position DESC LIMIT 1)) - interval '10 minutes',
-                     -- With no checked event to go by, the whole topic is recent.
-                     CASE WHEN NOT EXISTS (SELECT FROM outbox_event e WHERE e.position < account.checked_below)
-                          THEN (SELECT r.expired_before FROM outbox_reconciliation r) END),
-               coalesce((SELECT max(position) FROM outbox_event), 0), 'system:reconciliation'
-          FROM outbox_destination d WHERE d.destination = account.destination;
-    ELSIF report.state = 'FAILED' THEN
+        account.report_id := request_verification(account.destination, current, coalesce((SELECT max(position) FROM outbox_event), 0),
+            least(report.since, least(clock_timestamp(), (SELECT e.created_at FROM outbox_event e WHERE e.position < account.checked_below
+                                                           ORDER BY e.position DESC LIMIT 1)) - interval '10 minutes',
+                  -- With no checked event to go by, the whole topic is recent.
+                  CASE WHEN NOT EXISTS (SELECT FROM outbox_event e WHERE e.position < account.checked_below)
+                       THEN (SELECT r.expired_before FROM outbox_reconciliation r) END));
+    -- The ACLs of a former topic may be gone for good, so it is given up after a day.
+    ELSIF report.state = 'FAILED' AND (report.topic = current OR report.requested_at > clock_timestamp() - interval '1 day') THEN
         UPDATE outbox_verification v SET state = 'PENDING', attempts = 0
          WHERE v.report_id = report.report_id
-           AND v.lease_until + greatest(interval '30 seconds', (v.lease_until - v.requested_at) / 2) < clock_timestamp();
-    ELSIF report.state = 'DONE' THEN
+           AND (v.lease_until + greatest(interval '30 seconds', (v.lease_until - v.requested_at) / 2) < clock_timestamp()
+                -- The clock was set back.
+                OR v.lease_until > clock_timestamp() + interval '10 seconds');
+    ELSIF report.state IN ('DONE', 'FAILED') THEN
         items := ARRAY(SELECT i.position FROM outbox_verification_item i
                         WHERE i.report_id = report.report_id AND i.position > account.imported_to ORDER BY i.position LIMIT most);
         INSERT INTO outbox_discrepancy (position, destination, consumer_id, kind, event_id, topic, partition, record_offset, generation)
@@ -144,14 +162,19 @@ BEGIN
                               WHERE (i.report_id, i.position) = (report.report_id, u.position) OFFSET 0) AS i
          WHERE NOT u.pending AND u.position >= (SELECT start_position FROM outbox_reconciliation)
            -- An event that was resent during the verification may be back.
-           AND NOT EXISTS (SELECT FROM outbox_delivery d WHERE d.position = u.position AND d.resent_at > report.requested_at)
+           AND u.position NOT IN (
+                SELECT a.position FROM acknowledgements(ARRAY(SELECT r.position FROM unresolved_events(items) AS r WHERE r.generation > 1), true) AS a
+                 WHERE a.acknowledged_tick > report.requested_tick)
            AND NOT EXISTS (SELECT FROM outbox_discrepancy d WHERE d.position = u.position AND d.kind = 'NOT_PUBLISHED')
             ON CONFLICT (position, destination, consumer_id, kind, event_id) DO UPDATE
-           SET generation = excluded.generation, topic = excluded.topic, found_at = excluded.found_at;
+           SET generation = excluded.generation, topic = excluded.topic, found_at = excluded.found_at, found_tick = excluded.found_tick;
         more := cardinality(items) = most;
-        IF NOT more THEN
+        IF NOT more AND account.former_topics <> '{}' THEN
+            account.report_id := request_verification(account.destination, account.former_topics[1], 0, report.since);
+            account.former_topics := account.former_topics[2:];
+        ELSIF NOT more THEN
             account.report_id := NULL;
-            account.topic_checked_at := report.finished_at;
+            account.topic_checked_at := coalesce(report.finished_at, clock_timestamp());
         END IF;
     END IF;
     account.imported_to := coalesce(items[most], 0);
@@ -224,10 +247,10 @@ BEGIN
             -- Retention updates `expired` meanwhile.
             UPDATE outbox_account a
                SET (checked_below, in_transit, rechecked_to, undecidable, closed_below, closing_below, writers, server, incarnation,
-                    report_id, imported_to, topic_checked_at)
+                    report_id, imported_to, topic_checked_at, former_topics)
                  = (account.checked_below, account.in_transit, account.rechecked_to, account.undecidable, account.closed_below,
                     account.closing_below, account.writers, account.server, account.incarnation, account.report_id,
-                    account.imported_to, account.topic_checked_at)
+                    account.imported_to, account.topic_checked_at, account.former_topics)
              WHERE (a.destination, a.consumer_id) = (name, account.consumer_id);
         END IF;
     END LOOP;

@@ -139,6 +139,14 @@ impl Polled {
             }
         }
         assert_eq!(by_key(&found), by_key(&expected));
+        // Imported rows have no delivery history, which must not make them missing.
+        let steps = "SELECT countersign.reconcile(destination, false, 10000)::text FROM countersign.outbox_destination";
+        let result = "SELECT format('%s behind, %s missing', count(behind), sum(missing)) FROM countersign.reconciliation_status()";
+        eventually("every event is accounted for", async || {
+            self.sql(steps).await;
+            (self.sql(result).await == ["0 behind, 0 missing"]).then_some(())
+        })
+        .await;
     }
 }
 

@@ -231,7 +231,7 @@ impl Consume {
         loop {
             match self.inbox.hold(record, trouble).await {
                 Ok(HoldOutcome::Stored) => {
-                    self.observer.observe(Observation::Held(record, trouble));
+                    self.report_held(record, trouble).await;
                     return Ok(());
                 }
                 Ok(HoldOutcome::Full) => {

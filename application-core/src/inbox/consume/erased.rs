@@ -4,10 +4,21 @@
 
 use super::batch::Consume;
 use super::chain;
+use super::ports::Observation;
 use crate::inbox::ports::Record;
 use crate::store::StoreError;
+use domain_core::inbox::Trouble;
 
 impl Consume {
+    /// Reports a record that was given to the store as held, unless the store discarded it as erased.
+    pub(super) async fn report_held(&self, record: &Record, trouble: &Trouble) {
+        let erased = self.inbox.erased(std::slice::from_ref(record)).await;
+        self.observer.observe(match erased.as_deref() {
+            Ok([true]) => Observation::Applied(record.partition, &[]),
+            _ => Observation::Held(record, trouble),
+        });
+    }
+
     /// Whether each record of a partition is of an erased event. Waits for an unavailable store.
     pub(crate) async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {
         let Some(first) = records.first() else {

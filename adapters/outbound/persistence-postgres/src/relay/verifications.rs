@@ -7,10 +7,13 @@ use application_core::store::StoreError;
 use domain_core::identity::CommandId;
 use sqlx::Row as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 struct WorkerQueue {
     store: PostgresStore,
     worker: String,
+    /// The latest run. Runs do not overlap, so it has ended or was interrupted by the next claim.
+    last_run: AtomicI64,
 }
 
 impl PostgresStore {
@@ -20,6 +23,7 @@ impl PostgresStore {
         Arc::new(WorkerQueue {
             store: self.clone(),
             worker: worker.to_owned(),
+            last_run: AtomicI64::default(),
         })
     }
 }
@@ -31,6 +35,9 @@ impl VerificationQueue for WorkerQueue {
         id: Option<&CommandId>,
     ) -> Result<Option<ClaimedVerification>, StoreError> {
         let next = self.store.run(async |mut tx| {
+            let release = sqlx::query(include_str!("sql/release_verifications.sql"));
+            tx.change(release.bind(self.last_run.load(Ordering::Relaxed)))
+                .await?;
             let next = sqlx::query(include_str!("sql/next_verification.sql"))
                 .bind(&self.worker)
                 .bind(id.map(CommandId::as_str));
@@ -41,7 +48,11 @@ impl VerificationQueue for WorkerQueue {
                 .transpose()?)
         });
         match next.await?.and_then(|id| CommandId::parse(id).ok()) {
-            Some(id) => self.store.claim(Some(&id)).await,
+            Some(id) => {
+                (self.store)
+                    .claim_verification(Some(&id), Some(&self.worker), &self.last_run)
+                    .await
+            }
             None => Ok(None),
         }
     }

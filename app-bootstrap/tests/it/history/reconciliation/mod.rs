@@ -1,5 +1,6 @@
 //! Continuous reconciliation: events are lost in ways that nothing else notices, and repaired with the documented commands.
 
+mod limits;
 mod quiet;
 mod subscriptions;
 mod topic;

@@ -118,10 +118,16 @@ async fn accounts_for_an_erasure_and_a_restore_of_the_watermark() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn accounts_for_a_topic_move_with_unread_events() {
+async fn accounts_for_a_topic_move_with_unread_events_after_the_clock_was_set_back() {
     let scene = scene().await;
     log_alarms(&scene).await;
     let billing = fall_behind(&scene).await;
+    let ahead = "SET search_path = countersign; \
+                 UPDATE outbox_event SET created_at = created_at + interval '10 minutes'; \
+                 UPDATE outbox_window SET written_at = written_at + interval '10 minutes'; \
+                 UPDATE outbox_topic SET first_seen_at = first_seen_at + interval '10 minutes', \
+                                         last_seen_at = last_seen_at + interval '10 minutes'";
+    sql(&scene, ahead).await;
     let topic = format!("{}.new", scene.topic);
     scene.create_topic(&topic, 1).await;
     let setting = |topic: &str| format!("topic = \"{topic}\"");

@@ -8,6 +8,7 @@ use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use std::process::Stdio;
 use testkit::server::Server;
+use testkit::snapshot::Snapshot;
 use testkit::wait::LIMIT;
 
 const VERIFY: [&str; 4] = ["outbox", "verify", "--destination", "shop-events"];
@@ -59,6 +60,40 @@ async fn lists_records_whose_commits_a_promoted_standby_lacks() {
     operate(&scene, "reconciliation acknowledge --kind UNEXPLAINED");
     describes(&scene, None).await;
     scene.run(&VERIFY);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_lost_transactions_in_the_old_topic_after_a_move_and_a_restore() {
+    let scene = scene().await;
+    let publish = async |first, last| {
+        sql(&scene, &events(first, last)).await;
+        let serving = scene.serve_fast();
+        balances(&scene, 1).await;
+        rows(&scene, "outbox_account WHERE incarnation IS NOT NULL", 1).await;
+        assert_eq!(serving.stop().await, Some(0));
+    };
+    publish(1, 2).await;
+    let backup = Snapshot::take(&scene.topic).await;
+    publish(3, 5).await;
+    let topic = format!("{}.new", scene.topic);
+    scene.create_topic(&topic, 1).await;
+    let setting = |topic: &str| format!("topic = \"{topic}\"");
+    scene.edit(&setting(&scene.topic), &setting(&topic));
+    scene.run(&["contracts", "publish"]);
+    publish(6, 6).await;
+
+    backup.restore().await;
+    scene.run(&["contracts", "publish"]);
+    let _serving = scene.serve_fast();
+    lists(&scene, "UNEXPLAINED", &ids(3..=6)).await;
+    describes(&scene, Some("UNEXPLAINED_RECORDS")).await;
+    let topics: Vec<_> = list(&scene, &[])
+        .iter()
+        .map(|one| one["topic"] == topic)
+        .collect();
+    assert_eq!(topics, [false, false, false, true]);
+    operate(&scene, "reconciliation acknowledge");
+    balances(&scene, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -148,10 +148,12 @@ impl Keyed {
         if self.persist(record.partition, store).await? == HoldOutcome::Full {
             return Ok(Outcome::Full { attempted: true });
         }
-        self.consume.observer.observe(match retry {
-            Some(_) => Observation::Retried(record.partition, trouble),
-            None => Observation::Held(record, trouble),
-        });
+        match retry {
+            Some(_) => {
+                (self.consume.observer).observe(Observation::Retried(record.partition, trouble))
+            }
+            None => self.consume.report_held(record, trouble).await,
+        }
         Ok(Outcome::Stored)
     }
 

@@ -18,9 +18,10 @@ use domain_core::identity::CommandId;
 use domain_core::instant::DatabaseInstant;
 use domain_core::topic::TopicIdentity;
 use domain_core::verification::{Absence, UnmatchedEvent, VerificationState};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-/// Longer than any wait for a broker between two transactions.
+/// Longer than any wait for a broker between two transactions. A run of `serve` also ends with its relay's lease.
 const LEASE: Duration = Duration::from_secs(90);
 /// The limit for one page. Only the report's row is locked meanwhile.
 const PAGE_DEADLINE: Duration = Duration::from_secs(60);
@@ -42,10 +43,24 @@ impl VerificationQueue for PostgresStore {
         &self,
         id: Option<&CommandId>,
     ) -> Result<Option<ClaimedVerification>, StoreError> {
+        self.claim_verification(id, None, &AtomicI64::default())
+            .await
+    }
+}
+
+impl PostgresStore {
+    /// Claims a verification for the process named `worker`, and stores the run's number in `number`.
+    pub(crate) async fn claim_verification(
+        &self,
+        id: Option<&CommandId>,
+        worker: Option<&str>,
+        number: &AtomicI64,
+    ) -> Result<Option<ClaimedVerification>, StoreError> {
         let claimed = self.run(async |tx| {
             let claim = sqlx::query(include_str!("claim.sql"))
                 .bind(id.map(|id| id.as_str()))
-                .bind(LEASE.as_secs_f64());
+                .bind(LEASE.as_secs_f64())
+                .bind(worker);
             tx.fetch_and_commit(claim).await?.first(|row| {
                 let run = Run {
                     store: self.clone(),
@@ -65,6 +80,7 @@ impl VerificationQueue for PostgresStore {
         let Some((run, topic, attempt)) = claimed.await? else {
             return Ok(None);
         };
+        number.store(run.number, Ordering::Relaxed);
         run.discard().await?;
         let run = Box::new(run);
         Ok(Some(ClaimedVerification {
@@ -104,15 +120,17 @@ impl VerificationRun for Run {
     }
 
     async fn locate(&mut self) -> Result<(), StoreError> {
-        let since = "SELECT coalesce((extract(epoch FROM since - interval '1 minute') * 1000000)::bigint, 0) AS since \
+        let since = "SELECT coalesce((extract(epoch FROM since - interval '1 minute') * 1000000)::bigint, 0) AS since, \
+                            (extract(epoch FROM countersign.batch_scan_end(clock_timestamp())) * 1000000)::bigint AS until \
                        FROM countersign.outbox_verification WHERE report_id = $1 AND run = $2";
-        let (now, since) = self.step(|| self.query(since)).await?;
-        let mut after: Option<i64> = since.first(|row| row.get("since"))?;
+        let (_, range) = self.step(|| self.query(since)).await?;
+        let mut after: Option<i64> = range.first(|row| row.get("since"))?;
+        let until: Option<i64> = range.first(|row| row.get("until"))?;
         while after.is_some() {
             let page = || {
                 self.query(include_str!("locate.sql"))
                     .bind(after)
-                    .bind(now.epoch_micros())
+                    .bind(until)
             };
             let (_, page) = self.step(page).await?;
             after = page.first(|row| row.get("last"))?.flatten();

@@ -11,6 +11,6 @@ SELECT x.position, x.partition, x.record_offset, x.id_found, x.superseded, t.top
   LEFT JOIN LATERAL (
         SELECT * FROM countersign.outbox_topic
          WHERE destination = (SELECT destination FROM countersign.outbox_verification WHERE report_id = $1)
-           AND (incarnation = 1 OR first_seen_at <= coalesce(x.sent_at, e.created_at))
+           AND (incarnation = 1 OR coalesce(first_seen_tick <= x.sent_tick, after_position < x.position, first_seen_at <= e.created_at))
          ORDER BY incarnation DESC LIMIT 1) AS t ON true
  ORDER BY x.position

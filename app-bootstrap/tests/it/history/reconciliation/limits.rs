@@ -1,0 +1,169 @@
+//! Setups in which evidence is incomplete: compaction, CDC, adopted rows and a topic that the relay may not read.
+
+use super::subscriptions::{fall_behind, move_offset};
+use super::{balances, events, ids, list, lists, scene, status};
+use crate::inbox::topics::fixture::{Billing, RELAY_ONLY, rows, texts};
+use crate::scene::Scene;
+use crate::wire::{configure, sql};
+use application_core::history::ports::topic_reader::{
+    Offsets, ReadFrom, TopicCursor, TopicDescriber, TopicReadError, TopicReader,
+};
+use application_core::history::reconcile::Verifier;
+use domain_core::verification::TopicFacts;
+use outbound_persistence_postgres::PostgresStore;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Runs the job until it has examined every event.
+async fn reconcile(scene: &Scene) {
+    for _ in 0..3 {
+        sql(
+            scene,
+            "SELECT countersign.reconcile('shop-events', false, 100)",
+        )
+        .await;
+    }
+}
+
+async fn billing_counts(scene: &Scene) -> String {
+    let counts = "SELECT format('%s in transit, %s undecidable, %s missing', in_transit, undecidable, missing) \
+                    FROM countersign.reconciliation_status() WHERE consumer_id = 'billing'";
+    texts(scene, counts).await.remove(0)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
+    let scene = scene().await;
+    configure(&scene, "compaction = \"allowed\"");
+    let _billing = fall_behind(&scene).await;
+    // Compaction may delete e-3, which e-11 supersedes.
+    sql(
+        &scene,
+        &events(11, 11).replace("'order-' || n", "'order-3'"),
+    )
+    .await;
+    let relay = scene.serve_profile(RELAY_ONLY);
+    rows(&scene, "outbox_waiting", 0).await;
+    assert_eq!(relay.stop().await, Some(0));
+    // The format of an adopted row, whose record need not have its id.
+    let adopted =
+        "UPDATE countersign.outbox_event SET wire_format = 'record' WHERE event_id = 'e-4'";
+    sql(&scene, adopted).await;
+    reconcile(&scene).await;
+    assert_eq!(
+        billing_counts(&scene).await,
+        "9 in transit, 0 undecidable, 0 missing"
+    );
+
+    let group = "SELECT group_id FROM countersign.inbox_subscription";
+    move_offset(&scene, &texts(&scene, group).await[0], 11).await;
+    let _serving = scene.serve_fast();
+    lists(&scene, "NOT_CONSUMED", &ids(5..=11)).await;
+    assert_eq!(
+        billing_counts(&scene).await,
+        "0 in transit, 2 undecidable, 7 missing"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waits_for_a_connector_and_never_reports_its_events_as_missing() {
+    let scene = scene().await;
+    let _billing = Billing::subscribe(&scene, "").await;
+    let serving = scene.serve_fast();
+    balances(&scene, 2).await;
+    assert_eq!(serving.stop().await, Some(0));
+    // What `cdc_activate` leaves in the database.
+    let activate = "SET search_path = countersign; \
+                    UPDATE outbox_gate SET authority = 'CDC'; \
+                    INSERT INTO outbox_cdc_connector (name, role, config, allow_ordered, allow_unvalidated, epoch) \
+                    SELECT 'connector', 'production', '{}', true, true, epoch FROM outbox_gate; \
+                    CREATE TRIGGER cdc_production BEFORE INSERT ON outbox_event FOR EACH ROW EXECUTE FUNCTION cdc_stamp('1')";
+    sql(&scene, activate).await;
+    sql(&scene, &events(1, 2)).await;
+    reconcile(&scene).await;
+    assert_eq!(
+        billing_counts(&scene).await,
+        "2 in transit, 0 undecidable, 0 missing"
+    );
+
+    // Both are confirmed in the topic, and only one reaches the inbox.
+    let deliver = "DELETE FROM countersign.outbox_cdc_pending; \
+                   INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256) \
+                   SELECT 'billing', 0, 'system', event_id, envelope_sha256 FROM countersign.outbox_event WHERE event_id = 'e-1'";
+    sql(&scene, deliver).await;
+    reconcile(&scene).await;
+    assert_eq!(
+        billing_counts(&scene).await,
+        "0 in transit, 1 undecidable, 0 missing"
+    );
+    assert!(list(&scene, &[]).is_empty());
+}
+
+/// A cluster on which the relay has no Read ACL.
+struct Denied;
+
+#[async_trait::async_trait]
+impl TopicReader for Denied {
+    async fn end_offsets(&self, topic: &str) -> Result<Offsets, TopicReadError> {
+        Err(TopicReadError::Unauthorized(topic.to_owned()))
+    }
+
+    async fn read(&self, topic: &str, _: ReadFrom) -> Result<Box<dyn TopicCursor>, TopicReadError> {
+        Err(TopicReadError::Unauthorized(topic.to_owned()))
+    }
+}
+
+#[async_trait::async_trait]
+impl TopicDescriber for Denied {
+    async fn describe(&self, topic: &str) -> Result<TopicFacts, TopicReadError> {
+        Err(TopicReadError::Unauthorized(topic.to_owned()))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
+    let scene = scene().await;
+    reconcile(&scene).await;
+    let restart = "UPDATE countersign.outbox_account SET server = 'another'";
+    sql(&scene, restart).await;
+    reconcile(&scene).await;
+    let verifier = Verifier {
+        queue: Arc::new(PostgresStore::new(scene.url.parse().unwrap(), 1)),
+        topics: Arc::new(Denied),
+    };
+    verifier.attempt(None).await.unwrap();
+    reconcile(&scene).await;
+    let (exit, shown) = status(&scene);
+    let account = &shown["accounts"][0];
+    assert_eq!(
+        (exit, account["state"].as_str()),
+        (Some(0), Some("NOT_CHECKED"))
+    );
+    assert!(
+        account["notChecked"][0].to_string().contains(&scene.topic),
+        "{shown}"
+    );
+
+    let age = "UPDATE countersign.outbox_verification SET lease_until = lease_until - interval '1 minute'";
+    for change in [age, "DELETE FROM countersign.outbox_verification"] {
+        sql(&scene, change).await;
+        reconcile(&scene).await;
+        let states = texts(&scene, "SELECT state FROM countersign.outbox_verification");
+        assert_eq!(states.await, ["PENDING"], "{change}");
+    }
+
+    // What a process leaves that is killed during a run.
+    let killed = "UPDATE countersign.outbox_verification \
+                     SET state = 'RUNNING', run = 1, worker = -1, lease_until = clock_timestamp() + interval '90 seconds'";
+    sql(&scene, killed).await;
+    let _serving = scene.serve_fast();
+    let verified = rows(
+        &scene,
+        "outbox_account WHERE topic_checked_at IS NOT NULL",
+        1,
+    );
+    tokio::time::timeout(Duration::from_secs(80), verified)
+        .await
+        .unwrap();
+    balances(&scene, 1).await;
+}

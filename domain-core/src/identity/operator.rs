@@ -45,9 +45,31 @@ text_identity!(
     |text| canonical("reason code", text, 64)
 );
 text_identity!(
-    /// An incident, change or approval in another system: 1–128 bytes of the event-id grammar.
+    /// An incident, change or approval in another system: 1–512 bytes of visible US-ASCII that start with a letter, a
+    /// digit or `#`, such as `INC-7`, `#4711` or a URL. A URL has no credentials, because the audit log is permanent.
     ActReference,
-    |text| canonical("reference", text, 128)
+    |text| {
+        const WHAT: &str = "reference";
+        ascii_token(
+            WHAT,
+            text,
+            512,
+            "a ticket or URL without spaces, such as INC-7 or #4711",
+            |byte| byte.is_ascii_alphanumeric() || byte == b'#',
+            |byte| byte.is_ascii_graphic(),
+        )?;
+        let credentials = text.split_once("://").and_then(|(scheme, rest)| {
+            let authority = rest.split(['/', '?', '#']).next()?;
+            Some(scheme.len() + "://".len() + authority.find('@')?)
+        });
+        credentials.map_or(Ok(()), |offset| {
+            Err(IdentityError::Character {
+                what: WHAT,
+                grammar: "a URL without a user name or password",
+                offset,
+            })
+        })
+    }
 );
 text_identity!(
     /// What an operator wrote: 1–1,000 bytes, not blank, without control characters and without those that turn the
@@ -94,6 +116,29 @@ mod tests {
         assert!(!ada.is_person("eve@example.com"));
         assert!(ada.is_person("local:ada@laptop"));
         assert!(!ada.is_person("ada@example.org"));
+    }
+
+    #[test]
+    fn a_reference_may_be_a_ticket_number_or_a_url() {
+        for accepted in [
+            "INC-7",
+            "#4711",
+            "acme/shop#4711",
+            "https://tickets.example.com/browse/OPS-7?by=ada@example.com&a=%20#comment-2",
+        ] {
+            assert!(ActReference::parse(accepted).is_ok(), "{accepted}");
+        }
+        for rejected in [
+            "",
+            "INC 7",
+            "--reason",
+            "=1+1",
+            "a\u{1b}[31m",
+            "https://ada:secret@tickets.example.com/7",
+            &"x".repeat(513),
+        ] {
+            assert!(ActReference::parse(rejected).is_err(), "{rejected:?}");
+        }
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub struct AuditSearch {
     pub action: Option<String>,
     /// Only actions under this incident or change ticket.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(max_length = 200)]
+    #[schema(max_length = 512)]
     pub reference: Option<String>,
     /// Only actions at or after this time.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -44,11 +44,11 @@ macro_rules! requests {
             #[schema(example = "max.message.bytes was too small", pattern = r"^[^\x00-\x1f\x7f-\x9f]*[^\x00-\x20\x7f-\xa0][^\x00-\x1f\x7f-\x9f]*$", max_length = 1000)]
             pub reason: String,
             /// The incident or change ticket.
-            #[schema(example = "INC-4711", pattern = "^[A-Za-z0-9][A-Za-z0-9._:-]{0,127}$")]
+            #[schema(example = "INC-4711", pattern = "^[A-Za-z0-9#][!-~]{0,511}$")]
             pub reference: String,
             /// The ticket in which another person approved the action. Required for destructive actions.
             #[serde(default, skip_serializing_if = "Option::is_none")]
-            #[schema(example = "CHG-12", pattern = "^[A-Za-z0-9][A-Za-z0-9._:-]{0,127}$")]
+            #[schema(example = "CHG-12", pattern = "^[A-Za-z0-9#][!-~]{0,511}$")]
             pub approval: Option<String>,
         }
 

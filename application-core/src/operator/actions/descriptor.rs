@@ -1,6 +1,6 @@
 //! The description of an action, from which its route, its command and its console form are built.
 
-use domain_core::identity::{ActReference, LogicalDestinationId, ReasonText};
+use domain_core::identity::{ConsumerId, LogicalDestinationId, ReasonText};
 use domain_core::permission::Permission;
 use serde_json::Value;
 
@@ -65,7 +65,7 @@ impl Format {
     pub fn accepts(self, value: &str) -> bool {
         match self {
             Self::Destination => LogicalDestinationId::parse(value).is_ok(),
-            Self::Id => ActReference::parse(value).is_ok(),
+            Self::Id => ConsumerId::parse(value).is_ok(),
             Self::Text => ReasonText::parse(value).is_ok(),
         }
     }

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 #[derive(Debug, Clone, Args)]
 pub struct Justification {
-    /// Incident or change ticket, recorded in the audit log
+    /// Incident or change ticket, such as INC-7, '#4711' or a URL; recorded in the audit log
     #[arg(long, value_name = "ID")]
     reference: String,
     /// Reason for the action, recorded in the audit log

@@ -174,6 +174,11 @@ fn describe_pattern(pattern: &str) -> String {
             "1 to {} letters, digits or `._:-` characters, starting with a letter or digit",
             max + 1
         ),
+        Some(("^[A-Za-z0-9#][!-~]{0", max)) => format!(
+            "a ticket or URL, such as INC-7 or #4711: up to {} ASCII characters without spaces, starting with a letter, \
+             a digit or `#`",
+            max + 1
+        ),
         Some(("^[a-z][a-z0-9-]{0", max)) => format!(
             "1 to {} lowercase letters, digits or hyphens, starting with a letter",
             max + 1

@@ -52,7 +52,7 @@ async fn a_validation_error_names_the_field_and_its_limit() {
                 "admission",
                 json!({ "frozen": true, "reference": "secret value" }),
             ),
-            "/reference: must be 1 to 128 letters, digits or `._:-`",
+            "/reference: must be a ticket or URL, such as INC-7 or #4711",
         ),
         (
             action("admission", json!({ "frozen": true, "reason": " " })),

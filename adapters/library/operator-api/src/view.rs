@@ -348,10 +348,9 @@ impl PauseLine {
     pub fn command(&self, raised: bool) -> String {
         let Self { kind, name } = self;
         let word = if raised { "pause" } else { "unpause" };
-        match (kind.as_str(), raised) {
-            ("SCOPE", true) => format!("countersign aggregates hold {name}"),
-            ("SCOPE", false) => format!("countersign aggregates release {name}"),
-            ("EVERYTHING", _) => format!("countersign outbox {word} --all"),
+        match kind.as_str() {
+            "SCOPE" => format!("countersign aggregates {word} {name}"),
+            "EVERYTHING" => format!("countersign outbox {word} --all"),
             _ => format!("countersign outbox {word} --destination {name}"),
         }
     }

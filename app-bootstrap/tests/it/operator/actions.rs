@@ -232,7 +232,7 @@ async fn an_aggregate_is_held_and_released() {
         "{held}"
     );
     assert!(
-        held.contains(&format!("countersign aggregates release {key}")),
+        held.contains(&format!("countersign aggregates unpause {key}")),
         "{held}"
     );
     ask(

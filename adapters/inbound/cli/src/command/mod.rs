@@ -58,7 +58,7 @@ pub enum Command<S: SecretRef> {
     /// Create, validate and publish event contracts
     #[command(subcommand)]
     Contracts(ContractsCommand<S>),
-    /// Show the health of this machine's `serve` processes for the profile
+    /// Show this machine's `serve` processes and their readiness; `status` covers the whole deployment
     #[command(after_help = DESCRIBE_EXIT_CODES)]
     Describe,
     /// The operator commands.

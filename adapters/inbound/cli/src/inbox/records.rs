@@ -33,6 +33,7 @@ pub enum Inbox {
         record: String,
     },
     /// Retry held records, followed by the later records of their keys
+    #[command(visible_alias = "requeue")]
     Retry(RecordAction),
     /// Discard a held record, so that the later records of its key are applied. Needs approval
     Skip(RecordAction),

@@ -13,6 +13,7 @@ use library_operator_api::wire::{ReplayRequest, StepRequest};
 #[derive(Debug, Subcommand)]
 pub enum Replay {
     /// Preview a replay: count the matching events without applying any, and print the replay ID for `replay begin`
+    #[command(visible_alias = "preview")]
     Count(Count),
     /// List replays, newest first
     List,
@@ -24,6 +25,7 @@ pub enum Replay {
     /// Approve another operator's --reprocess replay
     Approve(Step),
     /// Start a replay whose events have been counted
+    #[command(visible_alias = "start")]
     Begin(Step),
     /// Pause a running replay
     Pause(Step),

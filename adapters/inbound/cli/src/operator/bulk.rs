@@ -40,6 +40,7 @@ pub enum Bulk {
     /// Approve another operator's bulk skip or accept, or a republish past the requeue horizon
     Approve(Step),
     /// Start a previewed bulk action and wait for it
+    #[command(visible_alias = "start")]
     Apply(Step),
     /// Pause a running bulk action
     Pause(Step),

@@ -207,7 +207,14 @@ impl ById {
                     ..self.why.request()
                 };
                 let path = path(id) + "/legal-hold";
-                with_retry_hint(session.post(&path, key, &request).await, Some(id), key)?
+                let mut outcome = session.post(&path, key, &request).await;
+                if let Err(CallError::Refused(problem)) = &mut outcome
+                    && !held
+                    && problem.code == "UNCHANGED"
+                {
+                    problem.detail += " The event has no legal hold. To undo `events hold`, use `countersign events requeue`.";
+                }
+                with_retry_hint(outcome, Some(id), key)?
             }
         };
         session.print(&outcome, |_| {

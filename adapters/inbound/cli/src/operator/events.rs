@@ -42,7 +42,8 @@ pub enum Events {
         #[command(flatten)]
         why: Justification,
     },
-    /// Send failed events again, unchanged, once the cause is fixed
+    /// Send failed events again, unchanged, once the cause is fixed; also undoes `hold`
+    #[command(visible_aliases = ["retry", "unhold"])]
     Requeue(ByIdOrFilter),
     /// Send delivered events again after a loss, with the same IDs and bytes, as a bulk action with a preview
     ///
@@ -62,12 +63,15 @@ pub enum Events {
         event: ById,
     },
     /// Mark a LEGACY_RECORDED_UNVERIFIED event as published, without sending it. Needs approval
+    #[command(visible_alias = "mark-published")]
     Accept(ByIdOrFilter),
     /// Preview the erasure of an aggregate's or a tenant's events and held records. Needs a second operator
     Erase(crate::history::erasures::Erase),
     /// Place a legal hold on events, so that retention does not delete them
+    #[command(name = "place-legal-hold", alias = "keep")]
     Keep(ById),
     /// Remove the legal hold from events; to send an event in HOLD, use `requeue`
+    #[command(name = "remove-legal-hold", alias = "release")]
     Release(ById),
 }
 

@@ -85,7 +85,7 @@ pub(crate) fn aggregate(first: &EventLine) -> String {
         Some(State::Ready) => format!(
             "{aggregate}  paused by an operator  {} pending  oldest since {since}\n  \
              reason:  countersign audit list --subject {key}{SERVER}\n  \
-             unpause: countersign aggregates release {key} {AUDIT_FLAGS}",
+             unpause: countersign aggregates unpause {key} {AUDIT_FLAGS}",
             capped(first.blocks + 1, COUNT_LIMIT)
         ),
         _ => format!(

@@ -14,7 +14,7 @@ use library_operator_api::approvals::{AuditResults, AuditSearch};
 const LIMIT: u32 = 100;
 
 /// The commands whose actions have another name in the audit log.
-const COMMANDS: [(&str, &str); 12] = [
+const COMMANDS: [(&str, &str); 15] = [
     ("requeue", "remediate_and_requeue"),
     ("skip", "skip_with_gap"),
     ("skip", "skip_held_record"),
@@ -22,6 +22,9 @@ const COMMANDS: [(&str, &str); 12] = [
     ("accept", "accept_legacy"),
     ("keep", "hold_legally"),
     ("release", "end_legal_hold"),
+    ("place-legal-hold", "hold_legally"),
+    ("remove-legal-hold", "end_legal_hold"),
+    ("switch-authority", "switch_epoch"),
     ("payload", "read_payload"),
     ("pause", "raise_fence"),
     ("unpause", "lift_fence"),

@@ -2,7 +2,6 @@
 #![forbid(unsafe_code)]
 
 use app_bootstrap::cli::{Cli, run};
-use clap::Parser as _;
 use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -11,7 +10,7 @@ use std::time::Duration;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = Cli::parse_arguments();
     let _log_guard = cli.start_log();
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,

@@ -18,6 +18,8 @@ pub mod nats;
 pub mod operator;
 pub mod relay;
 pub mod sessions;
+#[doc(hidden)]
+pub mod status;
 pub mod store;
 pub mod wire;
 

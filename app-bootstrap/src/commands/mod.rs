@@ -9,6 +9,7 @@ mod cutover;
 mod demo;
 mod dev;
 mod formats;
+mod help;
 mod migrate;
 mod nats_profile;
 mod operator;
@@ -20,7 +21,7 @@ use crate::config::{self, Profile, Secret};
 use crate::release::cards::{QUALIFICATION, Tuple, cards, scenarios};
 use crate::release::evidence::{Identity, SOURCES, Status};
 use anyhow::Context as _;
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use inbound_cli::{Command, ConfigCommand, ContractsCommand, Exit, GlobalOptions, SecretRef, say};
 use inbound_operator_http::{fetch, sockets};
 use outbound_persistence_postgres::{SCHEMA_VERSION, migration_script};
@@ -44,6 +45,8 @@ pub struct Cli {
 enum RootCommand {
     #[command(flatten)]
     Outbox(Command<Secret>),
+    /// Show whether the whole deployment is healthy, and the next command for each problem
+    Status(inbound_cli::StatusCommand<Secret>),
     /// Show whether every event is accounted for, and list and resend the missing ones
     Reconciliation(inbound_cli::Group<inbound_cli::Reconciliation, Secret>),
     /// Develop without Kafka: migrate, reload contracts, print events, deliver webhooks and serve the console
@@ -68,6 +71,14 @@ enum RootCommand {
 }
 
 impl Cli {
+    /// Like [`Parser::parse`], with a help text that groups the commands by task.
+    #[doc(hidden)]
+    pub fn parse_arguments() -> Self {
+        let mut command = help::grouped(Self::command());
+        let parsed = Self::from_arg_matches(&command.get_matches_mut());
+        parsed.unwrap_or_else(|error| error.format(&mut command).exit())
+    }
+
     /// Starts non-blocking logging to standard error, filtered by `RUST_LOG`. Dropping the guard flushes the log.
     pub fn start_log(&self) -> WorkerGuard {
         // The adapters report their errors themselves, so the drivers' lines would be duplicates.
@@ -111,6 +122,11 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         RootCommand::Outbox(command) => {
             let profile = profile.unwrap_or(Path::new("countersign.toml"));
             dispatch(command, profile, json).await
+        }
+        RootCommand::Status(status) => {
+            let profile = profile.unwrap_or(Path::new("countersign.toml"));
+            let connect = |endpoint| operator::connect(endpoint, profile, json);
+            Ok(status.run(connect).await?.into())
         }
         RootCommand::Reconciliation(group) => {
             let profile = profile.unwrap_or(Path::new("countersign.toml"));

@@ -11,8 +11,11 @@ use super::supervisor::Supervisor;
 use crate::config::Profile;
 use application_core::health::HealthMonitor;
 use application_core::jobs::{self, BackgroundJobs, TopicWatch};
+use application_core::operator::ports::status::Process;
 use application_core::relay::ports::{Broker, Contracts, RelayStore};
 use application_core::relay::{Observer, Polling, Relay, Settings};
+use application_core::status::report_findings;
+use domain_core::identity::ClaimToken;
 use domain_core::lane::Limits;
 use outbound_telemetry::{Metrics, log_health};
 use std::sync::Arc;
@@ -33,6 +36,8 @@ pub(crate) struct Runtime {
     /// Changes when secrets were reloaded. A task that has read a secret then reads it again.
     pub(crate) reloaded: watch::Sender<()>,
     clock: Arc<ProcessClock>,
+    /// The token of the relay's lease, which also identifies the process's status report.
+    token: ClaimToken,
 }
 
 /// How a relay batches, polls and reports.
@@ -78,6 +83,7 @@ impl Runtime {
             supervisor: Supervisor::for_process(),
             reloaded: watch::Sender::default(),
             clock,
+            token: draw_token(),
         }
     }
 
@@ -99,7 +105,7 @@ impl Runtime {
             observer: options.observer.unwrap_or(telemetry),
             worker: self.worker.clone(),
             workers: 1,
-            token: draw_token(),
+            token: self.token,
             settings: options.settings,
         };
         let (polling, stopped) = (options.polling, self.supervisor.stopped());
@@ -144,6 +150,20 @@ impl Runtime {
             .spawn_background("background jobs", jobs.run());
         let watch = super::schema_watch::run(stores.relay.clone(), self.health.clone());
         self.supervisor.spawn_background("schema watch", watch);
+        let process = Process {
+            token: self.token,
+            name: self.worker.clone(),
+            version: env!("CARGO_PKG_VERSION"),
+        };
+        let (store, health, metrics) = (
+            stores.relay.clone(),
+            self.health.clone(),
+            self.metrics.clone(),
+        );
+        self.supervisor
+            .spawn_background("status report", async move {
+                report_findings(&*store, &process, &health, &IntervalTimer, &*metrics).await;
+            });
     }
 
     /// Starts a background job that uses secrets. After each reload, `start` is called again and its job replaces the

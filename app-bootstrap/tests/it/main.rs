@@ -12,6 +12,7 @@ mod journal;
 mod operator;
 mod relay;
 mod runtime;
+mod status;
 mod wire;
 
 use testkit::line;

@@ -8,6 +8,9 @@ use serde::{Serialize, Serializer};
 use std::fmt;
 use std::time::Duration;
 
+/// The code for failed events.
+pub(super) const TROUBLE: &str = "TROUBLE";
+
 /// A condition that operators should know about.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -41,6 +44,19 @@ impl Finding {
             about,
             stops: &[],
             text: format!("a broker quota delays requests by up to {delay:.1?}. {QUOTA_ADVICE}"),
+        }
+    }
+
+    /// Events have failed and need an operator.
+    pub(crate) fn failed_events(events: u64) -> Self {
+        Self {
+            code: TROUBLE,
+            about: About::Whole("outbox"),
+            stops: &[],
+            text: format!(
+                "failed events: {events}. They block later events of the same aggregate until an operator resolves them; \
+                 other aggregates are unaffected. List them with `countersign events list`"
+            ),
         }
     }
 

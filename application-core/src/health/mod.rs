@@ -3,12 +3,13 @@
 //! Invariant: normal operation produces no log line. A finding is logged once when it starts and once when it clears.
 
 pub(crate) mod accounts;
+mod deployment;
 mod finding;
 mod identity;
 pub(crate) mod jobs;
 mod readiness;
 mod report;
-mod routes;
+pub(crate) mod routes;
 mod state;
 #[cfg(test)]
 mod state_tests;

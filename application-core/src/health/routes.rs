@@ -6,7 +6,7 @@ use domain_core::failure::FailureClass;
 
 const CLUSTER_CHANGED: &str = "CLUSTER_CHANGED";
 
-pub(super) fn finding(problem: &RouteProblem) -> Finding {
+pub(crate) fn finding(problem: &RouteProblem) -> Finding {
     let destination = &problem.destination;
     let accept = |cluster: &str| {
         format!("`countersign outbox accept-cluster {destination} --cluster-id={cluster}`")

@@ -2,6 +2,7 @@
 //!
 //! Invariant: every stall has a finding, which is logged once when it starts and once when it clears.
 
+use super::finding::TROUBLE;
 use super::readiness::{Debounce, Readiness};
 use super::{About, Finding, LaneReport, Level, Line, Reason, Report, Role};
 use crate::relay::Observation;
@@ -18,8 +19,6 @@ use std::time::Duration;
 const LOG_DELAY: Duration = Duration::from_secs(1);
 /// How long a relay with lanes may go without polling or recording a delivery.
 const SILENCE: Duration = Duration::from_secs(10);
-/// The code for failed events.
-const TROUBLE: &str = "TROUBLE";
 /// The source of throttling findings, which explain a silence.
 pub(super) const QUOTA: &str = "quota";
 /// Up to this many failed events of one kind get a log line each; more share one line.
@@ -256,16 +255,7 @@ impl HealthState {
             found.push((active, finding));
         }
         if let Some(since) = self.failed_since {
-            let finding = Finding {
-                code: TROUBLE,
-                about: About::Whole("outbox"),
-                stops: &[],
-                text: format!(
-                    "failed events: {}. They block later events of the same aggregate until an operator resolves them; \
-                     other aggregates are unaffected. List them with `countersign events list`",
-                    self.failed_events()
-                ),
-            };
+            let finding = Finding::failed_events(self.failed_events() as u64);
             found.push((since, finding));
         }
         found.extend(self.external.values().flatten().cloned());

@@ -99,7 +99,7 @@ fn limit_exceeded(breach: CapacityBreach, limits: &BacklogQuota, now: &BacklogSa
     }
 }
 
-fn unverified(depth: &Depth) -> Option<Finding> {
+pub(crate) fn unverified(depth: &Depth) -> Option<Finding> {
     let state = State::LegacyRecordedUnverified.as_str();
     let groups = depth
         .troubles
@@ -117,7 +117,7 @@ fn unverified(depth: &Depth) -> Option<Finding> {
     })
 }
 
-fn appends_frozen(by_cutover: bool) -> Finding {
+pub(crate) fn appends_frozen(by_cutover: bool) -> Finding {
     let text = match by_cutover {
         true => "a cutover has frozen appends, so they fail; see `countersign cutover status`",
         false => {
@@ -133,7 +133,7 @@ fn appends_frozen(by_cutover: bool) -> Finding {
     }
 }
 
-fn paused(pause: &Fence) -> Option<Finding> {
+pub(crate) fn paused(pause: &Fence) -> Option<Finding> {
     let (about, flag) = match pause {
         Fence::Everything => (About::Whole("outbox"), "--all".to_owned()),
         Fence::Destination(destination) => (

@@ -3,12 +3,12 @@
 //! Invariant: no job decides an event's outcome, and any number of processes may run the jobs at once.
 
 mod adoption;
-mod backlog;
+pub(crate) mod backlog;
 mod erasure;
 mod handover;
 mod history;
 pub mod ports;
-mod reconciliation;
+pub(crate) mod reconciliation;
 
 pub use crate::health::jobs::{FailureReporter, Observation, Observer};
 pub use adoption::adoption_findings;

@@ -53,7 +53,7 @@ impl BackgroundJobs {
     }
 }
 
-fn findings(account: &Account) -> Vec<Finding> {
+pub(crate) fn findings(account: &Account) -> Vec<Finding> {
     let Some(destination) = &account.destination else {
         return Vec::new();
     };

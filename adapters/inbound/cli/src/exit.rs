@@ -20,7 +20,8 @@ pub enum Exit {
     HeadMismatch = 5,
     /// `journal export-valid`: a damaged tail was omitted.
     PartialExport = 6,
-    /// `describe`: a process is not ready. `preflight`: a check failed. `describe`, `outbox verify` and
+    /// `status`: there are problems. `describe`: a process is not ready.
+    /// `preflight`: a check failed. `describe`, `outbox verify` and
     /// `reconciliation status`: events are missing or differ, or records are unexplained.
     NotReady = 7,
     /// `describe`: no process serves the profile on this machine.

@@ -17,6 +17,7 @@ mod nats;
 mod operator;
 mod output;
 mod relay;
+mod status;
 
 pub use command::{Command, ConfigCommand, Database, GlobalOptions, SecretRef};
 pub use convert::ConvertedProfile;
@@ -38,3 +39,5 @@ pub use nats::OperationCommand;
 pub use operator::{Endpoint, Group, OperatorCommand, Session};
 pub use output::{complain, say};
 pub use relay::contract::{Binding, ContractsCommand, Project};
+#[doc(hidden)]
+pub use status::StatusCommand;

@@ -272,7 +272,11 @@ impl Member {
     }
 
     async fn measure(&self, session: &Session, inspector: &Inspector) -> MemberReport {
-        let owned = self.status.partitions();
+        let mut owned = self.status.partitions();
+        // A deleted topic has no partitions to own, and its last reports would go on showing no lag.
+        if owned.is_empty() && !self.status.reasons().is_empty() && inspector.is_missing().await {
+            owned = lock(&session.state).partitions.keys().copied().collect();
+        }
         // Offsets count only if the topic is still the same after they were read.
         let offsets = match inspector.offsets(owned.clone()).await {
             Ok(offsets)

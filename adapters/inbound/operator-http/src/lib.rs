@@ -20,6 +20,7 @@ mod request_scope;
 mod routers;
 mod server;
 mod sessions;
+mod status;
 
 pub use application_core::advice;
 pub use caller::Caller;

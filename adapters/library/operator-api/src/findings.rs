@@ -28,7 +28,11 @@ impl Finding {
             about: about.to_string(),
             text,
             seconds,
-            runbook: format!("runbooks/{code}.md"),
+            runbook: runbook(code),
         }
     }
+}
+
+pub(crate) fn runbook(code: &str) -> String {
+    format!("runbooks/{code}.md")
 }

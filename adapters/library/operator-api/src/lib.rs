@@ -25,6 +25,8 @@ pub mod replay;
 pub mod republish;
 mod schema;
 pub mod shell;
+#[doc(hidden)]
+pub mod status;
 pub mod subscriptions;
 pub mod throughput;
 pub mod timestamp;

@@ -89,6 +89,10 @@ GRANT SELECT (destinations) ON outbox_worker TO countersign_operator;
 GRANT EXECUTE ON FUNCTION renew_worker, can_serve, is_active_cluster TO countersign_relay;
 GRANT EXECUTE ON FUNCTION accept_cluster, can_serve, correct_clock_step TO countersign_operator;
 
+-- The deployment's status. Only these functions reach `outbox_process`, which has the lease tokens.
+GRANT EXECUTE ON FUNCTION report_process TO countersign_relay;
+GRANT EXECUTE ON FUNCTION live_relays, deployment_inventory TO countersign_relay, countersign_reader, countersign_operator;
+
 -- Wire formats.
 GRANT SELECT (key_hash) ON outbox_event TO countersign_operator;
 GRANT SELECT (knows_formats) ON outbox_worker TO countersign_operator;

@@ -19,6 +19,7 @@ mod nats;
 mod operator;
 mod relay;
 mod sessions;
+mod status;
 mod store;
 
 pub use application_core::jobs::ports::{Depth, TruncatePolicy, Waiting};

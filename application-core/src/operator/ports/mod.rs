@@ -18,6 +18,8 @@ pub mod republish;
 pub mod rows;
 #[doc(hidden)]
 pub mod search;
+#[doc(hidden)]
+pub mod status;
 mod store;
 mod subscriptions;
 mod transaction;

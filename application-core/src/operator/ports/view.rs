@@ -354,6 +354,12 @@ pub trait OperatorView: Send + Sync {
         criteria.scan(self, page).await
     }
 
+    /// The relays and destinations of the deployment, if this store records them.
+    #[doc(hidden)]
+    fn status_store(&self) -> Option<&dyn super::status::StatusStore> {
+        None
+    }
+
     /// The search for events in all states, if this store has one.
     fn event_search(&self) -> Option<&dyn EventSearch> {
         None

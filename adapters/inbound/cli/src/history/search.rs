@@ -140,7 +140,7 @@ impl Tail {
     }
 }
 
-fn is_transient(error: &CallError) -> bool {
+pub(crate) fn is_transient(error: &CallError) -> bool {
     let busy = matches!(error, CallError::Refused(problem) if matches!(problem.status, 429 | 503));
     busy || error.is_unknown()
 }

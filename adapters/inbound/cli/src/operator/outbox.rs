@@ -7,12 +7,13 @@ use crate::Exit;
 use clap::{Args, Subcommand};
 use library_operator_api::CallError;
 use library_operator_api::wire::{EpochRequest, FreezeRequest, PauseRequest, RebindRequest};
+use serde_json::Value;
 
 #[derive(Debug, Subcommand)]
 pub enum Outbox {
-    /// Show the backlog, failed events, pauses and publisher; with --server, also health problems
+    /// Show the backlog, failed events, pauses and publisher, after the problems of `countersign status`
     Status,
-    /// Pause delivery to one destination or all; appends continue. For one aggregate, use `aggregates hold`
+    /// Pause delivery to one destination or all; appends continue. For one aggregate, use `aggregates pause`
     #[command(alias = "fence")]
     Pause(Pause),
     /// Remove a pause set by `outbox pause`
@@ -21,6 +22,7 @@ pub enum Outbox {
     /// Read a topic and report delivered events that are missing or different; exits with 7 if there are any
     Verify(crate::history::verify::Verify),
     /// Reassign pending events to the topic's current partitions, after partitions were added
+    #[command(visible_alias = "reassign")]
     Rebind {
         /// Destination whose topic has new partitions
         #[arg(long, value_name = "NAME")]
@@ -37,6 +39,7 @@ pub enum Outbox {
     ///
     /// The relay does not send events appended under an authority other than POLLING_V2, even after publishing
     /// returns to it.
+    #[command(visible_alias = "switch-authority")]
     Epoch {
         /// Current epoch, from `outbox status`; the command is rejected if it has changed
         #[arg(long, value_name = "NUMBER")]
@@ -79,7 +82,7 @@ pub struct Wait {
 impl Outbox {
     pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
         match self {
-            Self::Status => session.show("standing", render::outbox_status).await,
+            Self::Status => status(session).await,
             Self::Pause(pause) => pause.run(session, true).await,
             Self::Unpause(pause) => pause.run(session, false).await,
             Self::Verify(verify) => verify.run(session).await,
@@ -93,6 +96,18 @@ impl Outbox {
             } => start_epoch(session, expected, authority, wait).await,
         }
     }
+}
+
+async fn status(session: &Session) -> anyhow::Result<Exit> {
+    let mut status: Value = session.get("standing").await?;
+    // A server of an earlier release has only its own findings. A problem has every member of a finding.
+    if let Ok(deployment) = session.get::<Value>("status").await {
+        let lists = ["problems", "notices"].map(|list| deployment[list].as_array());
+        status["findings"] = lists.into_iter().flatten().flatten().cloned().collect();
+    }
+    let typed = serde_json::from_value(status.clone())?;
+    session.print(&status, |_| render::outbox_status(&typed))?;
+    Ok(Exit::Done)
 }
 
 impl Pause {

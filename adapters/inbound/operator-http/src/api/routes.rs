@@ -6,6 +6,7 @@ use crate::inbox::api::{attempts, bulk_records, records, replay, subscriptions};
 use crate::operator::api::{
     actions, audit, bulk, causes, described, event_actions, listed, payload, reads, throughput,
 };
+use crate::status::api as status;
 use application_core::operator::Operators;
 use application_core::operator::actions::ActionKind;
 use axum::middleware::from_fn;
@@ -55,6 +56,7 @@ pub(crate) fn paths() -> OpenApiRouter<Api> {
         .routes(routes!(republish::republish))
         .routes(routes!(bulk::step))
         .routes(routes!(reads::standing))
+        .routes(routes!(status::deployment_status))
         .routes(routes!(throughput::throughput))
         .routes(routes!(actions::fence))
         .routes(routes!(actions::admission))

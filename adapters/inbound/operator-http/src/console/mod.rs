@@ -42,6 +42,7 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>) -> Router {
         .route("/console/select-records/{act}", any(bulk::select_records))
         .route("/console/selected/events/{act}", any(selected::events))
         .route("/console/selected/records/{act}", any(selected::records))
+        .route("/console/deployment", get(crate::status::deployment::show))
         .route("/console/scopes", get(aggregates::list))
         .route("/console/bulk", get(bulk::list))
         .route("/console/bulk/{id}", get(bulk::progress))

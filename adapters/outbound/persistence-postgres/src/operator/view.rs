@@ -12,6 +12,7 @@ use application_core::history::ports::search::{AuditCriteria, EventSearch, PageR
 use application_core::inbox::ports::ReplayStatus;
 use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::Row as _;
+use application_core::operator::ports::status::StatusStore;
 use application_core::operator::ports::{
     AuditFilter, BulkStatus, ControlTransaction as _, EventDetails, EventHistory, EventSummary,
     Filter, Groups, HeldRecord, Hold, Minute, OperatorView, OutboxStatus, Page, StoredEvent,
@@ -178,6 +179,10 @@ impl OperatorView for PostgresStore {
     ) -> Result<Vec<ReplayStatus>, StoreError> {
         self.run(async |tx| replays::list(tx, only, limit).await)
             .await
+    }
+
+    fn status_store(&self) -> Option<&dyn StatusStore> {
+        Some(self)
     }
 
     fn event_search(&self) -> Option<&dyn EventSearch> {

@@ -8,7 +8,7 @@ use domain_core::identity::EventId;
 use sqlx::{AssertSqlSafe, Executor as _};
 
 /// What a login must not be able to do: SQLSTATE 42501 is a missing right.
-const FORBIDDEN: [(Login, &str); 25] = [
+const FORBIDDEN: [(Login, &str); 26] = [
     (Login::Business, "SELECT FROM countersign.outbox_event"),
     (Login::Business, "SELECT FROM countersign.outbox_status"),
     (
@@ -68,6 +68,7 @@ const FORBIDDEN: [(Login, &str); 25] = [
         Login::Reader,
         "SELECT envelope_bytes FROM countersign.outbox_event",
     ),
+    (Login::Operator, "SELECT FROM countersign.outbox_process"),
     (Login::Reader, "SELECT owner FROM countersign.outbox_lane"),
     (
         Login::Reader,

@@ -41,14 +41,8 @@ pub(crate) fn set_cutover(findings: &mut Vec<Finding>, cutover: Option<&Cutover>
 
 /// Adds the finding about a suspected CDC gap, unless the responding process has reported it.
 pub(crate) fn add_cdc_gap(findings: &mut Vec<Finding>, seconds: u64) {
-    const CODE: &str = "DATA_GAP_SUSPECTED";
-    if findings.iter().all(|finding| finding.code != CODE) {
-        let text = "the CDC connector may have missed events, which are not counted below; run `countersign cdc verify`";
-        findings.push(Finding::new(
-            CODE,
-            &About::Whole("outbox"),
-            text.to_owned(),
-            seconds,
-        ));
+    let gap = health::Finding::cdc_gap();
+    if findings.iter().all(|finding| finding.code != gap.code) {
+        findings.push(Finding::new(gap.code, &gap.about, gap.text, seconds));
     }
 }

@@ -8,12 +8,11 @@ use crate::console::action::about_outbox;
 use crate::console::context::{Context, Form, Params};
 use crate::console::form::{buttons, handle};
 use crate::console::page::{
-    ErrorPage, age, at_least, badge, command, duration, page, prose, quantity, timestamp,
+    ErrorPage, age, at_least, badge, command, page, prose, quantity, timestamp,
 };
 use crate::console::runbooks;
 use crate::inbox::api::records::HeldRecords;
 use crate::operator::api::causes::{Cause, Causes};
-use crate::operator::api::findings::Finding;
 use crate::operator::api::throughput::Throughput;
 use axum::extract::Path;
 use axum::response::Response;
@@ -26,12 +25,7 @@ pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
     let Causes { causes, more } = context.get("/causes").await?;
     let Throughput { minutes } = context.get("/throughput").await?;
     let body = html! {
-        @if !status.findings.is_empty() {
-            section aria-labelledby="findings" {
-                h2 #findings { "Current problems" }
-                ol.events { @for one in &status.findings { li data-still { (finding(one)) } } }
-            }
-        }
+        (crate::status::problems::section(&context.get("/status").await?))
         (figures(&status))
         (last_hour(&minutes))
         @if !causes.is_empty() {
@@ -90,19 +84,6 @@ fn figures(status: &OutboxStatus) -> Markup {
         @if status.aggregates > 0 {
             p.fine.note { "An aggregate is blocked while its later events are parked behind a failed event (exhausted or on hold). Operator pauses are listed separately below." }
         }
-    }
-}
-
-/// A problem that this process detects, as in `countersign describe`.
-fn finding(finding: &Finding) -> Markup {
-    html! {
-        div.first {
-            strong { (finding.code) }
-            span { (finding.about) }
-            span.fine { "for " (duration(finding.seconds)) }
-        }
-        p { (prose(&finding.text)) }
-        p.fine { (runbooks::link(&finding.code)) }
     }
 }
 

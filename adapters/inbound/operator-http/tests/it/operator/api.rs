@@ -687,6 +687,7 @@ fn every_path_declares_its_permission() {
             "get /replays: outbox:read",
             "get /scopes: outbox:read",
             "get /standing: outbox:read",
+            "get /status: outbox:read",
             "get /subscriptions: outbox:read",
             "get /throughput: outbox:read",
             "get /verifications/{reportId}/events: outbox:read",

@@ -53,7 +53,7 @@ async fn every_page_shows_what_the_api_says() {
                 "POLLING_V2",
                 "/console/outbox/fence",
                 "BROKER_UNAVAILABLE",
-                "subscription billing is away",
+                "Subscription billing is away",
                 "for 3 min",
                 "href=\"/console/runbooks/CONSUMER_WAITS\"",
                 "href=\"/console/runbooks/RECORD_TOO_LARGE\"",
@@ -105,7 +105,7 @@ async fn every_page_shows_what_the_api_says() {
         ),
         (
             "/console/outbox/fence?kind=SCOPE&name=a%20%3Cb%3E".to_owned(),
-            vec!["aggregates hold 'a &lt;b&gt;'"],
+            vec!["aggregates pause 'a &lt;b&gt;'"],
         ),
         (
             "/console/outbox/epoch".to_owned(),

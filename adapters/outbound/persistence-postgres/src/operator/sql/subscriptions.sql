@@ -1,18 +1,27 @@
--- Members report every 2 seconds, and less often while their requests to the brokers time out.
+-- Members report every 2 seconds, and less often while their requests to the brokers time out. A member without
+-- partitions cannot report, so the findings of the relays that run webhook subscriptions count too.
+WITH stalled AS MATERIALIZED (
+    SELECT finding ->> 'subscription' AS consumer_id, min(finding ->> 'text') AS reason
+      FROM countersign.live_relays() AS r, jsonb_array_elements(r.findings) AS finding
+     WHERE finding ->> 'code' = 'CONSUMER_WAITS' GROUP BY 1
+)
 SELECT s.consumer_id, s.topic, s.group_id, s.cluster_id, s.topic_id, s.loss, p.unread, p.reported_at, h.stored, h.held, h.retrying,
        CASE WHEN s.found_cluster_id IS NOT NULL THEN 'CLUSTER_CHANGED'
             WHEN p.truncated THEN 'LOG_TRUNCATED'
+            WHEN stalled.reason IS NOT NULL THEN 'STALLED'
             WHEN p.live IS NOT TRUE THEN 'INACTIVE'
             WHEN p.reason IS NOT NULL THEN 'STALLED'
             ELSE 'ACTIVE' END AS state,
        coalesce('the offsets belong to cluster ' || s.cluster_id || ', the brokers to ' || s.found_cluster_id,
                 (SELECT 'this database is refused as a copy (DATABASE_COPY)' FROM countersign.inbox_group
                   WHERE group_id = s.group_id COLLATE "C" AND refused_since IS NOT NULL LIMIT 1),
+                CASE WHEN p.live IS NOT TRUE OR p.reason IS NULL THEN stalled.reason END,
                 CASE WHEN h.stored > 0 AND p.live IS NOT TRUE
                      THEN 'no process delivers its stored records; start one, or run `countersign subscriptions retire '
                           || s.consumer_id || '`' END,
                 p.reason) AS reason
   FROM countersign.inbox_subscription s
+  LEFT JOIN stalled ON stalled.consumer_id = s.consumer_id AND s.moved_to IS NULL
  CROSS JOIN LATERAL (
         SELECT coalesce(sum(greatest(end_offset - next_offset - ahead.stored, 0)), 0)::bigint AS unread,
                bool_or(truncated) AS truncated,

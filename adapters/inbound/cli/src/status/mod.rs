@@ -1,0 +1,104 @@
+//! `countersign status`: whether the whole deployment is healthy, and if not, what to do.
+
+mod render;
+
+use crate::command::SecretRef;
+use crate::operator::{Endpoint, Session, suggestion};
+use crate::output::{is_closed, say_json};
+use crate::{Exit, complain, say};
+use anyhow::Context as _;
+use clap::Args;
+use library_operator_api::CallError;
+use library_operator_api::status::DeploymentStatus;
+use serde_json::Value;
+use std::io::{self, IsTerminal as _};
+use std::time::Duration;
+
+const EXIT_CODES: &str = "\
+Exit codes:
+  0  no problems; lines marked `?` are notices
+  7  there are problems; each is marked `!`, with its next commands and runbook
+  1  the status could not be read";
+
+/// Moves the cursor to the top left corner and clears the screen.
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
+
+// A doc comment here would replace the command's help text.
+#[doc(hidden)]
+#[derive(Debug, Args)]
+#[command(after_help = EXIT_CODES)]
+pub struct StatusCommand<S: SecretRef> {
+    #[command(flatten)]
+    endpoint: Endpoint<S>,
+    /// Repeat at this interval until interrupted, also through outages; with --json, print one line each time
+    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2", value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    watch: Option<u64>,
+}
+
+impl<S: SecretRef> StatusCommand<S> {
+    /// Runs the command.
+    ///
+    /// # Errors
+    /// The status cannot be read, or the output cannot be written.
+    pub async fn run(
+        self,
+        connect: impl FnOnce(Endpoint<S>) -> anyhow::Result<Session>,
+    ) -> anyhow::Result<Exit> {
+        if let Some(server) = &self.endpoint.server {
+            suggestion::remember_server(server);
+        }
+        let session = connect(self.endpoint)?;
+        let Some(seconds) = self.watch else {
+            return print(&session, read(&session).await?);
+        };
+        let redraws = !session.json && io::stdout().is_terminal();
+        while !is_closed() {
+            let status = read(&session).await;
+            if redraws {
+                say_json(CLEAR_SCREEN)?;
+            }
+            match status {
+                Ok(status) => drop(print(&session, status)?),
+                Err(error) if is_outage(&error) => complain(format_args!("{error:#}")),
+                Err(error) => return Err(error),
+            }
+            if !session.json && !redraws {
+                say("")?;
+            }
+            session.timer.sleep(Duration::from_secs(seconds)).await;
+        }
+        Ok(Exit::Done)
+    }
+}
+
+async fn read(session: &Session) -> anyhow::Result<Value> {
+    session.get("status").await.map_err(|error| {
+        let context = match &error {
+            CallError::Refused(problem) if problem.status == 404 => {
+                "this server is of an earlier release; upgrade it, or use `countersign outbox status`"
+            }
+            CallError::Refused(problem) if problem.code == "STORE_AWAY" => {
+                "the database is unavailable (runbook: runbooks/STORE_AWAY.md)"
+            }
+            CallError::Away { .. } => "cannot read the status; omit --server to read it from the database",
+            _ => "cannot read the status",
+        };
+        anyhow::Error::new(error).context(context)
+    })
+}
+
+fn is_outage(error: &anyhow::Error) -> bool {
+    let error = error.downcast_ref::<CallError>();
+    error.is_some_and(crate::history::search::is_transient)
+}
+
+/// JSON is passed through whole, because a newer server may send more fields.
+fn print(session: &Session, json: Value) -> anyhow::Result<Exit> {
+    let status: DeploymentStatus =
+        serde::Deserialize::deserialize(&json).context("cannot decode the status")?;
+    session.print(&json, |_| render::status(&status))?;
+    Ok(match status.healthy {
+        true => Exit::Done,
+        false => Exit::NotReady,
+    })
+}

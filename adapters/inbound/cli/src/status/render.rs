@@ -1,0 +1,155 @@
+//! The text of `countersign status`: the verdict, the problems, and a table for each part.
+
+use crate::operator::render::plural;
+use crate::operator::suggestion::SERVER;
+use library_operator_api::status::{DeploymentStatus, StatusProblem};
+
+/// The command groups that take `--server`.
+const REMOTE: [&str; 5] = [
+    "events",
+    "inbox",
+    "outbox",
+    "reconciliation",
+    "subscriptions",
+];
+
+pub(super) fn status(status: &DeploymentStatus) -> String {
+    let at = status.at.get(..19).unwrap_or(&status.at).replace('T', " ");
+    let mut parts = vec![match status.problems.len() {
+        0 => format!("Healthy at {at} UTC."),
+        count => format!("{} at {at} UTC.", plural(count as u64, "problem")),
+    }];
+    parts.extend(status.problems.iter().map(|one| problem('!', one)));
+    parts.extend(status.notices.iter().map(|one| problem('?', one)));
+    parts.extend(tables(status).into_iter().flatten());
+    if status.authority != "POLLING_V2" {
+        parts.push(format!("Publisher: {}, not the relay.", status.authority));
+    }
+    if status.paused_aggregates > 0 {
+        parts.push(format!(
+            "Paused aggregates: {}; see `countersign aggregates list{SERVER}`.",
+            status.paused_aggregates
+        ));
+    }
+    parts.join("\n\n")
+}
+
+fn problem(mark: char, problem: &StatusProblem) -> String {
+    let mut facts = vec![problem.code.clone()];
+    if problem.seconds > 0 {
+        facts.push(format!("for {}", duration(problem.seconds)));
+    }
+    if !problem.relays.is_empty() {
+        facts.push(format!("reported by {}", problem.relays.join(", ")));
+    }
+    let mut lines = vec![
+        format!("{mark} {} ({})", problem.summary, facts.join(", ")),
+        problem.text.clone(),
+    ];
+    for (index, step) in problem.next.iter().enumerate() {
+        let label = if index == 0 { "next:" } else { "then:" };
+        let group = step.command.split(' ').nth(1).unwrap_or_default();
+        let server = REMOTE.contains(&group).then(|| SERVER.to_string());
+        let server = server.unwrap_or_default();
+        lines.push(format!(
+            "{label} {}{server}  # {}",
+            step.command, step.purpose
+        ));
+    }
+    lines.push(format!("runbook: {}", problem.runbook));
+    lines.join("\n  ")
+}
+
+fn tables(status: &DeploymentStatus) -> [Option<String>; 5] {
+    let relays = status.relays.iter().map(|one| {
+        [
+            one.name.clone(),
+            one.state.clone(),
+            one.version.as_deref().unwrap_or("-").to_owned(),
+            one.partitions.to_string(),
+            one.destinations.join(", "),
+        ]
+    });
+    let destinations = status.destinations.iter().map(|one| {
+        [
+            one.name.clone(),
+            one.state.clone(),
+            one.topic.clone(),
+            one.pending.to_string(),
+            match one.pending {
+                0 => "-".to_owned(),
+                _ => duration(one.oldest_seconds),
+            },
+            one.failed.to_string(),
+        ]
+    });
+    let subscriptions = status.subscriptions.iter().map(|one| {
+        [
+            one.name.clone(),
+            one.state.clone(),
+            one.topic.clone(),
+            one.lag.to_string(),
+            one.held.to_string(),
+            one.retrying.to_string(),
+        ]
+    });
+    let adopted = status.adopted_tables.iter().map(|one| {
+        [
+            one.table.clone(),
+            one.state.clone(),
+            one.queued.to_string(),
+            one.quarantined.to_string(),
+        ]
+    });
+    let accounts = status.reconciliation.accounts.iter().map(|one| {
+        let names = one.destination.iter().chain(&one.subscription);
+        [
+            names.cloned().collect::<Vec<_>>().join(" -> "),
+            one.state.clone(),
+            one.missing.to_string(),
+            one.unexplained.to_string(),
+            one.in_transit.to_string(),
+            one.not_checked.join("; "),
+        ]
+    });
+    [
+        table("RELAY|STATE|VERSION|PARTITIONS|DESTINATIONS", relays),
+        table(
+            "DESTINATION|STATE|TOPIC|PENDING|OLDEST|FAILED",
+            destinations,
+        ),
+        table("SUBSCRIPTION|STATE|TOPIC|LAG|HELD|RETRYING", subscriptions),
+        table("ADOPTED TABLE|STATE|QUEUED|QUARANTINED", adopted),
+        table(
+            "RECONCILIATION|STATE|MISSING|UNEXPLAINED|IN TRANSIT|NOT CHECKED",
+            accounts,
+        ),
+    ]
+}
+
+/// Aligned columns under `head`, whose names are separated by `|`. `None` if there are no rows.
+fn table<const N: usize>(head: &str, rows: impl Iterator<Item = [String; N]>) -> Option<String> {
+    let mut names = head.split('|').map(str::to_owned);
+    let head = std::array::from_fn(|_| names.next().unwrap_or_default());
+    let rows: Vec<[String; N]> = std::iter::once(head).chain(rows).collect();
+    let widths: [usize; N] = std::array::from_fn(|column| {
+        let widths = rows.iter().map(|row| row[column].chars().count());
+        widths.max().unwrap_or(0)
+    });
+    let line = |row: &[String; N]| {
+        let cells = row.iter().zip(widths);
+        let cells: Vec<_> = cells
+            .map(|(cell, width)| format!("{cell:width$}"))
+            .collect();
+        cells.join("  ").trim_end().to_owned()
+    };
+    (rows.len() > 1).then(|| rows.iter().map(line).collect::<Vec<_>>().join("\n"))
+}
+
+fn duration(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7_200 => format!("{} min", seconds / 60),
+        _ => format!("{} h", seconds / 3_600),
+    }
+}

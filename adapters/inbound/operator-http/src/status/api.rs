@@ -1,0 +1,26 @@
+//! The route behind `countersign status`.
+
+use crate::api::Api;
+use crate::api::problem::ApiError;
+use crate::api::request::Who;
+use crate::operator::api::findings::Findings;
+use application_core::operator::ports::status::ReportedFinding;
+use axum::extract::State;
+use axum::{Extension, Json};
+use library_operator_api::status::DeploymentStatus;
+
+/// Get the relays, destinations, subscriptions and problems of the whole deployment
+#[utoipa::path(get, path = "/internal/operations/messaging/status", tag = "outbox",
+    responses((status = OK, description = "The status, whether or not it is healthy", body = DeploymentStatus)),
+    security(("token" = ["outbox:read"])))]
+pub(crate) async fn deployment_status(
+    State(api): State<Api>,
+    Who(who): Who,
+    findings: Option<Extension<Findings>>,
+) -> Result<Json<DeploymentStatus>, ApiError> {
+    let local = findings.map_or_else(Vec::new, |Extension(findings)| findings());
+    let local = local
+        .into_iter()
+        .map(|(about, one)| ReportedFinding::new(&one.code, &about, one.text, one.seconds));
+    Ok(Json(api.status(&who, local.collect()).await?.into()))
+}

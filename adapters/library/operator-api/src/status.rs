@@ -1,0 +1,250 @@
+//! The status of the whole deployment.
+
+use crate::reconciliation::ReconciliationStatus;
+use crate::subscriptions::SubscriptionLine;
+use crate::timestamp;
+use application_core::operator::ports::Fence;
+use application_core::operator::ports::status::{LiveRelay, PublishedDestination};
+use application_core::status::{Problem, Snapshot, Status};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The deployment's parts and problems, as far as the caller's roles cover them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DeploymentStatus {
+    /// When the status was read, by the database's clock.
+    pub at: String,
+    /// Whether `problems` is empty.
+    pub healthy: bool,
+    /// What needs attention, in the order in which to resolve it.
+    pub problems: Vec<StatusProblem>,
+    /// Findings that neither lose nor stall events.
+    pub notices: Vec<StatusProblem>,
+    /// The system responsible for publishing.
+    pub authority: String,
+    /// The number of aggregates that an operator has paused, counted up to 1,000.
+    pub paused_aggregates: usize,
+    /// The live relay processes.
+    pub relays: Vec<RelayLine>,
+    /// The published destinations.
+    pub destinations: Vec<DestinationLine>,
+    /// The published contract versions.
+    pub contracts: Vec<ContractLine>,
+    /// The webhook subscriptions and Rust consumers.
+    pub subscriptions: Vec<SubscriptionLine>,
+    /// The adopted tables.
+    pub adopted_tables: Vec<AdoptedTableLine>,
+    /// How far the events are accounted for.
+    pub reconciliation: ReconciliationStatus,
+}
+
+/// A finding with its next steps.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StatusProblem {
+    /// A stable code.
+    pub code: String,
+    /// The problem in one sentence.
+    pub summary: String,
+    /// The affected object.
+    pub about: String,
+    /// That object, if it is a destination.
+    pub destination: Option<String>,
+    /// That object, if it is a subscription.
+    pub subscription: Option<String>,
+    /// The details.
+    pub text: String,
+    /// How long it has lasted, in seconds; 0 if that is unknown.
+    pub seconds: u64,
+    /// The relays that report it.
+    pub relays: Vec<String>,
+    /// The commands to run, in order.
+    pub next: Vec<NextStep>,
+    /// The runbook, `runbooks/CODE.md`. It is served at `/console/runbooks/CODE`.
+    pub runbook: String,
+}
+
+/// A suggested command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NextStep {
+    /// The command line. `INCIDENT`, `TEXT`, `REPORT` and `BROKERS` are placeholders.
+    pub command: String,
+    /// Its effect, or the condition for running it.
+    pub purpose: String,
+}
+
+/// A live relay process.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RelayLine {
+    /// Its host and process id.
+    pub name: String,
+    /// `ACTIVE`, `STALLED`, or `UNKNOWN` for an embedded relay or one of an earlier release.
+    pub state: String,
+    /// Its release, unless its state is `UNKNOWN`.
+    pub version: Option<String>,
+    /// The Kafka cluster that it is connected to.
+    pub cluster_id: Option<String>,
+    /// The destinations that it serves.
+    pub destinations: Vec<String>,
+    /// The number of partitions assigned to it.
+    pub partitions: u64,
+}
+
+/// A destination and its backlog.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DestinationLine {
+    /// Its name.
+    pub name: String,
+    /// `ACTIVE`, `PAUSED`, `STALLED`, or `UNSERVED` if no live relay serves it.
+    pub state: String,
+    /// Its topic.
+    pub topic: String,
+    /// The topic's partition count.
+    pub partitions: u32,
+    /// The number of live relays that serve it.
+    pub relays: usize,
+    /// Events that wait to be sent, counted up to 10,000 per partition.
+    pub pending: u64,
+    /// The age of the oldest of them, or 0.
+    pub oldest_seconds: u64,
+    /// Failed and unverified events, counted up to 10,000 per state in the whole outbox.
+    pub failed: u64,
+}
+
+/// One version of a contract.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ContractLine {
+    /// Its name.
+    pub name: String,
+    /// The payload version.
+    pub version: u32,
+    /// Its destination.
+    pub destination: String,
+    /// The type of its aggregates.
+    pub aggregate_type: String,
+    /// Whether a failed event blocks later events of its aggregate.
+    pub ordered: bool,
+    /// Its sensitivity level.
+    pub sensitivity: String,
+}
+
+/// An adopted table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AdoptedTableLine {
+    /// Its name.
+    pub table: String,
+    /// `HOLDING`, `ACTIVE` or `RETURNING`.
+    pub state: String,
+    /// Queued rows that are released automatically.
+    pub queued: u64,
+    /// Rows that need an operator.
+    pub quarantined: u64,
+}
+
+impl From<Status> for DeploymentStatus {
+    fn from(Status { snapshot, problems }: Status) -> Self {
+        let (notices, problems): (Vec<_>, Vec<_>) =
+            problems.into_iter().partition(|one| one.is_notice);
+        let destinations = snapshot.deployment.inventory.destinations.iter();
+        let destinations = destinations.map(|one| destination(one, &snapshot));
+        let destinations = destinations.collect();
+        let (outbox, deployment) = (snapshot.outbox, snapshot.deployment);
+        let contracts = (deployment.inventory.contracts.into_iter()).map(|one| ContractLine {
+            name: one.name,
+            version: one.version,
+            destination: one.destination,
+            aggregate_type: one.aggregate_type,
+            ordered: one.ordered,
+            sensitivity: one.sensitivity,
+        });
+        let tables = (deployment.adopted_tables.into_iter()).map(|one| AdoptedTableLine {
+            table: one.table,
+            state: one.state,
+            queued: one.queued,
+            quarantined: one.quarantined,
+        });
+        let pauses = outbox.fences.iter();
+        Self {
+            at: timestamp::format(outbox.backlog.at),
+            healthy: problems.is_empty(),
+            problems: problems.into_iter().map(Into::into).collect(),
+            notices: notices.into_iter().map(Into::into).collect(),
+            authority: outbox.epoch.authority.to_string(),
+            paused_aggregates: pauses.filter(|one| matches!(one, Fence::Scope(_))).count(),
+            relays: deployment.inventory.relays.into_iter().map(relay).collect(),
+            destinations,
+            contracts: contracts.collect(),
+            subscriptions: snapshot.subscriptions.into_iter().map(Into::into).collect(),
+            adopted_tables: tables.collect(),
+            reconciliation: snapshot.accounts.into(),
+        }
+    }
+}
+
+impl From<Problem> for StatusProblem {
+    fn from(problem: Problem) -> Self {
+        let finding = problem.finding;
+        let next = problem.next.into_iter().map(|step| NextStep {
+            command: step.command,
+            purpose: step.purpose.to_owned(),
+        });
+        Self {
+            runbook: crate::findings::runbook(&finding.code),
+            code: finding.code,
+            summary: problem.summary,
+            about: finding.about,
+            destination: finding.destination,
+            subscription: finding.subscription,
+            text: finding.text,
+            seconds: finding.seconds,
+            relays: problem.relays,
+            next: next.collect(),
+        }
+    }
+}
+
+fn relay(relay: LiveRelay) -> RelayLine {
+    let state = match &relay {
+        LiveRelay { version: None, .. } => "UNKNOWN",
+        LiveRelay { blocked: true, .. } => "STALLED",
+        _ => "ACTIVE",
+    };
+    RelayLine {
+        name: relay.name,
+        state: state.to_owned(),
+        version: relay.version,
+        cluster_id: relay.cluster_id,
+        destinations: relay.destinations,
+        partitions: relay.lanes,
+    }
+}
+
+fn destination(destination: &PublishedDestination, snapshot: &Snapshot) -> DestinationLine {
+    let (name, depth) = (&destination.name, &snapshot.deployment.depth);
+    let relays = snapshot.relays_of(name).count();
+    let findings = snapshot.relays_of(name).flat_map(|relay| &relay.findings);
+    let is_stalled = findings
+        .filter(|finding| finding.stops_relay)
+        .any(|finding| finding.destination.iter().all(|other| other == name));
+    let state = match relays {
+        _ if snapshot.is_paused(name) => "PAUSED",
+        0 => "UNSERVED",
+        _ if is_stalled => "STALLED",
+        _ => "ACTIVE",
+    };
+    let pending = (depth.destinations.iter()).find(|one| one.destination == *name);
+    let failed = depth.troubles.iter().filter(|(other, ..)| other == name);
+    DestinationLine {
+        name: name.clone(),
+        state: state.to_owned(),
+        topic: destination.topic.clone(),
+        partitions: destination.partitions,
+        relays,
+        pending: pending.map_or(0, |pending| pending.events),
+        oldest_seconds: pending.map_or(0, |pending| pending.age.as_secs()),
+        failed: failed.map(|(.., events)| events).sum(),
+    }
+}

@@ -1,0 +1,73 @@
+-- Current definitions of the functions behind `countersign status`.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- Saves a process's findings if they have changed. A relay gives up its lease while it cannot reach Kafka (L7), so
+-- a blocked one's report is saved every time, as a sign of life.
+CREATE OR REPLACE FUNCTION report_process(own_token bytea, own_name text, own_version text, is_blocked boolean, own_findings jsonb, seconds bigint[])
+    RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    IF NOT is_blocked AND EXISTS (SELECT FROM outbox_process p WHERE p.token = own_token AND NOT p.blocked AND p.findings = own_findings) THEN
+        RETURN;
+    END IF;
+    INSERT INTO outbox_process (token, name, version, blocked, findings, ages, reported_at)
+    VALUES (own_token, own_name, own_version, is_blocked, own_findings, seconds, clock_timestamp())
+        ON CONFLICT (token) DO UPDATE
+       SET blocked = excluded.blocked, findings = excluded.findings, ages = excluded.ages, reported_at = excluded.reported_at;
+    DELETE FROM outbox_process p
+     WHERE p.reported_at < clock_timestamp() - interval '1 minute'
+       AND NOT EXISTS (SELECT FROM outbox_worker w WHERE w.token = p.token AND w.lease_until > clock_timestamp() - interval '1 minute');
+END $$;
+
+-- The relays that hold a lease, and the blocked ones that go on reporting without one. A sign of life from the future
+-- predates a step of the clock and does not count. `version` is null for a relay that does not report its findings.
+CREATE OR REPLACE FUNCTION live_relays()
+    RETURNS TABLE (name text, version text, leased boolean, blocked boolean, cluster_id text, destinations text[], lanes bigint, findings jsonb)
+    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    WITH leased AS MATERIALIZED (
+        SELECT w.token, w.worker AS name, true AS leased, w.cluster_id, w.destinations FROM outbox_worker w
+         WHERE w.lease_until > clock_timestamp()
+           AND (w.lease_until - w.lease_duration > clock_timestamp() + interval '2 seconds') IS NOT TRUE
+    )
+    SELECT r.name, p.version, r.leased, p.blocked IS TRUE, r.cluster_id,
+           ARRAY(SELECT d.destination::text FROM outbox_destination d WHERE can_serve(r.destinations, d.destination) ORDER BY 1),
+           (SELECT count(*) FROM outbox_lane l WHERE l.owner = r.token),
+           (SELECT coalesce(jsonb_agg(f.finding || jsonb_build_object(
+                       'seconds', p.ages[f.place] + greatest(extract(epoch FROM clock_timestamp() - p.reported_at), 0)::bigint)
+                       ORDER BY f.place), '[]')
+              FROM jsonb_array_elements(p.findings) WITH ORDINALITY AS f (finding, place))
+      FROM (TABLE leased
+             UNION ALL
+            SELECT p.token, p.name, false, w.cluster_id, coalesce(w.destinations, '{}')
+              FROM outbox_process p LEFT JOIN outbox_worker w USING (token)
+             WHERE p.blocked AND p.reported_at BETWEEN clock_timestamp() - interval '15 seconds' AND clock_timestamp() + interval '2 seconds'
+               AND p.token NOT IN (SELECT token FROM leased)) AS r
+      LEFT JOIN outbox_process p USING (token)
+     ORDER BY r.name
+$$;
+
+-- The live relays, the destinations and the contracts, as `application_core::operator::ports::status::Inventory`.
+CREATE OR REPLACE FUNCTION deployment_inventory() RETURNS json LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    SELECT json_build_object(
+        'relays', (SELECT coalesce(json_agg(r), '[]') FROM live_relays() AS r),
+        'destinations', (
+            SELECT coalesce(json_agg(d ORDER BY d.name), '[]') FROM (
+                SELECT d.destination AS name, d.topic, d.partitions,
+                       CASE WHEN t.topic = d.topic COLLATE "C"
+                            THEN greatest(extract(epoch FROM clock_timestamp() - t.last_seen_at), 0)::bigint END AS seconds_since_seen,
+                       -- The signs on which `watch_topic` starts a verification at its next call.
+                       EXISTS (SELECT FROM outbox_account a
+                                WHERE (a.destination, a.consumer_id) = (d.destination, '')
+                                  AND (a.server IS NOT NULL AND coalesce(a.incarnation, 1) <> t.incarnation
+                                       OR a.server <> concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), pg_relation_filepath('outbox_gate'),
+                                                                (SELECT 'refused' FROM refusing_group())))) AS replaced
+                  FROM outbox_destination d
+                  LEFT JOIN LATERAL (SELECT * FROM outbox_topic t WHERE t.destination = d.destination
+                                      ORDER BY t.incarnation DESC LIMIT 1) AS t ON true) AS d),
+        'contracts', (
+            SELECT coalesce(json_agg(c ORDER BY c.name, c.version), '[]') FROM (
+                SELECT contract_id AS name, payload_version AS version, destination, aggregate_type, ordered, sensitivity
+                  FROM outbox_contract) AS c))
+$$;

@@ -1,0 +1,69 @@
+//! The status of the deployment. `R__5_status.sql` decides which relays are live.
+
+use crate::PostgresStore;
+use crate::errors::Fault;
+use application_core::debezium::adopt::{AdoptionQueue, State};
+use application_core::jobs::adoption_findings;
+use application_core::operator::ports::status::{
+    AdoptedTable, Deployment, Process, ReportedFinding, StatusStore,
+};
+use application_core::store::StoreError;
+use sqlx::Row as _;
+
+#[async_trait::async_trait]
+impl StatusStore for PostgresStore {
+    async fn report(
+        &self,
+        process: &Process,
+        findings: &[ReportedFinding],
+    ) -> Result<(), StoreError> {
+        let json = serde_json::json!(findings).to_string();
+        let ages: Vec<_> = findings
+            .iter()
+            .map(|one| one.seconds.cast_signed())
+            .collect();
+        self.run(async |tx| {
+            let report = "SELECT countersign.report_process($1, $2, $3, $4, $5::jsonb, $6)";
+            let report = sqlx::query(report)
+                .bind(&process.token.as_bytes()[..])
+                .bind(&process.name)
+                .bind(process.version)
+                .bind(findings.iter().any(|one| one.stops_relay))
+                .bind(&json)
+                .bind(&ages);
+            tx.fetch_and_commit(report).await.map(drop)
+        })
+        .await
+    }
+
+    async fn deployment(&self) -> Result<Deployment, StoreError> {
+        let inventory = self.run(async |mut tx| {
+            let read = "SELECT countersign.deployment_inventory()::text AS inventory";
+            let row = tx.one(sqlx::query(read)).await?;
+            tx.commit().await?;
+            serde_json::from_str(row.try_get("inventory")?).map_err(|error| {
+                Fault::Refused(format!("cannot decode the list of relays: {error}"))
+            })
+        });
+        let inventory = inventory.await?;
+        let tables = AdoptionQueue::statuses(self).await?;
+        Ok(Deployment {
+            inventory,
+            depth: self.depth().await?,
+            adoption_findings: adoption_findings(&tables),
+            adopted_tables: (tables.into_iter())
+                .map(|status| AdoptedTable {
+                    table: status.table,
+                    state: match status.state {
+                        State::Holding => "HOLDING",
+                        State::Active => "ACTIVE",
+                        State::Returning => "RETURNING",
+                    }
+                    .to_owned(),
+                    queued: status.waiting,
+                    quarantined: status.quarantined,
+                })
+                .collect(),
+        })
+    }
+}

@@ -1,0 +1,209 @@
+//! `countersign status`, the console's view of it, and the top-level help.
+
+mod recovery;
+
+use crate::history::verify::use_least_privilege;
+use crate::inbox::topics::fixture::{operate, texts};
+use crate::operator::actions::door;
+use crate::relay::scale::look;
+use crate::scene::{Scene, eventually};
+use crate::wire::{append, sql};
+use serde_json::{Value, json};
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
+
+/// The status as JSON. Its exit code always agrees with it.
+pub(crate) fn status(scene: &Scene) -> Value {
+    let output = scene.output(&["status", "--json"]);
+    let status: Value =
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+    let exit = if codes(&status).is_empty() { 0 } else { 7 };
+    assert_eq!(output.status.code(), Some(exit), "{status}");
+    assert_eq!(status["healthy"], exit == 0);
+    status
+}
+
+fn codes(status: &Value) -> Vec<&str> {
+    let problems = status["problems"].as_array().unwrap().iter();
+    problems.map(|one| one["code"].as_str().unwrap()).collect()
+}
+
+/// Waits until the status has exactly these problems.
+pub(crate) async fn shows(scene: &Scene, wanted: &[&str]) -> Value {
+    eventually(&format!("status shows {wanted:?}"), async || {
+        let status = status(scene);
+        println!("{:?}", codes(&status));
+        (codes(&status) == wanted).then_some(status)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
+    let scene = Scene::ready().await;
+    use_least_privilege(&scene).await;
+    scene.append(0..2).await;
+    let down = status(&scene);
+    assert_eq!(codes(&down), ["DOWN"]);
+    assert_eq!(down["destinations"][0]["state"], "UNSERVED");
+    assert_eq!(down["destinations"][0]["pending"], 2);
+    assert!(scene.run(&["outbox", "status"]).starts_with("! DOWN"));
+
+    let mut serving = scene.serve_fast();
+    let door = door(&serving).await;
+    let healthy = shows(&scene, &[]).await;
+    let name = healthy["relays"][0]["name"].as_str().unwrap();
+    assert!(name.ends_with(&format!(":{}", serving.id())), "{healthy}");
+
+    // A watch prints one line per second, and ends with its reader.
+    let mut watch = scene.command(&["status", "--json", "--watch", "1"]);
+    let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
+    let lines = BufReader::new(watch.stdout.take().unwrap()).lines();
+    for line in lines.take(2) {
+        let status: Value = serde_json::from_str(&line.unwrap()).unwrap();
+        assert_eq!(status["contracts"][0]["name"], "shop.order.placed");
+    }
+    assert!(watch.wait().unwrap().success());
+
+    let version = "SELECT xmin::text FROM countersign.outbox_process";
+    let repeat = "SELECT countersign.report_process(token, name, version, blocked, findings, '{9}') FROM countersign.outbox_process";
+    eventually("an unchanged report writes nothing", async || {
+        let before = texts(&scene, version).await.pop()?;
+        sql(&scene, repeat).await;
+        (texts(&scene, version).await == [before]).then_some(())
+    })
+    .await;
+
+    append(&scene, "shop.order.placed", "bad", "a", "{}").await;
+    let failed = shows(&scene, &["TROUBLE"]).await;
+    assert_eq!(failed["destinations"][0]["failed"], 1);
+    let mut remote = scene.command(&["status", "--server", &door[0].1]);
+    let remote = remote.env(&door[1].0, &door[1].1).output().unwrap();
+    let text = String::from_utf8(remote.stdout).unwrap();
+    println!("{text}");
+    assert_eq!(remote.status.code(), Some(7), "{text}");
+    for part in [
+        "! Failed events need an operator. (TROUBLE",
+        &format!("next: countersign events causes --server {}", door[0].1),
+        "runbook: runbooks/TROUBLE.md",
+        name,
+    ] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+    for path in ["/console", "/console/deployment"] {
+        let page = look(&door, path);
+        assert!(
+            page.contains("<strong>Failed events need an operator.</strong>"),
+            "{page}"
+        );
+        assert!(
+            page.contains("href=\"/console/events\">Show the failed events"),
+            "{page}"
+        );
+        assert!(!page.contains("countersign events list"), "{page}");
+    }
+    let page = look(&door, "/console/deployment");
+    for part in [name, &scene.topic, "shop.order.placed"] {
+        assert!(page.contains(part), "{part}: {page}");
+    }
+
+    // `release` is the released name of `remove-legal-hold`, which does not resolve an event.
+    let release = scene.output(&[
+        "events",
+        "release",
+        "bad",
+        "--reference",
+        "#4711",
+        "--reason",
+        "a test",
+    ]);
+    let message = String::from_utf8(release.stderr).unwrap();
+    assert!(
+        message.contains("use `countersign events requeue`"),
+        "{message}"
+    );
+    let url = "https://tickets.example.com/browse/CHG-12?focus=7#comment";
+    scene.run(&[
+        "events",
+        "skip",
+        "bad",
+        "--reference",
+        "#4711",
+        "--reason",
+        "a test",
+        "--approval",
+        url,
+    ]);
+    let audit = scene.run(&["audit", "list", "--reference", "#4711"]);
+    assert!(
+        audit.contains("a test (#4711)") && audit.contains(url),
+        "{audit}"
+    );
+    shows(&scene, &[]).await;
+
+    operate(&scene, "outbox freeze");
+    shows(&scene, &["FROZEN"]).await;
+    operate(&scene, "outbox unfreeze");
+    serving.kill();
+    assert_eq!(shows(&scene, &["DOWN"]).await["relays"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shows_a_relay_that_cannot_start_without_its_brokers() {
+    let scene = Scene::ready().await;
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let brokers = scene.brokers.replace(',', "\", \"");
+    scene.edit(&brokers, &silent.local_addr().unwrap().to_string());
+    let _serving = scene.serve_fast();
+    let status = eventually("the outage is shown", async || {
+        let status = status(&scene);
+        codes(&status)
+            .contains(&"BROKER_UNAVAILABLE")
+            .then_some(status)
+    })
+    .await;
+    assert!(!codes(&status).contains(&"DOWN"), "{status}");
+    assert_eq!(
+        status["problems"][0]["relays"][0],
+        status["relays"][0]["name"]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn is_not_healthy_about_parts_that_it_cannot_read() {
+    let scene = Scene::ready().await;
+    use_least_privilege(&scene).await;
+    let user = |role: &str| format!("{}_{role}:", scene.topic);
+    scene.edit(&user("operator"), &user("relay"));
+    assert_eq!(codes(&status(&scene)), ["DOWN", "STORE_REFUSED"]);
+
+    scene.edit(&format!("/{}\"", scene.topic), "/no_such_database\"");
+    let output = scene.output(&["status"]);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(output.stdout.is_empty());
+}
+
+#[test]
+fn help_groups_every_command_and_starts_with_the_first_four() {
+    let help = Command::new(testkit::built("countersign"))
+        .arg("--help")
+        .output();
+    let help = String::from_utf8(help.unwrap().stdout).unwrap();
+    println!("{help}");
+    let (commands, _) = help.split_once("\nOptions:").unwrap();
+    let names = |text: &str| -> Vec<String> {
+        let lines = text.lines().filter_map(|line| line.strip_prefix("  "));
+        lines
+            .map(|line| line.split(' ').next().unwrap().to_owned())
+            .collect()
+    };
+    let mut listed = names(commands);
+    assert_eq!(listed[..4], ["init", "dev", "serve", "status"]);
+    let (_, other) = commands.split_once("\nOther:").unwrap();
+    assert_eq!(names(other), ["journal", "cards", "completions", "manual"]);
+    let cli = <app_bootstrap::cli::Cli as clap::CommandFactory>::command();
+    let mut all: Vec<_> = cli.get_subcommands().map(clap::Command::get_name).collect();
+    all.sort_unstable();
+    listed.sort_unstable();
+    assert_eq!(listed, all);
+}

@@ -1,0 +1,209 @@
+//! Incidents that an operator resolves with nothing but the commands that `countersign status` prints.
+
+use super::shows;
+use crate::history::verify::use_least_privilege;
+use crate::inbox::topics::fixture::{Billing, listed, recreate, rows};
+use crate::scene::{Scene, Serving, eventually};
+use crate::wire::append;
+use rdkafka::admin::AdminOptions;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+const ORDER: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
+
+/// Runs the printed commands, with its own values for their placeholders.
+struct OnCall<'a> {
+    scene: &'a Scene,
+    /// The relay that a step has started.
+    relay: Option<Serving>,
+    /// What the steps printed.
+    output: String,
+}
+
+impl<'a> OnCall<'a> {
+    fn new(scene: &'a Scene) -> Self {
+        Self {
+            scene,
+            relay: None,
+            output: String::new(),
+        }
+    }
+
+    /// Runs the first problem's steps until `status` exits with 0. It waits while they only show progress, and for a
+    /// problem whose steps it has just run to clear.
+    async fn resolve(&mut self) {
+        let (scene, mut done) = (self.scene, Vec::<String>::new());
+        loop {
+            let steps = eventually("a step or a healthy status", async || {
+                let output = scene.output(&["status"]);
+                let text = String::from_utf8(output.stdout).unwrap();
+                println!("{text}");
+                if output.status.success() {
+                    return Some(Vec::new());
+                }
+                let problem = text.split("\n\n").nth(1).unwrap();
+                assert!(problem.contains("\n  runbook: runbooks/"), "{text}");
+                let steps: Vec<_> = problem.lines().filter_map(command).collect();
+                let acts = |step: &String| step.contains("INCIDENT") || step.ends_with(" serve");
+                // A repair covers only the events that were listed when it ran.
+                let is_new = steps != done || problem.contains("EVENTS_MISSING");
+                (steps.iter().any(acts) && is_new).then_some(steps)
+            })
+            .await;
+            if steps.is_empty() {
+                return;
+            }
+            for step in &steps {
+                self.run(step).await;
+            }
+            done = steps;
+        }
+    }
+
+    async fn run(&mut self, step: &str) {
+        let report = self.output.rsplit_once("--report ").map(|(_, rest)| rest);
+        let report = report.and_then(|rest| rest.split(' ').next());
+        let step = step
+            .replace("REPORT", report.unwrap_or_default())
+            .replace("INCIDENT", "#4711")
+            .replace("events republish", "events republish --no-input");
+        match step.split(' ').collect::<Vec<_>>()[..] {
+            [
+                "kafka-topics.sh",
+                ..,
+                "--topic",
+                topic,
+                "--partitions",
+                count,
+            ] => {
+                self.scene.create_topic(topic, count.parse().unwrap()).await;
+            }
+            ["countersign", "serve"] => self.relay = Some(self.scene.serve_fast()),
+            ["countersign", ref arguments @ ..] => {
+                let output = self.scene.output(arguments);
+                // A verification exits with 7 for a loss, and a repair with 10 if its events have arrived meanwhile.
+                let allowed = match arguments {
+                    ["outbox", "verify", ..] => 7,
+                    ["reconciliation", "repair", ..] => 10,
+                    _ => 0,
+                };
+                assert!(
+                    output.status.success() || output.status.code() == Some(allowed),
+                    "{step}: {output:?}"
+                );
+                self.output += &String::from_utf8(output.stdout).unwrap();
+            }
+            _ => panic!("{step}"),
+        }
+    }
+}
+
+fn command(line: &str) -> Option<String> {
+    let step = line
+        .strip_prefix("  next: ")
+        .or(line.strip_prefix("  then: "))?;
+    Some(step.split_once("  # ")?.0.to_owned())
+}
+
+/// A destination with one partition and a webhook subscription. The product runs with its documented roles.
+async fn scene() -> (Scene, Billing) {
+    let scene = Scene::migrated().await;
+    recreate(&scene, 1).await;
+    scene.prepare();
+    use_least_privilege(&scene).await;
+    let billing = Billing::subscribe(&scene, "").await;
+    (scene, billing)
+}
+
+fn ids(numbers: RangeInclusive<u32>) -> BTreeSet<String> {
+    numbers.map(|number| format!("e-{number}")).collect()
+}
+
+/// Appends events to one aggregate.
+async fn append_all(scene: &Scene, numbers: RangeInclusive<u32>) {
+    for number in numbers {
+        append(
+            scene,
+            "shop.order.placed",
+            &format!("e-{number}"),
+            "a",
+            ORDER,
+        )
+        .await;
+    }
+}
+
+/// The last step of every runbook.
+async fn is_accounted_for(scene: &Scene) {
+    shows(scene, &[]).await;
+    scene.run(&["reconciliation", "status"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_topic_is_restored_with_the_printed_commands() {
+    let (scene, billing) = scene().await;
+    let _serving = scene.serve_fast();
+    append_all(&scene, 1..=3).await;
+    billing.receives(3).await;
+    listed(&scene, json!({"state": "ACTIVE", "lag": 0})).await;
+    rows(&scene, "outbox_account WHERE incarnation = 1", 1).await;
+
+    let (admin, options) = (scene.admin(), AdminOptions::new());
+    let deleted = admin.delete_topics(&[&scene.topic], &options).await;
+    deleted.unwrap().remove(0).unwrap();
+    append_all(&scene, 4..=6).await;
+    let broken = shows(&scene, &["DESTINATION_MISSING", "CONSUMER_WAITS"]).await;
+    assert_eq!(broken["destinations"][0]["state"], "STALLED");
+    listed(&scene, json!({"state": "STALLED"})).await;
+    // A Rust consumer has only this way to report it.
+    rows(&scene, "inbox_partition WHERE reason IS NOT NULL", 1).await;
+
+    OnCall::new(&scene).resolve().await;
+    billing.receives(6).await;
+    billing.assert_order();
+    rows(&scene, "outbox_waiting", 0).await;
+    let verified = scene.run(&["outbox", "verify", "--destination", "shop-events"]);
+    assert!(verified.contains(" 6  found"), "{verified}");
+    is_accounted_for(&scene).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_database_is_resolved_with_the_printed_commands() {
+    let (mut scene, billing) = scene().await;
+    let serving = scene.serve_fast();
+    append_all(&scene, 1..=2).await;
+    billing.receives(2).await;
+    rows(&scene, "outbox_account WHERE incarnation = 1", 1).await;
+    assert_eq!(serving.stop().await, Some(0));
+
+    // Two events are pending in the backup, and two more are committed after it.
+    append_all(&scene, 3..=4).await;
+    let (server, backup) = (
+        testkit::postgres::server(),
+        format!("{}_backup", scene.topic),
+    );
+    testkit::postgres::create(&server, &backup, &scene.topic).await;
+    // The receiver is down meanwhile, so these four events are stored only in the database that is lost.
+    billing.respond(|_| 503);
+    append_all(&scene, 5..=6).await;
+    let serving = scene.serve_fast();
+    rows(&scene, "outbox_waiting", 0).await;
+    rows(&scene, "inbox_hold", 4).await;
+    assert_eq!(serving.stop().await, Some(0));
+    billing.respond(|_| 200);
+    scene.edit(&format!("/{}\"", scene.topic), &format!("/{backup}\""));
+    scene.url = testkit::postgres::url(&server, &backup);
+
+    let mut on_call = OnCall::new(&scene);
+    on_call.resolve().await;
+    let unexplained = on_call.output.lines().filter_map(|line| {
+        let mut words = line.strip_prefix("UNEXPLAINED ")?.split_whitespace();
+        words.next().map(str::to_owned)
+    });
+    assert_eq!(unexplained.collect::<BTreeSet<_>>(), ids(5..=6));
+    billing.receives(6).await;
+    assert_eq!(billing.ids(), ids(1..=6));
+    billing.assert_order();
+    is_accounted_for(&scene).await;
+}

@@ -1,0 +1,90 @@
+//! Findings that no single process can report, because they concern the whole deployment.
+
+use super::{About, Finding};
+
+impl Finding {
+    /// No relay is live.
+    pub(crate) fn no_relay(unresolved: u64) -> Self {
+        Self {
+            code: "DOWN",
+            about: About::Whole("relays"),
+            stops: &[],
+            text: format!(
+                "no relay is connected to this database, so no event is published or reconciled. Appended events wait \
+                 in the outbox; unresolved events: {unresolved}"
+            ),
+        }
+    }
+
+    /// Reconciliation has not yet compared a topic with the outbox after a sign of a loss.
+    pub(crate) fn verification_pending(about: About, error: Option<&str>) -> Self {
+        let progress = match error {
+            Some(error) => format!("The last attempt failed, and is retried: {error}"),
+            None => "A relay is comparing the topic with the outbox".to_owned(),
+        };
+        Self {
+            code: "VERIFICATION_PENDING",
+            about,
+            stops: &[],
+            text: format!(
+                "the topic was replaced, or the database was restarted or restored, so events may be missing. {progress}"
+            ),
+        }
+    }
+
+    /// Events are overdue, and a relay of their destination does not report its findings.
+    pub(crate) fn unexplained_backlog(about: About, seconds: u64) -> Self {
+        Self {
+            code: "BACKLOG_AGE",
+            about,
+            stops: &[],
+            text: format!(
+                "an event has been pending for {seconds} s. A relay of this destination is embedded or of an earlier \
+                 release, and does not report its findings; check its log"
+            ),
+        }
+    }
+
+    /// A paused destination has no lanes, so no relay reports that its topic is missing.
+    pub(crate) fn topic_unseen(about: About, topic: &str, seconds: u64) -> Self {
+        Self {
+            code: "DESTINATION_MISSING",
+            about,
+            stops: &[],
+            text: format!("no relay has found topic {topic} for {seconds} s"),
+        }
+    }
+
+    /// No process has reported for a subscription for a minute.
+    pub(crate) fn subscription_inactive(name: &str, reason: Option<&str>) -> Self {
+        let reason = reason.map_or_else(String::new, |reason| format!(". Last report: {reason}"));
+        Self {
+            code: "SUBSCRIPTION_UNSERVED",
+            about: About::Subscription(name.to_owned()),
+            stops: &[],
+            text: format!("no process reads its topic, so it receives no events{reason}"),
+        }
+    }
+
+    /// The store has an unresolved suspicion that CDC has missed events.
+    #[doc(hidden)]
+    pub fn cdc_gap() -> Self {
+        Self {
+            code: "DATA_GAP_SUSPECTED",
+            about: About::Whole("outbox"),
+            stops: &[],
+            text: "the CDC connector may have missed events, which are not counted below; run `countersign cdc verify`"
+                .to_owned(),
+        }
+    }
+
+    /// A part of the status cannot be read, so its problems are unknown.
+    pub(crate) fn unreadable(part: &'static str, reason: &str) -> Self {
+        Self {
+            code: "STORE_REFUSED",
+            about: About::Whole(part),
+            stops: &[],
+            text: format!("cannot read the {part}, so their problems are not shown: {reason}"),
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! The store's port for the status of the whole deployment.
+
+use crate::health::jobs::Depth;
+use crate::health::{About, Finding};
+use crate::store::StoreError;
+use domain_core::identity::ClaimToken;
+use serde::{Deserialize, Serialize};
+
+/// Each method MAY fail with any [`StoreError`].
+#[async_trait::async_trait]
+pub trait StatusStore: Send + Sync {
+    /// Saves a process's findings. Unless one of them stops the relay, a call with unchanged findings MUST write nothing.
+    async fn report(
+        &self,
+        process: &Process,
+        findings: &[ReportedFinding],
+    ) -> Result<(), StoreError>;
+
+    /// Reads the deployment. The cost MUST NOT grow with the number of events.
+    async fn deployment(&self) -> Result<Deployment, StoreError>;
+}
+
+/// A process that runs a relay.
+#[derive(Debug, Clone)]
+pub struct Process {
+    /// The token of its relay's lease.
+    pub token: ClaimToken,
+    /// Its name, as in the lease.
+    pub name: String,
+    /// Its release.
+    pub version: &'static str,
+}
+
+/// A [`Finding`] that can be stored. Its code may be one of another release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportedFinding {
+    /// The code.
+    pub code: String,
+    /// The affected component, as [`About`] displays it.
+    pub about: String,
+    /// The component, if it is a destination.
+    pub destination: Option<String>,
+    /// The component, if it is a subscription.
+    pub subscription: Option<String>,
+    /// What is wrong and what to do.
+    pub text: String,
+    /// Whether it makes the reporting relay unready.
+    pub stops_relay: bool,
+    /// Its age, or 0 if that is unknown. It is stored separately, because it changes every second.
+    #[serde(skip_serializing)]
+    pub seconds: u64,
+}
+
+impl ReportedFinding {
+    /// A finding with this code, component, text and age.
+    pub fn new(code: &str, about: &About, text: String, seconds: u64) -> Self {
+        let (destination, subscription) = match about {
+            About::Whole(_) => (None, None),
+            About::Destination(name) => (Some(name.to_string()), None),
+            About::Subscription(name) => (None, Some(name.clone())),
+        };
+        Self {
+            code: code.to_owned(),
+            about: about.to_string(),
+            destination,
+            subscription,
+            text,
+            stops_relay: false,
+            seconds,
+        }
+    }
+
+    /// Whether both have the same code and component.
+    pub fn is_same(&self, other: &Self) -> bool {
+        (&self.code, &self.about) == (&other.code, &other.about)
+    }
+}
+
+impl From<Finding> for ReportedFinding {
+    fn from(finding: Finding) -> Self {
+        Self::new(finding.code, &finding.about, finding.text, 0)
+    }
+}
+
+/// What only [`StatusStore`] can tell about a deployment.
+#[derive(Debug, Clone, Default)]
+pub struct Deployment {
+    /// Its relays, destinations and contracts.
+    pub inventory: Inventory,
+    /// The backlog of each destination.
+    pub depth: Depth,
+    /// The adopted tables.
+    pub adopted_tables: Vec<AdoptedTable>,
+    /// What is wrong with them.
+    pub adoption_findings: Vec<Finding>,
+}
+
+/// Each list is ordered by name.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct Inventory {
+    /// The live relays.
+    pub relays: Vec<LiveRelay>,
+    /// The published destinations.
+    pub destinations: Vec<PublishedDestination>,
+    /// The published contract versions.
+    pub contracts: Vec<PublishedContract>,
+}
+
+/// A relay that holds a lease, or is blocked without one.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct LiveRelay {
+    /// `HOST:PID`.
+    pub name: String,
+    /// Its release; `None` if it does not report its findings.
+    pub version: Option<String>,
+    /// Whether it holds a lease.
+    pub leased: bool,
+    /// Whether a finding stops it.
+    pub blocked: bool,
+    /// The Kafka cluster that it is connected to.
+    pub cluster_id: Option<String>,
+    /// The destinations that it serves.
+    pub destinations: Vec<String>,
+    /// The number of lanes that it owns.
+    pub lanes: u64,
+    /// Its findings.
+    pub findings: Vec<ReportedFinding>,
+}
+
+/// A destination and its topic.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct PublishedDestination {
+    /// Its name.
+    pub name: String,
+    /// Its topic.
+    pub topic: String,
+    /// The topic's partition count.
+    pub partitions: u32,
+    /// The time since a relay saw the topic; `None` if none ever did.
+    pub seconds_since_seen: Option<u64>,
+    /// Whether the topic or the database server was replaced, and reconciliation has not started a verification yet.
+    pub replaced: bool,
+}
+
+/// One version of a contract.
+#[derive(Debug, Clone, Deserialize)]
+pub struct PublishedContract {
+    /// Its name.
+    pub name: String,
+    /// The payload version.
+    pub version: u32,
+    /// Its destination.
+    pub destination: String,
+    /// The type of its aggregates.
+    pub aggregate_type: String,
+    /// Whether a failed event blocks later events of its aggregate.
+    pub ordered: bool,
+    /// Its sensitivity level.
+    pub sensitivity: String,
+}
+
+/// An adopted table and its queue.
+#[derive(Debug, Clone)]
+pub struct AdoptedTable {
+    /// Its name.
+    pub table: String,
+    /// `HOLDING`, `ACTIVE` or `RETURNING`.
+    pub state: String,
+    /// Queued rows that are released automatically.
+    pub queued: u64,
+    /// Rows that need an operator.
+    pub quarantined: u64,
+}

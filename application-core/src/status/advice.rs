@@ -1,0 +1,221 @@
+//! The sentence and the next commands for each finding.
+//!
+//! Invariant: a destructive command comes after one that shows what it would affect. Words in capitals are placeholders.
+
+use super::snapshot::Snapshot;
+use crate::operator::ports::status::ReportedFinding;
+
+const WHY: &str = "--reference INCIDENT --reason TEXT";
+
+/// A command that an operator runs next.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Step {
+    /// The command line.
+    pub command: String,
+    /// Its effect, or the condition for running it.
+    pub purpose: &'static str,
+}
+
+fn step(arguments: impl std::fmt::Display, purpose: &'static str) -> Step {
+    let command = format!("countersign {arguments}");
+    Step { command, purpose }
+}
+
+pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String {
+    let subject = match (&finding.destination, &finding.subscription) {
+        (Some(name), _) => format!("destination {name}"),
+        (_, Some(name)) => format!("subscription {name}"),
+        _ => format!("the {}", finding.about),
+    };
+    let fixed = match finding.code.as_str() {
+        _ if finding.about == "consumer groups" => "A relay is waiting to start",
+        "DOWN" => "No relay is running",
+        "SILENT" => "A relay has stopped making progress",
+        "STORE_AWAY" => "A relay cannot reach the database",
+        "SCHEMA_MISSING" => "The outbox tables were dropped",
+        "STORE_REFUSED" => "A part of the status cannot be read",
+        "DATABASE_COPY" => "This database is refused as a copy of another one",
+        "BROKER_UNAVAILABLE" | "DEADLINE_EXCEEDED" => "Kafka is unavailable",
+        "AUTHENTICATION_FAILED" => "Kafka rejects the relay's login",
+        "TLS_FAILED" => "The TLS connection to Kafka fails",
+        "THROTTLED" => "A Kafka quota slows delivery",
+        "TROUBLE" => "Failed events need an operator",
+        "UNVERIFIED_EVENTS" => "Some events have no proof of publication",
+        "FROZEN" => "Appends are frozen",
+        "BACKLOG_AGE" => "Events have been waiting too long",
+        "BACKLOG_EVENTS" | "BACKLOG_BYTES" => "The backlog exceeds its limit",
+        "BACKLOG_GROWTH" => "The backlog is growing",
+        "ADOPTION_TRIGGER" => "An adopted table has lost its trigger",
+        "ADOPTION_QUARANTINE" => "An adopted table has quarantined rows",
+        "ADOPTION_STALLED" => "An adopted table needs attention",
+        "CUTOVER_STALLED" => "A cutover has stopped halfway",
+        "DATA_GAP_SUSPECTED" => "The CDC connector may have missed events",
+        code if code.starts_with("CDC_") => "A CDC connector needs attention",
+        _ => "",
+    };
+    match finding.code.as_str() {
+        _ if !fixed.is_empty() => format!("{fixed}."),
+        "DESTINATION_MISSING" if is_unserved(finding, snapshot) => {
+            format!("No relay serves {subject}.")
+        }
+        "DESTINATION_MISSING" => format!("The topic of {subject} does not exist."),
+        "DESTINATION_CHANGED" => format!("The topic of {subject} has changed."),
+        "UNAUTHORIZED" => format!("Kafka denies access to {subject}."),
+        "CLUSTER_CHANGED" => format!("The Kafka cluster of {subject} has changed."),
+        "HANDOVER_WAITS" => format!("The new partitions of {subject} wait for consumers."),
+        "CONTRACT_FAILING" => format!("Many recent events of {subject} have failed."),
+        "FENCED" => format!("Delivery is paused for {subject}."),
+        "EVENTS_MISSING" => format!("Events are missing from {subject}."),
+        "UNEXPLAINED_RECORDS" => format!("The topic of {subject} has records without an event."),
+        "VERIFICATION_PENDING" => format!("The topic of {subject} is not verified yet."),
+        "RECONCILIATION_STALLED" => format!("New events of {subject} are not reconciled."),
+        "CONSUMER_WAITS" => format!("Delivery to {subject} is stalled."),
+        "RECORDS_HELD" => format!("Held records of {subject} need an operator."),
+        "SUBSCRIPTION_UNSERVED" => format!("No process serves {subject}."),
+        "LOG_TRUNCATED" => format!("Kafka deleted records before {subject} read them."),
+        "TOPIC_RECREATED" => format!("The topic of {subject} was recreated."),
+        _ => format!("There is a problem with {subject}."),
+    }
+}
+
+pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step> {
+    let only = match (&finding.destination, &finding.subscription) {
+        (Some(name), _) => format!("--destination {name}"),
+        (_, Some(name)) => format!("--subscription {name}"),
+        _ => "--all".to_owned(),
+    };
+    let subscriptions = || step("subscriptions list", "shows its state, lag and reason");
+    let preflight = || {
+        step(
+            "preflight",
+            "on a relay's host: checks PostgreSQL and Kafka",
+        )
+    };
+    let serve = || step("serve", "or start it with your service manager");
+    match finding.code.as_str() {
+        "DOWN" => vec![preflight(), serve()],
+        "DESTINATION_MISSING" if is_unserved(finding, snapshot) => vec![serve()],
+        "DESTINATION_MISSING" => {
+            restore_topic(finding, snapshot).unwrap_or_else(|| vec![preflight()])
+        }
+        "TROUBLE" | "CONTRACT_FAILING" => vec![
+            step("events causes", "groups them by cause, with each remedy"),
+            step("events list", "lists them"),
+        ],
+        "EVENTS_MISSING" => {
+            let list = step(format_args!("reconciliation list {only}"), "lists them");
+            let repair = step(
+                format_args!("reconciliation repair {only} {WHY}"),
+                "sends them again, after newer events of their aggregates",
+            );
+            let verify = step(
+                format_args!("outbox verify {only}"),
+                "finds older events that the topic lacks",
+            );
+            let verify = finding.destination.is_some().then_some(verify);
+            [list, repair].into_iter().chain(verify).collect()
+        }
+        "UNEXPLAINED_RECORDS" => vec![
+            step(
+                format_args!("reconciliation list {only} --kind UNEXPLAINED"),
+                "lists the events whose transactions were lost",
+            ),
+            step(
+                format_args!("reconciliation acknowledge {only} --kind UNEXPLAINED {WHY}"),
+                "only after you have repeated or compensated those transactions",
+            ),
+        ],
+        "VERIFICATION_PENDING" | "RECONCILIATION_STALLED" | "TOPIC_RECREATED" => {
+            vec![step(
+                "reconciliation status",
+                "shows what is checked so far",
+            )]
+        }
+        "FENCED" => vec![step(
+            format_args!("outbox unpause {only} {WHY}"),
+            "once the reason for the pause is gone",
+        )],
+        "FROZEN" if !snapshot.cutover.as_ref().is_some_and(|one| one.frozen) => vec![step(
+            format_args!("outbox unfreeze {WHY}"),
+            "once the reason for the freeze is gone",
+        )],
+        "FROZEN" | "CUTOVER_STALLED" => vec![step("cutover status", "shows the remaining steps")],
+        "RECORDS_HELD" => vec![step("inbox list", "lists them with their reasons")],
+        "HANDOVER_WAITS" => vec![subscriptions()],
+        "DATABASE_COPY" => vec![step(
+            "config show",
+            "shows the database and topics in use; then choose a remedy above",
+        )],
+        "SILENT" | "THROTTLED" => vec![step("describe", "on the relay's host: shows its activity")],
+        "UNVERIFIED_EVENTS" => vec![step(
+            "events list --state LEGACY_RECORDED_UNVERIFIED",
+            "lists them",
+        )],
+        code if code.starts_with("ADOPTION_") => vec![step("adopt status", "shows each table")],
+        code if code.starts_with("CDC_") || code == "DATA_GAP_SUSPECTED" => {
+            vec![step("cdc verify", "checks the connector")]
+        }
+        code if code.starts_with("BACKLOG_") => {
+            vec![step(
+                "outbox status",
+                "shows the backlog and its oldest event",
+            )]
+        }
+        _ if finding.subscription.is_some() => vec![subscriptions()],
+        _ => vec![quoted_query(&finding.text).unwrap_or_else(preflight)],
+    }
+}
+
+fn is_unserved(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
+    let destination = finding.destination.as_deref();
+    snapshot.knows_relays && destination.is_some_and(|name| snapshot.relays_of(name).count() == 0)
+}
+
+/// The pause keeps an aggregate's new events behind its restored ones.
+fn restore_topic(finding: &ReportedFinding, snapshot: &Snapshot) -> Option<Vec<Step>> {
+    let mut destinations = snapshot.deployment.inventory.destinations.iter();
+    let destination = destinations.find(|one| Some(&one.name) == finding.destination.as_ref())?;
+    let create = Step {
+        command: format!(
+            "kafka-topics.sh --bootstrap-server BROKERS --create --topic {} --partitions {}",
+            destination.topic, destination.partitions
+        ),
+        purpose: "add the replication factor and the topic's settings",
+    };
+    if destination.seconds_since_seen.is_none() {
+        return Some(vec![create]);
+    }
+    let only = format!("--destination {}", destination.name);
+    let pause = step(
+        format_args!("outbox pause {only} {WHY}"),
+        "keeps new events behind the restored ones",
+    );
+    let pause = (!snapshot.is_paused(&destination.name)).then_some(pause);
+    let restore = [
+        create,
+        step(
+            format_args!("outbox verify {only}"),
+            "finds the lost events, and prints REPORT",
+        ),
+        step(
+            format_args!("events republish --report REPORT {WHY}"),
+            "queues them again",
+        ),
+        step(
+            format_args!("outbox unpause {only} {WHY}"),
+            "resumes delivery",
+        ),
+    ];
+    Some(pause.into_iter().chain(restore).collect())
+}
+
+/// The first command in a finding's text that changes nothing. It serves codes without steps of their own.
+fn quoted_query(text: &str) -> Option<Step> {
+    let mut quoted = text.split('`').skip(1).step_by(2);
+    quoted.find_map(|command| {
+        let arguments = command.strip_prefix("countersign ")?;
+        let verb = arguments.split(' ').nth(1)?;
+        matches!(verb, "list" | "show" | "causes" | "status")
+            .then(|| step(arguments, "shows the details"))
+    })
+}

@@ -1,0 +1,80 @@
+//! The status of the whole deployment: its parts, and its problems with their next steps.
+//!
+//! Invariant: a problem is a finding of [`crate::health`]. Findings that the store can show are derived when the status
+//! is read, so they need no running relay. The others are those that the live relays have saved with [`report_findings`].
+
+mod advice;
+mod problems;
+mod report;
+mod snapshot;
+#[cfg(test)]
+mod tests;
+
+pub use advice::Step;
+pub use problems::Problem;
+pub use report::report_findings;
+pub use snapshot::Snapshot;
+
+use crate::operator::access::{covers_destination, may_read};
+use crate::operator::ports::Fence;
+use crate::operator::ports::status::ReportedFinding;
+use crate::operator::{Denial, Operators, Principal};
+use domain_core::identity::LogicalDestinationId;
+
+/// The deployment as one principal may see it.
+#[derive(Debug)]
+pub struct Status {
+    /// What was read from the store.
+    pub snapshot: Snapshot,
+    /// The problems and notices, in the order in which to resolve them.
+    pub problems: Vec<Problem>,
+}
+
+impl Operators {
+    /// The status of the deployment. `local` has the findings of the calling process, if it runs a relay.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    #[doc(hidden)]
+    pub async fn status(
+        &self,
+        who: &Principal,
+        local: Vec<ReportedFinding>,
+    ) -> Result<Status, Denial> {
+        may_read(who)?;
+        let snapshot = Snapshot::read(self).await?;
+        let problems = problems::of(&snapshot, local);
+        let mut status = Status { snapshot, problems };
+        status.limit_to(who);
+        Ok(status)
+    }
+}
+
+impl Status {
+    /// Subscriptions, adopted tables and paused aggregates mix destinations and tenants, so a limited principal sees none.
+    fn limit_to(&mut self, who: &Principal) {
+        if !who.is_limited() {
+            return;
+        }
+        let covers = |name: &String| {
+            LogicalDestinationId::parse(name.as_str())
+                .is_ok_and(|name| who.destinations.covers(&name))
+        };
+        self.problems.retain(|Problem { finding, .. }| {
+            finding.subscription.is_none() && finding.destination.iter().all(covers)
+        });
+        let snapshot = &mut self.snapshot;
+        let inventory = &mut snapshot.deployment.inventory;
+        inventory.destinations.retain(|one| covers(&one.name));
+        inventory.contracts.retain(|one| covers(&one.destination));
+        for relay in &mut inventory.relays {
+            relay.destinations.retain(covers);
+        }
+        snapshot.deployment.adopted_tables.clear();
+        snapshot.subscriptions.clear();
+        snapshot.accounts.retain(|account| {
+            (account.destination.as_ref()).is_some_and(|name| covers_destination(who, name))
+        });
+        (snapshot.outbox.fences).retain(|pause| !matches!(pause, Fence::Scope(_)));
+    }
+}

@@ -1,0 +1,217 @@
+//! Merges the findings that the store shows with those that the relays report. Pure.
+
+use super::advice::{self, Step};
+use super::snapshot::Snapshot;
+use crate::health::{About, Finding, routes};
+use crate::jobs::{backlog, reconciliation};
+use crate::operator::ports::SubscriptionStatus;
+use crate::operator::ports::status::{PublishedDestination, ReportedFinding};
+use crate::relay::ports::{RouteProblem, RouteProblemKind};
+use domain_core::identity::LogicalDestinationId;
+
+/// The codes that are always derived from the store. A relay's copy can be 15 seconds old, and only supplies the age.
+const DERIVED: [&str; 13] = [
+    "ADOPTION_QUARANTINE",
+    "ADOPTION_STALLED",
+    "ADOPTION_TRIGGER",
+    "CUTOVER_STALLED",
+    "EVENTS_MISSING",
+    "FENCED",
+    "FROZEN",
+    "RECONCILIATION_STALLED",
+    "RECORDS_HELD",
+    "SUBSCRIPTION_UNSERVED",
+    "TROUBLE",
+    "UNEXPLAINED_RECORDS",
+    "UNVERIFIED_EVENTS",
+];
+/// The age from which a pending event is overdue, if its relay cannot say why it waits.
+const OVERDUE_SECONDS: u64 = 60;
+/// Relays look up their topics every five seconds.
+const UNSEEN_SECONDS: u64 = 30;
+
+/// A finding, with what an operator needs to resolve it.
+#[derive(Debug, Clone)]
+pub struct Problem {
+    /// The finding.
+    pub finding: ReportedFinding,
+    /// The problem in one sentence.
+    pub summary: String,
+    /// The commands to run, in order. There is at least one.
+    pub next: Vec<Step>,
+    /// The relays that report it.
+    pub relays: Vec<String>,
+    /// Whether it is only informational: no event is missing or stalled because of it.
+    pub is_notice: bool,
+}
+
+pub(super) fn of(snapshot: &Snapshot, local: Vec<ReportedFinding>) -> Vec<Problem> {
+    let relays = &snapshot.deployment.inventory.relays;
+    let mut reported = local;
+    reported.extend(relays.iter().flat_map(|relay| relay.findings.clone()));
+    let current = reported.iter().filter(|one| !DERIVED.contains(&&*one.code));
+    let mut findings: Vec<ReportedFinding> = Vec::new();
+    for mut finding in current.cloned().chain(derived(snapshot)) {
+        let ages = reported.iter().filter(|one| one.is_same(&finding));
+        finding.seconds = ages.fold(finding.seconds, |age, one| age.max(one.seconds));
+        if !findings.iter().any(|known| known.is_same(&finding)) {
+            findings.push(finding);
+        }
+    }
+    let problem = |finding: &ReportedFinding| Problem {
+        summary: advice::summary(finding, snapshot),
+        next: advice::steps(finding, snapshot),
+        relays: (relays.iter())
+            .filter(|relay| relay.findings.iter().any(|one| one.is_same(finding)))
+            .map(|relay| relay.name.clone())
+            .collect(),
+        is_notice: is_notice(finding, snapshot),
+        finding: finding.clone(),
+    };
+    let distinct = findings.iter().filter(|one| !is_repeated(one, &findings));
+    let mut problems: Vec<_> = distinct.map(problem).collect();
+    problems.sort_by_key(|problem| rank(&problem.finding));
+    problems
+}
+
+fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
+    let Snapshot {
+        outbox, deployment, ..
+    } = snapshot;
+    let mut found = snapshot.unreadable.clone();
+    if snapshot.knows_relays && deployment.inventory.relays.is_empty() {
+        found.push(Finding::no_relay(outbox.backlog.unresolved));
+    }
+    for one in &deployment.inventory.destinations {
+        found.extend(of_destination(one, snapshot));
+    }
+    if outbox.in_trouble() > 0 {
+        found.push(Finding::failed_events(outbox.in_trouble()));
+    }
+    found.extend(backlog::unverified(&deployment.depth));
+    if outbox.epoch.frozen {
+        let by_cutover = snapshot.cutover.as_ref().is_some_and(|one| one.frozen);
+        found.push(backlog::appends_frozen(by_cutover));
+    }
+    found.extend(outbox.fences.iter().filter_map(backlog::paused));
+    found.extend(snapshot.accounts.iter().flat_map(reconciliation::findings));
+    found.extend(deployment.adoption_findings.iter().cloned());
+    found.extend(snapshot.subscriptions.iter().filter_map(of_subscription));
+    let held = snapshot.held.iter();
+    found.extend(held.map(|(name, records)| Finding::records_held(name, *records)));
+
+    let aged = |finding: Finding, seconds| ReportedFinding {
+        seconds,
+        ..finding.into()
+    };
+    let cutover = snapshot.cutover.iter().filter_map(|cutover| {
+        Finding::cutover_stalled(cutover).map(|finding| aged(finding, cutover.idle_seconds))
+    });
+    let gap = (snapshot.cdc_gap_seconds).map(|seconds| aged(Finding::cdc_gap(), seconds));
+    let found = found.into_iter().map(ReportedFinding::from);
+    found.chain(cutover).chain(gap).collect()
+}
+
+fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Vec<Finding> {
+    let name = destination.name.as_str();
+    let Ok(id) = LogicalDestinationId::parse(name) else {
+        return Vec::new();
+    };
+    let about = || About::Destination(id.clone());
+    let depths = &snapshot.deployment.depth.destinations;
+    let pending = (depths.iter()).find(|one| one.destination == name && one.events > 0);
+    let (mut found, paused) = (Vec::new(), snapshot.is_paused(name));
+    if snapshot.relays_of(name).next().is_none() {
+        // If no relay has a lease, the cause is reported once for all destinations.
+        let relays = &snapshot.deployment.inventory.relays;
+        if pending.is_some() && relays.iter().any(|relay| relay.leased) {
+            let unserved = RouteProblem::new(id.clone(), RouteProblemKind::Unserved);
+            found.push(routes::finding(&unserved));
+        }
+        return found;
+    }
+    let age = pending.map_or(0, |pending| pending.age.as_secs());
+    let mut relays = snapshot.relays_of(name);
+    if age > OVERDUE_SECONDS && !paused && relays.any(|relay| relay.version.is_none()) {
+        found.push(Finding::unexplained_backlog(about(), age));
+    }
+    let unseen = destination.seconds_since_seen.unwrap_or(0);
+    if paused && unseen > UNSEEN_SECONDS && snapshot.relays_of(name).any(|relay| !relay.blocked) {
+        found.push(Finding::topic_unseen(about(), &destination.topic, unseen));
+    }
+    let verifying = snapshot
+        .accounts
+        .iter()
+        .find(|account| account.topic_pending && account.destination.as_ref() == Some(&id));
+    // `countersign dev` has no cluster and verifies nothing, and neither does a relay of an earlier release.
+    let mut relays = snapshot.relays_of(name);
+    let can_verify = relays.any(|relay| relay.cluster_id.is_some() && relay.version.is_some());
+    if destination.replaced && can_verify || verifying.is_some() {
+        let error = verifying.and_then(|account| account.topic_error.as_deref());
+        found.push(Finding::verification_pending(about(), error));
+    }
+    found
+}
+
+/// Covers Rust consumers too, which report through their subscription's row only.
+fn of_subscription(subscription: &SubscriptionStatus) -> Option<Finding> {
+    let (name, reason) = (&subscription.consumer, subscription.reason.as_deref());
+    let code = match subscription.state.as_str() {
+        "ACTIVE" => return None,
+        "INACTIVE" if subscription.stored > 0 => {
+            return Some(Finding::subscription_unserved(name, subscription.stored));
+        }
+        "INACTIVE" => return Some(Finding::subscription_inactive(name, reason)),
+        "LOG_TRUNCATED" => "LOG_TRUNCATED",
+        "CLUSTER_CHANGED" => "CLUSTER_CHANGED",
+        _ => "CONSUMER_WAITS",
+    };
+    let reason = reason.unwrap_or("it has stopped until an operator resets it");
+    Some(Finding {
+        code,
+        ..Finding::subscription_stalled(name, &[reason.to_owned()])
+    })
+}
+
+/// Whether another finding says the same more precisely.
+fn is_repeated(finding: &ReportedFinding, all: &[ReportedFinding]) -> bool {
+    all.iter().any(|other| match finding.code.as_str() {
+        "CONSUMER_WAITS" => {
+            other.about == finding.about && other.code != finding.code && other.text == finding.text
+        }
+        "DATA_GAP_SUSPECTED" => {
+            finding.about == "outbox" && other.code == finding.code && other.about != finding.about
+        }
+        _ => false,
+    })
+}
+
+fn is_notice(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
+    let accounts = snapshot.accounts.iter();
+    let mut accounts = accounts.filter(|account| account.subscription == finding.subscription);
+    let subscriptions = snapshot.subscriptions.iter();
+    let mut subscriptions =
+        subscriptions.filter(|one| Some(&one.consumer) == finding.subscription.as_ref());
+    match finding.code.as_str() {
+        "THROTTLED" => true,
+        // It is shown for an hour, and reconciliation reports the events that were lost.
+        "TOPIC_RECREATED" => accounts.any(|account| account.not_checked.is_none()),
+        // A stopped consumer matters once an event waits for it.
+        "SUBSCRIPTION_UNSERVED" => {
+            subscriptions.all(|one| one.unread + one.stored == 0 && one.reason.is_none())
+                && accounts.all(|account| account.in_transit == 0)
+        }
+        _ => false,
+    }
+}
+
+/// Causes come before their effects, and a pause is removed last.
+fn rank(finding: &ReportedFinding) -> u8 {
+    match finding.code.as_str() {
+        "DOWN" | "STORE_AWAY" | "DATABASE_COPY" => 0,
+        "FENCED" | "FROZEN" => 4,
+        code if code.starts_with("BACKLOG_") => 3,
+        _ if finding.subscription.is_some() => 2,
+        _ => 1,
+    }
+}

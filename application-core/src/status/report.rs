@@ -1,0 +1,53 @@
+//! Saves this process's findings in the store.
+
+use crate::clock::Timer;
+use crate::health::jobs::{FailureReporter, Observer};
+use crate::health::{HealthMonitor, Reason, Role};
+use crate::operator::ports::status::{Process, ReportedFinding, StatusStore};
+use std::time::Duration;
+
+const TICK: Duration = Duration::from_secs(1);
+/// Ticks between two reports with the same codes. They update the texts, and replace a report that a failover lost.
+const REFRESH_TICKS: u32 = 5;
+/// The longest text that is stored, in characters.
+const MAX_TEXT: usize = 4_000;
+
+/// Runs until the future is dropped. A finding that starts or clears is reported within a second.
+pub async fn report_findings(
+    store: &dyn StatusStore,
+    process: &Process,
+    health: &HealthMonitor,
+    timer: &dyn Timer,
+    observer: &dyn Observer,
+) {
+    let mut failures = FailureReporter::new("status report", observer);
+    let (mut saved, mut ticks_left) = (None, 0);
+    loop {
+        let reasons = health.report().reasons;
+        let key =
+            |Reason { finding, .. }: &Reason| (finding.code, finding.about.clone(), finding.stops);
+        let current = Some(reasons.iter().map(key).collect::<Vec<_>>());
+        if ticks_left == 0 || current != saved {
+            let findings: Vec<_> = reasons.iter().map(storable).collect();
+            let result = store.report(process, &findings).await;
+            saved = failures.check(result).and(current);
+            ticks_left = REFRESH_TICKS;
+        }
+        ticks_left -= 1;
+        timer.sleep(TICK).await;
+    }
+}
+
+/// A text can quote a broker or a handler, and PostgreSQL rejects NUL.
+fn storable(
+    Reason {
+        finding, seconds, ..
+    }: &Reason,
+) -> ReportedFinding {
+    let text = finding.text.replace('\0', "\u{fffd}");
+    let text = text.chars().take(MAX_TEXT).collect();
+    ReportedFinding {
+        stops_relay: finding.stops.contains(&Role::Relay),
+        ..ReportedFinding::new(finding.code, &finding.about, text, *seconds)
+    }
+}

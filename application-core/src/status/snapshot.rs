@@ -1,0 +1,109 @@
+//! Reads everything that the status is derived from.
+
+use crate::health::Finding;
+use crate::operator::Operators;
+use crate::operator::ports::reconciliation::Account;
+use crate::operator::ports::status::{Deployment, LiveRelay};
+use crate::operator::ports::{Cutover, Fence, OutboxStatus, SubscriptionStatus};
+use crate::store::StoreError;
+use std::collections::BTreeMap;
+
+/// The most held records that are read. A subscription's own count covers all but those of its replays.
+const HELD_RECORDS: u32 = 1_000;
+
+/// The deployment as the store shows it. The parts are read in separate transactions.
+#[derive(Debug)]
+pub struct Snapshot {
+    /// The backlog, the pauses and the publisher.
+    pub outbox: OutboxStatus,
+    /// The relays, destinations, contracts and adopted tables.
+    pub deployment: Deployment,
+    /// The subscriptions.
+    pub subscriptions: Vec<SubscriptionStatus>,
+    /// The progress of reconciliation.
+    pub accounts: Vec<Account>,
+    /// Held records by consumer.
+    pub(super) held: BTreeMap<String, u64>,
+    pub(super) cutover: Option<Cutover>,
+    pub(super) cdc_gap_seconds: Option<u64>,
+    /// False for a store that cannot list its relays.
+    pub(super) knows_relays: bool,
+    /// One finding for each part that the database user may not read.
+    pub(super) unreadable: Vec<Finding>,
+}
+
+impl Snapshot {
+    /// The count at which counting unresolved and failed events stops.
+    pub const COUNTED: u64 = 10_000;
+
+    pub(super) async fn read(Operators { store, view }: &Operators) -> Result<Self, StoreError> {
+        let mut snapshot = Self::of(view.outbox(Self::COUNTED).await?);
+        if let Some(status) = view.status_store() {
+            snapshot.deployment = status.deployment().await?;
+            snapshot.knows_relays = true;
+        }
+        snapshot.cutover = view.cutover().await?;
+        snapshot.cdc_gap_seconds = view.cdc_gap_seconds().await?;
+        if let Some(admin) = store.subscription_admin() {
+            snapshot.subscriptions = snapshot.readable("subscriptions", admin.statuses().await)?;
+        }
+        for hold in snapshot.readable("held records", view.holds(None, HELD_RECORDS).await)? {
+            let consumer = hold.record.consumer.id.to_string();
+            *snapshot.held.entry(consumer).or_default() += 1;
+        }
+        for subscription in snapshot.subscriptions.iter().filter(|one| one.held > 0) {
+            let held = snapshot.held.entry(subscription.consumer.clone());
+            let held = held.or_default();
+            *held = subscription.held.max(*held);
+        }
+        // A verification that starts during the read is seen here, if the inventory did not show the replaced topic.
+        if let Some(reconciliation) = store.reconciliation() {
+            snapshot.accounts = reconciliation.accounts().await?;
+        }
+        Ok(snapshot)
+    }
+
+    pub(super) fn of(outbox: OutboxStatus) -> Self {
+        Self {
+            outbox,
+            deployment: Deployment::default(),
+            subscriptions: Vec::new(),
+            accounts: Vec::new(),
+            held: BTreeMap::new(),
+            cutover: None,
+            cdc_gap_seconds: None,
+            knows_relays: false,
+            unreadable: Vec::new(),
+        }
+    }
+
+    /// Turns a missing privilege into a finding, so that the relay's own database user still sees the other parts.
+    fn readable<T>(
+        &mut self,
+        part: &'static str,
+        read: Result<Vec<T>, StoreError>,
+    ) -> Result<Vec<T>, StoreError> {
+        match read {
+            Err(StoreError::Refused { what, .. }) => {
+                self.unreadable.push(Finding::unreadable(part, &what));
+                Ok(Vec::new())
+            }
+            read => read,
+        }
+    }
+
+    /// The live relays that serve a destination.
+    pub fn relays_of<'a>(&'a self, destination: &'a str) -> impl Iterator<Item = &'a LiveRelay> {
+        let relays = self.deployment.inventory.relays.iter();
+        relays.filter(move |relay| relay.destinations.iter().any(|one| one == destination))
+    }
+
+    /// Whether an operator has paused a destination, or the whole outbox.
+    pub fn is_paused(&self, destination: &str) -> bool {
+        self.outbox.fences.iter().any(|pause| match pause {
+            Fence::Everything => true,
+            Fence::Destination(paused) => paused.as_str() == destination,
+            Fence::Scope(_) => false,
+        })
+    }
+}

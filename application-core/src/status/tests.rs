@@ -1,0 +1,224 @@
+use super::problems::of;
+use super::{Snapshot, Status};
+use crate::health::About;
+use crate::health::jobs::Waiting;
+use crate::operator::ports::reconciliation::{Account, NotChecked};
+use crate::operator::ports::status::{LiveRelay, PublishedDestination, ReportedFinding};
+use crate::operator::ports::{Fence, OutboxStatus, SubscriptionStatus};
+use crate::operator::{Principal, Reach, Role};
+use domain_core::authority::{Authority, Epoch};
+use domain_core::capacity::BacklogSample;
+use domain_core::identity::{LogicalDestinationId, OperatorId};
+use domain_core::instant::DatabaseInstant;
+use domain_core::permission::Permission;
+use domain_core::topic::TopicIdentity;
+use std::time::Duration;
+
+fn id(name: &str) -> LogicalDestinationId {
+    LogicalDestinationId::parse(name).unwrap()
+}
+
+/// A healthy deployment: relays `a` and `b` serve the destination `shop`.
+fn snapshot() -> Snapshot {
+    let mut snapshot = Snapshot::of(OutboxStatus {
+        epoch: Epoch {
+            number: 1,
+            authority: Authority::PollingV2,
+            frozen: false,
+        },
+        fences: Vec::new(),
+        backlog: BacklogSample {
+            at: DatabaseInstant::from_epoch_micros(0),
+            unresolved: 0,
+            oldest: None,
+            store_bytes: 0,
+        },
+        exhausted: 0,
+        held: 0,
+        scopes: 0,
+    });
+    snapshot.knows_relays = true;
+    let inventory = &mut snapshot.deployment.inventory;
+    inventory.relays.extend(["a", "b"].map(|name| LiveRelay {
+        name: name.to_owned(),
+        version: Some("1".to_owned()),
+        leased: true,
+        cluster_id: Some("cluster".to_owned()),
+        destinations: vec!["shop".to_owned()],
+        ..LiveRelay::default()
+    }));
+    inventory.destinations.push(PublishedDestination {
+        name: "shop".to_owned(),
+        topic: "shop.events".to_owned(),
+        partitions: 3,
+        seconds_since_seen: Some(1),
+        replaced: false,
+    });
+    snapshot
+}
+
+fn report(snapshot: &mut Snapshot, relay: usize, code: &str, about: &About, seconds: u64) {
+    let finding = ReportedFinding::new(
+        code,
+        about,
+        "see `countersign bulk list`".to_owned(),
+        seconds,
+    );
+    snapshot.deployment.inventory.relays[relay]
+        .findings
+        .push(finding);
+}
+
+fn subscription(state: &str) -> SubscriptionStatus {
+    SubscriptionStatus {
+        consumer: "billing".to_owned(),
+        topic: "shop.events".to_owned(),
+        group: "billing".to_owned(),
+        identity: TopicIdentity::default(),
+        state: state.to_owned(),
+        reason: None,
+        unread: 0,
+        stored: 0,
+        held: 0,
+        retrying: 0,
+        oldest_retries: Vec::new(),
+        reported_at: None,
+        loss: None,
+    }
+}
+
+fn account(subscription: Option<&str>) -> Account {
+    Account {
+        destination: Some(id("shop")),
+        subscription: subscription.map(str::to_owned),
+        ..Account::default()
+    }
+}
+
+/// The codes of the problems, without the notices.
+fn codes(snapshot: &Snapshot) -> Vec<String> {
+    let problems = of(snapshot, Vec::new()).into_iter();
+    let problems = problems.filter(|one| !one.is_notice);
+    problems.map(|one| one.finding.code).collect()
+}
+
+#[test]
+fn merges_what_several_relays_report_and_keeps_unknown_codes() {
+    let (mut snapshot, outbox) = (snapshot(), About::Whole("outbox"));
+    assert!(codes(&snapshot).is_empty());
+    report(&mut snapshot, 0, "OF_A_LATER_RELEASE", &outbox, 5);
+    report(&mut snapshot, 1, "OF_A_LATER_RELEASE", &outbox, 9);
+    let [problem] = &of(&snapshot, Vec::new())[..] else {
+        panic!("{:?}", codes(&snapshot));
+    };
+    assert_eq!(problem.relays, ["a", "b"]);
+    assert_eq!(problem.finding.seconds, 9);
+    assert_eq!(problem.next[0].command, "countersign bulk list");
+    assert!(!problem.is_notice);
+}
+
+#[test]
+fn prefers_the_store_to_an_outdated_report_and_unpauses_last() {
+    let mut snapshot = snapshot();
+    report(&mut snapshot, 0, "FROZEN", &About::Whole("outbox"), 5);
+    snapshot.outbox.fences.push(Fence::Everything);
+    snapshot.outbox.held = 1;
+    snapshot.accounts.push(Account {
+        missing: 1,
+        ..account(Some("billing"))
+    });
+    assert_eq!(codes(&snapshot), ["TROUBLE", "EVENTS_MISSING", "FENCED"]);
+}
+
+#[test]
+fn is_unhealthy_from_a_topics_replacement_until_its_verification() {
+    let mut snapshot = snapshot();
+    snapshot.deployment.inventory.destinations[0].replaced = true;
+    assert_eq!(codes(&snapshot), ["VERIFICATION_PENDING"]);
+    snapshot.deployment.inventory.destinations[0].replaced = false;
+    snapshot.accounts.push(Account {
+        topic_pending: true,
+        ..account(None)
+    });
+    assert_eq!(codes(&snapshot), ["VERIFICATION_PENDING"]);
+}
+
+#[test]
+fn reports_pending_events_that_no_relay_serves_or_explains() {
+    let mut snapshot = snapshot();
+    snapshot.deployment.depth.destinations.push(Waiting {
+        destination: "shop".to_owned(),
+        events: 1,
+        uncounted: 0,
+        age: Duration::from_secs(61),
+    });
+    assert!(codes(&snapshot).is_empty());
+    snapshot.deployment.inventory.relays[0].version = None;
+    assert_eq!(codes(&snapshot), ["BACKLOG_AGE"]);
+    for relay in &mut snapshot.deployment.inventory.relays {
+        relay.destinations.clear();
+    }
+    let summary = of(&snapshot, Vec::new()).remove(0).summary;
+    assert_eq!(summary, "No relay serves destination shop.");
+    snapshot.deployment.inventory.relays.clear();
+    assert_eq!(codes(&snapshot), ["DOWN"]);
+}
+
+#[test]
+fn a_paused_destination_still_shows_its_missing_topic() {
+    let mut snapshot = snapshot();
+    snapshot.outbox.fences.push(Fence::Destination(id("shop")));
+    snapshot.deployment.inventory.destinations[0].seconds_since_seen = Some(31);
+    assert_eq!(codes(&snapshot), ["DESTINATION_MISSING", "FENCED"]);
+    let first = of(&snapshot, Vec::new()).remove(0).next.remove(0).command;
+    assert!(first.ends_with("--create --topic shop.events --partitions 3"));
+}
+
+#[test]
+fn a_notice_becomes_a_problem_when_events_may_be_affected() {
+    let mut snapshot = snapshot();
+    let billing = About::Subscription("billing".to_owned());
+    report(&mut snapshot, 0, "TOPIC_RECREATED", &billing, 1);
+    snapshot.subscriptions.push(subscription("INACTIVE"));
+    snapshot.accounts.push(account(Some("billing")));
+    assert_eq!(of(&snapshot, Vec::new()).len(), 2);
+    assert!(codes(&snapshot).is_empty());
+    snapshot.accounts[0].in_transit = 1;
+    snapshot.accounts[0].not_checked = Some(NotChecked::NoFilter);
+    assert_eq!(
+        codes(&snapshot),
+        ["TOPIC_RECREATED", "SUBSCRIPTION_UNSERVED"]
+    );
+}
+
+#[test]
+fn a_limited_principal_sees_only_its_destinations() {
+    let mut snapshot = snapshot();
+    report(
+        &mut snapshot,
+        0,
+        "UNAUTHORIZED",
+        &About::Destination(id("shop")),
+        1,
+    );
+    report(&mut snapshot, 0, "TLS_FAILED", &About::Whole("brokers"), 1);
+    snapshot.subscriptions.push(subscription("STALLED"));
+    snapshot.accounts.push(account(None));
+    let problems = of(&snapshot, Vec::new());
+    assert_eq!(problems.len(), 3);
+    let role = Role {
+        permissions: [Permission::Read].into(),
+        destinations: Reach::Only([id("mail")].into()),
+        tenants: Reach::All,
+    };
+    let mut status = Status { snapshot, problems };
+    status.limit_to(&Principal::with_roles(
+        OperatorId::parse("grace").unwrap(),
+        [&role],
+    ));
+    let Status { snapshot, problems } = status;
+    assert!(matches!(&problems[..], [one] if one.finding.code == "TLS_FAILED"));
+    assert!(snapshot.subscriptions.is_empty() && snapshot.accounts.is_empty());
+    assert!(snapshot.deployment.inventory.destinations.is_empty());
+    assert_eq!(snapshot.relays_of("shop").count(), 0);
+}

@@ -75,6 +75,12 @@
       <scope>test</scope>
     </dependency>
     <dependency>
+      <groupId>org.flywaydb</groupId>
+      <artifactId>flyway-database-postgresql</artifactId>
+      <version>11.8.2</version>
+      <scope>test</scope>
+    </dependency>
+    <dependency>
       <groupId>com.standardwebhooks</groupId>
       <artifactId>standardwebhooks</artifactId>
       <version>1.3.0</version>
@@ -83,6 +89,17 @@
   </dependencies>
 
   <build>
+    <resources>
+      <resource>
+        <directory>../../../adapters/outbound/persistence-postgres</directory>
+        <targetPath>countersign/sql</targetPath>
+        <includes>
+          <include>migrations/*.sql</include>
+          <include>src/migrate/*.sql</include>
+          <include>packaged/*.sql</include>
+        </includes>
+      </resource>
+    </resources>
     <plugins>
       <plugin>
         <artifactId>maven-compiler-plugin</artifactId>

@@ -1,0 +1,44 @@
+package countersign
+
+import (
+	"context"
+	"encoding/json"
+	"io/fs"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// PrepareTestDatabase deletes a migrated test database's events and receipts, and publishes the contracts that it
+// lacks. Call it as the schema's owner. It fails on a database on which a relay has run. Destinations get default
+// settings, because the profile is not read.
+func PrepareTestDatabase(ctx context.Context, tx pgx.Tx, contracts fs.FS) error {
+	return prepareTestDatabase(ctx, pgxTransaction{tx}, contracts)
+}
+
+// PrepareTestDatabaseSQL is [PrepareTestDatabase] for database/sql.
+func PrepareTestDatabaseSQL(ctx context.Context, tx SQLTx, contracts fs.FS) error {
+	return prepareTestDatabase(ctx, sqlTransaction{tx}, contracts)
+}
+
+func prepareTestDatabase(ctx context.Context, tx transaction, contracts fs.FS) error {
+	entries, err := fs.ReadDir(contracts, ".")
+	if err != nil {
+		return err
+	}
+	files := map[string]string{}
+	for _, entry := range entries {
+		if name := entry.Name(); strings.HasSuffix(name, ending) || strings.HasSuffix(name, ".toml") {
+			text, err := fs.ReadFile(contracts, name)
+			if err != nil {
+				return err
+			}
+			files[name] = string(text)
+		}
+	}
+	text, err := json.Marshal(files)
+	if err == nil {
+		_, err = tx.query(ctx, "SELECT countersign.prepare_test_database($1::text::json)::text", string(text))
+	}
+	return err
+}

@@ -135,17 +135,17 @@ AS $$
 $$;
 
 -- Validates an event, draws its position and computes its row, for `append` and `append_many` to insert. It runs with
--- their privileges and search path. Changing the results needs a numbered migration that drops the function.
+-- their privileges and search path. `known` is null, or the route as read under the sequence lock.
+-- Changing the results needs a numbered migration that drops the function.
 CREATE OR REPLACE FUNCTION build_event(
     contract text, aggregate_id text, payload text, INOUT sequence bigint, event_index integer, version integer,
     INOUT event_id text, occurred_at timestamptz, correlation_id text, causation_id text,
-    INOUT traceparent text, INOUT tracestate text, tenant_id text, schema_sha256 text,
+    INOUT traceparent text, INOUT tracestate text, tenant_id text, schema_sha256 text, known countersign.outbox_route,
     OUT place bigint, OUT now timestamptz, OUT lane integer, OUT key text, OUT key_hash integer,
     OUT wire_format text, OUT envelope bytea, OUT envelope_sha256 bytea
 ) LANGUAGE plpgsql
 AS $$
 DECLARE
-    known    countersign.outbox_route;
     invalid  boolean;
     scope    bytea;
     members  text;
@@ -156,7 +156,9 @@ BEGIN
     now := clock_timestamp();
     -- READ COMMITTED sees the current route. An older snapshot may not, so it locks the row and gets a serialization
     -- failure if the route has changed.
-    IF current_setting('transaction_isolation') = 'read committed' THEN
+    IF known.open THEN
+        NULL;
+    ELSIF current_setting('transaction_isolation') = 'read committed' THEN
         SELECT * INTO known FROM countersign.outbox_route WHERE contract_id = contract AND payload_version = version;
     ELSE
         SELECT * INTO known FROM countersign.outbox_route WHERE contract_id = contract AND payload_version = version
@@ -267,7 +269,7 @@ CREATE OR REPLACE FUNCTION append(
 AS $$
 DECLARE
     built record := countersign.build_event(contract, aggregate_id, payload, sequence, event_index, version, event_id,
-        occurred_at, correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256);
+        occurred_at, correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256, NULL);
 BEGIN
     -- `insert_events` has the same two statements. Keep them in step.
     IF built.lane IS NOT NULL THEN

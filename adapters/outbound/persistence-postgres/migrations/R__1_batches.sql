@@ -8,6 +8,7 @@ AS $$
 DECLARE
     ids       text[];
     malformed text;
+    first_contract text;
 BEGIN
     SELECT string_agg(CASE WHEN is_object THEN name || ': no such argument' ELSE 'event: must be a JSON object' END, E'\n')
       INTO malformed
@@ -19,21 +20,31 @@ BEGIN
     IF malformed IS NOT NULL THEN
         PERFORM countersign.refuse(malformed);
     END IF;
-    WITH stored AS (
+    first_contract := events -> 0 ->> 'contract';
+    -- Takes the sequence lock before the next statement reads the routes, as `build_event` does. The position stays unused.
+    PERFORM nextval('countersign.outbox_position');
+    WITH route AS MATERIALIZED (
+        -- Most batches have one contract. `build_event` reads the routes of others, and those that it has to lock.
+        SELECT contract_id, payload_version, known FROM countersign.outbox_route AS known
+         WHERE current_setting('transaction_isolation') = 'read committed' AND contract_id = first_contract
+    ), stored AS (
         INSERT INTO countersign.outbox_event (position, aggregate_sequence, created_at, aggregate_event_index, lane,
             payload_version, vouched, contract_id, event_id, partition_key_text, traceparent, tracestate, envelope_sha256,
             envelope_bytes, wire_format, key_hash)
-        SELECT built.place, built.sequence, built.now, coalesce(given.event_index, 0), built.lane, coalesce(given.version, 1),
-               given.schema_sha256 IS NOT NULL, given.contract, built.event_id, built.key, built.traceparent, built.tracestate,
-               built.envelope_sha256, built.envelope, built.wire_format, built.key_hash
-          FROM json_to_recordset(events) AS given (
-                   contract text, aggregate_id text, payload text, sequence bigint, event_index integer, version integer,
-                   event_id text, occurred_at timestamptz, correlation_id text, causation_id text,
-                   traceparent text, tracestate text, tenant_id text, schema_sha256 text),
-               countersign.build_event(
-                   given.contract, given.aggregate_id, given.payload, given.sequence, coalesce(given.event_index, 0),
-                   coalesce(given.version, 1), given.event_id, given.occurred_at, given.correlation_id, given.causation_id,
-                   given.traceparent, given.tracestate, given.tenant_id, given.schema_sha256) AS built
+        SELECT (built).place, (built).sequence, (built).now, event_index, (built).lane, version, vouched, contract,
+               (built).event_id, (built).key, (built).traceparent, (built).tracestate, (built).envelope_sha256,
+               (built).envelope, (built).wire_format, (built).key_hash
+          FROM (SELECT contract, coalesce(event_index, 0), coalesce(version, 1), schema_sha256 IS NOT NULL,
+                       countersign.build_event(
+                           contract, aggregate_id, payload, sequence, coalesce(event_index, 0), coalesce(version, 1), event_id,
+                           occurred_at, correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256,
+                           -- Not a join, which the planner could reorder the events for.
+                           (SELECT known FROM route WHERE contract_id = contract AND payload_version = coalesce(version, 1)))
+                  FROM json_to_recordset(events) AS given (
+                       contract text, aggregate_id text, payload text, sequence bigint, event_index integer, version integer,
+                       event_id text, occurred_at timestamptz, correlation_id text, causation_id text,
+                       traceparent text, tracestate text, tenant_id text, schema_sha256 text)
+               ) AS event (contract, event_index, version, vouched, built)
         RETURNING position, event_id, lane, octet_length(envelope_bytes) AS bytes
     ), queued AS (
         INSERT INTO countersign.outbox_waiting SELECT position >> 16 & 7, lane, bytes, position FROM stored WHERE lane IS NOT NULL

@@ -161,12 +161,12 @@ class Outbox:
                 _, values = self._call(event.contract, event.aggregate_id, event.sequence, event.payload, **event.options)
             except Refused as refused:
                 raise Refused(event.contract, refused.findings, index) from None
-            given = {name: value for name, value in zip(_ARGUMENTS, values) if value is not None}
-            # PostgreSQL's error for this character would quote part of the batch.
+            members.append({name: value for name, value in zip(_ARGUMENTS, values) if value is not None})
+        text = _to_json(members)
+        # PostgreSQL's error for this character would quote part of the batch.
+        for index, given in enumerate(members if "\\u0000" in text else ()):
             if names := [name for name, value in given.items() if isinstance(value, str) and "\0" in value]:
-                raise Refused(event.contract, [f"{name}: must not contain a NUL character" for name in names], index)
-            members.append(given)
-        text = json.dumps(members, default=_plain, ensure_ascii=False, separators=(",", ":"))
+                raise Refused(given["contract"], [f"{name}: must not contain a NUL character" for name in names], index)
         return "SELECT countersign.append_many(%s::text::json)", [text]
 
     def _call(
@@ -184,8 +184,7 @@ class Outbox:
                 contract, [f"contract, version: {contract}.v{version}.schema.json is not in the contracts directory"])
         schema = self._schemas[f"{contract}.v{version}"]
         try:
-            text = payload if isinstance(payload, str) else _pydantic_json(payload) or json.dumps(
-                payload, default=_plain, ensure_ascii=False, separators=(",", ":"))
+            text = payload if isinstance(payload, str) else _pydantic_json(payload) or _to_json(payload)
             findings = schema.check(text)
         except Exception as error:  # whatever it is, the business row must not commit alone
             findings = [f"payload: {error}"]
@@ -235,6 +234,9 @@ def _plain(value: object) -> object:
     if is_dataclass(value):
         return {field.name: getattr(value, field.name) for field in fields(value)}
     raise TypeError(f"{type(value).__name__} is not JSON serializable")
+
+
+_to_json = json.JSONEncoder(default=_plain, ensure_ascii=False, separators=(",", ":")).encode
 
 
 def _told(error: BaseException, contract: str) -> Exception | None:

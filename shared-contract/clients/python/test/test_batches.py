@@ -5,6 +5,7 @@ import os
 import re
 import subprocess
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
 from datetime import datetime
 from typing import Any
 
@@ -112,6 +113,23 @@ def test_a_freeze_keeps_its_sqlstate(connection: psycopg.Connection) -> None:
     with pytest.raises(psycopg.Error) as error:
         connection.execute(APPEND_MANY, [json.dumps([VALID])])
     assert error.value.sqlstate == "CS002"
+
+
+@pytest.mark.parametrize("isolation, code", [("READ COMMITTED", "CS002"), ("REPEATABLE READ", "40001")])
+def test_a_batch_that_waited_for_a_freeze_sees_it(
+    url: str, connection: psycopg.Connection, query: Callable[..., list[Any]], isolation: str, code: str,
+) -> None:
+    connection.execute(f"SET TRANSACTION ISOLATION LEVEL {isolation}")
+    with ThreadPoolExecutor() as threads, psycopg.connect(url) as operator:
+        operator.execute("SELECT countersign.hold_appends(); UPDATE countersign.outbox_gate SET admission = 'FROZEN'")
+        batch = threads.submit(connection.execute, APPEND_MANY, [json.dumps([VALID])])
+        while not batch.done() and query("SELECT pg_blocking_pids(%s)", [connection.info.backend_pid]) == [[]]:
+            wait([batch], timeout=0.02)
+        operator.commit()
+        error = batch.exception()
+        connection.rollback()
+        operator.execute("UPDATE countersign.outbox_gate SET admission = 'OPEN'")
+    assert getattr(error, "sqlstate", None) == code
 
 
 def test_newest_version_replaces_only_the_default(connection: psycopg.Connection) -> None:

@@ -10,3 +10,81 @@ pub fn is_traceparent(text: &str) -> bool {
 pub fn is_tracestate(text: &str) -> bool {
     text.len() <= 512 && text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
 }
+
+/// Returns the `traceparent` and `tracestate` to send. An unusable header is dropped, and is never an error.
+#[doc(hidden)]
+pub fn normalize(
+    traceparent: Option<&str>,
+    tracestate: Option<&str>,
+) -> (Option<String>, Option<String>) {
+    let Some(traceparent) = traceparent.and_then(normalize_traceparent) else {
+        return (None, None);
+    };
+    (Some(traceparent), tracestate.and_then(normalize_tracestate))
+}
+
+/// Whether a header is worth parsing. The longest valid `tracestate` has 16,447 characters plus white space.
+fn is_trace_header(text: &str) -> bool {
+    text.len() <= 32_768 && text.bytes().all(|byte| matches!(byte, b'\t' | b' '..=b'~'))
+}
+
+/// A later version is downgraded to version 00, which keeps its ids and its sampled flag.
+fn normalize_traceparent(header: &str) -> Option<String> {
+    if !is_trace_header(header) {
+        return None;
+    }
+    let (known, rest) = header.trim_ascii().split_at_checked(55)?;
+    let is_zero = |id: &str| id.bytes().all(|byte| byte == b'0');
+    if !is_traceparent(known) || is_zero(&known[3..35]) || is_zero(&known[36..52]) {
+        return None;
+    }
+    match &known[..2] {
+        "ff" => None,
+        "00" => rest.is_empty().then(|| known.to_owned()),
+        _ => {
+            let sampled = u8::from_str_radix(&known[53..], 16).ok()? & 1;
+            (rest.is_empty() || rest.starts_with('-'))
+                .then(|| format!("00{}0{sampled}", &known[2..53]))
+        }
+    }
+}
+
+/// Up to 512 printable characters are kept as they are. Otherwise white space is removed, and then whole members until
+/// the rest fits: those over 128 characters first, and always from the end.
+fn normalize_tracestate(header: &str) -> Option<String> {
+    if !header.is_empty() && is_tracestate(header) {
+        return Some(header.to_owned());
+    }
+    if !is_trace_header(header) {
+        return None;
+    }
+    let mut members: Vec<_> = header
+        .split(',')
+        .map(str::trim_ascii)
+        .filter(|member| !member.is_empty() && !member.contains('\t'))
+        .take(32)
+        .collect();
+    while !is_tracestate(&members.join(",")) {
+        let long = members.iter().rposition(|member| member.len() > 128);
+        members.remove(long.unwrap_or(members.len() - 1));
+    }
+    (!members.is_empty()).then(|| members.join(","))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drops_headers_over_32_kib() {
+        let parent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+        let padded = |text: &str, length: usize| text.to_owned() + &" ".repeat(length - text.len());
+        let kept = normalize(Some(&padded(parent, 32_768)), Some(&padded("a=1", 32_768)));
+        assert_eq!(kept, (Some(parent.to_owned()), Some("a=1".to_owned())));
+        assert_eq!(
+            normalize(Some(parent), Some(&padded("a=1", 32_769))).1,
+            None
+        );
+        assert_eq!(normalize(Some(&padded(parent, 32_769)), None).0, None);
+    }
+}

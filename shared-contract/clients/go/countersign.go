@@ -106,11 +106,19 @@ func CorrelationID(id string) Option { return say("correlation_id", id) }
 // CausationID identifies the event or command that caused this event.
 func CausationID(id string) Option { return say("causation_id", id) }
 
-// Traceparent sets the W3C Trace Context traceparent.
-func Traceparent(parent string) Option { return say("traceparent", parent) }
+// Traceparent sets the W3C Trace Context traceparent. An invalid one is dropped.
+func Traceparent(parent string) Option { return traceHeader("traceparent", parent) }
 
-// Tracestate sets the W3C Trace Context tracestate.
-func Tracestate(state string) Option { return say("tracestate", state) }
+// Tracestate sets the W3C Trace Context tracestate. A long one is truncated.
+func Tracestate(state string) Option { return traceHeader("tracestate", state) }
+
+// traceHeader drops a header that PostgreSQL might not accept as text. The database normalizes the others.
+func traceHeader(name, value string) Option {
+	if strings.ContainsFunc(value, func(r rune) bool { return r != '\t' && (r < ' ' || r > '~') }) {
+		return func(arguments pgx.NamedArgs) { delete(arguments, name) }
+	}
+	return say(name, value)
+}
 
 // TenantID sets the event's tenant.
 func TenantID(id string) Option { return say("tenant_id", id) }

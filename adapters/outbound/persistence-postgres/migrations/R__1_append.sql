@@ -87,12 +87,6 @@ CREATE OR REPLACE FUNCTION is_visible(value text) RETURNS boolean
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN octet_length(value) <= 256 AND value ~ '^[!-~]+( [!-~]+)*$' COLLATE "C" OR is_visible_text(value);
 
--- Validates the shape of a W3C `traceparent` header.
-CREATE OR REPLACE FUNCTION is_traceparent(value text) RETURNS boolean
-    LANGUAGE sql IMMUTABLE PARALLEL SAFE
-    RETURN value LIKE '__-________________________________-________________-__'
-        AND value ~ '^[0-9a-f]+-[0-9a-f]+-[0-9a-f]+-[0-9a-f]+$' COLLATE "C";
-
 -- Lists every reason why `append` rejected an event, naming the field and its limit but never the value (A4). Keep the
 -- conditions in step with `build_event`.
 CREATE OR REPLACE FUNCTION findings(
@@ -126,8 +120,6 @@ AS $$
         (tenant_id IS NULL AND d.tenants = 'required', 'tenant_id: missing; this outbox requires a tenant on every event'),
         (tenant_id IS NOT NULL AND d.tenants = 'forbidden', 'tenant_id: not allowed; this outbox forbids tenants'),
         (occurred_at < '0001-01-01Z' OR occurred_at >= '10000-01-01Z', 'occurred_at: the year must be between 1 and 9999'),
-        (NOT is_traceparent(traceparent), 'traceparent: must be a valid W3C Trace Context header'),
-        (tracestate ~ '[^ -~]' COLLATE "C" OR octet_length(tracestate) > 512, 'tracestate: must be at most 512 printable ASCII characters'),
         (findings.schema_sha256 <> c.schema_sha256 AND findings.schema_sha256 IS DISTINCT FROM r.schema_json_sha256,
             'schema_sha256: does not match the published schema')
     ) AS checked (wrong, finding)
@@ -168,11 +160,11 @@ BEGIN
     -- Optional arguments therefore have their own branches. An absent argument or unknown contract yields null.
     IF num_nonnulls(correlation_id, causation_id, tenant_id, occurred_at, traceparent, tracestate) > 0 THEN
         IF traceparent IS NOT NULL OR tracestate IS NOT NULL THEN
-            invalid := NOT countersign.is_traceparent(traceparent)
-                OR tracestate ~ '[^ -~]' COLLATE "C" OR octet_length(tracestate) > 512;
+            traceparent := countersign.normalize_traceparent(traceparent);
+            tracestate := CASE WHEN traceparent IS NOT NULL THEN countersign.normalize_tracestate(tracestate) END;
         END IF;
         IF correlation_id IS NOT NULL OR causation_id IS NOT NULL OR occurred_at IS NOT NULL THEN
-            invalid := invalid OR NOT countersign.is_token(correlation_id, 128) OR NOT countersign.is_token(causation_id, 128)
+            invalid := NOT countersign.is_token(correlation_id, 128) OR NOT countersign.is_token(causation_id, 128)
                 OR occurred_at < '0001-01-01Z' OR occurred_at >= '10000-01-01Z';
             members := '","causationId":"' || causation_id;
         END IF;

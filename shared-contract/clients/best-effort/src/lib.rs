@@ -190,10 +190,11 @@ impl BestEffort {
             tenant_id: metadata.tenant_id.as_deref(),
             payload: &payload,
         };
-        let (traceparent, tracestate) = (
+        let (traceparent, tracestate) = domain_core::trace::normalize(
             metadata.traceparent.as_deref(),
             metadata.tracestate.as_deref(),
         );
+        let (traceparent, tracestate) = (traceparent.as_deref(), tracestate.as_deref());
         let record = record(&envelope, &route.format, traceparent, tracestate).map_err(invalid)?;
 
         let mut attempt = Attempt {

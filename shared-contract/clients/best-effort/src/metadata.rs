@@ -1,7 +1,6 @@
 //! The optional fields of an event.
 
 use domain_core::identity::{CausationId, CorrelationId, EventId, TenantId, TenantMode};
-use domain_core::trace::{is_traceparent, is_tracestate};
 
 /// The optional fields of an event. They have the same limits as in the outbox.
 #[derive(Debug, Clone, Default)]
@@ -39,20 +38,6 @@ impl Metadata {
         ];
         let mut problems: Vec<_> = ids.iter().flatten().map(ToString::to_string).collect();
         problems.extend(tenants.refusal(self.tenant_id.is_some()).map(str::to_owned));
-        if self
-            .traceparent
-            .as_deref()
-            .is_some_and(|text| !is_traceparent(text))
-        {
-            problems.push("traceparent: must be a valid W3C Trace Context header".to_owned());
-        }
-        if self
-            .tracestate
-            .as_deref()
-            .is_some_and(|text| !is_tracestate(text))
-        {
-            problems.push("tracestate: must be at most 512 printable ASCII characters".to_owned());
-        }
         if problems.is_empty() {
             Ok(())
         } else {

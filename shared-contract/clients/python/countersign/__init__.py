@@ -197,13 +197,20 @@ class Outbox:
             "SELECT countersign.append(%s, %s::text, %s, %s::bigint, %s::integer, %s::integer, %s::text,"
             " %s::timestamptz, %s::text, %s::text, %s, %s, %s::text, %s)",
             [contract, _text(aggregate_id), text, sequence, event_index, version, _text(event_id), occurred_at,
-             _text(correlation_id), _text(causation_id), traceparent, tracestate, _text(tenant_id), schema.sha256],
+             _text(correlation_id), _text(causation_id), _trace_header(traceparent), _trace_header(tracestate),
+             _text(tenant_id), schema.sha256],
         )
 
 
 def _text(value: Id | None) -> Id | None:
     """An id as a string, which asyncpg requires. The driver accepts or rejects any other type."""
     return str(value) if type(value) is int or isinstance(value, UUID) else value
+
+
+def _trace_header(value: object) -> str | None:
+    """Drops a trace header that the driver might not send. The database normalizes the others."""
+    text = value.decode("latin-1") if isinstance(value, bytes) else value  # as ASGI and Kafka clients give headers
+    return text if isinstance(text, str) and re.fullmatch(r"[\t -~]*", text) else None
 
 
 def _pydantic_json(value: Any) -> str | None:

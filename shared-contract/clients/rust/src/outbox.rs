@@ -131,7 +131,7 @@ impl Outbox {
         self.with(|outbox| outbox.causation_id = Some(id.to_string()))
     }
 
-    /// The W3C trace context that the event belongs to; an empty state is none.
+    /// The W3C trace context that the event belongs to. An unusable header is dropped, and never fails the append.
     #[must_use]
     pub fn trace(&self, traceparent: impl Display, tracestate: impl Display) -> Self {
         let state = tracestate.to_string();

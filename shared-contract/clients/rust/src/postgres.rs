@@ -51,11 +51,16 @@ async fn append(connection: &mut PgConnection, event: &Append<'_>) -> Result<(),
         .bind(event.occurred_at.map(epoch_micros))
         .bind(event.correlation_id)
         .bind(event.causation_id)
-        .bind(event.traceparent)
-        .bind(event.tracestate)
+        .bind(trace_header(event.traceparent))
+        .bind(trace_header(event.tracestate))
         .bind(event.tenant_id)
         .bind(event.schema_sha256);
     query.execute(connection).await.map(|_| ()).map_err(refusal)
+}
+
+/// The database normalizes trace context, but a NUL character would fail the statement before that.
+fn trace_header(header: Option<&str>) -> Option<&str> {
+    header.filter(|header| !header.contains('\0'))
 }
 
 async fn append_many(connection: &mut PgConnection, events: &[Append<'_>]) -> Result<(), Error> {
@@ -73,8 +78,8 @@ async fn append_many(connection: &mut PgConnection, events: &[Append<'_>]) -> Re
             "event_id": event.event_id,
             "correlation_id": event.correlation_id,
             "causation_id": event.causation_id,
-            "traceparent": event.traceparent,
-            "tracestate": event.tracestate,
+            "traceparent": trace_header(event.traceparent),
+            "tracestate": trace_header(event.tracestate),
             "tenant_id": event.tenant_id,
             "schema_sha256": event.schema_sha256,
         })

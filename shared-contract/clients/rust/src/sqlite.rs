@@ -12,7 +12,7 @@ use domain_core::identity::{
     AggregateId, AggregateSequence, CausationId, CorrelationId, EventId, EventIndex, IdentityError,
     SYSTEM_SCOPE, TenantId, TenantMode,
 };
-use domain_core::trace::{is_traceparent, is_tracestate};
+use domain_core::trace;
 use shared_contract::findings::Findings;
 use shared_contract::json;
 use sqlx::sqlite::SqliteRow;
@@ -126,6 +126,7 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
         );
         return Err(Error::Refused(finding.into()));
     }
+    let (traceparent, tracestate) = trace::normalize(event.traceparent, event.tracestate);
     let insert = sqlx::query(APPEND)
         .bind(position)
         .bind(envelope.sequence)
@@ -137,8 +138,8 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
         .bind(id)
         .bind(event.event_id)
         .bind(key.as_str())
-        .bind(event.traceparent)
-        .bind(event.tracestate)
+        .bind(traceparent)
+        .bind(tracestate)
         .bind(envelope_sha256(&document).as_bytes().to_vec())
         .bind(document);
     insert.execute(connection).await?;
@@ -197,8 +198,6 @@ fn findings(
             occurred_at.is_none_or(|at| YEARS.contains(&at)),
             OCCURRED_AT,
         ),
-        (event.traceparent.is_none_or(is_traceparent), TRACEPARENT),
-        (event.tracestate.is_none_or(is_tracestate), TRACESTATE),
         (
             vouched.is_none() || vouched == schema || same_json()?,
             SCHEMA,
@@ -222,8 +221,6 @@ const CONNECTION: &str = "connection: foreign keys must be enabled (PRAGMA forei
     could commit after a rejected event";
 const PAYLOAD: &str = "payload: must be a well-formed JSON object without duplicate keys, NUL characters or unpaired surrogates";
 const OCCURRED_AT: &str = "occurred_at: the year must be between 1 and 9999";
-const TRACEPARENT: &str = "traceparent: must be a valid W3C Trace Context header";
-const TRACESTATE: &str = "tracestate: must be at most 512 printable ASCII characters";
 const SCHEMA: &str = "schema_sha256: does not match the published schema";
 
 fn wrong<T>(field: &str, parsed: Result<T, IdentityError>) -> Option<String> {

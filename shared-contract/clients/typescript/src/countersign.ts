@@ -185,16 +185,22 @@ export class Outbox {
     }
     // PostgreSQL would abort the transaction before the append starts, which some frameworks report as a commit.
     const texts = { aggregate_id: aggregateId, sequence, event_id: eventId, correlation_id: correlationId,
-      causation_id: causationId, traceparent, tracestate, tenant_id: tenantId };
+      causation_id: causationId, tenant_id: tenantId };
     const withNul = Object.entries(texts).filter(([, value]) => typeof value === "string" && value.includes("\0"));
     if (withNul.length > 0) {
       return withNul.map(([name]) => `${name}: must not contain a NUL character`).join("\n");
     }
     return [
       contract, aggregateId, text, sequence, eventIndex, version, eventId, occurredAt, correlationId, causationId,
-      traceparent, tracestate, tenantId, schema.sha256,
+      traceHeader(traceparent), traceHeader(tracestate), tenantId, schema.sha256,
     ];
   }
+}
+
+/** Drops a trace header that the driver might not send. The database normalizes the others. */
+function traceHeader(value: unknown): string | undefined {
+  const text = Buffer.isBuffer(value) ? value.toString("latin1") : value; // as Kafka clients give headers
+  return typeof text === "string" && !/[^\t -~]/.test(text) ? text : undefined;
 }
 
 /** An argument as a member of a batch. An unpaired surrogate is replaced, as a driver does in a parameter. */

@@ -103,6 +103,24 @@ test("a valid append makes its bytes", async () => {
   }
 });
 
+test("stores the golden trace context", async () => {
+  const cases = golden("trace-context.json");
+  const [parent] = cases[0].given;
+  cases.push(
+    { name: "buffers", given: [Buffer.from(parent), Buffer.from("a=1")], stored: [parent, "a=1"] },
+    { name: "other types", given: [7, {}], stored: [null, null] });
+  for (const { name, given: [traceparent, tracestate], stored } of cases) {
+    const event = { contract: "shop.order.placed", aggregateId: "a", payload: { total: 1 } };
+    const options = { version: 2, traceparent, tracestate };
+    const { rows } = await undone(async (client) => {
+      await outbox.append(client, event.contract, event.aggregateId, null, event.payload, options);
+      await outbox.appendMany(client, [{ ...event, ...options }]);
+      return client.query({ text: "SELECT traceparent, tracestate FROM countersign.outbox_event", rowMode: "array" });
+    });
+    assert.deepEqual(rows, [stored, stored], name);
+  }
+});
+
 test("an invalid append is refused by name", async () => {
   const cases = refused.filter((one: Case) => !one.append.schema_sha256);
   assert.ok(cases.length > 70);

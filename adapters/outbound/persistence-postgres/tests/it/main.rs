@@ -21,3 +21,4 @@ mod republish;
 mod resend;
 mod rights;
 mod together;
+mod trace_context;

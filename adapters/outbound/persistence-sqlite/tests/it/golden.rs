@@ -123,3 +123,28 @@ fn every_invalid_append_is_refused_by_name() {
         assert!(cases.len() > 70);
     });
 }
+
+#[test]
+fn stores_the_golden_trace_context() {
+    place::run(&contracts(), async |place| {
+        for case in golden("trace-context.json").as_array().expect("cases") {
+            let event = Append {
+                traceparent: case["given"][0].as_str(),
+                tracestate: case["given"][1].as_str(),
+                ..place::append("shop.order.placed", 1, "{}")
+            };
+            let mut tx = place.business.begin().await.expect("begun");
+            tx.append(&event).await.expect("appended");
+            let stored = "SELECT traceparent, tracestate FROM outbox_event";
+            let stored = sqlx::query_as::<_, (Option<String>, Option<String>)>(stored);
+            let stored = stored.fetch_one(&mut *tx).await.expect("stored");
+            tx.rollback().await.expect("rolled back");
+            assert_eq!(
+                serde_json::json!(stored),
+                case["stored"],
+                "{}",
+                case["name"]
+            );
+        }
+    });
+}

@@ -118,6 +118,9 @@ async fn an_acknowledged_event_is_a_valid_envelope_and_a_rejected_one_is_not_rep
     let metadata = Metadata {
         event_id: Some("e-1".into()),
         tenant_id: Some("acme".into()),
+        // Invalid, so neither header is sent.
+        traceparent: Some("00-1".into()),
+        tracestate: Some("a=1".into()),
         ..Metadata::default()
     };
     let outcome = publisher
@@ -181,7 +184,6 @@ async fn misuse_is_an_error_and_sends_nothing() {
     let secret = Some("secret value".to_owned());
     let bad = Metadata {
         tenant_id: Some("acme".into()),
-        traceparent: secret.clone(),
         causation_id: secret,
         ..Metadata::default()
     };
@@ -203,7 +205,7 @@ async fn misuse_is_an_error_and_sends_nothing() {
         (publisher.publish("", &viewed("/")).await, &["aggregate"]),
         (
             publisher.publish_with("v-1", &viewed("/"), &bad).await,
-            &["tenant", "traceparent", "causation"],
+            &["tenant", "causation"],
         ),
     ] {
         let message = result.unwrap_err().to_string();

@@ -92,6 +92,38 @@ fn every_invalid_append_is_refused_by_name() {
     });
 }
 
+#[test]
+fn stores_the_golden_trace_context() {
+    static PLACED: Contract = Contract::new("shop.order.placed", 1, "");
+    with_outbox("trace", |pool| async move {
+        for case in golden("trace-context.json").as_array().expect("cases") {
+            let event = |event_id| Append {
+                contract: &PLACED,
+                aggregate_id: "a",
+                sequence: None,
+                event_id,
+                payload: "{}",
+                schema_sha256: None,
+                index: 0,
+                occurred_at: None,
+                correlation_id: None,
+                causation_id: None,
+                traceparent: case["given"][0].as_str(),
+                tracestate: case["given"][1].as_str(),
+                tenant_id: None,
+            };
+            let mut tx = pool.begin().await.expect("begun");
+            tx.append(&event("single")).await.expect("appended");
+            tx.append_many(&[event("batch")]).await.expect("appended");
+            let stored = "SELECT traceparent, tracestate FROM countersign.outbox_event";
+            let stored = sqlx::query_as::<_, (Option<String>, Option<String>)>(stored);
+            let stored = stored.fetch_all(&mut *tx).await.expect("stored");
+            let expected = serde_json::json!([case["stored"], case["stored"]]);
+            assert_eq!(serde_json::json!(stored), expected, "{}", case["name"]);
+        }
+    });
+}
+
 #[derive(Serialize, Event)]
 #[event("shop.order.placed")]
 struct Order(Value);

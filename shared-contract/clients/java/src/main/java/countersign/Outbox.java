@@ -123,12 +123,17 @@ public final class Outbox {
 
     /** The W3C Trace Context header of this name. */
     public Outbox traceparent(String parent) {
-        return say("traceparent", parent);
+        return say("traceparent", traceHeader(parent));
     }
 
     /** The W3C Trace Context header of this name. */
     public Outbox tracestate(String state) {
-        return say("tracestate", state);
+        return say("tracestate", traceHeader(state));
+    }
+
+    /** Drops a trace header that the driver might alter or not send. The database normalizes the others. */
+    private static String traceHeader(String value) {
+        return value != null && value.chars().allMatch(c -> c == '\t' || c >= ' ' && c <= '~') ? value : null;
     }
 
     /** The event's tenant. */

@@ -155,6 +155,26 @@ class OutboxTest {
                 given.get("sequence").asLong(), given.get("payload").asString());
     }
 
+    @Test
+    void storesTheGoldenTraceContext() throws SQLException {
+        for (JsonNode one : golden("trace-context.json")) {
+            String name = one.get("name").asString();
+            Outbox traced = outbox.version(2)
+                    .traceparent(one.at("/given/0").stringValue()).tracestate(one.at("/given/1").stringValue());
+            traced.append(connection, "shop.order.placed", "a", Map.of("total", 1));
+            outbox.appendMany(connection, List.of(traced.event("shop.order.placed", "a", Map.of("total", 1))));
+            try (var statement = connection.createStatement()) {
+                var rows = statement.executeQuery("SELECT traceparent, tracestate FROM countersign.outbox_event");
+                for (int row = 0; row < 2; row++) {
+                    assertTrue(rows.next(), name);
+                    assertEquals(one.at("/stored/0").stringValue(), rows.getString(1), name);
+                    assertEquals(one.at("/stored/1").stringValue(), rows.getString(2), name);
+                }
+            }
+            connection.rollback();
+        }
+    }
+
     static Stream<JsonNode> vectors() {
         return VALID.get("vectors").valueStream();
     }

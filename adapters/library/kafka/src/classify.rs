@@ -37,6 +37,9 @@ fn explanation(code: Code) -> Option<&'static str> {
             "the record's timestamp is outside the topic's message.timestamp.before.max.ms or \
              message.timestamp.after.max.ms; correct the clock or raise the limit",
         ),
+        Code::MessageBatchTooLarge => {
+            Some("the topic's segment.bytes must be larger than the record")
+        }
         Code::InvalidRecord => Some(
             "check the broker's record validation, and that a record for a compacted topic has a key",
         ),
@@ -44,8 +47,8 @@ fn explanation(code: Code) -> Option<&'static str> {
     }
 }
 
-/// Whether a refusal names the record, or the batch that it was in. A record's time is this machine's, which the clocks or
-/// the topic's rules are to blame for.
+/// Whether a refusal names the record, or the batch that it was in. `InvalidTimestamp` does not, because only the
+/// sender knows whether the timestamp came from the event or from this host's clock.
 pub fn names_record(code: Code) -> bool {
     matches!(
         code,

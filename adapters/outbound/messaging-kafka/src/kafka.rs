@@ -397,7 +397,13 @@ impl Parts {
         let end = match landing.trouble {
             None if landing.offsets.len() == batch.events.len() => BatchOutcome::Complete,
             None => BatchOutcome::Short,
-            Some(trouble) => self.judge(&producer, role, batch.lane.number, since, trouble),
+            Some(trouble) => {
+                let unacknowledged = batch.events.iter().skip(landing.offsets.len());
+                let unacknowledged =
+                    unacknowledged.filter_map(|event| records.get(&event.position));
+                let trouble = trouble.blame_timestamp(unacknowledged);
+                self.judge(&producer, role, batch.lane.number, since, trouble)
+            }
         };
         PublishResult {
             offsets: landing.offsets,

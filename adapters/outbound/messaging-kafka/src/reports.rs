@@ -6,6 +6,7 @@
 
 use crate::cluster::ClusterStatus;
 use crate::usage::Told;
+use application_core::wire::WireRecord;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use library_kafka::{Phase, failure, message_status, provider_refusal};
 use rdkafka::client::ClientContext;
@@ -34,6 +35,27 @@ pub(crate) struct Landing {
 pub(crate) struct Trouble {
     pub(crate) code: Code,
     pub(crate) failure: Failure,
+}
+
+impl Trouble {
+    /// Treats a rejected timestamp as an invalid record if one of the unacknowledged `records` set its own. Any other
+    /// timestamp is this host's time, and a wrong clock must stall the lane instead of failing every event.
+    pub(crate) fn blame_timestamp<'r>(
+        self,
+        records: impl IntoIterator<Item = &'r WireRecord>,
+    ) -> Self {
+        // librdkafka replaces 0 with the current time.
+        let has_own = |record: &WireRecord| record.timestamp.is_some_and(|millis| millis != 0);
+        if self.code != Code::InvalidTimestamp || !records.into_iter().any(has_own) {
+            return self;
+        }
+        let reason = "InvalidTimestamp: the timestamp in the event's payload is outside the topic's \
+                      message.timestamp.before.max.ms or message.timestamp.after.max.ms";
+        Self {
+            code: Code::InvalidRecord,
+            failure: Failure::new(self.failure.certainty, FailureClass::RecordRefused, reason),
+        }
+    }
 }
 
 /// Names one record to the client: the flight's number and the record's place in it.

@@ -3,11 +3,13 @@
 mod consumers;
 mod keys;
 mod records;
+mod rejections;
 mod sdks;
 mod settings;
 
 use crate::scene::{LIMIT, Scene, consumer, eventually, leaders};
 use domain_core::lane::partition_of;
+use rdkafka::admin::{AdminOptions, AlterConfig, ResourceSpecifier};
 use rdkafka::message::{Headers as _, Message as _};
 use sqlx::{AssertSqlSafe, Executor as _};
 use std::time::{Duration, Instant};
@@ -102,6 +104,29 @@ pub(crate) fn add_contract(scene: &Scene, name: &str, terms: &str) {
     std::fs::write(file("toml"), terms).unwrap();
     std::fs::write(file("schema.json"), ANY_OBJECT).unwrap();
     scene.run(&["contracts", "lock"]);
+}
+
+/// Replaces the topic's own settings, and waits until the broker reports them.
+pub(crate) async fn alter_topic(scene: &Scene, settings: &[(&str, &str)]) {
+    let (admin, options) = (scene.admin(), AdminOptions::new());
+    let topic = ResourceSpecifier::Topic(&scene.topic);
+    let mut change = AlterConfig::new(topic);
+    change.entries.extend(settings.iter().copied());
+    let altered = admin.alter_configs([&change], &options).await.unwrap();
+    assert!(altered[0].is_ok(), "{altered:?}");
+    eventually("the topic has its new settings", async || {
+        let described = admin
+            .describe_configs([&topic], &options)
+            .await
+            .ok()?
+            .pop()?
+            .ok()?;
+        let is_set = |(name, value): &(&str, &str)| {
+            described.get(name).and_then(|entry| entry.value.as_deref()) == Some(*value)
+        };
+        settings.iter().all(is_set).then_some(())
+    })
+    .await;
 }
 
 pub(crate) async fn sql(scene: &Scene, statements: &str) {

@@ -29,12 +29,13 @@ impl BestEffortBroker for Kafka {
             certainty: Certainty::NotAccepted,
             ..failure
         })?;
-        let mut record = formatted_record(&topic, 0, record);
-        record.partition = None;
-        let landing = producer.send_one(record).landing().await;
+        let mut sent = formatted_record(&topic, 0, record);
+        sent.partition = None;
+        let landing = producer.send_one(sent).landing().await;
         match (landing.offsets.first(), landing.trouble) {
             (Some(offset), _) => Ok(*offset),
             (None, Some(trouble)) => {
+                let trouble = trouble.blame_timestamp([record]);
                 if !names_record(trouble.code) {
                     // Closing the producer stops its own retries of the record.
                     parts.retire(&producer, Role::Aside);

@@ -2,14 +2,17 @@
 
 use crate::sending::event;
 use crate::shared_topic::{LOW_LIMIT, SharedTopic, batch, lane, probe_until};
+use crate::world::configuration;
 use application_core::relay::best_effort::BestEffortBroker as _;
 use application_core::relay::ports::{Batch, BatchOutcome, Broker as _};
 use application_core::wire::WireRecord;
 use domain_core::failure::{Certainty, Failure, FailureClass};
+use outbound_messaging_kafka::{Connection, Kafka, Security, TopicBinding};
+use rdkafka::mocking::MockCluster;
+use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 
-/// librdkafka frees the broker's own message before the delivery report, so a reason that quotes it is garbage.
 #[tokio::test(flavor = "multi_thread")]
-async fn reports_a_rejected_timestamp_with_its_remedy() {
+async fn refuses_a_record_whose_own_timestamp_is_rejected() {
     let topic = SharedTopic::new(1, &[("message.timestamp.before.max.ms", "3600000")]).await;
     let kafka = topic.adapter();
     probe_until(&kafka, None).await;
@@ -19,9 +22,9 @@ async fn reports_a_rejected_timestamp_with_its_remedy() {
     };
     let expected = Failure::new(
         Certainty::NotAccepted,
-        FailureClass::DestinationChanged,
-        "InvalidTimestamp (Broker: Invalid timestamp): the record's timestamp is outside the topic's \
-         message.timestamp.before.max.ms or message.timestamp.after.max.ms; correct the clock or raise the limit",
+        FailureClass::RecordRefused,
+        "InvalidTimestamp: the timestamp in the event's payload is outside the topic's \
+         message.timestamp.before.max.ms or message.timestamp.after.max.ms",
     );
     let sent = kafka.send_once(&lane(0).destination, &old).await;
     assert_eq!(sent, Err(expected.clone()));
@@ -31,12 +34,44 @@ async fn reports_a_rejected_timestamp_with_its_remedy() {
             ..batch(0, vec![event(1, 10)])
         };
         let published = kafka.publish_formatted(shipment, [(1, old.clone())].into());
+        assert_eq!(published.await.end, BatchOutcome::Refused(expected.clone()));
+    }
+    assert_eq!(topic.records(0), []);
+}
+
+/// The mock broker's answer stands in for a host with a wrong clock.
+#[tokio::test(flavor = "multi_thread")]
+async fn reports_a_rejected_timestamp_with_its_remedy() {
+    let cluster = MockCluster::new(1).expect("mock cluster");
+    cluster.create_topic("events", 1, 1).expect("created");
+    let errors = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_TIMESTAMP; 2];
+    cluster.request_errors(RDKafkaApiKey::Produce, &errors);
+    let topics = [("shop-events", "events", TopicBinding::MESSAGE_BYTES)];
+    let brokers = vec![cluster.bootstrap_servers()];
+    let mut configuration = configuration(brokers, Security::Plaintext, &topics);
+    configuration.connection.timeout = Connection::TIMEOUT;
+    let kafka = Kafka::start(configuration).expect("valid");
+    let expected = Failure::new(
+        Certainty::NotAccepted,
+        FailureClass::DestinationChanged,
+        "InvalidTimestamp (Broker: Invalid timestamp): the record's timestamp is outside the topic's \
+         message.timestamp.before.max.ms or message.timestamp.after.max.ms; correct the clock or raise the limit",
+    );
+    for timestamp in [None, Some(0)] {
+        let record = WireRecord {
+            timestamp,
+            ..WireRecord::default()
+        };
+        let isolated = Batch {
+            alone: true,
+            ..batch(0, vec![event(1, 10)])
+        };
+        let published = kafka.publish_formatted(isolated, [(1, record)].into());
         match published.await.end {
             BatchOutcome::Failed(fault) => assert_eq!(fault.failure, expected),
             end => panic!("{end:?}"),
         }
     }
-    assert_eq!(topic.records(0), []);
 }
 
 /// The valid records of the batch fail too, which must not read as an outage.

@@ -1,0 +1,136 @@
+//! A record that Kafka rejects fails only its own event, in every wire format.
+
+use super::{
+    REASON, add_contract, alter_topic, append, configure, read, sql, wait_for_state,
+    wait_until_delivered,
+};
+use crate::scene::{PARTITIONS, Scene};
+use domain_core::lane::partition_of;
+use serde_json::json;
+
+const HOUR: i64 = 3_600_000;
+
+/// Texts that share a partition, whether as a record key or as an aggregate id.
+fn keys_of_one_partition() -> impl Iterator<Item = String> {
+    let keys = (0..u32::MAX).map(|number| format!("k-{number}"));
+    keys.filter(|key| partition_of(key.as_bytes(), PARTITIONS) == 0)
+}
+
+async fn assert_rejected(scene: &Scene, id: &str, class: &str, reason: &str) {
+    wait_for_state(scene, id, "EXHAUSTED").await;
+    let shown = scene.run(&["events", "show", id]);
+    assert!(shown.contains(class) && shown.contains(reason), "{shown}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fails_only_the_invalid_records_of_a_partition() {
+    let scene = Scene::migrated().await;
+    let limits = [
+        ("cleanup.policy", "compact"),
+        ("message.timestamp.before.max.ms", "3600000"),
+        ("message.timestamp.after.max.ms", "3600000"),
+    ];
+    alter_topic(&scene, &limits).await;
+    configure(&scene, "format = \"record\"\ncompaction = \"allowed\"");
+    add_contract(&scene, "legacy.row", "");
+    scene.run(&["contracts", "publish"]);
+
+    let now = i64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
+    let mut keys = keys_of_one_partition();
+    let (timestamp, refused) = ("message.timestamp.after.max.ms", "RECORD_REFUSED");
+    let wide = format!(
+        r#"{{"l":[{{"{}":1}}{}]}}"#,
+        "n".repeat(1_000),
+        ",{}".repeat(1_100)
+    );
+    let expand = json!({"converter": "json", "expand": {"name": "payload", "nulls": false, "emptyArrays": false}});
+    let rejected = [
+        (
+            "ahead",
+            json!({"timestamp": now + 2 * HOUR}),
+            refused,
+            timestamp,
+        ),
+        (
+            "old",
+            json!({"timestamp": now - 2 * HOUR}),
+            refused,
+            timestamp,
+        ),
+        ("last", json!({"timestamp": i64::MAX}), refused, timestamp),
+        ("keyless", json!({"key": null}), refused, "compacted topic"),
+        // Expansion repeats the long name in each element, after `append` has checked the size.
+        (
+            "expanded",
+            json!({"value": wide, "encoding": expand}),
+            "RECORD_TOO_LARGE",
+            "too large",
+        ),
+    ];
+    for (id, members, ..) in &rejected {
+        let (key, mut payload) = (keys.next().unwrap(), members.clone());
+        let members = payload.as_object_mut().unwrap();
+        members.entry("key").or_insert(json!(key));
+        append(&scene, "legacy.row", id, &key, &payload.to_string()).await;
+        let (id, key) = (format!("after-{id}"), keys.next().unwrap());
+        let valid =
+            json!({"key": key, "value": id, "timestamp": now, "headers": [["", ""], ["ü", null]]});
+        append(&scene, "legacy.row", &id, &key, &valid.to_string()).await;
+    }
+
+    let relay = scene.serve();
+    let records = read(&scene, &scene.topic, rejected.len());
+    for ((id, _, class, reason), record) in rejected.iter().zip(records) {
+        assert_eq!(record.value, Some(format!("after-{id}")));
+        assert_rejected(&scene, id, class, reason).await;
+    }
+    assert!(!relay.log().contains("DESTINATION_CHANGED"));
+
+    alter_topic(&scene, &[("message.timestamp.after.max.ms", "86400000")]).await;
+    scene.run(&[&["events", "requeue", "ahead"][..], &REASON[..4]].concat());
+    let records = read(&scene, &scene.topic, rejected.len() + 1);
+    assert_eq!(records.last().unwrap().timestamp, now + 2 * HOUR);
+}
+
+/// A record that is larger than a log segment passes every size check before the broker's.
+#[tokio::test(flavor = "multi_thread")]
+async fn fails_only_the_oversized_record_in_each_format() {
+    let scene = Scene::migrated().await;
+    let limits = [
+        ("segment.bytes", "1048576"),
+        ("max.message.bytes", "2000000"),
+    ];
+    alter_topic(&scene, &limits).await;
+    configure(&scene, "key = \"aggregate-id\"\nrecord-bytes = 2000000");
+    add_contract(&scene, "clinic.booked", "");
+    scene.run(&["contracts", "publish"]);
+    let _relay = scene.serve();
+    let large = json!({"text": "x".repeat(1_100_000)}).to_string();
+    let mut keys = keys_of_one_partition();
+    for format in [
+        "envelope",
+        "payload",
+        "cloudevents",
+        "cloudevents-structured",
+    ] {
+        let publish = format!(
+            "SELECT countersign.publish_binding(destination, topic, partitions, maximum_payload_bytes, tenants, \
+             '{format}', NULL) FROM countersign.outbox_destination"
+        );
+        sql(&scene, &publish).await;
+        let after = format!("after-{format}");
+        append(
+            &scene,
+            "clinic.booked",
+            format,
+            &keys.next().unwrap(),
+            &large,
+        )
+        .await;
+        append(&scene, "clinic.booked", &after, &keys.next().unwrap(), "{}").await;
+        wait_for_state(&scene, &after, "DELIVERY_RECORDED").await;
+        assert_rejected(&scene, format, "RECORD_TOO_LARGE", "segment").await;
+        scene.run(&[&["events", "skip", format][..], &REASON].concat());
+        wait_until_delivered(&scene).await;
+    }
+}

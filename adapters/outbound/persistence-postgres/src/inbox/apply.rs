@@ -14,13 +14,7 @@ use sqlx::{Postgres, Row as _, Transaction};
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
-
-/// The time limit of one transaction, including its handlers.
-const DEADLINE: Duration = Duration::from_secs(30);
-
-/// The server gives up before the deadline, so that it can report the reason.
-const SERVER_LIMIT: Duration = DEADLINE.saturating_sub(Duration::from_secs(3));
+use tokio::time::{Instant, timeout};
 
 /// How often a batch is retried after its handler lost the connection. Beyond that, the handler is the likely cause.
 const RECONNECTS: u32 = 2;
@@ -56,17 +50,20 @@ pub(super) async fn apply(
     inbox: &PostgresInbox,
     events: &[Arc<Received>],
 ) -> Result<Vec<Answer>, ApplyError> {
-    let limit = SERVER_LIMIT.as_millis();
+    // Neither of the server's limits may end a handler before its own timeout does.
+    let limit = inbox.handler_timeout + inbox.store.deadline;
     let settings = format!(
-        "SET LOCAL statement_timeout = {limit}; SET LOCAL idle_in_transaction_session_timeout = {limit}"
+        "SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {}",
+        inbox.handler_timeout.as_millis(),
+        limit.as_millis()
     );
     let (mut left, mut reconnects) = (REPEATS, RECONNECTS);
     loop {
-        let begun = inbox.pool.begin(DEADLINE, &settings).await;
+        let begun = inbox.pool.begin(limit, &settings).await;
         let reused_statements = begun.as_ref().is_ok_and(store::Tx::reuses_statements);
         let started = Instant::now();
         let result = match begun {
-            Ok(tx) => try_once(tx, inbox, events, started + DEADLINE).await,
+            Ok(tx) => try_once(tx, inbox, events, limit).await,
             Err(fault) => Err(Undone::Fault(fault)),
         };
         let undone = match result {
@@ -98,9 +95,7 @@ pub(super) async fn apply(
                     continue;
                 }
                 // After the limit, the server itself disconnects a handler that is too slow.
-                if reconnects > 0
-                    && started.elapsed() < SERVER_LIMIT
-                    && driver.is_some_and(is_disconnect)
+                if reconnects > 0 && started.elapsed() < limit && driver.is_some_and(is_disconnect)
                 {
                     reconnects -= 1;
                     continue;
@@ -155,14 +150,13 @@ async fn try_once(
     mut tx: store::Tx,
     inbox: &PostgresInbox,
     events: &[Arc<Received>],
-    deadline: Instant,
+    limit: Duration,
 ) -> Result<Vec<Answer>, Undone> {
     let new = take_in(&mut tx, inbox, events).await?;
     let handled = handle_all(tx.into_transaction().await?, inbox, events, new);
-    let (tx, answers) = timeout_at(deadline, handled).await.map_err(|_| {
-        Undone::Handler(format!("the handler timed out after {DEADLINE:?}").into())
-    })??;
-    let committed = timeout_at(deadline, tx.commit())
+    let handled = timeout(batch_time(inbox) + limit, handled).await;
+    let (tx, answers) = handled.map_err(|_| timed_out(inbox))??;
+    let committed = timeout(limit, tx.commit())
         .await
         .unwrap_or_else(|_| Err(late()));
     match committed.map_err(Fault::of_commit) {
@@ -173,6 +167,15 @@ async fn try_once(
     }
 }
 
+/// How long a batch keeps starting handlers.
+fn batch_time(inbox: &PostgresInbox) -> Duration {
+    inbox.handler_timeout / 4
+}
+
+fn timed_out(inbox: &PostgresInbox) -> Undone {
+    Undone::Handler(format!("the handler timed out after {:?}", inbox.handler_timeout).into())
+}
+
 async fn handle_all<'e>(
     mut tx: Tx,
     inbox: &PostgresInbox,
@@ -181,8 +184,8 @@ async fn handle_all<'e>(
 ) -> Result<(Tx, Vec<Answer>), Undone> {
     let (mut answers, begun) = (Vec::with_capacity(events.len()), Instant::now());
     for event in events {
-        // With slow handlers a window ends early, or it would be undone at its deadline and all done again.
-        if !answers.is_empty() && begun.elapsed() > DEADLINE / 4 {
+        // With slow handlers a batch ends early, which bounds its transaction.
+        if !answers.is_empty() && begun.elapsed() > batch_time(inbox) {
             leave(&mut tx, inbox, &new).await?;
             break;
         }
@@ -283,9 +286,13 @@ async fn leave(
 }
 
 async fn handle(tx: Tx, inbox: &PostgresInbox, event: &Arc<Received>) -> Result<Tx, Undone> {
-    call_handler(&inbox.handler, tx, event)
-        .await
-        .map_err(Undone::Handler)
+    timeout(
+        inbox.handler_timeout,
+        call_handler(&inbox.handler, tx, event),
+    )
+    .await
+    .map_err(|_| timed_out(inbox))?
+    .map_err(Undone::Handler)
 }
 
 /// An event that was not new: applied before, behind a hold, or released from one.

@@ -8,6 +8,9 @@ use sqlx::postgres::PgArguments;
 use sqlx::query::Query;
 use sqlx::{Postgres, Transaction};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+const HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One consumer's inbox.
 #[derive(Clone)]
@@ -17,6 +20,8 @@ pub struct PostgresInbox {
     pub(super) pool: Arc<Pool>,
     pub(super) consumer: Consumer,
     pub(super) handler: Handler<Transaction<'static, Postgres>>,
+    /// The time limit of each call of the handler.
+    pub(super) handler_timeout: Duration,
     /// Takes the place of the handler and its pool.
     pub(super) forwarder: Option<Arc<Forwarder>>,
     pub(super) most_stored: i64,
@@ -27,6 +32,14 @@ pub struct PostgresInbox {
 impl PostgresInbox {
     /// The default limit of stored records per partition.
     pub const MOST_STORED: u32 = 10_000;
+
+    /// Shortens the handler's time limit, for tests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_handler_timeout(mut self, timeout: Duration) -> Self {
+        self.handler_timeout = timeout;
+        self
+    }
 
     pub(super) fn epoch(&self) -> Option<String> {
         let epoch = self.epoch.lock().unwrap_or_else(PoisonError::into_inner);
@@ -60,6 +73,7 @@ impl PostgresStore {
             pool,
             consumer,
             handler,
+            handler_timeout: HANDLER_TIMEOUT,
             forwarder: None,
             most_stored: i64::from(most_stored),
             epoch: Arc::default(),

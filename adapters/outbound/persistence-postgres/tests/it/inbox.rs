@@ -247,3 +247,51 @@ fn slow_handlers_make_short_windows() {
         assert_eq!(answers, [Answer::Duplicate, Answer::Applied]);
     });
 }
+
+/// A handler that sleeps outside the database, for as many milliseconds as its event's id says.
+fn sleeper() -> Handler<Tx> {
+    Arc::new(|tx, event| {
+        Box::pin(async move {
+            tokio::time::sleep(Duration::from_millis(event.event_id.as_str().parse()?)).await;
+            Ok(tx)
+        })
+    })
+}
+
+#[test]
+fn each_handler_gets_its_whole_timeout() {
+    crate::place::run(async |place| {
+        let subject = Subject::new(place).await;
+        let inbox = subject.with(sleeper());
+        let inbox = inbox.with_handler_timeout(Duration::from_secs(3));
+        // Together they take longer than the limit. A slow machine may end the batch after the first.
+        let events = [("300", 1), ("2990", 2)].map(|(id, offset)| Arc::new(event(id, "k", offset)));
+        let mut answers = Vec::new();
+        while answers.len() < events.len() {
+            answers.extend(
+                inbox
+                    .apply(&events[answers.len()..])
+                    .await
+                    .expect("applied"),
+            );
+        }
+        assert_eq!(answers, [Answer::Applied; 2]);
+
+        let slow = inbox.apply(&[Arc::new(event("60000", "k", 3))]).await;
+        assert!(
+            matches!(&slow, Err(ApplyError::Failed(trouble)) if trouble.reason == "the handler timed out after 3s"),
+            "{slow:?}"
+        );
+
+        let checks_limits = subject.with(Arc::new(|mut tx, _| {
+            Box::pin(async {
+                let limits = "SELECT current_setting('statement_timeout')::interval >= '30s' \
+                              AND current_setting('idle_in_transaction_session_timeout')::interval > '30s'";
+                let are_enough: bool = sqlx::query_scalar(limits).fetch_one(&mut *tx).await?;
+                are_enough.then_some(tx).ok_or_else(|| "the server would end a handler early".into())
+            })
+        }));
+        let applied = checks_limits.apply(&[Arc::new(event("e-1", "k", 4))]).await;
+        assert_eq!(applied.expect("applied"), [Answer::Applied]);
+    });
+}

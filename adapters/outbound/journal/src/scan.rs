@@ -172,7 +172,7 @@ impl<S: Source> Scanner<S> {
                     return Err(ReadError::Rejected(Rejection {
                         sequence: self.head.records() + 1,
                         offset: self.head.end_offset(),
-                        fault: Fault::Framing(fault),
+                        fault: record::framing_fault(fault, available),
                     }));
                 }
             }

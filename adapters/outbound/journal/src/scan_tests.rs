@@ -149,7 +149,9 @@ fn every_byte_changed_to_every_other_value_is_refused() {
         for flip in 1..=255_u8 {
             let mut damaged = image.clone();
             damaged[at] ^= flip;
-            layers[rejection(&damaged).layer() as usize] += 1;
+            let rejection = rejection(&damaged);
+            assert!(!rejection.is_truncated_tail(), "byte {at}: {rejection:?}");
+            layers[rejection.layer() as usize] += 1;
         }
     }
     // Each layer above the schema is needed for some of them; none of them gets to the schema, since

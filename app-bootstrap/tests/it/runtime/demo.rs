@@ -103,11 +103,40 @@ fn half_a_record_that_a_kill_left_is_no_loss() {
     let folder = tempfile::tempdir().unwrap();
     account(&mut demo(folder.path(), None));
     let journal = folder.path().join("events.journal");
+    for copy in ["events.journal.torn-1", "events.journal.torn-2"] {
+        let mut bytes = std::fs::read(&journal).unwrap();
+        bytes.extend_from_within(..100);
+        std::fs::write(&journal, &bytes).unwrap();
+        let after = counts(&account(&mut demo(folder.path(), None)));
+        assert_eq!(after, json!([12, 12, 1, 0, 0, 12, 0]));
+        assert_eq!(std::fs::read(folder.path().join(copy)).unwrap(), bytes);
+    }
+}
+
+#[test]
+fn leaves_a_journal_with_a_corrupt_last_record_untouched() {
+    let folder = tempfile::tempdir().unwrap();
+    account(&mut demo(folder.path(), None));
+    let journal = folder.path().join("events.journal");
     let mut bytes = std::fs::read(&journal).unwrap();
-    bytes.extend_from_within(..100);
-    std::fs::write(&journal, bytes).unwrap();
-    let after = counts(&account(&mut demo(folder.path(), None)));
-    assert_eq!(after, json!([12, 12, 1, 0, 0, 12, 0]));
+    let length = |bytes: &[u8], at: usize| u16::from_le_bytes([bytes[at + 1], bytes[at + 2]]);
+    let next = |at: &usize| {
+        Some(at + 3 + usize::from(length(&bytes, *at))).filter(|next| *next < bytes.len())
+    };
+    let last = std::iter::successors(Some(0), next).last().unwrap();
+    // The record now seems to reach past the end of the file.
+    let longer = length(&bytes, last) + 1;
+    bytes[last + 1..last + 3].copy_from_slice(&longer.to_le_bytes());
+    std::fs::write(&journal, &bytes).unwrap();
+
+    let output = demo(folder.path(), None).output().unwrap();
+    let message = String::from_utf8_lossy(&output.stderr);
+    let expected = format!("at byte {last} is invalid: record field length");
+    assert!(
+        !output.status.success() && message.contains(&expected),
+        "{message}"
+    );
+    assert_eq!(std::fs::read(&journal).unwrap(), bytes);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -29,7 +29,7 @@ pub use read::{FramingError, IntegrityError};
 #[cfg(test)]
 pub(crate) use encode::fit;
 pub(crate) use encode::{NotWritten, worst_encoded_len, write};
-pub(crate) use read::{HEADER_BYTES, framed_len, parse};
+pub(crate) use read::{HEADER_BYTES, framed_len, framing_fault, parse};
 
 /// Most bytes a record takes, its header included.
 pub const MAX_RECORD_BYTES: usize = 1_024;

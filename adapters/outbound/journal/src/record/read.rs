@@ -95,6 +95,20 @@ pub(crate) fn framed_len(available: &[u8], at_end: bool) -> Result<Option<usize>
     truncated(declared)
 }
 
+/// The fault of a record that does not frame. An interrupted write never leaves all six fields, so if they are there,
+/// the header's length is corrupt. Such a record may have been acknowledged.
+pub(crate) fn framing_fault(error: FramingError, available: &[u8]) -> Fault {
+    let body = available.get(HEADER_BYTES..).unwrap_or_default();
+    let mut fields = Reader::nested(body, HEADER_BYTES);
+    let is_complete = matches!(error, FramingError::TruncatedTail { .. })
+        && (0..6).all(|_| fields.value().is_ok())
+        && take_apart(&available[..HEADER_BYTES + fields.position()]).is_ok();
+    match is_complete {
+        true => shape("length", "the size of the record's six fields"),
+        false => Fault::Framing(error),
+    }
+}
+
 /// Takes a whole framed record apart. Offsets in errors count from the record's first byte.
 pub(crate) fn parse(record: &[u8]) -> Result<Parsed<'_>, Fault> {
     take_apart(record).map_err(|found| {

@@ -84,14 +84,7 @@ impl Stores {
                 drop(switch(profile, store, key, url));
             }
         };
-        check_topics(profile, &published)?;
-        if published.is_empty() {
-            tracing::warn!(
-                code = "NOTHING_PUBLISHED",
-                "no contracts are published, so appends will fail; run `countersign contracts publish`"
-            );
-        }
-        Ok(())
+        check_topics(profile, &published)
     }
 
     /// Logs in with the current value of a URL, and then switches the pools that use it. The old connections play no

@@ -3,6 +3,7 @@
 //! Invariant: normal operation produces no log line. A finding is logged once when it starts and once when it clears.
 
 pub(crate) mod accounts;
+mod append;
 mod deployment;
 mod finding;
 mod identity;
@@ -14,6 +15,8 @@ mod state;
 #[cfg(test)]
 mod state_tests;
 
+#[doc(hidden)]
+pub use append::AppendObstacle;
 pub use finding::{About, Finding};
 pub use readiness::Role;
 pub use report::{LaneReport, Level, Line, Reason, Report};

@@ -3,6 +3,7 @@
 //! Invariant: no job decides an event's outcome, and any number of processes may run the jobs at once.
 
 mod adoption;
+mod append_check;
 pub(crate) mod backlog;
 mod erasure;
 mod handover;
@@ -81,6 +82,7 @@ impl BackgroundJobs {
         if let Some(queue) = &self.queue {
             jobs.push(Box::pin(self.maintain_queue(queue.as_ref())));
             jobs.push(Box::pin(self.index_history(queue.as_ref())));
+            jobs.push(Box::pin(self.check_appends(queue.as_ref())));
         }
         if let Some(adoptions) = self.queue.as_deref().and_then(MaintenanceStore::adoptions) {
             jobs.push(Box::pin(self.release_adopted_rows(adoptions)));

@@ -2,6 +2,7 @@
 
 pub use crate::health::jobs::{Depth, Waiting};
 
+use crate::health::AppendObstacle;
 use crate::store::StoreError;
 use domain_core::topic::{Commit, TopicIdentity};
 
@@ -27,6 +28,15 @@ pub trait MaintenanceStore: Send + Sync {
     /// [`StoreError`].
     async fn index_history(&self) -> Result<bool, StoreError> {
         Ok(false)
+    }
+
+    /// The conditions that make applications' appends fail.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    async fn append_obstacles(&self) -> Result<Vec<AppendObstacle>, StoreError> {
+        Ok(Vec::new())
     }
 
     /// The queue of adopted tables, if the store supports them.

@@ -4,6 +4,7 @@
 //! to do.
 
 mod adoption;
+mod appends;
 mod brokers;
 mod clusters;
 mod findings;
@@ -233,6 +234,7 @@ async fn published(
             return Vec::new();
         }
     };
+    appends::check(store, findings).await;
     let longest = contracts.iter().max_by_key(|one| one.requeue_horizon);
     if let Some(contract) = longest.filter(|one| one.requeue_horizon > profile.keep) {
         findings.warn(

@@ -1,5 +1,7 @@
 //! What machines see of a running relay, and the trace that an event carries on.
 
+mod appends;
+
 use crate::scene::{PARTITIONS, Scene, consumer, eventually, get};
 use rdkafka::message::{Headers as _, Message as _};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

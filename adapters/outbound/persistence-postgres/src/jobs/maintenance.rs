@@ -3,8 +3,10 @@
 //! Invariant: each call does a bounded amount of work, and any number of processes may call at once.
 
 use crate::PostgresStore;
+use application_core::health::AppendObstacle;
 use application_core::jobs::ports::{Depth, MaintenanceStore, TruncatePolicy};
 use application_core::store::StoreError;
+use sqlx::Row as _;
 
 #[async_trait::async_trait]
 impl MaintenanceStore for PostgresStore {
@@ -28,6 +30,24 @@ impl MaintenanceStore for PostgresStore {
 
     async fn index_history(&self) -> Result<bool, StoreError> {
         self.run(crate::history::search::index).await
+    }
+
+    async fn append_obstacles(&self) -> Result<Vec<AppendObstacle>, StoreError> {
+        self.run(async |mut tx| {
+            let row = tx
+                .one(sqlx::query(include_str!("sql/append_obstacles.sql")))
+                .await?;
+            tx.commit().await?;
+            let mut obstacles = Vec::new();
+            if row.try_get("is_read_only")? {
+                obstacles.push(AppendObstacle::ReadOnly(row.try_get("writer")?));
+            }
+            if !row.try_get::<bool, _>("is_published")? {
+                obstacles.push(AppendObstacle::NothingPublished);
+            }
+            Ok(obstacles)
+        })
+        .await
     }
 
     fn adoptions(&self) -> Option<&dyn application_core::debezium::adopt::AdoptionQueue> {

@@ -15,6 +15,7 @@ mod many;
 mod network;
 mod place;
 mod pooler;
+mod read_only;
 mod relay;
 mod releases;
 mod republish;

@@ -1,0 +1,41 @@
+//! Conditions in the database under which appends fail, although the relay works.
+
+use super::{About, Finding, Role};
+
+/// Why applications cannot append. A freeze is reported with the backlog.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AppendObstacle {
+    /// This database user's transactions are read-only by default.
+    ReadOnly(String),
+    /// No contract is published.
+    NothingPublished,
+}
+
+impl AppendObstacle {
+    /// The finding, which makes the append role unready.
+    pub fn finding(&self) -> Finding {
+        let (code, about, text) = match self {
+            Self::ReadOnly(user) => (
+                "DATABASE_READ_ONLY",
+                "database",
+                format!(
+                    "default_transaction_read_only is on for database user {user}, so appends fail. Turn it off for \
+                     the server, database or user, and reconnect the applications"
+                ),
+            ),
+            Self::NothingPublished => (
+                "NOTHING_PUBLISHED",
+                "outbox",
+                "no contracts are published, so appends fail; run `countersign contracts publish`"
+                    .to_owned(),
+            ),
+        };
+        Finding {
+            code,
+            about: About::Whole(about),
+            stops: &[Role::Append],
+            text,
+        }
+    }
+}

@@ -3,8 +3,8 @@
 //! Invariant: every declaration belongs to a topic of the profile.
 
 use super::values::{Validation, Values};
-use super::{Profile, Value, keys};
-use outbound_messaging_kafka::{Compression, Options};
+use super::{Environment, Profile, Value, keys};
+use outbound_messaging_kafka::{Compression, Durability, Options};
 use std::collections::BTreeMap;
 
 impl Profile {
@@ -57,7 +57,32 @@ impl Profile {
             .iter()
             .filter(|one| self.allows_compaction(one.id.as_str()));
         options.compactable_topics = compactable.map(|one| one.topic.clone()).collect();
+        options.durability = self.durability();
         options
+    }
+
+    /// The minimums of each destination's and dead-letter topic.
+    fn durability(&self) -> BTreeMap<String, Durability> {
+        let default = Durability {
+            advised_replicas: match self.environment {
+                Environment::Production => 3,
+                Environment::Development => 1,
+            },
+            ..Durability::default()
+        };
+        let subscriptions = self.subscriptions.iter();
+        let dead_letters =
+            subscriptions.filter_map(|one| Some((one.dead_letter_topic.clone()?, default)));
+        let destinations = self.destinations.iter().map(|one| {
+            let id = one.id.as_str();
+            let durability = Durability {
+                minimum_retention: self.find(keys::DESTINATION_MINIMUM_RETENTION.of(id)),
+                minimum_replicas: self.find(keys::DESTINATION_MINIMUM_REPLICATION_FACTOR.of(id)),
+                ..default
+            };
+            (one.topic.clone(), durability)
+        });
+        dead_letters.chain(destinations).collect()
     }
 
     /// Takes the destinations, with their declarations, from a newer version of the profile.

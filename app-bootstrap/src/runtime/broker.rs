@@ -1,6 +1,7 @@
 //! The runtime's view of a broker. `brokers/` has the implementations.
 
 use crate::config::Profile;
+use application_core::health::Finding;
 use application_core::relay::ports::Broker;
 use outbound_telemetry::ProducerUsage;
 use std::collections::BTreeMap;
@@ -34,6 +35,8 @@ pub(crate) struct BrokerStatus {
     pub(crate) destinations: Vec<String>,
     /// The delay that a quota currently imposes.
     pub(crate) throttling: Option<Duration>,
+    /// Warnings about the destinations' topics.
+    pub(crate) findings: Vec<Finding>,
     /// `None` for a broker without a send buffer.
     pub(crate) usage: Option<ProducerUsage>,
     /// The topic settings that the profile declares and the broker has not confirmed, by topic.

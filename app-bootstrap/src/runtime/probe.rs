@@ -37,6 +37,7 @@ impl Runtime {
                 let status = broker.status()?;
                 health.probe(producer.as_ref());
                 health.set_throttling(status.throttling);
+                health.set_findings("topic settings", status.findings.clone());
                 let new = new_destinations.as_mut();
                 if !new.is_some_and(|new| new.are_loading(&health, &status.destinations)) {
                     log_health(health.take_log_lines());

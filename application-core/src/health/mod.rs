@@ -5,6 +5,7 @@
 pub(crate) mod accounts;
 mod append;
 mod deployment;
+mod durability;
 mod finding;
 mod identity;
 pub(crate) mod jobs;

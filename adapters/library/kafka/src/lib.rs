@@ -7,6 +7,7 @@
 mod acl;
 mod classify;
 mod connection;
+mod durability;
 mod evidence;
 #[expect(
     unsafe_code,
@@ -29,6 +30,8 @@ mod topic;
 pub use acl::AclError;
 pub use classify::{Phase, failure, names_record, provider_refusal};
 pub use connection::{Connection, creation_failure};
+#[doc(hidden)]
+pub use durability::Durability;
 pub use evidence::{Evidence, EvidenceError};
 pub use ffi::{MessageStatus, all_headers, broker_words, cluster_id, last_header, message_status};
 pub use identity::identify;

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a declared topic setting never replaces a value that the brokers report.
 
+use crate::durability::Durability;
 use crate::metadata::Topic;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +18,9 @@ pub struct Options {
     pub compactable_topics: BTreeSet<String>,
     /// Whether topics pass their check without the Write ACL, because another principal publishes to them.
     pub write_optional: bool,
+    /// The minimum retention and replication factor, by topic.
+    #[doc(hidden)]
+    pub durability: BTreeMap<String, Durability>,
 }
 
 /// A codec for record batches.
@@ -36,6 +40,12 @@ pub enum Compression {
 }
 
 impl Options {
+    /// The minimums for a topic.
+    #[doc(hidden)]
+    pub fn durability_of(&self, topic: &str) -> Durability {
+        self.durability.get(topic).copied().unwrap_or_default()
+    }
+
     /// Adds the settings declared for topic `name` that the brokers did not report.
     pub fn fill_unreported(&self, name: &str, topic: &mut Topic) {
         for (setting, value) in self.declared_settings.get(name).into_iter().flatten() {

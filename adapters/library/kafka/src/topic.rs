@@ -151,7 +151,8 @@ impl TopicBinding {
                 )
             }),
         ];
-        let findings: Vec<_> = findings.into_iter().flatten().collect();
+        let mut findings: Vec<_> = findings.into_iter().flatten().collect();
+        findings.extend(options.durability_of(name).violations(topic));
         if findings.is_empty() {
             return Ok(());
         }

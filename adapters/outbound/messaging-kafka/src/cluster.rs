@@ -31,11 +31,15 @@ type Partitions = BTreeMap<i32, Result<(), Failure>>;
 /// What the brokers said of each topic.
 type Topics = BTreeMap<String, Result<Topic, Failure>>;
 
+/// By destination, the settings of its topic that risk losing delivered records.
+pub(crate) type Warnings = BTreeMap<LogicalDestinationId, String>;
+
 /// The result of a probe.
 pub(crate) struct View {
     pub(crate) brokers: Result<(), Failure>,
     cluster_id: Option<String>,
     topics: BTreeMap<LogicalDestinationId, Result<Partitions, Failure>>,
+    warnings: Warnings,
 }
 
 pub(crate) struct ClusterStatus {
@@ -159,6 +163,12 @@ impl ClusterStatus {
         usable.collect()
     }
 
+    /// The warnings of the last successful probe.
+    pub(crate) fn warnings(&self) -> Warnings {
+        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        view.warnings.clone()
+    }
+
     /// The request timeout of the next probe, given the configured one.
     pub(crate) fn probe_timeout(&self, request: Duration) -> Duration {
         match self.last_probe_failed.load(Ordering::Relaxed) {
@@ -177,6 +187,9 @@ impl ClusterStatus {
         if let Some(id) = view.cluster_id.take() {
             let mut routes = self.routes.write().unwrap_or_else(PoisonError::into_inner);
             Arc::make_mut(&mut routes).cluster_id = Some(id);
+        }
+        if view.brokers.is_err() {
+            view.warnings = self.warnings();
         }
         view.brokers = view.brokers.map_err(|failure| self.explain(failure));
         self.last_probe_failed
@@ -233,6 +246,7 @@ impl View {
             Ok(mut found) => Self {
                 brokers: Ok(()),
                 cluster_id: producer.cluster_id(),
+                warnings: warnings(configuration, options, &found),
                 topics: configuration
                     .destinations
                     .iter()
@@ -264,6 +278,7 @@ impl View {
             brokers: Err(failure),
             cluster_id: None,
             topics: BTreeMap::new(),
+            warnings: Warnings::new(),
         }
     }
 
@@ -299,6 +314,18 @@ fn check_evidence(
         evidence.check(&cluster, &found, now.into())?;
     }
     Ok(found)
+}
+
+fn warnings(configuration: &Configuration, options: &Options, found: &Topics) -> Warnings {
+    let of_topic = |name: &str| {
+        let topic = found.get(name)?.as_ref().ok()?;
+        let warnings = options.durability_of(name).warnings(topic);
+        (!warnings.is_empty()).then(|| warnings.join("; "))
+    };
+    let destinations = configuration.destinations.iter();
+    destinations
+        .filter_map(|(id, binding)| Some((id.clone(), of_topic(&binding.topic)?)))
+        .collect()
 }
 
 fn partitions(
@@ -352,6 +379,7 @@ mod tests {
                     (name, topic.map(|()| Partitions::new()))
                 })
                 .into(),
+            warnings: Warnings::new(),
         };
         let cluster = ClusterStatus::new();
         cluster.update(view(Ok(()), Err(refused("b"))));
@@ -374,6 +402,7 @@ mod tests {
             brokers: Ok(()),
             cluster_id: None,
             topics: BTreeMap::new(),
+            warnings: Warnings::new(),
         });
         assert_eq!(cluster.probe_timeout(REQUEST), PROBE_TIMEOUT);
     }

@@ -125,6 +125,12 @@ impl Kafka {
         self.parts.cluster.partitions()
     }
 
+    /// By destination, the settings of its topic that risk losing delivered records, as of the last probe.
+    #[doc(hidden)]
+    pub fn topic_warnings(&self) -> BTreeMap<LogicalDestinationId, String> {
+        self.parts.cluster.warnings()
+    }
+
     /// Asks the brokers for a topic's current incarnation.
     ///
     /// # Errors

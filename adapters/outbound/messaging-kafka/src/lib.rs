@@ -20,6 +20,8 @@ mod write_access;
 
 pub use configuration::{Configuration, ConfigurationError};
 pub use kafka::Kafka;
+#[doc(hidden)]
+pub use library_kafka::Durability;
 pub use library_kafka::{
     Access, Authorities, ClientCertificate, ClientCredentials, Compression, Connection,
     Credentials, Evidence, EvidenceError, LoginError, MaterialError, MskIam, Options, Sasl,

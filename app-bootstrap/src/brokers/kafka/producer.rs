@@ -4,6 +4,7 @@ use super::login::{self, SubscriptionLogins};
 use crate::config::{Destination, Profile};
 use crate::runtime::{BrokerStatus, ManagedBroker};
 use anyhow::Context as _;
+use application_core::health::Finding;
 use application_core::relay::ports::Broker;
 use outbound_messaging_kafka::{Configuration, Evidence, Kafka, TopicBinding};
 use outbound_telemetry::ProducerUsage;
@@ -40,7 +41,11 @@ impl ManagedBroker for KafkaBroker {
 
     fn status(&self) -> anyhow::Result<BrokerStatus> {
         let (usage, destinations) = (self.producer.usage(), self.producer.destination_topics());
+        let warnings = self.producer.topic_warnings().into_iter();
         Ok(BrokerStatus {
+            findings: warnings
+                .map(|(id, warning)| Finding::topic_not_durable(id, &warning))
+                .collect(),
             destinations: destinations.into_iter().map(|(name, _)| name).collect(),
             throttling: self.producer.throttling(),
             usage: Some(ProducerUsage {

@@ -8,6 +8,7 @@ use crate::config::{Login, Profile};
 use crate::runtime::database::{self, DATABASE};
 use application_core::advice_for;
 use application_core::debezium::ports::cdc::CdcStore as _;
+use application_core::health::Finding;
 use application_core::relay::ports::Broker as _;
 use domain_core::cdc::ConnectorRole;
 use domain_core::failure::Failure;
@@ -48,7 +49,7 @@ pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &m
         let login = profile.dead_letter_login(subscription);
         let what = format!("dead-letter topic {topic}");
         if checked.insert((what.clone(), login.table.clone())) {
-            let result = dead_letters(profile, &login, topic).await;
+            let result = dead_letters(profile, &login, topic, findings).await;
             record(findings, what, &login, result);
         }
     }
@@ -96,12 +97,16 @@ async fn destinations(
     };
     // What is wrong is asked for topic by topic.
     let _ = kafka.partitions().await;
-    let partitions = kafka.topics();
+    let (partitions, warnings) = (kafka.topics(), kafka.topic_warnings());
     if let Some(routes) = kafka.routes().filter(|_| !bound.is_empty()) {
         super::clusters::check(profile, &routes, findings).await;
     }
     for destination in &profile.destinations {
         let what = format!("topic {}", destination.topic);
+        if let Some(warning) = warnings.get(&destination.id) {
+            let finding = Finding::topic_not_durable(destination.id.clone(), warning);
+            findings.warn(format!("durability of {what}"), finding.text);
+        }
         let lane = first_lane(&destination.id);
         let known = bound.iter().find(|one| one.name == destination.id.as_str());
         let found = partitions.get(&destination.id);
@@ -133,6 +138,7 @@ async fn dead_letters(
     profile: &Profile,
     login: &Login,
     topic: &str,
+    findings: &mut Findings,
 ) -> anyhow::Result<Result<(), Failure>> {
     let id = LogicalDestinationId::parse("dead-letters")?;
     let binding = TopicBinding {
@@ -149,6 +155,9 @@ async fn dead_letters(
     };
     let kafka = Kafka::start_with(configuration, profile.kafka_options())?;
     let _ = kafka.partitions().await;
+    if let Some(warning) = kafka.topic_warnings().remove(&id) {
+        findings.warn(format!("durability of dead-letter topic {topic}"), warning);
+    }
     Ok(kafka.ready(&first_lane(&id)))
 }
 

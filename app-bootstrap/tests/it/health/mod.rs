@@ -1,6 +1,7 @@
 //! What machines see of a running relay, and the trace that an event carries on.
 
 mod appends;
+mod durability;
 
 use crate::scene::{PARTITIONS, Scene, consumer, eventually, get};
 use rdkafka::message::{Headers as _, Message as _};

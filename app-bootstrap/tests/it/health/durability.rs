@@ -1,0 +1,63 @@
+//! A topic's retention and replication factor.
+
+use super::watch;
+use crate::scene::{Scene, eventually, get};
+use crate::wire::{alter_topic, configure};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn warns_of_short_retention_and_stalls_below_a_minimum() {
+    let scene = Scene::ready().await;
+    alter_topic(&scene, &[("retention.ms", "600000")]).await;
+    let preflight = |code: i32, expected: &str| {
+        let output = scene.output(&["preflight"]);
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert!(
+            output.status.code() == Some(code) && text.contains(expected),
+            "{text}"
+        );
+    };
+    let topic = &scene.topic;
+    preflight(
+        0,
+        &format!("? durability of topic {topic}: retention.ms is 600000,"),
+    );
+
+    let address = watch(&scene);
+    let relay = scene.serve_fast();
+    let await_readiness = async |status: &str, codes: [bool; 2]| {
+        eventually(
+            &format!("/readyz answers {status} with {codes:?}"),
+            async || {
+                let answer = get(&address, "/readyz")?;
+                let found =
+                    ["TOPIC_NOT_DURABLE", "DESTINATION_CHANGED"].map(|code| answer.contains(code));
+                (answer.starts_with(&format!("HTTP/1.0 {status}")) && found == codes).then_some(())
+            },
+        )
+        .await;
+    };
+    await_readiness("200", [true, false]).await;
+    scene.append(0..1).await;
+    scene.records(1).await;
+
+    configure(
+        &scene,
+        "minimum-retention = \"1h\"\nminimum-replication-factor = 2",
+    );
+    preflight(
+        7,
+        "retention.ms is 600000, but must be at least 3600000 (minimum-retention); the replication factor is 1, but must be at least 2",
+    );
+    relay.signal("-HUP");
+    await_readiness("503", [false, true]).await;
+    scene.append(1..2).await;
+
+    alter_topic(&scene, &[("retention.ms", "3600000")]).await;
+    scene.edit(
+        "minimum-replication-factor = 2",
+        "minimum-replication-factor = 1",
+    );
+    relay.signal("-HUP");
+    await_readiness("200", [false, false]).await;
+    scene.records(2).await;
+}

@@ -189,15 +189,19 @@ cards:
 
   - <<: *card
     cardId: "per-key-normal-path-sequence-detectable.v1"
-    cardVersion: 2
-    scenarioVersion: 2
+    cardVersion: 3
+    scenarioVersion: 3
     guarantees:
       - "events of one aggregate are sent in order"
-      - "consumers can detect duplicates from the aggregate's sequence, and gaps if the application numbers it consecutively"
+      - "consumers can detect duplicates from the event id, and gaps if the application numbers the aggregate's events consecutively"
+      - "a contract whose sequence is required rejects an append without one"
     explicitNonGuarantees:
       - "order across aggregates or topics"
       - "gap detection with the default sequence, which is the event's position in the outbox"
+      - "that the default sequence is unique or increasing across a restore or failover that loses commits"
+      - "that the application's sequences are consecutive"
     requiredScenarios:
+      - "app-bootstrap/tests/it/relay/append_rules.rs::rejects_appends_without_a_sequence_or_schema_hash_once_published"
       - "application-core/conformance/tests/it/simulation.rs::nothing_is_lost_invented_stuck_or_out_of_order"
       - "app-bootstrap/tests/it/relay/scale.rs::batches_a_busy_aggregate_like_many_and_serves_other_partitions"
     runbookIds: ["TROUBLE", "DESTINATION_CHANGED"]

@@ -39,8 +39,10 @@ pub(crate) async fn publish(
     }
     let (publication, formats) = prepare(profile, store, contracts, offline).await?;
     let retention = contracts::retention_periods(&profile.contracts, contracts)?;
+    let rules = super::append_rules::configured(profile, contracts)?;
     let before = store.destinations().await?;
     store.publish_formatted(&publication, &formats).await?;
+    store.publish_append_rules(&rules).await?;
     store.publish_retention(&retention).await?;
     // An offline publish assumed one partition.
     for old in before.iter().filter(|old| old.partitions == 1) {

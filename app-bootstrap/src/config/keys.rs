@@ -93,6 +93,8 @@ keys! {
         "The [record key](../guides/wire-formats.md#record-keys); `hash` if unset. Takes effect with `contracts publish`, and a change needs a new topic."),
     DESTINATION_COMPACTION = ("destinations.*.compaction", Kind::Word(&["forbidden", "allowed"]), Default::Nothing,
         "`allowed` accepts a [compacted topic and tombstone contracts](../guides/wire-formats.md#compacted-topics-and-tombstones); `forbidden` if unset."),
+    DESTINATION_UNVALIDATED_PAYLOADS = ("destinations.*.unvalidated-payloads", Kind::Word(&["refuse", "allow"]), Default::Nothing,
+        "`refuse` rejects appends that [no client has validated](../guides/clients.md#plain-sql); `allow` if unset. Takes effect with `contracts publish`."),
     DESTINATION_MINIMUM_IN_SYNC_REPLICAS = ("destinations.*.minimum-in-sync-replicas", Kind::Count(1, 100), Default::By { production: "2", development: "1" },
         "The lowest acceptable `min.insync.replicas`. The relay does not send to a topic with a lower value."),
     DESTINATION_MINIMUM_REPLICATION_FACTOR = ("destinations.*.minimum-replication-factor", Kind::Count(1, 100), Default::Nothing,

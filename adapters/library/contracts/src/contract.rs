@@ -71,6 +71,7 @@ impl Contract {
         let requeue_horizon = terms.take("requeue-horizon", Some("7d"), parse_horizon);
         let sensitivity = terms.take("sensitivity", Some("internal"), parse_sensitivity);
         terms.take_retention();
+        terms.take_sequence();
         let accepts_empty = |schema: Schema| schema.check(&serde_json::json!({})).is_ok();
         if terms.take_format().tombstone && !Schema::compile(&schema).map_or(true, accepts_empty) {
             found.push(format!(
@@ -131,6 +132,11 @@ pub(crate) fn read_format(terms: &str) -> ContractFormat {
 /// The retention period in a contract file that [`Contract::read`] accepts.
 pub(crate) fn read_retention(terms: &str) -> Option<Duration> {
     Terms::parse(terms).take_retention()
+}
+
+/// Whether a contract file that [`Contract::read`] accepts requires an explicit sequence.
+pub(crate) fn read_requires_sequence(terms: &str) -> bool {
+    Terms::parse(terms).take_sequence()
 }
 
 fn parse_event_type(text: &str) -> Result<String, &'static str> {
@@ -270,6 +276,17 @@ impl Terms {
         is_set.then(|| self.take("retention", None, parse_retention))?
     }
 
+    fn take_sequence(&mut self) -> bool {
+        let parse = |text: &str| match text {
+            "required" => Ok(true),
+            "optional" => Ok(false),
+            _ => {
+                Err("must be `required` (every append gives the aggregate's version) or `optional`")
+            }
+        };
+        self.take("sequence", Some("optional"), parse) == Some(true)
+    }
+
     fn take_format(&mut self) -> ContractFormat {
         let Some(table) = &mut self.table else {
             return ContractFormat::default();
@@ -292,7 +309,7 @@ impl Terms {
         let unknown = self.table.into_iter().flatten().map(|(key, _)| {
             format!(
                 "unknown key `{key}`; valid keys are destination, aggregate, ordering, requeue-horizon, \
-                 retention, sensitivity, event-type and tombstone"
+                 retention, sequence, sensitivity, event-type and tombstone"
             )
         });
         self.findings.into_iter().chain(unknown)

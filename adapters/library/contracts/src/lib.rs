@@ -27,6 +27,8 @@ pub use folder::{formats, load};
 pub use foreign::Mapping;
 pub use lock::locked;
 pub use published::{Published, Source};
+#[doc(hidden)]
+pub use retention::required_sequences;
 pub use retention::retention_periods;
 pub use shared_contract::findings::Findings;
 pub use subscription::{Check, Subscription};

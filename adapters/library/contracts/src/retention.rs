@@ -1,6 +1,6 @@
-//! The retention periods that contract files set. Unlike the other terms, a period is not locked and may change.
+//! The terms of a contract file that are not locked and may change: its retention period and its sequence rule.
 
-use crate::contract::read_retention;
+use crate::contract::{read_requires_sequence, read_retention};
 use crate::folder::{TERMS, read};
 use crate::{Contract, Findings};
 use std::collections::BTreeMap;
@@ -16,10 +16,30 @@ pub fn retention_periods(
     folder: &Path,
     contracts: &[Contract],
 ) -> Result<BTreeMap<(String, u32), Option<Duration>>, Findings> {
+    read_each(folder, contracts, read_retention)
+}
+
+/// Whether each of the folder's `contracts` requires an explicit sequence, keyed as in [`retention_periods`].
+///
+/// # Errors
+/// A contract file that can no longer be read.
+#[doc(hidden)]
+pub fn required_sequences(
+    folder: &Path,
+    contracts: &[Contract],
+) -> Result<BTreeMap<(String, u32), bool>, Findings> {
+    read_each(folder, contracts, read_requires_sequence)
+}
+
+fn read_each<T>(
+    folder: &Path,
+    contracts: &[Contract],
+    term: fn(&str) -> T,
+) -> Result<BTreeMap<(String, u32), T>, Findings> {
     let has_file = |one: &&Contract| folder.join(format!("{}{TERMS}", one.stem())).exists();
     let entry = |one: &Contract| {
-        let period = read_retention(&read(folder, &one.stem(), TERMS)?);
-        Ok(((one.id.to_string(), one.version.value()), period))
+        let value = term(&read(folder, &one.stem(), TERMS)?);
+        Ok(((one.id.to_string(), one.version.value()), value))
     };
     contracts.iter().filter(has_file).map(entry).collect()
 }

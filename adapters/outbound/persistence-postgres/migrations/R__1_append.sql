@@ -111,6 +111,7 @@ AS $$
         (octet_length(payload) > d.maximum_payload_bytes,
             format('payload: must be at most %s bytes for this destination', d.maximum_payload_bytes)),
         (sequence NOT BETWEEN 0 AND 9007199254740991, 'sequence: must be between 0 and 9007199254740991'),
+        (sequence IS NULL AND r.requires_sequence, 'sequence: missing; this contract requires the aggregate''s version'),
         (event_index >= 0 IS NOT TRUE, 'event_index: must be 0 or more'),
         (NOT is_token(event_id, 96), 'event_id: must be 1 to 96 characters of A-Z a-z 0-9 . _ : -, starting with a letter or digit'),
         (NOT is_token(correlation_id, 128), 'correlation_id: must be 1 to 128 characters of A-Z a-z 0-9 . _ : -, starting with a letter or digit'),
@@ -120,6 +121,8 @@ AS $$
         (tenant_id IS NULL AND d.tenants = 'required', 'tenant_id: missing; this outbox requires a tenant on every event'),
         (tenant_id IS NOT NULL AND d.tenants = 'forbidden', 'tenant_id: not allowed; this outbox forbids tenants'),
         (occurred_at < '0001-01-01Z' OR occurred_at >= '10000-01-01Z', 'occurred_at: the year must be between 1 and 9999'),
+        (findings.schema_sha256 IS NULL AND r.requires_validation,
+            'schema_sha256: missing; this destination accepts only validated payloads, so append through a client library'),
         (findings.schema_sha256 <> c.schema_sha256 AND findings.schema_sha256 IS DISTINCT FROM r.schema_json_sha256,
             'schema_sha256: does not match the published schema')
     ) AS checked (wrong, finding)
@@ -182,10 +185,11 @@ BEGIN
         AND known.tenants <> CASE WHEN tenant_id IS NULL THEN 'required' ELSE 'forbidden' END
         AND payload IS JSON OBJECT WITH UNIQUE KEYS
         AND octet_length(payload) <= known.maximum_payload_bytes
-        AND (sequence >> 53 = 0) IS NOT FALSE -- 0 to 9007199254740991
+        AND coalesce(sequence >> 53 = 0, NOT known.requires_sequence) -- 0 to 9007199254740991
         AND event_index >= 0
         AND countersign.is_token(event_id, 96) IS NOT FALSE
-        AND (schema_sha256 IS NULL OR schema_sha256 = known.schema_json_sha256 OR schema_sha256 = known.schema_sha256)
+        AND (schema_sha256 IS NULL AND NOT known.requires_validation
+             OR schema_sha256 = known.schema_json_sha256 OR schema_sha256 = known.schema_sha256)
     ) IS NOT TRUE THEN
         IF NOT known.open THEN
             RAISE EXCEPTION 'appends are frozen' USING ERRCODE = 'CS002',

@@ -75,17 +75,18 @@ BEGIN
                int4send(octet_length(c.destination)) || convert_to(c.destination, 'UTF8')
                    || int4send(octet_length(c.aggregate_type)) || convert_to(c.aggregate_type, 'UTF8') AS key_part,
                CASE WHEN (d.format, d.key_source, c.tombstone) <> ('envelope', 'hash', false) THEN d.format END AS wire_format,
-               nullif(d.key_source, 'hash') AS key_source
+               nullif(d.key_source, 'hash') AS key_source, d.requires_validation
           FROM outbox_contract c JOIN outbox_destination d USING (destination) CROSS JOIN outbox_gate g
     ) AS now ON r.contract_id = now.contract_id AND r.payload_version = now.payload_version
     WHEN NOT MATCHED THEN INSERT (contract_id, payload_version, open, first_lane, partitions, maximum_payload_bytes,
-        tenants, destination, aggregate_type, schema_sha256, key_part, wire_format, key_source) VALUES (now.*)
-    WHEN MATCHED AND (r.open, r.first_lane, r.partitions, r.maximum_payload_bytes, r.tenants, r.wire_format, r.key_source)
+        tenants, destination, aggregate_type, schema_sha256, key_part, wire_format, key_source, requires_validation) VALUES (now.*)
+    WHEN MATCHED AND (r.open, r.first_lane, r.partitions, r.maximum_payload_bytes, r.tenants, r.wire_format, r.key_source,
+                      r.requires_validation)
        IS DISTINCT FROM (now.open, now.first_lane, now.partitions, now.maximum_payload_bytes, now.tenants,
-                         now.wire_format, now.key_source) THEN UPDATE
+                         now.wire_format, now.key_source, now.requires_validation) THEN UPDATE
      SET open = now.open, first_lane = now.first_lane, partitions = now.partitions,
          maximum_payload_bytes = now.maximum_payload_bytes, tenants = now.tenants,
-         wire_format = now.wire_format, key_source = now.key_source;
+         wire_format = now.wire_format, key_source = now.key_source, requires_validation = now.requires_validation;
     UPDATE outbox_route r SET schema_json_sha256 = schema_identity(c.schema) FROM outbox_contract c
      WHERE TG_OP = 'INSERT' AND r.schema_json_sha256 IS NULL
        AND (c.contract_id, c.payload_version) = (r.contract_id, r.payload_version);
@@ -238,3 +239,30 @@ AS $$
     SELECT publish_contract_as(contract, version, destination, aggregate_type, ordered, requeue_horizon, sensitivity,
                                schema, NULL, false)
 $$;
+
+-- Sets whether appends of a contract version need an explicit sequence (A10). A change is audited.
+CREATE OR REPLACE FUNCTION require_sequence(contract text, version integer, required boolean) RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    UPDATE outbox_route SET requires_sequence = required
+     WHERE contract_id = contract AND payload_version = version AND requires_sequence <> required;
+    IF FOUND THEN
+        INSERT INTO outbox_audit (operator, act, subject, details)
+        VALUES ('local:' || session_user, 'require_sequence', contract,
+                json_build_object('payloadVersion', version, 'required', required));
+    END IF;
+END $$;
+
+-- Sets whether appends to a destination need `schema_sha256` (A10). A change is audited.
+CREATE OR REPLACE FUNCTION require_validation(name text, required boolean) RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    -- Even an update of no row would lock the routes, through its trigger.
+    IF EXISTS (SELECT FROM outbox_destination WHERE destination = name AND requires_validation <> required) THEN
+        UPDATE outbox_destination SET requires_validation = required WHERE destination = name;
+        INSERT INTO outbox_audit (operator, act, subject, details)
+        VALUES ('local:' || session_user, 'require_validation', name, json_build_object('required', required));
+    END IF;
+END $$;

@@ -93,6 +93,10 @@ GRANT EXECUTE ON FUNCTION accept_cluster, can_serve, correct_clock_step TO count
 GRANT EXECUTE ON FUNCTION report_process TO countersign_relay;
 GRANT EXECUTE ON FUNCTION live_relays, deployment_inventory TO countersign_relay, countersign_reader, countersign_operator;
 
+-- Append rules. Preflight compares them with the profile.
+GRANT SELECT (contract_id, payload_version, requires_sequence) ON outbox_route TO countersign_relay, countersign_operator;
+GRANT EXECUTE ON FUNCTION require_sequence, require_validation TO countersign_operator;
+
 -- Wire formats.
 GRANT SELECT (key_hash) ON outbox_event TO countersign_operator;
 GRANT SELECT (knows_formats) ON outbox_worker TO countersign_operator;

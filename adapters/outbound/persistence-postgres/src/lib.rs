@@ -31,6 +31,8 @@ pub use inbox::PostgresInbox;
 pub use migrate::SchemaPresence;
 pub use migrate::{Layout1, Layout1Import, Platform, SCHEMA_VERSION, migration_script};
 #[doc(hidden)]
+#[doc(hidden)]
+pub use relay::append_rules::AppendRules;
 pub use relay::clusters::DestinationCluster;
 pub use sessions::queue::PostgresSessions;
 pub use store::PostgresStore;

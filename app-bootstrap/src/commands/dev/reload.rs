@@ -90,6 +90,7 @@ impl Reloader {
             contracts::load(&folder).map_err(|Findings(all)| anyhow::anyhow!(all.join("\n")))?;
         let (mut publication, formats) =
             publish::prepare(&profile, &self.store, &loaded, true).await?;
+        let rules = crate::commands::append_rules::configured(&profile, &loaded)?;
         let edited = std::mem::take(&mut publication.contracts);
         // Only `serve` could complete a handover.
         publication.handover_groups.clear();
@@ -102,6 +103,7 @@ impl Reloader {
             .write()
             .unwrap_or_else(PoisonError::into_inner) = Arc::new(published);
         self.store.replace_contracts(&edited, &formats).await?;
+        self.store.publish_append_rules(&rules).await?;
 
         if let Err(Findings(locked)) = contracts::command::check(&folder) {
             complain(format_args!(

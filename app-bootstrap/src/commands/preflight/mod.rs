@@ -234,7 +234,6 @@ async fn published(
             return Vec::new();
         }
     };
-    appends::check(store, findings).await;
     let longest = contracts.iter().max_by_key(|one| one.requeue_horizon);
     if let Some(contract) = longest.filter(|one| one.requeue_horizon > profile.keep) {
         findings.warn(
@@ -284,6 +283,7 @@ async fn published(
             return bound;
         }
     };
+    appends::check(profile, store, &local, findings).await;
     let published = |contract: &contracts::Contract| {
         contracts.iter().find(|one| {
             one.name == contract.id.as_str()

@@ -2,6 +2,7 @@
 //!
 //! Invariant: every write locks its lanes in ascending order, and checks the lease only after that.
 
+pub(crate) mod append_rules;
 pub(crate) mod catalog;
 pub(crate) mod clusters;
 mod entries;

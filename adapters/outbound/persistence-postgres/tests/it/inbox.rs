@@ -249,6 +249,7 @@ fn slow_handlers_make_short_windows() {
 }
 
 /// A handler that sleeps outside the database, for as many milliseconds as its event's id says.
+#[expect(clippy::disallowed_methods, reason = "the handler is slow on purpose")]
 fn sleeper() -> Handler<Tx> {
     Arc::new(|tx, event| {
         Box::pin(async move {

@@ -1,0 +1,68 @@
+//! The optional rules that `append` enforces for a contract version or a destination.
+
+use crate::PostgresStore;
+use application_core::store::StoreError;
+use sqlx::Row as _;
+use std::collections::BTreeMap;
+
+/// Which appends are rejected. Publishing leaves an absent contract or destination as it is.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AppendRules {
+    /// By contract id and version, whether an append needs an explicit sequence.
+    pub requires_sequence: BTreeMap<(String, u32), bool>,
+    /// By destination, whether an append needs the hash of the schema that validated its payload.
+    pub requires_validation: BTreeMap<String, bool>,
+}
+
+impl PostgresStore {
+    /// The published rules.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn append_rules(&self) -> Result<AppendRules, StoreError> {
+        self.run(async |mut tx| {
+            let mut rules = AppendRules::default();
+            let contracts = "SELECT contract_id, payload_version, requires_sequence FROM countersign.outbox_route";
+            for row in tx.all(sqlx::query(contracts)).await? {
+                let version = row.try_get::<i32, _>("payload_version")?.unsigned_abs();
+                let contract = (row.try_get("contract_id")?, version);
+                rules.requires_sequence.insert(contract, row.try_get("requires_sequence")?);
+            }
+            let destinations = "SELECT destination, requires_validation FROM countersign.outbox_destination";
+            for row in tx.all(sqlx::query(destinations)).await? {
+                rules.requires_validation.insert(row.try_get("destination")?, row.try_get("requires_validation")?);
+            }
+            tx.commit().await?;
+            Ok(rules)
+        })
+        .await
+    }
+
+    /// Sets the rules of published contracts and destinations, and audits each change.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn publish_append_rules(&self, rules: &AppendRules) -> Result<(), StoreError> {
+        let published = self.append_rules().await?;
+        self.run(async |mut tx| {
+            for (name, required) in &rules.requires_validation {
+                if published.requires_validation.get(name) != Some(required) {
+                    let set = sqlx::query("SELECT countersign.require_validation($1, $2)");
+                    tx.all(set.bind(name).bind(required)).await?;
+                }
+            }
+            for (contract @ (id, version), required) in &rules.requires_sequence {
+                if published.requires_sequence.get(contract) != Some(required) {
+                    let set = sqlx::query("SELECT countersign.require_sequence($1, $2, $3)");
+                    tx.all(set.bind(id).bind(version.cast_signed()).bind(required))
+                        .await?;
+                }
+            }
+            tx.commit().await
+        })
+        .await
+    }
+}

@@ -1,0 +1,129 @@
+//! The contract option `sequence` and the destination option `unvalidated-payloads`.
+
+use crate::scene::Scene;
+use crate::wire::{PAYLOAD, add_contract, configure, sql};
+use sqlx::Connection as _;
+use sqlx::postgres::PgDatabaseError;
+
+const PLACED: &str = "shop.order.placed";
+
+/// The arguments that an append is rejected for. Nothing is kept.
+async fn rejected(
+    scene: &Scene,
+    contract: &str,
+    sequence: Option<i64>,
+    is_validated: bool,
+) -> Vec<String> {
+    let append = "SELECT countersign.append($1, 'a', $2, $3, schema_sha256 => \
+                  (SELECT schema_sha256 FROM countersign.outbox_contract WHERE contract_id = $1 AND $4))";
+    let append = sqlx::query(append)
+        .bind(contract)
+        .bind(PAYLOAD)
+        .bind(sequence)
+        .bind(is_validated);
+    let mut connection = scene.connect().await;
+    let mut tx = connection.begin().await.unwrap();
+    let Err(error) = append.execute(&mut *tx).await else {
+        return Vec::new();
+    };
+    let error = error
+        .into_database_error()
+        .unwrap()
+        .downcast::<PgDatabaseError>();
+    assert_eq!(error.code(), "CS001", "{error}");
+    let findings = error.detail().unwrap().lines();
+    findings
+        .map(|line| line.split_once(": missing;").unwrap().0.to_owned())
+        .collect()
+}
+
+/// Runs a command with only the privileges of a role.
+fn run_as(scene: &Scene, role: &str, arguments: &[&str]) -> (bool, String) {
+    let url = format!("{}?options=-c%20role%3Dcountersign_{role}", scene.url);
+    let output = scene
+        .command(arguments)
+        .env("DATABASE_URL", url)
+        .output()
+        .unwrap();
+    (
+        output.status.success(),
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
+    let scene = Scene::ready().await;
+    let publish = || {
+        let (succeeded, output) = run_as(&scene, "operator", &["contracts", "publish"]);
+        assert!(succeeded, "{output}");
+    };
+    let file = scene
+        .path()
+        .join(format!("messaging/contracts/{PLACED}.v1.toml"));
+    let terms = std::fs::read_to_string(&file).unwrap();
+    let set_sequence =
+        |value: &str| std::fs::write(&file, format!("{terms}\nsequence = \"{value}\"\n")).unwrap();
+    set_sequence("yes");
+    let (_, output) = run_as(&scene, "operator", &["contracts", "publish"]);
+    assert!(
+        output.contains("`sequence`: must be `required`"),
+        "{output}"
+    );
+
+    set_sequence("required");
+    configure(&scene, "unvalidated-payloads = \"refuse\"");
+    let (_, output) = run_as(&scene, "relay", &["preflight"]);
+    let expected = "! append rules: not published: `sequence` of shop.order.placed.v1, destinations.shop-events.unvalidated-payloads;";
+    assert!(output.contains(expected), "{output}");
+    assert_eq!(rejected(&scene, PLACED, None, false).await, [""; 0]);
+
+    publish();
+    // A freeze derives the routes again, and a new contract inherits its destination's rule.
+    add_contract(&scene, "clinic.booked", "");
+    publish();
+    for admission in ["FROZEN", "OPEN"] {
+        sql(
+            &scene,
+            &format!("UPDATE countersign.outbox_gate SET admission = '{admission}'"),
+        )
+        .await;
+    }
+    let (succeeded, output) = run_as(&scene, "relay", &["preflight"]);
+    assert!(succeeded, "{output}");
+    for (contract, sequence, is_validated, expected) in [
+        (PLACED, None, false, &["sequence", "schema_sha256"][..]),
+        (PLACED, None, true, &["sequence"]),
+        (PLACED, Some(0), false, &["schema_sha256"]),
+        (PLACED, Some(0), true, &[]),
+        ("clinic.booked", None, false, &["schema_sha256"]),
+        ("clinic.booked", None, true, &[]),
+    ] {
+        assert_eq!(
+            rejected(&scene, contract, sequence, is_validated).await,
+            expected,
+            "{contract}"
+        );
+    }
+
+    let adopted = format!(
+        "{}orders",
+        application_core::debezium::adopt::CONTRACT_PREFIX
+    );
+    add_contract(&scene, &adopted, "");
+    let (_, output) = run_as(&scene, "operator", &["contracts", "publish"]);
+    assert!(output.contains("belongs to an adopted table"), "{output}");
+
+    set_sequence("optional");
+    scene.edit("\"refuse\"", "\"allow\"");
+    publish();
+    assert_eq!(rejected(&scene, PLACED, None, false).await, [""; 0]);
+    let audited = "SELECT string_agg(act, ' ' ORDER BY number) FROM countersign.outbox_audit WHERE act LIKE 'require%'";
+    let audited = sqlx::query_scalar::<_, String>(audited)
+        .fetch_one(&mut scene.connect().await)
+        .await;
+    assert_eq!(
+        audited.unwrap(),
+        ["require_validation require_sequence"; 2].join(" ")
+    );
+}

@@ -73,8 +73,8 @@ pub(super) const ACTIONS: &[Action] = actions! {
     processes::scale, 4, |_| true;
     processes::stop_consumers, 4, World::is_consuming;
     processes::start_consumers, 12, |world| !world.is_consuming();
-    settings::make_read_only, 0, |_| true;
-    settings::shorten_retention, 0, |_| true;
+    settings::make_read_only, 1, |_| true;
+    settings::shorten_retention, 1, |_| true;
     events::settle, 2, |_| true;
     events::repair, 20, World::needs_repair;
     sabotage::restore_without_checkpoints, 0, World::is_delivering;

@@ -35,6 +35,8 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         "SCHEMA_MISSING" => "The outbox tables were dropped",
         "STORE_REFUSED" => "A part of the status cannot be read",
         "DATABASE_COPY" => "This database is refused as a copy of another one",
+        "DATABASE_READ_ONLY" => "The database is read-only, so appends fail",
+        "NOTHING_PUBLISHED" => "No contract is published, so appends fail",
         "BROKER_UNAVAILABLE" | "DEADLINE_EXCEEDED" => "Kafka is unavailable",
         "AUTHENTICATION_FAILED" => "Kafka rejects the relay's login",
         "TLS_FAILED" => "The TLS connection to Kafka fails",
@@ -60,6 +62,7 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         }
         "DESTINATION_MISSING" => format!("The topic of {subject} does not exist."),
         "DESTINATION_CHANGED" => format!("The topic of {subject} has changed."),
+        "TOPIC_NOT_DURABLE" => format!("The topic of {subject} can lose records."),
         "UNAUTHORIZED" => format!("Kafka denies access to {subject}."),
         "CLUSTER_CHANGED" => format!("The Kafka cluster of {subject} has changed."),
         "HANDOVER_WAITS" => format!("The new partitions of {subject} wait for consumers."),

@@ -193,7 +193,7 @@ fn is_notice(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
     let mut subscriptions =
         subscriptions.filter(|one| Some(&one.consumer) == finding.subscription.as_ref());
     match finding.code.as_str() {
-        "THROTTLED" => true,
+        "THROTTLED" | "TOPIC_NOT_DURABLE" => true,
         // It is shown for an hour, and reconciliation reports the events that were lost.
         "TOPIC_RECREATED" => accounts.any(|account| account.not_checked.is_none()),
         // A stopped consumer matters once an event waits for it.

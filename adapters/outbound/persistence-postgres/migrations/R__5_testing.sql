@@ -37,6 +37,7 @@ BEGIN
         END IF;
         PERFORM publish_contract(file.contract, file.version, settings ->> 'destination', settings ->> 'aggregate',
                                  settings ->> 'ordering' IS DISTINCT FROM 'none', '7 days', 'internal', file.schema);
+        PERFORM require_sequence(file.contract, file.version, settings ->> 'sequence' IS NOT DISTINCT FROM 'required');
         published := published + 1;
     END LOOP;
     RETURN published;

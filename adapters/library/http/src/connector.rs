@@ -14,8 +14,9 @@ use rustls::ClientConfig;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tower::{Service, ServiceExt as _};
@@ -33,6 +34,24 @@ pub(crate) struct Transport {
     stream: MaybeHttpsStream<TokioIo<TcpStream>>,
     /// Requests on this connection need their target in absolute form.
     forwarding: bool,
+}
+
+/// Attached to each response and error of a connection, because hyper does not say whether it reused one.
+#[derive(Debug, Clone)]
+pub(crate) struct Usage {
+    opened: Instant,
+    has_responded: Arc<AtomicBool>,
+}
+
+impl Usage {
+    pub(crate) fn record_response(&self) {
+        self.has_responded.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the connection was in the pool before it got the request that began at `started`.
+    pub(crate) fn was_idle(&self, started: Instant) -> bool {
+        self.opened < started || self.has_responded.load(Ordering::Relaxed)
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -101,7 +120,11 @@ impl Service<Uri> for Connector {
 
 impl Connection for Transport {
     fn connected(&self) -> Connected {
-        self.stream.connected().proxy(self.forwarding)
+        let usage = Usage {
+            opened: Instant::now(),
+            has_responded: Arc::default(),
+        };
+        self.stream.connected().proxy(self.forwarding).extra(usage)
     }
 }
 

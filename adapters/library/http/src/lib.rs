@@ -4,7 +4,10 @@
 #![forbid(unsafe_code)]
 
 mod connector;
+mod pool;
 mod proxies;
+#[cfg(test)]
+mod reuse_tests;
 #[cfg(test)]
 mod tests;
 
@@ -12,15 +15,15 @@ pub use hyper::body::{Bytes, Incoming};
 pub use hyper::{Request, Response, StatusCode, Uri, header};
 pub use proxies::is_loopback;
 
-use connector::Connector;
+use connector::Usage;
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_rustls::{ConfigBuilderExt as _, HttpsConnector};
+use hyper_rustls::ConfigBuilderExt as _;
 use hyper_util::client::legacy;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use pool::{LoadTls, Pool};
 use proxies::Proxies;
 use rustls::ClientConfig;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -46,11 +49,16 @@ pub enum Error {
     Timeout(Duration),
 }
 
-/// An HTTP client. Clones share their connections.
+/// A request extension: the server may safely receive this request twice, although its method does not say so.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub struct Idempotent;
+
+/// An HTTP client. Clones share their connections. Connections and CAs are replaced every minute and after a failure.
 #[derive(Debug, Clone)]
 pub struct Client {
     proxies: Arc<Proxies>,
-    pool: legacy::Client<HttpsConnector<Connector>, Full<Bytes>>,
+    pool: Arc<Pool>,
 }
 
 impl Client {
@@ -59,27 +67,13 @@ impl Client {
     /// # Errors
     /// [`Error::Roots`].
     pub fn from_environment() -> Result<Self, Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let tls = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .expect("ring supports the default TLS versions")
-            .with_native_roots()
-            .map_err(|error| Error::Roots(error.into()))?
-            .with_no_client_auth();
-        Ok(Self::new(
-            tls,
-            Proxies::read(|name| std::env::var(name).ok()),
-        ))
+        Self::new(system_tls, Proxies::read(|name| std::env::var(name).ok()))
     }
 
-    fn new(tls: ClientConfig, proxies: Proxies) -> Self {
-        let (tls, proxies) = (Arc::new(tls), Arc::new(proxies));
-        let connector = Connector::new(Arc::clone(&tls), Arc::clone(&proxies));
-        let pool = legacy::Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(Duration::from_secs(30))
-            .build((connector, tls).into());
-        Self { proxies, pool }
+    fn new(load_tls: LoadTls, proxies: Proxies) -> Result<Self, Error> {
+        let proxies = Arc::new(proxies);
+        let pool = Arc::new(Pool::new(load_tls, Arc::clone(&proxies))?);
+        Ok(Self { proxies, pool })
     }
 
     /// The URL's host and, if one applies, its proxy, for error messages. Over plain HTTP an error status may come from
@@ -116,7 +110,8 @@ impl Client {
         result.unwrap_or(Err(Error::Timeout(time_limit)))
     }
 
-    /// Sends a request and returns once the response head arrives. The caller bounds the wait.
+    /// Sends a request and returns once the response head arrives. The caller bounds the wait. If the server has closed
+    /// a connection that is being reused, an idempotent request is sent again on a new one.
     ///
     /// # Errors
     /// [`Error::Connect`] or [`Error::Exchange`].
@@ -134,8 +129,81 @@ impl Client {
                 .headers_mut()
                 .insert(header::PROXY_AUTHORIZATION, credentials.clone());
         }
-        self.pool.request(request).await.map_err(classify)
+        let is_idempotent =
+            request.method().is_idempotent() || request.extensions().get::<Idempotent>().is_some();
+        let copy = is_idempotent.then(|| request.clone());
+        let (started, connections) = (Instant::now(), self.pool.connections());
+        let mut outcome = Outcome {
+            pool: &self.pool,
+            has_failed: true,
+        };
+        let mut result = connections.request(request).await;
+        if let Some(copy) = copy
+            && result
+                .as_ref()
+                .is_err_and(|error| was_reused(error, started))
+        {
+            result = self.pool.unpooled().request(copy).await;
+        }
+        match &result {
+            Ok(response) => {
+                let status = response.status();
+                outcome.has_failed =
+                    !status.is_success() && status != StatusCode::TOO_MANY_REQUESTS;
+                if let Some(usage) = response.extensions().get::<Usage>() {
+                    usage.record_response();
+                }
+            }
+            Err(error) if is_tls_error(error) => self.pool.handshake_failed(),
+            Err(_) => {}
+        }
+        result.map_err(classify)
     }
+}
+
+/// Reports a failure when it is dropped, so that a request which the caller has abandoned counts as one.
+struct Outcome<'a> {
+    pool: &'a Pool,
+    has_failed: bool,
+}
+
+impl Drop for Outcome<'_> {
+    fn drop(&mut self) {
+        if self.has_failed {
+            self.pool.request_failed();
+        }
+    }
+}
+
+fn system_tls() -> Result<ClientConfig, Error> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    Ok(ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default TLS versions")
+        .with_native_roots()
+        .map_err(|error| Error::Roots(error.into()))?
+        .with_no_client_auth())
+}
+
+/// Whether a request that began at `started` failed on a connection from the pool.
+fn was_reused(error: &legacy::Error, started: Instant) -> bool {
+    let mut extensions = hyper::http::Extensions::new();
+    if let Some(connection) = error.connect_info() {
+        connection.get_extras(&mut extensions);
+    }
+    let usage = extensions.get::<Usage>();
+    usage.is_some_and(|usage| usage.was_idle(started))
+}
+
+fn is_tls_error(error: &(dyn std::error::Error + 'static)) -> bool {
+    // The `source` of an I/O error skips the error that it wraps.
+    let cause = match error.downcast_ref::<std::io::Error>() {
+        Some(error) => error
+            .get_ref()
+            .map(|inner| inner as &(dyn std::error::Error + 'static)),
+        None => error.source(),
+    };
+    error.is::<rustls::Error>() || cause.is_some_and(is_tls_error)
 }
 
 fn classify(error: legacy::Error) -> Error {

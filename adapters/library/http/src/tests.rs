@@ -10,7 +10,7 @@ use std::thread::JoinHandle;
 
 const CREDENTIALS: &str = "authorization: basic ywrhomh1bnrlcji=";
 
-static TLS: LazyLock<(ClientConfig, Arc<ServerConfig>)> = LazyLock::new(|| {
+pub(crate) static TLS: LazyLock<(ClientConfig, Arc<ServerConfig>)> = LazyLock::new(|| {
     let key = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = RootCertStore::empty();
@@ -30,16 +30,20 @@ static TLS: LazyLock<(ClientConfig, Arc<ServerConfig>)> = LazyLock::new(|| {
     (client, Arc::new(server))
 });
 
+pub(crate) fn trusted() -> Result<ClientConfig, Error> {
+    Ok(TLS.0.clone())
+}
+
 /// A client that proxies loopback URLs too.
 fn client(scheme: &str, proxy: &str) -> Client {
     let url = format!("{scheme}://ada:hunter2@{proxy}");
     let mut proxies = Proxies::read(|name| name.starts_with("HTTP").then(|| url.clone()));
     proxies.exempt = |_| false;
-    Client::new(TLS.0.clone(), proxies)
+    Client::new(trusted, proxies).unwrap()
 }
 
 /// Runs `script` on each of the first `connections`; returns the address and the scripts' results.
-fn listen<T: Send + 'static>(
+pub(crate) fn listen<T: Send + 'static>(
     connections: usize,
     script: impl Fn(TcpStream) -> T + Send + 'static,
 ) -> (String, JoinHandle<Vec<T>>) {
@@ -55,12 +59,12 @@ fn listen<T: Send + 'static>(
     (address, std::thread::spawn(serve))
 }
 
-fn secure<S: Read + Write>(stream: S) -> impl Read + Write {
+pub(crate) fn secure<S: Read + Write>(stream: S) -> impl Read + Write {
     StreamOwned::new(ServerConnection::new(Arc::clone(&TLS.1)).unwrap(), stream)
 }
 
 /// Answers one request; returns its head in lower case.
-fn respond(mut stream: impl Read + Write, status: u16, body: &str) -> String {
+pub(crate) fn respond(mut stream: impl Read + Write, status: u16, body: &str) -> String {
     let lines = BufReader::new(&mut stream).lines().map(Result::unwrap);
     let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
     let response = format!(
@@ -72,7 +76,7 @@ fn respond(mut stream: impl Read + Write, status: u16, body: &str) -> String {
     head.join("\n").to_lowercase()
 }
 
-async fn get(client: &Client, url: String) -> Result<Bytes, Error> {
+pub(crate) async fn get(client: &Client, url: String) -> Result<Bytes, Error> {
     let request = Request::get(url).body("").unwrap();
     Ok(client
         .fetch(request, 16, Duration::from_secs(60))
@@ -146,7 +150,7 @@ async fn reports_a_proxy_refusal_without_secrets_and_does_not_bypass_it() {
 
 #[tokio::test]
 async fn bounds_response_size_and_time() {
-    let client = Client::new(TLS.0.clone(), Proxies::read(|_| None));
+    let client = Client::new(trusted, Proxies::read(|_| None)).unwrap();
     let (server, _) = listen(1, |stream| respond(stream, 200, &"x".repeat(17)));
     let large = get(&client, format!("http://{server}/")).await;
     assert!(matches!(large, Err(Error::TooLarge(16))), "{large:?}");

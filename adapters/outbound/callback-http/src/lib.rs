@@ -20,7 +20,7 @@ use domain_core::inbox::schedule::FailureKind;
 use domain_core::inbox::{Trouble, TroubleClass};
 use http_body_util::{BodyExt as _, Limited};
 use library_http::header::{AUTHORIZATION, HeaderMap};
-use library_http::{Client, Request, Uri};
+use library_http::{Client, Idempotent, Request, Uri};
 use ring::hmac;
 use secrecy::{ExposeSecret as _, SecretString};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -134,7 +134,9 @@ impl Callback {
     fn request(&self, event: &Received) -> Request<Vec<u8>> {
         let (id, time, record) = (event.event_id.as_str(), now().as_secs(), &event.record);
         let body = event.envelope(&self.destination);
+        // Receivers deduplicate on `webhook-id`.
         let mut request = Request::post(&self.url)
+            .extension(Idempotent)
             .body(body.to_vec())
             .expect("the URL is valid");
         request.headers_mut().clone_from(&self.headers);

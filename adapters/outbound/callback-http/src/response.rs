@@ -9,8 +9,6 @@ use tokio::time::timeout;
 
 /// Bytes of a response body that are kept, and how long they are waited for.
 const EXCERPT: (usize, Duration) = (512, Duration::from_millis(250));
-/// The pause after a 429 without `Retry-After`.
-const DEFAULT_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) async fn read(
     response: &mut library_http::Response<Incoming>,
@@ -54,7 +52,7 @@ fn classify(status: u16, retry_after: Option<&str>, now: Duration) -> FailureKin
     });
     match (status, pause) {
         (_, Some(pause)) => FailureKind::Throttled(pause),
-        (429, _) => FailureKind::Throttled(DEFAULT_PAUSE),
+        (429, _) => FailureKind::Throttled(Duration::ZERO),
         (410, _) => FailureKind::Gone,
         // These describe the sender or the route, not the event.
         (401 | 403 | 404 | 407 | 408, _) => FailureKind::Transient,
@@ -78,8 +76,8 @@ mod tests {
                 Some("Thu, 01 Jan 1970 00:00:01 GMT"),
                 FailureKind::Transient,
             ),
-            (429, Some("soon"), pause(1)),
-            (429, None, pause(1)),
+            (429, Some("soon"), pause(0)),
+            (429, None, pause(0)),
             (410, None, FailureKind::Gone),
             (422, None, FailureKind::Rejected),
         ] {

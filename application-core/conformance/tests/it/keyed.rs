@@ -7,7 +7,8 @@ use conformance::time::ManualTime;
 use domain_core::inbox::schedule::FailureKind::{Gone, Rejected, Throttled, Transient};
 use domain_core::inbox::schedule::Policy;
 use std::num::NonZeroU32;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -228,6 +229,83 @@ fn sends_nothing_during_retry_after() {
             .iter()
             .any(|(_, at)| (SECOND / 5..SECOND * 20).contains(at))
     );
+}
+
+/// Accepts 50 requests a second: from a token bucket of this size, or in fixed windows of a second.
+fn limited(bucket: Option<u32>, retry_after: Duration) -> Receiver {
+    // The bucket is full at this time, or this many requests were accepted in the window that ends then.
+    let state = Mutex::new((Duration::ZERO, 0));
+    Box::new(move |_, _, now| {
+        let (until, count) = &mut *state.lock().expect("no task panicked");
+        let is_accepted = match bucket {
+            Some(size) => {
+                let next = now.max(*until) + SECOND / 50;
+                let has_token = next - now <= SECOND / 50 * size;
+                *until = if has_token { next } else { *until };
+                has_token
+            }
+            None => {
+                if now >= *until {
+                    (*until, *count) = (Duration::from_secs(now.as_secs() + 1), 0);
+                }
+                *count += 1;
+                *count <= 50
+            }
+        };
+        (!is_accepted).then_some(Throttled(retry_after))
+    })
+}
+
+#[test]
+fn reaches_most_of_a_receivers_limit_without_configuration() {
+    for bucket in [None, Some(1), Some(5), Some(50)] {
+        for (retry_after, latency) in [(0, 5), (0, 100), (1, 5), (1, 100)] {
+            let receiver = limited(bucket, SECOND * retry_after);
+            let plan = Plan {
+                latency: Duration::from_millis(latency),
+                duration: SECOND * 60,
+                ..plan(3_300, 1_500, Duration::ZERO, receiver)
+            };
+            let history = play(1, plan);
+            let (accepted, sent) = (history.accepted.len(), history.requests.len());
+            let case = format!(
+                "bucket {bucket:?}, Retry-After {retry_after}, {latency} ms: {accepted} of {sent}"
+            );
+            println!("{case}");
+            assert_eq!((history.violations.len(), history.holds), (0, 0), "{case}");
+            assert!(accepted >= 60 * 50 * 6 / 10, "{case}");
+            assert!(sent - accepted <= sent / 8, "{case}");
+        }
+    }
+}
+
+#[test]
+fn returns_to_full_speed_when_the_receiver_stops_throttling() {
+    let limited = limited(None, Duration::ZERO);
+    let receiver: Receiver =
+        Box::new(move |world, key, now| limited(world, key, now).filter(|_| now < SECOND * 5));
+    let history = checked(1, plan(3_000, 1_500, Duration::ZERO, receiver), 3_000);
+    let last = *history.accepted.values().max().unwrap();
+    let recent = history
+        .accepted
+        .values()
+        .filter(|at| **at + SECOND * 2 > last);
+    // 32 requests in flight allow 160 a second.
+    assert!(recent.count() > 280, "{last:?}");
+}
+
+#[test]
+fn occasional_throttling_neither_slows_delivery_nor_uses_the_retry_schedule() {
+    let requests = AtomicU32::new(0);
+    let receiver: Receiver = Box::new(move |_, _, _| {
+        let number = requests.fetch_add(1, Ordering::Relaxed);
+        (number < 600 && number.is_multiple_of(12)).then_some(Throttled(Duration::ZERO))
+    });
+    let mut plan = plan(1_200, 1_200, Duration::ZERO, receiver);
+    plan.policy.retry_schedule = vec![SECOND * 3_600];
+    plan.latency = SECOND / 50;
+    let history = checked(1, plan, 1_200);
+    assert!(history.accepted.values().all(|at| *at < SECOND * 3));
 }
 
 #[test]

@@ -6,6 +6,7 @@
 
 mod breaker;
 mod policy;
+mod rate;
 mod rejections;
 mod task;
 
@@ -14,6 +15,7 @@ pub use task::{Assignment, Entry, Origin, Outcome, Pause, Task, Verdict};
 
 use super::{Tries, Trouble};
 use breaker::{Breaker, Probes};
+use rate::AdaptiveRate;
 use rejections::Rejections;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -44,6 +46,7 @@ pub struct Scheduler<T> {
     rejections: Rejections,
     last_failure: Option<FailureKind>,
     paused_until: Duration,
+    rate: AdaptiveRate,
     next_rate_slot: Duration,
 }
 
@@ -109,6 +112,7 @@ impl<T> Scheduler<T> {
             rejections: Rejections::default(),
             last_failure: None,
             paused_until: Duration::ZERO,
+            rate: AdaptiveRate::default(),
             next_rate_slot: Duration::ZERO,
         }
     }
@@ -220,6 +224,7 @@ impl<T> Scheduler<T> {
         let entry = key.queues.iter_mut().find_map(VecDeque::pop_front)?;
         key.state = KeyState::InFlight(entry.origin);
         self.partition(id.0).in_flight[entry.class() as usize] += 1;
+        self.rate.expire(now);
         self.next_rate_slot =
             self.next_rate_slot.max(now.saturating_sub(RATE_SLACK)) + self.rate_interval();
         Some(Task {
@@ -243,6 +248,7 @@ impl<T> Scheduler<T> {
     /// Notes that the receiver accepted an event.
     pub fn succeeded(&mut self, task: &Task<T>, now: Duration) {
         self.breaker.succeeded(task.started, now);
+        self.rate.succeeded(task.started, now);
         self.rejections.accepted(&task.key, now);
     }
 
@@ -268,10 +274,15 @@ impl<T> Scheduler<T> {
         }
         if let FailureKind::Throttled(pause) = kind {
             self.paused_until = self.paused_until.max(now + pause.min(LONGEST_PAUSE));
+            // A pause must not end with a burst.
+            self.next_rate_slot = self.next_rate_slot.max(self.paused_until);
+            self.rate.throttled(task.started, pause, now);
         }
         let before = task.entry.attempts.unwrap_or(0);
         let (attempts, delay) = match kind {
             _ if self.breaker.is_open() => (before, Some(SHORT_DELAY)),
+            // The adaptive rate finds the receiver's limit by exceeding it, which is not the event's fault.
+            FailureKind::Throttled(_) if class == Class::Untried => (before, Some(SHORT_DELAY)),
             FailureKind::Rejected if self.rejections.are_trusted(now) => {
                 (before + 1, self.tries.wait_after(before + 1, trouble))
             }
@@ -404,9 +415,10 @@ impl<T> Scheduler<T> {
     }
 
     fn rate_interval(&self) -> Duration {
-        self.policy
-            .rate_limit
+        let configured = self.policy.rate_limit;
+        configured
             .map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate.get())
+            .max(self.rate.interval())
     }
 
     /// The high bits of a linear congruential generator.

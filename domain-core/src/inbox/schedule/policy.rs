@@ -37,7 +37,7 @@ pub enum FailureKind {
     Rejected,
     /// The receiver was unavailable. The event follows the retry schedule.
     Transient,
-    /// As `Transient`, and no other attempt may start for this long.
+    /// As `Transient`, and the rate adapts to the receiver. No other attempt may start for this long, which may be zero.
     Throttled(Duration),
     /// As `Transient`, and the circuit opens without waiting for other keys to fail.
     Gone,

@@ -6,6 +6,7 @@
 //!
 //! Invariant: a slow token provider blocks only that thread, and no error contains a token or a secret.
 
+mod aws_chain;
 mod aws_context;
 mod msk;
 mod oauth;

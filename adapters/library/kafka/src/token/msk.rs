@@ -5,6 +5,7 @@
 //!
 //! Invariant: a token is refreshed before the credentials that signed it expire.
 
+use super::aws_chain::Chain;
 use super::request::{Token, with_causes};
 use crate::login::LoginError;
 use aws_sigv4::http_request::{
@@ -13,9 +14,7 @@ use aws_sigv4::http_request::{
 use aws_sigv4::sign::v4::SigningParams;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use reqsign_aws_v4::{
-    AssumeRoleCredentialProvider, Credential, DefaultCredentialProvider, RequestSigner,
-};
+use reqsign_aws_v4::{AssumeRoleCredentialProvider, Credential, RequestSigner};
 use reqsign_core::{Context, ProvideCredential as _, Signer};
 use std::time::{Duration, SystemTime};
 use url::Url;
@@ -77,13 +76,12 @@ impl MskIam {
     }
 
     async fn credential(&self, context: &Context) -> reqsign_core::Result<Option<Credential>> {
-        let chain = DefaultCredentialProvider::new();
         let Some(role_arn) = &self.role_arn else {
-            return chain.provide_credential(context).await;
+            return Chain.provide_credential(context).await;
         };
         let sts = Signer::new(
             context.clone(),
-            chain,
+            Chain,
             RequestSigner::new("sts", &self.region),
         );
         AssumeRoleCredentialProvider::new(role_arn.clone(), sts)

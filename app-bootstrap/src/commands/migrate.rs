@@ -4,8 +4,12 @@ use crate::commands::publish;
 use crate::config::{Profile, Secret};
 use crate::runtime::database;
 use anyhow::{Context as _, bail};
-use inbound_cli::Migrate;
-use outbound_persistence_postgres::{Layout1, Layout1Import};
+use inbound_cli::{Migrate, say};
+use outbound_persistence_postgres::{Layout1, Layout1Import, PostgresStore};
+
+const SINGLE_USER: &str = "Schema `countersign` is up to date. This user may not create roles, so this is a single-user \
+     installation: applications, `countersign serve` and operators connect as this user. `countersign preflight` says \
+     what that gives up.";
 
 pub(super) async fn run(profile: &Profile, options: Migrate<Secret>) -> anyhow::Result<()> {
     let store = match &options.user.database {
@@ -17,22 +21,31 @@ pub(super) async fn run(profile: &Profile, options: Migrate<Secret>) -> anyhow::
         None if options.skip_import => Layout1::Skip,
         None => Layout1::Detect,
     };
-    inbound_cli::migrate(async |report| {
-        store.migrate_schema(report).await?;
-        // Layout 1 kept contracts and topics in its profile, not in the database.
-        if let Layout1Import::NeedsContracts(reason) = store.import_layout1(&from, report).await? {
-            let save = async |contracts: &[contracts::Contract]| {
-                publish::publish(profile, &store, contracts, false).await
-            };
-            let published = publish::project(profile).publish(save).await;
-            published.context(reason)?;
-            if let Layout1Import::NeedsContracts(reason) =
-                store.import_layout1(&from, report).await?
-            {
-                bail!(reason);
-            }
+    // A write error must not interrupt the migration; the summary reports it afterwards.
+    apply(profile, &store, &from, |change| drop(say(change))).await?;
+    if !store.platform().await?.missing_roles.is_empty() {
+        return Ok(say(SINGLE_USER)?);
+    }
+    inbound_cli::migrate(async |_| Ok(())).await
+}
+
+async fn apply(
+    profile: &Profile,
+    store: &PostgresStore,
+    from: &Layout1,
+    report: fn(String),
+) -> anyhow::Result<()> {
+    store.migrate_schema(report).await?;
+    // Layout 1 kept contracts and topics in its profile, not in the database.
+    if let Layout1Import::NeedsContracts(reason) = store.import_layout1(from, report).await? {
+        let save = async |contracts: &[contracts::Contract]| {
+            publish::publish(profile, store, contracts, false).await
+        };
+        let published = publish::project(profile).publish(save).await;
+        published.context(reason)?;
+        if let Layout1Import::NeedsContracts(reason) = store.import_layout1(from, report).await? {
+            bail!(reason);
         }
-        Ok(())
-    })
-    .await
+    }
+    Ok(())
 }

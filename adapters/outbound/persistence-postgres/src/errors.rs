@@ -15,7 +15,7 @@ pub(crate) type Result<T, E = Fault> = std::result::Result<T, E>;
 pub(crate) const ANY_ROLE: &str = "the database user lacks a role: GRANT countersign_relay for `serve`, countersign_operator for publishing contracts and \
      operator actions, countersign_consumer for subscriptions, countersign_executor for NATS operations, \
      countersign_session for command sessions, or countersign_reader for read-only commands. \
-     `migrate` must run as the database owner with CREATEROLE. After a restore without privileges, run `countersign migrate`";
+     `migrate` must run as the database owner, and so must every command if these roles do not exist. After a restore without privileges, run `countersign migrate`";
 
 /// How a transaction failed.
 #[derive(Debug)]

@@ -8,6 +8,7 @@ mod appends;
 mod brokers;
 mod clusters;
 mod findings;
+mod roles;
 
 use crate::config::{Environment, Profile, Secret, Value};
 use crate::release::cards::Tuple;
@@ -129,6 +130,9 @@ async fn reach(
             return None;
         }
     };
+    if key == DATABASE {
+        self::roles::check(&platform, findings);
+    }
     if let Some(reason) = platform.unsupported {
         findings.wrong(key, reason);
         return None;

@@ -28,7 +28,7 @@ fn schema(url: &str) -> Vec<String> {
 }
 
 /// Applies the first migration files directly, as another migration tool would.
-async fn apply_files(url: &str, count: usize) {
+pub(super) async fn apply_files(url: &str, count: usize) {
     let folder = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../adapters/outbound/persistence-postgres/migrations"

@@ -5,6 +5,7 @@ mod migrate;
 mod preflight;
 mod replication;
 mod session_role;
+mod single_user;
 
 use crate::scene::{Scene, environment, eventually};
 use crate::server::Server;

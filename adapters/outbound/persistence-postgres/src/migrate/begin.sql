@@ -17,17 +17,8 @@ DECLARE
     name text;
 BEGIN
     -- Roles belong to the server: a dump does not contain them, and a run in another database may be creating them.
-    FOREACH name IN ARRAY ARRAY['business', 'relay', 'consumer', 'operator', 'reader'] LOOP
-        BEGIN
-            IF to_regrole('countersign_' || name) IS NULL THEN
-                EXECUTE format('CREATE ROLE countersign_%s NOLOGIN', name);
-            END IF;
-        EXCEPTION WHEN duplicate_object OR unique_violation THEN
-            NULL;
-        END;
-    END LOOP;
-    -- Only session hosts and NATS executors need these, so an owner without CREATEROLE can still upgrade.
-    FOREACH name IN ARRAY ARRAY['session', 'executor'] LOOP
+    -- Without CREATEROLE, the missing ones are left out and the schema's owner does their work.
+    FOREACH name IN ARRAY ARRAY['business', 'relay', 'consumer', 'operator', 'reader', 'session', 'executor'] LOOP
         BEGIN
             IF to_regrole('countersign_' || name) IS NULL THEN
                 EXECUTE format('CREATE ROLE countersign_%s NOLOGIN', name);

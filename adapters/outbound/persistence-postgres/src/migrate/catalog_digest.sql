@@ -14,8 +14,8 @@ WITH object (name, acl) AS (
     SELECT concat_ws(' ', name, grantee::regrole, privilege_type) FROM object, aclexplode(acl)
      WHERE grantee = 0 OR grantee::regrole::text ~ '^countersign_(business|relay|consumer|operator|reader|session|executor)$'
     UNION
-    -- These roles are optional. If one is created later, its privileges are still to be granted.
-    SELECT rolname::text FROM pg_roles WHERE rolname IN ('countersign_session', 'countersign_executor')
+    -- The roles are optional. If one is created later, its privileges are still to be granted.
+    SELECT rolname::text FROM pg_roles WHERE rolname ~ '^countersign_(business|relay|consumer|operator|reader|session|executor)$'
     UNION
     SELECT proname || prosrc FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace
 )

@@ -21,6 +21,9 @@ pub struct Platform {
     pub asynchronous_commit: bool,
     /// The connections that the server, the database and the user's role allow, whichever is lowest.
     pub connection_limit: u32,
+    /// The roles that an installed outbox lacks, because `migrate` could not create them.
+    #[doc(hidden)]
+    pub missing_roles: Vec<String>,
 }
 
 /// What a database has of the schema `countersign`.
@@ -53,7 +56,14 @@ impl PostgresStore {
                                      (SELECT nullif(datconnlimit, -1) FROM pg_database WHERE datname = current_database()))";
         let read = async {
             let rows = super::run(&mut connection, settings).await?;
-            judge(rows.first().ok_or(sqlx::Error::RowNotFound)?)
+            let mut platform = judge(rows.first().ok_or(sqlx::Error::RowNotFound)?)?;
+            let missing = format!(
+                "{} AND EXISTS (SELECT FROM pg_class \
+                                 WHERE relnamespace = to_regnamespace('countersign') AND relname = 'outbox_event')",
+                super::roles::MISSING
+            );
+            platform.missing_roles = super::texts(&mut connection, &missing).await?;
+            Ok::<_, sqlx::Error>(platform)
         };
         let platform = read.await.map_err(crate::errors::Fault::from)?;
         drop(sqlx::Connection::close(connection).await);

@@ -6,6 +6,7 @@
 
 mod inspect;
 mod layout1;
+mod roles;
 mod script;
 mod source;
 
@@ -191,7 +192,7 @@ async fn apply(
         let sql = migration
             .sql
             .replace("CREATE SCHEMA IF NOT EXISTS countersign;", "");
-        run(connection, &sql).await?;
+        run_file(connection, &sql).await?;
         "applied"
     } else {
         "recorded existing"
@@ -214,7 +215,7 @@ async fn install_definitions(connection: &mut PgConnection) -> sqlx::Result<Opti
     if !run(connection, &current).await?.is_empty() {
         return Ok(None);
     }
-    run(connection, REPEATABLE).await?;
+    run_file(connection, REPEATABLE).await?;
     let record = format!(
         "INSERT INTO installation (source_digest, catalog_digest) VALUES ({digests}) ON CONFLICT (only_row) \
          DO UPDATE SET source_digest = excluded.source_digest, catalog_digest = excluded.catalog_digest"
@@ -239,6 +240,18 @@ async fn repair_sequences(connection: &mut PgConnection) -> sqlx::Result<Vec<Str
         changes.push(format!("advanced sequence {sequence} past {stored}"));
     }
     Ok(changes)
+}
+
+/// Runs a migration, also if roles that it grants to are missing.
+async fn run_file(connection: &mut PgConnection, sql: &str) -> sqlx::Result<Vec<PgRow>> {
+    if run(connection, roles::MISSING).await?.is_empty() {
+        return run(connection, sql).await;
+    }
+    let block = format!(
+        "DO $countersign$ BEGIN {} END $countersign$",
+        roles::execute(sql)
+    );
+    run(connection, &block).await
 }
 
 /// Runs statements through the simple query protocol, which prepares nothing.

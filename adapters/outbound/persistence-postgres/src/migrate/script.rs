@@ -3,8 +3,8 @@
 //! Invariant: the statement writes the same history as `migrate`, so that either can follow the other. It applies only
 //! what is missing, and restores the caller's settings, because the tool continues in the same transaction.
 
-use super::CATALOG_DIGEST;
 use super::source::{LATEST_VERSION, REPEATABLE, VERSIONED, repeatable_digest};
+use super::{CATALOG_DIGEST, roles};
 
 /// The number of this release's latest migration.
 pub const SCHEMA_VERSION: i64 = LATEST_VERSION;
@@ -20,7 +20,7 @@ pub fn migration_script() -> String {
         let (name, description) = (migration.name, migration.description());
         let (marker, checksum) = (migration.marker().unwrap_or_default(), migration.checksum());
         // As in `migrate`: the schema exists, and this statement would demand CREATE on the database.
-        let apply = execute(
+        let apply = roles::execute(
             &migration
                 .sql
                 .replace("CREATE SCHEMA IF NOT EXISTS countersign;", ""),
@@ -40,7 +40,10 @@ END IF;
 "
         );
     }
-    let (definitions, seed) = (execute(REPEATABLE), execute(include_str!("seed.sql")));
+    let (definitions, seed) = (
+        roles::execute(REPEATABLE),
+        execute(include_str!("seed.sql")),
+    );
     let digest = repeatable_digest();
     format!(
         "DO $countersign$

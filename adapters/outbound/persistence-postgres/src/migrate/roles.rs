@@ -1,0 +1,25 @@
+//! Runs migrations on a server where the `countersign_*` roles do not exist and cannot be created.
+//!
+//! Invariant: the migration files and their checksums are the same everywhere. A grant to a missing role goes to the
+//! schema's owner instead, who has that privilege already.
+
+/// The roles that migrations grant to unconditionally, and that the server lacks.
+pub(super) const MISSING: &str = "SELECT name FROM unnest(ARRAY['countersign_business', 'countersign_relay', \
+     'countersign_consumer', 'countersign_operator', 'countersign_reader']) AS name WHERE to_regrole(name) IS NULL";
+
+/// A PL/pgSQL statement that runs `sql` whichever roles exist.
+pub(super) fn execute(sql: &str) -> String {
+    // Migrations 0006 and 0007 create the roles that `begin.sql` could not.
+    let sql = match sql.contains("CREATE ROLE") {
+        true => sql.replace(
+            "OR unique_violation THEN",
+            "OR unique_violation OR insufficient_privilege THEN",
+        ),
+        false => sql.to_owned(),
+    };
+    format!(
+        "EXECUTE regexp_replace($countersign_step$\n{sql}\n$countersign_step$,\n    \
+         (SELECT coalesce('(?<=TO|,)[[:space:]]+(' || string_agg(name, '|') || ')(?=[,;])', '^all roles exist')\n       \
+         FROM ({MISSING}) AS missing),\n    ' CURRENT_USER', 'g');"
+    )
+}

@@ -1,0 +1,20 @@
+//! Says what a single-user installation gives up.
+
+use super::Findings;
+use outbound_persistence_postgres::Platform;
+
+pub(super) fn check(platform: &Platform, findings: &mut Findings) {
+    if platform.missing_roles.is_empty() {
+        return;
+    }
+    findings.warn(
+        "database roles",
+        format!(
+            "single-user installation: the server lacks {}, so applications, `serve` and operators connect as the \
+             schema's owner. Each of them can read all payloads, change or delete events and audit rows, and bypass \
+             two-person approval with SQL. To separate them, have an administrator create the roles and run \
+             `countersign migrate` again; see docs/guides/deployment.md",
+            platform.missing_roles.join(", ")
+        ),
+    );
+}

@@ -1,0 +1,101 @@
+//! A server without the `countersign_*` roles, and a database owner who cannot create them.
+
+use super::migrate::apply_files;
+use super::{
+    append_numbered, create_database, create_user, dump_and_restore, execute, scene_on, value,
+};
+use crate::scene::Scene;
+use crate::server::Server;
+use std::time::Duration;
+use testkit::service::billing::{operate, rows};
+use testkit::service::receiver::Receiver;
+use testkit::service::second_operator::approve_erasure;
+
+/// The checksums of the applied migrations, and the functions' sources.
+const DEFINITIONS: &str = "
+    SELECT md5(string_agg(line, '' ORDER BY line COLLATE \"C\")) FROM (
+        SELECT version || encode(checksum, 'hex') FROM countersign.migration UNION ALL
+        SELECT proname || prosrc FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace) AS lines (line)";
+
+/// The privileges of the roles and of PUBLIC.
+const PRIVILEGES: &str = "SELECT catalog_digest FROM countersign.installation";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plain_owner_installs_upgrades_serves_and_operates() {
+    let mut server = Server::start("postgres", &[]);
+    let usual = Scene::migrated().await;
+    let definitions = value(&usual.url, DEFINITIONS).await;
+    let mut scene = scene_on(&mut server).await;
+    let admin = scene.url.clone();
+    let owner = create_user(&admin, "plain", "").await;
+    execute(
+        &admin,
+        &format!("ALTER DATABASE {} OWNER TO plain", scene.topic),
+    )
+    .await;
+
+    // A script, and an upgrade of the first release's schema that was moved here without its privileges.
+    create_database(&admin, "script", "OWNER plain").await;
+    let scripted = format!("{owner}_script");
+    execute(&scripted, &scene.run(&["migrate", "--sql"])).await;
+    let released = create_database(&usual.url, "released", "").await;
+    apply_files(&released, 9).await;
+    create_database(&admin, "upgrade", "OWNER plain").await;
+    let upgraded = format!("{owner}_upgrade");
+    dump_and_restore(&released, &upgraded, &["--no-acl", "--no-owner"]);
+    for (url, has_changes) in [
+        (&scripted, false),
+        (&upgraded, true),
+        (&owner, true),
+        (&owner, false),
+    ] {
+        scene.url.clone_from(url);
+        let output = scene.run(&["migrate"]);
+        assert!(
+            output.contains("single-user") && !output.contains("Grant"),
+            "{output}"
+        );
+        assert_eq!(output.lines().count() > 1, has_changes, "{output}");
+        assert_eq!(value(url, DEFINITIONS).await, definitions);
+    }
+
+    let receiver = Receiver::start(Duration::ZERO);
+    receiver.subscribe(&scene, "billing", "");
+    scene.run(&["contracts", "publish"]);
+    // The test's server may lack durable commits, so the exit code says nothing.
+    let preflight = |scene: &Scene| String::from_utf8(scene.output(&["preflight"]).stdout).unwrap();
+    let report = preflight(&scene);
+    assert!(
+        report.contains("? database roles: single-user installation")
+            && report.contains("  schema\n"),
+        "{report}"
+    );
+    assert!(!report.contains("lacks a role"), "{report}");
+    let relay = scene.serve_fast();
+    append_numbered(&owner, 1, 5).await;
+    receiver.accepts(5).await;
+    operate(&scene, "events erase --aggregate numbered --key erasure-1");
+    approve_erasure(&scene, "erasure-1").await;
+    operate(&scene, "erasures apply erasure-1");
+    rows(&scene, "outbox_event", 0).await;
+    assert_eq!(relay.complaints(), "");
+
+    // Other users of the server get no access.
+    let stranger = create_user(&admin, "stranger", "").await;
+    let usage = "has_schema_privilege('countersign', 'USAGE')";
+    assert_eq!(value(&stranger, usage).await, "false");
+
+    // Roles that are created later get the usual privileges.
+    for role in [
+        "business", "relay", "consumer", "operator", "reader", "session", "executor",
+    ] {
+        execute(&admin, &format!("CREATE ROLE countersign_{role}")).await;
+    }
+    assert!(preflight(&scene).contains("? schema"));
+    assert!(scene.run(&["migrate"]).contains("Grant these roles"));
+    assert_eq!(
+        value(&owner, PRIVILEGES).await,
+        value(&usual.url, PRIVILEGES).await
+    );
+    assert!(!preflight(&scene).contains("single-user"));
+}

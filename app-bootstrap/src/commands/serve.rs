@@ -62,10 +62,11 @@ pub(super) async fn serve(profile: &Profile, nats: Option<&NatsMetrics>) -> anyh
         operator_endpoint::start(profile, &stores.operators, &runtime, &descriptor).await?;
 
     // Start the tasks. If any of them dies, the process shuts down.
-    kafka::spawn_readers(&mut runtime, profile, &stores, &traces)?;
+    let live = reloader.profile();
+    kafka::spawn_readers(&mut runtime, live, &stores, &traces)?;
     let mut relay = RelayOptions::of(profile);
     // The relay waits until the consumer groups show that this database is not a copy of one that is in service.
-    relay.start = Some(kafka::copies::spawn(&mut runtime, profile, &stores));
+    relay.start = Some(kafka::copies::spawn(&mut runtime, live, &stores));
     // The health probe triggers a reload when it finds a destination that was added to the profile after startup.
     let new_destinations = Some(NewDestinations::new(&reloader));
     runtime.spawn_health_probe(broker.clone(), descriptor.clone(), new_destinations);
@@ -84,13 +85,13 @@ pub(super) async fn serve(profile: &Profile, nats: Option<&NatsMetrics>) -> anyh
     runtime.spawn_jobs(
         profile,
         &stores,
-        Some(kafka::topics::watch(profile, &stores, &broker)),
+        Some(kafka::topics::watch(live, &stores, &broker)),
     );
     let refresh = descriptor.refresh(stores.relay.clone(), runtime.metrics.clone());
     runtime
         .supervisor
         .spawn_background("catalog refresh", refresh);
-    // SIGHUP forces a reload of the secrets and destinations.
+    // SIGHUP forces a reload of the secrets, addresses and destinations.
     let reload = reloader.triggers();
     reloader.spawn(&mut runtime, stores, broker);
 
@@ -114,6 +115,6 @@ pub(super) async fn connect(
         (Err(error), _) | (_, Err(error)) => return Err(error),
     };
     stores.connect(profile, health).await?;
-    let broker = KafkaBroker::start(profile, configuration).await?;
+    let broker = KafkaBroker::start(profile, configuration, stores.relay.clone()).await?;
     Ok((stores, Arc::new(broker)))
 }

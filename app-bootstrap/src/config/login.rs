@@ -6,7 +6,8 @@
 use super::schema::{OptionalKey, ValueType};
 use super::values::{Validation, Values};
 use super::{Profile, Secret, Setting, Subscription, Value, keys};
-use outbound_messaging_kafka::{ClientCredentials, LoginError, MskIam};
+use domain_core::hashing::Sha256Digest;
+use outbound_messaging_kafka::{ClientCredentials, LoginError, MskIam, Tls};
 use std::collections::BTreeMap;
 
 const ROOT: &str = "kafka";
@@ -133,6 +134,12 @@ impl Login {
         self.kind != LoginKind::Plaintext && !self.settings.contains_key(login_key(keys::KAFKA_CA))
     }
 
+    /// A digest of the operating system's CAs, if this login uses them and they can be read.
+    pub(crate) fn system_cas_digest(&self) -> Option<Sha256Digest> {
+        let tls = self.uses_system_cas().then(Tls::with_system_cas)?;
+        Some(tls.ok()?.cas_digest())
+    }
+
     /// Whether the client presents a certificate, alone or in addition to SASL.
     pub fn has_client_certificate(&self) -> bool {
         self.settings.contains_key(CERTIFICATE)
@@ -177,18 +184,6 @@ impl Profile {
     /// The provisioning evidence that the broker must match.
     pub(crate) fn broker_evidence(&self) -> Option<&super::Evidence> {
         self.kafka.evidence.as_ref()
-    }
-
-    /// Whether a key belongs to the broker login of the relay, of a subscription or of its dead letters.
-    pub(crate) fn is_broker_login(&self, key: &str) -> bool {
-        let subscriptions = self.subscriptions.iter();
-        let mut tables = subscriptions
-            .flat_map(|one| tables_of(one.consumer.as_str()))
-            .chain([ROOT.to_owned()]);
-        tables.any(|table| {
-            key.strip_prefix(&table)
-                .is_some_and(|rest| rest.starts_with('.'))
-        })
     }
 
     fn login(&self, overrides: &[String]) -> Login {

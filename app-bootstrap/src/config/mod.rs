@@ -17,6 +17,7 @@ mod login;
 mod mapping;
 mod nats;
 mod operators;
+mod parts;
 mod postgres;
 mod profile;
 mod read;
@@ -37,6 +38,7 @@ pub(crate) use login::login_key;
 pub use login::{Login, LoginKind};
 pub(crate) use nats::Nats;
 pub use operators::Operators;
+pub(crate) use parts::Part;
 pub use profile::{
     Destination, Environment, Evidence, Kafka, Profile, Protection, Relay, Subscription,
 };

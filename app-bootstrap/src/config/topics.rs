@@ -84,20 +84,6 @@ impl Profile {
         });
         dead_letters.chain(destinations).collect()
     }
-
-    /// Takes the destinations, with their declarations, from a newer version of the profile.
-    pub(crate) fn reload_destinations(&mut self, newer: Self) {
-        const TABLE: &str = "destinations.";
-        self.destinations = newer.destinations;
-        self.settings
-            .retain(|setting| !setting.name.starts_with(TABLE));
-        self.settings.extend(
-            newer
-                .settings
-                .into_iter()
-                .filter(|setting| setting.name.starts_with(TABLE)),
-        );
-    }
 }
 
 /// Rejects dead-letter settings of a subscription that has no dead-letter topic.

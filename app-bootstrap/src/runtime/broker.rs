@@ -20,7 +20,7 @@ pub(crate) trait ManagedBroker: Send + Sync {
     /// Only for a failure that needs a restart, because the process then exits. An outage is not an error.
     fn status(&self) -> anyhow::Result<BrokerStatus>;
 
-    /// Tests the current values of the profile's secrets, and switches to them and to the profile's destinations. It
+    /// Tests the current values of the profile's secrets, and switches to them and to its addresses and destinations. It
     /// must not need the old connection, whose credentials may have been revoked.
     ///
     /// # Errors

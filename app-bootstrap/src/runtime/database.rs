@@ -91,10 +91,12 @@ impl Stores {
     /// part, because the old credentials or server may be gone already.
     pub(crate) async fn reload(&self, profile: &Profile, key: &'static str) -> anyhow::Result<()> {
         let mut pools = self.with_urls(profile).to_vec();
-        pools.retain(|(_, (source, _))| *source == key);
-        let Some((_, (_, url))) = pools.first() else {
-            return Ok(());
-        };
+        match key {
+            // If the key was removed, this pool goes back to `database`.
+            OPERATOR_DATABASE => pools = vec![(self.operators.as_ref(), operator_url(profile))],
+            _ => pools.retain(|(_, (source, _))| *source == key),
+        }
+        let (_, (key, url)) = pools[0];
         let url = url.read().context(key)?;
         let (url, requires_tls) = (url.expose_secret(), requires_tls(profile));
         let login = PostgresStore::try_out(url, requires_tls).await;

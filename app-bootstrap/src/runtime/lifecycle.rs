@@ -5,10 +5,11 @@
 
 use super::database::Stores;
 use super::intervals::{self, IntervalTimer};
+use super::live_profile::LiveProfile;
 use super::process::{ProcessClock, ProcessTimer, draw_token};
 use super::signals::{Request, Signals};
 use super::supervisor::Supervisor;
-use crate::config::Profile;
+use crate::config::{Part, Profile};
 use application_core::health::HealthMonitor;
 use application_core::jobs::{self, BackgroundJobs, TopicWatch};
 use application_core::operator::ports::status::Process;
@@ -20,7 +21,7 @@ use domain_core::lane::Limits;
 use outbound_telemetry::{Metrics, log_health};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// The first and the longest delay before the relay retries a failed batch.
@@ -33,8 +34,6 @@ pub(crate) struct Runtime {
     pub(crate) health: Arc<HealthMonitor>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) supervisor: Supervisor,
-    /// Changes when secrets were reloaded. A task that has read a secret then reads it again.
-    pub(crate) reloaded: watch::Sender<()>,
     clock: Arc<ProcessClock>,
     /// The token of the relay's lease, which also identifies the process's status report.
     token: ClaimToken,
@@ -81,7 +80,6 @@ impl Runtime {
             metrics: Arc::new(Metrics::new(health.clone())),
             health,
             supervisor: Supervisor::for_process(),
-            reloaded: watch::Sender::default(),
             clock,
             token: draw_token(),
         }
@@ -166,25 +164,30 @@ impl Runtime {
             });
     }
 
-    /// Starts a background job that uses secrets. After each reload, `start` is called again and its job replaces the
-    /// running one.
+    /// Starts a background job that uses the brokers and the profile's part `own`. After a reload, `start` is called
+    /// again and its job replaces the running one.
     ///
     /// # Errors
     /// If the first call fails. A later failure is logged, and the running job continues.
     pub(crate) fn spawn_reloadable<Job: Future<Output = ()> + Send + 'static>(
         &mut self,
         name: &'static str,
-        start: impl Fn() -> anyhow::Result<Job> + Send + 'static,
+        live: &LiveProfile,
+        own: Part,
+        start: impl Fn(&Profile) -> anyhow::Result<Job> + Send + 'static,
     ) -> anyhow::Result<()> {
-        let mut reloaded = self.reloaded.subscribe();
-        let mut job = Box::pin(start()?);
+        let live = live.clone();
+        let (profile, mut outdated) = live.watch(own.clone());
+        let mut job = Box::pin(start(&profile)?);
         self.supervisor.spawn_background(name, async move {
             loop {
                 tokio::select! {
                     () = &mut job => return,
-                    Ok(()) = reloaded.changed() => {}
+                    () = outdated => {}
                 }
-                match start() {
+                let (profile, next) = live.watch(own.clone());
+                outdated = next;
+                match start(&profile) {
                     Ok(replacement) => job = Box::pin(replacement),
                     Err(error) => tracing::warn!("{name} keeps its previous secrets: {error:#}"),
                 }

@@ -4,6 +4,7 @@
 //! a [`ManagedBroker`] or through the relay's port.
 
 mod broker;
+mod changes;
 pub(crate) mod database;
 pub(crate) mod descriptor;
 pub(crate) mod development_mark;
@@ -11,6 +12,7 @@ pub(crate) mod development_mark;
 pub(crate) mod fault;
 pub(crate) mod intervals;
 mod lifecycle;
+mod live_profile;
 pub(crate) mod nats;
 pub(crate) mod operator_endpoint;
 mod panics;
@@ -27,4 +29,5 @@ pub(crate) mod webhook;
 
 pub(crate) use broker::{BrokerStatus, ManagedBroker};
 pub(crate) use lifecycle::{RelayOptions, Runtime};
+pub(crate) use live_profile::LiveProfile;
 pub(crate) use supervisor::Supervisor;

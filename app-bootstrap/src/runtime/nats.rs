@@ -2,6 +2,8 @@
 
 use crate::config::{Environment, Nats, Secret, keys};
 use crate::runtime::Supervisor;
+use crate::runtime::changes::{self, Change, Changes, POLL_INTERVAL};
+use crate::runtime::intervals::IntervalTimer;
 use crate::runtime::process::ProcessTimer;
 use crate::runtime::signals::Signals;
 use anyhow::Context as _;
@@ -9,6 +11,7 @@ use application_core::clock::Timer as _;
 use countersign_operations::{
     Attestation, Config, Operations, Policy, PostgresStore, Settings, Store,
 };
+use domain_core::hashing::Sha256Digest;
 use inbound_cli::{Exit, OperationCommand};
 use inbound_operator_http::{Answer, Body, OperatorServer, Page, pages};
 use outbound_telemetry::NatsMetrics;
@@ -62,24 +65,33 @@ pub(crate) async fn serve(
     }
     let mut supervisor = Supervisor::for_process();
     let metrics = NatsMetrics::default();
-    let (operations, policy) = open(nats, false, &metrics).await?;
+    let mut changes = Changes::new(digest(nats));
+    let mut executor = open(nats, false, &metrics).await?;
     tracing::info!("NATS executor started");
-    let (file, probed, stopped) = (nats.file.clone(), metrics.clone(), supervisor.stopped());
+    let (mut latest, probed, stopped) = (nats.clone(), metrics.clone(), supervisor.stopped());
     supervisor.spawn_worker("NATS executor", async move {
-        let until_stopped = async {
+        let (file, mut stopped) = (latest.file.clone(), pin!(stopped));
+        loop {
+            let (operations, policy) = executor;
             let probe = async {
                 loop {
                     probed.set_ready(operations.is_ready().await);
                     ProcessTimer.sleep(RELOAD / 4).await;
                 }
             };
-            tokio::select! {
-                () = stopped => {}
-                never = probe => never,
+            let next = async {
+                tokio::select! {
+                    () = &mut stopped => None,
+                    next = replacement(&mut latest, &mut changes, &probed) => Some(next),
+                    never = probe => never,
+                }
+            };
+            match beside(&operations, &file, policy, next).await {
+                Some(next) => executor = next,
+                None => return Ok(()),
             }
-        };
-        beside(&operations, &file, policy, until_stopped).await;
-        Ok(())
+            tracing::info!(parts = "nats", "secrets reloaded");
+        }
     });
     let work = async {
         if nats.has_outbox {
@@ -106,6 +118,70 @@ pub(crate) async fn serve(
         tracing::info!("stopped");
     }
     Ok(())
+}
+
+/// Waits until the executor's settings or secrets have changed and work, and returns an executor that uses them. It does
+/// not need the running executor's connections. `nats` is the latest valid profile.
+async fn replacement(
+    nats: &mut Nats,
+    changes: &mut Changes,
+    metrics: &NatsMetrics,
+) -> (Operations, Policy) {
+    loop {
+        IntervalTimer.sleep(POLL_INTERVAL).await;
+        // `follow` reports an invalid file.
+        if let Ok(Some(latest)) = Nats::load(&nats.file)
+            && latest.environment() == nats.environment()
+        {
+            *nats = latest;
+        }
+        if changes.poll(digest(nats)) != Change::Stable {
+            continue;
+        }
+        match open_and_test(nats, metrics).await {
+            Ok(executor) => {
+                changes.accept();
+                return executor;
+            }
+            Err(error) => changes.reject("nats", &error, false),
+        }
+    }
+}
+
+async fn open_and_test(nats: &Nats, metrics: &NatsMetrics) -> anyhow::Result<(Operations, Policy)> {
+    if let Some(url) = nats.find(keys::NATS_DATABASE) {
+        let (key, protected) = (
+            keys::NATS_DATABASE.name,
+            nats.environment() == Environment::Production,
+        );
+        let login =
+            PostgresStore::try_out(url.read().context(key)?.expose_secret(), protected).await;
+        login.map_err(anyhow::Error::from_boxed).context(key)?;
+    }
+    let (operations, policy) = open(nats, true, metrics).await?;
+    anyhow::ensure!(
+        operations.is_ready().await,
+        "cannot read the operation store; run `countersign migrate`, and grant countersign_executor to its user"
+    );
+    Ok((operations, policy))
+}
+
+/// A digest of what only a new executor can change. The client itself reads the TLS files for each connection.
+fn digest(nats: &Nats) -> Sha256Digest {
+    let policy = [
+        "nats.groups.",
+        keys::NATS_REVOKED.name,
+        keys::NATS_EVIDENCE.name,
+    ];
+    let settings = nats.settings.iter().filter(|setting| {
+        setting.name.starts_with("nats.") && !policy.iter().any(|key| setting.name.starts_with(key))
+    });
+    let files = [keys::NATS_CREDENTIALS_FILE, keys::NATS_NKEY_FILE].into_iter();
+    let files = files.filter_map(|key| nats.path(key));
+    let files: String = files
+        .map(|file| changes::content(&Secret::File(file)))
+        .collect();
+    changes::digest(settings, files.as_bytes())
 }
 
 /// The store at `nats.database`, or at a URL given in its place.

@@ -1,20 +1,20 @@
-//! Reloads secrets and destinations while `serve` runs.
+//! Reloads secrets, addresses and destinations while `serve` runs.
 //!
-//! Invariant: only digests of secrets are kept. A change counts once two polls in a row see it, so that a half-written
-//! file is not used. Each [`Part`] reloads by itself and without its old value, so a part that is broken or rejected
-//! neither blocks its own repair nor delays another part.
+//! Invariant: each [`Part`] reloads by itself and without its old value, so a part that is broken or rejected neither
+//! blocks its own repair nor that of another part.
 
 use super::broker::ManagedBroker;
+use super::changes::{self, Change, Changes, POLL_INTERVAL};
 use super::database::{self, DATABASE, OPERATOR_DATABASE, Stores};
 use super::intervals::capped;
 use super::lifecycle::Runtime;
+use super::live_profile::LiveProfile;
 use super::operator_endpoint::audit;
-use super::webhook::callback;
-use crate::config::{self, Profile, Secret, Value};
+use super::webhook::{callback, connect_client};
+use crate::config::{self, Part, Profile};
 use application_core::health::HealthMonitor;
 use domain_core::failure::FailureClass;
 use domain_core::hashing::Sha256Digest;
-use secrecy::ExposeSecret as _;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,15 +22,15 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the health log waits for a new destination to be loaded.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Watches the secrets and the profile's file.
 pub(crate) struct Reloader {
-    /// The profile with the destinations that are in use.
-    profile: Profile,
-    parts: [Watched; 5],
+    live: LiveProfile,
+    parts: Vec<(Part, Changes)>,
+    /// The reason why the profile's file cannot be used; empty if it can.
+    file_error: Changes,
     triggers: Arc<Triggers>,
 }
 
@@ -43,55 +43,23 @@ pub(crate) struct Triggers {
     check: Notify,
 }
 
-/// Settings that are tested and replaced together.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Part {
-    Database,
-    OperatorDatabase,
-    Destinations,
-    /// The broker logins of the relay and the subscriptions, and the provisioning evidence.
-    Broker,
-    /// All other secrets, such as those of webhooks.
-    Endpoints,
-}
-
-/// The digests of a part. `None` stands for a secret that cannot be read.
-struct Watched {
-    part: Part,
-    in_use: Option<Sha256Digest>,
-    last_poll: Option<Sha256Digest>,
-    /// The last value that was rejected. It is retried, because the server may only be unavailable, but logged once.
-    rejected: Option<Sha256Digest>,
-}
-
-/// The effects of reloads that are still to be announced.
-#[derive(Default)]
-struct Pending {
-    restart_clients: bool,
-    log_secrets: bool,
-}
-
 impl Reloader {
     /// Records the current digests. Call it before the first secret is used, so that no change is missed.
     pub(crate) fn new(profile: &Profile) -> Self {
-        // In the order of reloading: new destinations are checked against the database.
-        let parts = [
-            Part::Database,
-            Part::OperatorDatabase,
-            Part::Destinations,
-            Part::Broker,
-            Part::Endpoints,
-        ];
+        let watched = |part: Part| {
+            let changes = Changes::new(digest(&part, profile));
+            (part, changes)
+        };
         Self {
-            profile: profile.clone(),
-            parts: parts.map(|part| Watched {
-                part,
-                in_use: part.digest(profile),
-                last_poll: None,
-                rejected: None,
-            }),
+            live: LiveProfile::new(profile.clone()),
+            parts: profile.parts().into_iter().map(watched).collect(),
+            file_error: Changes::new(Sha256Digest::of(b"")),
             triggers: Arc::default(),
         }
+    }
+
+    pub(crate) fn profile(&self) -> &LiveProfile {
+        &self.live
     }
 
     pub(crate) fn triggers(&self) -> Arc<Triggers> {
@@ -105,30 +73,25 @@ impl Reloader {
         stores: Stores,
         broker: Arc<dyn ManagedBroker>,
     ) {
-        let (worker, reloaded) = (runtime.worker.clone(), runtime.reloaded.clone());
+        let worker = runtime.worker.clone();
         runtime
             .supervisor
             .spawn_background("profile reload", async move {
-                let mut pending = Pending::default();
+                let mut unannounced = BTreeSet::new();
                 loop {
                     let (changed, failing) = self.poll(&stores, broker.as_ref()).await;
-                    pending.restart_clients |= !changed.is_empty();
-                    pending.log_secrets |= changed.iter().any(|part| *part != Part::Destinations);
-                    // A client that restarts reads all its secrets again, and must not pick up a rejected one.
-                    let is_safe =
-                        !failing.contains(&Part::Broker) && !failing.contains(&Part::Endpoints);
-                    if is_safe && std::mem::take(&mut pending.restart_clients) {
-                        reloaded.send_replace(());
-                    }
+                    let secrets = changed.iter().filter(|part| **part != Part::Destinations);
+                    unannounced.extend(secrets.map(Part::to_string));
                     if changed.contains(&Part::Destinations) {
                         tracing::info!("destinations reloaded");
                     }
                     // Operators revoke the old credentials when they see this line.
                     let is_complete = failing.iter().all(|part| *part == Part::Destinations);
-                    if is_complete && std::mem::take(&mut pending.log_secrets) {
-                        tracing::info!("secrets reloaded");
+                    if is_complete && !unannounced.is_empty() {
+                        let parts = Vec::from_iter(std::mem::take(&mut unannounced)).join(",");
+                        tracing::info!(parts, "secrets reloaded");
                     }
-                    if !changed.is_empty() && self.profile.operators.is_some() {
+                    if !changed.is_empty() && self.live.get().operators.is_some() {
                         let details = "{}".to_owned();
                         audit(
                             &stores.operators,
@@ -154,116 +117,91 @@ impl Reloader {
             () = triggers.force.notified() => (true, true),
             check = timeout(capped(POLL_INTERVAL), triggers.check.notified()) => (false, check.is_ok()),
         };
-        let mut newest = self.profile.clone();
-        if let Ok(file) = config::load(&newest.file) {
-            newest.reload_destinations(file);
-        }
+        let mut in_use = self.live.get();
+        let newest = self.read_file(&in_use, is_forced);
         let (mut changed, mut failing) = (Vec::new(), Vec::new());
-        for watched in &mut self.parts {
-            let part = watched.part;
-            let digest = part.digest(&newest);
-            let is_stable = std::mem::replace(&mut watched.last_poll, digest) == digest;
-            let is_forced = is_forced && part != Part::Destinations;
-            if digest == watched.in_use && !is_forced {
-                if part == Part::Destinations {
-                    // Their remaining keys, such as `compaction`, take effect with the next reload of the broker.
-                    self.profile.clone_from(&newest);
+        for (part, changes) in &mut self.parts {
+            let is_forced = is_forced && *part != Part::Destinations;
+            match changes.poll(digest(part, &newest)) {
+                Change::None if !is_forced => continue,
+                Change::New if !is_urgent => {
+                    failing.push(part.clone());
+                    continue;
                 }
-                continue;
+                _ => {}
             }
-            // An unreadable file may be about to be replaced.
-            let is_due = is_forced || digest.is_some() && (is_stable || is_urgent);
-            if !is_due {
-                failing.push(part);
-                continue;
-            }
-            let profile = if part == Part::Destinations {
-                &newest
-            } else {
-                &self.profile
-            };
-            match part.reload(profile, stores, broker).await {
+            let candidate = in_use.with_parts(&newest, std::slice::from_ref(part));
+            match reload(part, &candidate, stores, broker).await {
                 Ok(()) => {
-                    (watched.in_use, watched.rejected) = (digest, None);
-                    changed.push(part);
-                    if part == Part::Destinations {
-                        self.profile.clone_from(&newest);
-                    }
+                    changes.accept();
+                    changed.push(part.clone());
+                    in_use = Arc::new(candidate);
                 }
                 Err(error) => {
-                    failing.push(part);
-                    if std::mem::replace(&mut watched.rejected, digest) != digest || is_forced {
-                        tracing::warn!(
-                            code = "SECRETS_REFUSED",
-                            "the changed secrets or destinations do not work, so the previous ones stay in use: {error:#}"
-                        );
-                    }
+                    changes.reject(&part.to_string(), &error, is_forced);
+                    failing.push(part.clone());
                 }
             }
         }
+        self.live.publish(in_use, &changed, &failing);
         (changed, failing)
+    }
+
+    /// The profile in use, with the file's version of each part. Secret files reload even if the file cannot be used.
+    fn read_file(&mut self, in_use: &Profile, is_forced: bool) -> Profile {
+        let file = config::load(&in_use.file).map_err(anyhow::Error::from);
+        let file = file.and_then(|file| match in_use.needs_restart_for(&file) {
+            Some(key) => anyhow::bail!("a change of {key} needs a restart"),
+            None => Ok(file),
+        });
+        let reason = file.as_ref().err().map(ToString::to_string);
+        let change =
+            (self.file_error).poll(Sha256Digest::of(reason.unwrap_or_default().as_bytes()));
+        match file {
+            Ok(file) => in_use.with_parts(&file, &in_use.parts()),
+            Err(error) => {
+                if change == Change::Stable || is_forced {
+                    self.file_error.reject("profile", &error, is_forced);
+                }
+                in_use.clone()
+            }
+        }
     }
 }
 
-impl Part {
-    /// The part that the secret under a profile key belongs to.
-    fn of_secret(profile: &Profile, key: &str) -> Self {
-        match key {
-            DATABASE => Self::Database,
-            OPERATOR_DATABASE => Self::OperatorDatabase,
-            _ if profile.is_broker_login(key) => Self::Broker,
-            _ => Self::Endpoints,
-        }
+fn digest(part: &Part, profile: &Profile) -> Sha256Digest {
+    let mut files: Vec<u8> = Vec::new();
+    if *part == Part::Broker {
+        let evidence = profile
+            .broker_evidence()
+            .and_then(|files| files.read().ok());
+        files.extend(evidence.unwrap_or_default().concat());
+        let system_cas = profile.relay_login().system_cas_digest();
+        files.extend(system_cas.iter().flat_map(Sha256Digest::as_bytes));
     }
+    let settings = profile.settings.iter();
+    changes::digest(settings.filter(|setting| part.has(&setting.name)), &files)
+}
 
-    fn digest(self, profile: &Profile) -> Option<Sha256Digest> {
-        if self == Self::Destinations {
-            let text = format!(
-                "{:?}{:?}",
-                profile.destinations,
-                profile.declared_settings()
-            );
-            return Some(Sha256Digest::of(text.as_bytes()));
+/// Tests a part, and switches the pools or the producer to it. Other clients follow the [`LiveProfile`].
+async fn reload(
+    part: &Part,
+    profile: &Profile,
+    stores: &Stores,
+    broker: &dyn ManagedBroker,
+) -> anyhow::Result<()> {
+    match part {
+        Part::Database => stores.reload(profile, DATABASE).await,
+        Part::OperatorDatabase => stores.reload(profile, OPERATOR_DATABASE).await,
+        Part::Destinations => {
+            database::check_topics(profile, &stores.relay.destinations().await?)?;
+            broker.reload(profile).await
         }
-        let mut bytes = Vec::new();
-        for setting in &profile.settings {
-            if let Some(Value::Secret(secret @ (Secret::File(_) | Secret::Variable(_)))) =
-                &setting.value
-                // Only commands that create or update a connector use this secret.
-                && setting.name != config::keys::CDC_PROPERTIES.name
-                && Self::of_secret(profile, &setting.name) == self
-            {
-                bytes.extend(
-                    Sha256Digest::of(secret.read().ok()?.expose_secret().as_bytes()).as_bytes(),
-                );
-            }
-        }
-        if let (Self::Broker, Some(evidence)) = (self, profile.broker_evidence()) {
-            bytes.extend(evidence.read().ok()?.concat());
-        }
-        Some(Sha256Digest::of(&bytes))
-    }
-
-    async fn reload(
-        self,
-        profile: &Profile,
-        stores: &Stores,
-        broker: &dyn ManagedBroker,
-    ) -> anyhow::Result<()> {
-        match self {
-            Self::Database => stores.reload(profile, DATABASE).await,
-            Self::OperatorDatabase => stores.reload(profile, OPERATOR_DATABASE).await,
-            Self::Destinations => {
-                database::check_topics(profile, &stores.relay.destinations().await?)?;
-                broker.reload(profile).await
-            }
-            Self::Broker => broker.reload(profile).await,
-            // Their clients are rebuilt when `Runtime::reloaded` changes.
-            Self::Endpoints => {
-                let mut subscriptions = profile.subscriptions.iter();
-                subscriptions.try_for_each(|subscription| callback(profile, subscription).map(drop))
-            }
-        }
+        Part::Broker => broker.reload(profile).await,
+        Part::Connect => connect_client(profile).map(drop),
+        Part::Webhook(name) => profile.subscription(name).map_or(Ok(()), |subscription| {
+            callback(profile, subscription).map(drop)
+        }),
     }
 }
 
@@ -278,7 +216,7 @@ pub(crate) struct NewDestinations {
 impl NewDestinations {
     pub(crate) fn new(reloader: &Reloader) -> Self {
         Self {
-            file: reloader.profile.file.clone(),
+            file: reloader.live.get().file.clone(),
             triggers: reloader.triggers(),
             seen: BTreeSet::new(),
             deadline: None,

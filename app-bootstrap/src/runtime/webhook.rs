@@ -1,9 +1,10 @@
-//! Builds a subscription's webhook client and checks its contract names.
+//! Builds the HTTP clients of subscriptions and of Kafka Connect, and checks a subscription's contract names.
 
 use crate::config::{Profile, Secret, Subscription, keys};
 use anyhow::Context as _;
 use application_core::relay::ports::PublishedContract;
 use outbound_callback_http::Callback;
+use outbound_kafka_connect::ConnectClient;
 use secrecy::ExposeSecret as _;
 use std::collections::BTreeSet;
 
@@ -37,6 +38,23 @@ pub(crate) fn callback(profile: &Profile, subscription: &Subscription) -> anyhow
     Ok(callback
         .with_timeout(webhook.timeout)
         .with_destination(&subscription.destination))
+}
+
+/// Builds the Kafka Connect client from the current value of its secret.
+pub(crate) fn connect_client(profile: &Profile) -> anyhow::Result<ConnectClient> {
+    let endpoint = profile.connect_endpoint();
+    let (url, credentials) = endpoint
+        .context("the profile has no [cdc] table with connect-url; see docs/guides/cdc.md")?;
+    let mut connect = ConnectClient::new(url).context("cdc.connect-url")?;
+    if let Some(credentials) = credentials {
+        let credentials = credentials.read().context("cdc.connect-auth")?;
+        anyhow::ensure!(
+            credentials.expose_secret().contains(':'),
+            "cdc.connect-auth: expected `user:password`"
+        );
+        connect = connect.with_basic_auth(&credentials);
+    }
+    Ok(connect)
 }
 
 /// An error for contract names that are not published although others of the destination are. Such a name is probably

@@ -7,7 +7,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 pub struct Line {
     pub address: SocketAddr,
-    server: SocketAddr,
+    server: watch::Sender<SocketAddr>,
     task: JoinHandle<()>,
     silent: watch::Sender<bool>,
 }
@@ -16,11 +16,11 @@ impl Line {
     pub async fn to(server: SocketAddr) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
-        let silent = watch::Sender::new(false);
+        let (server, silent) = (watch::Sender::new(server), watch::Sender::new(false));
         Self {
-            server,
             address,
-            task: tokio::spawn(carry(listener, server, silent.subscribe())),
+            task: tokio::spawn(carry(listener, server.subscribe(), silent.subscribe())),
+            server,
             silent,
         }
     }
@@ -38,23 +38,37 @@ impl Line {
     }
 
     pub async fn mend(&mut self) {
-        self.lead_to(self.server).await;
+        let server = *self.server.borrow();
+        self.lead_to(server).await;
+    }
+
+    /// Sends new connections to another server. Open ones stay with theirs.
+    pub fn redirect(&self, server: SocketAddr) {
+        self.server.send_replace(server);
     }
 
     /// Mends it so that it ends at another server.
     pub async fn lead_to(&mut self, server: SocketAddr) {
         let listener = TcpListener::bind(self.address).await.unwrap();
-        self.server = server;
-        self.task = tokio::spawn(carry(listener, server, self.silent.subscribe()));
+        self.redirect(server);
+        self.task = tokio::spawn(carry(
+            listener,
+            self.server.subscribe(),
+            self.silent.subscribe(),
+        ));
     }
 }
 
-async fn carry(listener: TcpListener, server: SocketAddr, silent: watch::Receiver<bool>) {
+async fn carry(
+    listener: TcpListener,
+    server: watch::Receiver<SocketAddr>,
+    silent: watch::Receiver<bool>,
+) {
     // Dropped with this task, which ends the connections too.
     let mut connections = JoinSet::new();
     loop {
         let (mut client, _) = listener.accept().await.unwrap();
-        let mut silent = silent.clone();
+        let (server, mut silent) = (*server.borrow(), silent.clone());
         connections.spawn(async move {
             // A server that is away ends the connection.
             if let Ok(mut server) = TcpStream::connect(server).await {

@@ -39,10 +39,15 @@ impl Server {
 
     /// Runs a Kafka broker with these settings, which include a listener on `port`.
     pub fn kafka_with(port: u16, properties: &str) -> Self {
+        Self::kafka_cluster(port, properties, "")
+    }
+
+    /// The same with a cluster id other than that of the shared broker.
+    pub fn kafka_cluster(port: u16, properties: &str, id: &str) -> Self {
         let folder = new_folder("kafka");
         std::fs::create_dir(&folder).unwrap();
         std::fs::write(folder.join("server.properties"), properties).unwrap();
-        Self::start_at(folder, port, "kafka", &[])
+        Self::start_at(folder, port, "kafka", &["", "1", "", id])
     }
 
     fn start_at(folder: PathBuf, port: u16, name: &'static str, arguments: &[&str]) -> Self {

@@ -7,6 +7,7 @@ use crate::security::{Authorities, certificates, instant};
 use crate::token::{ClientCredentials, MskIam, Provider, TokenSource};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use domain_core::hashing::Sha256Digest;
 use domain_core::instant::DatabaseInstant;
 use rdkafka::config::ClientConfig;
 use secrecy::{ExposeSecret as _, SecretString};
@@ -76,6 +77,12 @@ impl Tls {
             pem: pem.into(),
             expire_at: DatabaseInstant::from_epoch_micros(i64::MAX),
         }))
+    }
+
+    /// A digest of the trusted CAs, which shows whether they have changed.
+    #[doc(hidden)]
+    pub fn cas_digest(&self) -> Sha256Digest {
+        Sha256Digest::of(self.cas.pem.expose_secret().as_bytes())
     }
 
     /// Presents a client certificate in the handshake.

@@ -9,6 +9,18 @@ CREATE OR REPLACE FUNCTION can_serve(destinations text[], destination text) RETU
 CREATE OR REPLACE FUNCTION is_active_cluster(name text, cluster text) RETURNS boolean LANGUAGE sql STABLE
     RETURN NOT EXISTS (SELECT FROM outbox_cluster c WHERE c.destination = name AND c.cluster_id <> cluster);
 
+-- Refuses a cluster for a destination that a live worker serves on another one, until an operator accepts it.
+CREATE OR REPLACE FUNCTION refuse_cluster(name text, cluster text, own_name text) RETURNS void
+    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    WITH refused AS (
+        UPDATE outbox_cluster SET refused_cluster_ids = refused_cluster_ids || cluster
+         WHERE destination = name AND cluster <> ALL (refused_cluster_ids || cluster_id) RETURNING cluster_id)
+    INSERT INTO outbox_audit (operator, act, subject, details)
+    SELECT 'local:' || session_user, 'refuse_cluster', name,
+           json_build_object('recordedClusterId', cluster_id, 'clusterId', cluster, 'worker', own_name) FROM refused
+$$;
+
 -- Whether a worker that has been connected to `cluster` from `since` may serve a destination (L11). The destination moves
 -- to that cluster if no other worker serves it and the cluster was never refused.
 CREATE OR REPLACE FUNCTION admit_cluster(name text, cluster text, since timestamptz, own_token bytea, own_name text)
@@ -42,8 +54,7 @@ BEGIN
          WHERE destination = name;
         INSERT INTO outbox_audit (operator, act, subject, details) VALUES ('local:' || session_user, 'change_cluster', name, details);
     ELSIF renewed THEN
-        UPDATE outbox_cluster SET refused_cluster_ids = refused_cluster_ids || cluster WHERE destination = name;
-        INSERT INTO outbox_audit (operator, act, subject, details) VALUES ('local:' || session_user, 'refuse_cluster', name, details);
+        PERFORM refuse_cluster(name, cluster, own_name);
     END IF;
     RETURN renewed IS NULL;
 END $$;

@@ -86,7 +86,7 @@ GRANT SELECT ON outbox_development TO countersign_relay, countersign_operator;
 -- Leases and clusters. Only the functions change `outbox_cluster`.
 GRANT SELECT ON outbox_cluster TO countersign_relay, countersign_reader, countersign_operator;
 GRANT SELECT (destinations) ON outbox_worker TO countersign_operator;
-GRANT EXECUTE ON FUNCTION renew_worker, can_serve, is_active_cluster TO countersign_relay;
+GRANT EXECUTE ON FUNCTION renew_worker, can_serve, is_active_cluster, refuse_cluster TO countersign_relay;
 GRANT EXECUTE ON FUNCTION accept_cluster, can_serve, correct_clock_step TO countersign_operator;
 
 -- The deployment's status. Only these functions reach `outbox_process`, which has the lease tokens.

@@ -1,37 +1,24 @@
 //! Wires the CDC use cases to PostgreSQL, Kafka and Kafka Connect.
 
 use crate::brokers::kafka::login;
-use crate::config::Profile;
-use crate::runtime::Runtime;
+use crate::config::{Part, Profile};
 use crate::runtime::database::Stores;
 use crate::runtime::process::ProcessTimer;
-use anyhow::Context as _;
+use crate::runtime::webhook::connect_client;
+use crate::runtime::{LiveProfile, Runtime};
 use application_core::debezium::cdc::{Cdc, CdcMonitor, watch_unconfigured};
 use application_core::debezium::ports::cdc::CdcStore as _;
 use application_core::history::ports::topic_reader::TopicReader as _;
 use domain_core::cdc::ConnectorRole;
 use domain_core::identity::LogicalDestinationId;
-use outbound_kafka_connect::ConnectClient;
 use outbound_messaging_kafka::KafkaTopicReader;
 use outbound_persistence_postgres::PostgresStore;
-use secrecy::ExposeSecret as _;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The use cases, with the secrets as they are now.
 pub(crate) fn open(profile: &Profile, store: Arc<PostgresStore>) -> anyhow::Result<Cdc> {
-    let endpoint = profile.connect_endpoint();
-    let (url, credentials) = endpoint
-        .context("the profile has no [cdc] table with connect-url; see docs/guides/cdc.md")?;
-    let mut connect = ConnectClient::new(url).context("cdc.connect-url")?;
-    if let Some(credentials) = credentials {
-        let credentials = credentials.read().context("cdc.connect-auth")?;
-        anyhow::ensure!(
-            credentials.expose_secret().contains(':'),
-            "cdc.connect-auth: expected `user:password`"
-        );
-        connect = connect.with_basic_auth(&credentials);
-    }
+    let connect = connect_client(profile)?;
     let connection = login::connection(profile, &profile.relay_login())?;
     Ok(Cdc {
         store,
@@ -66,21 +53,21 @@ pub(crate) async fn partitions(
 /// Monitors the connectors as a background job.
 pub(super) fn spawn(
     runtime: &mut Runtime,
-    profile: &Profile,
+    live: &LiveProfile,
     stores: &Stores,
 ) -> anyhow::Result<()> {
     const NAME: &str = "CDC monitor";
-    let (profile, store) = (profile.clone(), stores.relay.clone());
+    let (profile, store) = (live.get(), stores.relay.clone());
     let (health, metrics) = (runtime.health.clone(), runtime.metrics.clone());
     if profile.connect_endpoint().is_none() {
         let watch = async move { watch_unconfigured(store.as_ref(), &ProcessTimer, &health).await };
         runtime.supervisor.spawn_background(NAME, watch);
         return Ok(());
     }
-    runtime.spawn_reloadable(NAME, move || {
+    runtime.spawn_reloadable(NAME, live, Part::Connect, move |profile| {
         let metrics = metrics.clone();
         let monitor = CdcMonitor {
-            cdc: open(&profile, store.clone())?,
+            cdc: open(profile, store.clone())?,
             timer: Arc::new(ProcessTimer),
             health: health.clone(),
             observer: metrics.clone(),

@@ -6,10 +6,9 @@
 use crate::brokers::kafka::login::connection;
 use crate::brokers::kafka::producer::configuration;
 use crate::brokers::kafka::topics::group;
-use crate::config::Profile;
-use crate::runtime::Runtime;
 use crate::runtime::database::Stores;
 use crate::runtime::intervals::IntervalTimer;
+use crate::runtime::{LiveProfile, Runtime};
 use application_core::clock::Timer as _;
 use application_core::health::{About, Finding, HealthMonitor, Role};
 use application_core::inbox::consume::chain;
@@ -27,7 +26,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_secs(5);
 
 struct Watch {
-    profile: Profile,
+    profile: LiveProfile,
     store: Arc<PostgresStore>,
     health: Arc<HealthMonitor>,
     survey: GroupSurvey,
@@ -36,12 +35,13 @@ struct Watch {
 /// Starts the checks. The returned channel receives its value when the relay may start; until then the process is not ready.
 pub(crate) fn spawn(
     runtime: &mut Runtime,
-    profile: &Profile,
+    live: &LiveProfile,
     stores: &Stores,
 ) -> oneshot::Receiver<()> {
+    let profile = live.get();
     let topic = profile.destinations.first().map(|one| one.topic.as_str());
     let watch = Watch {
-        profile: profile.clone(),
+        profile: live.clone(),
         store: stores.relay.clone(),
         health: runtime.health.clone(),
         survey: GroupSurvey::new(topic.unwrap_or("countersign")),
@@ -85,7 +85,7 @@ impl Watch {
 
     /// Uses a subscription's login for its own group, and the relay's for any other.
     async fn inspect_groups(&mut self) -> Result<(), SurveyError> {
-        let profile = &self.profile;
+        let profile = &*self.profile.get();
         let mut groups = Vec::new();
         for subscription in &profile.subscriptions {
             groups.push(group(&self.store, subscription).await?);
@@ -123,7 +123,7 @@ impl Watch {
         let Ok(unserved) = self.store.unserved_subscriptions().await else {
             return;
         };
-        let own = &self.profile.subscriptions;
+        let own = &self.profile.get().subscriptions;
         let findings = unserved
             .iter()
             .filter(|(name, _)| own.iter().all(|one| one.consumer.as_str() != name))

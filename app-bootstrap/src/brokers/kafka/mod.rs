@@ -1,5 +1,6 @@
 //! Wires Kafka: the producer, the subscriptions and the jobs that read topics.
 
+mod address;
 pub(crate) mod cdc;
 pub(crate) mod copies;
 pub(crate) mod login;
@@ -10,15 +11,14 @@ pub(crate) mod verification;
 
 pub(crate) use producer::{KafkaBroker, configuration};
 
-use crate::config::Profile;
-use crate::runtime::Runtime;
 use crate::runtime::database::Stores;
+use crate::runtime::{LiveProfile, Runtime};
 use outbound_traces::Traces;
 
 /// Starts the tasks of `serve` that have their own Kafka clients.
 pub(crate) fn spawn_readers(
     runtime: &mut Runtime,
-    profile: &Profile,
+    profile: &LiveProfile,
     stores: &Stores,
     traces: &Traces,
 ) -> anyhow::Result<()> {

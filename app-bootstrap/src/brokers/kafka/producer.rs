@@ -1,5 +1,6 @@
 //! The relay's Kafka producer as a [`ManagedBroker`].
 
+use super::address;
 use super::login::{self, SubscriptionLogins};
 use crate::config::{Destination, Profile};
 use crate::runtime::{BrokerStatus, ManagedBroker};
@@ -7,6 +8,7 @@ use anyhow::Context as _;
 use application_core::health::Finding;
 use application_core::relay::ports::Broker;
 use outbound_messaging_kafka::{Configuration, Evidence, Kafka, TopicBinding};
+use outbound_persistence_postgres::PostgresStore;
 use outbound_telemetry::ProducerUsage;
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -14,7 +16,14 @@ use tokio::sync::Mutex;
 /// The producer, and the subscriptions' logins, which are reloaded together with the producer's.
 pub(crate) struct KafkaBroker {
     pub(super) producer: Arc<Kafka>,
-    subscription_logins: Mutex<SubscriptionLogins>,
+    store: Arc<PostgresStore>,
+    in_use: Mutex<InUse>,
+}
+
+/// The values that are tested only when they change.
+struct InUse {
+    brokers: Vec<String>,
+    logins: SubscriptionLogins,
 }
 
 impl KafkaBroker {
@@ -22,13 +31,18 @@ impl KafkaBroker {
     pub(crate) async fn start(
         profile: &Profile,
         configuration: Configuration,
+        store: Arc<PostgresStore>,
     ) -> anyhow::Result<Self> {
         let producer = Arc::new(Kafka::start_with(configuration, profile.kafka_options())?);
         // The producer keeps a failure, and reports it to the relay and the health probe.
         let _ = producer.look().await;
         Ok(Self {
             producer,
-            subscription_logins: Mutex::new(SubscriptionLogins::read(profile)),
+            store,
+            in_use: Mutex::new(InUse {
+                brokers: profile.kafka.brokers.clone(),
+                logins: SubscriptionLogins::read(profile),
+            }),
         })
     }
 }
@@ -60,12 +74,16 @@ impl ManagedBroker for KafkaBroker {
 
     async fn reload(&self, profile: &Profile) -> anyhow::Result<()> {
         let configuration = configuration(profile)?;
-        let mut logins = self.subscription_logins.lock().await;
-        let verified = logins.verify_changes(profile).await?;
+        let mut in_use = self.in_use.lock().await;
+        let brokers = profile.kafka.brokers.clone();
+        if brokers != in_use.brokers {
+            address::check(profile, configuration.clone(), &self.producer, &self.store).await?;
+        }
+        let logins = in_use.logins.verify_changes(profile).await?;
         self.producer
             .renew_with(configuration, profile.kafka_options())
             .await?;
-        *logins = verified;
+        *in_use = InUse { brokers, logins };
         Ok(())
     }
 }

@@ -4,12 +4,12 @@
 //! delays neither the relay nor another subscription.
 
 use crate::brokers::kafka::login::connection;
-use crate::config::{Profile, Subscription};
-use crate::runtime::Runtime;
+use crate::config::{Part, Profile};
 use crate::runtime::database::Stores;
 use crate::runtime::intervals::capped;
 use crate::runtime::process::ProcessTimer;
 use crate::runtime::webhook::{callback, unknown};
+use crate::runtime::{LiveProfile, Runtime};
 use application_core::clock::Timer as _;
 use application_core::health::{About, Finding, HealthMonitor, Role};
 use application_core::inbox::ports::Consumer;
@@ -38,23 +38,26 @@ type State = Arc<Mutex<Result<Arc<ConsumerStatus>, String>>>;
 
 /// The dependencies that all consumers share.
 struct Shared {
-    profile: Profile,
+    profile: LiveProfile,
     stores: Stores,
     traces: Traces,
-    reloaded: watch::Sender<()>,
 }
 
 /// Starts a worker for each subscription, and a task that reports their health and metrics.
-pub(super) fn spawn(runtime: &mut Runtime, profile: &Profile, stores: &Stores, traces: &Traces) {
+pub(super) fn spawn(
+    runtime: &mut Runtime,
+    profile: &LiveProfile,
+    stores: &Stores,
+    traces: &Traces,
+) {
     let shared = Arc::new(Shared {
         profile: profile.clone(),
         stores: stores.clone(),
         traces: traces.clone(),
-        reloaded: runtime.reloaded.clone(),
     });
     let (supervisor, metrics) = (&mut runtime.supervisor, &runtime.metrics);
     let mut states = BTreeMap::new();
-    for subscription in &profile.subscriptions {
+    for subscription in &profile.get().subscriptions {
         let name = subscription.consumer.to_string();
         let state: State = Arc::new(Mutex::new(Ok(Arc::default())));
         let counts = Arc::new(ConsumerMetrics {
@@ -63,7 +66,7 @@ pub(super) fn spawn(runtime: &mut Runtime, profile: &Profile, stores: &Stores, t
         });
         let consume = run_with_restarts(
             Arc::clone(&shared),
-            subscription.clone(),
+            name.clone(),
             counts,
             Arc::clone(&state),
             supervisor.stopping(),
@@ -158,7 +161,7 @@ fn incidents(name: &str, status: &ConsumerStatus) -> Vec<Finding> {
 /// Runs a subscription's consumer until shutdown, and replaces it after an error or a reload.
 async fn run_with_restarts(
     shared: Arc<Shared>,
-    subscription: Subscription,
+    name: String,
     counts: Arc<ConsumerMetrics>,
     state: State,
     mut stopped: watch::Receiver<bool>,
@@ -166,15 +169,15 @@ async fn run_with_restarts(
     let set = |new| *state.lock().unwrap_or_else(PoisonError::into_inner) = new;
     let mut has_failed = false;
     while !*stopped.borrow() {
-        let mut reloaded = shared.reloaded.subscribe();
+        let (profile, outdated) = shared.profile.watch(Part::Webhook(name.clone()));
         let mut ending = stopped.clone();
         let stop = async {
             tokio::select! {
-                _ = reloaded.changed() => {}
+                () = outdated => {}
                 _ = ending.wait_for(|stopped| *stopped) => {}
             }
         };
-        let ended = match consumer(&shared, &subscription).await {
+        let ended = match consumer(&shared, &profile, &name).await {
             Ok(consumer) => {
                 let status = consumer.status();
                 let consumer = consumer.observed_by(Arc::clone(&counts) as _);
@@ -207,13 +210,11 @@ async fn run_with_restarts(
     }
 }
 
-async fn consumer(shared: &Shared, subscription: &Subscription) -> anyhow::Result<KafkaConsumer> {
-    let Shared {
-        profile,
-        stores,
-        traces,
-        ..
-    } = shared;
+async fn consumer(shared: &Shared, profile: &Profile, name: &str) -> anyhow::Result<KafkaConsumer> {
+    let Shared { stores, traces, .. } = shared;
+    let subscription = profile
+        .subscription(name)
+        .expect("a reload removes no subscription");
     let consumer = Consumer {
         id: subscription.consumer.clone(),
         effect_generation: 0,

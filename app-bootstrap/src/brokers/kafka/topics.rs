@@ -3,6 +3,7 @@
 use crate::brokers::kafka::login::connection;
 use crate::brokers::kafka::producer::{KafkaBroker, configuration};
 use crate::config::{Profile, Subscription};
+use crate::runtime::LiveProfile;
 use crate::runtime::database::Stores;
 use application_core::jobs::TopicWatch;
 use application_core::jobs::ports::{PartitionOffsets, TopicInspector};
@@ -15,7 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The watch over the profile's destinations.
-pub(crate) fn watch(profile: &Profile, stores: &Stores, broker: &KafkaBroker) -> TopicWatch {
+pub(crate) fn watch(profile: &LiveProfile, stores: &Stores, broker: &KafkaBroker) -> TopicWatch {
     TopicWatch {
         store: stores.relay.clone(),
         inspector: Arc::new(KafkaInspector {
@@ -58,11 +59,11 @@ pub(crate) async fn handover_groups(
     Ok(all)
 }
 
-/// By topic and group. A client that fails is replaced, which also picks up rotated secrets.
+/// By topic and group. A client that fails is replaced, which also picks up new secrets and addresses.
 type Clients = BTreeMap<(String, String), Inspector>;
 
 struct KafkaInspector {
-    profile: Profile,
+    profile: LiveProfile,
     store: Arc<PostgresStore>,
     producer: Arc<Kafka>,
     clients: Mutex<Clients>,
@@ -75,7 +76,7 @@ impl KafkaInspector {
 
     /// Uses a subscription's login for its own group, and the relay's for a declared one.
     async fn connect(&self, topic: &str, name: &str) -> anyhow::Result<Inspector> {
-        let profile = &self.profile;
+        let profile = &*self.profile.get();
         let mut login = configuration(profile)?.connection;
         for subscription in &profile.subscriptions {
             if group(&self.store, subscription).await? == name {
@@ -120,7 +121,7 @@ impl TopicInspector for KafkaInspector {
     }
 
     fn allows_compaction(&self, destination: &str) -> bool {
-        self.profile.allows_compaction(destination)
+        self.profile.get().allows_compaction(destination)
     }
 
     fn disconnect(&self) {

@@ -1,10 +1,10 @@
 //! Wires topic verification to PostgreSQL and Kafka, with the relay's logins.
 
 use crate::brokers::kafka::login;
-use crate::config::Profile;
-use crate::runtime::Runtime;
+use crate::config::{Part, Profile};
 use crate::runtime::database::Stores;
 use crate::runtime::intervals::IntervalTimer;
+use crate::runtime::{LiveProfile, Runtime};
 use application_core::history::reconcile::Verifier;
 use outbound_messaging_kafka::KafkaTopicReader;
 use outbound_persistence_postgres::PostgresStore;
@@ -22,17 +22,13 @@ pub(crate) fn open(profile: &Profile, store: Arc<PostgresStore>) -> anyhow::Resu
 /// Runs requested verifications as a background job. A reload interrupts one, which restarts when its lease expires.
 pub(super) fn spawn(
     runtime: &mut Runtime,
-    profile: &Profile,
+    live: &LiveProfile,
     stores: &Stores,
 ) -> anyhow::Result<()> {
-    let (profile, store, metrics) = (
-        profile.clone(),
-        stores.relay.clone(),
-        runtime.metrics.clone(),
-    );
+    let (store, metrics) = (stores.relay.clone(), runtime.metrics.clone());
     let queue = store.verifications_of(&runtime.worker);
-    runtime.spawn_reloadable("topic verification", move || {
-        let (mut verifier, metrics) = (open(&profile, store.clone())?, metrics.clone());
+    runtime.spawn_reloadable("topic verification", live, Part::Broker, move |profile| {
+        let (mut verifier, metrics) = (open(profile, store.clone())?, metrics.clone());
         verifier.queue = queue.clone();
         Ok(async move { verifier.run(&IntervalTimer, metrics.as_ref()).await })
     })

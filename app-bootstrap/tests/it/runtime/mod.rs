@@ -1,5 +1,6 @@
 //! The processes: `serve`, `dev` and `demo`.
 
+mod addresses;
 mod background;
 mod demo;
 mod dev;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use url::Url;
 
 /// Writes a secret file and returns its reference.
-fn secret(scene: &Scene, name: &str, value: &str) -> String {
+pub(super) fn secret(scene: &Scene, name: &str, value: &str) -> String {
     let file = scene.path().join(name);
     std::fs::write(&file, value).unwrap();
     format!("secret://file{}", file.display())

@@ -37,6 +37,26 @@ impl PostgresStore {
         })
         .await
     }
+
+    /// Refuses a cluster for a destination, with an audit row, because `worker` serves it on another one.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn refuse_cluster(
+        &self,
+        destination: &str,
+        cluster: &str,
+        worker: &str,
+    ) -> Result<(), StoreError> {
+        self.run(async |mut tx| {
+            let refuse = sqlx::query("SELECT countersign.refuse_cluster($1, $2, $3)");
+            tx.all(refuse.bind(destination).bind(cluster).bind(worker))
+                .await?;
+            tx.commit().await
+        })
+        .await
+    }
 }
 
 async fn clusters(tx: &mut Tx) -> sqlx::Result<Vec<DestinationCluster>> {

@@ -10,6 +10,7 @@ mod database;
 mod events;
 mod neighbours;
 mod processes;
+mod reloads;
 mod sabotage;
 mod settings;
 mod topics;
@@ -75,6 +76,9 @@ pub(super) const ACTIONS: &[Action] = actions! {
     processes::start_consumers, 12, |world| !world.is_consuming();
     settings::make_read_only, 1, |_| true;
     settings::shorten_retention, 1, |_| true;
+    reloads::revoke_database_passwords, 2, World::is_delivering;
+    reloads::move_brokers, 1, World::is_delivering;
+    reloads::replace_receiver, 2, World::is_delivering;
     events::settle, 2, |_| true;
     events::repair, 20, World::needs_repair;
     sabotage::restore_without_checkpoints, 0, World::is_delivering;

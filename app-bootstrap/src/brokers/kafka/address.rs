@@ -1,0 +1,57 @@
+//! Tests new broker addresses before a running relay switches to them.
+//!
+//! Invariant: a relay that can still reach a destination's cluster does not leave it. It records the other cluster as
+//! refused, so that a later outage does not complete a mistaken move. Every other case is decided when the lease is renewed,
+//! as it is for a relay that starts.
+
+use crate::config::Profile;
+use crate::runtime::process::worker_name;
+use anyhow::Context as _;
+use application_core::relay::ports::Broker as _;
+use outbound_messaging_kafka::{Configuration, Kafka};
+use outbound_persistence_postgres::PostgresStore;
+
+/// Fails if the brokers of `configuration` do not answer, or belong to a cluster that an operator must accept first.
+pub(super) async fn check(
+    profile: &Profile,
+    configuration: Configuration,
+    current: &Kafka,
+    store: &PostgresStore,
+) -> anyhow::Result<()> {
+    let candidate = Kafka::start_with(configuration, profile.kafka_options())?;
+    if candidate.look().await.is_err() {
+        // After a failure, the brokers get more time.
+        let _ = candidate.look().await;
+    }
+    candidate.reachable().context("kafka.brokers")?;
+    let old = cluster_id(current);
+    let Some(new) = cluster_id(&candidate).filter(|new| Some(new) != old.as_ref()) else {
+        return Ok(());
+    };
+    let mut errors = Vec::new();
+    for recorded in store.destination_clusters().await? {
+        let (destination, active) = (&recorded.destination, &recorded.cluster_id);
+        let mut own = profile.destinations.iter();
+        if *active == new || !own.any(|one| one.id.as_str() == destination) {
+            continue;
+        }
+        if !recorded.refused_cluster_ids.contains(&new) {
+            if old.as_ref() != Some(active) || current.reachable().is_err() {
+                continue;
+            }
+            store
+                .refuse_cluster(destination, &new, &worker_name())
+                .await?;
+        }
+        errors.push(format!(
+            "kafka.brokers leads to cluster {new}, but {destination} is served on cluster {active}; correct the \
+             profile, or run `countersign outbox accept-cluster {destination} --cluster-id={new}`"
+        ));
+    }
+    anyhow::ensure!(errors.is_empty(), errors.join("\n"));
+    Ok(())
+}
+
+fn cluster_id(kafka: &Kafka) -> Option<String> {
+    kafka.routes()?.cluster_id.clone()
+}

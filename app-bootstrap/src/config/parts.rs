@@ -1,0 +1,206 @@
+//! The parts of a profile that a running process can replace.
+//!
+//! Invariant: a reload never adds or removes a subscription or the CDC monitor, and never changes the environment or the
+//! kind of Kafka login, on which the build's qualification depends.
+
+use super::{Profile, Setting, keys};
+use std::fmt;
+
+/// The keys of a subscription that describe its receiver.
+const WEBHOOK_KEYS: [&str; 8] = [
+    "url",
+    "secret",
+    "headers",
+    "basic-auth",
+    "timeout",
+    "concurrency",
+    "rate-limit",
+    "retry-schedule",
+];
+
+/// Settings that are tested and replaced together.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Part {
+    Database,
+    OperatorDatabase,
+    Destinations,
+    /// The brokers' addresses, the logins of the relay and the subscriptions, and the provisioning evidence.
+    Broker,
+    /// The URL and credentials of Kafka Connect.
+    Connect,
+    /// The receiver of the subscription with this name.
+    Webhook(String),
+}
+
+impl Part {
+    /// Whether a profile key belongs to this part.
+    pub(crate) fn has(&self, key: &str) -> bool {
+        match self {
+            Self::Database => key == keys::DATABASE.name,
+            Self::OperatorDatabase => key == keys::OPERATORS_DATABASE.name,
+            Self::Destinations => key.starts_with("destinations."),
+            Self::Broker => {
+                key.starts_with("kafka.") && key != keys::KAFKA_COMPRESSION.name
+                    || login_owner(key).is_some()
+            }
+            Self::Connect => {
+                [keys::CDC_CONNECT_URL.name, keys::CDC_CONNECT_AUTH.name].contains(&key)
+            }
+            Self::Webhook(name) => key
+                .strip_prefix("subscriptions.")
+                .and_then(|rest| rest.strip_prefix(name.as_str())?.strip_prefix('.'))
+                .is_some_and(|key| WEBHOOK_KEYS.contains(&key)),
+        }
+    }
+}
+
+impl fmt::Display for Part {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Database => f.write_str(keys::DATABASE.name),
+            Self::OperatorDatabase => f.write_str(keys::OPERATORS_DATABASE.name),
+            Self::Destinations => f.write_str("destinations"),
+            Self::Broker => f.write_str("kafka"),
+            Self::Connect => f.write_str("cdc"),
+            Self::Webhook(name) => write!(f, "subscriptions.{name}"),
+        }
+    }
+}
+
+/// The subscription whose Kafka login or dead-letter login a key belongs to.
+fn login_owner(key: &str) -> Option<&str> {
+    let rest = key.strip_prefix("subscriptions.")?;
+    let mut tables = [".kafka.", ".dead-letter-kafka."].into_iter();
+    tables.find_map(|table| Some(rest.rsplit_once(table)?.0))
+}
+
+impl Profile {
+    /// Its parts in the order of reloading: new destinations and brokers are checked against the database.
+    pub(crate) fn parts(&self) -> Vec<Part> {
+        let mut parts = vec![
+            Part::Database,
+            Part::OperatorDatabase,
+            Part::Destinations,
+            Part::Broker,
+        ];
+        parts.extend(self.connect_endpoint().map(|_| Part::Connect));
+        let subscriptions = self.subscriptions.iter();
+        parts.extend(subscriptions.map(|one| Part::Webhook(one.consumer.to_string())));
+        parts
+    }
+
+    /// The key whose value in `newer` prevents this profile from taking any of its settings.
+    pub(crate) fn needs_restart_for(&self, newer: &Self) -> Option<&'static str> {
+        if self.environment != newer.environment {
+            Some(keys::ENVIRONMENT.name)
+        } else if self.relay_login().kind != newer.relay_login().kind {
+            Some(keys::KAFKA_MECHANISM.name)
+        } else {
+            None
+        }
+    }
+
+    /// A copy with these parts taken from a newer version of the profile, as far as that still has them.
+    pub(crate) fn with_parts(&self, newer: &Self, parts: &[Part]) -> Self {
+        let mut profile = self.clone();
+        let mut available = newer.parts();
+        available.retain(|part| parts.contains(part));
+        for part in &available {
+            match part {
+                Part::Database => profile.database = newer.database.clone(),
+                Part::OperatorDatabase => {
+                    (profile.operators_database).clone_from(&newer.operators_database);
+                }
+                Part::Destinations => profile.destinations.clone_from(&newer.destinations),
+                Part::Broker => profile.kafka = newer.kafka.clone(),
+                Part::Connect => {}
+                Part::Webhook(name) => {
+                    let mut own = profile.subscriptions.iter_mut();
+                    if let Some(own) = own.find(|one| one.consumer.as_str() == name)
+                        && let Some(newer) = newer.subscription(name)
+                    {
+                        own.url.clone_from(&newer.url);
+                        own.secret = newer.secret.clone();
+                    }
+                }
+            }
+        }
+        let is_in_both = |name: &str| {
+            self.subscription(name)
+                .and(newer.subscription(name))
+                .is_some()
+        };
+        let is_taken = |setting: &Setting| {
+            available.iter().any(|part| part.has(&setting.name))
+                && login_owner(&setting.name).is_none_or(is_in_both)
+        };
+        profile.settings.retain(|setting| !is_taken(setting));
+        let taken = newer.settings.iter().filter(|setting| is_taken(setting));
+        profile.settings.extend(taken.cloned());
+        profile
+    }
+
+    pub(crate) fn subscription(&self, name: &str) -> Option<&super::Subscription> {
+        let mut subscriptions = self.subscriptions.iter();
+        subscriptions.find(|one| one.consumer.as_str() == name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every address and secret contains `version`.
+    fn profile(version: &str, subscriptions: &[&str], more: &str) -> Profile {
+        let mut text = format!(
+            "environment = 'development'\ndatabase = 'postgres://{version}.invalid'\n\
+             kafka.brokers = ['{version}.invalid:9092']\nkafka.username = 'relay'\nkafka.password = '{version}'\n\
+             destinations.shop.topic = 'shop'\n{more}\n"
+        );
+        for name in subscriptions {
+            text += &format!(
+                "[subscriptions.{name}]\ndestination = 'shop'\ncontracts = ['shop.{version}.placed']\n\
+                 url = 'http://{version}.invalid'\nsecret = 'secret://env/{version}'\n\
+                 kafka.username = 'reader'\nkafka.password = 'secret://env/{version}'\n"
+            );
+        }
+        super::super::parse(&text, "countersign.toml".as_ref()).unwrap()
+    }
+
+    #[test]
+    fn takes_only_the_requested_parts_that_both_profiles_have() {
+        let old = profile(
+            "old",
+            &["kept", "removed"],
+            "cdc.connect-url = 'http://old.invalid'",
+        );
+        let new = profile("new", &["kept", "added"], "kafka.compression = 'gzip'");
+        let merged = old.with_parts(&new, &old.parts());
+        assert_eq!(merged.parts(), old.parts());
+        assert_eq!(merged.database, new.database);
+        assert_eq!(merged.kafka.brokers, ["new.invalid:9092"]);
+        assert_eq!(merged.compression(), old.compression());
+        assert_eq!(merged.connect_endpoint().unwrap().0, "http://old.invalid");
+        for (name, version) in [("kept", "new"), ("removed", "old")] {
+            let subscription = merged.subscription(name).unwrap();
+            assert_eq!(subscription.url, format!("http://{version}.invalid"));
+            assert_eq!(subscription.contracts, ["shop.old.placed"]);
+            let login = merged.subscription_login(subscription);
+            let password = login.find(keys::KAFKA_PASSWORD).unwrap();
+            assert_eq!(password.to_string(), format!("secret://env/{version}"));
+            assert_eq!(subscription.secret, *password);
+        }
+
+        let one = old.with_parts(&new, &[Part::Webhook("kept".to_owned())]);
+        assert_eq!(one.subscription("kept").unwrap().url, "http://new.invalid");
+        assert_eq!(one.kafka.brokers, old.kafka.brokers);
+    }
+
+    #[test]
+    fn another_mechanism_needs_a_restart() {
+        let old = profile("old", &[], "");
+        assert_eq!(old.needs_restart_for(&profile("new", &[], "")), None);
+        let plain = profile("old", &[], "kafka.mechanism = 'PLAIN'");
+        assert_eq!(old.needs_restart_for(&plain), Some("kafka.mechanism"));
+    }
+}

@@ -1,0 +1,215 @@
+//! `serve` follows a changed address or credential in its profile although the old one is dead.
+
+use super::reload::secret;
+use crate::line::Line;
+use crate::receiver::Receiver;
+use crate::runtime::dev::execute;
+use crate::scene::{PARTITIONS, Scene, environment, eventually};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+use testkit::server::Server;
+use testkit::service::billing::{audited, operate, rows};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::net::TcpListener;
+
+const SIGNING_SECRET: &str = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
+
+fn loopback(port: u16) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, port).into()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follows_the_brokers_to_a_new_address_but_not_to_another_cluster() {
+    // One broker, with two more listeners that can be cut off.
+    let [port, first, second, controller, unused] = testkit::ports::reserve();
+    let (mut old, new) = (
+        Line::to(loopback(first)).await,
+        Line::to(loopback(second)).await,
+    );
+    let settings = format!(
+        "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@127.0.0.1:{controller}\n\
+         listeners=ADMIN://127.0.0.1:{port},OLD://127.0.0.1:{first},NEW://127.0.0.1:{second},\
+         CONTROLLER://127.0.0.1:{controller}\n\
+         advertised.listeners=ADMIN://127.0.0.1:{port},OLD://{},NEW://{}\n\
+         controller.listener.names=CONTROLLER\ninter.broker.listener.name=ADMIN\n\
+         listener.security.protocol.map=ADMIN:PLAINTEXT,OLD:PLAINTEXT,NEW:PLAINTEXT,CONTROLLER:PLAINTEXT\n\
+         log.dirs=data\noffsets.topic.replication.factor=1\noffsets.topic.num.partitions=1\n\
+         group.initial.rebalance.delay.ms=0\nlog.cleaner.enable=false\n",
+        old.address, new.address
+    );
+    let mut server = Server::kafka_cluster(port, &settings, "b3RoZXItY2x1c3Rlci1pZA");
+    let (mut scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
+    let other_cluster = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
+    scene.brokers = server.url().await;
+    scene.create_topic(&scene.topic, PARTITIONS).await;
+    let (old_address, new_address) = (old.address.to_string(), new.address.to_string());
+    scene.edit(&other_cluster, &old_address);
+    receiver.subscribe(&scene, "billing", "");
+    let relay = scene.serve_fast();
+    scene.append(0..5).await;
+    receiver.accepts(5).await;
+
+    // A mistyped address does not replace a working one.
+    let mistyped = loopback(unused).to_string();
+    scene.edit(&old_address, &mistyped);
+    relay.logged("stay in use: kafka.brokers").await;
+    scene.append(5..10).await;
+    receiver.accepts(10).await;
+
+    // Neither does another cluster, also not once the current one is unavailable.
+    scene.edit(&mistyped, &other_cluster);
+    relay.logged("outbox accept-cluster shop-events").await;
+    old.cut().await;
+    relay.logged("BROKER_UNAVAILABLE").await;
+    let refusals = || relay.log().matches("outbox accept-cluster").count();
+    let before = refusals();
+    relay.signal("-HUP");
+    eventually("another refusal", async || {
+        (refusals() > before).then_some(())
+    })
+    .await;
+    scene.append(10..15).await;
+
+    scene.edit(&other_cluster, &new_address);
+    receiver.accepts(15).await;
+    receiver.assert_each_once_in_order();
+    assert!(audited(&scene, "change_cluster").await.is_empty());
+
+    // An operator moves the destination.
+    let refused = audited(&scene, "refuse_cluster").await;
+    assert_eq!(refused.len(), 1);
+    let cluster = refused[0]["clusterId"].as_str().unwrap();
+    let reloads = || relay.log().matches("secrets reloaded").count();
+    let before = reloads();
+    scene.edit(&new_address, &other_cluster);
+    operate(
+        &scene,
+        &format!("outbox accept-cluster shop-events --cluster-id={cluster}"),
+    );
+    eventually("the move", async || (reloads() > before).then_some(())).await;
+    scene.append(15..20).await;
+    scene.brokers = other_cluster;
+    assert_eq!(scene.records(5).await.len(), 5);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn starts_relaying_once_a_wrong_broker_address_is_corrected() {
+    let scene = Scene::ready().await;
+    let receiver = Receiver::start(Duration::ZERO);
+    receiver.subscribe(&scene, "billing", "");
+    let wrong = loopback(testkit::ports::reserve::<1>()[0]).to_string();
+    scene.edit(&scene.brokers, &wrong);
+    let relay = scene.serve_fast();
+    scene.append(0..5).await;
+    relay.logged("relay started").await;
+    scene.edit(&wrong, &scene.brokers);
+    receiver.accepts(5).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follows_a_receiver_while_another_subscription_and_the_profile_are_broken() {
+    let scene = Scene::ready().await;
+    let [old, replacement, moved, other] = [(); 4].map(|()| Receiver::start(Duration::ZERO));
+    let mut address = Line::to(old.address).await;
+    let headers = secret(&scene, "headers", "X-Team: archive");
+    other.subscribe(&scene, "archive", &format!("headers = '{headers}'"));
+    old.subscribe(&scene, "billing", "");
+    scene.edit(&old.address.to_string(), &address.address.to_string());
+    scene.edit(SIGNING_SECRET, &secret(&scene, "signing", SIGNING_SECRET));
+    let relay = scene.serve_fast();
+    scene.append(0..10).await;
+    old.accepts(10).await;
+
+    // A new server has the address, and the old one keeps its connections open.
+    old.answer(|_, _| "503 Service Unavailable");
+    address.redirect(replacement.address);
+    scene.append(10..20).await;
+    replacement.accepts(10).await;
+    rows(&scene, "inbox_consumption", 40).await;
+
+    std::fs::remove_file(scene.path().join("headers")).unwrap();
+    relay.logged("subscriptions.archive.headers").await;
+    address.cut().await;
+    scene.append(20..30).await;
+    scene.edit(&address.address.to_string(), &moved.address.to_string());
+    moved.accepts(10).await;
+    other.accepts(30).await;
+
+    // Secret files still reload while the profile is invalid.
+    scene.edit("[kafka]", "[kafka]\nunknown = 1");
+    relay.logged("kafka.unknown").await;
+    secret(&scene, "headers", "X-Team: storage");
+    relay.logged("secrets reloaded").await;
+    let mut numbers = 30..;
+    eventually("the new header is sent", async || {
+        scene.append(numbers.by_ref().take(1)).await;
+        let requests = other.requests();
+        requests
+            .last()?
+            .head
+            .contains("x-team: storage")
+            .then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follows_kafka_connect_and_the_operators_database() {
+    let scene = Scene::ready().await;
+    let user = format!("operator_{}", scene.topic);
+    let setup = format!(
+        "CREATE ROLE {user} LOGIN PASSWORD 'first' IN ROLE countersign_operator;
+         INSERT INTO countersign.outbox_cdc_connector (name, role, config, allow_ordered, allow_unvalidated)
+         VALUES ('shadow', 'shadow', '{{}}', false, false)"
+    );
+    execute(&scene, &setup).await.unwrap();
+    let url = |password| {
+        format!(
+            "postgres://{user}:{password}@{}",
+            scene.url.split_once('@').unwrap().1
+        )
+    };
+    let old = TcpListener::bind(loopback(0)).await.unwrap();
+    let old_address = old.local_addr().unwrap().to_string();
+    let tables = format!(
+        "[cdc]\nconnect-url = 'http://{old_address}'\nconnect-auth = '{}'\n\
+         [operators]\nlisten = '127.0.0.1:0'\ndatabase = '{}'\n[kafka]",
+        secret(&scene, "connect", "ada:first"),
+        secret(&scene, "operators", &url("first"))
+    );
+    scene.edit("[kafka]", &tables);
+    let _relay = scene.serve_fast();
+    assert_eq!(authorization(&old).await, "Basic YWRhOmZpcnN0");
+    rows(&scene, "outbox_audit WHERE act = 'use_profile'", 1).await;
+
+    let revoke = format!(
+        "ALTER ROLE {user} PASSWORD 'second'; COMMIT;
+         SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = '{user}'"
+    );
+    execute(&scene, &revoke).await.unwrap();
+    secret(&scene, "operators", &url("second"));
+    // The operators' pool writes this row.
+    rows(&scene, "outbox_audit WHERE act = 'renew_secrets'", 1).await;
+
+    let new = TcpListener::bind(loopback(0)).await.unwrap();
+    drop(old);
+    secret(&scene, "connect", "ada:second");
+    scene.edit(&old_address, &new.local_addr().unwrap().to_string());
+    assert_eq!(authorization(&new).await, "Basic YWRhOnNlY29uZA==");
+}
+
+/// The `Authorization` header of the next request.
+async fn authorization(listener: &TcpListener) -> String {
+    let read = async {
+        let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+        loop {
+            let line = lines.next_line().await.unwrap().unwrap();
+            if let Some(value) = line.strip_prefix("authorization: ") {
+                return value.to_owned();
+            }
+        }
+    };
+    tokio::time::timeout(crate::scene::LIMIT, read)
+        .await
+        .unwrap()
+}

@@ -31,6 +31,7 @@ mod survives {
         a_clone: "start_clone, detach_clone";
         a_relay_on_another_cluster: "serve_on_other_cluster";
         a_second_service: "serve_other_destination";
+        revoked_passwords_and_moved_servers: "scale, revoke_database_passwords, move_brokers, replace_receiver";
         a_move_with_unread_events: "fail_receiver, stop_consumers, move_topic";
         a_corrected_clock: "scale, step_clock, kill_process, step_clock";
         retention_of_unread_records: "stop_consumers, truncate_topic";

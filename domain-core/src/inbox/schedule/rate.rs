@@ -15,9 +15,9 @@ const WINDOW: Duration = Duration::from_secs(1);
 /// The limit is lifted this long after its last reduction.
 const LIFTED_AFTER: Duration = Duration::from_secs(60);
 /// The share of the rate that a reduction keeps.
-const DECREASE: f64 = 0.8;
+const DECREASE: f64 = 0.85;
 /// After `t` seconds of successes at the limit, it grows by `t` times this share per second.
-const GROWTH: f64 = 0.02;
+const GROWTH: f64 = 0.01;
 /// This many of the last 32 responses must be throttled to show an overload, unless one asks for a pause. Fewer may
 /// concern single tenants or keys.
 const OVERLOAD: u32 = 4;

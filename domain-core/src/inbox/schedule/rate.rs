@@ -40,10 +40,10 @@ struct Limit {
 }
 
 impl AdaptiveRate {
-    /// The time between two requests; zero without a limit.
+    /// The time between two requests, in whole microseconds; zero without a limit.
     pub(super) fn interval(&self) -> Duration {
         self.limit.map_or(Duration::ZERO, |limit| {
-            Duration::from_secs_f64(1.0 / limit.per_second)
+            Duration::from_micros((1e6 / limit.per_second) as u64)
         })
     }
 

@@ -14,7 +14,9 @@ use aws_sigv4::http_request::{
 use aws_sigv4::sign::v4::SigningParams;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use reqsign_aws_v4::{AssumeRoleCredentialProvider, Credential, RequestSigner};
+use reqsign_aws_v4::{
+    AssumeRoleCredentialProvider, Credential, RequestSigner, StaticCredentialProvider,
+};
 use reqsign_core::{Context, ProvideCredential as _, Signer};
 use std::time::{Duration, SystemTime};
 use url::Url;
@@ -76,12 +78,19 @@ impl MskIam {
     }
 
     async fn credential(&self, context: &Context) -> reqsign_core::Result<Option<Credential>> {
-        let Some(role_arn) = &self.role_arn else {
-            return Chain.provide_credential(context).await;
+        // Loaded first, because the STS signer would drop the error of its credential source.
+        let source = Chain.provide_credential(context).await?;
+        let (Some(role_arn), Some(source)) = (&self.role_arn, &source) else {
+            return Ok(source);
         };
+        let mut keys =
+            StaticCredentialProvider::new(&source.access_key_id, &source.secret_access_key);
+        if let Some(token) = &source.session_token {
+            keys = keys.with_session_token(token);
+        }
         let sts = Signer::new(
             context.clone(),
-            Chain,
+            keys,
             RequestSigner::new("sts", &self.region),
         );
         AssumeRoleCredentialProvider::new(role_arn.clone(), sts)

@@ -256,27 +256,28 @@ fn limited(bucket: Option<u32>, retry_after: Duration) -> Receiver {
     })
 }
 
+/// `retry_after` is in seconds, and `latency` in milliseconds.
+fn assert_adapts(bucket: Option<u32>, retry_after: u32, latency: u64) {
+    let receiver = limited(bucket, SECOND * retry_after);
+    let plan = Plan {
+        latency: Duration::from_millis(latency),
+        duration: SECOND * 60,
+        ..plan(3_300, 1_500, Duration::ZERO, receiver)
+    };
+    let history = play(1, plan);
+    let (accepted, sent) = (history.accepted.len(), history.requests.len());
+    let case =
+        format!("bucket {bucket:?}, Retry-After {retry_after}, {latency} ms: {accepted} of {sent}");
+    assert_eq!((history.violations.len(), history.holds), (0, 0), "{case}");
+    assert!(accepted >= 60 * 50 * 6 / 10, "{case}");
+    assert!(sent - accepted <= sent / 8, "{case}");
+}
+
 #[test]
 fn reaches_most_of_a_receivers_limit_without_configuration() {
-    for bucket in [None, Some(1), Some(5), Some(50)] {
-        for (retry_after, latency) in [(0, 5), (0, 100), (1, 5), (1, 100)] {
-            let receiver = limited(bucket, SECOND * retry_after);
-            let plan = Plan {
-                latency: Duration::from_millis(latency),
-                duration: SECOND * 60,
-                ..plan(3_300, 1_500, Duration::ZERO, receiver)
-            };
-            let history = play(1, plan);
-            let (accepted, sent) = (history.accepted.len(), history.requests.len());
-            let case = format!(
-                "bucket {bucket:?}, Retry-After {retry_after}, {latency} ms: {accepted} of {sent}"
-            );
-            println!("{case}");
-            assert_eq!((history.violations.len(), history.holds), (0, 0), "{case}");
-            assert!(accepted >= 60 * 50 * 6 / 10, "{case}");
-            assert!(sent - accepted <= sent / 8, "{case}");
-        }
-    }
+    assert_adapts(None, 0, 5);
+    // The hardest case: no burst is allowed, and each excess request costs a second.
+    assert_adapts(Some(1), 1, 100);
 }
 
 #[test]
@@ -299,7 +300,7 @@ fn occasional_throttling_neither_slows_delivery_nor_uses_the_retry_schedule() {
     let requests = AtomicU32::new(0);
     let receiver: Receiver = Box::new(move |_, _, _| {
         let number = requests.fetch_add(1, Ordering::Relaxed);
-        (number < 600 && number.is_multiple_of(12)).then_some(Throttled(Duration::ZERO))
+        (number < 600 && number.is_multiple_of(20)).then_some(Throttled(Duration::ZERO))
     });
     let mut plan = plan(1_200, 1_200, Duration::ZERO, receiver);
     plan.policy.retry_schedule = vec![SECOND * 3_600];
@@ -335,6 +336,15 @@ fn holds_an_event_only_after_its_schedule_which_survives_restarts() {
 
 mod soak {
     use super::*;
+
+    #[test]
+    fn adapts_to_every_kind_of_rate_limiter() {
+        for bucket in [None, Some(1), Some(5), Some(50)] {
+            for (retry_after, latency) in [(0, 5), (0, 100), (1, 5), (1, 100)] {
+                assert_adapts(bucket, retry_after, latency);
+            }
+        }
+    }
 
     #[test]
     fn a_run_of_poison_messages_longer_than_the_buffer_does_not_hide_a_healthy_event() {

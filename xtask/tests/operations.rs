@@ -16,7 +16,7 @@ const SPEAKERS: &[&str] = &[
     "adapters/inbound/operator-http/src/identity/keys.rs",
     "adapters/outbound/telemetry/src/log.rs",
     "app-bootstrap/src/runtime/database.rs",
-    "app-bootstrap/src/runtime/reload.rs",
+    "app-bootstrap/src/runtime/changes.rs",
     "app-bootstrap/src/runtime/schema_watch.rs",
     "app-bootstrap/src/runtime/supervisor.rs",
     "app-bootstrap/src/commands/serve.rs",

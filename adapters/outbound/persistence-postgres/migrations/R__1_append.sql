@@ -75,7 +75,7 @@ CREATE OR REPLACE FUNCTION is_visible_text(value text) RETURNS boolean
     LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE
 AS $$
 BEGIN
-    RETURN value IS NFC NORMALIZED AND octet_length(value) BETWEEN 1 AND 256 AND value !~ (
+    RETURN octet_length(value) BETWEEN 1 AND 256 AND value IS NFC NORMALIZED AND value !~ (
         '^ |  | $|[\x01-\x1f\x7f-\xa0\xad\u034f\u0600-\u0605\u061c\u06dd\u070f\u0890\u0891\u08e2'
         '\u115f\u1160\u1680\u17b4\u17b5\u180b-\u180f\u2000-\u200f\u2028-\u202f\u205f-\u206f\u2800'
         '\u3000\u3164\ufe00-\ufe0f\ufeff\uffa0\ufff0-\ufffb\U000110bd\U000110cd\U00013430-\U0001343f'
@@ -86,6 +86,18 @@ END $$;
 CREATE OR REPLACE FUNCTION is_visible(value text) RETURNS boolean
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN octet_length(value) <= 256 AND value ~ '^[!-~]+( [!-~]+)*$' COLLATE "C" OR is_visible_text(value);
+
+-- Why a payload is not acceptable JSON, or null. PostgreSQL's parser is recursive, and raises an error when its stack ends.
+CREATE OR REPLACE FUNCTION payload_finding(payload text) RETURNS text LANGUAGE plpgsql STABLE
+AS $$
+BEGIN
+    IF payload IS JSON OBJECT WITH UNIQUE KEYS THEN
+        RETURN NULL;
+    END IF;
+    RETURN 'payload: must be a well-formed JSON object without duplicate keys, NUL characters or unpaired surrogates';
+EXCEPTION WHEN statement_too_complex THEN
+    RETURN 'payload: is nested too deeply; use at most 64 levels of objects and arrays';
+END $$;
 
 -- Lists every reason why `append` rejected an event, naming the field and its limit but never the value (A4). Keep the
 -- conditions in step with `build_event`.
@@ -100,6 +112,9 @@ AS $$
     LEFT JOIN outbox_contract c ON c.contract_id = contract AND c.payload_version = version
     LEFT JOIN outbox_destination d ON d.destination = c.destination
     LEFT JOIN outbox_route r ON r.contract_id = contract AND r.payload_version = version
+    -- An oversized payload is not parsed. An unknown contract has no limit, so 1 MiB stands in.
+    LEFT JOIN LATERAL (SELECT payload_finding(payload) AS malformed
+                        WHERE (octet_length(payload) > coalesce(d.maximum_payload_bytes, 1048576)) IS NOT TRUE OFFSET 0) AS parsed ON true
     CROSS JOIN LATERAL (VALUES
         (c.contract_id IS NULL AND NOT EXISTS (SELECT FROM outbox_contract WHERE contract_id = contract),
             'contract: not published in this database'),
@@ -107,7 +122,7 @@ AS $$
             'version: not published in this database'),
         (NOT is_visible(aggregate_id) IS TRUE,
             'aggregate_id: must be 1 to 256 bytes of visible characters, normalized (NFC), with single spaces between them'),
-        (payload IS JSON OBJECT WITH UNIQUE KEYS IS NOT TRUE, 'payload: must be a well-formed JSON object without duplicate keys, NUL characters or unpaired surrogates'),
+        (malformed IS NOT NULL, malformed),
         (octet_length(payload) > d.maximum_payload_bytes,
             format('payload: must be at most %s bytes for this destination', d.maximum_payload_bytes)),
         (sequence NOT BETWEEN 0 AND 9007199254740991, 'sequence: must be between 0 and 9007199254740991'),
@@ -183,8 +198,9 @@ BEGIN
     END IF;
     IF (known.open AND invalid IS NOT TRUE AND countersign.is_visible(aggregate_id)
         AND known.tenants <> CASE WHEN tenant_id IS NULL THEN 'required' ELSE 'forbidden' END
-        AND payload IS JSON OBJECT WITH UNIQUE KEYS
-        AND octet_length(payload) <= known.maximum_payload_bytes
+        -- The size comes first. A short payload cannot exhaust the parser's stack, and saves the exception block.
+        AND CASE WHEN octet_length(payload) <= least(known.maximum_payload_bytes, 4096) THEN payload IS JSON OBJECT WITH UNIQUE KEYS
+                 WHEN octet_length(payload) <= known.maximum_payload_bytes THEN countersign.payload_finding(payload) IS NULL END
         AND coalesce(sequence >> 53 = 0, NOT known.requires_sequence) -- 0 to 9007199254740991
         AND event_index >= 0
         AND countersign.is_token(event_id, 96) IS NOT FALSE

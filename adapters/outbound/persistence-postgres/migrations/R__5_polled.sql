@@ -128,7 +128,9 @@ BEGIN
             SELECT count(drop_polled_rows(row_ids)) FROM (
                 SELECT array_agg(row_id) AS row_ids FROM (
                     SELECT row_id, row_number() OVER () / 5000 AS batch FROM outbox_polled_row i
-                     WHERE NOT EXISTS (SELECT FROM %s v WHERE v.row_id = i.row_id AND v.row_sha256 = i.row_sha256)) AS stale
+                     -- OFFSET 0 computes the hashes first, so that the join does not hold and spill whole rows.
+                     WHERE NOT EXISTS (SELECT FROM (SELECT row_id, row_sha256 FROM %s v OFFSET 0) v
+                                        WHERE v.row_id = i.row_id AND v.row_sha256 = i.row_sha256)) AS stale
                  GROUP BY batch) AS batches
         $query$, polled_view(plan));
     END IF;
@@ -146,7 +148,7 @@ END $$;
 
 -- Imports the planned rows from `first` to `last`. Repeating it changes nothing.
 CREATE OR REPLACE FUNCTION import_polled_rows(plan jsonb, history boolean, first bigint, last bigint) RETURNS void
-    LANGUAGE plpgsql SET search_path FROM CURRENT
+    LANGUAGE plpgsql SET search_path FROM CURRENT SET DateStyle = 'ISO' SET TimeZone = 'UTC' SET bytea_output = 'hex'
 AS $$
 DECLARE
     mapping jsonb := plan -> 'mapping';
@@ -154,14 +156,21 @@ DECLARE
     row_id  text;
     failure text;
     code    text;
+    names   text[];
+    texts   text;
 BEGIN
+    -- What `row_columns` returns, with its settings. Calling it would plan a statement for every row.
+    SELECT array_agg(attname), string_agg(format('CASE num_nulls((whole).%1$I) WHEN 0 THEN concat((whole).%1$I) END', attname), ',')
+      INTO names, texts
+      FROM pg_attribute WHERE attrelid = (mapping #>> '{view,name}')::regclass AND attnum > 0 AND NOT attisdropped;
     FOR source IN EXECUTE format($query$
-        SELECT p.row_id, v.row_sha256, row_columns(v.whole) AS columns FROM outbox_polled_plan p
+        SELECT p.row_id, v.row_sha256, jsonb_object($4, ARRAY[%s]) AS columns FROM outbox_polled_plan p
          CROSS JOIN LATERAL (SELECT * FROM %s v WHERE v.row_key = p.row_id::%s OFFSET 0) AS v
          WHERE p.number BETWEEN $2 AND $3 AND (NOT $1 OR v.status = 'PUBLISHED')
            AND NOT EXISTS (SELECT FROM outbox_polled_row i WHERE i.row_id = p.row_id OFFSET 0)
          ORDER BY p.number
-    $query$, polled_view(plan), column_type(mapping #>> '{view,name}', mapping #>> '{view,rowColumn}')) USING history, first, last LOOP
+    $query$, texts, polled_view(plan), column_type(mapping #>> '{view,name}', mapping #>> '{view,rowColumn}'))
+    USING history, first, last, names LOOP
         row_id := source.row_id;
         PERFORM import_polled_row(mapping, source.row_id, source.row_sha256, source.columns);
         row_id := NULL;

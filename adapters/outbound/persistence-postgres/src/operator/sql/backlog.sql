@@ -11,7 +11,7 @@ WITH RECURSIVE waiting_lane (lane, position) AS MATERIALIZED (
         SELECT p.partition_key_text FROM countersign.outbox_parked p
          WHERE p.partition_key_text > scope.key AND p.position > 0 ORDER BY p.partition_key_text LIMIT 1
     ) AS further
-), unverified AS (
+), unverified AS NOT MATERIALIZED (
     -- A range, so that only the index on state can provide this order.
     SELECT position FROM countersign.outbox_delivery
      WHERE state BETWEEN 'LEGACY_RECORDED_UNVERIFIED' AND 'LEGACY_RECORDED_UNVERIFIED' ORDER BY state, position

@@ -1,0 +1,80 @@
+//! The cost of importing a polled table, in blocks, which do not depend on the machine's load.
+
+use crate::place::{Login, run};
+use serde_json::{Value, json};
+use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
+
+const ROWS: u64 = 5_000;
+const BATCH: u64 = 250;
+const BODY_BYTES: u64 = 1_000;
+
+/// Runs `SELECT countersign.CALL` and returns its plan with the block counts.
+async fn explain(session: &mut PgConnection, call: &str) -> Value {
+    let column = |name| json!({"column": name, "kind": "text"});
+    let plan = json!({"table": "public.polled", "mapping": {
+        "id": column("id"), "key": column("key"), "payload": column("payload"), "headers": [],
+        "route": {"field": column("topic"), "pattern": "(.*)", "replacement": "\\1"},
+        "topics": {"orders": "shop.order.placed"},
+        "view": {"name": "public.records", "rowColumn": "row_id", "tableColumn": "id"},
+    }});
+    let call = call.replace("PLAN", &format!("'{plan}'"));
+    let explain = format!("EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) SELECT countersign.{call}");
+    let row = session
+        .fetch_one(AssertSqlSafe(explain))
+        .await
+        .expect("explained");
+    let plans: Value = serde_json::from_str(row.get_unchecked(0)).expect("JSON");
+    plans[0]["Plan"].clone()
+}
+
+#[test]
+fn batches_cost_the_same_and_the_comparison_spills_no_payloads() {
+    run(async |place| {
+        let mut owner = place.session(Login::Owner).await;
+        let table = format!(
+            "CREATE TABLE public.polled (id bigint PRIMARY KEY, body text);
+             INSERT INTO public.polled SELECT n, repeat('x', {BODY_BYTES}) FROM generate_series(1, {ROWS}) n;
+             ANALYZE public.polled;
+             CREATE VIEW public.records AS
+             SELECT 'row-' || id AS id, id AS row_id, 'orders' AS topic, 'key-' || id % 100 AS key, body AS payload,
+                    id AS sort_key, 'PUBLISHED' AS status FROM public.polled"
+        );
+        owner.execute(AssertSqlSafe(table)).await.expect("created");
+        let blocks =
+            |plan: &Value, kind: &str| plan[format!("{kind} Blocks")].as_u64().expect("a count");
+
+        explain(&mut owner, "plan_polled_rows(PLAN, true)").await;
+        owner
+            .execute("SET enable_seqscan = off")
+            .await
+            .expect("set, as the store does");
+        let mut costs = Vec::new();
+        for batch in 0..ROWS / BATCH {
+            let (first, last) = (batch * BATCH + 1, (batch + 1) * BATCH);
+            let plan = explain(
+                &mut owner,
+                &format!("import_polled_rows(PLAN, true, {first}, {last})"),
+            )
+            .await;
+            costs.push(blocks(&plan, "Shared Hit") + blocks(&plan, "Shared Read"));
+        }
+        let imported = sqlx::query_scalar("SELECT count(*) FROM countersign.outbox_polled_row");
+        let imported: i64 = imported.fetch_one(&mut owner).await.expect("counted");
+        assert_eq!(imported.unsigned_abs(), ROWS);
+        // The first batches fill caches, and their indexes have a single page.
+        assert!(costs[costs.len() - 1] * 4 < costs[3] * 5, "{costs:?}");
+
+        owner
+            .execute("RESET enable_seqscan; SET work_mem = '64kB'; SET enable_mergejoin = off")
+            .await
+            .expect("set");
+        let spilled = blocks(
+            &explain(&mut owner, "plan_polled_rows(PLAN, false)").await,
+            "Temp Written",
+        );
+        assert!(
+            (1..ROWS * BODY_BYTES / 8_192 / 2).contains(&spilled),
+            "{spilled}"
+        );
+    });
+}

@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 /// A crate's product code depends on crates of lower ranks only: so an adapter never uses another adapter, and
 /// suites and tools are for tests alone. The first beginning that fits a crate's folder decides.
-const RANKS: [(&str, u8); 15] = [
+const RANKS: [(&str, u8); 16] = [
     ("application-core/conformance", 7),
     ("shared-contract/clients/rust", 4),
     // What a service that consumes by itself is composed of.
@@ -25,6 +25,7 @@ const RANKS: [(&str, u8); 15] = [
     ("shared-contract", 0),
     ("application-core", 1),
     ("adapters/library/http", 2),
+    ("adapters/library/input", 2),
     ("adapters/library/", 3),
     ("adapters/", 4),
     ("examples/", 5),

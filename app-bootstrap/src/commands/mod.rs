@@ -9,6 +9,7 @@ mod cutover;
 #[cfg(feature = "demo")]
 mod demo;
 mod dev;
+mod environment;
 mod formats;
 mod help;
 mod migrate;
@@ -35,9 +36,12 @@ use tracing_subscriber::EnvFilter;
 /// A transactional outbox and inbox for PostgreSQL and Kafka
 #[derive(Debug, Parser)]
 #[command(name = "countersign", version, arg_required_else_help = true)]
+#[command(mut_subcommand("contracts", inbound_cli::RequiredCompatibility::declare))]
 pub struct Cli {
     #[command(flatten)]
     options: GlobalOptions,
+    #[command(flatten)]
+    compatibility: inbound_cli::RequiredCompatibility,
     #[command(subcommand)]
     command: RootCommand,
 }
@@ -114,10 +118,17 @@ impl SecretRef for Secret {
 /// # Errors
 /// Any failure that has no exit code of its own. The caller prints it and exits with 1.
 pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
+    environment::check_files()?;
     let (profile, json) = (cli.options.profile.as_deref(), cli.options.json);
     match cli.command {
         RootCommand::Outbox(Command::Migrate(options)) if options.script.is_requested() => {
             options.script.print(&migration_script(), SCHEMA_VERSION)?;
+            Ok(ExitCode::SUCCESS)
+        }
+        RootCommand::Outbox(Command::Contracts(ContractsCommand::Check)) => {
+            let profile = config::load(profile.unwrap_or(Path::new("countersign.toml")))?;
+            contracts(ContractsCommand::Check, &profile).await?;
+            cli.compatibility.enforce(&profile.contracts)?;
             Ok(ExitCode::SUCCESS)
         }
         RootCommand::Outbox(command) => {

@@ -8,10 +8,10 @@ use super::value::duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use contracts::Contract;
 use inbound_cli::ConvertedProfile;
+use library_input::{CONTRACT, Limit, PROFILE, SCHEMA};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
@@ -84,7 +84,7 @@ pub(super) fn reject(text: &str) -> Result<(), Vec<Problem>> {
 
 /// Reads the old profile and its manifests, and returns the files that replace them.
 pub(crate) fn convert(file: &Path) -> anyhow::Result<ConvertedProfile> {
-    let text = read(file)?;
+    let text = read(file, PROFILE)?;
     // The error's own text quotes the line, which may hold a secret.
     let table = text.parse().map_err(|error: toml::de::Error| {
         let before = error.span().and_then(|span| text.get(..span.start));
@@ -165,7 +165,7 @@ fn current_keys(old: &mut Keys, folder: &Path, notes: &mut Vec<String>) -> anyho
     }
     if let Some(Value::String(path)) = old.remove("endpoints-file") {
         let mut endpoints = Keys::new();
-        if let Some(table) = read(&folder.join(&path))
+        if let Some(table) = read(&folder.join(&path), CONTRACT)
             .ok()
             .and_then(|text| text.parse().ok())
         {
@@ -197,9 +197,9 @@ fn current_keys(old: &mut Keys, folder: &Path, notes: &mut Vec<String>) -> anyho
 
 /// The two files of one manifest's contract, by name.
 fn contract(file: &Path) -> anyhow::Result<[(String, String); 2]> {
-    let manifest: Manifest = serde_saphyr::from_str(&read(file)?)?;
+    let manifest: Manifest = serde_saphyr::from_str(&read(file, CONTRACT)?)?;
     let schema_file = file.with_file_name("").join(&manifest.payload_schema.file);
-    let schema = read(&schema_file)?;
+    let schema = read(&schema_file, SCHEMA)?;
     let ordering = match manifest.ordering.as_str() {
         "aggregate-sequence" => "aggregate",
         other => other,
@@ -260,7 +260,7 @@ fn flatten(prefix: &str, table: Table, keys: &mut Keys) {
     }
 }
 
-fn read(file: &Path) -> anyhow::Result<String> {
-    let read = || anyhow::Ok(String::from_utf8(contracts::to_utf8(&fs::read(file)?))?);
+fn read(file: &Path, limit: Limit) -> anyhow::Result<String> {
+    let read = || anyhow::Ok(String::from_utf8(contracts::to_utf8(&limit.read(file)?))?);
     read().with_context(|| format!("cannot read {}", file.display()))
 }

@@ -1,5 +1,6 @@
 //! Loads a profile's file and builds a [`Profile`] from its settings.
 
+use super::index::Index;
 use super::login::LoginKind;
 use super::profile::{
     Destination, Environment, Evidence, Kafka, Profile, Protection, Relay, Subscription,
@@ -60,10 +61,7 @@ impl fmt::Display for Problems {
 /// # Errors
 /// [`ProfileError`].
 pub fn load(file: &Path) -> Result<Profile, ProfileError> {
-    let bytes = std::fs::read(file).map_err(|source| ProfileError::Unreadable {
-        file: file.to_owned(),
-        source,
-    })?;
+    let bytes = read_file(file)?;
     let text = String::from_utf8(bytes).map_err(|error| {
         let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
         vec![Problem {
@@ -81,14 +79,30 @@ pub fn load(file: &Path) -> Result<Profile, ProfileError> {
         })
 }
 
+/// The bytes of a profile, within its size limit.
+pub(super) fn read_file(file: &Path) -> Result<Vec<u8>, ProfileError> {
+    library_input::PROFILE.read(file).map_err(|source| {
+        let file = file.to_owned();
+        if !library_input::is_refusal(&source) {
+            return ProfileError::Unreadable { file, source };
+        }
+        let problems = vec![Problem {
+            line: None,
+            key: String::new(),
+            what: source.to_string(),
+        }];
+        ProfileError::Refused(Problems { file, problems })
+    })
+}
+
 /// Parses and validates a profile's text. Relative paths start at the directory of `file`.
 ///
 /// # Errors
 /// All errors in the text.
 pub fn parse(text: &str, file: &Path) -> Result<Profile, Vec<Problem>> {
     layout1::reject(text)?;
-    let (settings, mut problems) = read::read(text);
-    problems.extend(validate::profile(Values(&settings)));
+    let (settings, mut problems) = read::read(text)?;
+    problems.extend(validate::profile(Values(&Index::new(&settings))));
     match problems.is_empty() {
         true => Ok(build(file, settings)),
         false => Err(problems),
@@ -104,7 +118,8 @@ fn build(file: &Path, mut settings: Vec<Setting>) -> Profile {
             setting.value.get_or_insert_with(default);
         }
     }
-    let values = Values(&settings);
+    let index = Index::new(&settings);
+    let values = Values(&index);
     let directory = file.parent().unwrap_or(Path::new(""));
     Profile {
         file: file.to_owned(),

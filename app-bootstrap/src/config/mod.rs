@@ -8,10 +8,13 @@
 
 mod cdc;
 mod formats;
+mod index;
 #[cfg(test)]
 mod kafka_tests;
 pub(crate) mod keys;
 pub(crate) mod layout1;
+#[cfg(test)]
+mod limits_tests;
 mod load;
 mod login;
 mod mapping;

@@ -173,7 +173,9 @@ impl Evidence {
     /// The name of the file that cannot be read, and the cause.
     pub fn read(&self) -> Result<[Vec<u8>; 2], String> {
         let read = |file: &Path| {
-            std::fs::read(file).map_err(|error| format!("{}: {error}", file.display()))
+            library_input::EVIDENCE
+                .read(file)
+                .map_err(|error| format!("{}: {error}", file.display()))
         };
         let mut signature = self.file.clone().into_os_string();
         signature.push(".sig");

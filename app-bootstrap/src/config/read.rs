@@ -5,7 +5,7 @@
 use super::keys::{ENVIRONMENT, KEYS, current_name};
 use super::schema::{Default, Key};
 use super::value::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use toml::Spanned;
@@ -13,6 +13,12 @@ use toml::de::{DeTable, DeValue};
 
 /// The similarity from which a declared key is suggested for an unknown one.
 const RESEMBLANCE: f64 = 0.7;
+/// The unknown keys that get a suggestion. Each is compared with every setting.
+const SUGGESTIONS: usize = 20;
+/// The entries of a table such as `destinations`. Each becomes a setting for every key of the table.
+pub(super) const MAXIMUM_ENTRIES: usize = 10_000;
+/// The length of a key's full name.
+pub(super) const MAXIMUM_KEY_BYTES: usize = 512;
 
 /// An error in a profile.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,16 +52,21 @@ pub struct Setting {
 }
 
 /// Returns a setting for every declared key, and the errors. An invalid setting has no value.
-pub(super) fn read(text: &str) -> (Vec<Setting>, Vec<Problem>) {
+///
+/// # Errors
+/// The profile exceeds a limit, and was not read further.
+pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Problem>> {
     let (table, errors) = DeTable::parse_recoverable(text);
-    let line = |span: Range<usize>| 1 + text[..span.start.min(text.len())].matches('\n').count();
+    let breaks: Vec<usize> = text.match_indices('\n').map(|(at, _)| at).collect();
+    let line = |span: Range<usize>| 1 + breaks.partition_point(|at| *at < span.start);
+    // Text pasted from a web page often has these, and they are invisible in an editor.
+    let spaces = text.match_indices('\u{a0}');
+    let non_breaking: BTreeSet<usize> = spaces.map(|(at, _)| line(at..at)).collect();
     let mut problems: Vec<_> = errors
         .iter()
         .map(|error| {
             let line = error.span().map(line);
-            let source = line.and_then(|line| text.lines().nth(line - 1));
-            // Text pasted from a web page often has these, and they are invisible in an editor.
-            let hint = match source.is_some_and(|source| source.contains('\u{a0}')) {
+            let hint = match line.is_some_and(|line| non_breaking.contains(&line)) {
                 true => "; this line contains a non-breaking space",
                 false => "",
             };
@@ -67,7 +78,19 @@ pub(super) fn read(text: &str) -> (Vec<Setting>, Vec<Problem>) {
         })
         .collect();
     let mut leaves = Vec::new();
-    flatten(&mut Vec::new(), table.get_ref(), &mut leaves);
+    flatten(&mut Vec::new(), table.get_ref(), &mut leaves).map_err(|span| {
+        vec![Problem {
+            line: Some(line(span)),
+            key: String::new(),
+            what: format!(
+                "the key's full name exceeds the limit of {MAXIMUM_KEY_BYTES} bytes; shorten it"
+            ),
+        }]
+    })?;
+    let mut by_name = BTreeMap::<_, Vec<_>>::new();
+    for leaf in &leaves {
+        by_name.entry(leaf.path.join(".")).or_default().push(leaf);
+    }
 
     let production = leaves.iter().any(|leaf| {
         let value = leaf.value.map(Spanned::get_ref);
@@ -84,10 +107,17 @@ pub(super) fn read(text: &str) -> (Vec<Setting>, Vec<Problem>) {
     };
     let mut settings = Vec::new();
     for key in KEYS {
-        let names = match key.name.split_once(".*.") {
-            Some((table, _)) => names_in(table),
-            None => BTreeSet::from([""]),
-        };
+        let table = key.name.split_once(".*.").map(|(table, _)| table);
+        let names = table.map_or_else(|| BTreeSet::from([""]), names_in);
+        if names.len() > MAXIMUM_ENTRIES {
+            return Err(vec![Problem {
+                line: None,
+                key: table.unwrap_or_default().to_owned(),
+                what: format!(
+                    "exceeds the limit of {MAXIMUM_ENTRIES} entries; split them between profiles"
+                ),
+            }]);
+        }
         for name in names {
             let place = key.name.split('.');
             let place: Vec<_> = place
@@ -96,7 +126,7 @@ pub(super) fn read(text: &str) -> (Vec<Setting>, Vec<Problem>) {
             settings.push(setting(
                 key,
                 &place,
-                &leaves,
+                &by_name,
                 production,
                 line,
                 &mut problems,
@@ -110,20 +140,27 @@ pub(super) fn read(text: &str) -> (Vec<Setting>, Vec<Problem>) {
             what: "missing; add a [destinations.NAME] table with a topic for each destination that the contracts use".to_owned(),
         });
     }
+    let names = settings.iter().map(|setting| setting.name.as_str());
+    let known: BTreeSet<&str> = names.flat_map(|name| [name, current_name(name)]).collect();
+    let mut unknown_keys = 0;
     for leaf in leaves.iter().filter(|leaf| leaf.value.is_some()) {
         let name = leaf.path.join(".");
-        let is_named =
-            |setting: &Setting| setting.name == name || current_name(&setting.name) == name;
-        if !settings.iter().any(is_named) {
+        if !known.contains(name.as_str()) {
+            unknown_keys += 1;
+            let candidates: &[Setting] = if unknown_keys <= SUGGESTIONS {
+                &settings
+            } else {
+                &[]
+            };
             problems.push(Problem {
                 line: Some(line(leaf.span.clone())),
-                what: unknown(&name, &settings),
+                what: unknown(&name, candidates),
                 key: name,
             });
         }
     }
     problems.sort_by_key(|problem| problem.line.unwrap_or(usize::MAX));
-    (settings, problems)
+    Ok((settings, problems))
 }
 
 /// A value somewhere in the profile, or a table's heading.
@@ -133,9 +170,17 @@ struct Leaf<'t> {
     span: Range<usize>,
 }
 
-fn flatten<'t>(path: &mut Vec<&'t str>, table: &'t DeTable<'t>, leaves: &mut Vec<Leaf<'t>>) {
+/// Fails with the place of a key whose full name is too long.
+fn flatten<'t>(
+    path: &mut Vec<&'t str>,
+    table: &'t DeTable<'t>,
+    leaves: &mut Vec<Leaf<'t>>,
+) -> Result<(), Range<usize>> {
     for (name, value) in table {
         path.push(name.get_ref());
+        if path.iter().map(|part| part.len() + 1).sum::<usize>() - 1 > MAXIMUM_KEY_BYTES {
+            return Err(name.span());
+        }
         let inner = match value.get_ref() {
             DeValue::Table(inner) => Some(inner),
             _ => None,
@@ -146,24 +191,26 @@ fn flatten<'t>(path: &mut Vec<&'t str>, table: &'t DeTable<'t>, leaves: &mut Vec
             span: name.span(),
         });
         if let Some(inner) = inner {
-            flatten(path, inner, leaves);
+            flatten(path, inner, leaves)?;
         }
         path.pop();
     }
+    Ok(())
 }
 
 fn setting(
     key: &'static Key,
     place: &[&str],
-    leaves: &[Leaf<'_>],
+    leaves: &BTreeMap<String, Vec<&Leaf<'_>>>,
     production: bool,
     line: impl Fn(Range<usize>) -> usize,
     problems: &mut Vec<Problem>,
 ) -> Setting {
     let name = place.join(".");
     // `"min.insync.replicas"` in quotes is one TOML key and without them three; both name the same setting.
-    let find = |name: &str| leaves.iter().find(|leaf| leaf.path.join(".") == name);
-    let exact = leaves.iter().find(|leaf| leaf.path == place);
+    let spellings = |name: &str| leaves.get(name).into_iter().flatten();
+    let find = |name: &str| spellings(name).next();
+    let exact = spellings(&name).find(|leaf| leaf.path == place);
     let original = exact.or_else(|| find(&name));
     let current = current_name(&name);
     let renamed = (current != name).then(|| find(current)).flatten();

@@ -2,12 +2,14 @@
 //!
 //! Invariant: neither an error nor `Debug` nor `Display` shows a secret.
 
+use library_input::SECRET;
 use secrecy::{ExposeSecret as _, SecretString};
 use std::fmt;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 
 /// Bytes that a secret may have; bundles of certificates are the largest.
-const MAXIMUM_BYTES: usize = 1024 * 1024;
+const MAXIMUM_BYTES: usize = SECRET.bytes();
 
 /// A place that holds a secret.
 #[derive(Debug, Clone)]
@@ -24,12 +26,12 @@ pub enum Secret {
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     /// The file cannot be read.
-    #[error("cannot read the secret file {}: {kind}", path.display())]
+    #[error("cannot read the secret file {}: {}", path.display(), cause(*kind))]
     Unreadable {
         /// The file.
         path: PathBuf,
         /// Why.
-        kind: std::io::ErrorKind,
+        kind: ErrorKind,
     },
     /// The variable is not set, or is no text.
     #[error("the environment variable {0} is not set")]
@@ -37,6 +39,15 @@ pub enum SecretError {
     /// There is no text, or too much.
     #[error("the secret {0} is empty or larger than {MAXIMUM_BYTES} bytes")]
     NoText(String),
+}
+
+fn cause(kind: ErrorKind) -> String {
+    match kind {
+        ErrorKind::TimedOut => {
+            "timed out; if it is a pipe, check the command that writes to it".to_owned()
+        }
+        kind => kind.to_string(),
+    }
 }
 
 impl Secret {
@@ -72,13 +83,17 @@ impl Secret {
     /// [`SecretError`].
     pub fn read(&self) -> Result<SecretString, SecretError> {
         let text = match self {
-            Self::File(path) => std::fs::read_to_string(path).map_err(|error| {
-                let path = path.clone();
-                SecretError::Unreadable {
-                    path,
-                    kind: error.kind(),
-                }
-            })?,
+            Self::File(path) => {
+                SECRET
+                    .read_to_string(path)
+                    .map_err(|error| match error.kind() {
+                        ErrorKind::FileTooLarge => SecretError::NoText(self.to_string()),
+                        kind => SecretError::Unreadable {
+                            path: path.clone(),
+                            kind,
+                        },
+                    })?
+            }
             Self::Variable(name) => {
                 std::env::var(name).map_err(|_| SecretError::NotSet(name.clone()))?
             }

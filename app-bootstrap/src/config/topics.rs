@@ -2,6 +2,7 @@
 //!
 //! Invariant: every declaration belongs to a topic of the profile.
 
+use super::index::Index;
 use super::values::{Validation, Values};
 use super::{Environment, Profile, Value, keys};
 use outbound_messaging_kafka::{Compression, Durability, Options};
@@ -26,8 +27,9 @@ impl Profile {
             ))
         });
         let mut declared = BTreeMap::<_, BTreeMap<_, _>>::new();
+        let index = Index::new(&self.settings);
         for (topic, table) in dead_letters.chain(destinations) {
-            for (name, setting) in Values(&self.settings).written_in(&table) {
+            for (name, setting) in Values(&index).written_in(&table) {
                 let value = match &setting.value {
                     Some(Value::Text(text)) => text.clone(),
                     Some(other) => other.to_string(),

@@ -5,6 +5,7 @@ use super::read::Problem;
 use super::values::{Validation, Values};
 use super::{cdc, formats, keys, login, mapping, operators, topics};
 use domain_core::identity::{ConsumerId, LogicalDestinationId};
+use std::collections::BTreeSet;
 
 /// Every violation in a profile with an outbox.
 pub(super) fn profile(values: Values<'_>) -> Vec<Problem> {
@@ -26,19 +27,18 @@ pub(super) fn profile(values: Values<'_>) -> Vec<Problem> {
 }
 
 fn check_destinations(validation: &mut Validation<'_>) {
-    let mut topics = Vec::new();
+    let mut topics = BTreeSet::new();
     for (name, topic) in validation.values.each(keys::DESTINATION_TOPIC) {
         let key = keys::DESTINATION_TOPIC.of(name);
         if let Err(error) = LogicalDestinationId::parse(name) {
             validation.reject(key, error);
         }
-        if topics.contains(&topic) {
+        if !topics.insert(topic) {
             validation.reject(
                 key,
                 "another destination already uses this topic; give each destination its own topic",
             );
         }
-        topics.push(topic);
     }
 }
 

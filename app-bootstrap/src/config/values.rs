@@ -1,5 +1,6 @@
 //! Typed access to parsed settings, and the collection of validation errors.
 
+use super::index::Settings;
 use super::keys;
 use super::read::{Problem, Setting};
 use super::schema::{TypedKey, ValueType, types};
@@ -9,7 +10,7 @@ use std::fmt::Display;
 
 /// The settings of one profile.
 #[derive(Clone, Copy)]
-pub(super) struct Values<'s>(pub(super) &'s [Setting]);
+pub(super) struct Values<'s>(pub(super) &'s dyn Settings);
 
 /// Collects the violations of rules that involve several keys.
 pub(super) struct Validation<'s> {
@@ -23,7 +24,7 @@ impl<'s> Values<'s> {
         self,
         key: TypedKey<'_, T, ALWAYS_SET>,
     ) -> Option<T::Ref<'s>> {
-        let setting = self.0.iter().find(|setting| key.matches(&setting.name))?;
+        let setting = self.0.named(&key.to_string())?;
         T::extract(setting.value.as_ref()?)
     }
 
@@ -46,7 +47,7 @@ impl<'s> Values<'s> {
         self,
         key: TypedKey<'static, T, ALWAYS_SET, true>,
     ) -> impl Iterator<Item = (&'s str, T::Ref<'s>)> {
-        self.0.iter().filter_map(move |setting| {
+        self.0.all().iter().filter_map(move |setting| {
             Some((
                 key.entry_in(&setting.name)?,
                 T::extract(setting.value.as_ref()?)?,
@@ -64,12 +65,15 @@ impl<'s> Values<'s> {
 
     /// The line that sets the key with this full name.
     pub(super) fn line(self, name: &str) -> Option<usize> {
-        self.0.iter().find(|setting| setting.name == name)?.line
+        self.0.named(name)?.line
     }
 
     /// The settings that the file has in a table, with their keys within it.
     pub(super) fn written_in(self, table: &str) -> impl Iterator<Item = (&'s str, &'s Setting)> {
-        let written = self.0.iter().filter(|setting| setting.line.is_some());
+        let settings = self.0.starting_with(&format!("{table}."));
+        let written = settings
+            .into_iter()
+            .filter(|setting| setting.line.is_some());
         written.filter_map(move |setting| {
             Some((
                 setting.name.strip_prefix(table)?.strip_prefix('.')?,
@@ -120,7 +124,7 @@ impl<'s> Validation<'s> {
 
     /// In production, rejects every secret that is written in the profile itself.
     pub(super) fn reject_literal_secrets(&mut self) {
-        for setting in self.values.0 {
+        for setting in self.values.0.all() {
             if matches!(setting.value, Some(Value::Secret(Secret::Literal(_))))
                 && self.is_production()
             {

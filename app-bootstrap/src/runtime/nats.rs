@@ -36,7 +36,8 @@ pub(crate) async fn command(
     json: bool,
 ) -> anyhow::Result<Exit> {
     let Some(nats) = Nats::load(file)? else {
-        let unreadable = std::fs::read_to_string(file)
+        let unreadable = library_input::PROFILE
+            .read_to_string(file)
             .err()
             .map(|error| format!(" ({error})"));
         anyhow::bail!(
@@ -232,7 +233,7 @@ async fn follow(
     file: &Path,
     mut current: Policy,
 ) -> std::convert::Infallible {
-    let read = || std::fs::read(file).ok();
+    let read = || library_input::PROFILE.read(file).ok();
     let (mut text, mut nats) = (None, None);
     loop {
         ProcessTimer.sleep(RELOAD).await;

@@ -9,6 +9,7 @@ mod health;
 mod history;
 mod inbox;
 mod journal;
+mod limits;
 mod operator;
 mod relay;
 mod runtime;

@@ -31,8 +31,9 @@ impl ConvertedProfile {
         let files = files.map(|(name, text)| (contracts.join(name), text));
         let files: Vec<_> = profile.chain(files).collect();
         for (file, text) in &files {
+            let found = library_input::SCHEMA.read_to_string(file);
             ensure!(
-                !file.exists() || fs::read_to_string(file).is_ok_and(|found| found == **text),
+                !file.exists() || found.is_ok_and(|found| found == **text),
                 "{} already exists; nothing was written. Choose another directory with --to",
                 file.display()
             );

@@ -38,6 +38,8 @@ pub use migrate::{Migrate, migrate};
 pub use nats::OperationCommand;
 pub use operator::{Endpoint, Group, OperatorCommand, Session};
 pub use output::{complain, say};
+#[doc(hidden)]
+pub use relay::compatibility::RequiredCompatibility;
 pub use relay::contract::{Binding, ContractsCommand, Project};
 #[doc(hidden)]
 pub use status::StatusCommand;

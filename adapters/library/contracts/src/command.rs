@@ -3,15 +3,26 @@
 //! Invariant: nothing is written unless everything is right, and a published version is never written
 //! over.
 
-use crate::add::{Draft, from_samples, from_schema, from_source};
-use crate::compatibility::incompatibilities;
+use crate::add::{Draft, admit, from_samples, from_schema, from_source};
 use crate::contract::parse_stem;
-use crate::folder::{SCHEMA, TERMS};
+use crate::folder::{SCHEMA, TERMS, read};
 use crate::lock::Lock;
-use crate::{Contract, Findings, load};
+use crate::{Findings, load, versions};
 use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
+
+#[doc(hidden)]
+pub use crate::compatibility::Direction;
+
+/// What a contract's schema is generated from. With `open`, objects accept undeclared fields.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub enum Origin<'a> {
+    Schema { file: &'a Path, open: bool },
+    Samples { files: &'a [PathBuf], open: bool },
+    NoSchema,
+}
 
 /// Writes the contract of a Rust type that has `#[event(…)]`: `contracts add src/events.rs OrderPlaced`.
 ///
@@ -32,7 +43,9 @@ pub fn add_type_to(
     to: Option<&str>,
     aggregate: Option<&str>,
 ) -> Result<String, Findings> {
-    let text = fs::read_to_string(source).map_err(|error| about(source, error))?;
+    let text = library_input::RUST_SOURCE
+        .read_to_string(source)
+        .map_err(|error| about(source, error))?;
     let mut draft = from_source(&text, type_name)?;
     draft.destination = draft.destination.or(to.map(str::to_owned));
     draft.aggregate = draft.aggregate.or(aggregate.map(str::to_owned));
@@ -52,15 +65,11 @@ pub fn add_sample(
     to: Option<&str>,
     aggregate: Option<&str>,
 ) -> Result<String, Findings> {
-    let read = |sample: &PathBuf| fs::read(sample).map_err(|error| about(sample, error));
-    let documents = samples.iter().map(read).collect::<Result<Vec<_>, _>>()?;
-    let draft = from_samples(format!("{name}.v{version}"), &documents)?;
-    let draft = Draft {
-        destination: to.map(str::to_owned),
-        aggregate: aggregate.map(str::to_owned),
-        ..draft
+    let origin = Origin::Samples {
+        files: samples,
+        open: false,
     };
-    write(folder, &draft)
+    add(folder, origin, name, version, to, aggregate)
 }
 
 /// Writes a contract from a JSON Schema that another tool exported, and reports what it changed.
@@ -75,19 +84,39 @@ pub fn add_schema(
     to: Option<&str>,
     aggregate: Option<&str>,
 ) -> Result<String, Findings> {
-    let bytes = fs::read(file).map_err(|error| about(file, error))?;
-    let located = |Findings(found)| {
-        Findings(
-            Vec::into_iter(found)
-                .map(|one| format!("{}: {one}", file.display()))
-                .collect(),
-        )
+    let origin = Origin::Schema { file, open: false };
+    add(folder, origin, name, version, to, aggregate)
+}
+
+/// Writes a contract, and reports what needs a review.
+///
+/// # Errors
+/// An input cannot be read or converted, or the version is locked with another schema.
+#[doc(hidden)]
+pub fn add(
+    folder: &Path,
+    origin: Origin<'_>,
+    name: &str,
+    version: u32,
+    to: Option<&str>,
+    aggregate: Option<&str>,
+) -> Result<String, Findings> {
+    let stem = format!("{name}.v{version}");
+    let mut draft = match origin {
+        Origin::Schema { file, open } => {
+            let bytes = library_input::SCHEMA
+                .read(file)
+                .map_err(|error| about(file, error))?;
+            from_schema(stem, file, &bytes, open).map_err(|Findings(found)| {
+                let located = found.iter().map(|one| format!("{}: {one}", file.display()));
+                Findings(located.collect())
+            })?
+        }
+        Origin::Samples { files, open } => from_samples(stem, files, open)?,
+        Origin::NoSchema => Draft::without_schema(stem),
     };
-    let draft = Draft {
-        destination: to.map(str::to_owned),
-        aggregate: aggregate.map(str::to_owned),
-        ..from_schema(format!("{name}.v{version}"), &bytes).map_err(located)?
-    };
+    draft.destination = to.map(str::to_owned);
+    draft.aggregate = aggregate.map(str::to_owned);
     write(folder, &draft)
 }
 
@@ -102,6 +131,7 @@ pub fn check(folder: &Path) -> Result<String, Findings> {
         .iter()
         .flat_map(|contract| lock.differences(folder, contract))
         .collect();
+    let verdicts = versions::compare(&contracts);
     let report = contracts.iter().map(|contract| {
         let stem = contract.stem();
         let standing = if lock.has(&stem) {
@@ -109,7 +139,8 @@ pub fn check(folder: &Path) -> Result<String, Findings> {
         } else {
             "not locked yet"
         };
-        let compatibility = compatibility(contract, &contracts).unwrap_or_default();
+        let verdicts = verdicts.get(&stem).into_iter().flatten();
+        let compatibility: String = verdicts.map(|verdict| format!("\n  {verdict}")).collect();
         format!(
             "{stem} → {}: {standing}{compatibility}",
             contract.destination
@@ -126,24 +157,41 @@ pub fn check(folder: &Path) -> Result<String, Findings> {
     })
 }
 
-/// A line that compares a contract with its previous version, if it has one.
-fn compatibility(contract: &Contract, all: &[Contract]) -> Option<String> {
-    let earlier = all
+/// Requires every version, except those in `allowed` (`NAME.vN`), to be compatible with the previous one.
+///
+/// # Errors
+/// Each version and direction that is not compatible, and each of `allowed` that is not in the folder.
+#[doc(hidden)]
+pub fn require_compatibility(
+    folder: &Path,
+    directions: &[Direction],
+    allowed: &[String],
+) -> Result<(), Findings> {
+    let contracts = load(folder)?;
+    let unknown = allowed
         .iter()
-        .filter(|one| one.id == contract.id && one.version.value() < contract.version.value());
-    let previous = earlier.max_by_key(|one| one.version.value())?;
-    let parse = |one: &Contract| serde_json::from_str::<Value>(&one.schema).ok();
-    let (version, reasons) = (
-        previous.version.value(),
-        incompatibilities(&parse(previous)?, &parse(contract)?),
-    );
-    Some(match reasons.is_empty() {
-        true => format!("\n  backward compatible with version {version}"),
-        false => format!(
-            "\n  not backward compatible with version {version}: {}",
-            reasons.join("; ")
-        ),
-    })
+        .filter(|stem| contracts.iter().all(|one| one.stem() != **stem));
+    let mut found: Vec<String> = unknown
+        .map(|stem| {
+            format!(
+                "--allow-breaking: {} has no contract version {stem}; expected NAME.vN",
+                folder.display()
+            )
+        })
+        .collect();
+    for (stem, verdicts) in versions::compare(&contracts) {
+        for verdict in verdicts {
+            if !verdict.is_compatible()
+                && directions.contains(&verdict.direction)
+                && !allowed.contains(&stem)
+            {
+                found.push(format!(
+                    "{stem} is {verdict}. If that is intended, pass --allow-breaking {stem}"
+                ));
+            }
+        }
+    }
+    Findings(found).or(())
 }
 
 /// Adds every new version to `contracts.lock`. From then on it cannot change.
@@ -166,7 +214,8 @@ fn write(folder: &Path, draft: &Draft) -> Result<String, Findings> {
     let (id, version) = parse_stem(stem)?;
     let schema = folder.join(format!("{stem}{SCHEMA}"));
     let terms = folder.join(format!("{stem}{TERMS}"));
-    let before = fs::read_to_string(&schema).ok();
+    admit(&draft.schema)?;
+    let before = library_input::SCHEMA.read_to_string(&schema).ok();
     let lock = Lock::read(folder)?;
     if lock.has(stem) && !lock.has_schema(stem, &draft.schema) {
         let next = version.value() + 1;
@@ -176,16 +225,28 @@ fn write(folder: &Path, draft: &Draft) -> Result<String, Findings> {
         .into());
     }
     let mut said = Vec::new();
+    // Listing the folder keeps a version such as 2000000000 from probing every number below it.
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let names: Vec<String> = entries
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .collect();
     let earlier = |ending: &str| {
-        let read = |version| fs::read_to_string(folder.join(format!("{id}.v{version}{ending}")));
-        (1..version.value())
-            .rev()
-            .find_map(|version| read(version).ok())
+        let stems = names
+            .iter()
+            .filter_map(|name| parse_stem(name.strip_suffix(ending)?).ok());
+        let numbers = stems
+            .filter(|(other, _)| *other == id)
+            .map(|(_, number)| number.value());
+        let newest = numbers.filter(|number| *number < version.value()).max();
+        newest
+            .map(|number| read(folder, &format!("{id}.v{number}"), ending))
+            .transpose()
     };
+    let (earlier_terms, earlier_schema) = (earlier(TERMS)?, earlier(SCHEMA)?);
     let new_terms = match (&draft.destination, &draft.aggregate) {
         _ if terms.exists() => None,
-        (destination, aggregate) if let Some(terms) = earlier(TERMS) => Some(with(
-            &terms,
+        (destination, aggregate) if let Some(terms) = &earlier_terms => Some(with(
+            terms,
             [("destination", destination), ("aggregate", aggregate)],
         )),
         (Some(destination), Some(aggregate)) => Some(format!(
@@ -214,7 +275,7 @@ fn write(folder: &Path, draft: &Draft) -> Result<String, Findings> {
     });
     said.extend(draft.notes.iter().map(|note| format!("Review {note}")));
     let json = |schema: &str| serde_json::from_str(schema).unwrap_or_default();
-    if let Some(earlier) = earlier(SCHEMA) {
+    if let Some(earlier) = earlier_schema {
         newly_required(&json(&earlier), &json(&draft.schema), "", &mut said);
     }
     Ok(said.join("\n"))

@@ -1,4 +1,4 @@
-//! Whether a contract version is backward compatible: whether it accepts every payload that its predecessor accepts.
+//! Whether one version of a contract accepts every payload that another accepts.
 //!
 //! Invariant: the comparison is conservative. What it cannot prove is reported, never passed.
 
@@ -24,11 +24,29 @@ const TYPES: [&str; 6] = ["array", "boolean", "null", "number", "object", "strin
 /// Comparisons that one pair of schemas may take; unions multiply them.
 const MOST_STEPS: usize = 100_000;
 
-/// Lists why a payload of the `old` schema may be invalid under the `new` one. Empty if there is no such payload.
-pub(crate) fn incompatibilities(old: &Value, new: &Value) -> Vec<String> {
+/// Which of two versions must accept the other's payloads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    /// The next version accepts the payloads of the previous one.
+    Backward,
+    /// The previous version accepts the payloads of the next one.
+    Forward,
+}
+
+/// Lists why a payload of one schema may be invalid under the other. Empty if there is no such payload.
+pub(crate) fn incompatibilities(
+    previous: &Value,
+    next: &Value,
+    direction: Direction,
+) -> Vec<String> {
+    let (old, new, wording) = match direction {
+        Direction::Backward => (previous, next, &BACKWARD),
+        Direction::Forward => (next, previous, &FORWARD),
+    };
     let mut comparison = Comparison {
         old,
         new,
+        wording,
         assumed: BTreeSet::new(),
         steps: 0,
     };
@@ -37,9 +55,38 @@ pub(crate) fn incompatibilities(old: &Value, new: &Value) -> Vec<String> {
     found
 }
 
+/// Describes each kind of difference as a change from the previous version to the next.
+struct Wording {
+    field: &'static str,
+    any_value: &'static str,
+    value: &'static str,
+    alternative: &'static str,
+    required: &'static str,
+    keyword: &'static str,
+}
+
+const BACKWARD: Wording = Wording {
+    field: "is no longer allowed",
+    any_value: "is now restricted, but could be any value before",
+    value: "no longer accepts",
+    alternative: "has lost an alternative",
+    required: "is now required",
+    keyword: "has a new or changed",
+};
+const FORWARD: Wording = Wording {
+    field: "is newly allowed",
+    any_value: "can now be any value",
+    value: "now accepts",
+    alternative: "has a new alternative",
+    required: "is no longer required",
+    keyword: "has a removed or changed",
+};
+
+/// Checks that `new` accepts every payload of `old`. The forward direction swaps the versions.
 struct Comparison<'a> {
     old: &'a Value,
     new: &'a Value,
+    wording: &'static Wording,
     /// The pairs of references being compared. One that recurs holds if nothing else fails.
     assumed: BTreeSet<(String, String)>,
     steps: usize,
@@ -52,7 +99,7 @@ impl Comparison<'_> {
         if *old == false || *new == true {
             return Vec::new();
         } else if *new == false {
-            return problem("is no longer allowed");
+            return problem(self.wording.field);
         } else if self.steps > MOST_STEPS || self.assumed.len() > 64 {
             return problem("is too complex to compare");
         }
@@ -71,7 +118,7 @@ impl Comparison<'_> {
         if let Some(values) = listed(old) {
             let rejected = values.iter().find(|value| !accepts(self.new, new, value));
             return rejected.map_or_else(Vec::new, |value| {
-                problem(&format!("no longer accepts {value}"))
+                problem(&format!("{} {value}", self.wording.value))
             });
         }
         if let Some(branches) = branches(old) {
@@ -85,13 +132,18 @@ impl Comparison<'_> {
             let each = kinds
                 .iter()
                 .filter_map(|kind| merged(&json!({"type": kind}), &without(old, "type")));
-            return each.flat_map(|one| self.compare(&one, new, at)).collect();
+            let found: Vec<_> = each.flat_map(|one| self.compare(&one, new, at)).collect();
+            // One reason says more than one for each type.
+            return match *old == true && !found.is_empty() {
+                true => problem(self.wording.any_value),
+                false => found,
+            };
         };
         if let Some(branches) = branches(new) {
             return self.one_branch(old, &branches, new.get("oneOf").is_some(), at);
         }
         if !allows(new, kind) {
-            return problem(&format!("no longer accepts the type {kind}"));
+            return problem(&format!("{} the type {kind}", self.wording.value));
         }
         let keywords = new.as_object().into_iter().flatten();
         keywords
@@ -119,7 +171,7 @@ impl Comparison<'_> {
             .map(|branch| self.compare(old, branch, at));
         results
             .min_by_key(Vec::len)
-            .unwrap_or_else(|| vec![problem(at, "has lost an alternative")])
+            .unwrap_or_else(|| vec![problem(at, self.wording.alternative)])
     }
 
     fn keyword(
@@ -147,7 +199,7 @@ impl Comparison<'_> {
                     .filter_map(Value::as_str);
                 let added = names.filter(|name| !requires(old, name));
                 return added
-                    .map(|name| problem(&format!("{at}/{name}"), "is now required"))
+                    .map(|name| problem(&format!("{at}/{name}"), self.wording.required))
                     .collect();
             }
             "properties" => {
@@ -217,7 +269,9 @@ impl Comparison<'_> {
                         || self.old.get("$defs") == self.new.get("$defs"))
             }
         };
-        Vec::from_iter((!holds).then(|| problem(at, &format!("has a new or changed `{keyword}`"))))
+        Vec::from_iter(
+            (!holds).then(|| problem(at, &format!("{} `{keyword}`", self.wording.keyword))),
+        )
     }
 }
 
@@ -439,9 +493,16 @@ mod tests {
         ] {
             let (narrow, wide) = (field(narrow), field(wide));
             for (old, new) in [(&narrow, &wide), (&narrow, &narrow), (&wide, &wide)] {
-                assert_eq!(incompatibilities(old, new), [""; 0], "{old} to {new}");
+                assert_eq!(
+                    incompatibilities(old, new, Direction::Backward),
+                    [""; 0],
+                    "{old} to {new}"
+                );
             }
-            assert_eq!(incompatibilities(&wide, &narrow), [reason]);
+            assert_eq!(
+                incompatibilities(&wide, &narrow, Direction::Backward),
+                [reason]
+            );
         }
     }
 
@@ -463,7 +524,7 @@ mod tests {
             (r#"{"type":"string"}"#, r#"{"type":"string","enum":["a"]}"#),
         ] {
             assert_eq!(
-                incompatibilities(&field(old), &field(new)).len(),
+                incompatibilities(&field(old), &field(new), Direction::Backward).len(),
                 1,
                 "{new}"
             );

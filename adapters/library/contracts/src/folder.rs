@@ -39,10 +39,9 @@ pub fn load(folder: &Path) -> Result<Vec<Contract>, Findings> {
         }
     }
     // The record's key is made of both, so an aggregate's events of two versions would not be in order.
+    let mut firsts = BTreeMap::new();
     for contract in &contracts {
-        let Some(first) = contracts.iter().find(|one| one.id == contract.id) else {
-            continue;
-        };
+        let first = *firsts.entry(contract.id.as_str()).or_insert(contract);
         for (what, ours, theirs) in [
             (
                 "aggregate",
@@ -95,7 +94,11 @@ pub(crate) fn format(folder: &Path, contract: &Contract) -> Result<ContractForma
 
 pub(crate) fn read(folder: &Path, stem: &str, ending: &str) -> Result<String, String> {
     let name = format!("{stem}{ending}");
-    let text = fs::read_to_string(folder.join(&name));
+    let limit = match ending {
+        SCHEMA => library_input::SCHEMA,
+        _ => library_input::CONTRACT,
+    };
+    let text = limit.read_to_string(folder.join(&name));
     // What is published does not depend on how the files were checked out.
     text.map(|text| text.trim_start_matches('\u{feff}').replace("\r\n", "\n"))
         .map_err(|error| match error.kind() {

@@ -18,6 +18,7 @@ mod published;
 mod retention;
 mod review;
 mod subscription;
+mod versions;
 
 pub use capture::capture;
 pub use contract::{Contract, Sensitivity};

@@ -5,6 +5,7 @@
 use crate::contract::toml_error;
 use crate::folder::format;
 use crate::{Contract, Findings, load};
+use library_input::LOCK;
 use shared_contract::schema::{identity, sha256};
 use std::collections::BTreeMap;
 use std::fs;
@@ -29,7 +30,7 @@ impl Lock {
     /// Reads the lock beside the contracts; a folder without one has published nothing.
     pub(crate) fn read(folder: &Path) -> Result<Self, Findings> {
         let refused = |error: String| Findings::from(format!("{FILE}: {error}"));
-        match fs::read_to_string(folder.join(FILE)) {
+        match LOCK.read_to_string(folder.join(FILE)) {
             Ok(text) => toml::from_str(&text).map(Self).map_err(|error| {
                 let error = toml_error(&text, &error);
                 refused(format!("{error}; restore the file from version control"))
@@ -126,7 +127,9 @@ impl Lock {
         let refused = |error: String| Findings::from(format!("{FILE}: {error}"));
         let entries = toml::to_string(&self.0).map_err(|error| refused(error.to_string()))?;
         let new = folder.join(format!("{FILE}.new"));
-        fs::write(&new, format!("{HEADER}{entries}"))
+        let text = format!("{HEADER}{entries}");
+        LOCK.admit(text.len())
+            .and_then(|()| fs::write(&new, text))
             .and_then(|()| fs::rename(&new, folder.join(FILE)))
             .map_err(|error| refused(error.to_string()))
     }

@@ -7,6 +7,7 @@ use crate::Error;
 use crate::publish::{Failure, TIMEOUT};
 use async_nats::connection::State;
 use async_nats::{ClientError, ConnectErrorKind, ConnectOptions, Event, ServerAddr};
+use library_input::{CERTIFICATES, CREDENTIALS, Limit};
 use percent_encoding::percent_decode_str;
 use secrecy::{ExposeSecret as _, SecretString};
 use std::path::{Path, PathBuf};
@@ -171,15 +172,17 @@ impl Settings {
             None => options,
         };
         if let Some(file) = &self.credentials_file {
-            options = options.credentials(&read(file)?).map_err(|_| {
-                let file = file.display();
-                invalid(format!(
-                    "{file} is not a credentials file with a user JWT and seed"
-                ))
-            })?;
+            options = options
+                .credentials(&read(file, CREDENTIALS)?)
+                .map_err(|_| {
+                    let file = file.display();
+                    invalid(format!(
+                        "{file} is not a credentials file with a user JWT and seed"
+                    ))
+                })?;
         }
         if let Some(file) = &self.nkey_file {
-            let text = read(file)?;
+            let text = read(file, CREDENTIALS)?;
             let mut words = text.split_whitespace();
             let seed = words.find(|word| word.starts_with("SU") && word.len() == 58);
             let seed = seed.ok_or_else(|| {
@@ -205,7 +208,10 @@ impl Settings {
         // The client reads these on every reconnect, where a wrong path would look like an outage.
         let files = [&self.ca_file, &self.certificate_file, &self.key_file];
         for file in files.into_iter().flatten() {
-            if !read(file)?.contains("-----BEGIN ") {
+            CERTIFICATES
+                .check(file)
+                .map_err(|error| unreadable(file, &error))?;
+            if !read(file, CERTIFICATES)?.contains("-----BEGIN ") {
                 return Err(invalid(format!("{} is not a PEM file", file.display())));
             }
         }
@@ -272,13 +278,17 @@ pub(crate) fn redacted(url: &str) -> &str {
     url.rsplit_once('@').map_or(url, |(_, address)| address)
 }
 
-pub(crate) fn read(file: &Path) -> io::Result<String> {
-    std::fs::read_to_string(file).map_err(|error| {
-        io::Error::new(
-            error.kind(),
-            format!("cannot read {}: {error}", file.display()),
-        )
-    })
+pub(crate) fn read(file: &Path, limit: Limit) -> io::Result<String> {
+    limit
+        .read_to_string(file)
+        .map_err(|error| unreadable(file, &error))
+}
+
+fn unreadable(file: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(
+        error.kind(),
+        format!("cannot read {}: {error}", file.display()),
+    )
 }
 
 fn invalid(reason: impl Into<String>) -> io::Error {

@@ -50,10 +50,16 @@ pub(crate) async fn run(
     json: bool,
 ) -> anyhow::Result<ExitCode> {
     let input = match &demo.input {
-        Some(file) => std::fs::read_to_string(file)
+        Some(file) => library_input::DEMO_INPUT
+            .read_to_string(file)
             .with_context(|| format!("cannot read {}", file.display()))?,
         None => SAMPLE_INPUT.to_owned(),
     };
+    for (line, number) in input.lines().zip(1..) {
+        library_input::DEMO_LINE
+            .admit(line.len())
+            .with_context(|| format!("--input: line {number}"))?;
+    }
     let account = match profile {
         Some(_) if demo.data_dir.is_some() => {
             anyhow::bail!(

@@ -142,7 +142,7 @@ fn snapshot(profile: &Path, folder: &Path) -> Snapshot {
         path.extension()
             .is_some_and(|end| end == "toml" || end == "json")
     });
-    let read = |path: PathBuf| Some((path.clone(), fs::read(path).ok()?));
+    let read = |path: PathBuf| Some((path.clone(), library_input::SCHEMA.read(path).ok()?));
     paths.chain([profile.to_owned()]).filter_map(read).collect()
 }
 

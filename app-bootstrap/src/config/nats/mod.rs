@@ -27,10 +27,17 @@ pub(crate) struct Nats {
 impl Nats {
     /// Reads a profile. `None` if it has no `[nats]` keys or cannot be read; [`super::load()`] reports the latter.
     pub(crate) fn load(file: &Path) -> Result<Option<Self>, ProfileError> {
-        let Ok(text) = std::fs::read_to_string(file) else {
+        let bytes = match super::load::read_file(file) {
+            Err(ProfileError::Unreadable { .. }) => return Ok(None),
+            bytes => bytes?,
+        };
+        let Ok(text) = String::from_utf8(bytes) else {
             return Ok(None);
         };
-        let (mut settings, mut problems) = read::read(&text);
+        let (mut settings, mut problems) = read::read(&text).map_err(|problems| {
+            let file = file.to_owned();
+            ProfileError::Refused(Problems { file, problems })
+        })?;
         let misspelled = problems
             .iter()
             .any(|problem| problem.key.starts_with("nats."));
@@ -51,7 +58,8 @@ impl Nats {
         }
         settings.retain(|setting| is_ours(&setting.name));
         problems.retain(|problem| problem.line.is_some() || is_ours(&problem.key));
-        let mut validation = Validation::new(Values(&settings));
+        let index = super::index::Index::new(&settings);
+        let mut validation = Validation::new(Values(&index));
         rules::check(&mut validation);
         validation.reject_literal_secrets();
         problems.extend(validation.problems);

@@ -40,7 +40,9 @@ pub fn init(folder: &Path) -> anyhow::Result<()> {
         Some("shop-events"),
         Some("order"),
     )?;
-    say(written)?;
+    // The warnings about inferred types do not concern the example.
+    let mut files = written.lines().filter(|line| line.starts_with("Wrote "));
+    files.try_for_each(say)?;
     say(
         "\nTo work without Kafka, set DATABASE_URL and run `countersign dev`.\n\
          \nCreate the Kafka topic shop.events, set DATABASE_URL, then run:\n\

@@ -8,6 +8,7 @@ use application_core::store::StoreError;
 use clap::{Args, Subcommand};
 use domain_core::instant::DatabaseInstant;
 use domain_core::interaction::Outcome;
+use library_input::OPERATION_INPUT;
 use library_operator_api::timestamp;
 use serde_json::json;
 use std::io;
@@ -131,14 +132,15 @@ impl OperationCommand {
 impl StartArgs {
     async fn run(self, executor: &Executor, json: bool) -> anyhow::Result<Exit> {
         let text = match (self.input.as_str(), self.input.strip_prefix('@')) {
-            ("-", _) => {
-                io::read_to_string(io::stdin()).context("--input: cannot read standard input")?
-            }
-            (_, Some(file)) => std::fs::read_to_string(file)
+            ("-", _) => OPERATION_INPUT
+                .read_from(io::stdin())
+                .context("--input: cannot read standard input")?,
+            (_, Some(file)) => OPERATION_INPUT
+                .read(file)
                 .with_context(|| format!("--input: cannot read {file}"))?,
-            _ => self.input,
+            _ => self.input.into_bytes(),
         };
-        let input = serde_json::from_str(&text)
+        let input = serde_json::from_slice(&contracts::to_utf8(&text))
             .map_err(|error| Error::Input(format!("--input is not JSON: {error}")))?;
         if self.no_wait && !executor.is_durable(&self.name) {
             let why = format!(

@@ -9,8 +9,6 @@ use domain_core::audit::{AuditCheck, AuditRow};
 use library_operator_api::approvals::{AuditResults, AuditSearch};
 use library_operator_api::audit::AuditLine;
 use serde::Serialize;
-use std::fs::File;
-use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Subcommand)]
@@ -148,12 +146,15 @@ fn verify(old: &Path, new: &Path) -> anyhow::Result<Exit> {
 }
 
 fn rows(path: &Path) -> anyhow::Result<impl Iterator<Item = anyhow::Result<AuditRow>> + use<>> {
-    let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let lines = library_input::AUDIT_LINE
+        .lines(path)
+        .with_context(|| format!("cannot read {}", path.display()))?;
     let path = path.to_owned();
-    let lines = BufReader::new(file).lines().zip(1..);
-    Ok(lines.map(move |(line, number)| {
+    Ok(lines.zip(1..).map(move |(line, number)| {
         let place = || format!("{}:{number}: not a row of `audit export`", path.display());
-        let line: AuditLine = serde_json::from_str(&line?).with_context(place)?;
+        let line = line.with_context(|| format!("cannot read {}:{number}", path.display()))?;
+        let line = line.trim_start_matches('\u{feff}').trim_end();
+        let line: AuditLine = serde_json::from_str(line).with_context(place)?;
         line.row()
             .context("`actedAt` or `seal` is malformed")
             .with_context(place)

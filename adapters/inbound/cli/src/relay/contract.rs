@@ -4,15 +4,17 @@ use crate::command::{Database, SecretRef};
 use crate::say;
 use anyhow::ensure;
 use clap::{Args, Subcommand};
+use contracts::command::Origin;
 use contracts::{Contract, Findings, command, load, locked, retention_periods};
 use domain_core::identity::LogicalDestinationId;
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// A subcommand of `contracts`.
 #[derive(Debug, Subcommand)]
 pub enum ContractsCommand<S: SecretRef> {
-    /// Generate a contract from a JSON Schema, sample payloads or a Rust type with #[event(…)]
+    /// Generate a contract from a JSON Schema, sample payloads or a Rust type with #[event(…)], or one without a schema
     Add(Add),
     /// Validate the profile and its contracts, check that no locked version has changed, and compare each version with the previous one
     Check,
@@ -37,7 +39,7 @@ pub enum ContractsCommand<S: SecretRef> {
 #[derive(Debug, Args)]
 pub struct Add {
     /// Rust source file that defines the type
-    #[arg(required_unless_present_any = ["sample", "schema"], requires = "type_name")]
+    #[arg(required_unless_present_any = ["sample", "schema", "no_schema"], requires = "type_name")]
     source: Option<PathBuf>,
     /// Name of the Rust type
     type_name: Option<String>,
@@ -49,13 +51,19 @@ pub struct Add {
         requires = "name"
     )]
     sample: Vec<PathBuf>,
-    /// JSON Schema of the payload, as Pydantic, zod or another tool exports it; every conversion is reported
+    /// JSON Schema of the payload, as Pydantic, zod or another tool exports it; files that it refers to are bundled, and every conversion is reported
     #[arg(long, value_name = "FILE", conflicts_with_all = ["source", "sample"], requires = "name")]
     schema: Option<PathBuf>,
-    /// With --schema or --sample: contract name, such as shop.order.placed
+    /// Accept any JSON object as the payload; a later version can add a schema
+    #[arg(long, conflicts_with_all = ["source", "sample", "schema"], requires = "name")]
+    no_schema: bool,
+    /// With --schema or --sample: let objects accept undeclared fields, unless the schema forbids them
+    #[arg(long, conflicts_with = "source")]
+    open: bool,
+    /// With --schema, --sample or --no-schema: contract name, such as shop.order.placed
     #[arg(long)]
     name: Option<String>,
-    /// With --schema or --sample: payload version
+    /// With --schema, --sample or --no-schema: payload version
     #[arg(long, default_value_t = 1)]
     version: u32,
     /// Destination of a new contract, such as shop-events
@@ -104,17 +112,19 @@ impl Project<'_> {
                 add.to.as_deref(),
                 add.aggregate.as_deref(),
             ),
-            (None, Some(name)) if let Some(schema) = &add.schema => command::add_schema(
+            (None, Some(name)) => command::add(
                 self.contracts,
-                schema,
-                &name,
-                add.version,
-                add.to.as_deref(),
-                add.aggregate.as_deref(),
-            ),
-            (None, Some(name)) => command::add_sample(
-                self.contracts,
-                &add.sample,
+                match &add.schema {
+                    Some(file) => Origin::Schema {
+                        file,
+                        open: add.open,
+                    },
+                    None if add.no_schema => Origin::NoSchema,
+                    None => Origin::Samples {
+                        files: &add.sample,
+                        open: add.open,
+                    },
+                },
                 &name,
                 add.version,
                 add.to.as_deref(),
@@ -200,9 +210,10 @@ impl Project<'_> {
     /// # Errors
     /// One line for each contract whose destination is undefined.
     pub fn check_destinations(&self, contracts: &[Contract]) -> anyhow::Result<()> {
+        let defined: HashSet<&str> = self.destinations.iter().map(|id| id.as_str()).collect();
         let missing: Vec<_> = contracts
             .iter()
-            .filter(|contract| !self.destinations.contains(&&contract.destination))
+            .filter(|contract| !defined.contains(contract.destination.as_str()))
             .map(|contract| {
                 format!(
                     "{}: contract {} uses the undefined destination {name}; add [destinations.{name}] with its topic",
@@ -227,6 +238,6 @@ fn largest_unit(period: Duration) -> String {
     format!("{}{unit}", seconds / size)
 }
 
-fn one_per_line(Findings(findings): Findings) -> anyhow::Error {
+pub(super) fn one_per_line(Findings(findings): Findings) -> anyhow::Error {
     anyhow::Error::msg(findings.join("\n"))
 }

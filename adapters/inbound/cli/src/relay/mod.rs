@@ -1,3 +1,4 @@
 //! Commands for what the relay publishes.
 
+pub(crate) mod compatibility;
 pub(crate) mod contract;

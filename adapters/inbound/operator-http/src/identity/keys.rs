@@ -8,6 +8,7 @@ use crate::remote;
 use application_core::inbox::consume::chain;
 use jsonwebtoken::DecodingKey;
 use jsonwebtoken::jwk::{Jwk, JwkSet, PublicKeyUse};
+use library_input::KEY_SET;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,8 +20,6 @@ const KEEP: Duration = Duration::from_secs(300);
 const LOOK_AGAIN: Duration = Duration::from_secs(10);
 /// What the source may take to answer.
 const READ_TIME: Duration = Duration::from_secs(5);
-/// Bytes that a set of keys may have.
-const SET_BYTES: usize = 1024 * 1024;
 
 /// Where the keys are.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -122,17 +121,13 @@ impl Keys {
 
 async fn load(source: KeySource) -> Result<JwkSet, String> {
     let text = match source {
-        KeySource::File(path) => match tokio::fs::read_to_string(&path).await {
-            Ok(text) if text.len() <= SET_BYTES => text,
-            Ok(_) => {
-                return Err(format!(
-                    "{} exceeds the limit of {SET_BYTES} bytes",
-                    path.display()
-                ));
-            }
-            Err(error) => return Err(format!("{}: {error}", path.display())),
-        },
-        KeySource::Url(url) => remote::get(&url, SET_BYTES)
+        KeySource::File(path) => {
+            let shown = path.display().to_string();
+            let text = tokio::task::spawn_blocking(|| KEY_SET.read_to_string(path)).await;
+            text.unwrap_or_else(|error| Err(error.into()))
+                .map_err(|error| format!("{shown}: {error}"))?
+        }
+        KeySource::Url(url) => remote::get(&url, KEY_SET.bytes())
             .await
             .map_err(|error| chain(&*error))?,
     };

@@ -3,12 +3,15 @@
 //! Invariant: every change is reported. The only one that makes the schema stricter is closing an object.
 
 use super::Draft;
+use super::bundle::{Bundle, Target};
+use super::notes::Notes;
 use crate::review::{DIALECT, LIST, NAMED, ONE, is_known, review};
 use crate::{Findings, to_utf8};
 use serde_json::{Map, Value, json};
 use shared_contract::json;
 use shared_contract::schema::Schema;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::path::Path;
 
 /// A time of day whose zone is optional; the format `time` requires one.
 const TIME: &str = r"^([01][0-9]|2[0-3]):[0-5][0-9](:[0-6][0-9](\.[0-9]+)?)?(Z|[+-][0-9]{2}:[0-9]{2}(:[0-9]{2})?)?$";
@@ -28,14 +31,31 @@ const PARTIAL: [&str; 7] = [
 
 type Keywords = Map<String, Value>;
 
-/// Imports a schema file's bytes.
-pub(crate) fn from_schema(stem: String, file: &[u8]) -> Result<Draft, Findings> {
-    let mut schema = json::read(&to_utf8(file), json::MAXIMUM_DEPTH)
+/// Imports the bytes of the schema file at `path`. With `open`, no object is closed.
+pub(crate) fn from_schema(
+    stem: String,
+    path: &Path,
+    file: &[u8],
+    open: bool,
+) -> Result<Draft, Findings> {
+    let schema = json::read(&to_utf8(file), json::MAXIMUM_DEPTH)
         .map_err(|error| Findings::from(format!("the schema is not strict JSON: {error}")))?;
+    let import = |bundle| Import {
+        open,
+        bundle,
+        ..Import::default()
+    };
+    // A reference that looks like a file can name an `$id` within the schema, so other files are the second choice.
+    draft(&stem, schema.clone(), import(None)).or_else(|_| {
+        let bundle = Bundle::new(path, file.len(), schema.clone());
+        draft(&stem, schema, import(Some(bundle)))
+    })
+}
+
+fn draft(stem: &str, mut schema: Value, mut import: Import) -> Result<Draft, Findings> {
     let Some(root) = schema.as_object_mut() else {
         return Err("the schema must be a JSON object".to_owned().into());
     };
-    let mut import = Import::default();
     let dialect = root.remove("$schema");
     if dialect.as_ref().is_none_or(|dialect| dialect != DIALECT) {
         import.note("", "set `$schema` to Draft 2020-12");
@@ -56,20 +76,20 @@ pub(crate) fn from_schema(stem: String, file: &[u8]) -> Result<Draft, Findings> 
         }
     }
     import.convert(&mut schema, "");
+    import.add_parts(&mut schema)?;
     schema["type"] = "object".into();
     import.close_objects(&mut schema);
 
     let text = render(schema);
+    super::admit(&text)?;
     Schema::compile(&text)?;
     review(&text)?;
-    let notes = import.notes.into_iter();
-    let notes = notes.map(|(change, places)| format!("{}: {change}", places.join(", ")));
     Ok(Draft {
-        stem,
+        stem: stem.to_owned(),
         destination: None,
         aggregate: None,
         schema: text,
-        notes: notes.collect(),
+        notes: import.notes.lines(),
     })
 }
 
@@ -77,17 +97,56 @@ pub(crate) fn from_schema(stem: String, file: &[u8]) -> Result<Draft, Findings> 
 struct Import {
     /// Before draft 2019-09, keywords next to `$ref` have no effect.
     ignores_ref_siblings: bool,
-    /// The places of each kind of change.
-    notes: BTreeMap<String, Vec<String>>,
+    /// Whether objects that do not say otherwise accept undeclared fields.
+    open: bool,
+    /// Without one, references stay within the schema.
+    bundle: Option<Bundle>,
+    notes: Notes,
+    /// The references that cannot be resolved.
+    errors: BTreeSet<String>,
 }
 
 impl Import {
     fn note(&mut self, at: &str, change: impl Into<String>) {
-        let place = if at.is_empty() { "top level" } else { at };
-        self.notes
-            .entry(change.into())
-            .or_default()
-            .push(place.to_owned());
+        self.notes.add(at, change);
+    }
+
+    /// Converts the parts of other files that references lead to, each by its own draft, and adds them to `$defs`.
+    fn add_parts(&mut self, root: &mut Value) -> Result<(), Findings> {
+        while let Some(mut part) = self.bundle.as_mut().and_then(Bundle::next_part) {
+            let at = format!("/$defs/{}", part.name);
+            self.note(&at, format!("copied from {}", part.reference));
+            self.ignores_ref_siblings = part.dialect.contains("draft-0");
+            self.convert(&mut part.schema, &at);
+            let definitions = &mut root["$defs"];
+            if !definitions.is_null() && !definitions.is_object() {
+                return Err("`$defs` must be an object".to_owned().into());
+            }
+            definitions[&part.name] = part.schema;
+        }
+        Findings(Vec::from_iter(std::mem::take(&mut self.errors))).or(())
+    }
+
+    /// Points a `$ref` at its target's place in the converted schema.
+    fn relink(&mut self, keywords: &mut Keywords, at: &str) {
+        if self.bundle.as_ref().is_some_and(Bundle::is_in_part) {
+            // An id would change what `#` means, and the anchors of two files can collide.
+            keywords.retain(|name, _| name != "$id" && name != "$anchor");
+            if keywords.contains_key("$dynamicRef") {
+                self.errors.insert(format!(
+                    "{at}: a `$dynamicRef` in another file cannot be bundled; use `$ref`"
+                ));
+            }
+        }
+        let Some(Value::String(reference)) = keywords.get_mut("$ref") else {
+            return;
+        };
+        match self.bundle.as_mut().map(|bundle| bundle.resolve(reference)) {
+            None => *reference = moved(reference),
+            Some(Ok(Target::Root(fragment))) => *reference = moved(&fragment),
+            Some(Ok(Target::Definition(name))) => *reference = format!("#/$defs/{name}"),
+            Some(Err(error)) => drop(self.errors.insert(error)),
+        }
     }
 
     fn convert(&mut self, schema: &mut Value, at: &str) {
@@ -95,6 +154,7 @@ impl Import {
             return;
         };
         self.upgrade(keywords, at);
+        self.relink(keywords, at);
         self.warn(keywords, at);
         self.strings(keywords, at);
         keywords.retain(|name, _| {
@@ -118,18 +178,15 @@ impl Import {
 
     /// Replaces the keywords of earlier drafts and of OpenAPI 3.0.
     fn upgrade(&mut self, keywords: &mut Keywords, at: &str) {
-        if let Some(Value::String(target)) = keywords.get_mut("$ref") {
-            *target = moved(target);
-            if self.ignores_ref_siblings {
-                let kept = ["$ref", "$defs", "definitions", "title", "description"];
-                let count = keywords.len();
-                keywords.retain(|name, _| kept.contains(&name.as_str()));
-                if keywords.len() < count {
-                    self.note(
-                        at,
-                        "removed keywords next to `$ref`, which the original draft ignores",
-                    );
-                }
+        if self.ignores_ref_siblings && keywords.get("$ref").is_some_and(Value::is_string) {
+            let kept = ["$ref", "$defs", "definitions", "title", "description"];
+            let count = keywords.len();
+            keywords.retain(|name, _| kept.contains(&name.as_str()));
+            if keywords.len() < count {
+                self.note(
+                    at,
+                    "removed keywords next to `$ref`, which the original draft ignores",
+                );
             }
         }
         let mut rename = |keywords: &mut Keywords, old: &str, new: &str| {
@@ -307,12 +364,12 @@ impl Import {
             && !settled.into_iter().any(has)
         {
             let composed = ["allOf", "if", "dependentSchemas"].into_iter().any(has);
-            let open = composed || parts.contains(at) || !has("properties");
+            let open = self.open || composed || parts.contains(at) || !has("properties");
             schema["additionalProperties"] = open.into();
             self.note(at, match open {
                 true => "added `\"additionalProperties\": true`; the object accepts undeclared fields",
                 false => "added `\"additionalProperties\": false`; a field that the schema omits will be rejected, so \
-                    export the schema of what is serialized, with aliases and computed fields",
+                    export the schema of what is serialized, with aliases and computed fields, or pass --open",
             });
         }
         for (_, below, child) in children(schema, at) {

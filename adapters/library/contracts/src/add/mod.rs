@@ -3,7 +3,9 @@
 //! Invariant: what a draft cannot know is left as `{}` with a note, and `contracts check` refuses `{}` until
 //! somebody has said what stands there.
 
+mod bundle;
 mod import;
+mod notes;
 mod rust_type;
 mod sample;
 mod serde_attributes;
@@ -28,6 +30,26 @@ pub(crate) struct Draft {
     pub(crate) schema: String,
     /// What a person has to look at.
     pub(crate) notes: Vec<String>,
+}
+
+impl Draft {
+    /// A contract whose payload is any JSON object.
+    pub(crate) fn without_schema(stem: String) -> Self {
+        let any = written::object([("additionalProperties", Json::Bool(true))]);
+        Self {
+            stem,
+            destination: None,
+            aggregate: None,
+            schema: document(any, Vec::new()),
+            notes: Vec::new(),
+        }
+    }
+}
+
+/// Refuses a generated schema that could not be read back.
+pub(crate) fn admit(schema: &str) -> Result<(), crate::Findings> {
+    let admitted = library_input::SCHEMA.admit(schema.len());
+    admitted.map_err(|error| format!("the generated schema {error}").into())
 }
 
 /// A whole schema document.

@@ -1,42 +1,78 @@
 //! A schema from samples: types as they stand there, nothing more.
 
+use super::notes::Notes;
 use super::written::{Fields, Json, decimal, kind, nullable, object, text_of, unknown};
 use super::{Draft, document};
-use crate::Findings;
+use crate::{Findings, to_utf8};
+use library_input::SAMPLES;
 use serde_json::Value;
 use shared_contract::json::{self, MAXIMUM_DEPTH};
 use shared_contract::schema::Schema;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::LazyLock;
 
-/// Drafts the contract `stem` from samples of its payload. A field that is not in all of them is optional.
-pub(crate) fn from_samples(stem: String, samples: &[Vec<u8>]) -> Result<Draft, Findings> {
-    let wrong = |rule: &str| Findings::from(format!("the sample {rule}"));
-    let read = |sample: &Vec<u8>| {
-        let sample = sample.strip_prefix("\u{feff}".as_bytes()).unwrap_or(sample);
-        let sample = json::read(sample, MAXIMUM_DEPTH)
-            .map_err(|error| wrong(&format!("is not strict JSON: {error}")))?;
+const INTEGER: &str = "warning: inferred an integer, so a value such as 10.5 will be rejected; for an amount or a \
+    measurement, add a sample with a fraction or change the type to `number`";
+const EMPTY: &str = "warning: the object is empty in every sample, so any field in it will be rejected; add a sample \
+    with its fields, or pass --open";
+
+/// The formats that samples are tested for, each with a schema that applies it to the field `a`.
+static FORMATS: LazyLock<[(&str, Schema); 3]> = LazyLock::new(|| {
+    ["uuid", "date-time", "date"].map(|format| {
+        let schema = format!(r#"{{"properties":{{"a":{{"format":"{format}"}}}}}}"#);
+        (format, Schema::compile(&schema).expect("a known format"))
+    })
+});
+
+struct Inference {
+    /// Whether objects accept undeclared fields.
+    open: bool,
+    notes: Notes,
+}
+
+/// Drafts the contract `stem` from sample files of its payload. A field that is not in all of them is optional.
+pub(crate) fn from_samples(stem: String, files: &[PathBuf], open: bool) -> Result<Draft, Findings> {
+    let mut total = 0;
+    let read = |file: &PathBuf| {
+        let wrong = |problem: String| Findings::from(format!("{}: {problem}", file.display()));
+        let sample = SAMPLES
+            .read(file)
+            .map_err(|error| wrong(error.to_string()))?;
+        total += sample.len();
+        SAMPLES
+            .admit(total)
+            .map_err(|error| wrong(format!("the total of all files {error}")))?;
+        let sample = json::read(&to_utf8(&sample), MAXIMUM_DEPTH)
+            .map_err(|error| wrong(format!("the sample is not strict JSON: {error}")))?;
         match sample.is_object() {
             true => Ok(sample),
-            false => Err(wrong("must be a JSON object, like every payload")),
+            false => Err(wrong(
+                "the sample must be a JSON object, like every payload".to_owned(),
+            )),
         }
     };
-    let samples = samples.iter().map(read).collect::<Result<Vec<_>, _>>()?;
-    let mut notes = Vec::new();
-    let schema = schema_of(&samples.iter().collect::<Vec<_>>(), "", &mut notes);
+    let samples = files.iter().map(read).collect::<Result<Vec<_>, _>>()?;
+    let mut inference = Inference {
+        open,
+        notes: Notes::default(),
+    };
+    let schema = schema_of(&samples.iter().collect::<Vec<_>>(), "", &mut inference);
     Ok(Draft {
         stem,
         destination: None,
         aggregate: None,
         schema: document(schema, Vec::new()),
-        notes,
+        notes: inference.notes.lines(),
     })
 }
 
 /// The schema of everything that stands in one place.
-fn schema_of(all: &[&Value], at: &str, notes: &mut Vec<String>) -> Json {
+fn schema_of(all: &[&Value], at: &str, inference: &mut Inference) -> Json {
     let mut say = |what: &str| {
-        notes.push(format!(
-            "{at}: cannot infer {what}; specify it in the schema"
-        ));
+        inference
+            .notes
+            .add(at, format!("cannot infer {what}; specify it in the schema"));
         unknown()
     };
     let told: Vec<&Value> = all.iter().copied().filter(|one| !one.is_null()).collect();
@@ -46,11 +82,12 @@ fn schema_of(all: &[&Value], at: &str, notes: &mut Vec<String>) -> Json {
     } else if are(Value::is_boolean) {
         kind("boolean")
     } else if are(|one| one.is_number() && !one.is_f64()) {
+        inference.notes.add(at, INTEGER);
         kind("integer")
     } else if are(Value::is_number) {
         kind("number")
     } else if are(Value::is_string) {
-        text_schema(&told)
+        text_schema(&told, at, &mut inference.notes)
     } else if are(Value::is_array) {
         let items: Vec<&Value> = told
             .iter()
@@ -59,11 +96,11 @@ fn schema_of(all: &[&Value], at: &str, notes: &mut Vec<String>) -> Json {
             .collect();
         let items = match items.is_empty() {
             true => say("the item type, because every sample array is empty"),
-            false => schema_of(&items, &format!("{at}/0"), notes),
+            false => schema_of(&items, &format!("{at}/0"), inference),
         };
         object([("type", "array".into()), ("items", items)])
     } else if are(Value::is_object) {
-        fields_of(&told, at, notes).closed()
+        fields_of(&told, at, inference).closed()
     } else {
         say("the type, because the sample values have different types")
     };
@@ -73,21 +110,25 @@ fn schema_of(all: &[&Value], at: &str, notes: &mut Vec<String>) -> Json {
     }
 }
 
-fn fields_of(objects: &[&Value], at: &str, notes: &mut Vec<String>) -> Fields {
+fn fields_of(objects: &[&Value], at: &str, inference: &mut Inference) -> Fields {
+    // In the order of their first appearance.
     let mut names: Vec<&String> = Vec::new();
-    for name in objects
-        .iter()
-        .filter_map(|one| one.as_object())
-        .flat_map(|one| one.keys())
-    {
-        if !names.contains(&name) {
+    let mut by_name = BTreeMap::<&String, Vec<&Value>>::new();
+    for (name, value) in objects.iter().filter_map(|one| one.as_object()).flatten() {
+        let values = by_name.entry(name).or_default();
+        if values.is_empty() {
             names.push(name);
         }
+        values.push(value);
+    }
+    if names.is_empty() && !inference.open {
+        inference.notes.add(at, EMPTY);
     }
     let mut fields = Fields::none();
+    fields.further = Json::Bool(inference.open);
     for name in names {
-        let values: Vec<&Value> = objects.iter().filter_map(|one| one.get(name)).collect();
-        let schema = schema_of(&values, &format!("{at}/{name}"), notes);
+        let values = &by_name[name];
+        let schema = schema_of(values, &format!("{at}/{name}"), inference);
         let always = values.len() == objects.len();
         // Most writers have null for what is not there.
         let schema = match always || values.iter().any(|value| value.is_null()) {
@@ -100,23 +141,25 @@ fn fields_of(objects: &[&Value], at: &str, notes: &mut Vec<String>) -> Fields {
 }
 
 /// A form that every text has, or none.
-fn text_schema(texts: &[&Value]) -> Json {
+fn text_schema(texts: &[&Value], at: &str, notes: &mut Notes) -> Json {
     let all = || texts.iter().filter_map(|text| text.as_str());
+    let mut warn = |inferred: &str, keyword: &str| {
+        notes.add(at, format!(
+            "warning: inferred {inferred}, so any other string will be rejected; remove `{keyword}` to allow them"
+        ));
+    };
     // Digits alone may as well be a code.
     if all().all(is_decimal) && all().any(|text| text.contains('.')) {
+        warn("a decimal number", "pattern");
         return decimal();
     }
-    let have = |format: &str| {
-        let schema = format!(r#"{{"properties":{{"a":{{"format":"{format}"}}}}}}"#);
-        Schema::compile(&schema).is_ok_and(|schema| {
-            let has = |text: &&Value| schema.check(&serde_json::json!({ "a": text })).is_ok();
-            texts.iter().all(has)
-        })
+    let fits =
+        |schema: &Schema| all().all(|text| schema.check(&serde_json::json!({ "a": text })).is_ok());
+    let Some((format, _)) = FORMATS.iter().find(|(_, schema)| fits(schema)) else {
+        return kind("string");
     };
-    ["uuid", "date-time", "date"]
-        .into_iter()
-        .find(|format| have(format))
-        .map_or_else(|| kind("string"), text_of)
+    warn(&format!("the format `{format}`"), "format");
+    text_of(format)
 }
 
 /// Whether the pattern of decimals allows it.

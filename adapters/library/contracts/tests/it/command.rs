@@ -291,7 +291,7 @@ fn what_is_not_in_every_sample_is_optional() {
     let samples = samples.map(|text| folder.file(&format!("{}.json", text.len()), text));
     let (to, about) = (Some("shop-events"), Some("order"));
     let said = add_sample(&contracts, &samples, "shop.order.placed", 1, to, about);
-    assert!(!said.expect("written").contains("Review"));
+    assert!(!said.expect("written").contains("cannot infer"));
     let schema = fs::read(contracts.join("shop.order.placed.v1.schema.json")).expect("read");
     let schema: serde_json::Value = serde_json::from_slice(&schema).expect("JSON");
     let fields = &schema["properties"];

@@ -241,7 +241,7 @@ fn check_says_whether_a_version_is_backward_compatible() {
         "{report}"
     );
     assert!(
-        report.ends_with("\n  not backward compatible with version 2: /b is now required"),
+        report.contains("\n  not backward compatible with version 2: /b is now required\n"),
         "{report}"
     );
 }

@@ -1,5 +1,7 @@
 //! Contracts, as their files, the command line and consumers see them.
 
+mod bundle;
 mod command;
 mod envelope;
+mod evolution;
 mod import;

@@ -4,11 +4,15 @@
 
 use super::request::{send, with_causes};
 use library_http::{Bytes, Request, Response};
+use library_input::CREDENTIALS;
 use reqsign_core::crypto::CryptoProvider;
 use reqsign_core::{
     CommandExecute, CommandOutput, Context, Error, FileRead, HttpSend, OsEnv, Result,
 };
 use ring::{digest, hmac};
+use std::io;
+use std::process::Stdio;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 #[derive(Debug)]
 pub(super) struct Host;
@@ -24,7 +28,7 @@ pub(super) fn from_environment() -> Context {
 
 impl FileRead for Host {
     async fn file_read(&self, path: &str) -> Result<Vec<u8>> {
-        Ok(std::fs::read(path)?)
+        Ok(CREDENTIALS.read(path)?)
     }
 }
 
@@ -39,17 +43,29 @@ impl HttpSend for Host {
 /// Runs the `credential_process` of an AWS profile.
 impl CommandExecute for Host {
     async fn command_execute(&self, program: &str, args: &[&str]) -> Result<CommandOutput> {
-        let output = tokio::process::Command::new(program)
+        let mut child = tokio::process::Command::new(program)
             .args(args)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
             .kill_on_drop(true)
-            .output()
-            .await?;
+            .spawn()?;
+        let (stdout, stderr) =
+            tokio::try_join!(output(child.stdout.take()), output(child.stderr.take()))?;
         Ok(CommandOutput {
-            status: output.status.code().unwrap_or(-1),
-            stdout: output.stdout,
-            stderr: output.stderr,
+            status: child.wait().await?.code().unwrap_or(-1),
+            stdout,
+            stderr,
         })
     }
+}
+
+async fn output(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if let Some(pipe) = pipe {
+        let mut limited = pipe.take(CREDENTIALS.bytes() as u64 + 1);
+        limited.read_to_end(&mut bytes).await?;
+    }
+    CREDENTIALS.admit(bytes.len()).map(|()| bytes)
 }
 
 impl CryptoProvider for Host {
@@ -78,4 +94,22 @@ fn array<const N: usize>(digest: impl AsRef<[u8]>) -> Result<[u8; N]> {
         .as_ref()
         .try_into()
         .map_err(|_| Error::unexpected("unexpected digest length"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn refuses_an_endless_file_or_credential_process() {
+        let output = Host.command_execute("echo", &["key"]).await.unwrap();
+        assert_eq!((output.status, &output.stdout[..]), (0, &b"key\n"[..]));
+        for error in [
+            Host.file_read("/dev/zero").await.unwrap_err(),
+            Host.command_execute("yes", &[]).await.unwrap_err(),
+        ] {
+            let error = with_causes(&error);
+            assert!(error.contains("exceeds the limit of 4 MiB"), "{error}");
+        }
+    }
 }

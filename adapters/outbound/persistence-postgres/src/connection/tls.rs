@@ -187,6 +187,9 @@ impl Tls {
             store.add_cert(root)?;
         }
         if let Some(file) = self.crl.as_ref().filter(|file| file.exists()) {
+            library_input::REVOCATION_LIST
+                .check(file)
+                .map_err(|error| format!("the sslcrl file {error}"))?;
             store
                 .add_lookup(X509Lookup::file())?
                 .load_crl_file(file, SslFiletype::PEM)
@@ -202,7 +205,8 @@ impl Pem {
     fn read(&self, parameter: &str) -> Result<Vec<u8>, Cause> {
         match self {
             Self::Inline(text) => Ok(text.clone().into_bytes()),
-            Self::File(path) => std::fs::read(path)
+            Self::File(path) => library_input::CERTIFICATES
+                .read(path)
                 .map_err(|error| format!("cannot read the {parameter} file: {error}").into()),
         }
     }

@@ -49,7 +49,7 @@ impl AdoptFiles {
     /// The file is unreadable or invalid.
     pub fn read_plan(&self, table: &str) -> anyhow::Result<Option<Plan>> {
         let file = self.plan_file(table);
-        let text = match fs::read(&file) {
+        let text = match library_input::PLAN.read(&file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text.with_context(|| format!("cannot read {}", file.display()))?,
         };

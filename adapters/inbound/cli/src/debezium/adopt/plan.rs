@@ -206,7 +206,9 @@ fn parse_address(address: &str) -> anyhow::Result<Connector> {
 
 /// Reads `{"name", "config"}` or the properties alone. Parsing into a `Value` keeps passwords out of errors.
 fn read_config(file: &str) -> anyhow::Result<ConnectorConfig> {
-    let text = std::fs::read(file).with_context(|| format!("--connector: cannot read {file}"))?;
+    let text = library_input::CONNECTOR
+        .read(file)
+        .with_context(|| format!("--connector: cannot read {file}"))?;
     let document = serde_json::from_slice(&contracts::to_utf8(&text))
         .with_context(|| format!("{file}: expected the JSON that registers the connector"))?;
     let Value::Object(mut properties) = document else {

@@ -1,0 +1,77 @@
+//! `countersign contracts check --require`: fails on an incompatible contract version.
+//!
+//! `ContractsCommand::Check` is released without fields, so the root command carries these options.
+
+use clap::{ArgMatches, Args, Command, Error, FromArgMatches, ValueEnum};
+use contracts::command::{Direction, require_compatibility};
+use std::path::Path;
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Level {
+    /// The new schema accepts every payload of the previous version, so updated consumers can read old events
+    Backward,
+    /// The previous schema accepts every payload of the new version, so old consumers can read new events
+    Forward,
+    /// Both
+    Full,
+}
+
+#[derive(Debug, Default, Args)]
+struct Options {
+    /// Exit with 1 unless every version has this compatibility with the previous one
+    #[arg(long, value_name = "COMPATIBILITY")]
+    require: Option<Level>,
+    /// With --require: a version whose breaking change is intended, such as shop.order.placed.v2; repeatable
+    #[arg(long, value_name = "NAME.vN", requires = "require")]
+    allow_breaking: Vec<String>,
+}
+
+/// The options of `contracts check`. Flatten it into the root command, before the field of the subcommand.
+#[derive(Debug)]
+pub struct RequiredCompatibility(Options);
+
+impl RequiredCompatibility {
+    /// Adds the options to the `contracts` command.
+    pub fn declare(contracts: Command) -> Command {
+        contracts.mut_subcommand("check", Options::augment_args)
+    }
+
+    /// Checks the contracts in `folder`, if a compatibility is required.
+    ///
+    /// # Errors
+    /// One line for each version and direction that is not compatible.
+    pub fn enforce(&self, folder: &Path) -> anyhow::Result<()> {
+        let directions: &[Direction] = match self.0.require {
+            None => return Ok(()),
+            Some(Level::Backward) => &[Direction::Backward],
+            Some(Level::Forward) => &[Direction::Forward],
+            Some(Level::Full) => &[Direction::Backward, Direction::Forward],
+        };
+        require_compatibility(folder, directions, &self.0.allow_breaking)
+            .map_err(super::contract::one_per_line)
+    }
+}
+
+impl FromArgMatches for RequiredCompatibility {
+    fn from_arg_matches(root: &ArgMatches) -> Result<Self, Error> {
+        let contracts = root.subcommand_matches("contracts");
+        let check = contracts.and_then(|contracts| contracts.subcommand_matches("check"));
+        let options = check.map(Options::from_arg_matches).transpose()?;
+        Ok(Self(options.unwrap_or_default()))
+    }
+
+    fn update_from_arg_matches(&mut self, root: &ArgMatches) -> Result<(), Error> {
+        Self::from_arg_matches(root).map(|parsed| *self = parsed)
+    }
+}
+
+/// The root command itself gains no arguments.
+impl Args for RequiredCompatibility {
+    fn augment_args(root: Command) -> Command {
+        root
+    }
+
+    fn augment_args_for_update(root: Command) -> Command {
+        root
+    }
+}

@@ -1,0 +1,22 @@
+//! The changes and warnings that a draft reports, one line for each kind.
+
+use std::collections::BTreeMap;
+
+/// The places of each note.
+#[derive(Default)]
+pub(super) struct Notes(BTreeMap<String, Vec<String>>);
+
+impl Notes {
+    /// Adds a note about the JSON pointer `at`.
+    pub(super) fn add(&mut self, at: &str, note: impl Into<String>) {
+        let place = if at.is_empty() { "top level" } else { at };
+        let places = self.0.entry(note.into()).or_default();
+        places.push(place.to_owned());
+    }
+
+    /// `PLACE, PLACE: NOTE` for each note.
+    pub(super) fn lines(self) -> Vec<String> {
+        let line = |(note, places): (String, Vec<String>)| format!("{}: {note}", places.join(", "));
+        self.0.into_iter().map(line).collect()
+    }
+}

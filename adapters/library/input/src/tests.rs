@@ -1,0 +1,98 @@
+use super::*;
+use crate::source::{SILENCE_TIMEOUT, WRITER_TIMEOUT};
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+fn named_pipe(folder: &Path) -> PathBuf {
+    let path = folder.join("pipe");
+    let made = std::process::Command::new("mkfifo").arg(&path).status();
+    assert!(made.unwrap().success());
+    path
+}
+
+#[test]
+fn accepts_the_limit_and_refuses_one_byte_more() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    file.as_file().set_len(1 << 20).unwrap();
+    assert_eq!(SECRET.read(&file).unwrap().len(), 1 << 20);
+    SECRET.check(file.path()).unwrap();
+    file.as_file().set_len((1 << 20) + 1).unwrap();
+    for error in [
+        SECRET.read(&file).unwrap_err(),
+        SECRET.check(file.path()).unwrap_err(),
+        SECRET.read("/dev/zero").unwrap_err(),
+        SECRET.read_from(io::repeat(b' ')).unwrap_err(),
+    ] {
+        assert!(is_refusal(&error));
+        assert_eq!(
+            error.to_string(),
+            "exceeds the limit of 1 MiB for a secret; check that this is the right file"
+        );
+    }
+}
+
+#[test]
+fn limits_each_line_and_not_the_file() {
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    let line = "x".repeat(SECRET.bytes() - 1) + "\n";
+    write!(file, "{line}{line}x{line}{line}").unwrap();
+    let lines = SECRET.lines(file.path()).unwrap();
+    let lines: Vec<_> = lines.map(|one| one.map_err(|error| error.kind())).collect();
+    assert!(lines == [Ok(line.clone()), Ok(line), Err(ErrorKind::FileTooLarge)]);
+    assert_eq!(SECRET.lines(Path::new("/dev/zero")).unwrap().count(), 1);
+}
+
+#[test]
+fn reads_a_pipe_whose_writer_comes_later() {
+    let folder = tempfile::tempdir().unwrap();
+    let pipe = named_pipe(folder.path());
+    let mut source = Source::open(&pipe).unwrap();
+    source.writer_timeout = SILENCE_TIMEOUT;
+    // More than the pipe's buffer holds.
+    let writer = std::thread::spawn(move || fs::write(pipe, vec![7; 300_000]));
+    assert!(SECRET.read_from(source).unwrap() == vec![7; 300_000]);
+    writer.join().unwrap().unwrap();
+}
+
+#[test]
+fn gives_up_on_a_pipe_without_a_writer_or_with_a_silent_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let pipe = named_pipe(folder.path());
+    let refusal = || {
+        let mut source = Source::open(&pipe).unwrap();
+        source.writer_timeout = Duration::from_millis(10);
+        source.silence_timeout = Duration::from_millis(20);
+        let error = SECRET.read_from(source).unwrap_err();
+        assert!(is_refusal(&error));
+        error.to_string()
+    };
+    assert!(refusal().starts_with("the pipe had no writer for 10ms"));
+    let _reader = Source::open(&pipe).unwrap();
+    let mut writer = fs::File::create(&pipe).unwrap();
+    writer.write_all(b"the start").unwrap();
+    assert!(refusal().starts_with("no data arrived for 20ms"));
+}
+
+#[test]
+fn a_file_for_a_library_must_be_regular_or_absent() {
+    let folder = tempfile::tempdir().unwrap();
+    for endless in [named_pipe(folder.path()), "/dev/zero".into()] {
+        CREDENTIALS.check(&endless).unwrap_err();
+    }
+    for harmless in [folder.path().join("absent"), "/dev/null".into()] {
+        CREDENTIALS.check(&harmless).unwrap();
+    }
+}
+
+#[test]
+fn the_reference_states_every_limit() {
+    let page = include_str!("../../../../docs/reference/limits.md").to_lowercase();
+    for limit in ALL {
+        let row = format!("| {} | {} MiB |", limit.name, limit.mebibytes);
+        assert!(page.contains(&row.to_lowercase()), "{row}");
+    }
+    for timeout in [WRITER_TIMEOUT, SILENCE_TIMEOUT] {
+        assert!(page.contains(&format!(" {} seconds", timeout.as_secs())));
+    }
+}

@@ -90,9 +90,10 @@ BEGIN
             )) THEN
                 -- Skipping ahead would hide a sequence that lags.
                 PERFORM check_consistency();
-                PERFORM nextval('outbox_position') FROM generate_series(latest & 65535, (
+                -- PERFORM keeps every result row in memory, and so does a function in FROM.
+                PERFORM count(nextval('outbox_position')) FROM (SELECT generate_series(latest & 65535, (
                     SELECT (min(ahead) << 16) - 1 FROM generate_series(1, 7) AS ahead
-                     WHERE pg_relation_size(format('outbox_waiting_%s', number + ahead & 7)) = 0));
+                     WHERE pg_relation_size(format('outbox_waiting_%s', number + ahead & 7)) = 0))) AS skipped;
             END IF;
         EXCEPTION WHEN lock_not_available THEN
             UPDATE outbox_part p SET after = clock_timestamp() + interval '2 s' WHERE p.part = number;

@@ -41,6 +41,8 @@ struct Sizes {
     rate: Option<u32>,
     partitions: u32,
     relays: u32,
+    /// Delivered events that are in the table before that rate is measured.
+    stored: u32,
     quick: bool,
 }
 
@@ -59,6 +61,7 @@ impl Sizes {
             rate: None,
             partitions: place::PARTITIONS.unsigned_abs(),
             relays: 1,
+            stored: 0,
             quick: false,
         };
         let mut arguments = std::env::args().skip(1);
@@ -73,6 +76,7 @@ impl Sizes {
                 "--rate" => sizes.rate = Some(number()),
                 "--partitions" => sizes.partitions = number(),
                 "--relays" => sizes.relays = number(),
+                "--stored" => sizes.stored = number(),
                 "--quick" => {
                     sizes.quick = true;
                     sizes.scopes = vec![4_000];
@@ -114,7 +118,8 @@ async fn main() {
     place::describe(&mut report).await;
     if let Some(rate) = sizes.rate {
         let (partitions, relays) = (sizes.partitions.cast_signed(), sizes.relays as usize);
-        return live::measure_rate(rate, partitions, relays, &mut report).await;
+        let stored = sizes.stored;
+        return live::measure_rate(rate, partitions, relays, stored, &mut report).await;
     }
     if sizes.live || sizes.quick {
         live::measure(sizes.quick, sizes.worker.as_ref(), &mut report).await;

@@ -76,8 +76,15 @@ pub(crate) async fn measure(quick: bool, worker: Option<&Worker>, report: &mut R
 }
 
 /// Countersign alone at one rate, for a profiler. A rate of 0 compares saturated writers with and without a relay.
-pub(crate) async fn measure_rate(rate: u32, partitions: i32, relays: usize, report: &mut Report) {
+pub(crate) async fn measure_rate(
+    rate: u32,
+    partitions: i32,
+    relays: usize,
+    stored: u32,
+    report: &mut Report,
+) {
     let scene = Scene::with_partitions(partitions).await;
+    scene.add_recorded(stored).await;
     let mut subject = Subject::countersign(&scene, relays, SECOND, None).await;
     if rate == 0 {
         show(report, "countersign", &subject.saturation(5).await);

@@ -40,6 +40,9 @@ impl<'s> Subject<'s> {
         second: Duration,
         connect: Option<u32>,
     ) -> Self {
+        // Only this function is timed, so appends do not pay for it.
+        let track = "ALTER FUNCTION countersign.reconcile SET track_functions = 'pl'";
+        scene.database.run(track.to_owned()).await;
         Self::new(System::Countersign { scene, relays }, second, connect).await
     }
 
@@ -106,7 +109,7 @@ impl<'s> Subject<'s> {
             relays: self.relays.iter().map(Child::id).collect(),
             connect: self.connect,
         };
-        Usage::read(&self.database.name, &processes).await
+        Usage::read(self.database, &processes).await
     }
 
     /// Offers `rate` for `lead_in` seconds, and measures it for `seconds` more.
@@ -133,6 +136,11 @@ impl<'s> Subject<'s> {
                 (after.transactions - before.transactions) / elapsed,
             ),
         ];
+        if !self.relays.is_empty() {
+            let cores = std::thread::available_parallelism().map_or(1, usize::from) as f64;
+            let share = (after.reconciliation - before.reconciliation) / elapsed / cores;
+            figures.push(("reconciliation_percent", 100.0 * share));
+        }
         let latencies = latencies(&ledger, |committed| period.contains(committed));
         if !latencies.is_empty() {
             let delivered = ledger.arrived.values().filter(|at| period.contains(*at));

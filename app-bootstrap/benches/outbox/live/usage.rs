@@ -1,6 +1,6 @@
 //! Counters of the machine and the database server. Two readings give rates.
 
-use crate::place::server;
+use crate::place::{Database, server};
 use std::collections::BTreeMap;
 use std::time::Instant;
 
@@ -25,17 +25,24 @@ pub(super) struct Usage {
     pub(super) groups: BTreeMap<&'static str, f64>,
     pub(super) transactions: f64,
     pub(super) wal_bytes: f64,
+    /// The seconds that PostgreSQL spent in reconciliation. They are elapsed time, and so a bound on its CPU time.
+    pub(super) reconciliation: f64,
 }
 
 impl Usage {
-    pub(super) async fn read(database: &str, processes: &Processes) -> Self {
+    pub(super) async fn read(database: &Database, processes: &Processes) -> Self {
         let counters = "SELECT (xact_commit + xact_rollback)::float8, (pg_current_wal_insert_lsn() - '0/0')::float8 \
                           FROM pg_stat_database WHERE datname = $1";
         let (transactions, wal_bytes) = sqlx::query_as(counters)
-            .bind(database)
+            .bind(&database.name)
             .fetch_one(&mut server().await)
             .await
             .expect("the database's counters");
+        let timed = "SELECT coalesce(sum(total_time), 0) / 1000 FROM pg_stat_user_functions WHERE funcname = 'reconcile'";
+        let reconciliation = sqlx::query_scalar(timed)
+            .fetch_one(&mut database.connect().await)
+            .await
+            .expect("the function's statistics");
         let mut groups = BTreeMap::from(GROUPS.map(|group| (group, 0.0)));
         for entry in std::fs::read_dir("/proc").expect("/proc").flatten() {
             let pid = entry
@@ -52,6 +59,7 @@ impl Usage {
             groups,
             transactions,
             wal_bytes,
+            reconciliation,
         }
     }
 }

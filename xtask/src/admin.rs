@@ -12,7 +12,7 @@ pub(crate) struct Options {
     /// With --admin: the number of actions for each seed.
     #[arg(long, default_value_t = 25, requires = "admin", value_parser = clap::value_parser!(u64).range(1..=1000))]
     actions: u64,
-    /// With --admin: the number of consecutive seeds to run.
+    /// With --admin: the number of consecutive seeds to run, three at a time.
     #[arg(long, default_value_t = 1, requires = "admin", value_parser = clap::value_parser!(u64).range(1..=1000))]
     seeds: u64,
     /// With --admin: run these comma-separated actions, as a failed run prints them.
@@ -55,5 +55,38 @@ impl Options {
             None => command.env_remove("COUNTERSIGN_ADMIN_REPLAY"),
         };
         Ok(Step::new(format!("administration, seed {seed}"), command))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Arguments, Task};
+    use clap::Parser as _;
+
+    /// The commands that these flags lead to.
+    fn commands(flags: &str) -> Vec<String> {
+        let line = format!("xtask faults --admin {flags}");
+        let Task::Faults { seed, options, .. } = Arguments::parse_from(line.split(' ')).task else {
+            unreachable!("the task is `faults`");
+        };
+        let steps = options.steps(seed).unwrap();
+        steps.iter().map(|step| format!("{step:?}")).collect()
+    }
+
+    #[test]
+    fn flags_reach_the_test() {
+        let seeds = commands("--seed 7 --seeds 2 --actions 30");
+        assert_eq!(seeds.len(), 2);
+        for (command, seed) in seeds.iter().zip(7..) {
+            assert!(command.contains(&format!("COUNTERSIGN_ADMIN_SEED=\"{seed}\"")));
+            assert!(command.contains("COUNTERSIGN_ADMIN_ACTIONS=\"30\""));
+        }
+        let replay = commands("--seed 7 --replay back_up,restore:1").concat();
+        assert!(replay.contains("COUNTERSIGN_ADMIN_REPLAY=\"back_up,restore:1\""));
+        assert!(
+            commands("--without-rules")
+                .concat()
+                .contains("reports_loss")
+        );
     }
 }

@@ -211,11 +211,13 @@ fn perform(task: Task) -> Result<bool> {
             options,
         } => {
             setup::install([])?;
-            let steps = match admin {
-                true => options.steps(seed)?,
-                false => suite::faults(minutes, seed)?,
-            };
-            run::steps(steps, &Services::find()?)
+            match admin {
+                true => Ok(run::independent_steps(
+                    options.steps(seed)?,
+                    &Services::find()?,
+                )),
+                false => run::steps(suite::faults(minutes, seed)?, &Services::find()?),
+            }
         }
     }
 }

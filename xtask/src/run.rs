@@ -49,6 +49,7 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
     for suite in suites {
         let steps = suite.steps(selection)?;
         match suite.runs_alone() {
+            true if *suite == Suite::Admin => report.run_each(steps, &services),
             true => report.run(steps, &services),
             false => concurrent.push(steps),
         }
@@ -77,6 +78,13 @@ pub(crate) fn steps(steps: Vec<Step>, services: &Services) -> Result<bool> {
     Ok(report.finish())
 }
 
+/// The same for steps that are independent, several at a time.
+pub(crate) fn independent_steps(steps: Vec<Step>, services: &Services) -> bool {
+    let mut report = Report::default();
+    report.run_each(steps, services);
+    report.finish()
+}
+
 /// The results of the steps that have run so far.
 pub(crate) struct Report {
     table: String,
@@ -102,6 +110,10 @@ impl Report {
             let (time, count) = step.run(services, |line| print!("{line}"));
             self.add(&step.name, time, count);
         }
+    }
+
+    fn run_each(&mut self, steps: Vec<Step>, services: &Services) {
+        self.run_together(steps.into_iter().map(|step| vec![step]).collect(), services);
     }
 
     /// Runs several sequences of steps at a time, and shows a step's output when it has ended.

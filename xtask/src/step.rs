@@ -13,6 +13,7 @@ use crate::services::Services;
 use crate::{root, setup};
 
 /// A command that passes or fails.
+#[derive(Debug)]
 pub(crate) struct Step {
     pub(crate) name: String,
     command: Command,

@@ -11,6 +11,7 @@ use countersign_consumer::{Configuration, Connection, Consumer, Error, Received,
 use serde::{Deserialize, Serialize};
 use sqlx::PgPool;
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
@@ -42,12 +43,16 @@ pub(super) fn aggregate(number: usize) -> String {
 }
 
 /// Two writers with separate aggregates. One keeps its transactions open, so that events commit out of order.
+///
+/// They write fastest when an action starts and slow down while it waits, so that a busy machine can catch up.
 #[derive(Default)]
 pub(super) struct Writers {
     stop: watch::Sender<bool>,
     tasks: JoinSet<()>,
     commits: watch::Sender<usize>,
     submitted: Arc<Mutex<Ids>>,
+    /// The transactions since [`Self::commit`] last waited for one.
+    unawaited: Arc<AtomicUsize>,
 }
 
 impl Writers {
@@ -59,6 +64,7 @@ impl Writers {
                 choices: choices.branch(),
                 commits: self.commits.clone(),
                 submitted: Arc::clone(&self.submitted),
+                unawaited: Arc::clone(&self.unawaited),
             };
             self.tasks.spawn(writer.run(self.stop.subscribe()));
         }
@@ -68,6 +74,7 @@ impl Writers {
     pub(super) async fn commit(&self, transactions: usize) {
         let target = *self.commits.borrow() + transactions;
         eventually("the writers commit", async || {
+            self.unawaited.store(0, Ordering::Relaxed);
             (*self.commits.borrow() >= target).then_some(())
         })
         .await;
@@ -101,13 +108,15 @@ struct Writer {
     choices: Choices,
     commits: watch::Sender<usize>,
     submitted: Arc<Mutex<Ids>>,
+    unawaited: Arc<AtomicUsize>,
 }
 
 impl Writer {
     async fn run(mut self, stop: watch::Receiver<bool>) {
         let mut last_error = String::new();
         while !*stop.borrow() {
-            self.choices.pause(100, 200).await;
+            let delay = 30 * self.unawaited.fetch_add(1, Ordering::Relaxed).min(30);
+            self.choices.pause(100 + delay, 200 + delay).await;
             // Restores and freezes fail transactions. A lasting failure ends the test in `Writers::commit`.
             if let Err(error) = self.transaction().await
                 && error.to_string() != last_error

@@ -1,11 +1,10 @@
 //! The private PostgreSQL server of a run: backups, restores, failover and its clock.
 //!
-//! Invariant: clients connect through one address, which leads to the current primary.
+//! Invariant: clients connect to one address, which each new primary takes over.
 
-use crate::line::Line;
 use crate::postgres::tool;
 use crate::scene::eventually;
-use crate::server::{Server, new_folder};
+use crate::server::{Server, new_folder, signal};
 use sqlx::postgres::{PgPoolOptions, PgRow};
 use sqlx::{AssertSqlSafe, FromRow, PgPool};
 use std::path::{Path, PathBuf};
@@ -16,11 +15,13 @@ const SETTINGS: &[&str] = &[
     "--shared_buffers=16MB",
     "--max_connections=100",
     "--wal_keep_size=64MB",
+    "--jit=off",
 ];
 
 pub(super) struct Database {
     server: Server,
-    line: Line,
+    /// The primary's port. A replaced server's own URL does not have it.
+    port: u16,
     /// The superuser's URL of the maintenance database.
     pub(super) server_url: String,
     /// How many seconds the server's clock is ahead.
@@ -42,12 +43,10 @@ impl Database {
         let folder = new_folder("postgres");
         std::fs::create_dir(&folder).unwrap();
         let mut server = start_server(folder, 0).await;
-        let line = Line::to(server.address()).await;
-        let (direct, stable) = (server.address().to_string(), line.address.to_string());
         Self {
-            server_url: server.url().await.replace(&direct, &stable),
+            server_url: server.url().await,
+            port: server.address().port(),
             server,
-            line,
             clock_offset: 0,
         }
     }
@@ -59,7 +58,7 @@ impl Database {
         succeed(
             tool("pg_basebackup")
                 .args(["--checkpoint=fast", "--no-sync", "--no-manifest", "-d"])
-                .arg(self.server.url().await)
+                .arg(&self.server_url)
                 .args(options)
                 .arg("-D")
                 .arg(&data),
@@ -88,10 +87,11 @@ impl Database {
         start_server(std::mem::take(&mut backup.folder), self.clock_offset).await
     }
 
-    pub(super) async fn restore(&mut self, backup: Backup, database: &str) {
+    pub(super) async fn restore(&mut self, mut backup: Backup, database: &str) {
         if backup.is_physical {
-            let restored = self.start_copy(backup).await;
-            return self.fail_over_to(restored).await;
+            return self
+                .replace_primary(std::mem::take(&mut backup.folder))
+                .await;
         }
         execute(&self.server_url, "CREATE DATABASE restored").await;
         succeed(
@@ -109,11 +109,22 @@ impl Database {
         }
     }
 
-    /// Cuts every connection, ends the primary and sends clients to `next`.
-    pub(super) async fn fail_over_to(&mut self, next: Server) {
-        self.line.cut().await;
-        self.server = next;
-        self.line.lead_to(self.server.address()).await;
+    /// Ends the primary and moves a standby to its address, without promoting it.
+    pub(super) async fn fail_over_to(&mut self, mut standby: Server) {
+        standby.stop().await;
+        let folder = new_folder("postgres");
+        std::fs::rename(standby.folder(), &folder).unwrap();
+        self.replace_primary(folder).await;
+    }
+
+    async fn replace_primary(&mut self, folder: PathBuf) {
+        write_clock(&folder, self.clock_offset);
+        // An immediate shutdown, as in a crash.
+        signal(self.server.id(), "-QUIT");
+        self.server.end().await;
+        let port = format!("--port={}", self.port);
+        self.server = Server::start_on(folder, "postgres", &[SETTINGS, &[port.as_str()]].concat());
+        self.server.url().await;
     }
 
     /// Steps this server's clock. The machine's clock is not touched.

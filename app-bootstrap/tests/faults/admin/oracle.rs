@@ -12,8 +12,8 @@ use crate::pass;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// How long the product has to deliver or report an event. An interrupted topic verification alone waits 90 seconds.
-const LIMIT: Duration = Duration::from_mins(4);
+/// How long the product has to deliver or report an event.
+const LIMIT: Duration = Duration::from_mins(2);
 
 /// A row of `written`.
 struct Event {
@@ -115,7 +115,7 @@ async fn poll(world: &mut World, mut judge: impl AsyncFnMut(&mut World, &Status)
             next_notice *= 2;
             println!("        waiting: {}", problems.join("; "));
         }
-        pass(Duration::from_secs(1).max(start.elapsed() / 10)).await;
+        pass(Duration::from_secs(2).max(start.elapsed() / 10)).await;
     }
 }
 

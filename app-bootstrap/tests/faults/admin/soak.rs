@@ -34,6 +34,7 @@ mod survives {
         revoked_passwords_and_moved_servers: "scale, revoke_database_passwords, move_brokers, replace_receiver";
         a_move_with_unread_events: "fail_receiver, stop_consumers, move_topic";
         a_corrected_clock: "scale, step_clock, kill_process, step_clock";
+        a_move_after_a_corrected_clock: "step_clock, scale, step_clock, move_topic";
         retention_of_unread_records: "stop_consumers, truncate_topic";
         a_rename_with_stored_records: "reject_aggregate, rename_subscription";
         an_erased_dead_letter: "erase_dead_letter";
@@ -46,6 +47,7 @@ mod reports_loss {
         in_a_restore: "restore_without_checkpoints, await_report";
         to_a_clone: "clone_without_detection, await_report";
         to_another_cluster: "split_without_cluster_check, await_report";
+        in_a_move: "move_without_following, await_report, enable_rules";
         of_an_inbox_row: "delete_inbox_row, await_report";
         of_a_queue_row: "delete_queue_row, await_report";
     }

@@ -52,6 +52,8 @@ pub(super) struct World {
     pub(super) is_handing_over: bool,
     pub(super) losses: Losses,
     pub(super) books: Books,
+    /// The original definitions of the functions that were replaced to disable a rule.
+    pub(super) disabled_rules: Vec<String>,
     topics: Vec<String>,
     names: u32,
 }
@@ -126,6 +128,7 @@ impl World {
             is_handing_over: false,
             losses: Losses::default(),
             books: Books::default(),
+            disabled_rules: Vec::new(),
             topics: vec![scene.topic.clone()],
             names: 0,
             scene,
@@ -197,7 +200,7 @@ impl World {
 database = "{}"
 runtime-directory = "run"
 operators.database = "{}"
-relay.poll-interval = "100ms"
+relay.poll-interval = "300ms"
 kafka.brokers = ["{}"]
 
 [destinations.shop-events]
@@ -225,7 +228,9 @@ consumer-groups = ["{}.{LEDGER}"]
     }
 
     pub(super) fn serve(&self, profile: &str) -> Serving {
-        self.scene.serve_with(profile, &[Scene::SHORT_INTERVALS])
+        // Most of a run's CPU time goes into polling.
+        self.scene
+            .serve_with(profile, &[(Scene::SHORT_INTERVALS.0, "2000")])
     }
 
     pub(super) fn start_process(&mut self) {

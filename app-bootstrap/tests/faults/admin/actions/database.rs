@@ -54,7 +54,7 @@ pub(super) async fn promote_standby(world: &mut World, _: usize) {
     .await;
     // Clients find a read-only server at first, as in a real failover.
     world.database.fail_over_to(standby).await;
-    assert!(sql.is_true("pg_promote()").await);
+    assert!(world.sql.is_true("pg_promote()").await);
     assert!(!world.committed().await.contains(&lost));
 }
 

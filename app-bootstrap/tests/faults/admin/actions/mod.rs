@@ -87,5 +87,6 @@ pub(super) const ACTIONS: &[Action] = actions! {
     sabotage::move_without_following, 0, World::is_delivering;
     sabotage::delete_inbox_row, 0, World::is_delivering;
     sabotage::delete_queue_row, 0, World::is_delivering;
+    sabotage::enable_rules, 0, |world| !world.disabled_rules.is_empty();
     sabotage::await_report, 0, World::needs_repair;
 };

@@ -88,8 +88,16 @@ pub(super) async fn await_report(world: &mut World, _: usize) {
     oracle::await_report(world).await;
 }
 
+pub(super) async fn enable_rules(world: &mut World, _: usize) {
+    for definition in std::mem::take(&mut world.disabled_rules) {
+        world.sql.execute(&definition).await;
+    }
+}
+
 /// Replaces the body of the function that holds a rule.
-async fn disable(world: &World, function: &str, body: &str) {
+async fn disable(world: &mut World, function: &str, body: &str) {
+    let original = format!("SELECT pg_get_functiondef('countersign.{function}'::regproc)");
+    world.disabled_rules.push(world.sql.texts(&original).await);
     let header = format!(
         "SELECT format('countersign.{function}(%s) RETURNS %s', pg_get_function_arguments(f), pg_get_function_result(f))
            FROM CAST('countersign.{function}' AS regproc) AS f"

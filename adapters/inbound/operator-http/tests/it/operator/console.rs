@@ -381,7 +381,7 @@ async fn a_form_error_names_and_marks_its_field() {
     let page = response.body();
     for error in [
         "Canary size: must be an integer of at least 0",
-        "Incident or change: must be 1 to 128 letters, digits or",
+        "Incident or change: must be a ticket or URL",
     ] {
         assert!(page.contains(error), "{error}\n{page}");
     }

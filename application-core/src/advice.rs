@@ -42,8 +42,9 @@ pub fn advice(class: FailureClass) -> &'static str {
             "Publish the contract with `countersign contracts publish`, then requeue the event."
         }
         FailureClass::InvalidPayload => {
-            "The payload does not match the contract's schema, so requeuing cannot help. Fix the application, append a \
-             corrected event with this event's id as its `causation_id`, then run `countersign events compensate`."
+            "The payload does not match the contract's schema, so requeuing cannot help. Fix the application. Then publish \
+             a version that accepts the payloads and run `countersign bulk compensate`, or append a corrected event with \
+             this event's id as its `causation_id` and run `countersign events compensate`."
         }
         FailureClass::RecordRefused => {
             "The broker rejected only this record. Fix the cause and requeue the event, or skip it."

@@ -36,6 +36,9 @@ impl BackgroundJobs {
                 self.health.set_findings("backlog", findings.collect());
                 previous = Some(outbox.backlog);
             }
+            if let Ok(findings) = super::failing_contracts::findings(&*self.view).await {
+                self.health.set_findings("contracts", findings);
+            }
             let depth = match &self.queue {
                 Some(queue) => queue.depth().await.ok(),
                 None => None,

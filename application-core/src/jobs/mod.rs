@@ -6,6 +6,7 @@ mod adoption;
 mod append_check;
 pub(crate) mod backlog;
 mod erasure;
+pub(crate) mod failing_contracts;
 mod handover;
 mod history;
 pub mod ports;

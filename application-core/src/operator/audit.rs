@@ -18,6 +18,7 @@ const APPROVING: &[&str] = &["approve_bulk", "approve_replay", "approve_erasure"
 /// The actions that create the bulk action that is their subject.
 const SELECTING: &[&str] = &[
     "select_bulk",
+    "select_compensation",
     "select_held_records",
     "select_listed",
     "select_republish",

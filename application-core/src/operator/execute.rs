@@ -11,12 +11,13 @@ pub use bulk::advance_bulk;
 use crate::operator::ports::{
     ActionContext, ActionOutcome, Applied, BulkTransaction, CommandTransaction, ControlTransaction,
     DispositionRequest, EventTransaction, Fence, InboxTransaction, InvalidData, OperatorAction,
-    Receipt, Refusal,
+    Receipt, Refusal, StoredEvent,
 };
 use domain_core::authority::Authority;
 use domain_core::command::Command;
+use domain_core::failure::FailureClass;
 use domain_core::identity::CommandId;
-use domain_core::trouble::Disposition;
+use domain_core::trouble::{Disposition, State};
 use serde_json::Value;
 
 /// A transaction that supports every operator action.
@@ -229,7 +230,10 @@ async fn dispose<T: ActionTransaction>(
     let Some(event) = tx.lock_event(&request.event_id).await? else {
         return Ok(Err(Refusal::NoEvent));
     };
-    let before = event.details.standing;
+    let (before, failure) = (event.details.standing, event.details.failure.as_ref());
+    if request.disposition == Disposition::Requeue && has_invalid_payload(&event) {
+        return Ok(Err(Refusal::State(State::Hold)));
+    }
     let after = match request.judge(
         approved,
         before,
@@ -252,6 +256,11 @@ async fn dispose<T: ActionTransaction>(
     } else {
         return Ok(Err(Refusal::State(before.state)));
     }
-    let failure = event.details.failure.as_ref();
     Ok(Ok(Some(request.outcome(before, after, failure))))
+}
+
+/// Whether the event is held because its payload failed validation.
+fn has_invalid_payload(event: &StoredEvent) -> bool {
+    let class = event.details.failure.as_ref().map(|failure| failure.class);
+    (event.details.standing.state, class) == (State::Hold, Some(FailureClass::InvalidPayload))
 }

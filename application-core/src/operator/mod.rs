@@ -14,6 +14,7 @@ pub(crate) mod approval;
 mod audit;
 mod available;
 pub mod execute;
+mod export;
 mod invoke;
 mod listed;
 mod outbox;

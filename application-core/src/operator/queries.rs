@@ -3,11 +3,13 @@
 use super::access::{authorize, may_read, narrowed, within_reach};
 use super::{Denial, Operators, Principal};
 use crate::inbox::ports::ReplayStatus;
+use crate::operator::ports::failures::FailingField;
 use crate::operator::ports::{
-    AuditFilter, BulkStatus, EventDetails, EventHistory, Fence, Filter, Groups, HeldRecord, Hold,
-    Minute, OutboxStatus, Page,
+    AuditFilter, BulkStatus, EventDetails, EventHistory, Fence, Filter, Group, Groups, HeldRecord,
+    Hold, Minute, OutboxStatus, Page,
 };
 use domain_core::audit::AuditRow;
+use domain_core::failure::FailureClass;
 use domain_core::identity::{CommandId, EventId};
 use domain_core::permission::Permission;
 
@@ -82,6 +84,31 @@ impl Operators {
             .view
             .groups(destinations.as_deref(), tenants.as_deref());
         Ok(groups.await?)
+    }
+
+    /// The failing fields of a group from [`Self::causes`].
+    ///
+    /// # Errors
+    /// [`Denial`].
+    #[doc(hidden)]
+    pub async fn failing_fields(
+        &self,
+        who: &Principal,
+        group: &Group,
+    ) -> Result<Vec<FailingField>, Denial> {
+        authorize(
+            who,
+            who.destinations.covers(&group.destination),
+            &[Permission::Read],
+        )?;
+        if group.class != Some(FailureClass::InvalidPayload) {
+            return Ok(Vec::new());
+        }
+        let tenants = narrowed(&who.tenants, None);
+        let fields =
+            self.view
+                .failing_fields(&group.destination, &group.contract, tenants.as_deref());
+        Ok(fields.await?)
     }
 
     /// A bulk action's filter and progress.

@@ -90,6 +90,21 @@ tests:
               impact: FENCED means that delivery is paused and events accumulate. FROZEN means that transactions that append an event fail.
               runbook: runbooks/FENCED.md
 
+  - name: a failing contract pages at once, and only through its own alert
+    interval: 15s
+    input_series:
+      - {series: 'countersign_reason_seconds{code="CONTRACT_FAILING"}', values: '0+15x40'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: CountersignStandsStill}
+      - eval_time: 15s
+        alertname: CountersignContractFailing
+        exp_alerts:
+          - exp_labels: {severity: page, code: CONTRACT_FAILING}
+            exp_annotations:
+              summary: A large share of a contract's events is failing, probably after a deploy
+              impact: These events and the later ones of their aggregates are not delivered until an operator acts. None is lost.
+              runbook: runbooks/CONTRACT_FAILING.md
+
   - name: an old failed event does not page
     interval: 15s
     input_series:

@@ -17,7 +17,7 @@ groups:
 
       # The threshold ignores leader elections and short outages.
       - alert: CountersignStandsStill
-        expr: max by (job, code) (countersign_reason_seconds{code!~"DATABASE_COPY|SUBSCRIPTION_UNSERVED|TOPIC_RECREATED|TROUBLE|RECORDS_HELD|UNVERIFIED_EVENTS|FROZEN|FENCED|BACKLOG_.*|CDC_.*|EVENTS_MISSING|UNEXPLAINED_RECORDS|DATA_GAP_SUSPECTED"}) > 60
+        expr: max by (job, code) (countersign_reason_seconds{code!~"CONTRACT_FAILING|DATABASE_COPY|SUBSCRIPTION_UNSERVED|TOPIC_RECREATED|TROUBLE|RECORDS_HELD|UNVERIFIED_EVENTS|FROZEN|FENCED|BACKLOG_.*|CDC_.*|EVENTS_MISSING|UNEXPLAINED_RECORDS|DATA_GAP_SUSPECTED"}) > 60
         labels: {severity: page}
         annotations:
           summary: 'Event delivery is stalled or degraded: {{ $labels.code }} for {{ $value | humanizeDuration }}'
@@ -44,6 +44,15 @@ groups:
           summary: 'Events need an operator: {{ $labels.code }}'
           impact: These events stay unresolved until an operator acts. A failed event or held record also blocks later events with its key.
           runbook: 'runbooks/{{ $labels.code }}.md'
+
+      # At least ten of a contract's recent events, and a quarter of them, have failed. That does not clear by itself.
+      - alert: CountersignContractFailing
+        expr: max by (job, code) (countersign_reason_seconds{code="CONTRACT_FAILING"}) >= 0
+        labels: {severity: page}
+        annotations:
+          summary: A large share of a contract's events is failing, probably after a deploy
+          impact: These events and the later ones of their aggregates are not delivered until an operator acts. None is lost.
+          runbook: runbooks/CONTRACT_FAILING.md
 
       # A pause or freeze is deliberate, but may have been forgotten.
       - alert: CountersignHeldBack

@@ -47,6 +47,9 @@ pub struct BulkTarget {
     /// Present if the requester listed the items instead of giving a filter: each one's id, `@` and its version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listed: Option<Vec<String>>,
+    /// For `COMPENSATE`, the contract version under which the payloads are re-appended.
+    #[serde(default, rename = "toVersion", skip_serializing_if = "Option::is_none")]
+    pub to_version: Option<u64>,
 }
 
 /// The audited request that created a bulk action.
@@ -94,6 +97,7 @@ impl From<Option<RecordFilter>> for BulkTarget {
             republish: None,
             requested: None,
             listed: None,
+            to_version: None,
         }
     }
 }
@@ -113,6 +117,9 @@ impl BulkDetails {
     pub fn filter(&self) -> String {
         if self.extra.listed.is_some() {
             return format!("only {}", self.listed_ids().collect::<Vec<_>>().join(", "));
+        }
+        if let Some(version) = self.extra.to_version {
+            return format!("{}, re-appended as version {version}", self.events);
         }
         match (&self.extra.records, &self.extra.republish) {
             (Some(records), _) => records.to_string(),
@@ -154,6 +161,16 @@ impl BulkDetails {
             && extra.republish.is_none()
             && extra.listed.is_none())
         .then(|| present.collect())
+    }
+
+    /// Whether it is about to abandon or replace failed events, so that an export should be offered.
+    #[doc(hidden)]
+    pub fn offers_export(&self) -> bool {
+        let extra = &self.extra;
+        self.state == BulkState::Previewed.as_str()
+            && extra.records.is_none()
+            && extra.republish.is_none()
+            && self.needs_approval()
     }
 
     /// The plural noun for the selected items.

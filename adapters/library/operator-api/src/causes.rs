@@ -1,5 +1,6 @@
 //! Failed events, grouped by cause.
 
+use crate::extended::extended;
 use crate::timestamp;
 use application_core::operator::ports::Group;
 use domain_core::failure::FailureClass;
@@ -36,6 +37,45 @@ pub struct Cause {
     pub last: String,
     /// The runbook's path in the repository, `runbooks/CODE.md`. It is served at `/console/runbooks/CODE`.
     pub runbook: String,
+}
+
+/// Failed events, grouped by cause.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Causes)]
+pub struct CauseList {
+    /// Up to 100 groups, largest first.
+    pub causes: Vec<CauseDetails>,
+    /// Whether the scan reached its limit. If so, there may be more groups, and more events in these.
+    #[serde(default)]
+    pub more: bool,
+}
+
+extended! {
+    /// A cause with its failing fields.
+    #[doc(hidden)]
+    CauseDetails = Cause + CauseFields
+}
+
+/// The failing fields of a cause.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CauseFields {
+    /// For `INVALID_PAYLOAD`, the ten fields that fail most often in up to 1,000 of the events.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fields: Vec<FieldCause>,
+}
+
+/// A payload field that fails validation.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct FieldCause {
+    /// A JSON Pointer, with `*` for array indexes and map keys, or `payload` for the whole.
+    pub field: String,
+    /// `not declared`, `missing` or `invalid`.
+    pub problem: String,
+    /// The number of events in which it fails.
+    pub events: u64,
 }
 
 impl Cause {

@@ -12,6 +12,8 @@ pub mod causes;
 mod client;
 pub mod erasure;
 pub mod event_actions;
+#[doc(hidden)]
+pub mod export;
 mod extended;
 pub mod findings;
 pub mod history;

@@ -236,3 +236,8 @@ GRANT USAGE ON SEQUENCE logical_clock TO countersign_relay, countersign_consumer
 GRANT EXECUTE ON FUNCTION batch_scan_end TO countersign_relay;
 GRANT UPDATE (worker) ON outbox_verification TO countersign_relay;
 GRANT EXECUTE ON FUNCTION matches_discrepancy, repair_discrepancies, acknowledge_discrepancies TO countersign_operator;
+
+-- Bad deploys. Operators get payloads to validate only in a transaction that has audited a compensation.
+GRANT EXECUTE ON FUNCTION failing_contracts TO countersign_relay, countersign_reader, countersign_operator;
+GRANT EXECUTE ON FUNCTION compensation_candidates, envelopes_to_validate, join_writers, has_cdc_guard, replace_event
+   TO countersign_operator;

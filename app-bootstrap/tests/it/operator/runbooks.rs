@@ -39,7 +39,7 @@ fn every_command_is_one_that_the_program_takes() {
     assert!(all.len() > 75, "{all:?}");
     for command in all {
         let values = command.iter().map(|word| match word.as_str() {
-            "$EPOCH" => "1",
+            "$EPOCH" | "$VERSION" => "1",
             "RECORD" => "billing:shop.events:0:7",
             word if word.starts_with('$') => "INC-1",
             word => word,

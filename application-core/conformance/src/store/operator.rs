@@ -203,9 +203,21 @@ impl EventTransaction for Tx<'_> {
 
     async fn is_caused_by(&mut self, id: Option<&EventId>, cause: &EventId) -> Result<bool> {
         let position = id.and_then(|id| self.tables.find(id));
-        let envelope = position.map_or(&[][..], |at| &self.tables.events[&at].sent.envelope);
-        let envelope = Envelope::read(str::from_utf8(envelope).unwrap_or_default());
-        Ok(envelope.is_ok_and(|envelope| envelope.causation_id == Some(cause.as_str())))
+        let envelope = |position: Option<i64>| {
+            let bytes = &self.tables.events[&position?].sent.envelope;
+            Envelope::read(str::from_utf8(bytes).ok()?).ok()
+        };
+        let (Some(event), Some(failed)) = (envelope(position), envelope(self.tables.find(cause)))
+        else {
+            return Ok(false);
+        };
+        let state = position.map(|at| self.tables.standing(at, self.now).state);
+        Ok(event.causation_id == Some(cause.as_str())
+            && event.tenant_id == failed.tenant_id
+            && !matches!(
+                state,
+                Some(State::Exhausted | State::Hold | State::Skipped | State::Compensated)
+            ))
     }
 
     async fn set_status(&mut self, event: &StoredEvent, status: DeliveryStatus) -> Result<()> {

@@ -167,6 +167,11 @@ pub async fn a_refused_act_leaves_no_trace(subject: &dyn StoreSubject) {
     cases.push((changed.clone(), act(), Refusal::NoCompensation));
     changed.compensating_event = EventId::parse("nobody").ok();
     cases.push((changed.clone(), act(), Refusal::NoCompensation));
+    let mut foreign = Append::order("foreign");
+    foreign.causation_id = Some(event.id.to_string());
+    foreign.tenant_id = Some("acme".to_owned());
+    changed.compensating_event = Some(commit_one(subject, foreign).await.id);
+    cases.push((changed.clone(), act(), Refusal::NoCompensation));
     let anothers = commit_one(subject, Append::order("other")).await;
     changed.compensating_event = Some(anothers.id);
     cases.push((changed, act(), Refusal::NoCompensation));

@@ -58,6 +58,8 @@ pub enum Format {
     Id,
     /// One line of up to 1,000 bytes.
     Text,
+    /// A whole number of up to nine digits.
+    Number,
 }
 
 impl Format {
@@ -67,6 +69,9 @@ impl Format {
             Self::Destination => LogicalDestinationId::parse(value).is_ok(),
             Self::Id => ConsumerId::parse(value).is_ok(),
             Self::Text => ReasonText::parse(value).is_ok(),
+            Self::Number => {
+                (1..=9).contains(&value.len()) && value.bytes().all(|byte| byte.is_ascii_digit())
+            }
         }
     }
 
@@ -78,6 +83,7 @@ impl Format {
                 "1 to 128 letters, digits or `._:-` characters, starting with a letter or digit"
             }
             Self::Text => "a single, non-blank line of at most 1,000 bytes",
+            Self::Number => "a whole number of at most nine digits",
         }
     }
 }

@@ -4,6 +4,7 @@
 
 mod accept_cluster;
 mod claim_outbox;
+mod compensate_bulk;
 mod descriptor;
 mod detach_outbox;
 mod force_handover;
@@ -50,4 +51,5 @@ actions! {
     RetireSubscription => retire_subscription,
     ClaimOutbox => claim_outbox,
     DetachOutbox => detach_outbox,
+    CompensateBulk => compensate_bulk,
 }

@@ -3,15 +3,18 @@
 //! Invariant: a batch commits with its progress and one audit entry per changed item, so work resumes after a crash
 //! with the next item.
 
-use super::{ActionTransaction, dispose};
+use super::{ActionTransaction, dispose, has_invalid_payload};
+use crate::operator::actions::Rejection;
 use crate::operator::ports::{
-    ActionContext, Applied, BulkItem, BulkProgress, BulkTransaction, OperatorAction, Refusal,
-    RunningBulk, Selection,
+    ActionContext, Applied, BulkItem, BulkProgress, BulkTransaction, DeliveryStatus,
+    DispositionRequest, FUTILE_REQUEUE, OperatorAction, Refusal, RunningBulk, Selection,
 };
 use domain_core::audit::AuditEntry;
 use domain_core::bulk::BulkStep;
+use domain_core::failure::FailureClass;
 use domain_core::identity::CommandId;
-use domain_core::trouble::Disposition;
+use domain_core::trouble::{Disposition, State};
+use serde_json::Value;
 
 /// Processes up to `limit` items of one running bulk action, and returns how many. The store then commits.
 ///
@@ -39,7 +42,9 @@ pub async fn advance_bulk<T: ActionTransaction>(tx: &mut T, limit: u32) -> Resul
             progress.applied += 1;
             continue;
         };
-        if refusal.is_conflict() || matches!(refusal, Refusal::NotHeld | Refusal::HeldAnew(_)) {
+        if let Rejection::Refused(refusal) = &refusal
+            && (refusal.is_conflict() || matches!(refusal, Refusal::NotHeld | Refusal::HeldAnew(_)))
+        {
             progress.conflicted += 1;
         } else {
             progress.failed += 1;
@@ -60,6 +65,11 @@ pub(super) async fn select<T: BulkTransaction>(
 ) -> Result<Applied, T::Error> {
     if selection.disposition == Disposition::Compensate {
         return Ok(Err(Refusal::NoCompensation));
+    }
+    if (selection.disposition, selection.filter.class)
+        == (Disposition::Requeue, Some(FailureClass::InvalidPayload))
+    {
+        return Ok(Err(Refusal::State(State::Hold)));
     }
     Ok(match tx.create_bulk(id, selection).await? {
         // Admission will report the concurrent command as a duplicate or a conflict.
@@ -94,18 +104,28 @@ async fn apply_item<T: ActionTransaction>(
     tx: &mut T,
     bulk: &RunningBulk,
     item: BulkItem,
-) -> Result<Result<(), Refusal>, T::Error> {
+) -> Result<Result<(), Rejection>, T::Error> {
     let approved = bulk.audit.approval.is_some();
     let (applied, action) = match item {
-        BulkItem::Event(request) => (
-            dispose(tx, &request, approved).await?,
+        BulkItem::Event(request) if request.disposition == Disposition::Compensate => (
+            replace(tx, &bulk.id, request.clone()).await?.map(Some),
             OperatorAction::Dispose(request),
         ),
+        BulkItem::Event(request) => {
+            let applied = dispose(tx, &request, approved).await?;
+            let explain = |refusal| match (request.disposition, refusal) {
+                (Disposition::Requeue, Refusal::State(State::Hold)) => {
+                    Rejection::NotAllowed(FUTILE_REQUEUE.to_owned())
+                }
+                (_, refusal) => refusal.into(),
+            };
+            (applied.map_err(explain), OperatorAction::Dispose(request))
+        }
         BulkItem::HeldRecord(request) => (
-            tx.resume(&request, approved).await?,
+            tx.resume(&request, approved).await?.map_err(Into::into),
             OperatorAction::Resume(request),
         ),
-        BulkItem::Deleted => return Ok(Err(Refusal::NoEvent)),
+        BulkItem::Deleted => return Ok(Err(Refusal::NoEvent.into())),
     };
     let outcome = match applied {
         Ok(outcome) => outcome.unwrap_or_default(),
@@ -120,4 +140,34 @@ async fn apply_item<T: ActionTransaction>(
         ..bulk.audit.clone()
     };
     tx.audit(entry).await.map(Ok)
+}
+
+/// Compensates an event that the preview found invalid. If it was pending then, the relay may have failed it since.
+async fn replace<T: ActionTransaction>(
+    tx: &mut T,
+    bulk: &CommandId,
+    mut request: DispositionRequest,
+) -> Result<Result<Value, Rejection>, T::Error> {
+    let Some(event) = tx.lock_event(&request.event_id).await? else {
+        return Ok(Err(Refusal::NoEvent.into()));
+    };
+    let before = event.details.standing;
+    let still_pending = (before.state, before.generation) == (State::Ready, request.generation);
+    if !still_pending && !has_invalid_payload(&event) {
+        return Ok(Err(Refusal::Changed(before).into()));
+    }
+    let replaced = tx.replace_event(bulk, &event).await?;
+    Ok(replaced.map(|replacement| {
+        request.compensating_event = Some(replacement);
+        let after = DeliveryStatus {
+            row_version: before.row_version + 1,
+            state: State::Compensated,
+            ..before
+        };
+        let mut outcome = request.outcome(before, after, event.details.failure.as_ref());
+        // The replacement has taken over both.
+        outcome["position"] = event.details.position.into();
+        outcome["appendedAtMicros"] = event.details.created_at.epoch_micros().into();
+        outcome
+    }))
 }

@@ -7,6 +7,11 @@ use domain_core::instant::DatabaseInstant;
 use domain_core::trouble::{Disposition, State};
 use serde_json::{Value, json};
 
+/// Explains the rejection of a requeue with `Refusal::State(State::Hold)`, which has no other cause.
+#[doc(hidden)]
+pub const FUTILE_REQUEUE: &str = "A requeue cannot help: it sends the same bytes, which would fail again with INVALID_PAYLOAD. \
+    Publish a contract version that accepts the payload and compensate the event, or skip it.";
+
 /// A disposition for one event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DispositionRequest {
@@ -28,7 +33,8 @@ pub struct DispositionRequest {
 pub struct Selection {
     /// The events to select.
     pub filter: Filter,
-    /// The disposition. [`Disposition::Compensate`] is rejected, because each event needs its own replacement.
+    /// The disposition. [`Disposition::Compensate`] is rejected, because it needs a contract version; `bulk compensate`
+    /// creates that bulk action.
     pub disposition: Disposition,
     /// Pause after this many events; 0 for no pause.
     pub canary: u32,

@@ -6,6 +6,10 @@ mod cutover;
 mod disposition;
 #[doc(hidden)]
 pub mod erasure;
+#[doc(hidden)]
+pub mod export;
+#[doc(hidden)]
+pub mod failures;
 mod filter;
 mod hold;
 #[doc(hidden)]
@@ -32,7 +36,7 @@ pub use action::{ActionOutcome, Fence, OperatorAction};
 pub use command_store::{CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported};
 #[doc(hidden)]
 pub use cutover::{Cutover, PlannedStep};
-pub use disposition::{DeliveryStatus, DispositionRequest, Selection};
+pub use disposition::{DeliveryStatus, DispositionRequest, FUTILE_REQUEUE, Selection};
 pub use filter::Filter;
 pub use hold::{HeldRecord, Hold, ResumeRequest};
 pub use refusal::Refusal;

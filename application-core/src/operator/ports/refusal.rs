@@ -50,9 +50,9 @@ pub enum Refusal {
         "the event is older than its contract's requeue horizon and cannot be sent again; skip or compensate it"
     )]
     HorizonPassed,
-    /// The compensating event is missing, or has another causation id.
+    /// The compensating event is missing or invalid, or has another causation id or tenant.
     #[error(
-        "the compensating event must exist in this outbox and have this event's id as its causation_id"
+        "the compensating event must exist in this outbox, have this event's id as its causation_id and the same tenant, and be valid"
     )]
     NoCompensation,
     /// A destructive action lacks an approval.

@@ -4,6 +4,7 @@
 //! and an action on an event names the generation and row version that the operator saw.
 
 use super::erasure::ErasureStore;
+use super::export::ExportPage;
 use super::listed::ListedSelection;
 use super::reconciliation::ReconciliationStore;
 use super::republish::Republisher;
@@ -65,6 +66,18 @@ pub trait OperatorStore: Send + Sync {
         event_id: &EventId,
         entry: &AuditEntry,
     ) -> Result<Option<Vec<u8>>, StoreError>;
+
+    /// Like [`document`](Self::document), for the events of a bulk action after a position. Each is audited with a copy of
+    /// `entry` that has the event as its subject. The default suits a store that cannot export.
+    #[doc(hidden)]
+    async fn export_bulk(
+        &self,
+        _: &CommandId,
+        _: i64,
+        _: &AuditEntry,
+    ) -> Result<ExportPage, StoreError> {
+        Ok(ExportPage::default())
+    }
 
     /// Deletes old resolved events without a legal hold, oldest first, and returns how many. Batches, attempts and audit
     /// rows stay. A bulk action that was not started within the period is cancelled.

@@ -9,6 +9,7 @@ use super::{
     ResumeRequest, Selection,
 };
 use crate::inbox::ports::ReplayRequest;
+use crate::operator::actions::Rejection;
 use crate::store::StoreError;
 use async_trait::async_trait;
 use domain_core::audit::AuditEntry;
@@ -85,7 +86,8 @@ pub trait EventTransaction: CommandTransaction {
     /// Reads an event. From here on, no relay may open or settle a batch that contains it.
     async fn lock_event(&mut self, id: &EventId) -> Result<Option<StoredEvent>, Self::Error>;
 
-    /// Whether event `id` exists and has `cause` as its causation id.
+    /// Whether event `id` can compensate `cause`: it exists, has `cause` as its causation id and the same tenant, and
+    /// has not failed or been abandoned.
     async fn is_caused_by(
         &mut self,
         id: Option<&EventId>,
@@ -185,6 +187,17 @@ pub trait BulkTransaction: CommandTransaction {
         bulk: &RunningBulk,
         limit: u64,
     ) -> Result<Vec<(i64, BulkItem)>, Self::Error>;
+
+    /// Puts a replacement in a locked event's place, marks the event as compensated and returns the replacement's id.
+    /// The default suits a store that cannot compensate in bulk.
+    #[doc(hidden)]
+    async fn replace_event(
+        &mut self,
+        _: &CommandId,
+        _: &StoredEvent,
+    ) -> Result<Result<EventId, Rejection>, Self::Error> {
+        Ok(Err(Refusal::NoCompensation.into()))
+    }
 
     /// Records why an event was left unchanged.
     async fn save_refusal(

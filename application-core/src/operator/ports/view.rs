@@ -2,6 +2,7 @@
 //!
 //! Invariant: no call reads a payload or changes anything, and its work is bounded however many events have failed.
 
+use super::failures::{FailingContract, FailingField};
 use super::search::{AuditCriteria, EventSearch, PageRequest};
 use super::{DeliveryStatus, Fence, Filter, HeldRecord, Hold};
 use crate::inbox::ports::ReplayStatus;
@@ -320,6 +321,23 @@ pub trait OperatorView: Send + Sync {
         destinations: Option<&[LogicalDestinationId]>,
         tenants: Option<&[TenantScope]>,
     ) -> Result<Groups, StoreError>;
+
+    /// The contracts of which a large share of events has failed. The default suits a store that cannot tell.
+    #[doc(hidden)]
+    async fn failing_contracts(&self) -> Result<Vec<FailingContract>, StoreError> {
+        Ok(Vec::new())
+    }
+
+    /// The fields that make a contract's payloads invalid, in up to 1,000 events. `None` matches every tenant.
+    #[doc(hidden)]
+    async fn failing_fields(
+        &self,
+        _: &LogicalDestinationId,
+        _: &ContractId,
+        _: Option<&[TenantScope]>,
+    ) -> Result<Vec<FailingField>, StoreError> {
+        Ok(Vec::new())
+    }
 
     /// Up to `limit` bulk actions, newest first, without their refusals.
     async fn bulks(&self, limit: u32) -> Result<Vec<BulkStatus>, StoreError>;

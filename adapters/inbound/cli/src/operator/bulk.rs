@@ -9,12 +9,15 @@ use super::render;
 use super::session::{Session, segment};
 use super::suggestion::AUDIT_FLAGS;
 use crate::history::republish;
+use crate::output::{is_closed, say_json};
 use crate::{Exit, complain};
+use anyhow::Context as _;
 use application_core::jobs::{BULK_STEP_EVENTS, BULK_STEP_PAUSE};
 use clap::{Args, Subcommand};
 use domain_core::bulk::{BulkState, BulkStep};
 use library_operator_api::CallError;
 use library_operator_api::bulk_records::BulkDetails;
+use library_operator_api::export::{Export, ExportRequest};
 use library_operator_api::wire::StepRequest;
 use serde::Serialize;
 use serde_json::Value;
@@ -37,7 +40,9 @@ pub enum Bulk {
         /// Bulk action ID
         id: String,
     },
-    /// Approve another operator's bulk skip or accept, or a republish past the requeue horizon
+    /// Print the selected events with their payloads as JSON lines, before you skip them. Audited; needs outbox:payload
+    Export(Step),
+    /// Approve another operator's bulk skip, compensation or accept, or a republish past the requeue horizon
     Approve(Step),
     /// Start a previewed bulk action and wait for it
     #[command(visible_alias = "start")]
@@ -68,6 +73,7 @@ impl Bulk {
             }
             Self::Show { id } => return session.show(&path(&id), render::bulk).await,
             Self::Follow { id } => return follow(session, &id).await,
+            Self::Export(Step { id, why }) => return export(session, &id, &why).await,
             Self::Approve(step) => (step, BulkStep::Approve),
             Self::Apply(step) => (step, BulkStep::Apply),
             Self::Pause(step) => (step, BulkStep::Pause),
@@ -137,6 +143,34 @@ pub(crate) async fn create_and_apply(
     }
     let status = follow(session, &id).await;
     Ok(after_acceptance(status, "bulk follow", &id))
+}
+
+async fn export(session: &Session, id: &str, why: &Justification) -> anyhow::Result<Exit> {
+    let (path, key) = (path(id) + "/export", why.key());
+    let (mut request, mut exported) = (why.request::<ExportRequest>(), 0);
+    loop {
+        let page = session.post(&path, &key, &request).await;
+        let page: Export = serde_json::from_value(match exported {
+            0 => page?,
+            _ => page.context("the export is incomplete; repeat it before you skip the events")?,
+        })?;
+        for event in &page.events {
+            say_json(serde_json::to_string(event)?)?;
+            exported += 1;
+        }
+        anyhow::ensure!(
+            !is_closed(),
+            "the export is incomplete, because its output was closed"
+        );
+        request.cursor = page.next_cursor;
+        if request.cursor.is_none() {
+            complain(format_args!(
+                "exported {}",
+                render::plural(exported, "event")
+            ));
+            return Ok(Exit::Done);
+        }
+    }
 }
 
 /// Prompts on the terminal. Without one, the answer is no.

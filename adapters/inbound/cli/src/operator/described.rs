@@ -34,6 +34,7 @@ pub(super) fn subcommand(descriptor: &'static Descriptor) -> Command {
             Format::Destination => "NAME",
             Format::Id => "ID",
             Format::Text => "TEXT",
+            Format::Number => "NUMBER",
         };
         Arg::new(option.name)
             .long(option.cli.trim_start_matches('-'))

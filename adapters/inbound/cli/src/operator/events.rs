@@ -9,7 +9,7 @@ use crate::output::say_json;
 use crate::{Exit, complain, say};
 use clap::Subcommand;
 use domain_core::trouble::Disposition;
-use library_operator_api::causes::Causes;
+use library_operator_api::causes::CauseList;
 use library_operator_api::payload::Payload;
 use library_operator_api::view::EventFilter;
 use library_operator_api::wire::PayloadRequest;
@@ -28,7 +28,7 @@ pub enum Events {
     History(History),
     /// Print events as they are committed, until interrupted
     Tail(Tail),
-    /// Group failed events by failure class, destination and contract
+    /// Group failed events by failure class, destination, contract and failing payload field
     Causes,
     /// Show an event's state, its timeline from append to each subscription, and next steps
     Show {
@@ -54,9 +54,9 @@ pub enum Events {
     Hold(ByIdOrFilter),
     /// Abandon delivery of a failed event, so that the events parked behind it are sent. Needs approval
     Skip(ByIdOrFilter),
-    /// Replace a failed event with another event. Needs approval
+    /// Replace a failed event with another event; for many invalid payloads, use `bulk compensate`. Needs approval
     Compensate {
-        /// ID of the replacement event, already appended with the failed event's ID as its causation ID
+        /// ID of the replacement event, already appended with the failed event's tenant, and its ID as the causation ID
         #[arg(long, value_name = "ID")]
         with: String,
         #[command(flatten)]
@@ -125,7 +125,7 @@ async fn payload(session: &Session, id: &str, why: &Justification) -> anyhow::Re
 }
 
 async fn causes(session: &Session) -> anyhow::Result<Exit> {
-    let Causes { causes, more } = session.get("causes").await?;
+    let CauseList { causes, more } = session.get("causes").await?;
     for cause in causes {
         session.print(&cause, render::cause)?;
     }

@@ -12,7 +12,7 @@ use library_operator_api::approvals::Approval;
 use library_operator_api::attempts::{FailedAttempt, RetryLine};
 use library_operator_api::audit::AuditLine;
 use library_operator_api::bulk_records::{BulkDetails, Requested};
-use library_operator_api::causes::Cause;
+use library_operator_api::causes::CauseDetails;
 use library_operator_api::history::{EventTimeline, HistoryLine, TimelineEntry};
 use library_operator_api::inbox::{HeldLine, HeldRecords};
 use library_operator_api::replay::ReplayLine;
@@ -98,8 +98,8 @@ pub(crate) fn aggregate(first: &EventLine) -> String {
     }
 }
 
-pub(crate) fn cause(cause: &Cause) -> String {
-    format!(
+pub(crate) fn cause(cause: &CauseDetails) -> String {
+    let mut text = format!(
         "{}  {} failed  {} parked  {}  {}  since {}  {}",
         cause.failure.as_deref().unwrap_or("HOLD"),
         capped(cause.events, COUNT_LIMIT),
@@ -108,7 +108,12 @@ pub(crate) fn cause(cause: &Cause) -> String {
         cause.contract,
         cause.first,
         cause.runbook
-    )
+    );
+    for one in &cause.extra.fields {
+        let events = plural(one.events, "event");
+        let _ = write!(text, "{INDENT}{} is {} in {events}", one.field, one.problem);
+    }
+    text
 }
 
 /// `no_requeue` is the reason why a requeue cannot succeed, if the server gave one.
@@ -337,6 +342,11 @@ pub(crate) fn bulk(bulk: &BulkDetails) -> String {
             flags.collect::<String>()
         )
     }));
+    if bulk.offers_export() {
+        lines.push(format!(
+            "keep a copy: countersign bulk export {id} {AUDIT_FLAGS} > events.jsonl"
+        ));
+    }
     lines.extend(approval(bulk.approver.as_deref(), state));
     lines.push(format!(
         "{} {done}, {} changed since the preview, {} rejected",

@@ -67,7 +67,7 @@ codes! {
     NOT_JSON = UNSUPPORTED_MEDIA_TYPE, "The request body must be uncompressed JSON. Set `Content-Type: application/json` and omit `Content-Encoding`.";
     KEY_REUSED = UNPROCESSABLE_ENTITY, "The `Idempotency-Key` (`--key`) was already used for a different request. Use a new key.";
     NO_APPROVAL = UNPROCESSABLE_ENTITY, "A destructive action, or a requeue of an unverified event past its requeue horizon, needs an approval (`--approval`). A destructive bulk action, a republish past the requeue horizon, or a replay that reprocesses events, must first be approved by a second person.";
-    NO_COMPENSATION = UNPROCESSABLE_ENTITY, "The replacement event does not exist in this outbox, or its `causation_id` is not the failed event's id. Append a replacement with that `causation_id` and pass its id.";
+    NO_COMPENSATION = UNPROCESSABLE_ENTITY, "The replacement event does not exist in this outbox, is invalid or has failed, has another tenant, or its `causation_id` is not the failed event's id. Append a valid replacement with that tenant and `causation_id`, and pass its id. For many invalid payloads, use `countersign bulk compensate`.";
     KEY_MISSING = PRECONDITION_REQUIRED, "The `Idempotency-Key` header is missing, repeated or malformed. Send it once, with 1 to 128 characters from `[A-Za-z0-9._:-]`, such as a UUID.";
     TOO_MANY = TOO_MANY_REQUESTS, "The rate limit (50 requests per second per principal) or the limit of 64 session streams was exceeded. Retry after a second.";
     STORE_REFUSED = INTERNAL_SERVER_ERROR, "The database rejected the request, which indicates a bug or corrupt data. Search the server's log for STORE_REFUSED and the request id.";

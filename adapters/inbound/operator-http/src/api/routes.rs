@@ -4,7 +4,8 @@ use crate::api::{Api, ApiError, BASE, Code, description, problem, request};
 use crate::history::api::{erasure, reconciliation, republish, search, verification};
 use crate::inbox::api::{attempts, bulk_records, records, replay, subscriptions};
 use crate::operator::api::{
-    actions, audit, bulk, causes, described, event_actions, listed, payload, reads, throughput,
+    actions, audit, bulk, causes, described, event_actions, export, listed, payload, reads,
+    throughput,
 };
 use crate::status::api as status;
 use application_core::operator::Operators;
@@ -55,6 +56,7 @@ pub(crate) fn paths() -> OpenApiRouter<Api> {
         .routes(routes!(bulk::progress))
         .routes(routes!(republish::republish))
         .routes(routes!(bulk::step))
+        .routes(routes!(export::export_bulk))
         .routes(routes!(reads::standing))
         .routes(routes!(status::deployment_status))
         .routes(routes!(throughput::throughput))

@@ -186,6 +186,7 @@ fn describe_pattern(pattern: &str) -> String {
         Some(("^[A-Za-z0-9._-]{1", max)) => {
             format!("1 to {max} letters, digits or `._-` characters")
         }
+        Some(("^[0-9]{1", 9)) => "a whole number of at most nine digits".to_owned(),
         Some(("^[0-9]{1", _)) => "the `next_cursor` of the previous page".to_owned(),
         _ if pattern.starts_with(r"^[^\x00-\x1f") => "a single, non-blank line".to_owned(),
         _ => format!("a string that matches `{pattern}`"),

@@ -46,6 +46,10 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>) -> Router {
         .route("/console/scopes", get(aggregates::list))
         .route("/console/bulk", get(bulk::list))
         .route("/console/bulk/{id}", get(bulk::progress))
+        .route(
+            "/console/bulk/{id}/export",
+            any(crate::operator::console::export::form),
+        )
         .route("/console/bulk/{id}/{act}", any(bulk::step))
         .route("/console/outbox/{act}", any(overview::action_form))
         .route("/console/outbox/rebind", any(controls::form))

@@ -1,6 +1,6 @@
 //! The store call of each action that has a descriptor.
 
-use super::{copies, retirement, subscriptions};
+use super::{compensation, copies, retirement, subscriptions};
 use crate::errors::Result;
 use crate::history::reconciliation;
 use crate::store::Tx;
@@ -35,6 +35,7 @@ impl Effect<Tx> for Invocation {
             ActionKind::RetireSubscription => {
                 retirement::retire(tx, self.subject(), self.option("transferTo")).await?
             }
+            ActionKind::CompensateBulk => compensation::preview(tx, id, context, self).await?,
             ActionKind::ClaimOutbox => copies::claim(tx).await?,
             ActionKind::DetachOutbox => copies::detach(tx, self.option("confirm")).await?,
         })

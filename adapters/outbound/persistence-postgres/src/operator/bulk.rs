@@ -5,13 +5,15 @@ use crate::columns::Columns;
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::history::ports::republish::RepublishApproval;
-use application_core::operator::ports::rows::Column as _;
+use application_core::operator::actions::Rejection;
+use application_core::operator::ports::rows::{Column as _, Row as _};
 use application_core::operator::ports::{
     ActionContext, BulkItem, BulkProgress, BulkTransaction, RunningBulk, Selection, StoredBulk,
-    rows,
+    StoredEvent, rows,
 };
 use domain_core::bulk::{BulkState, BulkStep, SAVED_UP};
-use domain_core::identity::CommandId;
+use domain_core::identity::{CommandId, EventId};
+use domain_core::trouble::Disposition;
 
 pub(crate) const CREATE: &str = "INSERT INTO countersign.outbox_bulk (bulk_id, disposition, filter, canary, rate, matched, scopes, waiting) \
      VALUES ($1, $2, $3, $4, $5, 0, 0, 0) ON CONFLICT DO NOTHING";
@@ -86,6 +88,10 @@ impl BulkTransaction for Tx {
     }
 
     async fn next_items(&mut self, bulk: &RunningBulk, limit: u64) -> Result<Vec<(i64, BulkItem)>> {
+        if bulk.disposition == Disposition::Compensate {
+            self.all(sqlx::query("SELECT countersign.join_writers()"))
+                .await?;
+        }
         let items = sqlx::query(match bulk.of_held_records {
             true => include_str!("sql/next_holds.sql"),
             false => include_str!("sql/next_items.sql"),
@@ -96,6 +102,22 @@ impl BulkTransaction for Tx {
             true => items.each(|row| bulk_holds::item(row, bulk.disposition)),
             false => items.each(|row| rows::bulk_event(row, bulk.disposition)),
         }
+    }
+
+    async fn replace_event(
+        &mut self,
+        bulk: &CommandId,
+        event: &StoredEvent,
+    ) -> Result<Result<EventId, Rejection>> {
+        let replace = sqlx::query("SELECT * FROM countersign.replace_event($1, $2)");
+        let replace = replace.bind(bulk.as_str()).bind(event.details.position);
+        let result = self.one(replace).await?;
+        let result = Columns(&result);
+        let refusal: Option<String> = result.get("refusal")?;
+        Ok(match refusal {
+            Some(refusal) => Err(Rejection::NotAllowed(refusal)),
+            None => Ok(result.id("replacement")?),
+        })
     }
 
     async fn save_refusal(&mut self, id: &CommandId, position: i64, reason: String) -> Result<()> {

@@ -19,8 +19,10 @@ impl EventTransaction for Tx {
     }
 
     async fn is_caused_by(&mut self, id: Option<&EventId>, cause: &EventId) -> Result<bool> {
-        let find = "SELECT FROM countersign.outbox_head h JOIN countersign.outbox_event e USING (position) \
-                     WHERE e.event_id = $1 AND h.head::json->>'causationId' = $2";
+        let find = "SELECT FROM countersign.outbox_status e, countersign.outbox_status cause \
+                     WHERE e.event_id = $1 AND cause.event_id = $2 AND e.head::json->>'causationId' = $2 \
+                       AND e.head::json->>'tenantId' IS NOT DISTINCT FROM cause.head::json->>'tenantId' \
+                       AND e.state NOT IN ('EXHAUSTED', 'HOLD', 'SKIPPED', 'COMPENSATED')";
         let find = sqlx::query(find)
             .bind(id.map(|id| id.as_str()))
             .bind(cause.as_str());

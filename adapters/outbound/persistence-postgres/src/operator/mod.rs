@@ -6,8 +6,11 @@ mod actions;
 pub(crate) mod audit;
 pub(crate) mod bulk;
 mod bulk_holds;
+mod compensation;
 mod copies;
 mod dispose;
+mod export;
+mod failures;
 pub(crate) mod gate;
 mod holds;
 mod listed;
@@ -26,6 +29,7 @@ use crate::store::Tx;
 use application_core::history::ports::republish::Republisher;
 use application_core::operator::actions::{Invocation, Rejection};
 use application_core::operator::execute;
+use application_core::operator::ports::export::ExportPage;
 use application_core::operator::ports::listed::ListedSelection;
 use application_core::operator::ports::{
     ActionContext, ActionOutcome, OperatorAction, OperatorStore, Refusal, Retention,
@@ -34,6 +38,7 @@ use application_core::operator::ports::{
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::identity::{CommandId, EventId};
+use domain_core::trouble::Disposition;
 use sqlx::Row as _;
 use std::time::Duration;
 use transaction::{SELECTING, finish};
@@ -152,6 +157,16 @@ impl OperatorStore for PostgresStore {
         .await
     }
 
+    async fn export_bulk(
+        &self,
+        bulk: &CommandId,
+        after: i64,
+        entry: &AuditEntry,
+    ) -> Result<ExportPage, StoreError> {
+        self.run(async |tx| export::page(tx, bulk, after, entry).await)
+            .await
+    }
+
     async fn remove_old(&self, retention: &Retention) -> Result<u64, StoreError> {
         self.run(async |tx| retention::remove_old(tx, retention).await)
             .await
@@ -180,6 +195,15 @@ async fn perform(
             return Ok(Err(Refusal::Busy));
         }
     }
-    let result = execute::perform(&mut tx, &command, known, context, action).await?;
+    let mut result = execute::perform(&mut tx, &command, known, context, action).await?;
+    // Last, because the payload can be read only after the action's audit row.
+    if let OperatorAction::Dispose(request) = action
+        && let (Disposition::Compensate, Some(compensating)) =
+            (request.disposition, &request.compensating_event)
+        && execute::should_commit(&result)
+        && !compensation::is_valid(&mut tx, compensating).await?
+    {
+        result = Err(Refusal::NoCompensation);
+    }
     finish(tx, result).await
 }

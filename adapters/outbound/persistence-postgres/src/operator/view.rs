@@ -2,7 +2,7 @@
 //!
 //! Invariant: each statement reads a bounded number of rows, however large the outbox is.
 
-use super::{audit, holds, replays};
+use super::{audit, failures, holds, replays};
 use crate::PostgresStore;
 use crate::columns::Columns;
 use crate::errors::Result;
@@ -10,6 +10,7 @@ use crate::store::{Statement, Tx};
 use application_core::debezium::cutover::{Cutover, CutoverStore};
 use application_core::history::ports::search::{AuditCriteria, EventSearch, PageRequest};
 use application_core::inbox::ports::ReplayStatus;
+use application_core::operator::ports::failures::{FailingContract, FailingField};
 use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::Row as _;
 use application_core::operator::ports::status::StatusStore;
@@ -20,7 +21,7 @@ use application_core::operator::ports::{
 use application_core::store::StoreError;
 use domain_core::audit::AuditRow;
 use domain_core::failure::FailureClass;
-use domain_core::identity::{CommandId, EventId, LogicalDestinationId, TenantScope};
+use domain_core::identity::{CommandId, ContractId, EventId, LogicalDestinationId, TenantScope};
 use domain_core::instant::DatabaseInstant;
 use sqlx::Row as _;
 
@@ -142,6 +143,20 @@ impl OperatorView for PostgresStore {
             Ok(rows::groups(tx.fetch_and_commit(find).await?.iter())?)
         })
         .await
+    }
+
+    async fn failing_contracts(&self) -> Result<Vec<FailingContract>, StoreError> {
+        self.run(failures::contracts).await
+    }
+
+    async fn failing_fields(
+        &self,
+        destination: &LogicalDestinationId,
+        contract: &ContractId,
+        tenants: Option<&[TenantScope]>,
+    ) -> Result<Vec<FailingField>, StoreError> {
+        self.run(async |tx| failures::fields(tx, destination, contract, tenants).await)
+            .await
     }
 
     async fn bulks(&self, limit: u32) -> Result<Vec<BulkStatus>, StoreError> {

@@ -14,7 +14,11 @@ impl EventTransaction for Tx<'_> {
 
     async fn is_caused_by(&mut self, id: Option<&EventId>, cause: &EventId) -> Result<bool> {
         let find = "SELECT 1 FROM outbox_event e JOIN outbox_head h USING (position) \
-                     WHERE e.event_id = $1 AND h.head->>'causationId' = $2";
+                     WHERE e.event_id = $1 AND h.head->>'causationId' = $2 \
+                       AND h.head->>'tenantId' IS (SELECT c.head->>'tenantId' FROM outbox_event JOIN outbox_head c USING (position) \
+                                                    WHERE event_id = $2) \
+                       AND NOT EXISTS (SELECT 1 FROM outbox_delivery d WHERE d.position = e.position \
+                                          AND d.state IN ('EXHAUSTED', 'HOLD', 'SKIPPED', 'COMPENSATED'))";
         let find = sqlx::query(find)
             .bind(id.map(|id| id.as_str()))
             .bind(cause.as_str());

@@ -33,6 +33,9 @@ pub(crate) async fn details(
             .find(|row| row.entry.subject == bulk.id.as_str());
         extra.requested = request.map(Into::into);
         extra.listed = request.and_then(|row| listed(&row.entry.details));
+        extra.to_version = request.and_then(|row| {
+            serde_json::from_str::<Value>(&row.entry.details).ok()?["toVersion"].as_u64()
+        });
         let base = bulk.into();
         BulkDetails { base, extra }
     });

@@ -7,14 +7,16 @@ use crate::api::wire::{
     EpochRequest, EventActionRequest, FreezeRequest, LegalHoldRequest, PauseRequest, RebindRequest,
 };
 use application_core::operator::actions::Rejection;
-use application_core::operator::ports::{ActionOutcome, DispositionRequest, Fence, OperatorAction};
-use application_core::operator::{ActionRequest, Principal};
+use application_core::operator::ports::{
+    ActionOutcome, DispositionRequest, FUTILE_REQUEUE, Fence, OperatorAction, Refusal,
+};
+use application_core::operator::{ActionRequest, Denial, Principal};
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use domain_core::authority::Authority;
 use domain_core::identity::{EventId, LogicalDestinationId};
-use domain_core::trouble::Disposition;
+use domain_core::trouble::{Disposition, State as EventState};
 use std::time::Duration;
 
 /// Requeue, hold, skip, compensate or accept an event
@@ -154,7 +156,21 @@ pub(crate) async fn perform(
     who: &Principal,
     request: ActionRequest,
 ) -> Result<Response, ApiError> {
-    Ok(respond(api.act(who, request).await?))
+    let disposition = match &request.deed {
+        OperatorAction::Dispose(request) => Some(request.disposition),
+        OperatorAction::Select(selection) => Some(selection.disposition),
+        _ => None,
+    };
+    let outcome = api.act(who, request).await.map_err(|denial| {
+        let is_futile = disposition == Some(Disposition::Requeue)
+            && matches!(denial, Denial::Refused(Refusal::State(EventState::Hold)));
+        let mut error = ApiError::from(denial);
+        if is_futile {
+            FUTILE_REQUEUE.clone_into(&mut error.problem.detail);
+        }
+        error
+    });
+    Ok(respond(outcome?))
 }
 
 pub(crate) fn respond(ActionOutcome { outcome, again }: ActionOutcome) -> Response {

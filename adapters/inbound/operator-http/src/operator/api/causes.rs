@@ -9,14 +9,28 @@ use application_core::operator::ports::Groups;
 use axum::Json;
 use axum::extract::State;
 
-/// Group failed events by failure class, destination and contract
+/// Group failed events by failure class, destination and contract, with the failing payload fields
 #[utoipa::path(get, path = "/internal/operations/messaging/causes", tag = "events",
-    responses((status = OK, description = "The causes", body = Causes)), security(("token" = ["outbox:read"])))]
+    responses((status = OK, description = "The causes", body = CauseList)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn causes(
     State(api): State<Api>,
     Who(who): Who,
-) -> Result<Json<Causes>, ApiError> {
+) -> Result<Json<CauseList>, ApiError> {
     let Groups { groups, more } = api.causes(&who).await?;
-    let causes = groups.into_iter().map(Cause::from).collect();
-    Ok(Json(Causes { causes, more }))
+    let mut causes = Vec::new();
+    for group in groups {
+        let fields = api.failing_fields(&who, &group).await?.into_iter();
+        let fields = fields.map(|one| FieldCause {
+            field: one.field,
+            problem: one.problem.to_owned(),
+            events: one.events,
+        });
+        causes.push(CauseDetails {
+            base: group.into(),
+            extra: CauseFields {
+                fields: fields.collect(),
+            },
+        });
+    }
+    Ok(Json(CauseList { causes, more }))
 }

@@ -130,6 +130,7 @@ fn option_schema(option: &Parameter) -> RefOr<Schema> {
     let (pattern, max_length) = match option.format {
         Format::Destination => ("^[a-z][a-z0-9-]{0,95}$", None),
         Format::Id => ("^[A-Za-z0-9][A-Za-z0-9._:-]{0,127}$", None),
+        Format::Number => ("^[0-9]{1,9}$", None),
         Format::Text => (
             r"^[^\x00-\x1f\x7f-\x9f]*[^\x00-\x20\x7f-\xa0][^\x00-\x1f\x7f-\x9f]*$",
             Some(1_000),

@@ -6,6 +6,7 @@ pub mod bulk;
 pub mod causes;
 pub(crate) mod described;
 pub mod event_actions;
+pub(crate) mod export;
 pub mod findings;
 pub(crate) mod listed;
 pub mod payload;

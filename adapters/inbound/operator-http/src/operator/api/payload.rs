@@ -1,6 +1,6 @@
 //! Reading an event's payload.
 //!
-//! Invariant: this is the only response with a payload, and it must not be cached.
+//! Invariant: a response with a payload must not be cached.
 
 pub use library_operator_api::payload::*;
 

@@ -165,6 +165,10 @@ pub(crate) fn about_bulk(who: &Principal, id: &str, progress: &BulkDetails) -> V
             "Approves sending events that are past their requeue horizon. Inboxes may have forgotten their ids and apply them twice.",
             format!("Sends {items} again, ahead of new events of their aggregates."),
         ),
+        None if progress.extra.to_version.is_some() => (
+            "Approves replacing the selected events with their payloads under the new contract version. Every consumer must handle that version.",
+            format!("Replaces {items}, and releases the events parked behind them in order."),
+        ),
         None => (
             "Approves permanently abandoning the selected items, as requested by another operator.",
             format!(
@@ -188,5 +192,8 @@ pub(crate) fn about_bulk(who: &Principal, id: &str, progress: &BulkDetails) -> V
         path: format!("/bulk/{id}/steps"),
         command: ("countersign bulk", id),
     };
-    steps.actions(who)
+    let export = progress
+        .offers_export()
+        .then(|| super::export::action(who, id));
+    export.into_iter().chain(steps.actions(who)).collect()
 }

@@ -91,7 +91,7 @@ fn decision(
     let compensating = field(
         "compensatingEventId",
         "Replacement event id",
-        "An event in this outbox whose causation_id is this event's id.",
+        "A valid event of the same tenant whose causation_id is this event's id.",
         "--with",
     );
     let (generation, row_version) = seen.split_once('.').unwrap_or_default();

@@ -10,6 +10,7 @@ pub(crate) mod described;
 pub(crate) mod event;
 pub(crate) mod event_actions;
 pub(crate) mod events;
+pub(crate) mod export;
 pub(crate) mod outbox_actions;
 pub(crate) mod overview;
 pub(crate) mod selected;

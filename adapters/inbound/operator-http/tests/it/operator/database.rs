@@ -90,6 +90,13 @@ impl Database {
         connection.execute(AssertSqlSafe(sql)).await.map(drop)
     }
 
+    /// Runs a query that returns one text column, as the database's owner.
+    pub(super) async fn texts(&self, sql: &str) -> Vec<String> {
+        let mut connection = self.owner.connect().await.unwrap();
+        let rows = sqlx::query_scalar(AssertSqlSafe(sql));
+        rows.fetch_all(&mut connection).await.unwrap()
+    }
+
     /// Appends an event and puts it on hold, which makes its version `1.1`.
     pub(super) async fn fail_event(&self, id: &str) {
         let append = format!(

@@ -3,6 +3,7 @@
 mod api;
 mod approval;
 mod bulk;
+mod compensation;
 mod console;
 mod database;
 mod described;

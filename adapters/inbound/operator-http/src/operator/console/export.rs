@@ -1,0 +1,85 @@
+//! The form that downloads a bulk action's events.
+
+use crate::console::action::{Action, missing};
+use crate::console::context::{Context, Form, segment};
+use crate::console::form::{confirmation, label_errors};
+use crate::console::page::{ErrorPage, command, page};
+use application_core::operator::Principal;
+use axum::extract::Path;
+use axum::http::StatusCode;
+use axum::http::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_TYPE};
+use axum::response::{IntoResponse as _, Response};
+use domain_core::permission::Permission;
+use maud::html;
+use serde_json::{Value, json};
+
+/// The file is built in memory, so that a failure never yields a truncated one.
+const MAX_BYTES: usize = 8 << 20;
+
+pub(crate) fn action(who: &Principal, id: &str) -> Action {
+    Action {
+        word: "export",
+        name: "Export events",
+        effect:
+            "Downloads the selected events with their payloads. Each is recorded in the audit log."
+                .to_owned(),
+        unavailable: missing(who, &[Permission::Payload]),
+        destructive: false,
+        approval: false,
+        seen: String::new(),
+        path: format!("/bulk/{}/export", segment(id)),
+        body: json!({}),
+        fields: Vec::new(),
+        command: format!("countersign bulk export {id}"),
+    }
+}
+
+pub(crate) async fn form(
+    context: Context,
+    Path(id): Path<String>,
+    form: Form,
+) -> Result<Response, ErrorPage> {
+    context
+        .get::<Value>(&format!("/bulk/{}", segment(&id)))
+        .await?;
+    let action = action(&context.who, &id);
+    let mut refused = None;
+    if form.sent {
+        match download(&context, &action, &form).await {
+            Ok(response) => return Ok(response),
+            Err(mut error) => {
+                label_errors(&mut error, &action.all_fields());
+                refused = Some(error);
+            }
+        }
+    }
+    let status = refused.as_ref().map_or(200, |error| error.0.status);
+    let status = StatusCode::from_u16(status).unwrap_or_default();
+    let back = format!("/console/bulk/{id}?{}", form.params.reasons());
+    let body = confirmation(&action, &form, refused.as_ref(), &back, &html! {});
+    Ok((status, page(&context, action.name, &body)).into_response())
+}
+
+async fn download(context: &Context, action: &Action, form: &Form) -> Result<Response, ErrorPage> {
+    let (mut request, mut lines) = (action.request(&form.params), String::new());
+    while lines.len() < MAX_BYTES {
+        let mut answer = context.post(&action.path, &form.key, &request).await?;
+        for event in answer["events"].as_array().into_iter().flatten() {
+            lines += &format!("{event}\n");
+        }
+        request["cursor"] = answer["next_cursor"].take();
+        if request["cursor"].is_null() {
+            let headers = [
+                (CONTENT_TYPE, "application/x-ndjson"),
+                (CONTENT_DISPOSITION, "attachment; filename=\"events.jsonl\""),
+                (CACHE_CONTROL, "no-store"),
+            ];
+            return Ok((headers, lines).into_response());
+        }
+    }
+    let body = html! {
+        p.notice role="alert" { "The events exceed the console's limit of 8 MiB, so nothing was downloaded. Export them with this command." }
+        (command(&action.as_command(&form.params)))
+    };
+    Ok(page(context, action.name, &body))
+}

@@ -1,0 +1,327 @@
+//! Recovery from invalid payloads on PostgreSQL, as the operator role and without a relay.
+
+use super::console::{answer, see, signed_in};
+use super::database::{Database, with_database};
+use crate::world::{BASE, ask, order, post};
+use application_core::operator::Principal;
+use application_core::operator::ports::OperatorView as _;
+use axum::http::Request;
+use domain_core::hashing::envelope_sha256;
+use domain_core::permission::Permission;
+use serde_json::{Value, json};
+
+const PREVIEW: &str = "/contracts/shop.order.noted/compensations";
+const COUPON: &str = r#"{ "coupon": "SECRET" }"#;
+
+/// Version 1 rejects `coupon`, and version 2 accepts it as a string. Version 3 has another aggregate type.
+async fn publish(database: &Database) {
+    let publish = r#"
+        SELECT countersign.publish_contract('shop.order.noted', version, 'shop-events', aggregate, true, '7 days', 'INTERNAL', schema)
+          FROM (VALUES (1, 'order', '{"properties":{"note":{}},"additionalProperties":false}'),
+                       (2, 'order', '{"properties":{"coupon":{"type":"string"}}}'),
+                       (3, 'basket', '{}')) AS versions (version, aggregate, schema)"#;
+    database.execute(publish).await.unwrap();
+}
+
+async fn append(database: &Database, id: &str, aggregate: &str, payload: &str, more: &str) {
+    let append = format!(
+        "SELECT countersign.append('shop.order.noted', '{aggregate}', '{payload}'::text, event_id => '{id}'{more})"
+    );
+    database.execute(&append).await.unwrap();
+}
+
+/// Parks the pending events whose ids match a pattern, and fails those that match `failed`, as a relay does.
+async fn park(database: &Database, parked: &str, failed: &str) {
+    let park = format!(
+        "WITH gone AS (
+             DELETE FROM countersign.outbox_waiting w USING countersign.outbox_status e
+              WHERE e.position = w.position AND e.event_id ~ '{parked}' RETURNING e.*
+         ), parked AS (
+             INSERT INTO countersign.outbox_parked SELECT partition_key_text, position, true FROM gone
+         )
+         INSERT INTO countersign.outbox_delivery (position, state, certainty, failure_class, reason, contract_id, destination,
+                                                  tenant_scope, aggregate_id)
+         SELECT position, 'HOLD', 'NOT_ACCEPTED', 'INVALID_PAYLOAD',
+                '/coupon: unexpected property at the top: not declared in the schema', contract_id, 'shop-events',
+                coalesce(head::json ->> 'tenantId', 'system'), head::json #>> '{{aggregate,id}}'
+           FROM gone WHERE event_id ~ '{failed}'"
+    );
+    database.execute(&park).await.unwrap();
+}
+
+async fn act(database: &Database, operator: &str, path: &str, key: &str, members: Value) -> Value {
+    let request = post(&format!("{BASE}{path}"), key, &order(&members));
+    ask(&database.operator(operator), request).await.1
+}
+
+async fn start(database: &Database, bulk: &str) {
+    for (operator, step) in [("bob", "APPROVE"), ("ada", "APPLY")] {
+        let (path, key) = (format!("/bulk/{bulk}/steps"), format!("{bulk}-{step}"));
+        let outcome = act(database, operator, &path, &key, json!({ "step": step })).await;
+        assert_eq!(outcome["step"], step, "{outcome}");
+    }
+}
+
+async fn run(database: &Database, bulk: &str) -> Value {
+    start(database, bulk).await;
+    database.finish_bulk_actions().await;
+    database.read(&format!("/bulk/{bulk}")).await
+}
+
+/// The queued events in order. A replacement is shown as `CAUSE>VERSION:SEQUENCE.INDEX`.
+async fn queue(database: &Database) -> Vec<String> {
+    let queue = "
+        SELECT coalesce((head::json ->> 'causationId') || '>' || payload_version || ':' || (head::json #>> '{aggregate,sequence}')
+                        || '.' || (head::json #>> '{aggregate,eventIndex}'), event_id)
+          FROM countersign.outbox_waiting JOIN countersign.outbox_status USING (position) ORDER BY position";
+    database.texts(queue).await
+}
+
+fn detail(problem: &Value) -> &str {
+    problem["detail"]
+        .as_str()
+        .unwrap_or_else(|| panic!("{problem}"))
+}
+
+#[tokio::test]
+async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
+    with_database(async |database| {
+        publish(database).await;
+        for (id, payload, place) in [
+            ("a-failed", COUPON, "1"),
+            ("a-valid", "{}", "1, event_index => 1"),
+            ("a-parked", COUPON, "2"),
+            ("a-later", "{}", "3"),
+            ("late-failure", COUPON, "4"),
+            ("pending", COUPON, "5"),
+        ] {
+            let more = format!(", tenant_id => 'acme', causation_id => NULL, correlation_id => 'c', sequence => {place}");
+            append(database, id, r#"a"\é"#, payload, &more).await;
+        }
+        append(database, "b-failed", "b", r#"{"coupon": 7}"#, "").await;
+        append(database, "b-parked", "b", "{}", "").await;
+        append(database, "corrupt-failed", "c", COUPON, "").await;
+        append(database, "resent-failed", "d", COUPON, "").await;
+        park(database, "^(a|b|corrupt|resent)-", "-failed$").await;
+        let changes = "UPDATE countersign.outbox_event SET envelope_sha256 = sha256('') WHERE event_id = 'corrupt-failed';
+                       UPDATE countersign.outbox_delivery SET resent_at = now() WHERE aggregate_id = 'd'";
+        database.execute(changes).await.unwrap();
+        act(database, "ada", "/outbox/a-failed/legal-hold", "hold", json!({ "held": true })).await;
+        let envelope = "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event WHERE event_id = 'a-failed'";
+        let original = database.texts(envelope).await;
+
+        for (version, expected) in [
+            ("9", "Version 9 of this contract is not published"),
+            ("1", "under a version below 1"),
+            ("3", "another destination, aggregate type"),
+            ("two", "/toVersion: must be a whole number"),
+        ] {
+            let problem = act(database, "ada", PREVIEW, "k", json!({ "toVersion": version })).await;
+            assert!(problem.to_string().contains(expected), "{problem}");
+        }
+        let skip = json!({ "disposition": "SKIP_WITH_GAP", "events": { "tenants": ["acme"] } });
+        act(database, "ada", "/bulk", "skip", skip).await;
+        let preview = act(database, "ada", PREVIEW, "fix", json!({ "toVersion": "2" })).await;
+        assert_eq!((&preview["matched"], &preview["more"]), (&json!(4), &json!(false)), "{preview}");
+        assert_eq!(
+            preview["excluded"],
+            json!([
+                "1 of the events, because version 2 rejects them too (/coupon is invalid)",
+                "1 of the events, because consumers may already have them",
+                "1 of the events, because their stored envelopes are corrupt",
+            ])
+        );
+        let alone = act(database, "ada", "/bulk/fix/steps", "k", json!({ "step": "APPLY" })).await;
+        assert_eq!(alone["code"], "NO_APPROVAL");
+        let page = see(&database.operator("bob"), "/console/bulk/fix").await;
+        assert!(page.contains("re-appended as version 2") && page.contains("Approves replacing"), "{page}");
+
+        park(database, "^late-", "^late-").await;
+        start(database, "fix").await;
+        let released = "SELECT bulk_id FROM countersign.outbox_bulk WHERE state = 'RUNNING' AND NOT filter::jsonb ? 'republish'";
+        assert_eq!(database.texts(released).await, [""; 0], "release b0d819f4 would process it");
+        database.finish_bulk_actions().await;
+        let bulk = database.read("/bulk/fix").await;
+        assert_eq!((&bulk["state"], &bulk["applied"]), (&json!("DONE"), &json!(4)), "{bulk}");
+        assert_eq!(
+            queue(database).await,
+            ["a-failed>2:1.2", "a-valid", "a-parked>2:2.1", "a-later", "late-failure>2:4.1", "pending>2:5.1"]
+        );
+
+        // The failed event keeps its bytes, and the replacement differs only in its id, version, index and cause.
+        let failed = database.read("/outbox/a-failed").await;
+        let id = failed["compensatingEventId"].as_str().unwrap();
+        assert_eq!(failed["state"], "COMPENSATED");
+        assert_eq!(database.texts(envelope).await, original);
+        let expected = original[0]
+            .replace("a-failed", id)
+            .replace(r#""payloadVersion":1"#, r#""payloadVersion":2"#)
+            .replace(r#""eventIndex":0"#, r#""eventIndex":2"#)
+            .replace(r#""tenantId""#, r#""causationId":"a-failed","tenantId""#);
+        let stored = format!(
+            "SELECT unnest(ARRAY[convert_from(envelope_bytes, 'UTF8'), encode(envelope_sha256, 'hex')]) FROM countersign.outbox_event WHERE event_id = '{id}'"
+        );
+        let hash = envelope_sha256(expected.as_bytes()).to_hex();
+        assert_eq!(database.texts(&stored).await, [expected, hash]);
+        let held = "SELECT event_id FROM countersign.outbox_legal_hold JOIN countersign.outbox_event USING (position) ORDER BY position";
+        assert_eq!(database.texts(held).await, [id, "a-failed"]);
+        assert_eq!(database.audited("compensate").await.len(), 4);
+
+        // The earlier skip selected version 1.1 of the failed event. The replacement now has that version too.
+        let hold = json!({ "disposition": "HOLD", "deliveryGeneration": 1, "rowVersion": 0 });
+        act(database, "ada", &format!("/outbox/{id}/dispositions"), "hold-new", hold).await;
+        let skip = run(database, "skip").await;
+        assert_eq!((&skip["applied"], &skip["refusals"][0]["eventId"]), (&json!(0), &json!("a-failed")), "{skip}");
+        let audit = database.texts("SELECT details FROM countersign.outbox_audit").await;
+        assert!(!audit.concat().contains("SECRET"));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn leaves_erased_events_out_and_repeats_its_ids_after_a_restore() {
+    with_database(async |database| {
+        publish(database).await;
+        for name in ["gone", "erasing", "kept"] {
+            append(database, name, name, COUPON, "").await;
+        }
+        park(database, "", "").await;
+        act(database, "ada", PREVIEW, "fix", json!({ "toVersion": "2" })).await;
+        let changes = "
+            DELETE FROM countersign.outbox_event WHERE event_id = 'gone';
+            INSERT INTO countersign.outbox_erasure (erasure_id, state, aggregate_id, aggregate_sha256, requested_by, reference, approved_by, applied_by)
+            VALUES ('e', 'RUNNING', 'erasing', sha256('erasing'), 'ada', 'INC-1', 'bob', 'ada');
+            CREATE TABLE backup AS SELECT * FROM countersign.outbox_event WHERE event_id = 'kept'";
+        database.execute(changes).await.unwrap();
+        let bulk = run(database, "fix").await;
+        assert_eq!(["applied", "conflicted", "failed"].map(|count| &bulk[count]), [1, 1, 1], "{bulk}");
+        assert!(bulk["refusals"][0]["why"].as_str().unwrap().contains("erasure"), "{bulk}");
+        assert_eq!(database.read("/outbox/erasing").await["state"], "HOLD");
+
+        let replacement = "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event WHERE payload_version = 2";
+        let first = database.texts(replacement).await;
+        let restore = "
+            DELETE FROM countersign.outbox_event WHERE partition_key_text = (SELECT partition_key_text FROM backup);
+            INSERT INTO countersign.outbox_event TABLE backup;
+            INSERT INTO countersign.outbox_waiting SELECT position >> 16 & 7, lane, 1, position FROM backup";
+        database.execute(restore).await.unwrap();
+        assert_eq!(database.texts(replacement).await, [""; 0]);
+        act(database, "ada", PREVIEW, "again", json!({ "toVersion": "2" })).await;
+        run(database, "again").await;
+        assert_eq!((first.len(), database.texts(replacement).await), (1, first));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn rejects_a_futile_requeue_and_an_invalid_or_foreign_compensation() {
+    with_database(async |database| {
+        publish(database).await;
+        append(database, "failed", "a", COUPON, ", tenant_id => 'acme'").await;
+        let cause = ", causation_id => 'failed', tenant_id => 'acme'";
+        append(database, "failed-too", "b", COUPON, cause).await;
+        park(database, "", "").await;
+        append(database, "unchecked", "a", COUPON, cause).await;
+        append(database, "foreign", "a", "{}", &cause.replace("acme", "other")).await;
+        append(database, "tenantless", "a", "{}", ", causation_id => 'failed'").await;
+        append(database, "valid", "a", COUPON, &format!("{cause}, version => 2")).await;
+
+        let (path, requeue) = ("/outbox/failed/dispositions", "REMEDIATE_AND_REQUEUE");
+        let one = json!({ "disposition": requeue, "deliveryGeneration": 1, "rowVersion": 1 });
+        let all = json!({ "disposition": requeue, "events": { "failure": "INVALID_PAYLOAD" } });
+        for (path, request) in [(path, one), ("/bulk", all)] {
+            let problem = act(database, "ada", path, "k", request).await;
+            assert!(detail(&problem).starts_with("A requeue cannot help"), "{problem}");
+        }
+        act(database, "ada", "/bulk", "all", json!({ "disposition": requeue, "events": {} })).await;
+        let bulk = run(database, "all").await;
+        assert_eq!(bulk["failed"], 2, "{bulk}");
+        assert!(bulk["refusals"][0]["why"].as_str().unwrap().starts_with("A requeue cannot help"));
+
+        let compensate = async |with: &str| {
+            let request = json!({
+                "disposition": "COMPENSATE", "deliveryGeneration": 1, "rowVersion": 1, "approval": "CHG-1", "compensatingEventId": with,
+            });
+            act(database, "ada", path, "k", request).await
+        };
+        for with in ["failed-too", "unchecked", "foreign", "tenantless"] {
+            assert_eq!(compensate(with).await["code"], "NO_COMPENSATION", "{with}");
+        }
+        assert_eq!(database.audited("compensate").await, [""; 0]);
+        assert_eq!(compensate("valid").await["state"], "COMPENSATED");
+        // That audit row belongs to another transaction.
+        let unaudited = "SELECT 'shown' FROM countersign.envelopes_to_validate(ARRAY(SELECT position FROM countersign.outbox_event))";
+        assert_eq!(database.texts(unaudited).await, [""; 0]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn exports_every_selected_event_with_an_audit_row() {
+    with_database(async |database| {
+        publish(database).await;
+        let many = format!(
+            "SELECT countersign.append('shop.order.noted', 'a', '{COUPON}'::text, event_id => 'e-' || n) FROM generate_series(1, 201) AS n"
+        );
+        database.execute(&many).await.unwrap();
+        park(database, "", "").await;
+        act(database, "ada", "/bulk", "skip", json!({ "disposition": "SKIP_WITH_GAP", "events": {} })).await;
+
+        let mut reader = Principal::owner("eve".parse().unwrap());
+        reader.permissions.remove(&Permission::Payload);
+        let request = post(&format!("{BASE}/bulk/skip/export"), "k", &order(&json!({})));
+        assert_eq!(ask(&database.principal(reader), request).await.1["code"], "MISSING_PERMISSION");
+        assert_eq!(database.audited("denied").await.len(), 1);
+
+        let console = database.operator("ada");
+        let url = "/console/bulk/skip/export";
+        assert!(see(&console, "/console/bulk/skip").await.contains(url));
+        assert!(see(&console, url).await.contains("countersign bulk export skip"));
+        let file = answer(&console, signed_in(Request::post(url)), "key=k&reference=INC-1&reason=copy").await;
+        assert_eq!(file.headers()["cache-control"], "no-store");
+        let envelopes = file.body().lines().map(|line| {
+            let line: Value = serde_json::from_str(line).unwrap();
+            line["envelope"].as_str().unwrap().to_owned()
+        });
+        let stored = "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event ORDER BY position";
+        assert_eq!(envelopes.collect::<Vec<_>>(), database.texts(stored).await);
+        let audited = database.audited("export_payload").await;
+        assert_eq!((audited.len(), &*audited[200]), (201, r#"ada e-201 {"bulkId":"skip"}"#));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn reports_a_contract_only_when_a_large_share_of_its_events_fails() {
+    with_database(async |database| {
+        publish(database).await;
+        let append = async |name: &str, events: u32| {
+            let append = format!(
+                "SELECT countersign.append('shop.order.noted', 'a' || n, '{{}}'::text, event_id => '{name}-' || n),
+                        countersign.append('shop.order.placed', 'other', '{{}}'::text)
+                   FROM generate_series(1, {events}) AS n"
+            );
+            database.execute(&append).await.unwrap();
+        };
+        let shares = async || {
+            let failing = database.store.failing_contracts().await.unwrap();
+            failing.iter().map(|one| (one.failed, one.events)).collect::<Vec<_>>()
+        };
+        append("sparse", 200).await;
+        park(database, "^sparse-.*0$", "").await;
+        assert_eq!(shares().await, [], "one in ten");
+        append("quiet", 100).await;
+        append("burst", 10).await;
+        park(database, "^burst-.$", "").await;
+        assert_eq!(shares().await, [], "only nine");
+        park(database, "^burst-", "").await;
+        assert_eq!(shares().await, [(10, 10)]);
+        append("fixed", 200).await;
+        assert_eq!(shares().await, [(10, 10)], "they still need an operator");
+
+        let causes = database.read("/causes").await;
+        let fields = json!([{ "field": "/coupon", "problem": "not declared", "events": 30 }]);
+        assert_eq!(causes["causes"][0]["fields"], fields);
+    })
+    .await;
+}

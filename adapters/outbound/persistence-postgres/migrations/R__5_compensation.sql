@@ -1,0 +1,171 @@
+-- Current definitions of the functions that detect a failing contract and replace its invalid events (T9).
+SET LOCAL search_path = countersign, pg_temp;
+
+-- The contracts of which a large share of events has failed. The sample is a contract's last 100 events up to its latest
+-- failed one, so the result stands until operators resolve them. A row has the longest tail of the sample in which at
+-- least ten events, and a quarter, have failed. Events that an operator held do not count.
+CREATE OR REPLACE FUNCTION failing_contracts()
+    RETURNS TABLE (destination text, contract_id text, failure_class text, failed bigint, events bigint)
+    LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+    WITH suspect AS MATERIALIZED (
+        SELECT d.contract_id, min(d.destination) AS destination, max(d.position) AS latest
+          FROM unnest(ARRAY['EXHAUSTED', 'HOLD']) AS wanted (state)
+         CROSS JOIN LATERAL (SELECT * FROM outbox_delivery d WHERE d.state = wanted.state ORDER BY d.position DESC LIMIT 10000) AS d
+         WHERE d.failure_class IS NOT NULL
+         GROUP BY d.contract_id HAVING count(*) >= 10 ORDER BY count(*) DESC LIMIT 10
+    )
+    SELECT s.destination COLLATE "default", s.contract_id COLLATE "default", tail.failure_class, tail.failed, tail.events
+      FROM suspect s
+     CROSS JOIN LATERAL search_events(jsonb_build_object('contract', s.contract_id), s.latest + 1, true, 100, '300 ms') AS sample
+     CROSS JOIN LATERAL (
+            SELECT * FROM (
+                SELECT d.failure_class, row_number() OVER (ORDER BY e.number) AS failed, e.number AS events
+                  FROM unnest(sample.positions) WITH ORDINALITY AS e (position, number) JOIN outbox_delivery d USING (position)
+                 WHERE d.state IN ('EXHAUSTED', 'HOLD') AND d.failure_class IS NOT NULL) AS counted
+             WHERE counted.failed >= 10 AND 4 * counted.failed >= counted.events ORDER BY counted.events DESC LIMIT 1) AS tail
+     ORDER BY 1, 2;
+END $$;
+
+-- A contract's events below `version` that have failed validation, up to `most`, and then those that may fail it once the
+-- relay checks them. `maybe_sent` marks an event that consumers may already have.
+CREATE OR REPLACE FUNCTION compensation_candidates(contract text, version integer, most integer) RETURNS TABLE (
+    event_position bigint, failed boolean, maybe_sent boolean, bytes integer, delivery_generation bigint, row_version bigint
+) LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    SELECT e.position, c.failed, e.lane IS NULL OR d.resent_at IS NOT NULL, octet_length(e.envelope_bytes),
+           coalesce(d.delivery_generation, 1), coalesce(d.row_version, 0)
+      FROM ((SELECT position, true FROM outbox_delivery
+              WHERE state = 'HOLD' AND failure_class = 'INVALID_PAYLOAD' AND contract_id = contract ORDER BY position LIMIT most)
+             UNION ALL
+            (SELECT position, false FROM outbox_parked LIMIT most)
+             UNION ALL
+            (SELECT position, false FROM outbox_waiting LIMIT most)) AS c (position, failed)
+      JOIN outbox_event e USING (position) LEFT JOIN outbox_delivery d USING (position)
+     WHERE e.contract_id = contract AND e.payload_version < version
+       AND (c.failed OR NOT e.vouched AND coalesce(d.state, 'READY') = 'READY')
+     ORDER BY c.failed DESC, e.position
+$$;
+
+-- Returns envelopes for validation, provided that this transaction has just audited a compensation. `envelope` is null
+-- if it does not match its hash.
+CREATE OR REPLACE FUNCTION envelopes_to_validate(positions bigint[])
+    RETURNS TABLE (event_position bigint, payload_version integer, prevalidated boolean, envelope bytea)
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    SELECT e.position, e.payload_version, e.vouched,
+           CASE WHEN e.envelope_sha256 = sha256('ca-skeleton.messaging.envelope.v1\000'::bytea
+                                                || int4send(octet_length(e.envelope_bytes)) || e.envelope_bytes)
+                THEN e.envelope_bytes END
+      FROM outbox_event e
+     WHERE e.position = ANY (positions)
+       AND (SELECT a.act IN ('compensate', 'select_compensation') AND a.xmin = pg_current_xact_id()::xid
+              FROM outbox_audit a ORDER BY a.number DESC LIMIT 1)
+$$;
+
+-- Takes the lock of an append, which comes before the lanes' locks. See `hold_appends`.
+CREATE OR REPLACE FUNCTION join_writers() RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$ SELECT nextval('outbox_position') $$;
+
+-- Whether a production connector forbids updates of events. After a cutover to polling it does until it is removed.
+CREATE OR REPLACE FUNCTION has_cdc_guard() RETURNS boolean LANGUAGE sql STABLE SET search_path FROM CURRENT
+AS $$ SELECT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'outbox_event'::regclass AND tgname = 'cdc_production_guard' AND tgenabled <> 'D') $$;
+
+-- Replaces the unsent event at `place`, an item of a running bulk compensation, with its payload under the new version.
+-- Returns the replacement's id, or why nothing was changed. The caller has locked the lanes and writes the audit row.
+--
+-- Relays of every release, republishing and reconciliation order an aggregate's events by position. The replacement
+-- therefore takes over the position, and the failed event moves to a new one. `created_at` stays with the position,
+-- because `position_at` needs it to ascend.
+CREATE OR REPLACE FUNCTION replace_event(bulk text, place bigint, OUT replacement text, OUT refusal text)
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    hashed   CONSTANT bytea := 'ca-skeleton.messaging.envelope.v1\000';
+    failed   outbox_event;
+    delivery outbox_delivery;
+    target   outbox_contract;
+    header   json;
+    index    bigint;
+    envelope bytea;
+    its_lane integer := (SELECT lane FROM outbox_event_lane WHERE position = place);
+BEGIN
+    -- No erasure can start from here on, because that writes an audit row.
+    LOCK TABLE outbox_audit_turn IN EXCLUSIVE MODE;
+    SELECT * INTO STRICT failed FROM outbox_event WHERE position = place;
+    SELECT * INTO delivery FROM outbox_delivery WHERE position = place;
+    SELECT c.* INTO STRICT target
+      FROM outbox_bulk b JOIN outbox_bulk_item i USING (bulk_id), outbox_contract c
+     WHERE b.bulk_id = bulk AND b.state = 'RUNNING' AND i.position = place
+       AND c.contract_id = failed.contract_id AND c.payload_version = (b.filter::jsonb ->> 'toVersion')::integer;
+    header := head(failed.envelope_bytes);
+    -- A UUID of version 8 that depends only on the failed event. After a restore, a repeated compensation therefore
+    -- produces the same event, and inboxes ignore it.
+    replacement := overlay(overlay(left(encode(sha256('countersign.replacement.v1\000'::bytea || failed.envelope_sha256), 'hex'), 32)
+                                   PLACING '8' FROM 13) PLACING '8' FROM 17)::uuid;
+    SELECT e.aggregate_event_index + 1::bigint INTO index FROM outbox_event e
+     WHERE (e.aggregate_sequence, e.partition_key_text) = (failed.aggregate_sequence, failed.partition_key_text)
+       AND e.aggregate_event_index >= failed.aggregate_event_index
+       AND NOT EXISTS (SELECT FROM outbox_event n WHERE (n.aggregate_sequence, n.partition_key_text, n.aggregate_event_index)
+                                                      = (e.aggregate_sequence, e.partition_key_text, e.aggregate_event_index + 1::bigint))
+     ORDER BY e.aggregate_event_index LIMIT 1;
+    refusal := CASE
+        WHEN failed.lane IS NULL OR delivery.resent_at IS NOT NULL
+          OR NOT EXISTS (SELECT FROM outbox_parked WHERE position = place
+                          UNION ALL SELECT FROM outbox_waiting WHERE lane = its_lane AND position = place)
+            THEN 'consumers may already have the event; skip it, or compensate it with an event of your own'
+        WHEN failed.envelope_sha256 <> sha256(hashed || int4send(octet_length(failed.envelope_bytes)) || failed.envelope_bytes)
+            THEN 'the stored envelope does not match its hash; find out what modified it'
+        -- The erasure would not look at the new position.
+        WHEN EXISTS (SELECT FROM outbox_erasure job WHERE job.state = 'RUNNING' AND erasure_covers(job, header))
+            THEN 'an erasure of the event''s aggregate or tenant is running; if the event remains, preview the compensation again'
+        WHEN has_cdc_guard() THEN 'a CDC connector guards the outbox; run `countersign cdc remove`, then preview the compensation again'
+        WHEN index > 2147483647 OR EXISTS (SELECT FROM outbox_event WHERE event_id = replacement)
+            THEN 'the replacement''s id or event index is not available; compensate the event with an event of your own' END;
+    IF refusal IS NOT NULL THEN
+        replacement := NULL;
+        RETURN;
+    END IF;
+
+    -- The layout of `append`. Members of `header` are inserted as their original JSON text.
+    envelope := convert_to(format('{"envelopeVersion":1,"eventId":"%s","contractId":%s,"payloadVersion":%s,'
+        '"logicalDestination":%s,"aggregate":{"type":%s,"id":%s,"sequence":%s,"eventIndex":%s},'
+        '"occurredAt":%s,"correlationId":%s,"causationId":%s%s',
+        replacement, header -> 'contractId', target.payload_version, header -> 'logicalDestination',
+        header #> '{aggregate,type}', header #> '{aggregate,id}', header #> '{aggregate,sequence}', index,
+        header -> 'occurredAt', header -> 'correlationId', header -> 'eventId', ',"tenantId":' || (header -> 'tenantId')::text), 'UTF8')
+        || substring(failed.envelope_bytes FROM position(',"contentType":'::bytea IN failed.envelope_bytes));
+    UPDATE outbox_event
+       SET event_id = replacement, payload_version = target.payload_version, aggregate_event_index = index, vouched = false,
+           envelope_bytes = envelope, envelope_sha256 = sha256(hashed || int4send(octet_length(envelope)) || envelope),
+           created_by = session_user
+     WHERE position = place;
+    DELETE FROM outbox_delivery WHERE position = place;
+    UPDATE outbox_parked SET blocks = target.ordered WHERE position = place;
+    UPDATE outbox_waiting SET bytes = octet_length(envelope) WHERE lane = its_lane AND position = place;
+
+    failed.position := nextval('outbox_position');
+    failed.created_at := clock_timestamp();
+    INSERT INTO outbox_event VALUES (failed.*);
+    INSERT INTO outbox_delivery (position, delivery_generation, row_version, state, certainty, failure_class, reason,
+                                 contract_id, destination, tenant_scope, aggregate_id)
+    VALUES (failed.position, coalesce(delivery.delivery_generation, 1), coalesce(delivery.row_version, 0) + 1, 'COMPENSATED',
+            delivery.certainty, delivery.failure_class, delivery.reason, failed.contract_id, target.destination,
+            coalesce(header ->> 'tenantId', 'system'), header #>> '{aggregate,id}');
+    INSERT INTO outbox_legal_hold (position, held_at) SELECT failed.position, held_at FROM outbox_legal_hold WHERE position = place;
+    -- Another bulk action selected the failed event, and must not act on its replacement.
+    UPDATE outbox_bulk_item SET position = failed.position
+     WHERE position = place AND bulk_id = ANY (ARRAY(
+            SELECT b.bulk_id FROM outbox_bulk b
+             WHERE b.bulk_id <> bulk AND b.state IN ('PREVIEWED', 'RUNNING', 'PAUSED') AND b.done_to < place));
+    -- A shadow connector captures only inserts, so it cannot prove a replacement.
+    DELETE FROM outbox_cdc_pending
+     WHERE connector = ANY (ARRAY(SELECT id FROM outbox_cdc_connector)) AND position IN (place, failed.position);
+
+    -- Stops a worker from failing the replacement on the basis of an earlier fetch (L6).
+    UPDATE outbox_lane SET revision = revision + 1 WHERE lane = its_lane;
+    PERFORM release_scope(failed.partition_key_text);
+END $$;

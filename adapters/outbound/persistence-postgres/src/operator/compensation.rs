@@ -1,0 +1,317 @@
+//! Validates compensations, and previews the bulk action that replaces invalid events. `R__5_compensation.sql` has the
+//! replacement itself.
+//!
+//! Invariant: payloads and published schemas never change, so an event that was validated at the preview stays valid.
+
+use super::{audit, bulk};
+use crate::columns::Columns;
+use crate::errors::Result;
+use crate::store::Tx;
+use application_core::operator::actions::{Invocation, Rejection};
+use application_core::operator::ports::failures::FailingField;
+use application_core::operator::ports::{ActionContext, Filter, OperatorAction, Refusal, rows};
+use domain_core::envelope::Envelope;
+use domain_core::failure::FailureClass;
+use domain_core::identity::{CommandId, EventId};
+use domain_core::trouble::Disposition;
+use serde_json::{Value, json};
+use shared_contract::json;
+use shared_contract::schema::Schema;
+use sqlx::{FromRow, Row as _};
+use std::collections::{BTreeMap, HashMap};
+use std::time::{Duration, Instant};
+
+/// The most failed events in one preview.
+const MAX_EVENTS: i32 = 200_000;
+/// How long a preview validates. Other operator actions wait meanwhile, and time out after nine seconds.
+const MAX_TIME: Duration = Duration::from_secs(5);
+const PAGE_EVENTS: usize = 1_000;
+const PAGE_BYTES: i64 = 8 << 20;
+
+const CORRUPT: &str = "their stored envelopes are corrupt";
+const MAYBE_SENT: &str = "consumers may already have them";
+const OTHER_ROUTE: &str =
+    "the new version has another destination, aggregate type or tombstone setting";
+
+/// A published version of a contract.
+#[derive(FromRow)]
+struct Version {
+    payload_version: i32,
+    destination: String,
+    aggregate_type: String,
+    tombstone: bool,
+    schema: String,
+}
+
+/// All versions of a contract, with their compiled schemas.
+struct Versions(BTreeMap<i32, (Version, Result<Schema, String>)>);
+
+/// A row of `compensation_candidates`.
+#[derive(FromRow)]
+struct Candidate {
+    event_position: i64,
+    failed: bool,
+    maybe_sent: bool,
+    bytes: i32,
+    delivery_generation: i64,
+    row_version: i64,
+}
+
+/// A row of `envelopes_to_validate`.
+#[derive(FromRow)]
+struct Stored {
+    event_position: i64,
+    payload_version: i32,
+    prevalidated: bool,
+    envelope: Option<Vec<u8>>,
+}
+
+/// The result of validating candidates.
+#[derive(Default)]
+struct Selected<'c> {
+    items: Vec<&'c Candidate>,
+    /// The new version's validation errors, one for each event.
+    invalid: Vec<String>,
+    /// The numbers of the other invalid events that cannot be replaced, by reason.
+    unsuitable: BTreeMap<&'static str, u64>,
+}
+
+/// Whether the relay will accept an event's payload. The transaction must have audited the compensation.
+pub(super) async fn is_valid(tx: &mut Tx, id: &EventId) -> Result<bool> {
+    let find = "SELECT position, contract_id FROM countersign.outbox_status WHERE event_id = $1";
+    let Some(event) = tx.all(sqlx::query(find).bind(id.as_str())).await?.pop() else {
+        return Ok(false);
+    };
+    let versions = Versions::load(tx, event.try_get("contract_id")?).await?;
+    let stored = envelopes(tx, vec![event.try_get("position")?]).await?;
+    Ok(stored.values().any(|event| {
+        let is_accepted =
+            |payload| event.prevalidated || versions.check(event.payload_version, payload).is_ok();
+        event.payload().is_some_and(is_accepted)
+    }))
+}
+
+/// Creates the bulk action `id` from the invalid events that the new version accepts.
+pub(super) async fn preview(
+    tx: &mut Tx,
+    id: &CommandId,
+    context: &ActionContext,
+    action: &Invocation,
+) -> Result<Result<Value, Rejection>> {
+    let number = |name| {
+        action
+            .option(name)
+            .and_then(|text| text.parse::<i32>().ok())
+    };
+    let (contract, target) = (action.subject(), number("toVersion").unwrap_or(0));
+    let versions = Versions::load(tx, contract).await?;
+    if !versions.0.contains_key(&target) {
+        return Ok(Err(Rejection::NotFound(format!(
+            "Version {target} of this contract is not published. Check the name, and run `countersign contracts publish`."
+        ))));
+    }
+    if !tx
+        .all(sqlx::query("SELECT WHERE countersign.has_cdc_guard()"))
+        .await?
+        .is_empty()
+    {
+        let message = "Events cannot be replaced while a production CDC connector exists. Under polling, run `countersign cdc remove` first.";
+        return Ok(Err(Rejection::NotAllowed(message.to_owned())));
+    }
+    let find = sqlx::query("SELECT * FROM countersign.compensation_candidates($1, $2, $3)");
+    let found = tx
+        .all(find.bind(contract).bind(target).bind(MAX_EVENTS))
+        .await?;
+    let candidates = found.iter().map(Candidate::from_row);
+    let candidates = candidates.collect::<sqlx::Result<Vec<_>>>()?;
+    drop(found);
+    if !create(tx, id, contract, target, ["canary", "rate"].map(number)).await? {
+        return Ok(Err(Refusal::Conflict.into()));
+    }
+
+    // The audit row allows reading the payloads. The session's lock comes before the audit log's.
+    let lock = "SELECT FROM countersign.command_session WHERE session = $1 FOR NO KEY UPDATE";
+    tx.all(sqlx::query(lock).bind(OperatorAction::SESSION))
+        .await?;
+    let mut outcome = json!({ "contract": contract, "toVersion": target });
+    let entry = context.entry("select_compensation", id.as_str(), &outcome);
+    audit::write(tx, &entry).await?;
+
+    let (started, mut selected, mut rest) = (Instant::now(), Selected::default(), &candidates[..]);
+    while !rest.is_empty() && started.elapsed() < MAX_TIME {
+        let page;
+        (page, rest) = rest.split_at(page_length(rest.iter().map(|one| one.bytes)));
+        let stored = envelopes(tx, page.iter().map(|one| one.event_position).collect()).await?;
+        for candidate in page {
+            // An event that is absent has just been erased.
+            if let Some(event) = stored.get(&candidate.event_position) {
+                selected.add(candidate, event, &versions, target);
+            }
+        }
+    }
+    let excluded = selected.describe_excluded(&versions, target);
+    if selected.items.is_empty() {
+        return Ok(Err(Rejection::NotAllowed(match excluded.is_empty() {
+            true => format!(
+                "No event of this contract has an invalid payload under a version below {target}. Check `countersign events causes`."
+            ),
+            false => format!("No event can be re-appended: {}.", excluded.join("; ")),
+        })));
+    }
+    let counts = save_items(tx, id, &selected.items).await?;
+    for (member, count) in ["matched", "scopes", "waiting"].into_iter().zip(counts) {
+        outcome[member] = count.into();
+    }
+    let failed = candidates.iter().filter(|one| one.failed).count();
+    outcome["bulkId"] = id.as_str().into();
+    outcome["excluded"] = excluded.into();
+    outcome["more"] = (!rest.is_empty() || i32::try_from(failed) == Ok(MAX_EVENTS)).into();
+    Ok(Ok(outcome))
+}
+
+/// Returns whether the id was free.
+async fn create(
+    tx: &mut Tx,
+    id: &CommandId,
+    contract: &str,
+    target: i32,
+    [canary, rate]: [Option<i32>; 2],
+) -> Result<bool> {
+    let filter = Filter {
+        class: Some(FailureClass::InvalidPayload),
+        contract: contract.parse().ok(),
+        ..Filter::default()
+    };
+    let mut filter = filter.facts();
+    filter["toVersion"] = target.into();
+    // Release b0d819f4 would reject every item. It leaves a bulk action alone if its filter has this member.
+    filter["republish"] = Value::Null;
+    let create = sqlx::query(bulk::CREATE)
+        .bind(id.as_str())
+        .bind(Disposition::Compensate.as_str())
+        .bind(filter.to_string())
+        .bind(i64::from(canary.unwrap_or(0)))
+        .bind(i64::from(rate.unwrap_or(0)));
+    Ok(tx.change(create).await? > 0)
+}
+
+async fn save_items(tx: &mut Tx, id: &CommandId, items: &[&Candidate]) -> Result<[i64; 3]> {
+    let column =
+        |value: fn(&Candidate) -> i64| items.iter().map(|item| value(item)).collect::<Vec<_>>();
+    let insert = "INSERT INTO countersign.outbox_bulk_item (bulk_id, position, delivery_generation, row_version) \
+                  SELECT $1, * FROM unnest($2::bigint[], $3::bigint[], $4::bigint[])";
+    let insert = sqlx::query(insert)
+        .bind(id.as_str())
+        .bind(column(|item| item.event_position))
+        .bind(column(|item| item.delivery_generation))
+        .bind(column(|item| item.row_version));
+    tx.change(insert).await?;
+    let counts = sqlx::query(include_str!("sql/bulk_effect.sql")).bind(id.as_str());
+    Ok(rows::bulk_counts(Columns(&tx.one(counts).await?))?)
+}
+
+/// How many envelopes of these sizes to load at once; at least one.
+fn page_length(sizes: impl Iterator<Item = i32>) -> usize {
+    let mut bytes = 0;
+    let fits = |size: &i32| {
+        let before = bytes;
+        bytes += i64::from(*size);
+        before < PAGE_BYTES
+    };
+    sizes.take(PAGE_EVENTS).take_while(fits).count()
+}
+
+async fn envelopes(tx: &mut Tx, positions: Vec<i64>) -> Result<HashMap<i64, Stored>> {
+    let read = sqlx::query("SELECT * FROM countersign.envelopes_to_validate($1)");
+    let mut stored = HashMap::new();
+    for row in &tx.all(read.bind(positions)).await? {
+        let event = Stored::from_row(row)?;
+        stored.insert(event.event_position, event);
+    }
+    Ok(stored)
+}
+
+impl Stored {
+    /// `None` if the envelope is corrupt.
+    fn payload(&self) -> Option<&str> {
+        let document = str::from_utf8(self.envelope.as_ref()?).ok()?;
+        Some(Envelope::read(document).ok()?.payload)
+    }
+}
+
+impl Versions {
+    async fn load(tx: &mut Tx, contract: &str) -> Result<Self> {
+        let read = "SELECT payload_version, destination, aggregate_type, tombstone, schema \
+                      FROM countersign.outbox_contract WHERE contract_id = $1";
+        let mut versions = BTreeMap::new();
+        for row in &tx.all(sqlx::query(read).bind(contract)).await? {
+            let version = Version::from_row(row)?;
+            let schema = Schema::compile(&version.schema).map_err(|error| error.to_string());
+            versions.insert(version.payload_version, (version, schema));
+        }
+        Ok(Self(versions))
+    }
+
+    /// Validates a payload as the relay does.
+    fn check(&self, version: i32, payload: &str) -> Result<(), String> {
+        let (_, schema) = self.0.get(&version).ok_or("the version is not published")?;
+        let payload = json::read(payload.as_bytes(), json::MAXIMUM_DEPTH);
+        let payload = payload.map_err(|error| error.to_string())?;
+        let checked = schema.as_ref()?.check(&payload);
+        checked.map_err(|findings| findings.to_string())
+    }
+
+    /// What decides an event's ordering key and record.
+    fn route(&self, version: i32) -> Option<(&str, &str, bool)> {
+        let (version, _) = self.0.get(&version)?;
+        Some((
+            &version.destination,
+            &version.aggregate_type,
+            version.tombstone,
+        ))
+    }
+}
+
+impl<'c> Selected<'c> {
+    fn add(&mut self, candidate: &'c Candidate, event: &Stored, versions: &Versions, target: i32) {
+        let own = event.payload_version;
+        let obstacle = match event.payload() {
+            None => CORRUPT,
+            Some(payload) if !candidate.failed && versions.check(own, payload).is_ok() => return,
+            Some(_) if candidate.maybe_sent => MAYBE_SENT,
+            Some(_) if versions.route(own) != versions.route(target) => OTHER_ROUTE,
+            Some(payload) => {
+                match versions.check(target, payload) {
+                    Ok(()) => self.items.push(candidate),
+                    Err(errors) => self.invalid.push(errors),
+                }
+                return;
+            }
+        };
+        *self.unsuitable.entry(obstacle).or_insert(0) += 1;
+    }
+
+    /// One phrase for each reason. It is stored permanently, so it names fields but quotes no validation error.
+    fn describe_excluded(&self, versions: &Versions, target: i32) -> Vec<String> {
+        let mut phrases = Vec::new();
+        if !self.invalid.is_empty() {
+            let schemas: String = versions
+                .0
+                .values()
+                .map(|(version, _)| version.schema.as_str())
+                .collect();
+            let fields = FailingField::tally(self.invalid.iter().map(String::as_str), &schemas);
+            let fields: Vec<_> = fields.iter().map(ToString::to_string).collect();
+            phrases.push(format!(
+                "{} of the events, because version {target} rejects them too ({})",
+                self.invalid.len(),
+                fields.join(", ")
+            ));
+        }
+        let others = self.unsuitable.iter();
+        phrases.extend(
+            others.map(|(reason, events)| format!("{events} of the events, because {reason}")),
+        );
+        phrases
+    }
+}

@@ -1,0 +1,40 @@
+//! Queries that summarize failed events.
+
+use super::view::texts;
+use crate::errors::Result;
+use crate::store::Tx;
+use application_core::operator::ports::failures::{FailingContract, FailingField};
+use application_core::operator::ports::rows::Row as _;
+use domain_core::failure::FailureClass;
+use domain_core::identity::{ContractId, LogicalDestinationId, TenantScope};
+use sqlx::Row as _;
+
+pub(super) async fn contracts(tx: Tx) -> Result<Vec<FailingContract>> {
+    let find = sqlx::query("SELECT * FROM countersign.failing_contracts()");
+    tx.fetch_and_commit(find).await?.each(|row| {
+        Ok(FailingContract {
+            destination: row.id("destination")?,
+            contract: row.id("contract_id")?,
+            class: FailureClass::from_name(row.text("failure_class")?),
+            failed: row.count("failed")?,
+            events: row.count("events")?,
+        })
+    })
+}
+
+pub(super) async fn fields(
+    mut tx: Tx,
+    destination: &LogicalDestinationId,
+    contract: &ContractId,
+    tenants: Option<&[TenantScope]>,
+) -> Result<Vec<FailingField>> {
+    let find = sqlx::query(include_str!("sql/failing_fields.sql"))
+        .bind(destination.as_str())
+        .bind(contract.as_str())
+        .bind(texts(tenants));
+    let found = tx.one(find).await?;
+    tx.commit().await?;
+    let reasons: Vec<String> = found.try_get("reasons")?;
+    let reasons = reasons.iter().map(String::as_str);
+    Ok(FailingField::tally(reasons, found.try_get("schemas")?))
+}

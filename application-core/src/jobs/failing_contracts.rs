@@ -1,0 +1,43 @@
+//! Reports contracts of which a large share of events fails, as after a bad deploy.
+
+use crate::health::{About, Finding};
+use crate::operator::ports::OperatorView;
+use crate::store::StoreError;
+use domain_core::failure::FailureClass;
+use std::collections::BTreeMap;
+
+/// One finding for each destination with a failing contract.
+pub(crate) async fn findings(view: &dyn OperatorView) -> Result<Vec<Finding>, StoreError> {
+    let mut destinations: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    for failing in view.failing_contracts().await? {
+        let (destination, contract) = (&failing.destination, &failing.contract);
+        let class = failing.class.unwrap_or(FailureClass::Unknown);
+        let mut text = format!(
+            "{} of {} recent events of {contract} failed with {class}",
+            failing.failed, failing.events
+        );
+        if class == FailureClass::InvalidPayload
+            && let Some(field) = view
+                .failing_fields(destination, contract, None)
+                .await?
+                .first()
+        {
+            text += &format!(" ({field})");
+        }
+        destinations
+            .entry(failing.destination)
+            .or_default()
+            .push(text);
+    }
+    let findings = destinations.into_iter().map(|(destination, contracts)| Finding {
+        code: "CONTRACT_FAILING",
+        about: About::Destination(destination),
+        stops: &[],
+        text: format!(
+            "{}. They are kept, and block their aggregates. Stop any deploy that caused this, then run \
+             `countersign events causes`",
+            contracts.join("; ")
+        ),
+    });
+    Ok(findings.collect())
+}

@@ -1,0 +1,72 @@
+//! `bulk compensate`: previews the bulk action that re-appends invalid payloads under a newer contract version.
+
+use super::{Descriptor, Format, Parameter};
+use domain_core::permission::Permission;
+use serde_json::Value;
+
+pub(super) static DESCRIPTOR: Descriptor = Descriptor {
+    name: "preview_compensation",
+    permissions: &[Permission::Read, Permission::Dispose, Permission::Destroy],
+    needs_approval: false,
+    route: "/contracts/{contract}/compensations",
+    command: ["bulk", "compensate"],
+    title: "Compensate invalid payloads",
+    summary: "Preview a bulk action that re-appends a contract's invalid payloads, in order, under a newer version. Needs a second operator",
+    subject: Some(Parameter {
+        name: "contract",
+        cli: "CONTRACT",
+        label: "Contract",
+        help: "Contract whose events failed with INVALID_PAYLOAD, such as shop.order.placed",
+        format: Format::Text,
+        required: true,
+    }),
+    options: &[
+        Parameter {
+            name: "toVersion",
+            cli: "--to-version",
+            label: "New version",
+            help: "Published version that accepts the payloads, and that every consumer handles",
+            format: Format::Number,
+            required: true,
+        },
+        Parameter {
+            name: "canary",
+            cli: "--canary",
+            label: "Canary size",
+            help: "Pause after this many events, so that you can check the result",
+            format: Format::Number,
+            required: false,
+        },
+        Parameter {
+            name: "rate",
+            cli: "--rate",
+            label: "Rate limit",
+            help: "Maximum events per second",
+            format: Format::Number,
+            required: false,
+        },
+    ],
+    success,
+};
+
+fn success(contract: &str, outcome: &Value) -> String {
+    let id = outcome["bulkId"].as_str().unwrap_or_default();
+    let mut lines = vec![format!(
+        "{id}  PREVIEWED  events of {contract} to re-append as version {}: {} (aggregates: {}; other events parked behind them: {})",
+        outcome["toVersion"], outcome["matched"], outcome["scopes"], outcome["waiting"]
+    )];
+    let excluded = outcome["excluded"].as_array().into_iter().flatten();
+    lines.extend(excluded.filter_map(|line| Some(format!("Not selected: {}.", line.as_str()?))));
+    if outcome["more"] == true {
+        lines.push(
+            "The preview reached its limit. Repeat it after this bulk action has finished."
+                .to_owned(),
+        );
+    }
+    let flags = "--reference INCIDENT --reason TEXT";
+    lines.push(format!(
+        "Nothing was changed yet. Another operator must approve it: `countersign bulk approve {id} {flags}`\n\
+         Then start it: `countersign bulk apply {id} {flags}`"
+    ));
+    lines.join("\n")
+}

@@ -1,0 +1,133 @@
+//! Summaries of failed events: the contracts that fail, and the payload fields that make them fail.
+//!
+//! Invariant: a field's path has no payload data. It keeps the names that the schema mentions and the name of an
+//! undeclared property. Every other step, such as an array index or the key of a map, is `*`.
+
+use domain_core::failure::FailureClass;
+use domain_core::identity::{ContractId, LogicalDestinationId};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+const UNDECLARED: &str = "not declared";
+const MAX_FIELDS: usize = 10;
+
+/// A contract of which a large share of events has failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FailingContract {
+    /// Its destination.
+    pub destination: LogicalDestinationId,
+    /// Its name.
+    pub contract: ContractId,
+    /// The failure class of the oldest event in the sample.
+    pub class: Option<FailureClass>,
+    /// The failed events in the sample.
+    pub failed: u64,
+    /// The sample's size. It ends with the latest failed event.
+    pub events: u64,
+}
+
+/// A payload field that fails validation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FailingField {
+    /// A JSON Pointer, or `payload` for the whole.
+    pub field: String,
+    /// `not declared`, `missing` or `invalid`.
+    pub problem: &'static str,
+    /// The number of events in which it fails.
+    pub events: u64,
+}
+
+impl FailingField {
+    /// The ten most frequent fields in the validation errors of events. `schemas` is the text of the contract's schemas.
+    pub fn tally<'r>(reasons: impl IntoIterator<Item = &'r str>, schemas: &str) -> Vec<Self> {
+        let mut counts = BTreeMap::new();
+        for reason in reasons {
+            let fields = reason.split("; ").filter_map(|error| parse(error, schemas));
+            let mut fields: BTreeSet<_> = fields.collect();
+            if fields.is_empty() {
+                fields.insert(("payload".to_owned(), "invalid"));
+            }
+            for field in fields {
+                *counts.entry(field).or_insert(0) += 1;
+            }
+        }
+        let fields = counts.into_iter().map(|((field, problem), events)| Self {
+            field,
+            problem,
+            events,
+        });
+        let mut fields: Vec<_> = fields.collect();
+        fields.sort_by_key(|field| Reverse(field.events));
+        fields.truncate(MAX_FIELDS);
+        fields
+    }
+}
+
+impl fmt::Display for FailingField {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} is {}", self.field, self.problem)
+    }
+}
+
+/// Parses `POINTER: RULE`.
+fn parse(error: &str, schemas: &str) -> Option<(String, &'static str)> {
+    let (pointer, rule) = error.strip_prefix('/')?.split_once(": ")?;
+    let problem = if rule.starts_with("unexpected property") {
+        UNDECLARED
+    } else if rule.contains("is a required property") {
+        "missing"
+    } else {
+        "invalid"
+    };
+    let last = pointer.matches('/').count();
+    let steps = pointer.split('/').enumerate().map(|(index, step)| {
+        let shown = schemas.contains(&format!("\"{step}\""))
+            || problem == UNDECLARED && index == last && is_identifier(step);
+        format!("/{}", if shown { step } else { "*" })
+    });
+    Some((steps.collect(), problem))
+}
+
+/// The validator hides other names too, but not in every release.
+fn is_identifier(name: &str) -> bool {
+    let legal = |one: char| one.is_alphanumeric() || "_-$".contains(one);
+    let digits = name.bytes().filter(u8::is_ascii_digit).count();
+    name.len() <= 64 && digits <= 6 && name.chars().all(legal)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_by_field_without_indexes_or_map_keys() {
+        let schema = r#"{"properties":{"total":{},"lines":{"items":{"properties":{"sku":{}}}},"balances":{}}}"#;
+        let coupon = "/coupon: unexpected property at the top: not declared in the schema";
+        let reasons = [
+            &*format!("{coupon}; /lines/0/sku: value is not of type \"string\"; /lines/1/sku: value is too long"),
+            &*format!("{coupon}; /lines/7/sku: value is too long; /tot"),
+            &*format!("{coupon}; /total: \"total\" is a required property"),
+            "/balances/alice: value is not of type \"integer\"",
+            "/ada@example.com: unexpected property at the top: not declared in the schema",
+            "a member appears twice at line 1",
+        ]
+        .map(str::to_owned);
+        let fields = FailingField::tally(reasons.iter().map(String::as_str), schema);
+        let fields: Vec<_> = fields
+            .iter()
+            .map(|field| format!("{} {field}", field.events))
+            .collect();
+        assert_eq!(
+            fields,
+            [
+                "3 /coupon is not declared",
+                "2 /lines/*/sku is invalid",
+                "1 /* is not declared",
+                "1 /balances/* is invalid",
+                "1 /total is missing",
+                "1 payload is invalid",
+            ]
+        );
+    }
+}

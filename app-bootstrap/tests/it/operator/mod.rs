@@ -1,5 +1,6 @@
 //! Operator actions and queries.
 
 pub(crate) mod actions;
+mod bad_deploy;
 mod runbooks;
 mod tokens;

@@ -2,7 +2,9 @@
 
 use crate::service::scene::Scene;
 use application_core::history::ports::erasure::ErasureStepCommand;
-use application_core::operator::{Justification, Operators, Principal};
+use application_core::operator::ports::OperatorAction;
+use application_core::operator::{ActionRequest, Justification, Operators, Principal};
+use domain_core::bulk::BulkStep;
 use domain_core::erasure::ErasureStep;
 use outbound_persistence_postgres::PostgresStore;
 use std::sync::Arc;
@@ -37,4 +39,17 @@ pub async fn approve_erasure(scene: &Scene, id: &str) {
         .step_erasure(&second, &key, why(), &approve)
         .await;
     outcome.unwrap().unwrap();
+}
+
+pub async fn approve_bulk(scene: &Scene, id: &str) {
+    let request = ActionRequest {
+        id: format!("{id}-approve").parse().unwrap(),
+        why: why(),
+        deed: OperatorAction::Bulk {
+            bulk: id.parse().unwrap(),
+            step: BulkStep::Approve,
+        },
+    };
+    let second = Principal::owner("second".parse().unwrap());
+    operators(scene).act(&second, request).await.unwrap();
 }

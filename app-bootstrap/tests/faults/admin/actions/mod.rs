@@ -7,6 +7,7 @@
 
 mod consumers;
 mod database;
+mod deploy;
 mod events;
 mod neighbours;
 mod processes;
@@ -70,6 +71,7 @@ pub(super) const ACTIONS: &[Action] = actions! {
     events::skip, 12, |world| {
         world.is_delivering() && matches!(world.webhooks[0].behaviour(), Behaviour::Reject(_))
     };
+    deploy::bad_deploy, 8, |world| world.is_delivering() && world.processes.len() > 1;
     processes::kill_process, 4, |_| true;
     processes::scale, 4, |_| true;
     processes::stop_consumers, 4, World::is_consuming;

@@ -1,0 +1,52 @@
+//! A deploy whose events fail validation, and their bulk compensation by two running processes.
+
+use crate::admin::application::{Ids, PAYLOAD, PLACED};
+use crate::admin::world::World;
+use crate::scene::eventually;
+use testkit::service::second_operator::approve_bulk;
+
+/// No consumer subscribes to it, but its failed events block the others of their aggregate.
+const NOTED: &str = "shop.order.noted";
+
+/// Appends twelve invalid events, each followed by a valid one that the consumers are owed.
+pub(super) async fn bad_deploy(world: &mut World, _: usize) {
+    let name = world.unique_name("deploy");
+    // A restore may have removed the contract.
+    let deploy = format!(
+        r#"SELECT countersign.publish_contract('{NOTED}', version, 'shop-events', 'order', true, '7 days', 'INTERNAL', schema)
+             FROM (VALUES (1, '{{"required":["note"]}}'), (2, '{{}}')) AS versions (version, schema);
+           INSERT INTO written
+           SELECT countersign.append(contract, '{name}', '{PAYLOAD}', sequence), contract, '{name}', sequence
+             FROM generate_series(1, 24) AS sequence, LATERAL (SELECT (ARRAY['{PLACED}', '{NOTED}'])[1 + sequence % 2]) AS one (contract)"#
+    );
+    world.sql.execute(&deploy).await;
+    for process in &world.processes {
+        world.await_finding(process, "CONTRACT_FAILING").await;
+    }
+
+    world.operate(&format!(
+        "bulk compensate {NOTED} --to-version 2 --key {name}"
+    ));
+    approve_bulk(&world.scene, &name).await;
+    world.operate(&format!("bulk apply {name}"));
+    let replace = format!(
+        "UPDATE written SET event_id = s.event_id FROM countersign.outbox_status s
+          WHERE written.aggregate = '{name}' AND s.head::json ->> 'causationId' = written.event_id"
+    );
+    world.sql.execute(&replace).await;
+    let expected =
+        format!("SELECT event_id FROM written WHERE aggregate = '{name}' ORDER BY sequence");
+    let expected: Vec<String> = world.sql.texts(&expected).await;
+    for id in &expected {
+        world.writers.note(id);
+    }
+
+    let published = eventually("every event is in the topic", async || {
+        let mut ids = world.kafka.event_ids(&world.scene.topic).await;
+        let mut unseen = Ids::from_iter(expected.clone());
+        ids.retain(|id| unseen.remove(id));
+        unseen.is_empty().then_some(ids)
+    })
+    .await;
+    assert_eq!(published, expected);
+}

@@ -1,0 +1,198 @@
+//! A bad deploy, resolved with nothing but `countersign status` and the runbook that it names.
+
+use super::actions::door;
+use crate::history::verify::use_least_privilege;
+use crate::scene::{Scene, eventually};
+use crate::wire::sql;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::process::{Command, Output};
+use testkit::service::billing::Billing;
+
+const RUNBOOK: &str = include_str!("../../../../runbooks/failed-events.md");
+const VALID: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
+const INVALID: &str = r#"{"customer": "Ada", "total": "1", "lines": [], "coupon": "SECRET"}"#;
+
+/// A terminal with the runbook's variables.
+struct Shell<'s> {
+    scene: &'s Scene,
+    /// The server and token of the second operator.
+    second: [(String, String); 2],
+    variables: BTreeMap<&'static str, String>,
+}
+
+impl Shell<'_> {
+    fn output(&self, line: &str) -> Output {
+        let script = format!("countersign() {{ \"$0\" \"$@\"; }}; {line}");
+        let mut shell = Command::new("sh");
+        shell
+            .args(["-c", &script])
+            .arg(testkit::built("countersign"))
+            .current_dir(self.scene.path())
+            .env("DATABASE_URL", &self.scene.url)
+            .env("INCIDENT", "INC-1")
+            .envs(&self.variables);
+        if line.ends_with("# the second operator") {
+            shell.envs(self.second.clone());
+        }
+        shell.output().unwrap()
+    }
+
+    /// Runs the commands of a section, and returns what they printed.
+    fn follow(&mut self, heading: &str) -> String {
+        let mut printed = String::new();
+        for line in commands(heading) {
+            let output = self.output(line);
+            let text = String::from_utf8(output.stdout.clone()).unwrap();
+            println!("$ {line}\n{text}");
+            let expected = if line.contains("skip --all") { 10 } else { 0 };
+            assert_eq!(output.status.code(), Some(expected), "{line}: {output:?}");
+            if let Some((id, _)) = text.split_once("  PREVIEWED") {
+                self.variables.insert("BULK", id.to_owned());
+            }
+            printed += &text;
+        }
+        printed
+    }
+
+    async fn verify_recovery(&self) {
+        for line in commands("Verify recovery") {
+            eventually(line, async || {
+                self.output(line).status.success().then_some(())
+            })
+            .await;
+        }
+        assert_eq!(self.scene.run(&["events", "list"]), "");
+    }
+}
+
+fn commands(heading: &str) -> Vec<&'static str> {
+    let (_, section) = RUNBOOK.split_once(&format!("\n## {heading}\n")).unwrap();
+    let lines = section.lines().take_while(|line| !line.starts_with("## "));
+    let commands: Vec<_> = lines
+        .filter(|line| line.starts_with("countersign "))
+        .collect();
+    assert!(!commands.is_empty(), "{heading}");
+    commands
+}
+
+/// Appends one event to each of 25 aggregates.
+async fn append(scene: &Scene, sequence: u32, payload: &str) {
+    let append = format!(
+        "SELECT countersign.append('shop.order.placed', 'order-' || n, '{payload}', {sequence}, event_id => 'e-{sequence}-' || n)
+           FROM generate_series(1, 25) AS n"
+    );
+    sql(scene, &append).await;
+}
+
+/// Waits until `status` reports the deploy, and returns that problem.
+async fn paged(scene: &Scene, failed: u64) -> Value {
+    eventually("status reports the failing contract", async || {
+        let output = scene.output(&["status", "--json"]);
+        let status: Value = serde_json::from_slice(&output.stdout).unwrap();
+        let mut problems = status["problems"].as_array()?.iter();
+        let problem = problems.find(|one| one["code"] == "CONTRACT_FAILING")?;
+        assert!(!output.status.success());
+        (status["destinations"][0]["failed"] == failed).then(|| problem.clone())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
+    let scene = Scene::ready().await;
+    use_least_privilege(&scene).await;
+    let billing = Billing::subscribe(&scene, "").await;
+    let relay = scene.serve_fast();
+    let mut shell = Shell {
+        scene: &scene,
+        second: door(&relay).await,
+        variables: BTreeMap::new(),
+    };
+    // During the rollout, old and new instances take turns.
+    for (sequence, payload) in (1..).zip([VALID, INVALID, VALID, INVALID, VALID]) {
+        append(&scene, sequence, payload).await;
+    }
+    billing.receives(25).await;
+
+    let problem = paged(&scene, 50).await;
+    assert_eq!(problem["runbook"], "runbooks/CONTRACT_FAILING.md");
+    let causes = shell.output(problem["next"][0]["command"].as_str().unwrap());
+    let causes = String::from_utf8(causes.stdout).unwrap();
+    assert!(
+        causes.contains("/coupon is not declared in 50 events"),
+        "{causes}"
+    );
+    let mut words = causes.split_whitespace();
+    let contract = words.find(|word| word.starts_with("shop.")).unwrap();
+    let requeue = shell.output("countersign events requeue e-2-1 --reference INC-1 --reason hope");
+    let refusal = String::from_utf8(requeue.stderr).unwrap();
+    assert!(
+        !requeue.status.success() && refusal.contains("cannot help"),
+        "{refusal}"
+    );
+
+    // The owning team's part: a schema with the field that the cause names.
+    let file = format!("messaging/contracts/{contract}.v1.schema.json");
+    let schema = std::fs::read(scene.path().join(file)).unwrap();
+    let mut schema: Value = serde_json::from_slice(&schema).unwrap();
+    schema["properties"]["coupon"] = json!({ "type": "string" });
+    std::fs::write(scene.path().join("v2.json"), schema.to_string()).unwrap();
+    let known = [
+        ("SCHEMA", "v2.json"),
+        ("CONTRACT", contract),
+        ("VERSION", "2"),
+    ];
+    shell
+        .variables
+        .extend(known.map(|(name, value)| (name, value.to_owned())));
+    let printed = shell.follow("CONTRACT_FAILING");
+    assert!(printed.contains("50 compensated, 0 changed since the preview, 0 rejected"));
+    assert!(!(printed + &problem.to_string() + &relay.log()).contains("SECRET"));
+
+    billing.receives(125).await;
+    billing.assert_order();
+    shell.verify_recovery().await;
+    // A republish sends an aggregate by position, so it keeps the order too.
+    let republish = "countersign events republish --aggregate order-1 --no-input --reference INC-1 --reason check";
+    assert!(shell.output(republish).status.success());
+    let mut records = scene.records(130).await;
+    records.retain(|record| record["aggregate"]["id"] == "order-1");
+    let sent: Vec<_> = records.iter().map(summary).collect();
+    let once = [
+        "1.0 v1",
+        "2.1 v2 e-2-1 SECRET",
+        "3.0 v1",
+        "4.1 v2 e-4-1 SECRET",
+        "5.0 v1",
+    ];
+    assert_eq!(sent, [once, once].concat());
+    let verified = shell.output("countersign outbox verify --destination shop-events");
+    assert!(verified.status.success(), "{verified:?}");
+
+    // The next deploy's payloads are wrong, so its events are exported and skipped.
+    append(&scene, 6, "{}").await;
+    append(&scene, 7, VALID).await;
+    paged(&scene, 25).await;
+    shell.follow("Discard invalid events");
+    let exported = std::fs::read_to_string(scene.path().join("events.jsonl")).unwrap();
+    assert_eq!(
+        exported
+            .lines()
+            .filter(|line| line.contains(r#"\"eventId\":\"e-6-"#))
+            .count(),
+        25
+    );
+    billing.receives(150).await;
+    shell.verify_recovery().await;
+}
+
+/// A record's sequence, event index, version, cause and coupon.
+fn summary(record: &Value) -> String {
+    let (place, version) = (&record["aggregate"], &record["payloadVersion"]);
+    let mut text = format!("{}.{} v{version}", place["sequence"], place["eventIndex"]);
+    for more in [&record["causationId"], &record["payload"]["coupon"]] {
+        text.extend(more.as_str().map(|more| format!(" {more}")));
+    }
+    text
+}

@@ -125,7 +125,11 @@ need_postgres "${COUNTERSIGN_TEST_POSTGRES_VERSION:-16}"
 need_postgres 15
 for extra in "$@"; do
     case $extra in
-        console) need chromium has chromium ;;
+        console)
+            need chromium has chromium
+            need curl has curl
+            need jq has jq
+            ;;
         auditable | deny) ;; # Installed below, once there is a compiler.
         deployment) need systemd has systemd-analyze ;;
         dist) need binutils has readelf ;;

@@ -8,9 +8,10 @@ use super::values::{Validation, Values};
 use application_core::operator::{Reach, Role};
 use domain_core::identity::{LogicalDestinationId, TenantId, TenantScope};
 use domain_core::permission::Permission;
-use inbound_operator_http::{Authenticator, Issuer, KeySource, SignIn};
+use inbound_operator_http::{Authenticator, Issuer, KeySource, SignIn, SsoClient};
 use std::net::SocketAddr;
 use std::path::Path;
+use url::Url;
 
 /// The settings of the operator API and console.
 #[derive(Debug, Clone)]
@@ -68,6 +69,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         }
     }
     check_sign_in(validation);
+    check_sso(validation);
     for (role, permissions) in values.each(keys::ROLE_PERMISSIONS) {
         if permissions
             .iter()
@@ -106,7 +108,11 @@ pub(super) fn check(validation: &mut Validation<'_>) {
 
 fn check_sign_in(validation: &mut Validation<'_>) {
     let values = validation.values;
-    for key in [keys::OPERATORS_NAME_CLAIM, keys::OPERATORS_TOKEN_HEADER] {
+    for key in [
+        keys::OPERATORS_NAME_CLAIM,
+        keys::OPERATORS_TOKEN_HEADER,
+        keys::OPERATORS_SSO_CLIENT_ID,
+    ] {
         if values.is_written(key) && !values.is_written(keys::OPERATORS_ISSUER) {
             validation.reject(
                 key,
@@ -129,13 +135,69 @@ fn check_sign_in(validation: &mut Validation<'_>) {
     }
 }
 
+fn check_sso(validation: &mut Validation<'_>) {
+    let values = validation.values;
+    if values.written_in("operators.sso").next().is_none() {
+        return;
+    }
+    for key in [
+        keys::OPERATORS_SSO_CLIENT_ID,
+        keys::OPERATORS_SSO_REDIRECT_URL,
+    ] {
+        if !values.is_written(key) {
+            validation.reject(key, "missing; single sign-on requires it");
+        }
+    }
+    let plain_http = !validation.is_production();
+    let parse = |text: &str| {
+        let url = Url::parse(text).ok()?;
+        let is_local = matches!(url.host_str()?, "localhost" | "127.0.0.1" | "[::1]");
+        let is_private =
+            url.scheme() == "https" || (url.scheme() == "http" && plain_http && is_local);
+        (is_private && url.query().is_none() && url.fragment().is_none()).then_some(url)
+    };
+    if values
+        .find(keys::OPERATORS_ISSUER)
+        .is_some_and(|issuer| parse(issuer).is_none())
+    {
+        validation.reject(
+            keys::OPERATORS_ISSUER,
+            "must be an https URL for single sign-on (in development, also http on localhost)",
+        );
+    }
+    if let Some(text) = values.find(keys::OPERATORS_SSO_REDIRECT_URL)
+        && parse(text).is_none_or(|url| url.path() != "/console/callback")
+    {
+        validation.reject(
+            keys::OPERATORS_SSO_REDIRECT_URL,
+            "must have the form \"https://HOST/console/callback\" (in development, also http on localhost)",
+        );
+    }
+}
+
 impl Profile {
+    fn sso_client(&self) -> Option<SsoClient> {
+        let secret = self.find(keys::OPERATORS_SSO_CLIENT_SECRET).cloned();
+        Some(SsoClient {
+            id: self.find(keys::OPERATORS_SSO_CLIENT_ID)?.to_owned(),
+            secret: secret.map(|secret| {
+                Box::new(move || secret.read().map_err(|error| error.to_string())) as _
+            }),
+            redirect_url: Url::parse(self.find(keys::OPERATORS_SSO_REDIRECT_URL)?).ok()?,
+            scopes: self
+                .find(keys::OPERATORS_SSO_SCOPES)
+                .unwrap_or_default()
+                .to_vec(),
+        })
+    }
+
     /// Verifies operators' tokens. `None` without an issuer.
     pub(crate) fn authenticator(&self) -> Option<Authenticator> {
         let issuer = self.operators.as_ref()?.issuer.clone()?;
         let sign_in = SignIn {
             name_claim: self.find(keys::OPERATORS_NAME_CLAIM).map(str::to_owned),
             token_header: self.find(keys::OPERATORS_TOKEN_HEADER).map(str::to_owned),
+            sso: self.sso_client(),
         };
         Some(Authenticator::with_sign_in(issuer, sign_in))
     }

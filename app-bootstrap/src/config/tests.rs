@@ -296,6 +296,36 @@ permissions = ["outbox:audit"]
 }
 
 #[test]
+fn single_sign_on_needs_an_issuer_a_client_and_an_https_callback() {
+    let profile = format!(
+        "{DOZEN}[operators]\nlisten = '127.0.0.1:1'\nissuer = 'https://id.test'\nkeys = 'keys.json'\n\
+         token-header = 'X-Token'\nsso.client-id = 'console'\nsso.redirect-url = 'https://ops.test/console/callback'\n"
+    );
+    assert!(read(&profile).unwrap().authenticator().is_some());
+    for (from, to, key) in [
+        ("https://id.test", "id.test", "issuer"),
+        ("https://ops.test", "http://localhost", "sso.redirect-url"),
+        ("/console/callback", "/console", "sso.redirect-url"),
+        (
+            "/console/callback",
+            "/console/callback?a",
+            "sso.redirect-url",
+        ),
+        ("sso.client-id = 'console'", "", "sso.client-id"),
+        (
+            "token-header = 'X-Token'",
+            "sso.client-secret = 'literal'",
+            "sso.client-secret",
+        ),
+        ("X-Token", "X-Token:", "token-header"),
+    ] {
+        let found = wrong(&profile.replace(from, to));
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert_eq!(found[0].1, format!("operators.{key}"));
+    }
+}
+
+#[test]
 fn the_page_lists_the_keys_as_they_are() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/configuration.md");
     let text = std::fs::read_to_string(&page).unwrap();

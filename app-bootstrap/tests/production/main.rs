@@ -10,6 +10,7 @@ mod logins;
 mod principals;
 mod proxy;
 mod services;
+mod sso;
 mod topics;
 
 use testkit::authority;

@@ -2,12 +2,22 @@
 import assert from "node:assert/strict";
 import { mkdirSync, readFileSync } from "node:fs";
 import { createRequire } from "node:module";
+import { setTimeout as pause } from "node:timers/promises";
 import { chromium } from "playwright-core";
 
 const axe = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
 
 /** The directory for screenshots. */
 const pictures = new URL("../../../../target/console/", import.meta.url).pathname;
+
+/** Polls until `look` returns something. */
+export async function eventually(what, look) {
+  for (const end = Date.now() + 60_000; Date.now() < end; await pause(300)) {
+    const found = await look();
+    if (found) return found;
+  }
+  throw new Error(`not within a minute: ${what}`);
+}
 
 export function launch() {
   mkdirSync(pictures, { recursive: true });

@@ -7,8 +7,10 @@ import { createServer } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { json } from "node:stream/consumers";
-import { setTimeout as pause } from "node:timers/promises";
 import { promisify } from "node:util";
+import { eventually } from "./browser.mjs";
+
+export { eventually };
 
 const server = process.env.COUNTERSIGN_TEST_POSTGRES_URL;
 const name = `console_${process.pid}`;
@@ -26,15 +28,6 @@ export const topics = (...words) =>
     "-Xmx128m", "-XX:TieredStopAtLevel=1", "-cp", process.env.COUNTERSIGN_TEST_KAFKA_CLASSPATH, "org.apache.kafka.tools.TopicCommand",
     "--bootstrap-server", process.env.COUNTERSIGN_TEST_KAFKA_BOOTSTRAP, ...words,
   ]);
-
-/** Looks again and again until there is something. */
-export async function eventually(what, look) {
-  for (const end = Date.now() + 60_000; Date.now() < end; await pause(300)) {
-    const found = await look();
-    if (found) return found;
-  }
-  throw new Error(`not within a minute: ${what}`);
-}
 
 /** Appends an order's event and returns its id. */
 export const appendPayload = (order, payload) =>

@@ -26,9 +26,9 @@ pub use application_core::advice;
 pub use caller::Caller;
 pub use client::{fetch, sockets};
 pub use deprecated::root::*;
-#[doc(hidden)]
-pub use identity::SignIn;
 pub use identity::{Authenticator, Issuer, KeySource};
+#[doc(hidden)]
+pub use identity::{SignIn, SsoClient};
 pub use library_operator_api::CallError;
 pub use listener::OperatorServer;
 #[doc(hidden)]

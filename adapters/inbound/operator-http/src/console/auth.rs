@@ -9,14 +9,14 @@ use super::context::{Forwarded, Params};
 use super::cookies;
 use super::page::{self, ErrorPage};
 use crate::guard::{BODY_BYTES, Guard, SITE, is_same_origin, read_body};
-use crate::identity::Reason;
+use crate::identity::{Reason, Sso};
 use application_core::operator::Principal;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
 };
-use axum::http::{HeaderMap, HeaderValue, Method, Uri};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use std::sync::Arc;
@@ -58,7 +58,7 @@ pub(crate) async fn enter(
     let Some(token) = forwarded.or_else(|| cookies::token(request.headers())) else {
         return match request.headers().get(SITE) {
             // A link from a chat or an alert: `SameSite=Strict` withholds the cookie until the page reloads itself.
-            Some(site) if site == "cross-site" => page::again(),
+            Some(site) if site == "cross-site" => page::redirect(""),
             _ => sign_in_page(&guard, &wanted(request).await, None),
         };
     };
@@ -78,12 +78,21 @@ pub(crate) async fn enter(
             );
             ErrorPage::new(403, &detail).into_response()
         }
+        // The provider usually still has a session, so this needs no click. A submitted form gets the sign-in page,
+        // which shows that it was not applied.
+        Err(Reason::Expired)
+            if request.method() == Method::GET && guard.authenticator.sso().is_some() =>
+        {
+            let renew = page::redirect(&page::sso_url(&request.uri().to_string()));
+            (StatusCode::UNAUTHORIZED, renew).into_response()
+        }
         Err(reason) => sign_in_page(&guard, &wanted(request).await, Some(reason)),
     }
 }
 
-pub(super) fn sign_in_page(_: &Guard, to: &str, rejected: Option<Reason>) -> Response {
-    page::sign_in(to, rejected.map(Reason::advice))
+pub(super) fn sign_in_page(guard: &Guard, to: &str, rejected: Option<Reason>) -> Response {
+    let sso = guard.authenticator.sso().is_some();
+    page::sign_in(to, rejected.map(Reason::advice), sso)
 }
 
 /// The requested URL, with any submitted form fields in its query.
@@ -132,7 +141,8 @@ pub(crate) async fn link(State(guard): State<Arc<Guard>>, params: Params) -> Res
 /// Stores a verified token, and redirects to `to` if that is a console page.
 pub(super) fn signed_in(guard: &Guard, token: &str, to: &str) -> Response {
     // A development process uses plain HTTP, over which some browsers do not send a `Secure` cookie.
-    let secure = !guard.authenticator.is_for_development();
+    let secure = !guard.authenticator.is_for_development()
+        && guard.authenticator.sso().is_none_or(Sso::is_https);
     let to = to
         .parse::<Uri>()
         .ok()

@@ -13,6 +13,7 @@ pub(crate) mod page;
 mod runbook_page;
 pub(crate) mod runbooks;
 pub(crate) mod search;
+mod sso;
 pub(crate) mod table;
 pub(crate) mod words;
 
@@ -78,6 +79,8 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>) -> Router {
         .layer(from_fn_with_state(guard.clone(), auth::enter));
     let open = Router::new()
         .route("/console/sign-in", get(auth::link).post(auth::sign_in))
+        .route("/console/sso", get(sso::begin))
+        .route("/console/callback", get(sso::callback))
         .route("/console/sign-out", post(auth::sign_out))
         .route("/console/runbooks", get(runbook_page::show))
         .route("/console/runbooks/{name}", get(runbook_page::show))

@@ -1,6 +1,6 @@
 //! The page layout, error pages, and the formatting of times and numbers.
 
-use super::context::Context;
+use super::context::{Context, url};
 use super::words::label;
 use super::{navigation, runbooks};
 use crate::api::ApiError;
@@ -83,7 +83,18 @@ fn frame(title: &str, body: &Markup) -> Markup {
 }
 
 /// The sign-in page. It redirects to `to` afterwards.
-pub(crate) fn sign_in(to: &str, problem: Option<&str>) -> Response {
+pub(crate) fn sign_in(to: &str, problem: Option<&str>, sso: bool) -> Response {
+    let token_form = html! {
+        form.sheet method="post" action="/console/sign-in" {
+            input type="hidden" name="to" value=(to);
+            label for="token" { "Bearer token" }
+            p #token-hint { "The token that API clients send as " code { "Authorization: Bearer" }
+                ". Get one from your identity provider, as " code { "docs/guides/single-sign-on.md" }
+                " describes. In development, " code { "countersign serve" } " prints one at startup." }
+            input #token type="password" name="token" required autocomplete="off" aria-describedby="token-hint" autofocus[!sso];
+            div.row { button { "Sign in" } }
+        }
+    };
     let frame = frame(
         "Sign in",
         &html! {
@@ -91,15 +102,10 @@ pub(crate) fn sign_in(to: &str, problem: Option<&str>) -> Response {
                 p.brand { img src="/console/icon.svg" alt="" width="28" height="28"; "Countersign" }
                 h1 { "Sign in" }
                 @if let Some(problem) = problem { p.refused role="alert" { (problem) } }
-                form.sheet method="post" action="/console/sign-in" {
-                    input type="hidden" name="to" value=(to);
-                    label for="token" { "Bearer token" }
-                    p #token-hint { "The token that API clients send as " code { "Authorization: Bearer" }
-                        ". Get one from your identity provider, as " code { "docs/guides/single-sign-on.md" }
-                        " describes. In development, " code { "countersign serve" } " prints one at startup." }
-                    input #token type="password" name="token" required autocomplete="off" aria-describedby="token-hint" autofocus;
-                    div.row { button { "Sign in" } }
-                }
+                @if sso {
+                    p.subject { a.button href=(sso_url(to)) { "Continue with single sign-on" } }
+                    details.filter { summary { "Use a token instead" } (token_form) }
+                } @else { (token_form) }
                 p.fine { "Cannot sign in? " (runbooks::link("NO_TOKEN")) }
             }
         },
@@ -107,13 +113,19 @@ pub(crate) fn sign_in(to: &str, problem: Option<&str>) -> Response {
     (StatusCode::UNAUTHORIZED, Html(frame.into_string())).into_response()
 }
 
-/// A page that reloads itself.
-pub(crate) fn again() -> Response {
+/// The URL that begins single sign-on, and returns to `to`.
+pub(crate) fn sso_url(to: &str) -> String {
+    url("/console/sso", &[("to", to)])
+}
+
+/// A page that opens `to`, or reloads itself if that is empty. Unlike an HTTP redirect it starts a new same-site
+/// navigation, to which the policy's `form-action` does not apply.
+pub(crate) fn redirect(to: &str) -> Response {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
-            head { title { "Countersign" } meta http-equiv="refresh" content="0"; }
-            body { a href="" { "Continue" } }
+            head { title { "Countersign" } meta http-equiv="refresh" content={ "0" @if !to.is_empty() { "; url=" (to) } }; }
+            body { a href=(to) { "Continue" } }
         }
     };
     Html(page.into_string()).into_response()

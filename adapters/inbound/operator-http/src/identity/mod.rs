@@ -5,11 +5,14 @@
 mod keys;
 mod rejection;
 mod signature;
+mod sso;
 #[cfg(test)]
 mod tests;
 
 pub use keys::KeySource;
 pub(crate) use rejection::{Reason, Rejection, RejectionLog};
+pub use sso::SsoClient;
+pub(crate) use sso::{Attempt, Sso};
 
 use application_core::operator::{Principal, Role};
 use axum::http::HeaderName;
@@ -57,6 +60,8 @@ pub struct SignIn {
     pub name_claim: Option<String>,
     /// The header in which an SSO proxy forwards the token.
     pub token_header: Option<String>,
+    /// The client with which the console signs operators in at the issuer.
+    pub sso: Option<SsoClient>,
 }
 
 /// Maps a bearer token to a principal.
@@ -75,6 +80,7 @@ pub struct Tokens {
     keys: Keys,
     name_claim: String,
     token_header: Option<HeaderName>,
+    sso: Option<Sso>,
 }
 
 impl Authenticator {
@@ -91,6 +97,9 @@ impl Authenticator {
             keys: Keys::new(issuer.keys.clone()),
             name_claim: sign_in.name_claim.unwrap_or_else(|| "sub".to_owned()),
             token_header: sign_in.token_header.and_then(|name| name.parse().ok()),
+            sso: sign_in
+                .sso
+                .map(|client| Sso::new(issuer.name.clone(), client)),
             issuer,
         })
     }
@@ -101,7 +110,40 @@ impl Authenticator {
         let Self::Tokens(tokens) = self else {
             return Vec::new();
         };
-        vec![("operators.keys", tokens.keys.check().await)]
+        let mut results = vec![("operators.keys", tokens.keys.check().await)];
+        if let Some(sso) = &tokens.sso {
+            results.push(("operators.sso", sso.check().await));
+        }
+        results
+    }
+
+    /// Single sign-on, if it is configured.
+    pub(crate) fn sso(&self) -> Option<&Sso> {
+        match self {
+            Self::Tokens(tokens) => tokens.sso.as_ref(),
+            Self::OneTime(..) => None,
+        }
+    }
+
+    /// Exchanges an authorization code for an ID token that belongs to this attempt and grants a role.
+    pub(crate) async fn finish_sso(
+        &self,
+        code: &str,
+        attempt: &Attempt,
+    ) -> Result<String, Rejection> {
+        let failed = |detail: &str| Reason::SsoFailed.because(detail);
+        let (Self::Tokens(tokens), Some(sso)) = (self, self.sso()) else {
+            return Err(failed("operators.sso is not configured in this process"));
+        };
+        let token = sso
+            .exchange(code, attempt)
+            .await
+            .map_err(|error| failed(&error))?;
+        let claims = tokens.claims(&token, &[&sso.client.id]).await?;
+        if claims.get("nonce").and_then(Value::as_str) != Some(attempt.state.as_str()) {
+            return Err(failed("the ID token's `nonce` is not that of this sign-in"));
+        }
+        tokens.principal(&claims, true).map(|_| token)
     }
 
     /// The header in which an SSO proxy forwards the token.
@@ -143,14 +185,18 @@ impl Authenticator {
             }
             Self::OneTime(..) => Err(Reason::Malformed
                 .because("it is not the token that this process printed at startup")),
-            Self::Tokens(tokens) => tokens.principal(&tokens.claims(token).await?, needs_role),
+            Self::Tokens(tokens) => {
+                let mut audiences = vec![tokens.issuer.audience.as_str()];
+                audiences.extend(tokens.sso.as_ref().map(|sso| sso.client.id.as_str()));
+                tokens.principal(&tokens.claims(token, &audiences).await?, needs_role)
+            }
         }
     }
 }
 
 impl Tokens {
     /// The claims of a token whose signature, issuer, audience and lifetime are valid.
-    async fn claims(&self, token: &str) -> Result<Claims, Rejection> {
+    async fn claims(&self, token: &str, audiences: &[&str]) -> Result<Claims, Rejection> {
         if token.len() > TOKEN_BYTES {
             return Err(Reason::TooLong.because(format!(
                 "the token has {} bytes and the limit is {TOKEN_BYTES}; have the issuer include fewer claims",
@@ -195,10 +241,9 @@ impl Tokens {
         if !signature::algorithms(&key).contains(&algorithm) {
             return Err(bad_signature());
         }
-        let audiences = [&self.issuer.audience];
         let mut rules = Validation::new(algorithm);
         rules.set_issuer(&[&self.issuer.name]);
-        rules.set_audience(&audiences);
+        rules.set_audience(audiences);
         rules.set_required_spec_claims(&["iss", "aud", "exp"]);
         rules.validate_nbf = true;
         // Leeway is for `nbf` alone: the second takes it back for `exp`.

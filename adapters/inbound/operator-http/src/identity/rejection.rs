@@ -26,6 +26,8 @@ pub(crate) enum Reason {
     InvalidSubject,
     MissingRoles,
     CrossOrigin,
+    SsoFailed,
+    SsoStale,
 }
 
 #[derive(Debug)]
@@ -58,6 +60,8 @@ impl Reason {
             Self::InvalidSubject => "invalid_subject",
             Self::MissingRoles => "missing_roles",
             Self::CrossOrigin => "cross_origin",
+            Self::SsoFailed => "sso_failed",
+            Self::SsoStale => "sso_stale",
         }
     }
 
@@ -70,6 +74,12 @@ impl Reason {
             }
             Self::TooLong => {
                 "The token exceeds the limit of 32 KiB. Configure your identity provider to include fewer claims."
+            }
+            Self::SsoFailed => {
+                "The identity provider is unavailable or refused the sign-in. The server's log gives the reason under the code NO_TOKEN."
+            }
+            Self::SsoStale => {
+                "This sign-in has expired, or began in another browser. Sign in again."
             }
             _ => {
                 "The token is not valid here. The server's log gives the reason under the code NO_TOKEN."

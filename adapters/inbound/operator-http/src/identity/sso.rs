@@ -1,0 +1,269 @@
+//! The OpenID Connect authorization code flow with PKCE, towards the identity provider.
+//!
+//! Invariant: nothing about a sign-in is kept in this process, so another process, or this one after a restart, can
+//! finish it. No error quotes the provider's response, which may contain a token or the client secret.
+
+use crate::remote;
+use application_core::inbox::consume::chain;
+use axum::http::Uri;
+use futures_util::future::BoxFuture;
+use oauth2::basic::{
+    BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse,
+    BasicTokenType,
+};
+use oauth2::{
+    AsyncHttpClient, AuthType, AuthUrl, AuthorizationCode, ClientId, ClientSecret, CsrfToken,
+    EndpointNotSet, EndpointSet, ExtraTokenFields, HttpRequest, HttpResponse, PkceCodeChallenge,
+    PkceCodeVerifier, RedirectUrl, RequestTokenError, Scope, StandardRevocableToken,
+    StandardTokenResponse, TokenUrl,
+};
+use secrecy::{ExposeSecret as _, SecretString};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+use url::Url;
+
+/// How long the provider's metadata is reused, and how long a failure to load it is.
+const KEEP: Duration = Duration::from_secs(300);
+const RETRY: Duration = Duration::from_secs(10);
+const RESPONSE_TIME: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES: usize = 1024 * 1024;
+
+/// Reads a secret's current value, so that it can be rotated without a restart.
+type ReadSecret = Box<dyn Fn() -> Result<SecretString, String> + Send + Sync>;
+
+/// The console's registration at the identity provider.
+#[doc(hidden)]
+pub struct SsoClient {
+    /// The client ID, which is the audience of its ID tokens.
+    pub id: String,
+    /// `None` for a public client.
+    pub secret: Option<ReadSecret>,
+    /// The URL of `/console/callback`, as browsers reach it.
+    pub redirect_url: Url,
+    /// The scopes to request besides `openid`.
+    pub scopes: Vec<String>,
+}
+
+impl fmt::Debug for SsoClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SsoClient")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A sign-in that has begun. The browser keeps it.
+pub(crate) struct Attempt {
+    /// The `state` parameter, which is also the ID token's nonce.
+    pub(crate) state: String,
+    /// The PKCE code verifier.
+    pub(crate) verifier: String,
+}
+
+#[derive(Debug)]
+pub(crate) struct Sso {
+    issuer: String,
+    pub(super) client: SsoClient,
+    /// The last result of discovery, and when it expires.
+    metadata: Mutex<Option<(Result<Metadata, String>, Instant)>>,
+}
+
+/// The members of the provider's discovery document that are used here.
+#[derive(Debug, Clone, Deserialize)]
+struct Metadata {
+    issuer: String,
+    authorization_endpoint: AuthUrl,
+    token_endpoint: TokenUrl,
+    #[serde(default)]
+    token_endpoint_auth_methods_supported: Vec<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct IdToken {
+    id_token: Option<String>,
+}
+
+impl ExtraTokenFields for IdToken {}
+
+type Client<Endpoint> = oauth2::Client<
+    BasicErrorResponse,
+    StandardTokenResponse<IdToken, BasicTokenType>,
+    BasicTokenIntrospectionResponse,
+    StandardRevocableToken,
+    BasicRevocationErrorResponse,
+    Endpoint,
+    EndpointNotSet,
+    EndpointNotSet,
+    EndpointNotSet,
+    Endpoint,
+>;
+
+/// Sends the `oauth2` crate's requests with the shared client, which follows no redirects.
+struct Http;
+
+impl<'c> AsyncHttpClient<'c> for Http {
+    type Error = library_http::Error;
+    type Future = BoxFuture<'c, Result<HttpResponse, Self::Error>>;
+
+    fn call(&'c self, request: HttpRequest) -> Self::Future {
+        Box::pin(async move {
+            let client = library_http::Client::from_environment()?;
+            let response = client.fetch(request, RESPONSE_BYTES, RESPONSE_TIME).await?;
+            Ok(response.map(|body| body.to_vec()))
+        })
+    }
+}
+
+impl Sso {
+    pub(super) fn new(issuer: String, client: SsoClient) -> Self {
+        Self {
+            issuer,
+            client,
+            metadata: Mutex::default(),
+        }
+    }
+
+    /// Whether browsers reach the console over HTTPS.
+    pub(crate) fn is_https(&self) -> bool {
+        self.client.redirect_url.scheme() == "https"
+    }
+
+    /// Reads the client secret and the provider's metadata.
+    pub(super) async fn check(&self) -> Result<(), String> {
+        self.oauth().await.map(drop)
+    }
+
+    /// The URL at which the operator signs in.
+    pub(crate) async fn begin(&self) -> Result<(Url, Attempt), String> {
+        let oauth = self.oauth().await?;
+        let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
+        let state = CsrfToken::new_random_len(24).into_secret();
+        let scopes = self.client.scopes.iter().filter(|scope| *scope != "openid");
+        let (url, _) = oauth
+            .authorize_url(|| CsrfToken::new(state.clone()))
+            .add_scope(Scope::new("openid".to_owned()))
+            .add_scopes(scopes.cloned().map(Scope::new))
+            .add_extra_param("nonce", state.clone())
+            .set_pkce_challenge(challenge)
+            .url();
+        let verifier = verifier.into_secret();
+        Ok((url, Attempt { state, verifier }))
+    }
+
+    /// Exchanges an authorization code for an ID token, which is not verified yet.
+    pub(super) async fn exchange(&self, code: &str, attempt: &Attempt) -> Result<String, String> {
+        let oauth = self.oauth().await?;
+        let response = oauth
+            .exchange_code(AuthorizationCode::new(code.to_owned()))
+            .set_pkce_verifier(PkceCodeVerifier::new(attempt.verifier.clone()))
+            .request_async(&Http)
+            .await;
+        let response = response.map_err(|error| match error {
+            RequestTokenError::ServerResponse(error) => format!(
+                "the token endpoint answered `{:.64}`; check the client ID, secret and redirect URL in operators.sso",
+                error.error().as_ref()
+            ),
+            RequestTokenError::Request(error) => format!("cannot reach the token endpoint: {}", chain(&error)),
+            _ => "the token endpoint's response is not an OAuth response".to_owned(),
+        })?;
+        let token = response.extra_fields().id_token.clone();
+        token.ok_or_else(|| {
+            "the provider returned no ID token; allow the client the scope `openid`".to_owned()
+        })
+    }
+
+    async fn oauth(&self) -> Result<Client<EndpointSet>, String> {
+        let secret = self.client.secret.as_ref().map(|read| read()).transpose()?;
+        let metadata = self.metadata().await?;
+        let methods = &metadata.token_endpoint_auth_methods_supported;
+        let supports = |method: &str| methods.iter().any(|one| one == method);
+        let method = match supports("client_secret_post") && !supports("client_secret_basic") {
+            true => AuthType::RequestBody,
+            false => AuthType::BasicAuth,
+        };
+        let client = Client::<EndpointNotSet>::new(ClientId::new(self.client.id.clone()))
+            .set_auth_type(method)
+            .set_redirect_uri(RedirectUrl::from_url(self.client.redirect_url.clone()))
+            .set_auth_uri(metadata.authorization_endpoint)
+            .set_token_uri(metadata.token_endpoint);
+        Ok(match secret {
+            Some(secret) => {
+                client.set_client_secret(ClientSecret::new(secret.expose_secret().to_owned()))
+            }
+            None => client,
+        })
+    }
+
+    async fn metadata(&self) -> Result<Metadata, String> {
+        let mut cached = self.metadata.lock().await;
+        if let Some((result, expires)) = &*cached
+            && Instant::now() < *expires
+        {
+            return result.clone();
+        }
+        let url = format!(
+            "{}/.well-known/openid-configuration",
+            self.issuer.trim_end_matches('/')
+        );
+        let result = match timeout(RESPONSE_TIME, remote::get(&url, RESPONSE_BYTES)).await {
+            Ok(Ok(text)) => Metadata::parse(&text, &self.issuer),
+            Ok(Err(error)) => Err(chain(&*error)),
+            Err(_) => Err(format!("no response within {RESPONSE_TIME:?}")),
+        };
+        let result = result.map_err(|error| format!("cannot use {url}: {error}"));
+        let keep = if result.is_ok() { KEEP } else { RETRY };
+        *cached = Some((result.clone(), Instant::now() + keep));
+        result
+    }
+}
+
+impl Metadata {
+    fn parse(text: &str, issuer: &str) -> Result<Self, String> {
+        let metadata: Self = serde_json::from_str(text)
+            .map_err(|error| format!("not an OpenID Connect discovery document: {error}"))?;
+        if metadata.issuer != issuer {
+            return Err(format!(
+                "its issuer is {:?}; set operators.issuer to exactly that",
+                metadata.issuer
+            ));
+        }
+        let is_private = |url: &Url| {
+            url.scheme() == "https"
+                || url
+                    .as_str()
+                    .parse::<Uri>()
+                    .is_ok_and(|uri| library_http::is_loopback(&uri))
+        };
+        match is_private(metadata.authorization_endpoint.url())
+            && is_private(metadata.token_endpoint.url())
+        {
+            true => Ok(metadata),
+            false => Err("its authorization and token endpoints must be https URLs".to_owned()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn rejects_metadata_of_another_issuer_or_without_tls() {
+        let parse = |issuer: &str, token: &str| {
+            let document = json!({ "issuer": issuer, "authorization_endpoint": "https://id.test/auth", "token_endpoint": token });
+            Metadata::parse(&document.to_string(), "https://id.test")
+                .err()
+                .unwrap_or_default()
+        };
+        assert_eq!(parse("https://id.test", "https://id.test/token"), "");
+        assert!(
+            parse("https://id.test/", "https://id.test/token").contains("set operators.issuer")
+        );
+        assert!(parse("https://id.test", "http://id.test/token").contains("must be https"));
+        assert!(parse("https://id.test", "token").contains("not an OpenID Connect"));
+    }
+}

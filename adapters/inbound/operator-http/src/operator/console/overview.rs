@@ -120,7 +120,7 @@ fn figure(name: &str, to: &str, alarm: bool, value: &Markup) -> Markup {
 fn facts(status: &OutboxStatus) -> Markup {
     html! {
         dl.facts {
-            dt { "Authority" } dd { (status.authority) ", epoch " (status.epoch) }
+            dt { "Authority" } dd { (badge(&status.authority)) " epoch " (status.epoch) }
             dt { "Appends" } dd { @if status.frozen { (badge("FROZEN")) " appends fail " (runbooks::link("FROZEN")) } @else { "allowed" } }
             dt { "Backlog" } dd { (quantity(&at_least(status.unresolved, OutboxStatus::COUNTED), "events"))
                 @if let Some(oldest) = &status.oldest { ", oldest appended " (timestamp(oldest)) } }

@@ -189,7 +189,7 @@ test("a callback works only once, and only in the browser that began the sign-in
 });
 
 test("an SSO proxy's token signs the operator in, but not another site's requests", async () => {
-  const page = await open(`${proxyUrl}/console/outbox/fence?kind=SCOPE&name=order-1`);
+  const page = await open(`${proxyUrl}/console/outbox/fence?kind=EVERYTHING`);
   await logIn(page, "bob");
   await signedIn(page, "bob");
   assert.equal(await page.getByRole("button", { name: "Sign out" }).count(), 0);

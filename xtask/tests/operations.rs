@@ -14,6 +14,7 @@ const SPEAKERS: &[&str] = &[
     "adapters/inbound/messaging-kafka/src",
     "adapters/inbound/operator-http/src/guard.rs",
     "adapters/inbound/operator-http/src/identity/keys.rs",
+    "adapters/inbound/operator-http/src/identity/rejection.rs",
     "adapters/outbound/telemetry/src/log.rs",
     "app-bootstrap/src/runtime/database.rs",
     "app-bootstrap/src/runtime/changes.rs",

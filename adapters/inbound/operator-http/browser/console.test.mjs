@@ -46,6 +46,8 @@ test("every page fits three widths, and passes axe on a phone and a desktop", as
     aggregates: "/console/scopes",
     decisions: "/console/bulk",
     decision: "/console/bulk/selection-1",
+    export: "/console/bulk/selection-1/export",
+    compensation: "/console/actions/preview_compensation",
     consumers: "/console/inbox",
     replays: "/console/replays",
     replay: "/console/replays/replay-1",

@@ -209,13 +209,15 @@ async fn schema(
         findings.wrong("environment", reason);
     }
     store.check_consistency().await?;
-    match store.has_drifted().await? {
-        true => findings.warn(
-            "schema",
-            "functions or privileges differ from the installed ones, as after a restore with --no-acl; run \
-             `countersign migrate`",
-        ),
-        false => findings.fine("schema"),
+    let drift = "functions or privileges differ from the installed ones, as after a restore with --no-acl; run \
+                 `countersign migrate`";
+    if !store.has_drifted().await? {
+        findings.fine("schema");
+    } else if store.platform().await?.missing_roles.is_empty() {
+        findings.warn("schema", drift);
+    } else {
+        // This is a restore to a server without the roles, not a single-user installation.
+        findings.wrong("schema", drift);
     }
     Ok(())
 }

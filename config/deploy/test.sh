@@ -23,7 +23,8 @@ helm template outbox "${chart[@]}" --set monitoring.podMonitor=false,monitoring.
 # The text below a key of the rendered chart, without its indentation.
 extract() { helm template outbox "${chart[@]}" --show-only "templates/$1" | sed -n "/^ *$2/,/^---/s/^$3//p"; }
 extract monitoring.yaml 'kind: PrometheusRule' '  ' | sed -n '/^groups:/,$p' | promtool check rules /dev/stdin
-extract relay.yaml 'countersign.toml:' '    ' > "$tools/countersign.toml"
+extract relay.yaml 'countersign.toml:' '    ' | sed "s|/etc/contracts|$PWD/../../examples/orders/messaging/contracts|" \
+    > "$tools/countersign.toml"
 ../../target/debug/countersign --profile "$tools/countersign.toml" config check
 
 (cd ../.. && actionlint)

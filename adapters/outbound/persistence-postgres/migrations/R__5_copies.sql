@@ -19,9 +19,10 @@ CREATE OR REPLACE FUNCTION is_rival(member_rank bigint, own_rank bigint) RETURNS
     RETURN member_rank IS NOT NULL AND (own_rank IS NULL OR member_rank < own_rank);
 
 -- How long a group must be without its rival before a refused database takes it, so that a copy does not slip in while
--- the original restarts. A member that left within its 10 s session may have been a crashed one of this database.
+-- the original restarts. A member that left within its 10 s session may have been a crashed one of this database, so
+-- the wait is shorter. It still outlasts a live member's leaving and rejoining.
 CREATE OR REPLACE FUNCTION takeover_delay(observed_for interval) RETURNS interval LANGUAGE sql IMMUTABLE
-    RETURN least(interval '30 s', (observed_for - interval '11 s') * 10);
+    RETURN least(interval '30 s', greatest(interval '10 s', (observed_for - interval '11 s') * 10));
 
 -- The group that a consumer of this database joins. After a detach it ends with the store id, in place of a former one.
 CREATE OR REPLACE FUNCTION own_group(configured text) RETURNS text LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT

@@ -93,7 +93,7 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
     assert!(!sent(&copy).await.contains(&"test".to_owned()));
     assert!(!serving.log().contains("DATABASE_COPY"));
 
-    // The copy now stands for a restore. The update spares the test the takeover delay.
+    // The copy now stands for a restore. The update shortens the takeover delay.
     assert_eq!(serving.stop().await, Some(0));
     let shorten = "UPDATE countersign.inbox_group SET refused_since = rival_seen_at";
     sql(&copy, shorten).await;
@@ -273,6 +273,9 @@ async fn a_refusal_outlasts_its_rival_only_if_the_rival_outlived_a_session() {
     update(restart).await;
     assert_eq!(check(Some(&[first]), candidate).await, None);
     assert_eq!(check(None, candidate).await, None);
+    // The member may be about to rejoin.
+    assert_eq!(check(Some(&[]), candidate).await, None);
+    update("rival_seen_at = rival_seen_at - interval '10 s'").await;
     let second = check(Some(&[]), candidate).await.unwrap();
     assert!(second > first);
 

@@ -215,7 +215,7 @@ test("a replay is asked for, followed and given up; an approver finds what waits
   const page = await open();
   await navigate(page, "Consumers", "Replays");
   await page.getByRole("link", { name: "Preview a replay" }).click();
-  await page.getByLabel("Consumer").fill("billing");
+  await page.getByRole("textbox", { name: "Consumer" }).fill("billing");
   await page.getByLabel("Topic").fill("shop.events");
   await page.getByLabel("Partition").fill("0");
   await submit(page, "Preview a replay");

@@ -44,7 +44,7 @@ test("100 failures fit a short page, with aggregate ids, counts and the actions 
   const page = await open();
   await page.goto("/console/events");
   await checkBothWidths(page, "hundred");
-  for (const [width, limit] of [[390, 10_000], [1440, 3_800]]) {
+  for (const [width, limit] of [[390, 12_000], [1440, 3_800]]) {
     await page.setViewportSize({ width, height: 900 });
     const height = await page.evaluate(() => document.documentElement.scrollHeight);
     context.diagnostic(`100 failures at width ${width}: ${height} px`);

@@ -77,6 +77,10 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
 
     // This also restarts the original's server under its running process.
     let mut clone = Server::start_on(server.copy().await, "postgres", &[]);
+    // Its consumer then leaves the group and rejoins. A copy is detected only while that consumer is a member.
+    original.append(1..2).await;
+    production.receives(2).await;
+    rows(&original, "inbox_consumption", 2).await;
     let mut copy = Scene::new().await;
     copy.url = testkit::postgres::url(&clone.url().await, &original.topic);
     copy.edit(&copy.topic, &original.topic);
@@ -86,8 +90,12 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
 
     let text = finding(&copy, "DATABASE_COPY").await["text"].to_string();
     assert!(text.contains("countersign outbox detach"), "{text}");
-    assert!(!copy.output(&["describe"]).status.success());
-    original.append(1..61).await;
+    // The subscription can report the refusal a moment before the relay does.
+    eventually("the copy is not ready", async || {
+        (!copy.output(&["describe"]).status.success()).then_some(())
+    })
+    .await;
+    original.append(2..61).await;
     production.receives(61).await;
     assert!(staging.ids().is_empty());
     assert!(!sent(&copy).await.contains(&"test".to_owned()));

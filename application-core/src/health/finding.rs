@@ -54,7 +54,7 @@ impl Finding {
             about: About::Whole("outbox"),
             stops: &[],
             text: format!(
-                "failed events: {events}. They block later events of the same aggregate until an operator resolves them; \
+                "failed events: {events}. They may block later events of the same aggregate until an operator resolves them; \
                  other aggregates are unaffected. List them with `countersign events list`"
             ),
         }

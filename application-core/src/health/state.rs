@@ -1,6 +1,7 @@
 //! Derives findings and readiness from the relay's observations. Pure: the caller supplies the time.
 //!
-//! Invariant: every stall has a finding, which is logged once when it starts and once when it clears.
+//! Invariant: every stall has a finding, which is logged once when it starts and once when it clears. A database
+//! outage is also logged when it shows a new cause.
 
 use super::finding::TROUBLE;
 use super::readiness::{Debounce, Readiness};
@@ -23,6 +24,9 @@ const SILENCE: Duration = Duration::from_secs(10);
 pub(super) const QUOTA: &str = "quota";
 /// Up to this many failed events of one kind get a log line each; more share one line.
 const LOGGED_SINGLY: usize = 3;
+/// The most causes that are logged for one database outage.
+const LOGGED_CAUSES: usize = 8;
+const STORE_AWAY: &str = "STORE_AWAY";
 
 /// The health of one process.
 #[derive(Debug, Default)]
@@ -33,6 +37,8 @@ pub struct HealthState {
     active: Option<MonotonicInstant>,
     recorded: u64,
     store_outage: Option<(MonotonicInstant, String)>,
+    /// The texts that were logged for the current database outage.
+    logged_causes: BTreeSet<String>,
     broker_outage: Option<(MonotonicInstant, Failure)>,
     /// Findings from outside the relay, by source.
     external: BTreeMap<&'static str, Vec<(MonotonicInstant, Finding)>>,
@@ -218,7 +224,7 @@ impl HealthState {
         let mut found = Vec::new();
         if let Some((since, why)) = &self.store_outage {
             let finding = Finding {
-                code: "STORE_AWAY",
+                code: STORE_AWAY,
                 about: About::Whole("database"),
                 stops: &[Role::Relay, Role::Append],
                 text: format!("{why}. The relay retries automatically."),
@@ -335,10 +341,14 @@ impl HealthState {
             let key = (finding.code, finding.about.clone());
             // Events that failed in this process get their own lines below.
             let detailed = finding.code == TROUBLE && !self.unlogged.is_empty();
-            if !before.contains_key(&key) && !detailed {
-                if since.until(now) < LOG_DELAY {
-                    continue;
-                }
+            let started = !before.contains_key(&key) && !detailed;
+            if started && since.until(now) < LOG_DELAY {
+                continue;
+            }
+            let new_cause = finding.code == STORE_AWAY
+                && self.logged_causes.len() < LOGGED_CAUSES
+                && self.logged_causes.insert(finding.text.clone());
+            if started || new_cause {
                 lines.push(Line {
                     level: Level::Warn,
                     code: finding.code,
@@ -349,6 +359,9 @@ impl HealthState {
         }
         for ((code, about), since) in before {
             if !self.logged.contains_key(&(code, about.clone())) {
+                if code == STORE_AWAY {
+                    self.logged_causes.clear();
+                }
                 let text = format!(
                     "{about}: warning cleared after {} s ({code})",
                     since.until(now).as_secs()

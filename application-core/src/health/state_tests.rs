@@ -192,6 +192,25 @@ fn reports_a_database_outage_and_a_silent_relay() {
 }
 
 #[test]
+fn logs_each_cause_of_a_database_outage_once() {
+    let mut state = with_lanes(1);
+    let mut second = 0;
+    let mut lines_after = |observation| {
+        second += 2;
+        state.observe(observation, at(second));
+        state.take_log_lines(at(second + 1)).len()
+    };
+    let fails = |cause: &str| Observation::StoreAway(cause.to_owned());
+    for _outage in 0..2 {
+        let lines = ["closed", "wrong password", "closed", "wrong password"];
+        assert_eq!(lines.map(|cause| lines_after(fails(cause))), [1, 1, 0, 0]);
+        let further = (0..20).map(|number| lines_after(fails(&format!("cause {number}"))));
+        assert_eq!(further.sum::<usize>(), 6);
+        assert_eq!(lines_after(Observation::StoreBack), 1);
+    }
+}
+
+#[test]
 fn logs_few_failed_events_singly_and_many_together() {
     let mut state = with_lanes(1);
     let trouble = |event: usize| Observation::Trouble {

@@ -61,7 +61,8 @@ pub(super) struct Worker<'r> {
     stopping: bool,
     /// No broker was reachable at the last lease renewal, or there has been no renewal yet.
     brokers_unavailable: bool,
-    store_unavailable: bool,
+    /// The last failure, until the store answers again.
+    store_failure: Option<String>,
     /// The last reported assignment.
     reported_lanes: Option<Vec<Lane>>,
     /// The broker's routes at the last lease renewal, for which the lanes were granted.
@@ -81,7 +82,7 @@ impl<'r> Worker<'r> {
             renew_at: None,
             stopping: false,
             brokers_unavailable: true,
-            store_unavailable: false,
+            store_failure: None,
             reported_lanes: None,
             routes: None,
             reported_problems: Vec::new(),
@@ -126,7 +127,7 @@ impl<'r> Worker<'r> {
         let took = started.until(self.now());
         let due = self.cadence.as_mut()?.next(started, took, worked);
         let backlog = self.lanes.values().any(ActiveLane::has_backlog);
-        (!backlog && !self.stopping && !self.store_unavailable).then_some(due)
+        (!backlog && !self.stopping && self.store_failure.is_none()).then_some(due)
     }
 
     /// Collects outcomes without recording them, so that one transaction settles them and opens the next batches.
@@ -144,7 +145,7 @@ impl<'r> Worker<'r> {
 
     /// Waits for the next poll or the next outcome, whichever comes first.
     async fn idle(&mut self) {
-        let delay = match self.store_unavailable {
+        let delay = match self.store_failure.is_some() {
             true => STORE_RETRY,
             false => self.relay.settings.look_every,
         };
@@ -380,15 +381,16 @@ impl<'r> Worker<'r> {
     }
 
     fn store_failed(&mut self, error: &StoreError) {
-        if !std::mem::replace(&mut self.store_unavailable, true) {
-            let cause = std::error::Error::source(error).map(|cause| format!(": {cause}"));
-            let reason = format!("{error}{}", cause.unwrap_or_default());
+        let cause = std::error::Error::source(error).map(|cause| format!(": {cause}"));
+        let reason = format!("{error}{}", cause.unwrap_or_default());
+        // An outage often starts with a closed connection, and only later shows its real cause.
+        if self.store_failure.replace(reason.clone()).as_ref() != Some(&reason) {
             self.report(Observation::StoreAway(reason));
         }
     }
 
     fn store_succeeded(&mut self) {
-        if std::mem::take(&mut self.store_unavailable) {
+        if self.store_failure.take().is_some() {
             self.report(Observation::StoreBack);
         }
     }

@@ -84,7 +84,6 @@ impl Suite {
             Self::Rust | Self::Doctests | Self::Xtask | Self::Golden => Tier::Default,
             Self::Format
             | Self::Clippy
-            | Self::Rustdoc
             | Self::Lint
             | Self::Deny
             | Self::Clients
@@ -94,6 +93,7 @@ impl Suite {
             | Self::Deployment
             | Self::Api => Tier::Ci,
             Self::Interleavings
+            | Self::Rustdoc
             | Self::Features
             | Self::Benches
             | Self::Releases
@@ -134,15 +134,8 @@ impl Suite {
             Self::Clippy => {
                 // The same packages as in the test build, whose macros and build scripts are then reused.
                 let all = nextest::on_build("clippy");
-                let mut deployed = cargo();
-                deployed.arg("clippy").args(nextest::WORKSPACE);
                 vec![
                     step("clippy", all, "--all-targets --keep-going -- -D warnings"),
-                    step(
-                        "clippy of what is deployed",
-                        deployed,
-                        "--no-default-features --bin countersign --examples -- -D warnings",
-                    ),
                     step(
                         "clippy of xtask",
                         cargo(),

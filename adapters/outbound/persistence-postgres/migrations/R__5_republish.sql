@@ -120,6 +120,13 @@ DECLARE
     cutoff    timestamptz;
 BEGIN
     SELECT * INTO STRICT job FROM outbox_republish r WHERE r.bulk_id = bulk;
+    -- After the clock was set back, the times of batches no longer show which are new, so scan by position again.
+    IF job.batches_to > clock_timestamp() THEN
+        UPDATE outbox_republish r
+           SET scanned_to = r.first_position - 1, last_position = greatest(r.last_position, (SELECT max(position) FROM outbox_event)),
+               batches_to = now()
+         WHERE r.bulk_id = bulk RETURNING * INTO job;
+    END IF;
     IF job.scanned_to < job.last_position THEN
         positions := ARRAY(SELECT e.position FROM outbox_event e
                             WHERE e.position > job.scanned_to AND e.position <= job.last_position ORDER BY e.position LIMIT 20000);

@@ -179,6 +179,21 @@ fn operators(outbox: &Outbox) -> Operators {
 }
 
 #[test]
+fn includes_events_that_were_delivered_after_the_clock_was_set_back() {
+    run(async |place| {
+        let mut outbox = Outbox::new(place).await;
+        outbox.deliver("aa").await;
+        outbox.preview(&everything()).await.expect("previewed");
+        let fast = "UPDATE outbox_republish SET batches_to = batches_to + interval '10 minutes'";
+        outbox.sql(fast).await;
+        outbox.deliver("a").await;
+        outbox.step("ada", BulkStep::Apply).await.expect("started");
+        outbox.finish().await;
+        assert_eq!(outbox.drain().await, [1, 2, 3]);
+    });
+}
+
+#[test]
 fn resends_a_key_from_its_first_match_through_its_latest_ahead_of_live_events() {
     run(async |place| {
         let mut outbox = Outbox::new(place).await;

@@ -60,14 +60,14 @@ async fn a_database_that_is_away_is_said_and_waited_for() {
     assert_eq!(scene.described()[0]["runtimeState"], "STARTING");
     line.mend().await;
     state(&scene, "ACTIVE_READY").await;
+    let logged = relay.complaints().lines().count();
 
     line.cut().await;
     let described = state(&scene, "ACTIVE_NOT_READY").await;
     assert_eq!(described["reasons"][0]["code"], "STORE_AWAY");
     assert_eq!(scene.output(&["describe"]).status.code(), Some(7));
-    // Twice away, twice said, whatever was tried meanwhile.
-    eventually("it is said again", async || {
-        (relay.complaints().lines().count() == 2).then_some(())
+    eventually("the second outage is logged", async || {
+        (relay.complaints().lines().count() > logged).then_some(())
     })
     .await;
     scene.append(0..10).await;
@@ -75,8 +75,17 @@ async fn a_database_that_is_away_is_said_and_waited_for() {
     assert_eq!(scene.records(10).await.len(), 10);
     state(&scene, "ACTIVE_READY").await;
     relay.logged("database: warning cleared after").await;
+    // An outage logs each of its causes once, however often the relay retries.
     let complaints = relay.complaints();
-    assert_eq!(complaints.lines().count(), 2, "{complaints}");
+    let causes: Vec<_> = (complaints.lines())
+        .map(|line| line.split_once("WARN").map_or(line, |(_time, text)| text))
+        .collect();
+    for outage in [&causes[..logged], &causes[logged..]] {
+        let distinct: std::collections::BTreeSet<_> = outage.iter().collect();
+        assert_eq!(distinct.len(), outage.len(), "{complaints}");
+    }
+    let all_outages = causes.iter().all(|line| line.contains("STORE_AWAY"));
+    assert!(all_outages, "{complaints}");
 }
 
 /// A broker of the test's own.

@@ -173,7 +173,7 @@ fn findings() -> Vec<(About, Finding)> {
         (About::Subscription("billing".to_owned()), "CONSUMER_WAITS"),
     ];
     let found = found.into_iter().map(|(about, code)| {
-        let finding = Finding::new(code, &about, format!("{about} is away"), 190);
+        let finding = Finding::new(code, &about, format!("{about} is unavailable"), 190);
         (about, finding)
     });
     found.collect()

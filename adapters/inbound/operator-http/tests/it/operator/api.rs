@@ -602,7 +602,7 @@ async fn what_the_process_finds_is_told_with_how_the_outbox_stands() {
     assert_eq!(
         standing["findings"][0],
         json!({
-            "code": "BROKER_UNAVAILABLE", "about": "brokers", "text": "brokers is away", "seconds": 190,
+            "code": "BROKER_UNAVAILABLE", "about": "brokers", "text": "brokers is unavailable", "seconds": 190,
             "runbook": "runbooks/BROKER_UNAVAILABLE.md",
         })
     );

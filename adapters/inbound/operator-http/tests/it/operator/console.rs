@@ -53,7 +53,7 @@ async fn every_page_shows_what_the_api_says() {
                 "POLLING_V2",
                 "/console/outbox/fence",
                 "BROKER_UNAVAILABLE",
-                "Subscription billing is away",
+                "Subscription billing is unavailable",
                 "for 3 min",
                 "href=\"/console/runbooks/CONSUMER_WAITS\"",
                 "href=\"/console/runbooks/RECORD_TOO_LARGE\"",

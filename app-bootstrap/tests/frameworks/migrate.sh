@@ -1,15 +1,14 @@
 #!/bin/sh
-# Usage: migrate.sh [--inline] django|flyway|alembic DRIVER|alembic-offline
+# Usage: migrate.sh [--packaged] django|flyway|alembic DRIVER|alembic-offline
 # Creates a project of that tool in the current directory, and installs the schema in $DATABASE_URL with it. The tool
 # runs a migration before and after ours, and the later one records the settings that it finds. Django, and
 # Alembic with psycopg, first migrate a SQLite database up and down.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
-inline=
-if [ "$1" = --inline ]; then
-    inline=$1
+packaged=
+if [ "$1" = --packaged ]; then
+    packaged=$1
     shift
-else
     export PYTHONPATH="$here/../../../shared-contract/clients/python" PYTHONDONTWRITEBYTECODE=1
 fi
 before='CREATE TABLE before_countersign (id integer)'
@@ -38,7 +37,7 @@ EOF
         printf '    dependencies = [%s]\n    operations = [migrations.RunSQL("%s", "")]\n' "$1" "$2"
     }
     migration '' "$before" >shop/migrations/0001_before.py
-    countersign migrate --sql django --after shop.0001_before ${inline:+"$inline"} >shop/migrations/0002_countersign.py
+    countersign migrate --sql django --after shop.0001_before ${packaged:+"$packaged"} >shop/migrations/0002_countersign.py
     cat >on_sqlite.py <<EOF
 from config.settings import *
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "test.db"}}
@@ -58,7 +57,7 @@ alembic*)
         printf 'def upgrade() -> None:\n    op.execute("%s")\n' "$3"
     }
     migration before None "$before" >migrations/versions/before.py
-    countersign migrate --sql alembic --after before ${inline:+"$inline"} >migrations/versions/countersign.py
+    countersign migrate --sql alembic --after before ${packaged:+"$packaged"} >migrations/versions/countersign.py
     if [ "${2:-}" = psycopg ]; then
         use sqlite:///test.db
         alembic upgrade head

@@ -76,12 +76,12 @@ async fn assert_migrates(tool: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn django_and_alembic_run_the_migration_script() {
     for tool in [
-        "django",
+        "--packaged django",
+        "--packaged alembic psycopg",
+        "--packaged alembic psycopg2",
+        "--packaged alembic asyncpg",
+        "--packaged alembic-offline",
         "alembic psycopg",
-        "alembic psycopg2",
-        "alembic asyncpg",
-        "alembic-offline",
-        "--inline alembic psycopg",
     ] {
         assert_migrates(tool).await;
     }
@@ -99,7 +99,7 @@ async fn a_django_test_appends_to_its_test_database_and_locks_nothing() {
     let block = section.split_once("```python\n").unwrap().1;
     let setup = block.split_once("```").unwrap().0;
     let script = format!(
-        r#"'{TOOLS}/migrate.sh' --inline django
+        r#"'{TOOLS}/migrate.sh' django
 countersign init
 cat >shop/tests.py <<'PYTHON'
 {setup}

@@ -1,4 +1,4 @@
-"""The Django migration operation that `countersign migrate --sql django` generates a call of."""
+"""The Django migration operation that `countersign migrate --sql django --packaged` generates a call of."""
 
 from typing import Any
 

@@ -19,7 +19,7 @@ def script(version: int) -> str:
     if current is None:
         raise LookupError(
             "countersign-outbox was built without its SQL files; install it from a complete checkout with symbolic"
-            " links, or generate this migration with `countersign migrate --sql TOOL --inline`")
+            " links, or generate this migration again without `--packaged`")
     if version != current:
         remedy = "upgrade the package" if version > current else (
             f"that version was never released, so change it to {current} in this migration")

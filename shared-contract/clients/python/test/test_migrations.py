@@ -70,5 +70,5 @@ def test_upgrades_the_database_of_a_release(empty_url: str) -> None:
 
 def test_a_package_without_the_sql_names_the_alternative(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(migrations, "_SQL", tmp_path / "missing")
-    with pytest.raises(LookupError, match="--inline"):
+    with pytest.raises(LookupError, match="--packaged"):
         script(VERSION)

@@ -109,14 +109,20 @@ npm_pack() {
 mkdir "$work/source"
 git archive HEAD | tar -x --directory "$work/source"
 cd "$work/source"
-(npm install --silent --ignore-scripts --no-audit --no-fund && npm_pack)
-"$tools/bin/python" -m build --wheel --outdir "$dist" shared-contract/clients/python > /dev/null
-java=shared-contract/clients/java
+cp shared-contract/clients/typescript/README.md .
+(npm install --silent --ignore-scripts --no-audit --no-fund && npm_pack "description=$summary: Node.js client")
+
+python=shared-contract/clients/python java=shared-contract/clients/java
+[ -z "$license" ] || cp LICENSE* "$python"
+origin=${license:+\\nlicense = \"$license\"}${repository:+\\nurls.Repository = \"$repository\"}
+sed -i "s|^version = .*|version = \"$version\"\\nreadme = \"README.md\"$origin|" "$python/pyproject.toml"
+"$tools/bin/python" -m build --wheel --outdir "$dist" "$python" > /dev/null
+
+origin=${repository:+<url>$repository</url>}${license:+<licenses><license><name>$license</name></license></licenses>}
+sed -i "s|^  <version>.*|  <version>$version</version>$origin|" "$java/pom.xml"
 mvn --quiet --batch-mode --file "$java" package -Dmaven.test.skip "-Dproject.build.outputTimestamp=$SOURCE_DATE_EPOCH"
-for jar in "$java"/target/countersign-*.jar; do
-    cp "$jar" "$dist"
-    cp "$java/pom.xml" "$dist/$(basename "$jar" .jar).pom"
-done
+cp "$java/target/countersign-$version.jar" "$dist"
+cp "$java/pom.xml" "$dist/countersign-$version.pom"
 helm package --version "$version" --app-version "$version" --destination "$work" "$root/config/deploy/helm/countersign"
 mv "$work/countersign-$version.tgz" "$dist/countersign-chart-$version.tgz"
 

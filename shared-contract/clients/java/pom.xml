@@ -3,7 +3,9 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>countersign</groupId>
   <artifactId>countersign</artifactId>
+  <!-- Programs that install from a checkout declare this version. dist.sh gives the package its release's version. -->
   <version>0.1.0</version>
+  <name>Countersign</name>
   <description>Appends events to the outbox, in the transaction that you already have.</description>
 
   <properties>

@@ -54,7 +54,7 @@ pub(super) async fn bundle(command: Bundle, json: bool) -> io::Result<Exit> {
 }
 
 async fn provision(resources: ResourceArgs, server: ProvisionArgs) -> io::Result<Exit> {
-    let (resources, warnings) = match resources.resolve() {
+    let (resources, warnings, version) = match resources.resolve_with_version() {
         Ok(resolved) => resolved,
         Err(ResourcesError::Refused(Refused::Findings(findings))) => {
             return print(&Report::of_findings(&findings, false));
@@ -68,7 +68,7 @@ async fn provision(resources: ResourceArgs, server: ProvisionArgs) -> io::Result
         owned: resource.owned,
         config: resource.config,
     });
-    let outcome = server.run(wanted, say).await?;
+    let outcome = server.run_on_version(&version, wanted, say).await?;
     let mut exit = if outcome.differs {
         Exit::Failed
     } else {

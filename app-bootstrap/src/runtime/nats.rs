@@ -12,7 +12,9 @@ use countersign_operations::{
     Attestation, Config, Operations, Policy, PostgresStore, Settings, Store,
 };
 use domain_core::hashing::Sha256Digest;
-use inbound_cli::{Exit, OperationCommand};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use inbound_cli::{Exit, OperationCommand, complain};
 use inbound_operator_http::{Answer, Body, OperatorServer, Page, pages};
 use outbound_telemetry::NatsMetrics;
 use secrecy::ExposeSecret as _;
@@ -25,8 +27,9 @@ use tokio::time::timeout;
 
 /// How often the profile and the evidence are read again.
 const RELOAD: Duration = Duration::from_secs(1);
-/// How long work in progress may take when the executor stops.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an interrupted command waits to print an outcome that its last step has decided.
+const LAST_OUTCOME: Duration = Duration::from_secs(1);
+const ABANDONED: &str = "stopped without waiting; a step in flight may become INDETERMINATE";
 const CONNECTIONS: u32 = 8;
 
 /// Runs `countersign operation`.
@@ -50,7 +53,44 @@ pub(crate) async fn command(
     if !command.starts() {
         return command.run(&operations, json).await;
     }
-    beside(&operations, file, policy, command.run(&operations, json)).await
+    operations.set_short_lived();
+    let (stop, stopped) = oneshot::channel();
+    let mut executor = pin!(run(&operations, file, policy, stopped));
+    let mut work = pin!(command.run(&operations, json));
+    // Polled last, so that a signal still ends a command that is blocked on standard input.
+    let interrupted = async {
+        let mut signals = Signals::listen().context("cannot install signal handlers")?;
+        signals.stop().await;
+        anyhow::Ok(signals)
+    };
+    let mut signals = tokio::select! {
+        biased;
+        exit = &mut work => {
+            drop(stop);
+            executor.await;
+            return exit;
+        }
+        () = &mut executor => unreachable!("the executor runs until it is stopped"),
+        signals = interrupted => signals?,
+    };
+    drop(stop);
+    complain("interrupted; waiting for steps in flight, or for a second signal");
+    let exit = tokio::select! {
+        biased;
+        () = &mut executor => timeout(LAST_OUTCOME, work).await.ok(),
+        exit = &mut work => {
+            executor.await;
+            Some(exit)
+        }
+        () = signals.stop_again() => {
+            complain(ABANDONED);
+            None
+        }
+    };
+    exit.unwrap_or_else(|| {
+        complain("the operation is not cancelled; repeat the command with the same key to get its outcome");
+        Ok(Exit::OutcomeUnknown)
+    })
 }
 
 /// Runs `countersign serve` for a profile with a `[nats]` table. `outbox` serves the rest of the
@@ -66,59 +106,91 @@ pub(crate) async fn serve(
     }
     let mut supervisor = Supervisor::for_process();
     let metrics = NatsMetrics::default();
-    let mut changes = Changes::new(digest(nats));
-    let mut executor = open(nats, false, &metrics).await?;
+    let changes = Changes::new(digest(nats));
+    let executor = open(nats, false, &metrics).await?;
     tracing::info!("NATS executor started");
-    let (mut latest, probed, stopped) = (nats.clone(), metrics.clone(), supervisor.stopped());
+    let (latest, probed, stopped) = (nats.clone(), metrics.clone(), supervisor.stopped());
+    // The executor drains from the signal on, while the outbox is still shutting down.
+    let mut early = Signals::listen().context("cannot install signal handlers")?;
     supervisor.spawn_worker("NATS executor", async move {
-        let (file, mut stopped) = (latest.file.clone(), pin!(stopped));
-        loop {
-            let (operations, policy) = executor;
-            let probe = async {
-                loop {
-                    probed.set_ready(operations.is_ready().await);
-                    ProcessTimer.sleep(RELOAD / 4).await;
-                }
-            };
-            let next = async {
-                tokio::select! {
-                    () = &mut stopped => None,
-                    next = replacement(&mut latest, &mut changes, &probed) => Some(next),
-                    never = probe => never,
-                }
-            };
-            match beside(&operations, &file, policy, next).await {
-                Some(next) => executor = next,
-                None => return Ok(()),
+        let stopped = stopped.shared();
+        let stop = async {
+            tokio::select! {
+                () = early.stop() => {}
+                () = stopped.clone() => {}
             }
-            tracing::info!(parts = "nats", "secrets reloaded");
-        }
+        };
+        run_and_replace(executor, latest, changes, &probed, stop).await;
+        stopped.await;
+        Ok(())
     });
+    let mut _status = None;
     let work = async {
         if nats.has_outbox {
             // The executor can only die by panicking, which the outbox's supervisor observes too.
             return outbox(&metrics).await;
         }
-        let _status = match nats.find(keys::METRICS_LISTEN) {
-            Some(address) => {
-                let server = OperatorServer::start(address, pages(status_pages(&metrics))).await;
-                Some(server.with_context(|| format!("metrics.listen: cannot bind {address}"))?)
-            }
-            None => None,
-        };
+        if let Some(address) = nats.find(keys::METRICS_LISTEN) {
+            let server = OperatorServer::start(address, pages(status_pages(&metrics))).await;
+            _status =
+                Some(server.with_context(|| format!("metrics.listen: cannot bind {address}"))?);
+        }
         tokio::select! {
             () = signals.stop() => Ok(()),
             failure = supervisor.failure() => Err(failure.into()),
         }
     };
     let result = work.await;
-    let drained = supervisor.shutdown().await;
+    let drained = tokio::select! {
+        biased;
+        drained = supervisor.shutdown() => drained.map_err(anyhow::Error::from),
+        () = signals.stop_again() => Err(anyhow::anyhow!(ABANDONED)),
+    };
     result?;
     drained?;
     if !nats.has_outbox {
         tracing::info!("stopped");
     }
     Ok(())
+}
+
+/// Runs an executor until `stop`, and replaces it when its settings change. A replaced executor finishes its steps in
+/// flight beside the new one.
+async fn run_and_replace(
+    first: (Operations, Policy),
+    mut nats: Nats,
+    mut changes: Changes,
+    metrics: &NatsMetrics,
+    stop: impl Future<Output = ()>,
+) {
+    let (mut stop, mut next) = (pin!(stop), Some(first));
+    let mut executors = FuturesUnordered::new();
+    while let Some((operations, policy)) = next {
+        let (operations, file) = (Arc::new(operations), nats.file.clone());
+        let (probed, (_retire, retired)) = (operations.clone(), oneshot::channel());
+        executors.push(async move { run(&operations, &file, policy, retired).await });
+        let probe = async {
+            loop {
+                let ready = probed.is_ready().await;
+                metrics.set_ready(ready);
+                ProcessTimer
+                    .sleep(if ready { RELOAD } else { RELOAD / 4 })
+                    .await;
+            }
+        };
+        next = tokio::select! {
+            () = &mut stop => None,
+            next = replacement(&mut nats, &mut changes, metrics) => {
+                tracing::info!(parts = "nats", "secrets reloaded");
+                Some(next)
+            }
+            never = probe => never,
+            _ = executors.by_ref().count() => unreachable!("the executor runs until it is stopped"),
+        };
+    }
+    metrics.set_ready(false);
+    tracing::info!("the NATS executor is stopping; waiting for steps in flight");
+    executors.count().await;
 }
 
 /// Waits until the executor's settings or secrets have changed and work, and returns an executor that uses them. It does
@@ -162,7 +234,8 @@ async fn open_and_test(nats: &Nats, metrics: &NatsMetrics) -> anyhow::Result<(Op
     let (operations, policy) = open(nats, true, metrics).await?;
     anyhow::ensure!(
         operations.is_ready().await,
-        "cannot read the operation store; run `countersign migrate`, and grant countersign_executor to its user"
+        "the operation store is unreadable, or a stream or consumer is missing; run `countersign migrate` and \
+         `countersign bundle provision --apply`, and grant countersign_executor to the store's user"
     );
     Ok((operations, policy))
 }
@@ -204,27 +277,21 @@ pub(crate) fn postgres(
     Ok(store)
 }
 
-/// Runs the executor, and follows changes of the profile, until `work` ends.
-async fn beside<T>(
-    operations: &Operations,
-    file: &Path,
-    policy: Policy,
-    work: impl Future<Output = T>,
-) -> T {
-    let (stop, stopped) = oneshot::channel::<()>();
-    let mut executor = pin!(operations.run_until(async { drop(stopped.await) }));
-    let output = tokio::select! {
-        output = work => output,
-        () = &mut executor => unreachable!("the executor runs until it is stopped"),
-        never = follow(operations, file, policy) => match never {},
+/// Runs the executor, and follows changes of the profile, until the sender of `stop` is dropped and the executor has
+/// finished its steps in flight.
+async fn run(operations: &Operations, file: &Path, policy: Policy, stop: oneshot::Receiver<()>) {
+    let stop = stop.map(drop).shared();
+    let overdue = async {
+        stop.clone().await;
+        ProcessTimer.sleep(operations.shutdown_timeout()).await;
     };
-    drop(stop);
-    if timeout(SHUTDOWN_TIMEOUT, executor).await.is_err() {
-        tracing::warn!(
+    tokio::select! {
+        () = operations.run_until(stop.clone()) => {}
+        () = overdue => tracing::warn!(
             "the NATS executor did not stop in time; durable operations resume with the next executor"
-        );
+        ),
+        never = follow(operations, file, policy) => match never {},
     }
-    output
 }
 
 /// Applies changes to the groups, the revocations and the evidence.

@@ -66,11 +66,20 @@ fn public_routes(health: &Arc<HealthMonitor>, metrics: &Arc<Metrics>) -> Vec<(&'
     let metrics = Arc::clone(metrics);
     vec![
         ("/livez", Arc::new(|| answer(true, "{}".to_owned()))),
-        ("/readyz", readiness(&Role::OWN_WORK, health)),
-        ("/readyz/relay", readiness(&[Role::Relay], health)),
-        ("/readyz/consumer", readiness(&[Role::Consumer], health)),
-        ("/readyz/producer", readiness(&[Role::Producer], health)),
-        ("/readyz/append", readiness(&[Role::Append], health)),
+        (
+            "/readyz",
+            readiness(&Role::OWN_WORK, health, Some(metrics.clone())),
+        ),
+        ("/readyz/relay", readiness(&[Role::Relay], health, None)),
+        (
+            "/readyz/consumer",
+            readiness(&[Role::Consumer], health, None),
+        ),
+        (
+            "/readyz/producer",
+            readiness(&[Role::Producer], health, None),
+        ),
+        ("/readyz/append", readiness(&[Role::Append], health, None)),
         (
             "/metrics",
             Arc::new(move || Answer {
@@ -81,14 +90,23 @@ fn public_routes(health: &Arc<HealthMonitor>, metrics: &Arc<Metrics>) -> Vec<(&'
     ]
 }
 
-/// Succeeds if all these roles are ready. The body lists every finding, whichever role it affects.
-fn readiness(required: &'static [Role], health: &Arc<HealthMonitor>) -> Page {
+/// Succeeds if all these roles are ready, and the NATS executor of `metrics`, if there is one. The body lists every
+/// finding, whichever role it affects.
+fn readiness(
+    required: &'static [Role],
+    health: &Arc<HealthMonitor>,
+    metrics: Option<Arc<Metrics>>,
+) -> Page {
     let health = Arc::clone(health);
     Arc::new(move || {
         let report = health.report();
         let (roles, reasons) = (report.roles, report.reasons);
-        let yes = required.iter().all(|role| roles[role]);
-        let json = serde_json::json!({ "ready": yes, "roles": roles, "reasons": reasons });
+        let nats = metrics.as_ref().and_then(|metrics| metrics.is_nats_ready());
+        let yes = required.iter().all(|role| roles[role]) && nats != Some(false);
+        let mut json = serde_json::json!({ "ready": yes, "roles": roles, "reasons": reasons });
+        if let Some(nats) = nats {
+            json["nats"] = nats.into();
+        }
         answer(yes, json.to_string())
     })
 }

@@ -1,5 +1,7 @@
 //! `countersign operation` and `serve` with a profile that has only NATS.
 
+mod server;
+
 use crate::plant::Plant;
 use crate::server::{Message, Nats, VERSIONS, until};
 use crate::{Ended, bundle, ended};
@@ -505,6 +507,18 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
     let users = json!([{"user": "ops", "password": "current"}, {"nkey": key.public_key()}]);
     let [first, second] = [(); 2]
         .map(|()| Nats::configured(VERSIONS[1], &format!("authorization {{ users: {users} }}")));
+    for server in [&first, &second] {
+        let url = server.url().replace("//", "//ops:current@");
+        let arguments = [
+            "provision",
+            "plant",
+            "--apply",
+            "--value=peer=ada",
+            "--server",
+            &url,
+        ];
+        assert_eq!(bundle(&site.plant, &arguments).code, Some(0));
+    }
     let password = write("password", "revoked");
     configure(
         &first,

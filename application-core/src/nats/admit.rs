@@ -71,6 +71,25 @@ impl Executor {
         invocation: &Invocation,
         admitted: impl FnOnce(&str),
     ) -> Result<String, Error> {
+        self.admit(invocation, true, admitted).await
+    }
+
+    /// Like [`start`](Self::start), but leaves a first step that awaits a reply to a running executor.
+    ///
+    /// # Errors
+    /// As for [`start`](Self::start).
+    #[doc(hidden)]
+    pub async fn start_detached(&self, invocation: &Invocation) -> Result<String, Error> {
+        self.admit(invocation, false, |_| {}).await
+    }
+
+    async fn admit(
+        &self,
+        invocation: &Invocation,
+        waits: bool,
+        admitted: impl FnOnce(&str),
+    ) -> Result<String, Error> {
+        let _call = self.lifecycle.calls.clone();
         let (contract, name) = (&self.setup.contract, &invocation.name);
         if !(1..=MAX_KEY_BYTES).contains(&invocation.key.len()) {
             return Err(Error::Input(format!(
@@ -97,7 +116,7 @@ impl Executor {
                 .await
                 .inspect(|id| admitted(id))
         } else if composed || contract.senders.contains_key(name) {
-            self.start_pipeline(draft, admitted).await
+            self.start_pipeline(draft, waits, admitted).await
         } else if contract.workflows.contains(name) {
             Err(Error::Unsupported(format!(
                 "`{name}` is a workflow; workflows are checked but cannot be run. Start its interactions, or express it as a pipeline"
@@ -138,6 +157,7 @@ impl Executor {
             fingerprint: Sha256Digest::of(canonical.to_string().as_bytes()).to_hex(),
             scope: sender_peer.to_owned(),
             policy_revision: "none".to_owned(),
+            rereads: self.setup.transport.history().is_some(),
             ..Admission::default()
         }
     }

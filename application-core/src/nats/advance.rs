@@ -6,6 +6,7 @@ use super::definition::{Cancellation, Interaction, Ownership};
 use super::ports::{Committed, Published};
 use super::record::{Admission, BranchRecord, Decision, MAX_DEPTH, Record, is_shallow, tally};
 use super::signal::lock;
+use super::spans::{CLOCK_SKEW_MS, Reread};
 use super::{Error, Event, Executor};
 use domain_core::interaction::{BranchEvent, BranchState, Outcome};
 use serde_json::Value;
@@ -81,6 +82,9 @@ impl Run<'_> {
             return None;
         }
         let (progress, delivery) = (&record.progress, &self.interaction.delivery);
+        if progress.reread.is_some() {
+            return Some(self.context.now_ms);
+        }
         let (active, cancelling) = (self.is_active(record), self.is_cancelling(record));
         let mut due = record.decision().map_or(self.deadline_ms(), |decision| {
             decision.at_ms + delivery.settlement_grace_ms
@@ -118,7 +122,13 @@ impl Executor {
                 drop(transaction);
                 return self.advance_pipeline(key).await;
             }
+            // Another process may have the adapters that this one lacks.
+            self.check_adapters(self.interaction(&admission.name)?)?;
             let run = self.resume(admission, &mut transaction)?;
+            let progress = &mut transaction.record.progress;
+            progress
+                .reread
+                .take_if(|span| self.reread(&run, key, *span) == Reread::Done);
             self.expire(&run, &mut transaction).await;
             self.reauthorize(&run, &mut transaction).await?;
             if let Some(ownership) = &run.interaction.delivery.ownership {
@@ -324,6 +334,22 @@ impl Executor {
             })
     }
 
+    /// Like [`has_passed`](Self::has_passed), for a limit that can change the outcome: the results
+    /// that the consumer may have lost are judged first.
+    async fn has_expired(&self, run: &Run<'_>, key: &Key, limit_ms: u64) -> bool {
+        if !self.has_passed(run, limit_ms).await {
+            return false;
+        }
+        let from_ms = run.admission.created_ms.saturating_sub(CLOCK_SKEW_MS);
+        match self.reread(run, key, (from_ms, limit_ms)) {
+            Reread::Done => true,
+            Reread::Pending => false,
+            Reread::Failed => {
+                run.context.now_ms >= limit_ms + run.interaction.delivery.recovery_grace_ms
+            }
+        }
+    }
+
     /// Enforces the deadline and the settlement grace. A result that another executor commits in the
     /// meantime makes this transaction conflict.
     async fn expire(&self, run: &Run<'_>, transaction: &mut Transaction) {
@@ -332,7 +358,10 @@ impl Executor {
             return;
         }
         if record.decision().is_none() {
-            if !self.has_passed(run, run.deadline_ms()).await {
+            if !self
+                .has_expired(run, &transaction.key, run.deadline_ms())
+                .await
+            {
                 return;
             }
             let rule = run.interaction.rule;
@@ -442,7 +471,7 @@ impl Executor {
             }
         }
         if let Some((latest, _)) = expired.iter().max()
-            && self.has_passed(run, *latest).await
+            && self.has_expired(run, &transaction.key, *latest).await
         {
             expired
                 .into_iter()

@@ -183,7 +183,9 @@ impl Executor {
                     name: admission
                         .map(|admission| admission.name.clone())
                         .unwrap_or_default(),
-                    closure_digest: self.setup.contract.closure_digest.clone(),
+                    closure_digest: admission
+                        .map_or(&self.setup.contract.closure_digest, |it| &it.closure_digest)
+                        .clone(),
                     state: record
                         .decision()
                         .map_or("RUNNING", |decision| decision.outcome.as_str())

@@ -35,6 +35,17 @@ impl Directory {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = Contents::new(groups, revoked);
     }
 
+    /// The members of all groups that are not revoked.
+    #[doc(hidden)]
+    pub fn peers(&self) -> BTreeSet<String> {
+        let contents = self.contents();
+        let members = contents.groups.values().flatten();
+        members
+            .filter(|peer| !contents.revoked.contains(*peer))
+            .cloned()
+            .collect()
+    }
+
     fn contents(&self) -> Arc<Contents> {
         self.0
             .read()

@@ -4,7 +4,7 @@ use super::adapters::{Access, find};
 use super::advance::Run;
 use super::bind::Sources;
 use super::cache::{Confirmation, Transaction};
-use super::definition::{Cancellation, Dispatch};
+use super::definition::{Cancellation, Dispatch, Sender};
 use super::ports::{Outgoing, Published};
 use super::record::{BranchRecord, Record};
 use super::signal::lock;
@@ -95,14 +95,9 @@ impl Executor {
             let branch = &record.branches()[index];
             if branch.at.state == BranchState::Claimed {
                 batch.origins.push((index, branch.at.attempt, false));
-                batch.messages.push(Outgoing {
-                    subject: branch.subject.clone(),
-                    payload: branch.payload.clone(),
-                    message_id: run
-                        .admission
-                        .message_id(format_args!("{}.{}", branch.id, branch.at.attempt)),
-                    stream: request.stream.as_ref().map(|stream| stream.name.clone()),
-                });
+                let (subject, payload) = (branch.subject.clone(), branch.payload.clone());
+                let message = outgoing(run, request, branch, subject, payload);
+                batch.messages.push(message);
             }
         }
         if resend && !batch.messages.is_empty() {
@@ -171,10 +166,15 @@ impl Executor {
             .and_then(|adapter| adapter.input_schema.as_ref());
         let schema = schema.filter(|schema| !request.payloads.contains(schema));
         let message = sources.message(request, &interaction.bindings, self.setup.schemas.as_ref());
-        match message.and_then(|message| self.validate(schema, &message.1).map(|()| message)) {
-            Ok((subject, payload)) => {
+        let message = message.and_then(|(subject, payload)| {
+            self.validate(schema, &payload)?;
+            let message = outgoing(run, request, branch, subject, payload.to_string());
+            self.setup.transport.check_size(&message).map(|()| message)
+        });
+        match message {
+            Ok(message) => {
                 let branch = record.edit(index);
-                (branch.subject, branch.payload) = (subject, payload.to_string());
+                (branch.subject, branch.payload) = (message.subject, message.payload);
                 let ownership = interaction.delivery.ownership.as_ref();
                 branch.until_ms = ownership.map(|ownership| now + ownership.lease_ms);
                 if let Some(ownership) = ownership.filter(|_| record.progress.renew_ms <= now) {
@@ -238,5 +238,23 @@ impl Executor {
         {
             record.progress.cancel_ms = now + RESEND_MS;
         }
+    }
+}
+
+/// The request of a branch's current attempt.
+fn outgoing(
+    run: &Run<'_>,
+    request: &Sender,
+    branch: &BranchRecord,
+    subject: String,
+    payload: String,
+) -> Outgoing {
+    Outgoing {
+        subject,
+        payload,
+        message_id: run
+            .admission
+            .message_id(format_args!("{}.{}", branch.id, branch.at.attempt)),
+        stream: request.stream.as_ref().map(|stream| stream.name.clone()),
     }
 }

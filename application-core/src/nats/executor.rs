@@ -3,9 +3,11 @@
 use super::adapters::{Access, Allowed, Context, find};
 use super::cache::{Cache, Home, Key};
 use super::definition::{Action, Contract, Interaction, SchemaId};
+use super::lifecycle::Lifecycle;
 use super::ports::{Evidence, InteractionStore, ListFilter, Schemas, Source, Summary, Transport};
 use super::record::Admission;
 use super::signal::{Signal, lock};
+use super::spans::Rereads;
 use super::{Adapters, Error, Operation};
 use crate::clock::Timer;
 use domain_core::interaction::Outcome;
@@ -30,6 +32,8 @@ pub struct Executor {
     pub(super) wakeup: Signal,
     /// The sources that have a subscription.
     pub(super) subscribed: Mutex<BTreeSet<Source>>,
+    pub(super) lifecycle: Lifecycle,
+    pub(super) rereads: Rereads,
 }
 
 /// Everything that an executor needs.
@@ -126,6 +130,8 @@ impl Executor {
             woken: Mutex::default(),
             wakeup: Signal::default(),
             subscribed: Mutex::default(),
+            lifecycle: Lifecycle::default(),
+            rereads: Rereads::default(),
         }
     }
 

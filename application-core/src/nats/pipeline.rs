@@ -2,7 +2,7 @@
 //!
 //! Invariant: a step is committed before it starts. A durable interaction or a JetStream publication
 //! can then be repeated safely by any executor. Any other step is run only by the call that committed
-//! it, and is indeterminate if that call is lost.
+//! it, and is indeterminate if that call is lost. `drain` decides which executor may begin a step.
 
 use super::adapters::{Context, find};
 use super::admit::key_reused;
@@ -10,7 +10,9 @@ use super::bind::{Sources, matches_any};
 use super::cache::{Home, Key, Transaction};
 use super::definition::{Action, Binding, Bindings, Sender, Step, Token};
 use super::ports::{Committed, Outgoing, Published, Response};
-use super::record::{Admission, Decision, MAX_DEPTH, Record, StepAttempt, StepRecord, is_shallow};
+use super::record::{
+    Admission, Decision, MAX_DEPTH, Progress, Record, StepAttempt, StepRecord, is_shallow,
+};
 use super::{Error, Event, Executor, Invocation};
 use domain_core::interaction::Outcome;
 use serde_json::Value;
@@ -81,12 +83,17 @@ impl Executor {
     pub(super) async fn start_pipeline(
         &self,
         mut draft: Admission,
+        waits: bool,
         admitted: impl FnOnce(&str),
     ) -> Result<String, Error> {
         draft.pipeline = true;
         let key = (Home::Durable, draft.invocation.clone());
         self.check_key_elsewhere(&key, &draft).await?;
         let steps = self.steps(&draft).into_owned();
+        if waits {
+            self.lifecycle.add_own(&key.1);
+        }
+        let defers = self.awaits_response(&steps[0]) && (!waits || self.lifecycle.is_draining());
         let mut conflicts = 0;
         loop {
             let mut transaction = self.begin(&key).await?;
@@ -103,13 +110,17 @@ impl Executor {
             transaction.record.admit(admission.clone(), Vec::new());
             self.begin_step(&admission, &steps, &mut transaction)
                 .map_err(Error::Input)?;
+            if defers {
+                // The step was begun only to validate it.
+                transaction.record.progress = Progress::default();
+            }
             if self.commit_pipeline(&mut transaction).await? == Committed::Saved {
                 break;
             }
             conflicts += 1;
         }
         admitted(&key.1);
-        if let Err(error) = self.run_steps(&key, Some(0)).await {
+        if !defers && let Err(error) = self.run_steps(&key, Some(0)).await {
             self.observe(Event::Failed(&error));
         }
         Ok(key.1)
@@ -149,7 +160,7 @@ impl Executor {
         }])
     }
 
-    fn sender(&self, name: &str) -> Result<&Sender, Error> {
+    pub(super) fn sender(&self, name: &str) -> Result<&Sender, Error> {
         let found = self.setup.contract.senders.get(name);
         found.ok_or_else(|| {
             Error::Name(format!(
@@ -173,7 +184,11 @@ impl Executor {
                     // The transaction is dropped, so this only tries the admission.
                     let mut transaction = self.begin(&key).await?;
                     if !self.is_repeated(&transaction, &child)? {
-                        self.plan(interaction, &mut transaction, child).await?;
+                        let run = self.plan(interaction, &mut transaction, child).await?;
+                        self.claim(&run, &mut transaction).await?;
+                        if let Some(why) = &transaction.record.progress.last_error {
+                            return Err(Error::Input(why.clone()));
+                        }
                     }
                 }
                 continue;
@@ -293,31 +308,66 @@ impl Executor {
                 };
                 let (subject, payload) =
                     sources.message(sender, bindings, self.setup.schemas.as_ref())?;
+                let message = outgoing(admission, index, sender, subject, payload.to_string());
+                self.setup.transport.check_size(&message)?;
                 StepAttempt {
                     until_ms,
                     input: Value::Null,
-                    message: Some((subject, payload.to_string())),
+                    message: Some((message.subject, message.payload)),
                 }
             }
         });
         Ok(())
     }
 
+    /// Begins the next step, or fails the pipeline if its input is invalid. Returns the step's
+    /// index; `None` if it is left to another executor.
+    fn begin_next(
+        &self,
+        admission: &Admission,
+        steps: &[Step],
+        transaction: &mut Transaction,
+    ) -> Option<usize> {
+        let next = transaction.record.progress.steps.len();
+        if !self.may_begin(&transaction.key, &steps[next]) {
+            return None;
+        }
+        if let Err(why) = self.begin_step(admission, steps, transaction) {
+            transaction.record.progress.steps[next].state = Outcome::Failed.as_str().into();
+            let reason = format!("step {} ({}): {why}", next + 1, steps[next].name());
+            decide(transaction, End::stopped(Outcome::Failed, reason));
+        }
+        Some(next)
+    }
+
     async fn commit_pipeline(&self, transaction: &mut Transaction) -> Result<Committed, Error> {
-        let due = (!transaction.record.is_settled()).then_some(transaction.now_ms + CHECK_MS);
+        let record = &transaction.record;
+        let delay = record.progress.attempt.as_ref().map_or(0, |_| CHECK_MS);
+        let due = (!record.is_settled()).then_some(transaction.now_ms + delay);
         self.commit(transaction, due).await
     }
 
     /// Runs steps until one has to wait. `begun` is the step that the caller has just committed.
     async fn run_steps(&self, key: &Key, mut begun: Option<usize>) -> Result<(), Error> {
+        let _call = self.lifecycle.calls.clone();
         loop {
-            let transaction = self.begin(key).await?;
+            let mut transaction = self.begin(key).await?;
             let record = &transaction.record;
-            let (Some(admission), Some(attempt)) = (
-                self.admission(&transaction)?,
-                record.progress.attempt.clone(),
-            ) else {
+            let unsettled = self
+                .admission(&transaction)?
+                .filter(|_| !record.is_settled());
+            let Some(admission) = unsettled else {
                 return Ok(());
+            };
+            let Some(attempt) = record.progress.attempt.clone() else {
+                let steps = self.steps(&admission);
+                let Some(next) = self.begin_next(&admission, &steps, &mut transaction) else {
+                    return Ok(());
+                };
+                if self.commit_pipeline(&mut transaction).await? == Committed::Saved {
+                    begun = Some(next);
+                }
+                continue;
             };
             let index = record.progress.steps.len() - 1;
             let cancelled_ms = record.decision().map(|decision| decision.at_ms);
@@ -383,22 +433,19 @@ impl Executor {
             progress.attempt = None;
             progress.steps[current.index].state = end.outcome.as_str().into();
             progress.inherited = end.inherited.take().or(progress.inherited.take());
-            if !goes_on {
+            let begun = if goes_on {
+                progress.stage = end.output;
+                self.begin_next(&current.admission, steps, &mut transaction)
+            } else {
                 let name = steps[current.index].name();
                 end.reason = end
                     .reason
                     .map(|reason| format!("step {next} ({name}): {reason}"));
                 decide(&mut transaction, end);
-            } else {
-                progress.stage = end.output;
-                if let Err(why) = self.begin_step(&current.admission, steps, &mut transaction) {
-                    transaction.record.progress.steps[next].state = Outcome::Failed.as_str().into();
-                    let reason = format!("step {} ({}): {why}", next + 1, steps[next].name());
-                    decide(&mut transaction, End::stopped(Outcome::Failed, reason));
-                }
-            }
+                None
+            };
             if self.commit_pipeline(&mut transaction).await? == Committed::Saved {
-                return Ok(Some(next));
+                return Ok(begun);
             }
         }
     }
@@ -436,9 +483,12 @@ impl Executor {
             (false, None) if current.first || (durable && current.overdue().is_none()) => {
                 match self.start_interaction(child).await {
                     Ok(_) => {}
-                    Err(error @ (Error::Store(_) | Error::Unavailable(_) | Error::Evidence(_)))
-                        if durable =>
-                    {
+                    Err(
+                        error @ (Error::Store(_)
+                        | Error::Unavailable(_)
+                        | Error::Evidence(_)
+                        | Error::Unsupported(_)),
+                    ) if durable => {
                         return Err(error);
                     }
                     Err(error) => return Ok(Some(End::stopped(Outcome::Failed, error))),
@@ -509,15 +559,7 @@ impl Executor {
                 }
             }));
         }
-        let stream = sender.stream.as_ref().map(|stream| stream.name.clone());
-        let message = Outgoing {
-            subject,
-            payload,
-            message_id: current
-                .admission
-                .message_id(format_args!("{}", current.index)),
-            stream,
-        };
+        let message = outgoing(&current.admission, current.index, sender, subject, payload);
         Ok(match transport.publish(&[message]).await.pop() {
             None => None,
             Some(Published::Acknowledged) => Some(End::succeeded(None)),
@@ -532,6 +574,21 @@ impl Executor {
             Some(Published::Refused(why)) => Some(End::stopped(Outcome::Failed, why)),
             Some(Published::Unknown(why)) => Some(End::stopped(Outcome::Indeterminate, why)),
         })
+    }
+}
+
+fn outgoing(
+    admission: &Admission,
+    index: usize,
+    sender: &Sender,
+    subject: String,
+    payload: String,
+) -> Outgoing {
+    Outgoing {
+        subject,
+        payload,
+        message_id: admission.message_id(format_args!("{index}")),
+        stream: sender.stream.as_ref().map(|stream| stream.name.clone()),
     }
 }
 

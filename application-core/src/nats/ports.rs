@@ -29,6 +29,47 @@ pub trait Transport: Send + Sync {
     /// For each consumer, whether a client is pulling from it. A missing consumer is `false`; an
     /// unreachable server MUST be an error.
     async fn are_pulling(&self, consumers: &[Consumer]) -> Result<Vec<bool>, Cause>;
+
+    /// Whether a message could be sent now. If not, unrepeatable steps are left to other executors.
+    fn is_available(&self) -> bool {
+        true
+    }
+
+    /// Checks a message against the server's size limit, if that is known.
+    ///
+    /// # Errors
+    /// The size, the limit and the remedy.
+    fn check_size(&self, _message: &Outgoing) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Access to stored messages. Without it, a result that its consumer loses does not count.
+    fn history(&self) -> Option<&dyn History> {
+        None
+    }
+}
+
+/// Reads a stream without a consumer.
+#[async_trait]
+pub trait History: Send + Sync {
+    /// Returns a page of the messages that match `filter` and were stored from the first to the last
+    /// millisecond of `span`. `next` comes from the previous page. It MUST return in bounded time.
+    async fn read(
+        &self,
+        stream: &str,
+        filter: &str,
+        span: (u64, u64),
+        next: Option<u64>,
+    ) -> Result<Page, Cause>;
+}
+
+/// The answer of [`History::read`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Page {
+    /// The messages, oldest first.
+    pub messages: Vec<Incoming>,
+    /// The stream sequence at which the next page starts; `None` on the last page.
+    pub next: Option<u64>,
 }
 
 /// A stream of received messages. After an error, the executor drops it and subscribes again.

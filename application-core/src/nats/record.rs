@@ -43,6 +43,9 @@ pub(super) struct Admission {
     pub(super) votes_by_peer: bool,
     pub(super) needed: u64,
     pub(super) wait_for_settled: bool,
+    /// Whether the executors of this bundle version act on [`Progress::reread`]. Version 0.1.1 does not.
+    #[serde(default)]
+    pub(super) rereads: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -70,9 +73,12 @@ pub(super) struct Progress {
     /// The peer and the field of the latest invalid result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) last_invalid_result: Option<String>,
+    /// When the results were stored that an executor acknowledged but could not judge.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) reread: Option<(u64, u64)>,
     /// The steps of a pipeline that have begun.
     pub(super) steps: Vec<StepRecord>,
-    /// The current step, until it ends.
+    /// The current step, until it ends. An undecided pipeline without one waits for an executor to begin the next.
     pub(super) attempt: Option<StepAttempt>,
     /// The last step's output.
     pub(super) stage: Option<Value>,

@@ -9,6 +9,7 @@ use super::cache::{Key, Transaction};
 use super::definition::{Dispatch, Interaction, Receiver, Results};
 use super::ports::{Committed, Disposition, Incoming, Source};
 use super::record::{EarlyResult, MAX_DEPTH, Record, is_shallow};
+use super::spans::CLOCK_SKEW_MS;
 use super::{Error, Event, Executor};
 use domain_core::interaction::{BranchEvent, Ignored, MAX_BRANCHES};
 use futures_util::StreamExt as _;
@@ -32,6 +33,8 @@ pub(super) struct Route<'a> {
     pub(super) receiver: &'a Receiver,
     /// Whether the messages are `CancelResult`s.
     cancel: bool,
+    /// Whether the messages were probably judged before, so that those that do not count are not reported.
+    reread: bool,
 }
 
 /// A message that names an operation.
@@ -100,6 +103,7 @@ impl Executor {
                 results,
                 receiver: &results.receiver,
                 cancel: false,
+                reread: false,
             };
             routes.push(route);
             routes.extend(results.cancellation.iter().map(|it| Route {
@@ -108,6 +112,13 @@ impl Executor {
                 ..route
             }));
         }
+        routes
+    }
+
+    pub(super) fn routes_to_reread(&self, name: &str) -> Vec<Route<'_>> {
+        let mut routes = self.routes();
+        routes.retain(|route| route.name == name);
+        routes.iter_mut().for_each(|route| route.reread = true);
         routes
     }
 
@@ -121,6 +132,7 @@ impl Executor {
             .iter()
             .map(|message| parse(&message.payload))
             .collect();
+        let reports = !routes.iter().any(|route| route.reread);
         let mut verdicts = vec![Err("invalid"); batch.len()];
         let mut groups: BTreeMap<(usize, Key), (Vec<usize>, Vec<Candidate<'_>>)> = BTreeMap::new();
         for (position, (message, parsed)) in batch.iter().zip(&parsed).enumerate() {
@@ -163,7 +175,9 @@ impl Executor {
                     });
                 }
             }
-            if let (Some((peer, violation)), Err("invalid")) = (violation, verdicts[position]) {
+            if let (Some((peer, violation)), Err("invalid")) = (violation, verdicts[position])
+                && reports
+            {
                 self.report_invalid(peer, &violation);
             }
         }
@@ -197,7 +211,9 @@ impl Executor {
             }
         }
         for (verdict, disposition) in verdicts.into_iter().zip(&dispositions) {
-            if let (Err(reason), Disposition::Acknowledge) = (verdict, disposition) {
+            if let (Err(reason), Disposition::Acknowledge) = (verdict, disposition)
+                && reports
+            {
                 self.observe(Event::Ignored(reason));
             }
         }
@@ -213,20 +229,25 @@ impl Executor {
         loop {
             let mut transaction = self.begin(key).await?;
             let (committed, verdicts) = match transaction.record.admission.clone() {
-                Some(admission) if admission.pipeline || admission.name != route.name => {
-                    return Ok(None);
+                Some(admission) if admission.pipeline => return Ok(None),
+                Some(admission) if self.check_can_judge(route, &transaction).is_err() => {
+                    if route.reread || transaction.record.is_settled() {
+                        return Ok(None);
+                    }
+                    if !admission.rereads {
+                        self.check_can_judge(route, &transaction)?;
+                    }
+                    // Redelivery could return the results here until the consumer drops them.
+                    let span = &mut transaction.record.progress.reread;
+                    for time in candidates.iter().filter_map(|it| it.stored_ms) {
+                        let (first, last) = span.unwrap_or((time, time));
+                        *span = Some((first.min(time), last.max(time)));
+                    }
+                    let due = Some(transaction.now_ms);
+                    let committed = self.commit(&mut transaction, due).await?;
+                    (committed, vec![Ok(()); candidates.len()])
                 }
-                Some(admission)
-                    if admission.closure_digest != self.setup.contract.closure_digest =>
-                {
-                    // An executor with that version of the bundle may share the consumer.
-                    let wanted = !transaction.record.is_settled();
-                    return if wanted {
-                        Err(Error::ContractChanged(key.1.clone()))
-                    } else {
-                        Ok(None)
-                    };
-                }
+                Some(admission) if admission.name != route.name => return Ok(None),
                 Some(admission) => {
                     let run = self.resume(admission, &mut transaction)?;
                     let verdicts = self
@@ -242,6 +263,7 @@ impl Executor {
                     (committed, verdicts)
                 }
                 None if !route.cancel
+                    && !route.reread
                     && matches!(route.interaction.dispatch, Dispatch::None(_)) =>
                 {
                     let verdicts = self.keep_early(route, &mut transaction, candidates)?;
@@ -252,6 +274,16 @@ impl Executor {
             if committed == Committed::Saved {
                 return Ok(Some(verdicts));
             }
+        }
+    }
+
+    /// Checks that this executor has the operation's version of the bundle, and its adapters.
+    fn check_can_judge(&self, route: Route<'_>, transaction: &Transaction) -> Result<(), Error> {
+        match self.admission(transaction)? {
+            Some(admission) if admission.name == route.name => {
+                self.check_adapters(route.interaction)
+            }
+            _ => Ok(()),
         }
     }
 
@@ -316,6 +348,7 @@ impl Executor {
             results,
             receiver,
             cancel: false,
+            reread: false,
         };
         let parsed: Vec<_> = early
             .iter()
@@ -350,6 +383,7 @@ impl Executor {
         for candidate in candidates {
             let matched = match self.read_attempt(route, candidate.value) {
                 Ok(claimed) => correlate(run, route, record, candidate, claimed),
+                Err(_) if route.reread => Err("invalid"),
                 Err(violation) => {
                     record.progress.last_invalid_result =
                         Some(self.report_invalid(candidate.peer, &violation));
@@ -434,7 +468,9 @@ impl Executor {
                     Ok(())
                 },
             );
-            if let Err(reason) = verdict {
+            if let Err(reason) = verdict
+                && !route.reread
+            {
                 *record
                     .progress
                     .ignored
@@ -495,6 +531,11 @@ fn correlate(
         fence,
     }: Attempt<'_>,
 ) -> Result<Matched, &'static str> {
+    // The stream may still have the results of an earlier operation with the same id.
+    let is_earlier = |stored_ms| stored_ms + CLOCK_SKEW_MS < run.admission.created_ms;
+    if route.reread && candidate.stored_ms.is_some_and(is_earlier) {
+        return Err("stale");
+    }
     let index = record.position(branch).ok_or("unknown-branch")?;
     let branch = &record.branches()[index];
     let assigned = branch.peer == candidate.peer;

@@ -20,7 +20,11 @@ const BATCH: usize = 1024;
 /// How long a due operation is left to the executor that took it.
 const POSTPONE_MS: u64 = 1_000;
 /// The pause after a failure.
-const BACKOFF: Duration = Duration::from_secs(1);
+pub(super) const BACKOFF: Duration = Duration::from_secs(1);
+/// How long a pull request may take to end at shutdown.
+const LAST_PULL: Duration = Duration::from_secs(3);
+/// How long another version's operation may stay due before that is reported.
+const ORPHANED_MS: u64 = 60_000;
 const POLLS_PER_PURGE: u64 = 600;
 const PAGE: u32 = 500;
 /// The longest time that a settled operation stays in memory.
@@ -34,8 +38,14 @@ impl Executor {
     }
 
     /// Like [`run`](Self::run), but returns after `stop`, once the work in progress is recorded.
+    /// That includes the requests and in-memory interactions in flight, so allow
+    /// [`shutdown_timeout`](Self::shutdown_timeout). Their next steps are left to other executors.
     pub async fn run_until(&self, stop: impl Future<Output = ()> + Send) {
-        let stop = stop.shared();
+        self.lifecycle.set_draining(false);
+        let stop = stop.map(|()| self.lifecycle.set_draining(true));
+        let stop = stop.boxed().shared();
+        // In-memory interactions need their subscriptions and their timers until they are complete.
+        let drained = stop.clone().then(|()| self.drain()).boxed().shared();
         let mut sources: BTreeMap<Source, Vec<Route<'_>>> = BTreeMap::new();
         for route in self.routes() {
             sources.entry(route.source()).or_default().push(route);
@@ -48,14 +58,22 @@ impl Executor {
         }
         let mut receivers = Vec::new();
         for (source, routes) in &sources {
-            receivers.push(self.receive(source, routes, stop.clone()));
+            let stop = match source {
+                Source::Core(_) => drained.clone(),
+                Source::Consumer(_) => stop.clone(),
+            };
+            receivers.push(self.receive(source, routes, stop));
+        }
+        let mut rereads = Vec::new();
+        for name in self.setup.contract.interactions.keys() {
+            rereads.push(self.serve_rereads(name, stop.clone()));
         }
         let pollers = join(
-            self.poll(Home::Memory, stop.clone()),
+            self.poll(Home::Memory, drained),
             self.poll(Home::Durable, stop),
         );
-        self.schedule(join(join_all(receivers), pollers).map(drop))
-            .await;
+        let readers = join(join_all(receivers), join_all(rereads));
+        self.schedule(join(readers, pollers).map(drop)).await;
     }
 
     /// Advances woken operations until `producers` has ended and nothing is left.
@@ -137,13 +155,33 @@ impl Executor {
         let mut subscription = subscription?;
         lock(&self.subscribed).insert(source.clone());
         self.wakeup.raise();
-        while let Some(batch) = unless(&mut stop, subscription.next(BATCH)).await {
-            let batch = batch?;
+        loop {
+            let mut next = subscription.next(BATCH);
+            let (batch, stopping) = match (unless(&mut stop, &mut next).await, source) {
+                // A message that is delivered to an abandoned pull would wait for `ack_wait`.
+                (None, Source::Consumer(_)) => {
+                    let mut limit = self.setup.timer.sleep(LAST_PULL);
+                    (unless(&mut limit, &mut next).await, true)
+                }
+                (batch, _) => (batch, false),
+            };
+            drop(next);
+            let Some(batch) = batch.transpose().or_else(|cause| match stopping {
+                true => Ok(None),
+                false => Err(cause),
+            })?
+            else {
+                return Ok(());
+            };
             let dispositions = match routes {
                 [] => vec![Disposition::Acknowledge; batch.len()],
                 _ => self.admit_batch(routes, &batch).await,
             };
-            subscription.settle(&dispositions).await?;
+            let settled = subscription.settle(&dispositions).await;
+            if stopping {
+                return Ok(());
+            }
+            settled?;
             // Fetching during a store outage would use up the consumer's `max_deliver`.
             let deferred = matches!(source, Source::Consumer(_))
                 && dispositions
@@ -155,7 +193,6 @@ impl Executor {
                 }
             }
         }
-        Ok(())
     }
 
     async fn poll(&self, home: Home, mut stop: impl Future<Output = ()> + Unpin) {
@@ -168,8 +205,8 @@ impl Executor {
                 let current: Vec<_> = authorizers
                     .map(|authorizer| authorizer.revision())
                     .collect();
-                if current != policies {
-                    self.wake_unsettled(home).await?;
+                if current != policies || round % POLLS_PER_PURGE == 0 {
+                    self.review_unsettled(home, current != policies).await?;
                     policies = current;
                 }
                 if round >= next_purge {
@@ -185,7 +222,7 @@ impl Executor {
                     self.observe(Event::Failed(&error));
                     BACKOFF
                 },
-                |()| POLL,
+                |()| if self.yields(home) { POLL * 5 } else { POLL },
             );
             if self.pause(pause, &mut stop).await.is_none() {
                 return;
@@ -193,12 +230,18 @@ impl Executor {
         }
     }
 
+    /// Whether due operations stay available to other executors, which may be able to do more.
+    fn yields(&self, home: Home) -> bool {
+        home == Home::Durable && self.lifecycle.is_short_lived()
+    }
+
     async fn wake_due(&self, home: Home) -> Result<(), Error> {
+        let postpone_ms = if self.yields(home) { 0 } else { POSTPONE_MS };
         let room = (4 * CONCURRENCY).saturating_sub(lock(&self.woken).len());
         let digest = &self.setup.contract.closure_digest;
         let due = self
             .store(home)
-            .take_due(digest, u32::try_from(room).unwrap_or(0), POSTPONE_MS)
+            .take_due(digest, u32::try_from(room).unwrap_or(0), postpone_ms)
             .await?;
         due.into_iter().for_each(|id| self.wake((home, id)));
         let unrecorded = self.cache.sweep().into_iter().filter(|key| key.0 == home);
@@ -206,8 +249,11 @@ impl Executor {
         Ok(())
     }
 
-    /// Has every unsettled operation checked against a changed authorization policy.
-    async fn wake_unsettled(&self, home: Home) -> Result<(), Error> {
+    /// Reports an operation of another bundle version that no executor advances. With `wake`, has
+    /// this version's operations checked against a changed authorization policy.
+    async fn review_unsettled(&self, home: Home, wake: bool) -> Result<(), Error> {
+        let now_ms = self.store(home).load("", 0).await?.now_ms;
+        let mut reported = false;
         let mut filter = ListFilter {
             unsettled: true,
             limit: PAGE,
@@ -219,10 +265,15 @@ impl Executor {
                 return Ok(());
             };
             filter.after = Some((last.created_ms, last.id.clone()));
-            let ours = page
-                .into_iter()
-                .filter(|row| row.closure_digest == self.setup.contract.closure_digest);
-            ours.for_each(|row| self.wake((home, row.id)));
+            for row in page {
+                let ours = row.closure_digest == self.setup.contract.closure_digest;
+                let overdue = row.due_ms.is_some_and(|due| due + ORPHANED_MS < now_ms);
+                if ours && wake {
+                    self.wake((home, row.id));
+                } else if !ours && overdue && !std::mem::replace(&mut reported, true) {
+                    self.observe(Event::Failed(&Error::ContractChanged(row.id)));
+                }
+            }
         }
     }
 
@@ -236,7 +287,7 @@ impl Executor {
     }
 
     /// Sleeps; `None` if the executor is stopping.
-    async fn pause(
+    pub(super) async fn pause(
         &self,
         time: Duration,
         stop: &mut (impl Future<Output = ()> + Unpin),
@@ -246,7 +297,7 @@ impl Executor {
 }
 
 /// The output of `work`, or `None` if `stop` ends first.
-async fn unless<T>(
+pub(super) async fn unless<T>(
     stop: &mut (impl Future<Output = ()> + Unpin),
     work: impl Future<Output = T> + Unpin,
 ) -> Option<T> {

@@ -240,6 +240,18 @@ impl ResourceArgs {
     /// # Errors
     /// See [`ResourcesError`].
     pub fn resolve(self) -> Result<(Vec<Resource>, Vec<Finding>), ResourcesError> {
+        let (resources, warnings, _) = self.resolve_with_version()?;
+        Ok((resources, warnings))
+    }
+
+    /// Like [`resolve`](Self::resolve), with the oldest server version that the binding's contracts allow.
+    ///
+    /// # Errors
+    /// See [`ResourcesError`].
+    #[doc(hidden)]
+    pub fn resolve_with_version(
+        self,
+    ) -> Result<(Vec<Resource>, Vec<Finding>, String), ResourcesError> {
         let mut values: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (name, value) in self.value {
             values.entry(name).or_default().push(value);
@@ -249,6 +261,7 @@ impl ResourceArgs {
             Ok((
                 bundle.resources(binding, &values, options)?,
                 bundle.warnings(),
+                bundle.minimum_server_version(binding),
             ))
         })
     }

@@ -38,6 +38,8 @@ pub(crate) struct Profile {
 #[derive(Debug, Deserialize)]
 pub(crate) struct Deployment {
     pub(crate) binding: String,
+    #[serde(rename = "minimumServerVersion")]
+    pub(crate) minimum_server_version: String,
 }
 
 #[derive(Debug, Deserialize)]

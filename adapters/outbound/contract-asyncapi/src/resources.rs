@@ -46,6 +46,17 @@ pub enum ResourcesError {
 }
 
 impl Bundle {
+    /// The highest `minimumServerVersion` among the contracts of a binding, or of all bindings.
+    pub(crate) fn minimum_server_version(&self, binding: Option<&str>) -> String {
+        let numbers =
+            |version: &&String| -> Vec<u32> { version.split('.').flat_map(str::parse).collect() };
+        let deployments = self.profiles.values().map(|profile| &profile.deployment);
+        let versions = deployments
+            .filter(|deployment| binding.is_none_or(|name| deployment.binding == name))
+            .map(|deployment| &deployment.minimum_server_version);
+        versions.max_by_key(numbers).cloned().unwrap_or_default()
+    }
+
     /// What one binding's server should have, streams first. Consumers per value of a parameter need
     /// `values`, unless the parameter is an enumeration.
     pub fn resources(

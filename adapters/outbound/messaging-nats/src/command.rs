@@ -67,14 +67,33 @@ impl ProvisionArgs {
         resources: impl IntoIterator<Item = Wanted>,
         print: impl Fn(String) -> io::Result<()>,
     ) -> io::Result<Outcome> {
+        self.run_on_version("2.11.0", resources, print).await
+    }
+
+    /// Like [`run`](Self::run), but changes nothing on a server older than `minimum_version`.
+    ///
+    /// # Errors
+    /// The first error of `print`.
+    #[doc(hidden)]
+    pub async fn run_on_version(
+        self,
+        minimum_version: &str,
+        resources: impl IntoIterator<Item = Wanted>,
+        print: impl Fn(String) -> io::Result<()>,
+    ) -> io::Result<Outcome> {
         let mut outcome = Outcome::default();
-        let provisioner = match self.connect().await {
-            Ok(connection) => Provisioner::new(connection),
+        let connection = match self.connect().await {
+            Ok(connection) => connection.with_minimum_version(minimum_version),
             Err(error) => {
                 outcome.errors.push(error);
                 return Ok(outcome);
             }
         };
+        if let Err(difference) = connection.check_version() {
+            outcome.differs = true;
+            return print(difference).map(|()| outcome);
+        }
+        let provisioner = Provisioner::new(connection);
         for wanted in resources {
             let state = if self.apply {
                 provisioner.apply(&wanted).await

@@ -52,6 +52,7 @@ pub struct Connection {
     pub(crate) client: async_nats::Client,
     /// The prefix of JetStream API subjects.
     pub(crate) api: String,
+    pub(crate) minimum_version: Option<std::sync::Arc<str>>,
     /// The outcome of the latest attempt to connect; `None` until the first has ended.
     attempt: watch::Receiver<Option<Result<(), String>>>,
 }
@@ -82,13 +83,13 @@ impl Connection {
     /// and send it long after its deadline.
     pub(crate) async fn require_connected(&self) -> Result<(), Failure> {
         match self.client.connection_state() {
-            State::Connected => return Ok(()),
+            State::Connected => return self.check_version().map_err(Failure::Refused),
             State::Disconnected => {}
             State::Pending => {
                 let mut attempt = self.attempt.clone();
                 let first = timeout(TIMEOUT, attempt.wait_for(Option::is_some)).await;
                 if matches!(first, Ok(Ok(outcome)) if *outcome == Some(Ok(()))) {
-                    return Ok(());
+                    return self.check_version().map_err(Failure::Refused);
                 }
             }
         }
@@ -131,6 +132,7 @@ impl Connection {
                 Some(domain) => format!("$JS.{domain}.API"),
                 None => "$JS.API".to_owned(),
             },
+            minimum_version: None,
             attempt,
         })
     }

@@ -11,10 +11,12 @@ mod connection;
 mod publish;
 mod subscription;
 mod transport;
+mod version;
 mod worker;
 
 pub use compare::Difference;
 pub use connection::{Connection, Settings};
+pub use transport::Presence;
 pub use worker::{Closed, Worker};
 
 use compare::differences;

@@ -12,8 +12,10 @@ use serde_json::json;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long the server holds a pull request.
-const PULL_EXPIRY: Duration = Duration::from_secs(1);
+/// How long the server holds a pull request. An executor that stops waits for its last one.
+const PULL_EXPIRY: Duration = Duration::from_millis(250);
+/// How long the server has to answer a pull request.
+const PULL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a batch waits for its next message, if the server does not end it.
 const LINGER: Duration = Duration::from_millis(20);
 const CLOSED: &str = "the NATS connection is closed";
@@ -92,7 +94,7 @@ impl Subscription for PullSubscription {
         let mut batch = Vec::new();
         while batch.len() < limit {
             let patience = if batch.is_empty() {
-                PULL_EXPIRY * 3
+                PULL_TIMEOUT
             } else {
                 LINGER
             };

@@ -6,10 +6,12 @@ use crate::subscription::{CoreSubscription, PullSubscription};
 use application_core::Cause;
 use application_core::nats::definition::Consumer;
 use application_core::nats::ports::{
-    Outgoing, Published, Response, Source, Subscription, Transport,
+    History, Incoming, Outgoing, Page, Published, Response, Source, Subscription, Transport,
 };
 use async_nats::Request;
 use async_trait::async_trait;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -25,6 +27,33 @@ const STREAM_NOT_FOUND: u64 = 10059;
 
 /// Servers queue API requests, and drop them when the queue is full.
 const CONCURRENT_API_REQUESTS: usize = 128;
+
+/// Each message of a page takes one request.
+const PAGE: usize = 64;
+
+/// Whether a consumer and its stream exist.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    Present,
+    NoConsumer,
+    NoStream,
+}
+
+#[derive(Deserialize)]
+struct Found {
+    message: Stored,
+}
+
+#[derive(Deserialize)]
+struct Stored {
+    subject: String,
+    seq: u64,
+    /// Base64.
+    #[serde(default)]
+    data: String,
+    time: String,
+}
 
 #[derive(Deserialize)]
 struct ConsumerInfo {
@@ -107,18 +136,8 @@ impl Transport for Connection {
             return Ok(true);
         }
         let next = json!({"seq": info.ack_floor.stream_seq + 1, "next_by_subj": info.config["filter_subject"]});
-        let call = format!("STREAM.MSG.GET.{}", consumer.stream);
-        let Some(oldest) = self
-            .api::<Value>(&call, next.to_string(), &[MESSAGE_NOT_FOUND])
-            .await?
-        else {
-            return Ok(true);
-        };
-        let stored = OffsetDateTime::parse(
-            oldest["message"]["time"].as_str().unwrap_or_default(),
-            &Rfc3339,
-        )?;
-        Ok(stored.unix_timestamp_nanos() / 1_000_000 > i128::from(time_ms))
+        let oldest = self.stored(&consumer.stream, &next).await?;
+        Ok(oldest.is_none_or(|(_, message)| message.stored_ms > Some(time_ms)))
     }
 
     async fn are_pulling(&self, consumers: &[Consumer]) -> Result<Vec<bool>, Cause> {
@@ -130,26 +149,111 @@ impl Transport for Connection {
         }
         Ok(pulling)
     }
+
+    fn is_available(&self) -> bool {
+        self.is_connected() && self.check_version().is_ok()
+    }
+
+    fn check_size(&self, message: &Outgoing) -> Result<(), String> {
+        let headers = message.stream.as_ref().map_or(0, |stream| {
+            let framing = "NATS/1.0\r\nNats-Msg-Id: \r\nNats-Expected-Stream: \r\n\r\n";
+            framing.len() + message.message_id.len() + stream.len()
+        });
+        let (size, limit) = (headers + message.payload.len(), self.client.max_payload());
+        // Before the first connection, the limit is only the client's default.
+        if size <= limit || self.client.try_server_info().is_none() {
+            return Ok(());
+        }
+        Err(format!(
+            "the message has {size} bytes with its headers, above the server's max_payload of {limit}; \
+             pass a reference to the data, or raise max_payload"
+        ))
+    }
+
+    fn history(&self) -> Option<&dyn History> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl History for Connection {
+    async fn read(
+        &self,
+        stream: &str,
+        filter: &str,
+        (first_ms, last_ms): (u64, u64),
+        next: Option<u64>,
+    ) -> Result<Page, Cause> {
+        let start = OffsetDateTime::from_unix_timestamp_nanos(i128::from(first_ms) * 1_000_000)?;
+        let mut page = Page {
+            messages: Vec::new(),
+            next,
+        };
+        while page.messages.len() < PAGE {
+            let query = match page.next.take() {
+                Some(sequence) => json!({"seq": sequence, "next_by_subj": filter}),
+                None => json!({"start_time": start.format(&Rfc3339)?, "next_by_subj": filter}),
+            };
+            let found = self.stored(stream, &query).await?;
+            let Some((sequence, message)) = found.filter(|(_, it)| it.stored_ms <= Some(last_ms))
+            else {
+                break;
+            };
+            page.messages.push(message);
+            page.next = Some(sequence + 1);
+        }
+        Ok(page)
+    }
 }
 
 impl Connection {
-    async fn consumer(&self, consumer: &Consumer) -> Result<Option<ConsumerInfo>, Cause> {
+    /// Looks up a consumer.
+    ///
+    /// # Errors
+    /// If JetStream gives no definite answer.
+    #[doc(hidden)]
+    pub async fn presence(&self, consumer: &Consumer) -> Result<Presence, Cause> {
         let call = format!("CONSUMER.INFO.{}.{}", consumer.stream, consumer.name);
-        self.api(
-            &call,
-            String::new(),
-            &[CONSUMER_NOT_FOUND, STREAM_NOT_FOUND],
-        )
-        .await
+        let absent = [CONSUMER_NOT_FOUND, STREAM_NOT_FOUND];
+        let answer = self.call::<Value>(&call, String::new(), &absent).await?;
+        Ok(match answer {
+            Ok(_) => Presence::Present,
+            Err(CONSUMER_NOT_FOUND) => Presence::NoConsumer,
+            Err(_) => Presence::NoStream,
+        })
     }
 
-    /// Calls the JetStream API. The error codes in `absent` become `None`.
-    async fn api<T: DeserializeOwned>(
+    /// The first stored message that matches a query, with its sequence.
+    async fn stored(&self, stream: &str, query: &Value) -> Result<Option<(u64, Incoming)>, Cause> {
+        let call = format!("STREAM.MSG.GET.{stream}");
+        let found = self.call(&call, query.to_string(), &[MESSAGE_NOT_FOUND]);
+        let Ok(Found { message }) = found.await? else {
+            return Ok(None);
+        };
+        let time = OffsetDateTime::parse(&message.time, &Rfc3339)?;
+        let incoming = Incoming {
+            subject: message.subject,
+            payload: STANDARD
+                .decode(message.data)
+                .map_err(|error| error.to_string())?,
+            stored_ms: Some(u64::try_from(time.unix_timestamp_nanos() / 1_000_000)?),
+        };
+        Ok(Some((message.seq, incoming)))
+    }
+
+    async fn consumer(&self, consumer: &Consumer) -> Result<Option<ConsumerInfo>, Cause> {
+        let call = format!("CONSUMER.INFO.{}.{}", consumer.stream, consumer.name);
+        let absent = [CONSUMER_NOT_FOUND, STREAM_NOT_FOUND];
+        Ok(self.call(&call, String::new(), &absent).await?.ok())
+    }
+
+    /// Calls the JetStream API. An error code in `absent` is an answer, not a failure.
+    async fn call<T: DeserializeOwned>(
         &self,
         call: &str,
         body: String,
         absent: &[u64],
-    ) -> Result<Option<T>, Cause> {
+    ) -> Result<Result<T, u64>, Cause> {
         let subject = format!("{}.{call}", self.api);
         let request = Request::new().payload(body.into());
         let response = self
@@ -158,8 +262,8 @@ impl Connection {
         let response: Value =
             serde_json::from_slice(&response.map_err(|error| format!("{subject}: {error}"))?)?;
         match response["error"]["err_code"].as_u64() {
-            None => Ok(Some(T::deserialize(response)?)),
-            Some(code) if absent.contains(&code) => Ok(None),
+            None => Ok(Ok(T::deserialize(response)?)),
+            Some(code) if absent.contains(&code) => Ok(Err(code)),
             Some(code) => {
                 Err(format!("{subject}: {} ({code})", response["error"]["description"]).into())
             }

@@ -3,6 +3,7 @@
 //! `cargo xtask faults` repeats each test on three-node clusters that lose their leader.
 
 mod commits;
+mod deployments;
 mod proxy;
 mod scene;
 

@@ -196,6 +196,35 @@ impl Scene {
         std::fs::write(self.path(&format!("{name}.toml")), text).unwrap();
     }
 
+    pub(super) fn edit_profile(&self, name: &str, from: &str, to: &str) {
+        let (file, draft) = (self.path(&format!("{name}.toml")), self.path("draft"));
+        let text = std::fs::read_to_string(&file).unwrap();
+        assert!(text.contains(from), "{text}");
+        std::fs::write(&draft, text.replace(from, to)).unwrap();
+        std::fs::rename(draft, file).unwrap();
+    }
+
+    /// Writes the profile `next`, whose bundle has another version of the planner.
+    pub(super) fn write_next_version(&self) {
+        let next = Plant::new();
+        for name in ["P", "W", "S"] {
+            std::fs::copy(self.plant.path(name), next.path(name)).unwrap();
+        }
+        next.edit(&["P", "Planner, version: 1.0.0", "Planner, version: 1.1.0"]);
+        next.lock().unwrap();
+        std::fs::rename(next.folder(), self.path("next")).unwrap();
+        self.write_profile("next", &self.nats.urls(), self.database.as_deref());
+        self.edit_profile("next", "\"plant\"", "\"next\"");
+    }
+
+    /// Waits until a spawned command has logged the text.
+    pub(super) fn logged(&self, text: &str) {
+        until(&format!("the log contains `{text}`"), || {
+            let log = std::fs::read_to_string(self.path("log")).ok()?;
+            log.contains(text).then_some(())
+        });
+    }
+
     pub(super) fn command(&self, profile: &str, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_countersign"));
         command
@@ -216,6 +245,8 @@ impl Scene {
         };
         Process(
             self.command(profile, arguments)
+                .env("COUNTERSIGN_TEST_MAX_INTERVAL_MS", "500")
+                .env_remove("RUST_LOG")
                 .stdout(log())
                 .stderr(log())
                 .spawn()

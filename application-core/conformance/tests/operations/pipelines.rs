@@ -251,3 +251,38 @@ fn a_reply_survives_a_short_store_outage() {
     let id = world.try_start(quote("key")).unwrap();
     assert_eq!(world.wait(&id).output, Some(json!({"approvals": 4})));
 }
+
+#[test]
+fn a_stopping_executor_finishes_its_in_memory_step_and_leaves_the_next() {
+    let mut world = World::new(inspect(Mode::FirstSuccess).in_memory());
+    world.scheduler.kill(0);
+    let (executor, time) = (world.executors[&0].clone(), world.shared.time.clone());
+    world.scheduler.spawn(0, async move {
+        executor.run_until(time.pass(500)).await;
+    });
+    let id = world.start("notify", site());
+    world.pass(2_000);
+    world.answer(0, true);
+    assert_eq!(steps(&world.after(60_000, &id)), ["SUCCEEDED"]);
+    assert!(world.published("notice").is_empty());
+    world.restart(0);
+    assert_eq!(steps(&world.wait(&id)), ["SUCCEEDED"; 2]);
+    assert_eq!(world.published("notice").len(), 1);
+}
+
+#[test]
+fn an_executor_without_the_transform_leaves_the_step_to_another() {
+    let mut world = World::new(inspect(Mode::FirstSuccess));
+    world.setup.contract.pipelines.get_mut("notify").unwrap()[1].input_adapter =
+        Some(adapter("same.v1"));
+    world.restart(1);
+    let transforms = &mut world.setup.adapters.transforms;
+    transforms.insert("same.v1".into(), Arc::new(|_, value| Ok(value.clone())));
+    world.restart(0);
+    let id = world.start("notify", site());
+    world.scheduler.kill(0);
+    world.answer(0, true);
+    assert_eq!(steps(&world.after(5_000, &id)), ["SUCCEEDED"]);
+    world.restart(0);
+    assert_eq!(steps(&world.wait(&id)), ["SUCCEEDED"; 2]);
+}

@@ -27,6 +27,7 @@
 
 mod ambient;
 mod attestation;
+mod readiness;
 
 pub use application_core::nats::ports;
 pub use application_core::nats::ports::{ListFilter, Summary};
@@ -46,6 +47,7 @@ use attestation::CurrentEvidence;
 use outbound_contract_asyncapi::{Bundle, Options, Refused, runtime};
 use outbound_messaging_nats::Connection;
 use outbound_persistence_sqlite::SqliteInteractions;
+use readiness::Resources;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -54,10 +56,12 @@ use std::time::Duration;
 /// An [`Executor`] for one application of a bundle, connected to NATS and to its store.
 pub struct Operations {
     executor: Executor,
+    contract: definition::Contract,
     connection: Connection,
     store: Arc<dyn ports::InteractionStore>,
     directory: Arc<Directory>,
     evidence: Arc<CurrentEvidence>,
+    resources: Resources,
 }
 
 /// The settings of [`Operations`]. Start from [`Config::new`].
@@ -116,6 +120,9 @@ pub enum OpenError {
     /// The connection settings are invalid, or no server answers.
     #[error(transparent)]
     Nats(#[from] outbound_messaging_nats::Error),
+    /// The server is older than the contracts' `minimumServerVersion`.
+    #[error("{0}")]
+    ServerVersion(String),
     /// The SQLite file cannot be opened.
     #[error("cannot open the operation store {}; check that its directory exists and is writable", .0.display())]
     Store(PathBuf, #[source] StoreError),
@@ -176,6 +183,12 @@ impl Operations {
             true => Connection::open(&config.nats).await?,
             false => Connection::open_in_background(&config.nats).await?,
         };
+        let connection = connection.with_minimum_version(runtime.minimum_server_version());
+        if config.require_connection {
+            connection
+                .check_version()
+                .map_err(OpenError::ServerVersion)?;
+        }
         let (contract, schemas) = (runtime.contract().clone(), runtime.schemas());
         let Policy {
             groups,
@@ -212,10 +225,12 @@ impl Operations {
         customize(&mut setup);
         Ok(Self {
             store: setup.store.clone(),
+            contract: setup.contract.clone(),
             executor: Executor::new(setup),
             connection,
             directory,
             evidence,
+            resources: Resources::default(),
         })
     }
 
@@ -226,9 +241,16 @@ impl Operations {
         self.evidence.replace(&policy.attestation);
     }
 
-    /// Whether NATS is connected and the store answers.
+    /// Whether the store answers, and NATS is connected, recent enough and has the streams and
+    /// consumers that the operations need. A missing one is logged.
     pub async fn is_ready(&self) -> bool {
-        self.connection.is_connected() && self.store.load("", 0).await.is_ok()
+        let (contract, peers) = (&self.contract, self.directory.peers());
+        self.connection.is_connected()
+            && self.store.load("", 0).await.is_ok()
+            && self
+                .resources
+                .are_ready(&self.connection, contract, &peers)
+                .await
     }
 }
 

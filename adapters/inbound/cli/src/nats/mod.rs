@@ -18,7 +18,7 @@ Exit codes:
   0   SUCCEEDED, or still RUNNING with --no-wait
   1   FAILED or CANCELLED, or NATS or the store is unavailable
   10  the invocation was rejected, and nothing was started
-  11  INDETERMINATE: the work may or may not have been done
+  11  INDETERMINATE: the work may or may not have been done; or interrupted before the outcome
   12  PARTIAL";
 
 const SHOW_EXIT_CODES: &str = "\
@@ -151,16 +151,15 @@ impl StartArgs {
         }
         let mut invocation = Invocation::new(self.name, self.key, input);
         invocation.parameters.extend(self.parameters);
-        let announce = |id: &str| {
-            if !self.no_wait {
-                complain(format_args!("waiting for {id}"));
-            }
-        };
-        let id = executor.start_with(&invocation, announce).await?;
-        let operation = if self.no_wait {
-            executor.show(&id).await?
+        let (id, operation) = if self.no_wait {
+            let id = executor.start_detached(&invocation).await?;
+            let operation = executor.show(&id).await?;
+            (id, operation)
         } else {
-            executor.wait(&id).await?
+            let announce = |id: &str| complain(format_args!("waiting for {id}"));
+            let id = executor.start_with(&invocation, announce).await?;
+            let operation = executor.wait(&id).await?;
+            (id, operation)
         };
         let Some(operation) = operation else {
             return unknown(&id, json);

@@ -27,6 +27,7 @@ pub struct Runtime {
     schemas: Arc<payload::Validators>,
     boundary: Boundary,
     binding: String,
+    minimum_server_version: String,
     lock_sha256: String,
 }
 
@@ -74,6 +75,8 @@ impl Bundle {
             boundary: Boundary::of(contract),
             schemas: Arc::new(converter.validators),
             binding: contract.profile.deployment.binding.clone(),
+            minimum_server_version: self
+                .minimum_server_version(Some(&contract.profile.deployment.binding)),
             lock_sha256: model.sha256(LOCK).unwrap_or_default(),
         })
     }
@@ -93,6 +96,11 @@ impl Runtime {
     /// The name of the contract's deployment binding.
     pub fn binding(&self) -> &str {
         &self.binding
+    }
+
+    /// The oldest nats-server version that all contracts of the binding allow.
+    pub fn minimum_server_version(&self) -> &str {
+        &self.minimum_server_version
     }
 }
 

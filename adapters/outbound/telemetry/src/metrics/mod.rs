@@ -57,6 +57,7 @@ pub struct Metrics {
     gauges: BTreeMap<&'static str, Gauges>,
     /// Locked while several gauges change, so that a scrape sees all changes or none.
     registry: Mutex<Registry>,
+    nats: std::sync::OnceLock<NatsMetrics>,
 }
 
 /// Gauges that are read from the database.
@@ -100,6 +101,7 @@ impl Metrics {
             retries,
             gauges: gauges.collect(),
             registry: Mutex::new(registry),
+            nats: std::sync::OnceLock::new(),
         }
     }
 

@@ -1,0 +1,276 @@
+//! Starting, stopping and replacing processes in an orderly way, and deleting streams and consumers.
+
+use super::scene::{INPUT, PEERS, Process, Scene, on_each_version};
+use crate::server::{Message, until};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use testkit::service::scene::get;
+
+/// The pipeline `approveSite` ends with a request, and `planTwice` is two requests.
+const REQUESTS: [[&str; 3]; 5] = [
+    [
+        "P",
+        "operations:\n",
+        "  plan: {address: plans.next, messages: {plan: {payload: {$ref: '#/components/schemas/Verdict'}}}}\n  \
+           inbox: {address: null, messages: {site: {payload: {$ref: '#/components/schemas/Site'}}}}\n\
+         operations:\n  \
+           getPlan: {action: send, channel: {$ref: '#/channels/plan'}, reply: {channel: {$ref: '#/channels/inbox'}}}\n",
+    ],
+    [
+        "P",
+        "    notice: {parameters: {}}",
+        "    notice: {parameters: {}}\n    plan: {parameters: {}}\n    inbox: {parameters: {}}",
+    ],
+    [
+        "P",
+        "  streams:",
+        "    getPlan: {publish: {api: core, confirmation: none}, requestReply: {routing: native-inbox, completion: first-response, timeoutMs: 300000}}\n  streams:",
+    ],
+    ["P", "{operation: sendNotice,", "{operation: getPlan,"],
+    [
+        "P",
+        "  pipelines:\n",
+        "  pipelines:\n    planTwice:\n      onFailure: stop\n      steps:\n        \
+           - {operation: getPlan, bindings: {subject: {}, payload: {/approvals: {literal: 1}}}}\n        \
+           - {operation: getPlan, bindings: {subject: {}, payload: {/approvals: {literal: 2}}}}\n",
+    ],
+];
+
+const PLAN_TWICE: [&str; 5] = [
+    "operation",
+    "start",
+    "planTwice",
+    "--key=key",
+    r#"--input={"approvals":0}"#,
+];
+
+/// Holds the requests to `plans.next` until the test replies.
+struct Responder {
+    connection: TcpStream,
+    inboxes: Arc<Mutex<Vec<String>>>,
+}
+
+impl Responder {
+    fn start(scene: &Scene) -> Self {
+        let mut connection = TcpStream::connect(("127.0.0.1", scene.nats.port())).unwrap();
+        let subscribe = b"CONNECT {\"verbose\":false}\r\nSUB plans.next 1\r\nPING\r\n";
+        connection.write_all(subscribe).unwrap();
+        let mut reader = BufReader::new(connection.try_clone().unwrap());
+        assert!(reader.by_ref().lines().any(|line| line.unwrap() == "PONG"));
+        let inboxes: Arc<Mutex<Vec<String>>> = Arc::default();
+        let received = inboxes.clone();
+        std::thread::spawn(move || {
+            while let Some(message) = Message::read(&mut reader) {
+                received.lock().unwrap().extend(message.reply);
+            }
+        });
+        Self {
+            connection,
+            inboxes,
+        }
+    }
+
+    fn count(&self) -> usize {
+        self.inboxes.lock().unwrap().len()
+    }
+
+    /// Waits for the request at this position, and returns its reply subject.
+    fn received(&self, index: usize) -> String {
+        until("the request arrives", || {
+            self.inboxes.lock().unwrap().get(index).cloned()
+        })
+    }
+
+    fn reply(&self, index: usize) {
+        let reply = format!("PUB {} 6\r\n\"hall\"\r\n", self.received(index));
+        (&self.connection).write_all(reply.as_bytes()).unwrap();
+    }
+}
+
+fn exit_code(process: &mut Process) -> Option<i32> {
+    until("the process ends", || process.0.try_wait().unwrap()).code()
+}
+
+/// Waits until the result consumer has delivered `count` messages and awaits no acknowledgement.
+fn wait_until_consumed(scene: &Scene, count: u64) {
+    until("the results are consumed", || {
+        let info = scene.nats.answer("CONSUMER.INFO.CREW.planner", &json!({}));
+        let idle = info["num_pending"] == 0 && info["num_ack_pending"] == 0;
+        (idle && info["delivered"]["consumer_seq"].as_u64() >= Some(count)).then_some(())
+    });
+}
+
+#[test]
+fn commands_leave_the_requests_of_other_pipelines_to_serve() {
+    on_each_version(|deployment| {
+        let scene = Scene::on_sqlite(deployment, &REQUESTS);
+        let (responder, _serve) = (Responder::start(&scene), scene.serve());
+        scene.answering.send_replace(false);
+        scene.workers();
+        let ids: Vec<_> = (0..8)
+            .map(|key| scene.start("approveSite", &key.to_string()))
+            .collect();
+        let mut commands = ["--key=a", "--key=b"].map(|key| {
+            let arguments = ["operation", "start", "inspect", key, "--input", INPUT];
+            scene.spawn("direct", &arguments)
+        });
+        until("the commands are waiting", || {
+            (scene.stored("ask") == 30).then_some(())
+        });
+        scene.answering.send_replace(true);
+        for command in &mut commands {
+            assert_eq!(exit_code(command), Some(0));
+        }
+        (0..8).for_each(|index| responder.reply(index));
+        for id in &ids {
+            scene.succeeded(id);
+        }
+        assert_eq!(responder.count(), 8);
+    });
+}
+
+#[test]
+fn stopping_finishes_the_request_in_flight_and_leaves_the_next_step() {
+    on_each_version(|deployment| {
+        let scene = Scene::on_sqlite(deployment, &REQUESTS);
+        let responder = Responder::start(&scene);
+        let mut command = scene.spawn("direct", &PLAN_TWICE);
+        responder.received(0);
+        command.signal(Signal::INT);
+        scene.logged("waiting for steps in flight");
+        responder.reply(0);
+        assert_eq!((exit_code(&mut command), responder.count()), (Some(11), 1));
+
+        let mut serve = scene.serve();
+        responder.received(1);
+        serve.signal(Signal::TERM);
+        // Longer than the shutdown timeout of an executor without requests.
+        let stopped = Instant::now();
+        until("the reply is late", || {
+            (stopped.elapsed() > Duration::from_secs(11)).then_some(())
+        });
+        responder.reply(1);
+        assert_eq!(exit_code(&mut serve), Some(0));
+        assert_eq!(exit_code(&mut scene.spawn("direct", &PLAN_TWICE)), Some(0));
+        assert_eq!(responder.count(), 2);
+    });
+}
+
+#[test]
+fn no_wait_leaves_a_request_to_serve_and_a_reload_does_not_interrupt_it() {
+    on_each_version(|deployment| {
+        let scene = Scene::on_sqlite(deployment, &REQUESTS);
+        let responder = Responder::start(&scene);
+        let mut command = scene.spawn("direct", &[&PLAN_TWICE[..], &["--no-wait"]].concat());
+        assert_eq!((exit_code(&mut command), responder.count()), (Some(0), 0));
+
+        let _serve = scene.serve();
+        responder.received(0);
+        scene.edit_profile("direct", "[nats]", "[nats]\nretention = '1d'");
+        scene.logged("secrets reloaded");
+        (0..2).for_each(|index| responder.reply(index));
+        assert_eq!(exit_code(&mut scene.spawn("direct", &PLAN_TWICE)), Some(0));
+        assert_eq!(responder.count(), 2);
+    });
+}
+
+#[test]
+fn a_second_signal_abandons_the_request_in_flight() {
+    on_each_version(|deployment| {
+        let scene = Scene::on_sqlite(deployment, &REQUESTS);
+        let (responder, mut serve) = (Responder::start(&scene), scene.serve());
+        let mut command = scene.spawn("direct", &[&PLAN_TWICE[..], &["--no-wait"]].concat());
+        assert_eq!(exit_code(&mut command), Some(0));
+        responder.received(0);
+        let status = until("serve ends", || {
+            serve.signal(Signal::TERM);
+            serve.0.try_wait().unwrap()
+        });
+        assert_eq!(status.code(), Some(1));
+    });
+}
+
+#[test]
+fn two_bundle_versions_share_a_result_consumer() {
+    on_each_version(|deployment| {
+        let scene = Scene::on_sqlite(deployment, &[["P", "max_deliver: 100", "max_deliver: 3"]]);
+        scene.write_next_version();
+        let _new = scene.spawn("next", &["serve"]);
+        scene.workers();
+        let start = |key: u32| scene.start("inspect", &key.to_string());
+        // The new version alone receives the first results.
+        let mut ids: Vec<_> = (0..8).map(start).collect();
+        wait_until_consumed(&scene, 24);
+        let _old = scene.serve();
+        scene.succeeded(&ids[0]);
+        ids.extend((8..16).map(start));
+        let arguments = ["operation", "start", "inspect", "--key=a", "--input", INPUT];
+        assert_eq!(exit_code(&mut scene.spawn("next", &arguments)), Some(0));
+        for id in &ids {
+            assert_eq!(scene.succeeded(id)["ignored"], json!({}));
+        }
+    });
+}
+
+#[test]
+fn results_that_the_consumer_lost_count_at_the_deadline() {
+    on_each_version(|deployment| {
+        let edits = [
+            ["P", "deadlineMs: 1800000", "deadlineMs: 8000"],
+            ["P", "recoveryGraceMs: 600000", "recoveryGraceMs: 0"],
+        ];
+        let scene = Scene::on_sqlite(deployment, &edits);
+        // With another store, this executor discards every result.
+        scene.write_next_version();
+        scene.edit_profile("next", "[nats]", "[nats]\nstate-file = 'other.db'");
+        let other = scene.spawn("next", &["serve"]);
+        scene.wait_for_executor();
+        let id = scene.start("inspect", "key");
+        for peer in PEERS {
+            scene.answer(peer, &scene.approval(peer));
+        }
+        wait_until_consumed(&scene, 3);
+        drop(other);
+        let _serve = scene.serve();
+        assert_eq!(scene.succeeded(&id)["output"], json!({"approvals": 3}));
+    });
+}
+
+#[test]
+fn readiness_fails_while_a_stream_or_consumer_is_deleted() {
+    on_each_version(|deployment| {
+        let (scene, [port]) = (Scene::on_sqlite(deployment, &[]), testkit::ports::reserve());
+        let address = format!("127.0.0.1:{port}");
+        let listen = format!("metrics.listen = '{address}'\n[nats]");
+        scene.edit_profile("direct", "[nats]", &listen);
+        let becomes_ready = |ready: bool| {
+            let status = if ready { "200" } else { "503" };
+            until("the readiness changes", || {
+                get(&address, "/readyz").filter(|page| page.split(' ').nth(1) == Some(status))
+            });
+        };
+        let _serve = scene.serve();
+        becomes_ready(true);
+        for (call, name) in [
+            ("CONSUMER.DELETE.CREW.planner", "consumer planner of"),
+            (
+                "CONSUMER.DELETE.CREW.worker-east",
+                "consumer worker-east of",
+            ),
+            ("STREAM.DELETE.CREW", "\"stream CREW does not exist"),
+        ] {
+            let deleted: Value = scene.nats.answer(call, &json!({}));
+            assert_eq!(deleted["success"], true, "{deleted}");
+            becomes_ready(false);
+            scene.logged(name);
+            scene.provision();
+            becomes_ready(true);
+        }
+        scene.workers();
+        scene.succeeded(&scene.start("approveSite", "key"));
+    });
+}

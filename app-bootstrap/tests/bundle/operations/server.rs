@@ -1,0 +1,99 @@
+//! The server's payload limit and version, and the readiness of a relay that also runs operations.
+
+use super::{INPUT, REQUEST, Site, get};
+use crate::server::{Nats, VERSIONS, until};
+use crate::{bundle, ended};
+use serde_json::json;
+use testkit::service::scene::Scene;
+
+#[test]
+fn a_request_above_max_payload_is_rejected_and_leaves_its_key_unused() {
+    let mut site = Site::new(&REQUEST);
+    site.nats = Nats::configured(VERSIONS[1], "max_payload: 4096");
+    site.configure("");
+    site.provision();
+    // The payload fits, but not together with its headers.
+    let (text, long) = ("x".repeat(3900), json!("x".repeat(5000)).to_string());
+    let input = INPUT.replace("hall 7", &text);
+    for arguments in [
+        &["inspect", "--input", &input][..],
+        &["approveSite", "--input", &input],
+        &["getPlan", "--input", &long, "--parameter=peer=ada"],
+    ] {
+        let rejected = site.operation(
+            10,
+            &[&["start", "--key=a", "--no-wait"], arguments].concat(),
+        );
+        assert!(
+            rejected.err.contains("RUN_INPUT") && rejected.err.contains("max_payload of 4096"),
+            "{}",
+            rejected.err
+        );
+    }
+    site.operation(
+        0,
+        &["start", "inspect", "--key=a", "--no-wait", "--input", INPUT],
+    );
+    let stream = site.nats.answer("STREAM.INFO.CREW", &json!({}));
+    assert_eq!(stream["state"]["messages"], 3);
+}
+
+#[test]
+fn a_server_below_the_minimum_version_is_refused() {
+    let site = Site::new(&[["P", "ServerVersion: 2.11.0", "ServerVersion: 2.999.0"]]);
+    let refusal = "nats-server 2.15.1 is older than the minimumServerVersion 2.999.0";
+    let url = site.nats.url();
+    for mode in ["--plan", "--apply"] {
+        let arguments = [
+            "provision",
+            "plant",
+            mode,
+            "--value=peer=ada",
+            "--server",
+            &url,
+        ];
+        let refused = bundle(&site.plant, &arguments);
+        assert_eq!(refused.code, Some(1));
+        assert!(refused.out.contains(refusal), "{}", refused.out);
+    }
+    assert_eq!(site.nats.answer("STREAM.NAMES", &json!({}))["total"], 0);
+    let start = ["operation", "start", "inspect", "--key=a", "--input", INPUT];
+    let refused = ended(&mut site.command(&start));
+    assert!(refused.err.contains(refusal), "{}", refused.err);
+    assert_eq!(
+        (refused.code, site.operation(0, &["list"]).out),
+        (Some(1), String::new())
+    );
+
+    let [port] = testkit::ports::reserve();
+    site.configure(&format!("[metrics]\nlisten = '127.0.0.1:{port}'"));
+    let _serve = site.spawn(&["serve"]);
+    site.log(refusal);
+    until("serve listens", || get(port, "/livez"));
+    assert_eq!(get(port, "/readyz"), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_relay_is_not_ready_without_its_result_consumer() {
+    let (site, scene, [port]) = (
+        Site::new(&[]),
+        Scene::ready().await,
+        testkit::ports::reserve(),
+    );
+    site.provision();
+    let file = scene.path().join("countersign.toml");
+    let profile = format!(
+        "{}\n[metrics]\nlisten = '127.0.0.1:{port}'\n[nats]\nbundle = {:?}\nservers = ['{}']\n",
+        std::fs::read_to_string(&file).unwrap(),
+        site.plant.folder(),
+        site.nats.url()
+    );
+    std::fs::write(file, profile).unwrap();
+    let _serve = scene.serve_fast();
+    until("serve is ready", || get(port, "/readyz"));
+    site.nats.answer("CONSUMER.DELETE.CREW.planner", &json!({}));
+    until("serve is not ready", || {
+        get(port, "/readyz").is_none().then_some(())
+    });
+    assert!(get(port, "/readyz/relay").is_some());
+}

@@ -1,0 +1,90 @@
+//! Decides which executor may begin a step that cannot be repeated, and waits for such steps at shutdown.
+//!
+//! Invariant: an executor begins such a step only if it can finish it. Otherwise the pipeline is
+//! committed between two steps, where any other executor can continue it.
+
+use super::Executor;
+use super::adapters::find;
+use super::cache::{Home, Key};
+use super::definition::{Action, Step};
+use super::executor::POLL;
+use super::ports::ListFilter;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The time to publish, to record outcomes and to end the last pull.
+const MARGIN: Duration = Duration::from_secs(10);
+
+impl Executor {
+    /// Declares that the process ends with the operations that it starts. It then begins no
+    /// unrepeatable step of any other pipeline.
+    #[doc(hidden)]
+    pub fn set_short_lived(&self) {
+        self.lifecycle.set_short_lived();
+    }
+
+    /// How long [`run_until`](Self::run_until) needs after its stop signal while NATS and the store
+    /// respond: ten seconds more than the contract's longest request or in-memory interaction.
+    pub fn shutdown_timeout(&self) -> Duration {
+        let contract = &self.setup.contract;
+        let replies = contract.senders.values().filter_map(|it| it.reply.as_ref());
+        let in_memory = contract
+            .interactions
+            .values()
+            .filter(|it| !it.delivery.durable);
+        let longest = replies
+            .map(|reply| reply.timeout_ms)
+            .chain(in_memory.map(|it| it.deadline_ms + it.delivery.settlement_grace_ms))
+            .max();
+        MARGIN + Duration::from_millis(longest.unwrap_or_default())
+    }
+
+    /// Whether the step awaits a response that only the process that began it can receive.
+    pub(super) fn awaits_response(&self, step: &Step) -> bool {
+        match &step.action {
+            Action::Interaction(name) => !self.is_durable(name),
+            Action::Send(name, _) => self.sender(name).is_ok_and(|it| it.reply.is_some()),
+        }
+    }
+
+    /// Whether this executor may begin a step of the pipeline.
+    pub(super) fn may_begin(&self, key: &Key, step: &Step) -> bool {
+        let (supported, repeatable) = match &step.action {
+            Action::Interaction(name) => (
+                self.interaction(name)
+                    .is_ok_and(|it| self.check_adapters(it).is_ok()),
+                self.is_durable(name),
+            ),
+            Action::Send(name, _) => (true, self.sender(name).is_ok_and(|it| it.stream.is_some())),
+        };
+        let transforms = &self.setup.adapters.transforms;
+        let transform = step.input_adapter.as_ref();
+        supported
+            && transform.is_none_or(|adapter| find(transforms, adapter).is_ok())
+            && (repeatable
+                || (self.lifecycle.outlives(&key.1) && self.setup.transport.is_available()))
+    }
+
+    /// Waits until no step is running here, and every in-memory interaction is complete.
+    pub(super) async fn drain(&self) {
+        // In this order: a call admits its interaction before it ends.
+        while Arc::strong_count(&self.lifecycle.calls) > 1 || self.has_in_memory_work().await {
+            self.setup.timer.sleep(POLL).await;
+        }
+    }
+
+    async fn has_in_memory_work(&self) -> bool {
+        let filter = ListFilter {
+            unsettled: true,
+            limit: u32::MAX,
+            ..ListFilter::default()
+        };
+        for row in self.setup.memory.list(&filter).await.unwrap_or_default() {
+            let transaction = self.begin(&(Home::Memory, row.id)).await;
+            if transaction.is_ok_and(|it| !it.record.is_complete()) {
+                return true;
+            }
+        }
+        false
+    }
+}

@@ -1,0 +1,50 @@
+//! Whether an executor is stopping, and which pipelines its process waits for.
+
+use super::signal::lock;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+/// Which steps this executor may begin.
+#[derive(Default)]
+pub(super) struct Lifecycle {
+    state: Mutex<State>,
+    /// Cloned by each call that may begin a step.
+    pub(super) calls: Arc<()>,
+}
+
+#[derive(Default)]
+struct State {
+    draining: bool,
+    /// In a short-lived process, the pipelines that it waits for.
+    own: Option<BTreeSet<String>>,
+}
+
+impl Lifecycle {
+    pub(super) fn set_draining(&self, draining: bool) {
+        lock(&self.state).draining = draining;
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        lock(&self.state).draining
+    }
+
+    pub(super) fn is_short_lived(&self) -> bool {
+        lock(&self.state).own.is_some()
+    }
+
+    pub(super) fn add_own(&self, id: &str) {
+        if let Some(own) = &mut lock(&self.state).own {
+            own.insert(id.to_owned());
+        }
+    }
+
+    pub(super) fn set_short_lived(&self) {
+        lock(&self.state).own.get_or_insert_default();
+    }
+
+    /// Whether the process will wait for a step of this pipeline.
+    pub(super) fn outlives(&self, id: &str) -> bool {
+        let state = lock(&self.state);
+        !state.draining && state.own.as_ref().is_none_or(|own| own.contains(id))
+    }
+}

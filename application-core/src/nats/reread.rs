@@ -1,0 +1,121 @@
+//! Reads results from their stream, because a shared consumer can lose them: it reaches its
+//! `max_deliver`, is deleted, or delivers to an executor with another version of the bundle.
+//!
+//! Invariant: before a deadline or a lease expires, this executor has judged every result that the
+//! stream stored until then. Judging a result twice changes nothing.
+
+use super::advance::Run;
+use super::cache::{Home, Key};
+use super::ports::{Disposition, History, Source};
+use super::results::Route;
+use super::run::{BACKOFF, unless};
+use super::spans::{Reread, Span};
+use super::{Error, Event, Executor};
+
+/// The consecutive failures after which the waiting operations are told.
+const MAX_FAILURES: u32 = 3;
+/// The number of spans above which they are forgotten.
+const MAX_SPANS: usize = 4096;
+
+impl Executor {
+    /// Asks for the results of a span to be judged, unless they have been.
+    pub(super) fn reread(&self, run: &Run<'_>, key: &Key, span: Span) -> Reread {
+        let stored = run.interaction.delivery.durable && run.interaction.results.is_some();
+        if !stored || self.setup.transport.history().is_none() {
+            return Reread::Done;
+        }
+        self.rereads.with(&run.admission.name, |progress| {
+            if progress.done.gap(span).is_none() {
+                return Reread::Done;
+            }
+            if progress.failed.remove(&key.1) {
+                return Reread::Failed;
+            }
+            let wanted = progress.wanted.entry(key.1.clone()).or_insert(span);
+            *wanted = (wanted.0.min(span.0), wanted.1.max(span.1));
+            self.rereads.requested.raise();
+            Reread::Pending
+        })
+    }
+
+    /// Serves the requests of one interaction's operations until `stop`.
+    pub(super) async fn serve_rereads(
+        &self,
+        name: &str,
+        mut stop: impl Future<Output = ()> + Unpin,
+    ) -> Option<()> {
+        let (history, rereads) = (self.setup.transport.history()?, &self.rereads);
+        let routes = self.routes_to_reread(name);
+        loop {
+            let requested = rereads.requested.changed(rereads.requested.count());
+            let wanted = rereads.with(name, |progress| {
+                if progress.done.0.len() > MAX_SPANS && !progress.wanted.is_empty() {
+                    progress.done.0.clear();
+                }
+                std::mem::take(&mut progress.wanted)
+            });
+            if wanted.is_empty() {
+                unless(&mut stop, requested).await?;
+            }
+            let mut failures = 0;
+            for (id, span) in wanted {
+                while let Some(gap) = rereads.with(name, |progress| progress.done.gap(span)) {
+                    if failures == MAX_FAILURES {
+                        rereads.with(name, |progress| progress.failed.insert(id.clone()));
+                        break;
+                    }
+                    if self.judge_span(history, &routes, gap, &mut stop).await? {
+                        failures = 0;
+                        rereads.with(name, |progress| {
+                            progress.done.add(gap);
+                            progress.failed.clear();
+                        });
+                    } else {
+                        failures += 1;
+                        self.pause(BACKOFF, &mut stop).await?;
+                    }
+                }
+                self.wake((Home::Durable, id));
+            }
+        }
+    }
+
+    /// Returns whether every result of the span was judged; `None` if the executor is stopping.
+    async fn judge_span(
+        &self,
+        history: &dyn History,
+        routes: &[Route<'_>],
+        span: Span,
+        stop: &mut (impl Future<Output = ()> + Unpin),
+    ) -> Option<bool> {
+        for route in routes {
+            let Source::Consumer(consumer) = route.source() else {
+                continue;
+            };
+            let (stream, filter) = (&consumer.stream, route.receiver.address.filter());
+            let mut next = None;
+            loop {
+                let page = match unless(stop, history.read(stream, &filter, span, next)).await? {
+                    Ok(page) => page,
+                    Err(cause) => {
+                        let why = format!("cannot read results from stream {stream}: {cause}");
+                        self.observe(Event::Failed(&Error::Unavailable(why)));
+                        return Some(false);
+                    }
+                };
+                let dispositions = self.admit_batch(&[*route], &page.messages).await;
+                if dispositions
+                    .iter()
+                    .any(|it| *it != Disposition::Acknowledge)
+                {
+                    return Some(false);
+                }
+                next = page.next;
+                if next.is_none() {
+                    break;
+                }
+            }
+        }
+        Some(true)
+    }
+}

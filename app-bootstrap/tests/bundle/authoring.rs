@@ -1,8 +1,12 @@
 //! `bundle init` and `bundle lock --update-imports`.
 
 use crate::plant::Plant;
-use crate::{Ended, bundle};
+use crate::server::{Nats, VERSIONS};
+use crate::{Ended, bundle, ended};
+use outbound_messaging_nats::{Connection, Settings, Worker};
+use serde_json::Value;
 use std::fs::{read_to_string, write};
+use std::process::Command;
 
 #[track_caller]
 fn succeeded(ended: Ended) -> String {
@@ -15,7 +19,7 @@ fn init_writes_a_bundle_that_passes_and_never_overwrites() {
     let plant = Plant::new();
     let out = succeeded(bundle(&plant, &["init", "new"]));
     assert!(
-        out.ends_with("2 contracts, 1 link: verified offline\n"),
+        out.contains("2 contracts, 3 links, 1 interaction: verified offline\n"),
         "{out}"
     );
     succeeded(bundle(
@@ -31,6 +35,44 @@ fn init_writes_a_bundle_that_passes_and_never_overwrites() {
     let other = bundle(&plant, &["init", "code"]);
     assert_eq!(other.code, Some(2));
     assert!(other.err.contains("not empty"), "{}", other.err);
+}
+
+/// Runs the first blocks of the operations guide, with the worker that it describes.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_starter_interaction_runs_as_the_guide_shows() {
+    let (folder, nats) = (tempfile::tempdir().unwrap(), Nats::start(VERSIONS[1], 1));
+    let guide = include_str!("../../../docs/guides/nats-operations.md")
+        .replace("nats://127.0.0.1:4222", &nats.url());
+    let blocks: Vec<_> = guide.split("```").skip(1).step_by(2).collect();
+    let run = |block: &str| {
+        let script = block.strip_prefix("sh\n").unwrap();
+        let script = script.replace("countersign ", "\"$COUNTERSIGN\" ");
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", &script]).current_dir(folder.path());
+        shell.env("COUNTERSIGN", env!("CARGO_BIN_EXE_countersign"));
+        succeeded(ended(shell.env_remove("COUNTERSIGN_PROFILE")))
+    };
+    run(blocks[0]);
+    let profile = blocks[1].strip_prefix("toml\n").unwrap();
+    write(folder.path().join("countersign.toml"), profile).unwrap();
+    let settings = Settings {
+        servers: vec![nats.url()],
+        ..Settings::default()
+    };
+    let worker = Worker {
+        connection: Connection::open(&settings).await.unwrap(),
+        stream: "CREDIT".to_owned(),
+        consumer: "billing-eu".to_owned(),
+        result_subject: "credit.eu.verdict".to_owned(),
+    };
+    let approve = |mut check: Value| async move {
+        let order = check.as_object_mut().unwrap().remove("order").unwrap();
+        check["approved"] = (order["totalCents"] == 4200).into();
+        Ok::<_, String>(check)
+    };
+    tokio::spawn(async move { worker.run(approve).await });
+    let out = run(blocks[2]);
+    assert!(out.contains(": SUCCEEDED, 1 of 1 succeeded"), "{out}");
 }
 
 const EXISTING: &str = "\

@@ -5,3 +5,26 @@ OrderPlaced:
   properties:
     orderId: {type: string, maxLength: 64}
     totalCents: {type: integer, minimum: 0}
+# A result repeats the first five fields of its request, which identify the attempt.
+CreditCheck:
+  type: object
+  additionalProperties: false
+  required: [op, branch, attempt, peer, fence, order]
+  properties:
+    op: {type: string}
+    branch: {type: string}
+    attempt: {type: integer}
+    peer: {type: string}
+    fence: {type: integer}
+    order: {$ref: '#/OrderPlaced'}
+CreditVerdict:
+  type: object
+  additionalProperties: false
+  required: [op, branch, attempt, peer, fence, approved]
+  properties:
+    op: {type: string}
+    branch: {type: string}
+    attempt: {type: integer}
+    peer: {type: string}
+    fence: {type: integer}
+    approved: {type: boolean}

@@ -166,6 +166,10 @@ async fn run_live_polling() {
     on_both(async |place| {
         let service = Service::start(place).await;
         let at = service.address();
+        // The actor and the profile that the guide documents.
+        let profile = json!({ "id": "urn:countersign:operators", "version": "1" });
+        let open = json!({ "session_id": "operators", "actor_id": "outbox", "profile": profile });
+        assert_eq!(ask(at, "session.open", open).await.0, "session.opened");
         let mut events = Events::of(at, "operators", 0).await;
         for (key, raised) in [("k1", true), ("k2", false)] {
             let fence = order(&json!({ "kind": "EVERYTHING", "raised": raised }));

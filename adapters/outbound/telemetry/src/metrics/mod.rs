@@ -57,7 +57,7 @@ pub struct Metrics {
     gauges: BTreeMap<&'static str, Gauges>,
     /// Locked while several gauges change, so that a scrape sees all changes or none.
     registry: Mutex<Registry>,
-    nats: std::sync::OnceLock<NatsMetrics>,
+    nats_ready: std::sync::OnceLock<Gauge>,
 }
 
 /// Gauges that are read from the database.
@@ -101,7 +101,7 @@ impl Metrics {
             retries,
             gauges: gauges.collect(),
             registry: Mutex::new(registry),
-            nats: std::sync::OnceLock::new(),
+            nats_ready: std::sync::OnceLock::new(),
         }
     }
 

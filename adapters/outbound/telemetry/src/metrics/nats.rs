@@ -68,12 +68,12 @@ impl Metrics {
     /// Adds an executor's metrics to this process's. Call it at most once.
     pub fn include_nats(&self, nats: &NatsMetrics) {
         nats.register(&mut lock(&self.registry));
-        self.nats.get_or_init(|| nats.clone());
+        self.nats_ready.get_or_init(|| nats.ready.clone());
     }
 
     /// Whether the process's NATS executor is ready; `None` if it has none.
     #[doc(hidden)]
     pub fn is_nats_ready(&self) -> Option<bool> {
-        self.nats.get().map(NatsMetrics::is_ready)
+        self.nats_ready.get().map(|ready| ready.get() == 1)
     }
 }

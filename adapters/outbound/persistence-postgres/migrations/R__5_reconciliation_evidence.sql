@@ -193,7 +193,10 @@ AS $$
                 ELSE false END,
            (SELECT bool_and(e.contract_id = ANY (f.contracts)) FROM filter f
              WHERE f.incarnation = i.incarnation AND a.record_offset >= coalesce(f.from_offsets[a.partition + 1], 0)
-               AND (f.until_offsets IS NULL OR a.record_offset < coalesce(f.until_offsets[a.partition + 1], 0))) IS TRUE,
+               AND (f.until_offsets IS NULL OR a.record_offset < coalesce(f.until_offsets[a.partition + 1], 0))) IS TRUE
+           -- A batch that may be in the previous incarnation is not owed to a consumer that began with this one.
+           AND (a.sent_tick >= i.first_seen_tick OR i.incarnation = 1
+                OR EXISTS (SELECT FROM own_filter f WHERE f.incarnation < i.incarnation)),
            i.topic, a.partition, a.record_offset, a.acknowledged_at
       FROM acknowledgements(wanted, thorough) AS a
      CROSS JOIN LATERAL (SELECT contract_id FROM outbox_event WHERE position = a.position OFFSET 0) AS e

@@ -18,6 +18,14 @@ async fn log_alarms(scene: &Scene) {
     sql(scene, log).await;
 }
 
+async fn move_topic(scene: &Scene) {
+    let topic = format!("{}.new", scene.topic);
+    scene.create_topic(&topic, 1).await;
+    let setting = |topic: &str| format!("topic = \"{topic}\"");
+    scene.edit(&setting(&scene.topic), &setting(&topic));
+    scene.run(&["contracts", "publish"]);
+}
+
 async fn assert_no_alarm(scene: &Scene) {
     assert_eq!(texts(scene, "TABLE public.alarm").await, [""; 0]);
 }
@@ -128,11 +136,7 @@ async fn accounts_for_a_topic_move_with_unread_events_after_the_clock_was_set_ba
                  UPDATE outbox_topic SET first_seen_at = first_seen_at + interval '10 minutes', \
                                          last_seen_at = last_seen_at + interval '10 minutes'";
     sql(&scene, ahead).await;
-    let topic = format!("{}.new", scene.topic);
-    scene.create_topic(&topic, 1).await;
-    let setting = |topic: &str| format!("topic = \"{topic}\"");
-    scene.edit(&setting(&scene.topic), &setting(&topic));
-    scene.run(&["contracts", "publish"]);
+    move_topic(&scene).await;
     sql(&scene, &events(11, 12)).await;
     let _serving = scene.serve_fast();
     billing.receives(12).await;
@@ -142,6 +146,26 @@ async fn accounts_for_a_topic_move_with_unread_events_after_the_clock_was_set_ba
         1,
     )
     .await;
+    balances(&scene, 2).await;
+    assert_no_alarm(&scene).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn owes_a_new_subscription_nothing_from_before_a_move() {
+    let scene = scene().await;
+    log_alarms(&scene).await;
+    sql(&scene, &events(1, 3)).await;
+    let serving = scene.serve_fast();
+    balances(&scene, 1).await;
+    assert_eq!(serving.stop().await, Some(0));
+    // The events were sent after the old topic's last sighting, so their times fit either topic.
+    let unseen = "UPDATE countersign.outbox_topic SET last_seen_tick = first_seen_tick";
+    sql(&scene, unseen).await;
+    move_topic(&scene).await;
+    let billing = Billing::subscribe(&scene, "").await;
+    sql(&scene, &events(4, 8)).await;
+    let _serving = scene.serve_fast();
+    billing.receives(5).await;
     balances(&scene, 2).await;
     assert_no_alarm(&scene).await;
 }

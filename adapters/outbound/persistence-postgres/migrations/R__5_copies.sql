@@ -32,8 +32,13 @@ AS $$
            (SELECT string_agg(left(store_id::text, 8), '|') FROM outbox_former_store) AS earlier (former)
 $$;
 
--- The groups to inspect before anything is published or a rank is taken: those with a rival, and the configured and
--- recorded ones that this instance has not inspected yet.
+-- The groups that an earlier instance or a rival has used, and that this instance has inspected but not joined. A renamed
+-- copy has other groups than its original, so only these show the original's return.
+CREATE OR REPLACE FUNCTION unjoined_groups() RETURNS SETOF text LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$ SELECT group_id FROM inbox_group WHERE rank IS NULL AND highest_rank IS NOT NULL $$;
+
+-- The groups to inspect before anything is published or a rank is taken: those with a rival, the unjoined ones, and the
+-- configured and recorded ones that this instance has not inspected yet.
 CREATE OR REPLACE FUNCTION unchecked_groups(configured text[]) RETURNS SETOF text
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -41,6 +46,8 @@ AS $$
      WHERE NOT EXISTS (SELECT FROM inbox_group WHERE group_id = name COLLATE "C" AND instance = database_instance())
      UNION
     SELECT group_id FROM inbox_group WHERE refused_since IS NOT NULL
+     UNION
+    SELECT unjoined_groups()
 $$;
 
 -- Records a group's members and returns this database's rank in it, or null if it has none. `ranks` is null if the group

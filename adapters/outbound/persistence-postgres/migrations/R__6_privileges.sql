@@ -218,7 +218,7 @@ GRANT EXECUTE ON FUNCTION is_erased TO countersign_consumer;
 -- Database copies and retired subscriptions. Only these functions change their tables.
 GRANT SELECT ON inbox_group, outbox_former_store TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION own_group, unchecked_groups, check_group, refusing_group TO countersign_relay, countersign_consumer;
-GRANT EXECUTE ON FUNCTION mark_served, unserved_subscriptions TO countersign_relay;
+GRANT EXECUTE ON FUNCTION mark_served, unjoined_groups, unserved_subscriptions TO countersign_relay;
 GRANT EXECUTE ON FUNCTION refusing_group, is_in_service, claim_groups, detach_outbox, is_served, retire_subscription
    TO countersign_operator;
 

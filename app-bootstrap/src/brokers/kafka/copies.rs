@@ -73,7 +73,7 @@ impl Watch {
 
     /// Updates the finding, and returns whether the database is refused.
     async fn check(&mut self, inspect: bool) -> Result<bool, SurveyError> {
-        if inspect {
+        if inspect || self.store.has_unjoined_group().await? {
             self.inspect_groups().await?;
         }
         let refusal = self.store.enter_service().await?;

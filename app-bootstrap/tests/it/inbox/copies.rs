@@ -213,6 +213,25 @@ async fn a_returning_original_displaces_its_copy_unless_the_copy_is_claimed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_returning_original_stops_a_copy_that_has_not_joined_its_group() {
+    let original = Scene::ready().await;
+    let production = Revenue::start(&original, configuration(&original));
+    production.owns_every_partition().await;
+    production.stop().await;
+    let copy = logical_copy(&original).await;
+    use_least_privilege(&copy).await;
+    let setting = |scene: &Scene| format!("\"{}\"", scene.topic);
+    copy.edit(&setting(&copy), &setting(&original));
+    let _staging = copy.serve_fast();
+    append(&copy, "shop.order.placed", "alone", "a", ORDER).await;
+    wait_until_delivered(&copy).await;
+
+    let production = Revenue::start(&original, configuration(&original));
+    finding(&copy, "DATABASE_COPY").await;
+    production.owns_every_partition().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn members_without_a_rank_and_crashed_members_are_not_copies() {
     let scene = Scene::ready().await;
     let _billing = Billing::subscribe(&scene, "").await;

@@ -85,6 +85,21 @@ impl PostgresStore {
         .await
     }
 
+    /// Whether there is a group that this database has not joined, and in which its original could appear.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn has_unjoined_group(&self) -> Result<bool, StoreError> {
+        self.run(async |mut tx| {
+            let exists = "SELECT EXISTS (SELECT FROM countersign.unjoined_groups()) AS found";
+            let row = tx.one(sqlx::query(exists)).await?;
+            tx.commit().await?;
+            Ok(row.try_get("found")?)
+        })
+        .await
+    }
+
     /// The subscriptions that have stored records and no process, each with its number of records up to 10,000.
     ///
     /// # Errors

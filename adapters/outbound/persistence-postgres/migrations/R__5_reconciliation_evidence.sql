@@ -173,15 +173,18 @@ AS $$
                           AND s.moved_to IS NULL AND is_incarnation(later, s.topic, s.cluster_id, s.topic_id)) AS left_behind
           FROM outbox_topic t WHERE t.destination = name
     ), own_filter AS MATERIALIZED (
-        SELECT t.incarnation, f.contracts, f.from_offsets, f.until_offsets FROM outbox_topic t, inbox_filter f
+        SELECT t.incarnation, f.number, f.contracts, f.from_offsets, f.until_offsets FROM outbox_topic t, inbox_filter f
          WHERE t.destination = name AND f.consumer_id = consumer AND is_incarnation(t, f.topic, f.cluster_id, f.topic_id)
     ), filter AS MATERIALIZED (
-        TABLE own_filter
+        SELECT incarnation, contracts, from_offsets, until_offsets FROM own_filter
          UNION ALL
-        -- An incarnation that the consumer never saw inherits the filters that were current before it.
-        SELECT i.incarnation, f.contracts, '{}', NULL FROM incarnation i JOIN own_filter f
-            ON f.incarnation = (SELECT max(o.incarnation) FROM own_filter o WHERE o.incarnation <= i.incarnation)
-         WHERE f.incarnation < i.incarnation AND f.until_offsets IS NULL
+        -- The filters that were current before an incarnation apply until the consumer first sees it, because its first
+        -- records may be deleted by then.
+        SELECT i.incarnation, f.contracts, '{}',
+               (SELECT o.from_offsets FROM own_filter o WHERE o.incarnation = i.incarnation ORDER BY o.number LIMIT 1)
+          FROM incarnation i JOIN own_filter f
+            ON f.incarnation = (SELECT max(o.incarnation) FROM own_filter o WHERE o.incarnation < i.incarnation)
+         WHERE f.until_offsets IS NULL
     )
     SELECT a.position,
            CASE WHEN i.incarnation IS NULL OR i.replaced_tick IS NULL AND a.acknowledged_tick > i.last_seen_tick THEN false

@@ -24,6 +24,16 @@ async fn scene() -> Scene {
     scene
 }
 
+/// Moves the destination to a new topic, and returns its name.
+async fn move_topic(scene: &Scene) -> String {
+    let topic = format!("{}.new", scene.topic);
+    scene.create_topic(&topic, 1).await;
+    let setting = |topic: &str| format!("topic = \"{topic}\"");
+    scene.edit(&setting(&scene.topic), &setting(&topic));
+    scene.run(&["contracts", "publish"]);
+    topic
+}
+
 /// The statement that appends `e-FIRST` to `e-LAST`, each to an aggregate of its own.
 fn events(first: u32, last: u32) -> String {
     format!(

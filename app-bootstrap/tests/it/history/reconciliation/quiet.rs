@@ -1,7 +1,7 @@
 //! Situations in which an event is rightly absent from an inbox, and must raise no alarm.
 
 use super::subscriptions::{fall_behind, move_offset};
-use super::{balances, events, open_writer, scene, status};
+use super::{balances, events, move_topic, open_writer, scene, status};
 use crate::history::erasure::erase;
 use crate::inbox::topics::fixture::{Billing, RELAY_ONLY, rows, texts};
 use crate::scene::{Scene, eventually};
@@ -16,14 +16,6 @@ async fn log_alarms(scene: &Scene) {
                    'BEGIN INSERT INTO public.alarm VALUES (new::text); RETURN NULL; END'; \
                CREATE TRIGGER alarm AFTER INSERT ON countersign.outbox_discrepancy FOR EACH ROW EXECUTE FUNCTION public.alarm()";
     sql(scene, log).await;
-}
-
-async fn move_topic(scene: &Scene) {
-    let topic = format!("{}.new", scene.topic);
-    scene.create_topic(&topic, 1).await;
-    let setting = |topic: &str| format!("topic = \"{topic}\"");
-    scene.edit(&setting(&scene.topic), &setting(&topic));
-    scene.run(&["contracts", "publish"]);
 }
 
 async fn assert_no_alarm(scene: &Scene) {

@@ -1,6 +1,6 @@
 //! Events that were published and never reached a subscription.
 
-use super::{balances, describes, events, ids, list, lists, scene};
+use super::{balances, describes, events, ids, list, lists, move_topic, scene};
 use crate::inbox::topics::fixture::{Billing, RELAY_ONLY, listed, operate, rows, texts};
 use crate::scene::{Scene, eventually};
 use crate::wire::sql;
@@ -70,6 +70,29 @@ async fn lists_and_resends_records_that_were_deleted_unread() {
     );
     billing.receives(10).await;
     lists(&scene, "NOT_CONSUMED", &ids([])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_records_that_were_deleted_before_the_subscription_followed_a_move() {
+    let scene = scene().await;
+    let _billing = fall_behind(&scene).await;
+    let topic = move_topic(&scene).await;
+    let relay_only = scene.path().join(RELAY_ONLY);
+    let profile = std::fs::read_to_string(&relay_only).unwrap();
+    let setting = |topic: &str| format!("topic = \"{topic}\"");
+    let profile = profile.replace(&setting(&scene.topic), &setting(&topic));
+    std::fs::write(relay_only, profile).unwrap();
+    sql(&scene, &events(11, 13)).await;
+    let relay = scene.serve_profile(RELAY_ONLY);
+    rows(&scene, "outbox_waiting", 0).await;
+    assert_eq!(relay.stop().await, Some(0));
+    let mut first_two = TopicPartitionList::new();
+    (first_two.add_partition_offset(&topic, 0, Offset::Offset(2))).unwrap();
+    let (admin, options) = (scene.admin(), AdminOptions::new());
+    admin.delete_records(&first_two, &options).await.unwrap();
+
+    let _serving = scene.serve_fast();
+    lists(&scene, "NOT_CONSUMED", &ids(11..=12)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

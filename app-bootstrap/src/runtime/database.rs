@@ -3,7 +3,7 @@
 //! Invariant: an error names the profile key of a URL, never the URL.
 
 use crate::chain;
-use crate::config::{Environment, Profile, Secret, keys};
+use crate::config::{self, Environment, Part, Profile, Secret, keys};
 use crate::runtime::development_mark;
 use crate::runtime::process::ProcessTimer;
 use anyhow::Context as _;
@@ -79,8 +79,11 @@ impl Stores {
             }
             log_health(health.take_log_lines());
             ProcessTimer.sleep(RETRY_INTERVAL).await;
-            // The secrets may have been corrected meanwhile.
-            for (store, (key, url)) in self.with_urls(profile) {
+            // A URL may have been corrected meanwhile, in its secret or in the profile's file.
+            let file = config::load(&profile.file).ok();
+            let urls = [Part::Database, Part::OperatorDatabase];
+            let newest = profile.with_parts(file.as_ref().unwrap_or(profile), &urls);
+            for (store, (key, url)) in self.with_urls(&newest) {
                 drop(switch(profile, store, key, url));
             }
         };

@@ -64,6 +64,20 @@ async fn recovers_after_the_database_password_is_revoked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn starts_once_the_profile_has_the_right_password() {
+    let scene = Scene::ready().await;
+    let mut wrong = Url::parse(&scene.url).unwrap();
+    wrong.set_password(Some("wrong")).unwrap();
+    scene.edit("secret://env/DATABASE_URL", wrong.as_str());
+    let relay = scene.serve_fast();
+    relay.logged("password authentication failed").await;
+    scene.append(0..5).await;
+
+    scene.edit(wrong.as_str(), &scene.url);
+    assert_eq!(scene.records(5).await.len(), 5);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn recovers_after_the_database_address_is_gone() {
     let scene = Scene::ready().await;
     let mut url = Url::parse(&scene.url).unwrap();

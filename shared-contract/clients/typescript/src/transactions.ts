@@ -52,6 +52,12 @@ interface Sequelize {
   afterCommit(hook: never): unknown;
 }
 
+interface SequelizeInternals {
+  finished?: string;
+  connection?: unknown;
+  parent?: SequelizeInternals;
+}
+
 interface MikroOrm {
   flush(): Promise<void>;
   getTransactionContext(): unknown;
@@ -109,11 +115,14 @@ export function transactionOf(handle: Handle): Transaction {
     return mikroOrm(handle as MikroOrm);
   }
   if (has(handle, "afterCommit") && "sequelize" in handle) {
-    const { finished, connection } = handle as { finished?: string; connection?: unknown };
-    if (finished) {
-      throw new Error("this Sequelize transaction has ended; await append and receive before its commit or rollback");
+    const transaction = handle as SequelizeInternals;
+    // A savepoint does not learn that its transaction has ended.
+    for (let level: SequelizeInternals | undefined = transaction; level; level = level.parent) {
+      if (level.finished) {
+        throw new Error("this Sequelize transaction has ended; await append and receive before its commit or rollback");
+      }
     }
-    return throughDriver(requirePg(connection));
+    return throughDriver(requirePg(transaction.connection));
   }
   rejectPool(has(handle, "getQueryInterface"), "the argument of sequelize.transaction(async (transaction) => …)");
   if (has(handle, "createQueryBuilder") || has(handle, "createTable")) {

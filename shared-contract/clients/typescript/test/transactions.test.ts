@@ -9,6 +9,7 @@ import { after, afterEach, describe, test } from "node:test";
 import { setImmediate as setImmediateAsync } from "node:timers/promises";
 import { inspect } from "node:util";
 import postgres from "postgres";
+import { Sequelize } from "sequelize";
 import { type Handle, IdentityCollision, Inbox, MalformedEvent, type NewEvent, type Options, Outbox, Refused, sqlstate, TooOld } from "../src/countersign.js";
 import { CLIENT, CONTRACTS, shopDatabase, temporaryDirectory, waitUntil } from "./database.js";
 import { type Body, FRAMEWORKS, mikroOrm, oldPg, Order, typeOrmDataSource, type Work } from "./frameworks.js";
@@ -329,6 +330,15 @@ describe("framework specifics", () => {
     const warnings = (ENDED: string): string => execFileSync(process.execPath, ["--input-type=module", "--no-warnings", "-e", program],
       { cwd: CLIENT, env: { ...process.env, URL: url, CONTRACTS, ENDED }, encoding: "utf8" }).trim();
     assert.deepEqual([warnings(""), warnings("yes")], ["", "COUNTERSIGN_ENDED_TRANSACTION"]);
+  });
+
+  test("Sequelize rejects a savepoint whose transaction has ended", async (t) => {
+    const sequelize = new Sequelize(url, { logging: false, pool: { max: 1 } });
+    t.after(() => sequelize.close());
+    const transaction = await sequelize.transaction();
+    const savepoint = await sequelize.transaction({ transaction });
+    await transaction.rollback();
+    await sequelize.transaction(() => assert.rejects(append(savepoint, "a"), /has ended/));
   });
 
   test("TypeORM's query runners and repositories need a transaction", async (t) => {

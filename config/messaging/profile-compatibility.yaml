@@ -93,3 +93,32 @@ tuples:
       - "app-bootstrap/tests/production/logins.rs::delivers_over_scram_sha_512"
       - "app-bootstrap/tests/production/logins.rs::preflight_names_each_rejected_login"
       - "app-bootstrap/tests/production/principals.rs::relay_consumer_and_dead_letters_use_separate_principals"
+  - tupleId: "jetstream-development.v1"
+    environment: "development"
+    cards:
+      - "messaging-outbox-publish.v1"
+      - "postgresql-polling-outbox.v2"
+      - "postgresql-lane-windows.v1"
+      - "json-schema-envelope.v1"
+      - "per-key-normal-path-sequence-detectable.v1"
+      - "same-postgresql-transaction-resource.v1"
+      - "operator-control-none-development.v1"
+    selectableCards:
+      - "nats-jetstream-acknowledged.v1"
+    interactionScenarios:
+      - "app-bootstrap/tests/it/relay/jetstream.rs::delivers_verifies_and_republishes"
+      - "app-bootstrap/tests/faults/admin/jetstream.rs::accounts_for_every_event_on_jetstream"
+  - tupleId: "jetstream-production.v1"
+    environment: "production"
+    cards:
+      - "messaging-outbox-publish.v1"
+      - "postgresql-polling-outbox.v2"
+      - "postgresql-lane-windows.v1"
+      - "json-schema-envelope.v1"
+      - "per-key-normal-path-sequence-detectable.v1"
+      - "same-postgresql-transaction-resource.v1"
+      - "authenticated-internal-web-disposition.v1"
+    selectableCards:
+      - "nats-jetstream-acknowledged.v1"
+    interactionScenarios:
+      - "app-bootstrap/tests/production/jetstream.rs::delivers_over_tls_and_reloads_its_password"

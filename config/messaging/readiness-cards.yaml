@@ -87,6 +87,30 @@ cards:
     owner: "outbound-messaging-kafka"
 
   - <<: *card
+    cardId: "nats-jetstream-acknowledged.v1"
+    providerId: "async-nats"
+    providerVersion: "0.53"
+    topologyProfile: "nats-jetstream-acknowledged.v1"
+    resourceBounds: ["256 unacknowledged publishes per destination, and one per aggregate"]
+    guarantees:
+      - "an event is delivered only when the configured stream acknowledges it"
+      - "an aggregate's event is sent only after the previous one was acknowledged"
+      - "the stream deduplicates a retry within its duplicate window, but not a requeue or republish"
+      - "streams are never created or changed, and a rejection fails an event only if the stream still matches its binding"
+    explicitNonGuarantees:
+      - "a single message per event after the duplicate window"
+      - "order between aggregates"
+      - "that a stream survives a power failure without replicas or sync_interval: always"
+      - "detection of a database copy, or of a relay on another NATS cluster"
+    requiredScenarios:
+      - "adapters/outbound/messaging-nats/tests/it/jetstream/sending.rs::a_failed_event_is_not_overtaken_and_retries_are_deduplicated"
+      - "adapters/outbound/messaging-nats/tests/it/jetstream/sending.rs::a_later_delivery_is_not_deduplicated"
+      - "adapters/outbound/messaging-nats/tests/it/jetstream/streams.rs::rejects_streams_that_can_drop_acknowledged_messages"
+      - "app-bootstrap/tests/it/relay/jetstream.rs::an_oversized_event_fails_alone_and_can_be_requeued"
+    runbookIds: ["BROKER_UNAVAILABLE", "DEADLINE_EXCEEDED", "DESTINATION_CHANGED", "DESTINATION_MISSING", "INDETERMINATE", "RECORD_TOO_LARGE"]
+    owner: "outbound-messaging-nats"
+
+  - <<: *card
     cardId: "postgresql-polling-outbox.v2"
     cardVersion: 2
     scenarioVersion: 2

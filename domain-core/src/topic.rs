@@ -14,6 +14,18 @@ pub struct TopicIdentity {
     pub topic_id: Option<String>,
 }
 
+/// The JetStream stream and subject of a destination.
+///
+/// The outbox stores them as the topic name `STREAM/SUBJECT`. No Kafka topic and no stream has a slash in its name.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StreamSubject<'a> {
+    /// The stream's name.
+    pub stream: &'a str,
+    /// A subject without wildcards.
+    pub subject: &'a str,
+}
+
 /// How two incarnations differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TopicChange {
@@ -50,6 +62,20 @@ impl TopicIdentity {
         } else {
             differ(&self.topic_id, &observed.topic_id).then_some(TopicChange::Recreated)
         }
+    }
+}
+
+impl<'a> StreamSubject<'a> {
+    /// Splits a topic name; `None` for a Kafka topic.
+    pub fn parse(topic: &'a str) -> Option<Self> {
+        let (stream, subject) = topic.split_once('/')?;
+        Some(Self { stream, subject })
+    }
+}
+
+impl fmt::Display for StreamSubject<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.stream, self.subject)
     }
 }
 

@@ -100,8 +100,8 @@ fn is_tested(card: &str, provider: &str, version: &str) -> bool {
                 && read("xtask/services/fetch.sh")
                     .contains(&format!("debezium-connector-postgres:{version}."))
         }
-        "rdkafka" => {
-            read("Cargo.lock").contains(&format!("name = \"rdkafka\"\nversion = \"{version}."))
+        "rdkafka" | "async-nats" => {
+            read("Cargo.lock").contains(&format!("name = \"{provider}\"\nversion = \"{version}."))
         }
         _ => false,
     }

@@ -1,4 +1,6 @@
 //! Wires each broker to the runtime. Commands choose a broker; `runtime` knows only the port.
 
+pub(crate) mod jetstream;
 pub(crate) mod journal;
 pub(crate) mod kafka;
+pub(crate) mod verification;

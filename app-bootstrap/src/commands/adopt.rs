@@ -49,6 +49,7 @@ pub(super) async fn run(
         action => action,
     };
     let profile = config::load(profile)?;
+    profile.require_kafka("adoption")?;
     let store = cutover::store(&profile, &Database { database })?;
     let adoption = Adoption {
         profile,
@@ -140,6 +141,7 @@ async fn plan(
     };
     let (store, files) = if profile.exists() {
         let profile = config::load(profile)?;
+        profile.require_kafka("adoption")?;
         (
             operator::store(&profile, &Database { database })?,
             files(&profile),

@@ -11,6 +11,7 @@ pub(super) async fn run(
     profile: &Profile,
     json: bool,
 ) -> anyhow::Result<Exit> {
+    profile.require_kafka("CDC")?;
     let store = cutover::store(profile, &command.user())?;
     let session = CdcSession {
         cdc: crate::brokers::kafka::cdc::open(profile, store)?,

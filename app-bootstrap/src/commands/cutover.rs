@@ -9,6 +9,7 @@ use application_core::debezium::cutover::publisher::{
     Switch, TO_CDC, TO_POLLING, ToCdc, ToPolling,
 };
 use application_core::debezium::cutover::{Event, Observer, Procedure, Runner};
+use domain_core::topic::StreamSubject;
 use inbound_cli::{CutoverCommand, CutoverPrinter, CutoverSession, Database, Exit, complain};
 use outbound_messaging_kafka::KafkaWriteAccess;
 use outbound_persistence_postgres::PostgresStore;
@@ -21,6 +22,7 @@ pub(super) async fn run(
     profile: &Profile,
     json: bool,
 ) -> anyhow::Result<Exit> {
+    profile.require_kafka("a cutover")?;
     let store = store(profile, &command.user)?;
     let open =
         async |kind: &str, parameters: &Value| procedure(kind, parameters, profile, &store).await;
@@ -50,12 +52,27 @@ async fn procedure(
         Takeover::KIND | PollerTakeover::KIND | Revert::KIND => {
             super::adopt::procedure(kind, parameters, store)?
         }
-        TO_CDC => Box::new(ToCdc(switch(parameters, profile, store)?)),
+        TO_CDC => {
+            reject_streams(store).await?;
+            Box::new(ToCdc(switch(parameters, profile, store)?))
+        }
         TO_POLLING => Box::new(ToPolling(switch(parameters, profile, store)?)),
         _ => anyhow::bail!(
             "this release cannot run a cutover of kind {kind}; use the release that planned it"
         ),
     })
+}
+
+/// A connector publishes the whole outbox, including the destinations of another profile.
+async fn reject_streams(store: &PostgresStore) -> anyhow::Result<()> {
+    for destination in store.destinations().await? {
+        anyhow::ensure!(
+            StreamSubject::parse(&destination.topic).is_none(),
+            "CDC needs Kafka topics, but destination {} of this database is a JetStream stream; move it to Kafka first",
+            destination.name
+        );
+    }
+    Ok(())
 }
 
 fn switch(

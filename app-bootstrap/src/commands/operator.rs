@@ -42,7 +42,7 @@ pub(super) fn connect(
     // A verification reads payloads, which only the relay's database user may do.
     let verifier = move || {
         let relay = database::open(&profile, database::DATABASE, &profile.database)?;
-        crate::brokers::kafka::verification::open(&profile, Arc::new(relay))
+        crate::brokers::verification::open(&profile, Arc::new(relay))
     };
     Ok(Session {
         verifier: Some(Box::new(verifier)),

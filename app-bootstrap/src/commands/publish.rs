@@ -1,6 +1,6 @@
-//! Wires `contracts publish`: reads partition counts from Kafka and stores the bindings and contracts in PostgreSQL.
+//! Wires `contracts publish`: checks the topics or streams, and stores the bindings and contracts in PostgreSQL.
 
-use crate::brokers::kafka;
+use crate::brokers::{jetstream, kafka};
 use crate::config::{self, Environment, Profile};
 use anyhow::Context as _;
 use application_core::relay::ports::{Catalog as _, Publication};
@@ -69,6 +69,9 @@ pub(crate) async fn prepare(
     project(profile).check_destinations(contracts)?;
     let formats = formats(profile, contracts)?;
     let known = match offline {
+        _ if profile.uses_jetstream() => {
+            Some(jetstream::partitions(profile, store, offline).await?)
+        }
         true => Some(offline_partitions(profile, store).await?),
         false => crate::brokers::kafka::cdc::partitions(profile, store).await?,
     };

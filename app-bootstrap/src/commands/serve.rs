@@ -1,9 +1,11 @@
-//! `countersign serve`: publishes the outbox's events to Kafka, delivers them to webhook subscriptions, and runs the
+//! `countersign serve`: publishes the outbox's events to Kafka or JetStream, delivers them to webhook subscriptions, and runs the
 //! background jobs, until the process is stopped.
 //!
 //! Invariant: the status endpoints answer from before the first connection attempt until the process exits.
 
+use crate::brokers::jetstream::{self, JetStreamBroker};
 use crate::brokers::kafka::{self, KafkaBroker};
+use crate::brokers::verification;
 use crate::config::Profile;
 use crate::release::cards::Tuple;
 use crate::runtime::database::Stores;
@@ -12,7 +14,7 @@ use crate::runtime::process::worker_name;
 use crate::runtime::reload::{NewDestinations, Reloader};
 use crate::runtime::signals::Signals;
 use crate::runtime::status_endpoints::StatusEndpoints;
-use crate::runtime::{ManagedBroker as _, RelayOptions, Runtime, operator_endpoint};
+use crate::runtime::{ManagedBroker, RelayOptions, Runtime, operator_endpoint};
 use anyhow::Context as _;
 use application_core::health::HealthMonitor;
 use contracts::Published as PublishedContracts;
@@ -63,6 +65,7 @@ pub(super) async fn serve(profile: &Profile, nats: Option<&NatsMetrics>) -> anyh
 
     // Start the tasks. If any of them dies, the process shuts down.
     let live = reloader.profile();
+    verification::spawn(&mut runtime, live, &stores)?;
     kafka::spawn_readers(&mut runtime, live, &stores, &traces)?;
     let mut relay = RelayOptions::of(profile);
     // The relay waits until the consumer groups show that this database is not a copy of one that is in service.
@@ -82,11 +85,7 @@ pub(super) async fn serve(profile: &Profile, nats: Option<&NatsMetrics>) -> anyh
         "relay started"
     );
     runtime.spawn_relay(stores.relay.clone(), producer, contracts, relay);
-    runtime.spawn_jobs(
-        profile,
-        &stores,
-        Some(kafka::topics::watch(live, &stores, &broker)),
-    );
+    runtime.spawn_jobs(profile, &stores, broker.topic_watch(live, &stores));
     let refresh = descriptor.refresh(stores.relay.clone(), runtime.metrics.clone());
     runtime
         .supervisor
@@ -107,14 +106,27 @@ pub(super) async fn serve(profile: &Profile, nats: Option<&NatsMetrics>) -> anyh
 pub(super) async fn connect(
     profile: &Profile,
     health: &HealthMonitor,
-) -> anyhow::Result<(Stores, Arc<KafkaBroker>)> {
-    // Report the unusable secrets of both together, before any connection is opened.
-    let (stores, configuration) = match (Stores::new(profile), kafka::configuration(profile)) {
-        (Ok(stores), Ok(configuration)) => (stores, configuration),
-        (Err(database), Err(kafka)) => anyhow::bail!("{database:#}\n{kafka:#}"),
-        (Err(error), _) | (_, Err(error)) => return Err(error),
-    };
+) -> anyhow::Result<(Stores, Arc<dyn ManagedBroker>)> {
+    if profile.uses_jetstream() {
+        let (stores, connection) = both(Stores::new(profile), jetstream::connect(profile).await)?;
+        stores.connect(profile, health).await?;
+        let broker = JetStreamBroker::start(profile, connection, &stores).await;
+        return Ok((stores, Arc::new(broker)));
+    }
+    let (stores, configuration) = both(Stores::new(profile), kafka::configuration(profile))?;
     stores.connect(profile, health).await?;
     let broker = KafkaBroker::start(profile, configuration, stores.relay.clone()).await?;
     Ok((stores, Arc::new(broker)))
+}
+
+/// Reports the unusable secrets of the database and the broker together.
+fn both<T>(
+    stores: anyhow::Result<Stores>,
+    broker: anyhow::Result<T>,
+) -> anyhow::Result<(Stores, T)> {
+    match (stores, broker) {
+        (Ok(stores), Ok(broker)) => Ok((stores, broker)),
+        (Err(database), Err(broker)) => anyhow::bail!("{database:#}\n{broker:#}"),
+        (Err(error), _) | (_, Err(error)) => Err(error),
+    }
 }

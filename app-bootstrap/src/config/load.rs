@@ -8,7 +8,7 @@ use super::profile::{
 use super::read::{self, Problem, Setting};
 use super::value::Value;
 use super::values::{Values, narrow};
-use super::{keys, layout1, operators, validate};
+use super::{jetstream, keys, layout1, operators, validate};
 use domain_core::capacity::BacklogQuota;
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{ConsumerId, LogicalDestinationId, TenantMode};
@@ -101,7 +101,8 @@ pub(super) fn read_file(file: &Path) -> Result<Vec<u8>, ProfileError> {
 /// All errors in the text.
 pub fn parse(text: &str, file: &Path) -> Result<Profile, Vec<Problem>> {
     layout1::reject(text)?;
-    let (settings, mut problems) = read::read(text)?;
+    let (mut settings, mut problems) = read::read(text)?;
+    jetstream::replace_kafka_defaults(&mut settings, &mut problems);
     problems.extend(validate::profile(Values(&Index::new(&settings))));
     match problems.is_empty() {
         true => Ok(build(file, settings)),
@@ -168,7 +169,7 @@ fn kafka(values: Values<'_>, directory: &Path) -> Kafka {
         _ => None,
     };
     Kafka {
-        brokers: values.get(keys::KAFKA_BROKERS).to_vec(),
+        brokers: values.list(keys::KAFKA_BROKERS).to_vec(),
         protection,
         evidence: values.find(keys::KAFKA_EVIDENCE).map(|file| Evidence {
             file: directory.join(file),
@@ -178,18 +179,17 @@ fn kafka(values: Values<'_>, directory: &Path) -> Kafka {
 }
 
 fn destinations(values: Values<'_>) -> Vec<Destination> {
-    let destination = |(name, topic): (&str, &str)| Destination {
+    let destination = |name: &str| Destination {
         id: LogicalDestinationId::parse(name).expect(VALIDATED),
-        topic: topic.to_owned(),
+        topic: jetstream::topic(values, name).expect(VALIDATED),
         minimum_in_sync_replicas: narrow(
             values.get(keys::DESTINATION_MINIMUM_IN_SYNC_REPLICAS.of(name)),
         ),
         record_bytes: narrow(values.get(keys::DESTINATION_RECORD_BYTES.of(name))),
     };
-    values
-        .each(keys::DESTINATION_TOPIC)
-        .map(destination)
-        .collect()
+    let topics = values.each(keys::DESTINATION_TOPIC);
+    let names = topics.chain(values.each(keys::DESTINATION_STREAM));
+    names.map(|(name, _)| destination(name)).collect()
 }
 
 fn subscriptions(values: Values<'_>) -> Vec<Subscription> {

@@ -9,6 +9,7 @@
 mod cdc;
 mod formats;
 mod index;
+mod jetstream;
 #[cfg(test)]
 mod kafka_tests;
 pub(crate) mod keys;

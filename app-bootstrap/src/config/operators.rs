@@ -88,7 +88,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     for (role, destinations) in values.each(keys::ROLE_DESTINATIONS) {
         if destinations
             .iter()
-            .any(|one| values.find(keys::DESTINATION_TOPIC.of(one)).is_none())
+            .any(|one| super::jetstream::topic(values, one).is_none())
         {
             validation.reject(
                 keys::ROLE_DESTINATIONS.of(role),

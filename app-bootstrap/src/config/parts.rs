@@ -3,7 +3,7 @@
 //! Invariant: a reload never adds or removes a subscription or the CDC monitor, and never changes the environment or the
 //! kind of Kafka login, on which the build's qualification depends.
 
-use super::{Profile, Setting, keys};
+use super::{Profile, Setting, jetstream, keys};
 use std::fmt;
 
 /// The keys of a subscription that describe its receiver.
@@ -26,6 +26,8 @@ pub(crate) enum Part {
     Destinations,
     /// The brokers' addresses, the logins of the relay and the subscriptions, and the provisioning evidence.
     Broker,
+    /// The connection to NATS. It replaces [`Self::Broker`] in a profile with JetStream destinations.
+    Nats,
     /// The URL and credentials of Kafka Connect.
     Connect,
     /// The receiver of the subscription with this name.
@@ -43,6 +45,7 @@ impl Part {
                 key.starts_with("kafka.") && key != keys::KAFKA_COMPRESSION.name
                     || login_owner(key).is_some()
             }
+            Self::Nats => jetstream::CONNECTION_KEYS.contains(&key),
             Self::Connect => {
                 [keys::CDC_CONNECT_URL.name, keys::CDC_CONNECT_AUTH.name].contains(&key)
             }
@@ -61,6 +64,7 @@ impl fmt::Display for Part {
             Self::OperatorDatabase => f.write_str(keys::OPERATORS_DATABASE.name),
             Self::Destinations => f.write_str("destinations"),
             Self::Broker => f.write_str("kafka"),
+            Self::Nats => f.write_str("nats"),
             Self::Connect => f.write_str("cdc"),
             Self::Webhook(name) => write!(f, "subscriptions.{name}"),
         }
@@ -81,7 +85,7 @@ impl Profile {
             Part::Database,
             Part::OperatorDatabase,
             Part::Destinations,
-            Part::Broker,
+            self.broker_part(),
         ];
         parts.extend(self.connect_endpoint().map(|_| Part::Connect));
         let subscriptions = self.subscriptions.iter();
@@ -89,10 +93,20 @@ impl Profile {
         parts
     }
 
+    /// The part with the broker's addresses and credentials.
+    pub(crate) fn broker_part(&self) -> Part {
+        match self.uses_jetstream() {
+            true => Part::Nats,
+            false => Part::Broker,
+        }
+    }
+
     /// The key whose value in `newer` prevents this profile from taking any of its settings.
     pub(crate) fn needs_restart_for(&self, newer: &Self) -> Option<&'static str> {
         if self.environment != newer.environment {
             Some(keys::ENVIRONMENT.name)
+        } else if self.uses_jetstream() != newer.uses_jetstream() {
+            Some(keys::DESTINATION_STREAM.name)
         } else if self.relay_login().kind != newer.relay_login().kind {
             Some(keys::KAFKA_MECHANISM.name)
         } else {
@@ -113,7 +127,7 @@ impl Profile {
                 }
                 Part::Destinations => profile.destinations.clone_from(&newer.destinations),
                 Part::Broker => profile.kafka = newer.kafka.clone(),
-                Part::Connect => {}
+                Part::Nats | Part::Connect => {}
                 Part::Webhook(name) => {
                     let mut own = profile.subscriptions.iter_mut();
                     if let Some(own) = own.find(|one| one.consumer.as_str() == name)

@@ -3,14 +3,17 @@
 use super::nats::rules as nats;
 use super::read::Problem;
 use super::values::{Validation, Values};
-use super::{cdc, formats, keys, login, mapping, operators, topics};
+use super::{cdc, formats, jetstream, keys, login, mapping, operators, topics};
 use domain_core::identity::{ConsumerId, LogicalDestinationId};
 use std::collections::BTreeSet;
 
 /// Every violation in a profile with an outbox.
 pub(super) fn profile(values: Values<'_>) -> Vec<Problem> {
     let mut validation = Validation::new(values);
-    login::check(&mut validation);
+    if jetstream::destinations(values).is_empty() {
+        login::check(&mut validation);
+    }
+    jetstream::check(&mut validation);
     nats::check(&mut validation);
     topics::check(&mut validation);
     formats::check(&mut validation);
@@ -27,16 +30,23 @@ pub(super) fn profile(values: Values<'_>) -> Vec<Problem> {
 }
 
 fn check_destinations(validation: &mut Validation<'_>) {
-    let mut topics = BTreeSet::new();
-    for (name, topic) in validation.values.each(keys::DESTINATION_TOPIC) {
-        let key = keys::DESTINATION_TOPIC.of(name);
+    let values = validation.values;
+    let topics = values
+        .each(keys::DESTINATION_TOPIC)
+        .map(|entry| ("topic", entry));
+    let subjects = values
+        .each(keys::DESTINATION_SUBJECT)
+        .map(|entry| ("subject", entry));
+    let mut used = BTreeSet::new();
+    for (kind, (name, target)) in topics.chain(subjects) {
+        let key = format!("destinations.{name}.{kind}");
         if let Err(error) = LogicalDestinationId::parse(name) {
-            validation.reject(key, error);
+            validation.reject(&key, error);
         }
-        if !topics.insert(topic) {
+        if !used.insert((kind, target)) {
             validation.reject(
-                key,
-                "another destination already uses this topic; give each destination its own topic",
+                &key,
+                format!("another destination already uses this {kind}; give each destination its own {kind}"),
             );
         }
     }
@@ -49,10 +59,7 @@ fn check_subscriptions(validation: &mut Validation<'_>) {
         if let Err(error) = ConsumerId::parse(name) {
             validation.reject(key, error);
         }
-        if values
-            .find(keys::DESTINATION_TOPIC.of(destination))
-            .is_none()
-        {
+        if jetstream::topic(values, destination).is_none() {
             validation.reject(
                 key,
                 "unknown destination; use the NAME of a [destinations.NAME] table in this profile",

@@ -65,6 +65,15 @@ pub struct NotPromoted {
 impl Tuple {
     /// The tuple that a profile leads to.
     pub fn of(profile: &Profile) -> Self {
+        let selected = match profile.uses_jetstream() {
+            true => BTreeSet::from(["nats-jetstream-acknowledged.v1"]),
+            false => Self::kafka_cards(profile),
+        };
+        Self::find(profile.environment.as_str(), &selected)
+            .expect("the table has a tuple for every accepted profile")
+    }
+
+    fn kafka_cards(profile: &Profile) -> BTreeSet<&'static str> {
         let compression = match profile.compression() {
             Compression::None => "kafka-compression-none.v1",
             _ => "kafka-compression-batch.v1",
@@ -83,8 +92,7 @@ impl Tuple {
                 selected.insert("kafka-dead-letter-acknowledged.v1");
             }
         }
-        Self::find(profile.environment.as_str(), &selected)
-            .expect("the table has a tuple for every accepted profile")
+        selected
     }
 
     /// The environment's first tuple that offers all the selected cards, without the ones that are not selected.

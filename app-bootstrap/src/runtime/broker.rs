@@ -1,7 +1,10 @@
 //! The runtime's view of a broker. `brokers/` has the implementations.
 
+use super::database::Stores;
+use super::live_profile::LiveProfile;
 use crate::config::Profile;
 use application_core::health::Finding;
+use application_core::jobs::TopicWatch;
 use application_core::relay::ports::Broker;
 use outbound_telemetry::ProducerUsage;
 use std::collections::BTreeMap;
@@ -13,6 +16,11 @@ use std::time::Duration;
 pub(crate) trait ManagedBroker: Send + Sync {
     /// The port that the relay publishes to.
     fn producer(self: Arc<Self>) -> Arc<dyn Broker>;
+
+    /// The ports that notice a recreated topic and complete handovers. `None` for a broker without topics.
+    fn topic_watch(&self, _profile: &LiveProfile, _stores: &Stores) -> Option<TopicWatch> {
+        None
+    }
 
     /// Called once a second. It must not block.
     ///

@@ -179,6 +179,9 @@ fn digest(part: &Part, profile: &Profile) -> Sha256Digest {
         let system_cas = profile.relay_login().system_cas_digest();
         files.extend(system_cas.iter().flat_map(Sha256Digest::as_bytes));
     }
+    if *part == Part::Nats {
+        files.extend(profile.nats_credentials());
+    }
     let settings = profile.settings.iter();
     changes::digest(settings.filter(|setting| part.has(&setting.name)), &files)
 }
@@ -197,7 +200,7 @@ async fn reload(
             database::check_topics(profile, &stores.relay.destinations().await?)?;
             broker.reload(profile).await
         }
-        Part::Broker => broker.reload(profile).await,
+        Part::Broker | Part::Nats => broker.reload(profile).await,
         Part::Connect => connect_client(profile).map(drop),
         Part::Webhook(name) => profile.subscription(name).map_or(Ok(()), |subscription| {
             callback(profile, subscription).map(drop)

@@ -6,6 +6,7 @@
 
 mod deployment;
 mod https;
+mod jetstream;
 mod logins;
 mod principals;
 mod proxy;

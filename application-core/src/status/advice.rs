@@ -4,6 +4,7 @@
 
 use super::snapshot::Snapshot;
 use crate::operator::ports::status::ReportedFinding;
+use domain_core::topic::StreamSubject;
 
 const WHY: &str = "--reference INCIDENT --reason TEXT";
 
@@ -27,6 +28,8 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         (_, Some(name)) => format!("subscription {name}"),
         _ => format!("the {}", finding.about),
     };
+    let is_nats = is_about_jetstream(finding, snapshot);
+    let topic = if is_nats { "stream" } else { "topic" };
     let fixed = match finding.code.as_str() {
         _ if finding.about == "consumer groups" => "A relay is waiting to start",
         "DOWN" => "No relay is running",
@@ -37,6 +40,9 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         "DATABASE_COPY" => "This database is refused as a copy of another one",
         "DATABASE_READ_ONLY" => "The database is read-only, so appends fail",
         "NOTHING_PUBLISHED" => "No contract is published, so appends fail",
+        "BROKER_UNAVAILABLE" | "DEADLINE_EXCEEDED" if is_nats => "JetStream is unavailable",
+        "AUTHENTICATION_FAILED" if is_nats => "NATS rejects the relay's login",
+        "TLS_FAILED" if is_nats => "The TLS connection to NATS fails",
         "BROKER_UNAVAILABLE" | "DEADLINE_EXCEEDED" => "Kafka is unavailable",
         "AUTHENTICATION_FAILED" => "Kafka rejects the relay's login",
         "TLS_FAILED" => "The TLS connection to Kafka fails",
@@ -60,23 +66,23 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         "DESTINATION_MISSING" if is_unserved(finding, snapshot) => {
             format!("No relay serves {subject}.")
         }
-        "DESTINATION_MISSING" => format!("The topic of {subject} does not exist."),
-        "DESTINATION_CHANGED" => format!("The topic of {subject} has changed."),
-        "TOPIC_NOT_DURABLE" => format!("The topic of {subject} can lose records."),
+        "DESTINATION_MISSING" => format!("The {topic} of {subject} does not exist."),
+        "DESTINATION_CHANGED" => format!("The {topic} of {subject} has changed."),
+        "TOPIC_NOT_DURABLE" => format!("The {topic} of {subject} can lose records."),
         "UNAUTHORIZED" => format!("Kafka denies access to {subject}."),
         "CLUSTER_CHANGED" => format!("The Kafka cluster of {subject} has changed."),
         "HANDOVER_WAITS" => format!("The new partitions of {subject} wait for consumers."),
         "CONTRACT_FAILING" => format!("Many recent events of {subject} have failed."),
         "FENCED" => format!("Delivery is paused for {subject}."),
         "EVENTS_MISSING" => format!("Events are missing from {subject}."),
-        "UNEXPLAINED_RECORDS" => format!("The topic of {subject} has records without an event."),
-        "VERIFICATION_PENDING" => format!("The topic of {subject} is not verified yet."),
+        "UNEXPLAINED_RECORDS" => format!("The {topic} of {subject} has records without an event."),
+        "VERIFICATION_PENDING" => format!("The {topic} of {subject} is not verified yet."),
         "RECONCILIATION_STALLED" => format!("New events of {subject} are not reconciled."),
         "CONSUMER_WAITS" => format!("Delivery to {subject} is stalled."),
         "RECORDS_HELD" => format!("Held records of {subject} need an operator."),
         "SUBSCRIPTION_UNSERVED" => format!("No process serves {subject}."),
         "LOG_TRUNCATED" => format!("Kafka deleted records before {subject} read them."),
-        "TOPIC_RECREATED" => format!("The topic of {subject} was recreated."),
+        "TOPIC_RECREATED" => format!("The {topic} of {subject} was recreated."),
         _ => format!("There is a problem with {subject}."),
     }
 }
@@ -89,10 +95,11 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
     };
     let subscriptions = || step("subscriptions list", "shows its state, lag and reason");
     let preflight = || {
-        step(
-            "preflight",
-            "on a relay's host: checks PostgreSQL and Kafka",
-        )
+        let purpose = match is_about_jetstream(finding, snapshot) {
+            true => "on a relay's host: checks PostgreSQL and NATS",
+            false => "on a relay's host: checks PostgreSQL and Kafka",
+        };
+        step("preflight", purpose)
     };
     let serve = || step("serve", "or start it with your service manager");
     match finding.code.as_str() {
@@ -174,16 +181,32 @@ fn is_unserved(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
     snapshot.knows_relays && destination.is_some_and(|name| snapshot.relays_of(name).count() == 0)
 }
 
+/// Whether the finding's destination is a JetStream stream or, if it names none, every destination is.
+fn is_about_jetstream(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
+    let named = finding.destination.as_ref();
+    let destinations = snapshot.deployment.inventory.destinations.iter();
+    let mut affected = destinations
+        .filter(|one| named.is_none_or(|name| *name == one.name))
+        .peekable();
+    affected.peek().is_some() && affected.all(|one| StreamSubject::parse(&one.topic).is_some())
+}
+
 /// The pause keeps an aggregate's new events behind its restored ones.
 fn restore_topic(finding: &ReportedFinding, snapshot: &Snapshot) -> Option<Vec<Step>> {
     let mut destinations = snapshot.deployment.inventory.destinations.iter();
     let destination = destinations.find(|one| Some(&one.name) == finding.destination.as_ref())?;
-    let create = Step {
-        command: format!(
-            "kafka-topics.sh --bootstrap-server BROKERS --create --topic {} --partitions {}",
-            destination.topic, destination.partitions
-        ),
-        purpose: "add the replication factor and the topic's settings",
+    let create = match StreamSubject::parse(&destination.topic) {
+        Some(StreamSubject { stream, subject }) => Step {
+            command: format!("nats stream add {stream} --subjects {subject}"),
+            purpose: "asks for the replicas and the stream's limits",
+        },
+        None => Step {
+            command: format!(
+                "kafka-topics.sh --bootstrap-server BROKERS --create --topic {} --partitions {}",
+                destination.topic, destination.partitions
+            ),
+            purpose: "add the replication factor and the topic's settings",
+        },
     };
     if destination.seconds_since_seen.is_none() {
         return Some(vec![create]);

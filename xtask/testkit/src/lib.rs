@@ -29,6 +29,7 @@ pub mod server;
 pub mod service;
 pub mod shared;
 pub mod snapshot;
+pub mod stream;
 pub mod wait;
 
 use std::fs::File;

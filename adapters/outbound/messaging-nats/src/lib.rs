@@ -8,6 +8,8 @@
 pub mod command;
 mod compare;
 mod connection;
+#[doc(hidden)]
+pub mod jetstream;
 mod publish;
 mod subscription;
 mod transport;

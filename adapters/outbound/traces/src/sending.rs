@@ -8,6 +8,7 @@ use application_core::wire::WireRecords;
 use domain_core::failure::Failure;
 use domain_core::identity::LogicalDestinationId;
 use domain_core::lane::Lane;
+use domain_core::topic::StreamSubject;
 use futures_util::future::BoxFuture;
 use opentelemetry::KeyValue;
 use opentelemetry::trace::{Span as _, SpanKind, Status};
@@ -37,6 +38,10 @@ impl Broker for Sending {
             .topics
             .get(&lane.destination)
             .map_or("", String::as_str);
+        let offset_attribute = match StreamSubject::parse(topic) {
+            Some(_) => "messaging.nats.stream.sequence",
+            None => "messaging.kafka.offset",
+        };
         let mut spans = Vec::new();
         for (place, event) in batch.events.iter().enumerate() {
             let span = self.spans.begin(
@@ -66,7 +71,7 @@ impl Broker for Sending {
             for (place, mut span) in spans {
                 match (published.offsets.get(place), &published.end) {
                     (Some(offset), _) => {
-                        span.set_attribute(KeyValue::new("messaging.kafka.offset", *offset))
+                        span.set_attribute(KeyValue::new(offset_attribute, *offset))
                     }
                     (None, BatchOutcome::Refused(failure)) => fail(&mut span, failure),
                     (None, BatchOutcome::Failed(fault)) => fail(&mut span, &fault.failure),

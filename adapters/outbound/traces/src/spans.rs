@@ -1,5 +1,6 @@
 //! One span at a time, below the context that an event was appended in.
 
+use domain_core::topic::StreamSubject;
 use opentelemetry::trace::{
     SpanBuilder, SpanContext, SpanId, SpanKind, TraceContextExt as _, TraceFlags, TraceId,
     TraceState, TracerProvider as _,
@@ -34,8 +35,12 @@ impl Spans {
         attributes: impl FnOnce() -> [KeyValue; 2],
     ) -> Option<Span> {
         let parent = Context::new().with_remote_span_context(sampled(traceparent?)?);
+        let (system, topic) = match StreamSubject::parse(topic) {
+            Some(target) => ("nats", target.subject),
+            None => ("kafka", topic),
+        };
         let common = [
-            KeyValue::new("messaging.system", "kafka"),
+            KeyValue::new("messaging.system", system),
             KeyValue::new("messaging.operation.name", operation),
             KeyValue::new("messaging.operation.type", operation),
             KeyValue::new("messaging.destination.name", topic.to_owned()),

@@ -7,7 +7,6 @@ pub(crate) mod login;
 mod producer;
 mod subscriptions;
 pub(crate) mod topics;
-pub(crate) mod verification;
 
 pub(crate) use producer::{KafkaBroker, configuration};
 
@@ -15,7 +14,7 @@ use crate::runtime::database::Stores;
 use crate::runtime::{LiveProfile, Runtime};
 use outbound_traces::Traces;
 
-/// Starts the tasks of `serve` that have their own Kafka clients.
+/// Starts the tasks of `serve` that have their own Kafka clients. A profile for JetStream configures none.
 pub(crate) fn spawn_readers(
     runtime: &mut Runtime,
     profile: &LiveProfile,
@@ -23,7 +22,6 @@ pub(crate) fn spawn_readers(
     traces: &Traces,
 ) -> anyhow::Result<()> {
     cdc::spawn(runtime, profile, stores)?;
-    verification::spawn(runtime, profile, stores)?;
     subscriptions::spawn(runtime, profile, stores, traces);
     Ok(())
 }

@@ -3,9 +3,11 @@
 use super::address;
 use super::login::{self, SubscriptionLogins};
 use crate::config::{Destination, Profile};
-use crate::runtime::{BrokerStatus, ManagedBroker};
+use crate::runtime::database::Stores;
+use crate::runtime::{BrokerStatus, LiveProfile, ManagedBroker};
 use anyhow::Context as _;
 use application_core::health::Finding;
+use application_core::jobs::TopicWatch;
 use application_core::relay::ports::Broker;
 use outbound_messaging_kafka::{Configuration, Evidence, Kafka, TopicBinding};
 use outbound_persistence_postgres::PostgresStore;
@@ -51,6 +53,10 @@ impl KafkaBroker {
 impl ManagedBroker for KafkaBroker {
     fn producer(self: Arc<Self>) -> Arc<dyn Broker> {
         self.producer.clone()
+    }
+
+    fn topic_watch(&self, profile: &LiveProfile, stores: &Stores) -> Option<TopicWatch> {
+        Some(super::topics::watch(profile, stores, self))
     }
 
     fn status(&self) -> anyhow::Result<BrokerStatus> {

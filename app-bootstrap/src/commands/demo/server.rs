@@ -6,7 +6,6 @@ use crate::brokers::kafka;
 use crate::commands::publish::publish;
 use crate::commands::serve::connect;
 use crate::config::{Environment, Profile};
-use crate::runtime::ManagedBroker as _;
 use crate::runtime::database::{self, DATABASE};
 use crate::runtime::process::{ProcessClock, ProcessTimer};
 use anyhow::Context as _;
@@ -29,6 +28,7 @@ use tokio::time::timeout;
 const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Account> {
+    profile.require_kafka("the demo")?;
     let development = profile.environment == Environment::Development;
     anyhow::ensure!(
         development,

@@ -9,6 +9,7 @@ mod brokers;
 mod clusters;
 mod findings;
 mod roles;
+mod streams;
 
 use crate::config::{Environment, Profile, Secret, Value};
 use crate::release::cards::Tuple;
@@ -47,7 +48,10 @@ pub(crate) async fn preflight(profile: &Profile, json: bool) -> anyhow::Result<E
             findings.judge(key, result.err().as_slice());
         }
     }
-    brokers::check(profile, &bound, &mut findings).await;
+    match profile.uses_jetstream() {
+        true => streams::check(profile, &mut findings).await,
+        false => brokers::check(profile, &bound, &mut findings).await,
+    }
     let ready = !findings
         .0
         .iter()
@@ -78,7 +82,7 @@ fn production(profile: &Profile, findings: &mut Findings) {
             "not set, so failed events can be resolved only with database credentials; see docs/guides/operators.md",
         );
     }
-    if profile.kafka.evidence.is_none() {
+    if profile.kafka.evidence.is_none() && !profile.uses_jetstream() {
         findings.warn(
             "kafka.evidence",
             "not set, so the cluster's identity and ACLs are not attested; see docs/guides/provisioning-evidence.md",

@@ -1,7 +1,7 @@
 //! The rules that involve several keys of the `[nats]` table.
 
-use crate::config::keys;
 use crate::config::values::{Validation, Values};
+use crate::config::{jetstream, keys};
 use domain_core::interaction::MAX_BRANCHES;
 use domain_core::subject::is_token;
 use std::collections::BTreeSet;
@@ -13,16 +13,21 @@ const PAIRS: [[&str; 2]; 3] = [
     [keys::NATS_CERTIFICATE_FILE.name, keys::NATS_KEY_FILE.name],
 ];
 
+/// Whether the table configures operations, and not only the connection of JetStream destinations.
 pub(super) fn is_configured(values: Values<'_>) -> bool {
-    values.written_in("nats").next().is_some()
+    let has_streams = !jetstream::destinations(values).is_empty();
+    values.written_in("nats").any(|(_, setting)| {
+        !has_streams || !jetstream::CONNECTION_KEYS.contains(&setting.name.as_str())
+    })
 }
 
 pub(in crate::config) fn check(validation: &mut Validation<'_>) {
     let values = validation.values;
-    if !is_configured(values) {
+    let has_operations = is_configured(values);
+    if !has_operations && jetstream::destinations(values).is_empty() {
         return;
     }
-    if !values.is_written(keys::NATS_BUNDLE) {
+    if has_operations && !values.is_written(keys::NATS_BUNDLE) {
         validation.reject(
             keys::NATS_BUNDLE,
             "missing; set it to the directory of a locked bundle",

@@ -6,6 +6,7 @@
 mod actions;
 mod application;
 mod database;
+mod jetstream;
 mod kafka;
 mod operator;
 mod oracle;

@@ -5,6 +5,7 @@ mod attested;
 mod bounds;
 mod clock;
 mod clusters;
+mod jetstream;
 mod outage;
 mod releases;
 pub(crate) mod scale;

@@ -3,12 +3,15 @@
 mod broker;
 mod catalog;
 mod contracts;
+mod generations;
 mod routes;
 mod store;
 
 pub use broker::{Batch, BatchOutcome, Broker, PublishResult, SendFailure, TopicCheck};
 pub use catalog::{Catalog, Destination, Publication};
 pub use contracts::{Contracts, LONGEST_HORIZON, PublishedContract};
+#[doc(hidden)]
+pub use generations::{DeliveryGeneration, DeliveryGenerations};
 pub use routes::{RouteProblem, RouteProblemKind, Routes};
 pub use store::{
     EventRef, FetchRequest, FetchedLane, LaneWrite, LeaseRequest, OutboxEvent, PendingEvent,

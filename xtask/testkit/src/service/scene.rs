@@ -74,7 +74,21 @@ impl Scene {
         Self::with_database(&postgres::server(), name, brokers).await
     }
 
-    /// The same with tables and contracts: everything is ready for `serve`.
+    /// A folder and a migrated database. The caller must replace the profile, which names `init`'s default broker.
+    pub async fn without_broker() -> Self {
+        let name = crate::unique_name("boot");
+        postgres::create_migrated(&name).await;
+        let scene = Self {
+            folder: tempfile::tempdir().unwrap(),
+            url: postgres::url(&postgres::server(), &name),
+            topic: name,
+            brokers: String::new(),
+        };
+        scene.run(&["init", "."]);
+        scene
+    }
+
+    /// [`Self::migrated`] with published contracts: everything is ready for `serve`.
     pub async fn ready() -> Self {
         let scene = Self::migrated().await;
         scene.run(&["contracts", "publish"]);

@@ -7,6 +7,7 @@ pub(crate) mod catalog;
 pub(crate) mod clusters;
 mod entries;
 mod first_placement;
+mod generations;
 mod lease;
 mod read;
 mod verifications;

@@ -1,33 +1,41 @@
-//! Wires topic verification to PostgreSQL and Kafka, with the relay's logins.
+//! Wires topic verification to PostgreSQL and the profile's broker, with the relay's logins.
 
 use crate::brokers::kafka::login;
-use crate::config::{Part, Profile};
+use crate::config::Profile;
 use crate::runtime::database::Stores;
 use crate::runtime::intervals::IntervalTimer;
 use crate::runtime::{LiveProfile, Runtime};
+use application_core::history::ports::topic_reader::TopicDescriber;
 use application_core::history::reconcile::Verifier;
 use outbound_messaging_kafka::KafkaTopicReader;
+use outbound_messaging_nats::jetstream::StreamReader;
 use outbound_persistence_postgres::PostgresStore;
 use std::sync::Arc;
 
 /// The verifier, with the secrets as they are now.
 pub(crate) fn open(profile: &Profile, store: Arc<PostgresStore>) -> anyhow::Result<Verifier> {
-    let connection = login::connection(profile, &profile.relay_login())?;
+    let topics: Arc<dyn TopicDescriber> = if profile.uses_jetstream() {
+        Arc::new(StreamReader::new(profile.nats_connection()?))
+    } else {
+        let connection = login::connection(profile, &profile.relay_login())?;
+        Arc::new(KafkaTopicReader::new(connection))
+    };
     Ok(Verifier {
         queue: store,
-        topics: Arc::new(KafkaTopicReader::new(connection)),
+        topics,
     })
 }
 
 /// Runs requested verifications as a background job. A reload interrupts one, which restarts when its lease expires.
-pub(super) fn spawn(
+pub(crate) fn spawn(
     runtime: &mut Runtime,
     live: &LiveProfile,
     stores: &Stores,
 ) -> anyhow::Result<()> {
     let (store, metrics) = (stores.relay.clone(), runtime.metrics.clone());
     let queue = store.verifications_of(&runtime.worker);
-    runtime.spawn_reloadable("topic verification", live, Part::Broker, move |profile| {
+    let part = live.get().broker_part();
+    runtime.spawn_reloadable("topic verification", live, part, move |profile| {
         let (mut verifier, metrics) = (open(profile, store.clone())?, metrics.clone());
         verifier.queue = queue.clone();
         Ok(async move { verifier.run(&IntervalTimer, metrics.as_ref()).await })

@@ -1,0 +1,193 @@
+//! Requests to JetStream, and the failure class of each way in which they fail.
+//!
+//! Invariant: a request counts as not accepted only if it was never sent or the server rejected it.
+
+use crate::Connection;
+use crate::publish::{self, TIMEOUT};
+use async_nats::Request;
+use domain_core::failure::{Certainty, Failure, FailureClass};
+use domain_core::topic::TopicIdentity;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+/// Error codes from nats-server's `errors.json`.
+const MESSAGE_TOO_LARGE: u32 = 10054;
+const STREAM_NOT_FOUND: u32 = 10059;
+const ANOTHER_STREAM: u32 = 10060;
+const HEADERS_TOO_LARGE: u32 = 10097;
+const STREAM_SEALED: u32 = 10109;
+const DUPLICATE_IN_PROGRESS: u32 = 10158;
+pub(super) const NO_MESSAGE: u32 = 10037;
+
+/// An error in JetStream's response.
+#[derive(Debug, Deserialize)]
+pub(super) struct ApiError {
+    #[serde(default)]
+    pub(super) err_code: u32,
+    #[serde(default)]
+    description: String,
+}
+
+/// Untagged, and the error comes first: a rejected publish has the fields of an acknowledgement too.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Response<T> {
+    Error { error: ApiError },
+    Success(T),
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(super) struct StreamInfo {
+    pub(super) config: StreamConfig,
+    pub(super) state: StreamState,
+    created: String,
+    cluster: Option<Cluster>,
+}
+
+/// A limit that is not positive means no limit.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct StreamConfig {
+    pub(super) subjects: Vec<String>,
+    pub(super) retention: String,
+    pub(super) storage: String,
+    pub(super) discard: String,
+    pub(super) persist_mode: String,
+    pub(super) num_replicas: u64,
+    /// Nanoseconds.
+    pub(super) max_age: i64,
+    pub(super) max_bytes: i64,
+    pub(super) max_msgs: i64,
+    pub(super) max_msgs_per_subject: i64,
+    pub(super) max_msg_size: i64,
+    pub(super) no_ack: bool,
+    pub(super) sealed: bool,
+    pub(super) subject_transform: Option<Value>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(super) struct StreamState {
+    pub(super) first_seq: i64,
+    pub(super) last_seq: i64,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+struct Cluster {
+    leader: Option<String>,
+}
+
+impl StreamInfo {
+    /// NATS has no cluster id.
+    pub(super) fn identity(&self) -> TopicIdentity {
+        TopicIdentity {
+            cluster_id: None,
+            topic_id: Some(self.created.clone()),
+        }
+    }
+}
+
+impl ApiError {
+    pub(super) fn failure(&self, stream: &str) -> Failure {
+        use FailureClass::{BrokerUnavailable, DestinationChanged, RecordTooLarge};
+        let (certainty, class) = match self.err_code {
+            STREAM_NOT_FOUND => {
+                let reason = format!("stream {stream} does not exist");
+                return rejected(FailureClass::DestinationMissing, reason);
+            }
+            MESSAGE_TOO_LARGE | HEADERS_TOO_LARGE => (Certainty::NotAccepted, RecordTooLarge),
+            ANOTHER_STREAM | STREAM_SEALED => (Certainty::NotAccepted, DestinationChanged),
+            DUPLICATE_IN_PROGRESS => (Certainty::Indeterminate, BrokerUnavailable),
+            // A full stream, account or disk, or no leader. None of them is the event's fault.
+            _ => (Certainty::NotAccepted, BrokerUnavailable),
+        };
+        let reason = format!("stream {stream}: {} ({})", self.description, self.err_code);
+        Failure::new(certainty, class, reason)
+    }
+}
+
+pub(super) fn rejected(class: FailureClass, reason: impl Into<String>) -> Failure {
+    Failure::new(Certainty::NotAccepted, class, reason)
+}
+
+/// Waits for the first attempt to connect, and fails during an outage.
+pub(super) async fn require_connected(connection: &Connection) -> Result<(), Failure> {
+    connection.require_connected().await.map_err(|failure| {
+        // The client reports a failed reconnect only as text.
+        let reason = failure.to_string();
+        let cause = reason.split(';').next().unwrap_or_default().to_lowercase();
+        let class = if cause.contains("authorization") || cause.contains("authentication") {
+            FailureClass::AuthenticationFailed
+        } else if cause.contains("tls") || cause.contains("certificate") {
+            FailureClass::TlsFailed
+        } else {
+            FailureClass::BrokerUnavailable
+        };
+        rejected(class, reason)
+    })
+}
+
+/// Sends a message or an API request. The outer error means that JetStream did not respond.
+pub(super) async fn exchange<T: DeserializeOwned>(
+    connection: &Connection,
+    subject: &str,
+    request: Request,
+) -> Result<Result<T, ApiError>, Failure> {
+    let absent = "no responders; JetStream is disabled, or the stream is missing or has no leader";
+    let unknown = |class, reason: &dyn std::fmt::Display| {
+        Failure::new(
+            Certainty::Indeterminate,
+            class,
+            format!("{subject}: {reason}"),
+        )
+    };
+    let response = match connection.exchange(subject, request, TIMEOUT, absent).await {
+        Ok(response) => response,
+        Err(publish::Failure::Unknown(reason)) => {
+            return Err(unknown(FailureClass::DeadlineExceeded, &reason));
+        }
+        Err(refused) => {
+            let reason = format!("{subject}: {refused}");
+            return Err(rejected(FailureClass::BrokerUnavailable, reason));
+        }
+    };
+    match serde_json::from_slice(&response) {
+        Ok(Response::Success(response)) => Ok(Ok(response)),
+        Ok(Response::Error { error }) => Ok(Err(error)),
+        Err(_) => Err(unknown(
+            FailureClass::Unknown,
+            &"the response is not from JetStream; check that no other subscriber replies on this subject",
+        )),
+    }
+}
+
+/// Calls an endpoint such as `STREAM.INFO` for a stream.
+pub(super) async fn call<T: DeserializeOwned>(
+    connection: &Connection,
+    endpoint: &str,
+    stream: &str,
+    body: Value,
+) -> Result<Result<T, ApiError>, Failure> {
+    let subject = format!("{}.{endpoint}.{stream}", connection.api);
+    let request = Request::new().payload(body.to_string().into());
+    exchange(connection, &subject, request).await
+}
+
+/// The stream as its leader describes it.
+pub(super) async fn stream_info(
+    connection: &Connection,
+    stream: &str,
+) -> Result<StreamInfo, Failure> {
+    let response = call::<StreamInfo>(connection, "STREAM.INFO", stream, json!({})).await?;
+    let info = response.map_err(|error| error.failure(stream))?;
+    // Without a leader, a replica responds with its own state.
+    if info
+        .cluster
+        .as_ref()
+        .is_some_and(|one| one.leader.is_none())
+    {
+        let reason = format!("stream {stream} has no leader");
+        return Err(rejected(FailureClass::BrokerUnavailable, reason));
+    }
+    Ok(info)
+}

@@ -1,0 +1,149 @@
+//! Publishes one batch, with many ordering keys in parallel.
+//!
+//! Invariant: an event is sent only after the previous event of its key was acknowledged, because JetStream can store a
+//! message after an earlier one has failed. Only the acknowledged prefix is reported. Events of other keys may have
+//! been stored beyond it; the relay sends them again, and the stream deduplicates them.
+
+use super::api;
+use super::binding::Binding;
+use crate::Connection;
+use application_core::relay::ports::{BatchOutcome, OutboxEvent, SendFailure};
+use async_nats::{HeaderMap, Request};
+use domain_core::failure::{Certainty, Failure, FailureClass};
+use futures_util::stream::{FuturesOrdered, StreamExt as _};
+use serde::Deserialize;
+use std::collections::{BTreeSet, HashMap};
+use std::time::{Duration, Instant};
+
+/// The most unacknowledged publishes of one destination.
+pub const MAX_IN_FLIGHT: usize = 256;
+
+/// A batch starts no publish after this long. One key needs a round trip per event, which adds up on a slow link.
+const TIME_LIMIT: Duration = Duration::from_secs(10);
+
+#[derive(Deserialize)]
+struct Acknowledgement {
+    stream: String,
+    seq: i64,
+}
+
+/// Returns the stream sequences of the acknowledged prefix, and the outcome of the other events.
+pub(super) async fn publish(
+    connection: &Connection,
+    binding: &Binding,
+    events: &[OutboxEvent],
+    headers_of: impl Fn(&OutboxEvent) -> Result<HeaderMap, Failure>,
+) -> (Vec<i64>, BatchOutcome) {
+    // The failure of the event at `end`. No event from there on is started.
+    let mut failure = None;
+    let mut headers = Vec::with_capacity(events.len());
+    for event in events {
+        match headers_of(event) {
+            Ok(own) => headers.push(own),
+            Err(unsendable) => {
+                failure = Some(unsendable);
+                break;
+            }
+        }
+    }
+    let mut end = headers.len();
+    let (mut ready, successors) = chains(&events[..end]);
+    let mut sequences = vec![None; end];
+    // One past the last event that the stream may have stored.
+    let mut reached = 0;
+    let (started, mut in_flight) = (Instant::now(), FuturesOrdered::new());
+    loop {
+        while in_flight.len() < MAX_IN_FLIGHT
+            && started.elapsed() < TIME_LIMIT
+            && let Some(index) = ready.pop_first().filter(|index| *index < end)
+        {
+            let request = Request::new()
+                .headers(std::mem::take(&mut headers[index]))
+                .payload(events[index].envelope.clone().into());
+            in_flight.push_back(async move { (index, store(connection, binding, request).await) });
+        }
+        match in_flight.next().await {
+            None => break,
+            Some((index, Ok(sequence))) => {
+                sequences[index] = Some(sequence);
+                reached = reached.max(index + 1);
+                ready.extend(successors[index]);
+            }
+            Some((index, Err(error))) => {
+                if error.certainty != Certainty::NotAccepted {
+                    reached = reached.max(index + 1);
+                }
+                if index < end {
+                    (end, failure) = (index, Some(error));
+                }
+            }
+        }
+    }
+    let offsets: Vec<_> = sequences.into_iter().map_while(|one| one).collect();
+    let outcome = match failure {
+        None if offsets.len() == events.len() => BatchOutcome::Complete,
+        failure => incomplete(failure, reached > offsets.len()),
+    };
+    (offsets, outcome)
+}
+
+/// The index of each key's first event, and for each event that of the next one with its key.
+fn chains(events: &[OutboxEvent]) -> (BTreeSet<usize>, Vec<Option<usize>>) {
+    let (mut firsts, mut successors) = (BTreeSet::new(), vec![None; events.len()]);
+    let mut latest = HashMap::new();
+    for (index, event) in events.iter().enumerate() {
+        if let Some(previous) = latest.insert(event.key.as_str(), index) {
+            successors[previous] = Some(index);
+        } else {
+            firsts.insert(index);
+        }
+    }
+    (firsts, successors)
+}
+
+/// The delivery history records one certainty for all events after the prefix, so it must cover any that may be stored.
+fn incomplete(failure: Option<Failure>, may_be_stored: bool) -> BatchOutcome {
+    let mut failure = match failure {
+        Some(failure) => failure,
+        None if may_be_stored => api::rejected(
+            FailureClass::DeadlineExceeded,
+            format!("the stream did not acknowledge the whole batch within {TIME_LIMIT:?}"),
+        ),
+        None => return BatchOutcome::Short,
+    };
+    if may_be_stored && failure.certainty == Certainty::NotAccepted {
+        failure.certainty = Certainty::Indeterminate;
+    }
+    if failure.class.is_of_a_record() || failure.class.is_permanent() {
+        BatchOutcome::Refused(failure)
+    } else {
+        failed(failure)
+    }
+}
+
+/// No lane needs isolation, because every publish has its own response.
+pub(super) fn failed(failure: Failure) -> BatchOutcome {
+    BatchOutcome::Failed(SendFailure {
+        failure,
+        lane_only: false,
+    })
+}
+
+/// Returns the message's stream sequence. For a duplicate, that is the original's.
+async fn store(
+    connection: &Connection,
+    binding: &Binding,
+    request: Request,
+) -> Result<i64, Failure> {
+    let response = api::exchange::<Acknowledgement>(connection, &binding.subject, request).await?;
+    let Acknowledgement { stream, seq } =
+        response.map_err(|error| error.failure(&binding.stream))?;
+    if stream == binding.stream && seq > 0 {
+        return Ok(seq);
+    }
+    Err(Failure::new(
+        Certainty::AcceptedMismatch,
+        FailureClass::DestinationMismatch,
+        format!("the acknowledgement is not from stream {}", binding.stream),
+    ))
+}

@@ -1,0 +1,222 @@
+//! The broker port on JetStream.
+//!
+//! Invariant: a lane's batches run one after another, each in its own task, so a batch ends even if its future is never
+//! polled.
+
+use super::api::{self, rejected};
+use super::binding::Bindings;
+use super::monitor::{Monitor, State};
+use super::{batch, message};
+use crate::Connection;
+use application_core::jobs::ports::{PartitionOffsets, TopicInspector};
+use application_core::relay::ports::{
+    Batch, BatchOutcome, Broker, DeliveryGenerations, OutboxEvent, PublishResult, Routes,
+    TopicCheck,
+};
+use domain_core::failure::{Certainty, Failure, FailureClass};
+use domain_core::identity::LogicalDestinationId;
+use domain_core::lane::Lane;
+use domain_core::topic::{StreamSubject, TopicIdentity};
+use futures_util::future::BoxFuture;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+/// Publishes the outbox's events to JetStream streams. It needs a tokio runtime.
+pub struct JetStream {
+    monitor: Arc<Monitor>,
+    generations: Arc<dyn DeliveryGenerations>,
+    /// By lane number.
+    latest_batches: Mutex<HashMap<i32, LatestBatch>>,
+    probing: JoinHandle<()>,
+}
+
+struct LatestBatch {
+    id: [u8; 16],
+    is_complete: oneshot::Receiver<bool>,
+}
+
+impl JetStream {
+    /// Checks the streams once, and keeps checking them. An outage is not an error; the lanes report it.
+    pub async fn start(
+        connection: Connection,
+        bindings: Bindings,
+        generations: Arc<dyn DeliveryGenerations>,
+    ) -> Self {
+        let monitor = Arc::new(Monitor::new(State::new(connection, bindings).await));
+        Self {
+            probing: tokio::spawn(Arc::clone(&monitor).run()),
+            monitor,
+            generations,
+            latest_batches: Mutex::default(),
+        }
+    }
+
+    /// Switches to another connection and other bindings. In-flight batches finish on the previous ones.
+    ///
+    /// # Errors
+    /// The new connection does not reach JetStream, or does not reach a stream that is in use. Nothing changes then.
+    pub async fn reload(&self, connection: Connection, bindings: Bindings) -> Result<(), Failure> {
+        let (current, next) = (self.monitor.state(), State::new(connection, bindings).await);
+        next.probe.servers()?;
+        for (destination, binding) in next.bindings.iter() {
+            if current.bindings.get(destination) == Some(binding)
+                && let Ok(in_use) = current.probe.stream(destination)
+                && next.probe.stream(destination)?.identity != in_use.identity
+            {
+                let reason = format!(
+                    "the new servers have another stream named {}; restart the relay to move to it",
+                    binding.stream
+                );
+                return Err(rejected(FailureClass::DestinationChanged, reason));
+            }
+        }
+        self.monitor.replace(next);
+        Ok(())
+    }
+
+    /// By destination, the stream settings that risk losing delivered messages, as of the last probe.
+    pub fn warnings(&self) -> Vec<(LogicalDestinationId, String)> {
+        let state = self.monitor.state();
+        let warning = |id: &LogicalDestinationId| {
+            Some((id.clone(), state.probe.stream(id).ok()?.warning.clone()?))
+        };
+        state.bindings.keys().filter_map(warning).collect()
+    }
+}
+
+impl Drop for JetStream {
+    fn drop(&mut self) {
+        self.probing.abort();
+    }
+}
+
+#[async_trait::async_trait]
+impl Broker for JetStream {
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
+        let called = Instant::now();
+        let (monitor, generations) = (Arc::clone(&self.monitor), Arc::clone(&self.generations));
+        let (completed, is_complete) = oneshot::channel();
+        let id = batch.window;
+        let previous = (self.latest_batches.lock())
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(batch.lane.number, LatestBatch { id, is_complete });
+        let task = tokio::spawn(async move {
+            let result = send(&monitor, &*generations, &batch, previous, called).await;
+            let result =
+                result.unwrap_or_else(|failure| PublishResult::nothing(batch::failed(failure)));
+            if matches!(result.end, BatchOutcome::Failed(_)) {
+                monitor.probe_now.notify_one();
+            }
+            let _ = completed.send(result.end == BatchOutcome::Complete);
+            result
+        });
+        Box::pin(async move {
+            task.await.unwrap_or_else(|_| {
+                let reason = "the NATS client is shutting down";
+                let closed =
+                    Failure::new(Certainty::Indeterminate, FailureClass::ClientClosed, reason);
+                PublishResult::nothing(batch::failed(closed))
+            })
+        })
+    }
+
+    fn reachable(&self) -> Result<(), Failure> {
+        let state = self.monitor.state();
+        state.probe.servers()?;
+        if state.connection.is_connected() {
+            return Ok(());
+        }
+        self.monitor.probe_now.notify_one();
+        let reason = "not connected to NATS";
+        Err(rejected(FailureClass::BrokerUnavailable, reason))
+    }
+
+    /// Any partition is ready: a destination that has moved here from Kafka keeps its old lanes.
+    fn ready(&self, lane: &Lane) -> Result<(), Failure> {
+        self.reachable()?;
+        let state = self.monitor.state();
+        state.probe.stream(&lane.destination).map(drop)
+    }
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        Some(Arc::clone(&self.monitor.state().routes))
+    }
+
+    async fn check_topic(&self, lane: &Lane) -> TopicCheck {
+        match self.monitor.refresh().await.probe.stream(&lane.destination) {
+            Ok(_) => TopicCheck::AsBound,
+            Err(failure) => TopicCheck::Changed(failure),
+        }
+    }
+}
+
+/// Sends a batch once the lane's previous one has ended. After an error, nothing was sent.
+async fn send(
+    monitor: &Monitor,
+    generations: &dyn DeliveryGenerations,
+    batch: &Batch,
+    previous: Option<LatestBatch>,
+    called: Instant,
+) -> Result<PublishResult, Failure> {
+    // Read while the previous batch is in flight. No operator action changes an in-flight event.
+    let positions: Vec<_> = batch.events.iter().map(|event| event.position).collect();
+    let generations = generations.generations(&positions).await;
+    let completed = match previous {
+        Some(LatestBatch { id, is_complete }) => (is_complete.await == Ok(true)).then_some(id),
+        None => None,
+    };
+    if batch.follows.is_some() && batch.follows != completed {
+        return Ok(PublishResult::nothing(BatchOutcome::Short));
+    }
+    let generations = generations.map_err(|error| {
+        let reason = format!("cannot read the batch's delivery generations: {error}");
+        rejected(FailureClass::Unknown, reason)
+    })?;
+    let (state, destination) = (monitor.state(), &batch.lane.destination);
+    let max_bytes = state.probe.stream(destination)?.max_message_bytes;
+    let (connection, binding) = (&state.connection, &state.bindings[destination]);
+    let headers_of = |event: &OutboxEvent| {
+        let generation = generations.get(&event.position);
+        message::headers(event, generation, &binding.stream, max_bytes)
+    };
+    let send = called.elapsed();
+    let (offsets, end) = batch::publish(connection, binding, &batch.events, headers_of).await;
+    Ok(PublishResult {
+        offsets,
+        end,
+        producer: "jetstream".into(),
+        send,
+        took: called.elapsed(),
+    })
+}
+
+#[async_trait::async_trait]
+impl TopicInspector for JetStream {
+    fn topics(&self) -> Vec<(String, String)> {
+        let state = self.monitor.state();
+        let bindings = state.bindings.iter();
+        bindings
+            .map(|(id, binding)| (id.to_string(), binding.topic()))
+            .collect()
+    }
+
+    async fn identify(&self, topic: &str) -> Option<TopicIdentity> {
+        let (state, target) = (self.monitor.state(), StreamSubject::parse(topic)?);
+        let info = api::stream_info(&state.connection, target.stream).await;
+        Some(info.ok()?.identity())
+    }
+
+    async fn group_offsets(
+        &self,
+        _topic: &str,
+        _group: &str,
+        _partitions: i32,
+    ) -> Result<(TopicIdentity, Vec<PartitionOffsets>), String> {
+        Err("a relay for JetStream cannot read a Kafka consumer group".to_owned())
+    }
+
+    fn disconnect(&self) {}
+}

@@ -1,0 +1,66 @@
+//! The message of an event: the envelope, the headers of a Kafka record, and three more.
+//!
+//! Invariant: every attempt at one delivery of an event has the same `Nats-Msg-Id`, and no other message has it.
+
+use super::api::rejected;
+use application_core::relay::ports::{DeliveryGeneration, OutboxEvent};
+use async_nats::HeaderMap;
+use domain_core::envelope::Envelope;
+use domain_core::failure::{Failure, FailureClass};
+use domain_core::hashing::Sha256Digest;
+use shared_contract::header;
+
+/// Holds the value that is the record key in Kafka.
+pub(super) const ORDERING_KEY: &str = "ordering-key";
+/// The version line and the final empty line of the header block.
+const HEADER_FRAMING: usize = "NATS/1.0\r\n\r\n".len();
+
+/// The event's headers, unless its message would exceed `max_bytes`.
+pub(super) fn headers(
+    event: &OutboxEvent,
+    generation: Option<&DeliveryGeneration>,
+    stream: &str,
+    max_bytes: usize,
+) -> Result<HeaderMap, Failure> {
+    let (contract_id, version) = Envelope::contract(&event.envelope).ok_or_else(|| {
+        rejected(
+            FailureClass::RecordIntegrity,
+            "the stored envelope is malformed: its contract id and version cannot be read",
+        )
+    })?;
+    let message_id = message_id(event, generation);
+    let (mut headers, mut bytes) = (HeaderMap::new(), HEADER_FRAMING + event.envelope.len());
+    for (name, value) in [
+        ("Nats-Msg-Id", Some(message_id.as_str())),
+        ("Nats-Expected-Stream", Some(stream)),
+        (ORDERING_KEY, Some(event.key.as_str())),
+        (header::ID, Some(event.event_id.as_str())),
+        (header::CONTRACT_ID, Some(contract_id)),
+        (header::PAYLOAD_VERSION, Some(version)),
+        (header::TRACEPARENT, event.traceparent.as_deref()),
+        (header::TRACESTATE, event.tracestate.as_deref()),
+    ] {
+        if let Some(value) = value {
+            bytes += name.len() + ": \r\n".len() + value.len();
+            headers.insert(name, value);
+        }
+    }
+    if bytes > max_bytes {
+        let reason = format!(
+            "the message has {bytes} bytes, but the max_msg_size of stream {stream} and the server's max_payload \
+             allow {max_bytes}"
+        );
+        return Err(rejected(FailureClass::RecordTooLarge, reason));
+    }
+    Ok(headers)
+}
+
+/// Uses the envelope's hash, not the event id: a stream deduplicates across subjects, and two outboxes can choose one id.
+fn message_id(event: &OutboxEvent, generation: Option<&DeliveryGeneration>) -> String {
+    let mut id = Sha256Digest::from_bytes(event.envelope_sha256).to_hex();
+    id.truncate(32);
+    match generation {
+        Some(DeliveryGeneration { number, resent_at }) => format!("{id}.{number}.{resent_at}"),
+        None => id,
+    }
+}

@@ -1,0 +1,180 @@
+//! The cached state of the servers and streams, which decides whether a lane can send.
+//!
+//! Invariant: a query only reads memory, and a probe's result is used only with the connection and bindings that it
+//! was made for.
+
+use super::api::{self, rejected};
+use super::binding::{Binding, Bindings};
+use crate::Connection;
+use application_core::relay::ports::Routes;
+use domain_core::failure::{Failure, FailureClass};
+use domain_core::identity::LogicalDestinationId;
+use domain_core::topic::TopicIdentity;
+use futures_util::future::join_all;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+const HEALTHY_INTERVAL: Duration = Duration::from_secs(5);
+const UNHEALTHY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The result of checking the servers and every destination's stream.
+#[derive(Debug, Clone)]
+pub struct Probe {
+    /// Whether JetStream responded at all.
+    servers: Result<(), Failure>,
+    streams: BTreeMap<LogicalDestinationId, Result<UsableStream, Failure>>,
+}
+
+/// A stream that meets its destination's requirements.
+#[derive(Debug, Clone)]
+pub struct UsableStream {
+    /// Its settings that risk losing delivered messages.
+    pub warning: Option<String>,
+    pub(super) identity: TopicIdentity,
+    pub(super) max_message_bytes: usize,
+}
+
+/// A connection and its bindings, with their latest probe.
+#[derive(Clone)]
+pub(super) struct State {
+    pub(super) connection: Connection,
+    pub(super) bindings: Arc<Bindings>,
+    pub(super) routes: Arc<Routes>,
+    pub(super) probe: Probe,
+}
+
+pub(super) struct Monitor {
+    state: RwLock<Arc<State>>,
+    pub(super) probe_now: Notify,
+}
+
+impl Probe {
+    /// Checks the streams now. It times out by itself.
+    pub async fn run(connection: &Connection, bindings: &Bindings) -> Self {
+        if let Err(failure) = require_supported(connection).await {
+            return Self {
+                servers: Err(failure),
+                streams: BTreeMap::new(),
+            };
+        }
+        let names: BTreeSet<&str> = bindings.values().map(|one| one.stream.as_str()).collect();
+        let requests = names.iter().map(|name| api::stream_info(connection, name));
+        let infos = join_all(Vec::from_iter(requests)).await;
+        let infos: BTreeMap<_, _> = names.iter().copied().zip(infos).collect();
+        let usable = |binding: &Binding| -> Result<UsableStream, Failure> {
+            let info = infos[binding.stream.as_str()].as_ref();
+            let info = info.map_err(Clone::clone)?;
+            Ok(UsableStream {
+                max_message_bytes: binding.check(&info.config, connection.client.max_payload())?,
+                warning: binding.warning(&info.config),
+                identity: info.identity(),
+            })
+        };
+        // A server that is cut off from its cluster stays connected. Another relay may reach a better one.
+        let outages: Option<Vec<&Failure>> = infos
+            .values()
+            .map(|info| info.as_ref().err())
+            .map(|failure| failure.filter(|one| one.class != FailureClass::DestinationMissing))
+            .collect();
+        let outage = outages.and_then(|all| all.into_iter().next());
+        Self {
+            servers: outage.map_or(Ok(()), |failure| {
+                Err(rejected(FailureClass::BrokerUnavailable, &failure.reason))
+            }),
+            streams: bindings
+                .iter()
+                .map(|(id, binding)| (id.clone(), usable(binding)))
+                .collect(),
+        }
+    }
+
+    /// The destination's stream.
+    ///
+    /// # Errors
+    /// Why the relay does not send to it.
+    pub fn stream(&self, destination: &LogicalDestinationId) -> Result<&UsableStream, Failure> {
+        self.servers()?;
+        let Some(stream) = self.streams.get(destination) else {
+            let reason = format!(
+                "destination {destination} has no stream; add it under [destinations] in the profile"
+            );
+            return Err(rejected(FailureClass::DestinationMissing, reason));
+        };
+        stream.as_ref().map_err(Clone::clone)
+    }
+
+    pub(super) fn servers(&self) -> Result<(), Failure> {
+        self.servers.clone()
+    }
+
+    fn is_healthy(&self) -> bool {
+        self.servers.is_ok() && self.streams.values().all(Result::is_ok)
+    }
+}
+
+impl State {
+    pub(super) async fn new(connection: Connection, bindings: Bindings) -> Self {
+        let mut routes = Routes::default();
+        routes.destinations = bindings.keys().cloned().collect();
+        Self {
+            probe: Probe::run(&connection, &bindings).await,
+            connection,
+            bindings: Arc::new(bindings),
+            routes: Arc::new(routes),
+        }
+    }
+}
+
+impl Monitor {
+    pub(super) fn new(state: State) -> Self {
+        Self {
+            state: RwLock::new(Arc::new(state)),
+            probe_now: Notify::new(),
+        }
+    }
+
+    pub(super) fn state(&self) -> Arc<State> {
+        Arc::clone(&self.state.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(super) fn replace(&self, state: State) {
+        *self.state.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(state);
+    }
+
+    /// Probes now, and returns the result.
+    pub(super) async fn refresh(&self) -> Arc<State> {
+        let mut state = State::clone(&self.state());
+        state.probe = Probe::run(&state.connection, &state.bindings).await;
+        let mut current = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        if Arc::ptr_eq(&current.bindings, &state.bindings) {
+            *current = Arc::new(state);
+        }
+        Arc::clone(&current)
+    }
+
+    pub(super) async fn run(self: Arc<Self>) {
+        loop {
+            let is_healthy = self.state().probe.is_healthy();
+            let interval = match is_healthy {
+                true => HEALTHY_INTERVAL,
+                false => UNHEALTHY_INTERVAL,
+            };
+            let _ = timeout(interval, self.probe_now.notified()).await;
+            self.refresh().await;
+        }
+    }
+}
+
+/// Reading a stream from a point in time needs 2.11.
+async fn require_supported(connection: &Connection) -> Result<(), Failure> {
+    api::require_connected(connection).await?;
+    if connection.client.is_server_compatible(2, 11, 0) {
+        return Ok(());
+    }
+    let version = connection.client.server_info().version;
+    let reason = format!("nats-server {version} is not supported; upgrade to 2.11 or later");
+    Err(rejected(FailureClass::BrokerUnavailable, reason))
+}

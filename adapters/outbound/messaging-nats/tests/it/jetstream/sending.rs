@@ -1,0 +1,103 @@
+//! Order, deduplication and outcomes.
+
+use super::{Generations, event, lane, publish, start};
+use application_core::relay::ports::{
+    BatchOutcome, Broker as _, DeliveryGeneration, PublishResult, TopicCheck,
+};
+use domain_core::failure::{Certainty, FailureClass};
+use serde_json::json;
+use std::sync::Arc;
+use testkit::nats::{Nats, versions};
+use testkit::stream::Stream;
+
+#[track_caller]
+fn failure(result: &PublishResult) -> (Certainty, FailureClass) {
+    let BatchOutcome::Failed(fault) = &result.end else {
+        panic!("{result:?}");
+    };
+    (fault.failure.certainty, fault.failure.class)
+}
+
+/// A nearly full stream rejects a large message, and still stores smaller ones after it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_event_is_not_overtaken_and_retries_are_deduplicated() {
+    for version in versions() {
+        let nats = Nats::start(version, 1);
+        let stream = Stream(&nats, "S0");
+        stream.create("s0", json!({"max_bytes": 6_000, "discard": "new"}));
+        let broker = start(&nats, Arc::default()).await;
+        let events = [("a1", 0), ("a2", 8_000), ("b1", 0), ("a3", 0)]
+            .map(|(id, padding)| event(id, padding));
+
+        let first = publish(&broker, &events).await;
+        assert_eq!(first.offsets, [1]);
+        // b1 is stored, but it is not in the acknowledged prefix.
+        assert_eq!(
+            failure(&first),
+            (Certainty::Indeterminate, FailureClass::BrokerUnavailable)
+        );
+        assert_eq!(stream.event_ids(), ["a1", "b1"]);
+        let alone = publish(&broker, &events[1..2]).await;
+        assert_eq!(failure(&alone).0, Certainty::NotAccepted);
+
+        // Another process takes over.
+        stream.update(json!({"max_bytes": -1}));
+        let retry = publish(&start(&nats, Arc::default()).await, &events).await;
+        assert_eq!(
+            (retry.offsets, retry.end),
+            (vec![1, 3, 2, 4], BatchOutcome::Complete)
+        );
+        assert_eq!(stream.event_ids(), ["a1", "b1", "a2", "a3"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_later_delivery_is_not_deduplicated() {
+    for version in versions() {
+        let (nats, generations) = (Nats::start(version, 1), Arc::new(Generations::default()));
+        Stream(&nats, "S0").create("s0", json!({}));
+        let broker = start(&nats, generations.clone()).await;
+        // The last one repeats a number, as after a restore.
+        for (sequence, generation) in (1..).zip([None, Some((2, 0)), Some((3, 7)), Some((3, 8))]) {
+            *generations.0.lock().unwrap() =
+                generation.map(|(number, resent_at)| DeliveryGeneration { number, resent_at });
+            for _ in 0..2 {
+                assert_eq!(
+                    publish(&broker, &[event("a1", 0)]).await.offsets,
+                    [sequence]
+                );
+            }
+        }
+        // Another outbox's event has the same id.
+        assert_eq!(publish(&broker, &[event("a1", 1)]).await.offsets, [5]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_changed_stream_is_not_the_events_fault() {
+    for version in versions() {
+        let nats = Nats::start(version, 1);
+        let stream = Stream(&nats, "S0");
+        stream.create("s0", json!({}));
+        let broker = start(&nats, Arc::default()).await;
+        let events = [event("a1", 5_000)];
+
+        stream.update(json!({"max_msg_size": 1_000}));
+        assert!(publish(&broker, &events).await.offsets.is_empty());
+        let TopicCheck::Changed(changed) = broker.check_topic(&lane(0)).await else {
+            panic!("the lowered limit was not noticed");
+        };
+        assert!(changed.reason.contains("max_msg_size is 1000"), "{changed}");
+
+        stream.update(json!({"max_msg_size": -1}));
+        assert_eq!(broker.check_topic(&lane(0)).await, TopicCheck::AsBound);
+        stream.delete();
+        let other = Stream(&nats, "OTHER");
+        other.create("s0", json!({}));
+        assert_eq!(
+            failure(&publish(&broker, &events).await).0,
+            Certainty::NotAccepted
+        );
+        assert!(other.messages().is_empty());
+    }
+}

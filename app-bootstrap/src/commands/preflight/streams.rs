@@ -1,0 +1,27 @@
+//! Preflight checks against JetStream.
+
+use super::Findings;
+use crate::brokers::jetstream;
+use crate::config::Profile;
+use application_core::advice_for;
+use application_core::health::Finding;
+
+pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
+    let probe = match jetstream::probe(profile).await {
+        Ok(probe) => probe,
+        Err(error) => return findings.wrong("nats", format!("{error:#}")),
+    };
+    for destination in &profile.destinations {
+        let subject = format!("stream {}", destination.topic);
+        match probe.stream(&destination.id) {
+            Ok(stream) => {
+                if let Some(warning) = &stream.warning {
+                    let finding = Finding::topic_not_durable(destination.id.clone(), warning);
+                    findings.warn(format!("durability of {subject}"), finding.text);
+                }
+                findings.fine(subject);
+            }
+            Err(failure) => findings.wrong(subject, format!("{failure}. {}", advice_for(&failure))),
+        }
+    }
+}

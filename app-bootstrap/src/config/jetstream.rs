@@ -1,0 +1,344 @@
+//! Destinations that name a JetStream stream and subject instead of a Kafka topic.
+//!
+//! Invariant: a profile's destinations are all on Kafka or all on JetStream, and it sets no key that its broker ignores.
+
+use super::index::Index;
+use super::read::{Problem, Setting};
+use super::value::Value;
+use super::values::{Validation, Values};
+use super::{Environment, Profile, Secret, keys};
+use anyhow::Context as _;
+use domain_core::subject::{MOST_TOKENS, is_token};
+use domain_core::topic::StreamSubject;
+use outbound_messaging_nats::Settings;
+use outbound_messaging_nats::jetstream::{Binding, Bindings};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+/// The keys of `[nats]` that describe the connection. The others belong to operations.
+pub(super) const CONNECTION_KEYS: [&str; 11] = [
+    keys::NATS_SERVERS.name,
+    keys::NATS_CREDENTIALS_FILE.name,
+    keys::NATS_NKEY_FILE.name,
+    keys::NATS_USER.name,
+    keys::NATS_PASSWORD.name,
+    keys::NATS_CA_FILE.name,
+    keys::NATS_CERTIFICATE_FILE.name,
+    keys::NATS_KEY_FILE.name,
+    keys::NATS_TLS_FIRST.name,
+    keys::NATS_DOMAIN.name,
+    keys::NATS_INBOX_PREFIX.name,
+];
+
+/// The keys of a destination that apply to a stream.
+const DESTINATION_KEYS: [&str; 7] = [
+    "stream",
+    "subject",
+    "format",
+    "record-bytes",
+    "unvalidated-payloads",
+    "minimum-replication-factor",
+    "minimum-retention",
+];
+
+/// nats-server's default `max_payload`, which is 12 bytes below Kafka's default limit.
+const DEFAULT_RECORD_BYTES: u64 = 1 << 20;
+
+impl Profile {
+    /// Whether the destinations are JetStream streams.
+    pub(crate) fn uses_jetstream(&self) -> bool {
+        // Every other profile must have brokers.
+        self.kafka.brokers.is_empty()
+    }
+
+    /// Fails with the name of a feature that JetStream destinations lack.
+    pub(crate) fn require_kafka(&self, feature: &str) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            !self.uses_jetstream(),
+            "{feature} needs Kafka, but the destinations of {} are JetStream streams; use a profile with Kafka topics",
+            self.file.display()
+        );
+        Ok(())
+    }
+
+    pub(crate) fn stream_bindings(&self) -> Bindings {
+        let index = Index::new(&self.settings);
+        let values = Values(&index);
+        let bindings = self.destinations.iter().filter_map(|one| {
+            let (id, target) = (one.id.as_str(), StreamSubject::parse(&one.topic)?);
+            let binding = Binding {
+                stream: target.stream.to_owned(),
+                subject: target.subject.to_owned(),
+                message_bytes: one.record_bytes as usize,
+                minimum_retention: values.find(keys::DESTINATION_MINIMUM_RETENTION.of(id)),
+                minimum_replicas: values.find(keys::DESTINATION_MINIMUM_REPLICATION_FACTOR.of(id)),
+                advised_replicas: match self.environment {
+                    Environment::Production => 3,
+                    Environment::Development => 1,
+                },
+            };
+            Some((one.id.clone(), binding))
+        });
+        bindings.collect()
+    }
+
+    /// The connection settings, with the current value of `nats.password`.
+    pub(crate) fn nats_connection(&self) -> anyhow::Result<Settings> {
+        let text = |key| self.find(key).map(str::to_owned);
+        let path = |key| self.find(key).map(|path| self.beside_profile(path));
+        let password = self.find(keys::NATS_PASSWORD).map(Secret::read);
+        Ok(Settings {
+            servers: Values(&self.settings).list(keys::NATS_SERVERS).to_vec(),
+            credentials_file: path(keys::NATS_CREDENTIALS_FILE),
+            nkey_file: path(keys::NATS_NKEY_FILE),
+            user: text(keys::NATS_USER),
+            password: password.transpose().context(keys::NATS_PASSWORD.name)?,
+            ca_file: path(keys::NATS_CA_FILE),
+            certificate_file: path(keys::NATS_CERTIFICATE_FILE),
+            key_file: path(keys::NATS_KEY_FILE),
+            tls_first: self.find(keys::NATS_TLS_FIRST) == Some("true"),
+            domain: text(keys::NATS_DOMAIN),
+            inbox_prefix: text(keys::NATS_INBOX_PREFIX),
+        })
+    }
+
+    /// The contents of the credential files, which a connection reads only once. It reads the TLS files on each reconnect.
+    pub(crate) fn nats_credentials(&self) -> Vec<u8> {
+        let files = [keys::NATS_CREDENTIALS_FILE, keys::NATS_NKEY_FILE];
+        let files = files.into_iter().filter_map(|key| self.find(key));
+        let read = |path| library_input::CREDENTIALS.read(self.beside_profile(path));
+        files
+            .flat_map(|path| read(path).unwrap_or_default())
+            .collect()
+    }
+
+    fn beside_profile(&self, path: &Path) -> PathBuf {
+        self.file.parent().unwrap_or(Path::new("")).join(path)
+    }
+}
+
+/// The destinations that have a `stream` or a `subject`, even an invalid one.
+pub(super) fn destinations(values: Values<'_>) -> BTreeSet<&str> {
+    let written = values.0.all().iter().filter(|one| one.line.is_some());
+    written
+        .filter_map(|setting| {
+            let stream = keys::DESTINATION_STREAM.entry_in(&setting.name);
+            stream.or_else(|| keys::DESTINATION_SUBJECT.entry_in(&setting.name))
+        })
+        .collect()
+}
+
+/// A destination's Kafka topic, or the topic name of its stream and subject.
+pub(super) fn topic(values: Values<'_>, destination: &str) -> Option<String> {
+    if let Some(topic) = values.find(keys::DESTINATION_TOPIC.of(destination)) {
+        return Some(topic.to_owned());
+    }
+    let stream = values.find(keys::DESTINATION_STREAM.of(destination))?;
+    let subject = values.find(keys::DESTINATION_SUBJECT.of(destination))?;
+    Some(StreamSubject { stream, subject }.to_string())
+}
+
+/// Withdraws Kafka's required keys and its default record size where streams replace it.
+pub(super) fn replace_kafka_defaults(settings: &mut Vec<Setting>, problems: &mut Vec<Problem>) {
+    let streams = destinations(Values(&*settings)).into_iter();
+    let streams: BTreeSet<String> = streams.map(str::to_owned).collect();
+    let is_stream = |name: Option<&str>| name.is_some_and(|name| streams.contains(name));
+    problems.retain(|problem| {
+        let is_replaced = is_stream(keys::DESTINATION_TOPIC.entry_in(&problem.key))
+            || keys::KAFKA_BROKERS.matches(&problem.key) && !streams.is_empty();
+        problem.line.is_some() || !is_replaced
+    });
+    for setting in settings.iter_mut().filter(|one| one.line.is_none()) {
+        if is_stream(keys::DESTINATION_RECORD_BYTES.entry_in(&setting.name)) {
+            setting.value = Some(Value::Count(DEFAULT_RECORD_BYTES));
+        }
+    }
+}
+
+pub(super) fn check(validation: &mut Validation<'_>) {
+    let values = validation.values;
+    let streams = destinations(values);
+    let Some(first) = streams.first() else {
+        return;
+    };
+    for name in &streams {
+        check_destination(validation, name);
+    }
+    for (name, _) in values.each(keys::DESTINATION_TOPIC) {
+        if !streams.contains(name) {
+            validation.reject(
+                keys::DESTINATION_TOPIC.of(name),
+                format!(
+                    "a relay connects to one broker, and destination {first} is a JetStream stream; move one of them \
+                     to a second profile with the same database"
+                ),
+            );
+        }
+    }
+    for (name, destination) in values.each(keys::SUBSCRIPTION_DESTINATION) {
+        if streams.contains(destination) {
+            validation.reject(
+                keys::SUBSCRIPTION_DESTINATION.of(name),
+                format!(
+                    "subscriptions need a Kafka topic, but destination {destination} is a JetStream stream; read it \
+                     with a NATS consumer"
+                ),
+            );
+        }
+    }
+    for (table, reason) in [
+        ("cdc", "CDC needs Kafka topics"),
+        ("kafka", "[kafka] is unused"),
+    ] {
+        if let Some((_, setting)) = values.written_in(table).next() {
+            validation.reject(
+                &setting.name,
+                format!("{reason}, because destination {first} is a JetStream stream; remove the [{table}] table"),
+            );
+        }
+    }
+}
+
+fn check_destination(validation: &mut Validation<'_>, name: &str) {
+    let values = validation.values;
+    let (stream, subject) = (
+        keys::DESTINATION_STREAM.of(name),
+        keys::DESTINATION_SUBJECT.of(name),
+    );
+    validation.require_together(
+        [&stream.to_string(), &subject.to_string()],
+        [values.is_written(stream), values.is_written(subject)],
+    );
+    if values.find(stream).is_some_and(|stream| !is_token(stream)) {
+        validation.reject(
+            stream,
+            "may contain only ASCII letters, digits, underscores and hyphens",
+        );
+    }
+    let is_literal =
+        |text: &str| text.split('.').all(is_token) && text.split('.').count() <= MOST_TOKENS;
+    if values.find(subject).is_some_and(|text| !is_literal(text)) {
+        validation.reject(
+            subject,
+            format!(
+                "must be 1 to {MOST_TOKENS} dot-separated tokens of ASCII letters, digits, underscores and hyphens, \
+                 without wildcards, such as shop.events"
+            ),
+        );
+    }
+    let format = keys::DESTINATION_FORMAT.of(name);
+    if values
+        .find(format)
+        .is_some_and(|format| format != "envelope")
+    {
+        validation.reject(
+            format,
+            "must be \"envelope\" for a JetStream stream; the other formats need a Kafka topic",
+        );
+    }
+    for (key, setting) in values.written_in(&format!("destinations.{name}")) {
+        if !DESTINATION_KEYS.contains(&key) {
+            validation.reject(
+                &setting.name,
+                "applies only to Kafka, and this destination is a JetStream stream; remove it",
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STREAM: &str = "[destinations.shop]\nstream = 'SHOP'\nsubject = 'shop.events'\n";
+
+    fn parse(environment: &str, tables: &str) -> Result<Profile, String> {
+        let text = format!(
+            "environment = '{environment}'\ndatabase = 'secret://env/URL'\n\
+             nats.servers = ['tls://nats.invalid:4222']\n{tables}"
+        );
+        crate::config::parse(&text, "countersign.toml".as_ref()).map_err(|problems| {
+            let lines: Vec<_> = problems.iter().map(ToString::to_string).collect();
+            lines.join("\n")
+        })
+    }
+
+    #[test]
+    fn a_profile_with_streams_needs_no_kafka() {
+        let role =
+            "[operators.roles.support]\npermissions = ['outbox:read']\ndestinations = ['shop']";
+        for environment in ["development", "production"] {
+            let profile = parse(environment, &format!("{STREAM}{role}")).unwrap();
+            assert!(profile.uses_jetstream());
+            assert_eq!(profile.destinations[0].topic, "SHOP/shop.events");
+            assert_eq!(profile.destinations[0].record_bytes, 1 << 20);
+            let tuple = crate::release::cards::Tuple::of(&profile);
+            assert_eq!(tuple.tuple_id, format!("jetstream-{environment}.v1"));
+            let refusal = profile.require_kafka("adoption").unwrap_err().to_string();
+            assert!(refusal.starts_with("adoption needs Kafka"), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn names_each_mistake_and_each_feature_that_needs_kafka() {
+        let subscription = "[subscriptions.billing]\ndestination = 'shop'\ncontracts = ['shop.order.placed']\n\
+                            url = 'https://billing.invalid'\nsecret = 'secret://env/SECRET'";
+        let with = |more: &str| format!("{STREAM}{more}");
+        for (tables, expected) in [
+            (
+                with(subscription),
+                "subscriptions.billing.destination: subscriptions need a Kafka topic",
+            ),
+            (
+                with("[cdc]\nconnect-url = 'https://connect.invalid'"),
+                "cdc.connect-url: CDC needs Kafka",
+            ),
+            (
+                with("[kafka]\nbrokers = ['kafka.invalid:9092']"),
+                "kafka.brokers: [kafka] is unused",
+            ),
+            (
+                with("[destinations.mail]\ntopic = 'mail'"),
+                "destinations.mail.topic: a relay connects to one broker",
+            ),
+            (
+                with("topic = 'shop'"),
+                "destinations.shop.topic: applies only to Kafka",
+            ),
+            (
+                with("key = 'aggregate-id'"),
+                "destinations.shop.key: applies only to Kafka",
+            ),
+            (
+                with("format = 'payload'"),
+                "destinations.shop.format: must be \"envelope\"",
+            ),
+            (
+                with(&STREAM.replace(".shop]", ".twin]")),
+                "destinations.twin.subject: another destination",
+            ),
+            (
+                STREAM.replace("shop.events", "shop.*"),
+                "destinations.shop.subject: must be 1 to 16",
+            ),
+            (
+                STREAM.replace("SHOP", "A.B"),
+                "destinations.shop.stream: may contain only",
+            ),
+            (
+                STREAM.replace("stream = 'SHOP'", ""),
+                "destinations.shop.stream: missing",
+            ),
+            (
+                format!("nats.peer = 'ada'\n{STREAM}"),
+                "nats.bundle: missing",
+            ),
+        ] {
+            let message = parse("production", &tables).unwrap_err();
+            assert!(
+                message.starts_with(expected) && !message.contains('\n'),
+                "{message}"
+            );
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! The administration test for a JetStream destination, which has no subscriptions or consumer groups.
+//!
+//! Invariant: the operator repairs only what reconciliation reports, and a loss that was not caused must not be reported.
+
+use crate::Choices;
+use crate::scene::{Serving, eventually};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use testkit::postgres::{execute, server};
+use testkit::service::jetstream::StreamScene;
+
+const AGGREGATES: u32 = 7;
+const BURST: u32 = 40;
+
+#[derive(Debug, Clone, Copy)]
+enum Action {
+    KillRelay,
+    RecreateStream,
+    RestoreDatabase,
+    Republish,
+}
+
+struct World {
+    relay: Option<Serving>,
+    shop: StreamScene,
+    appended: u32,
+    /// The ids of the events whose commit has survived.
+    committed: BTreeSet<String>,
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn accounts_for_every_event_on_jetstream() {
+    use Action::{KillRelay, RecreateStream, Republish, RestoreDatabase};
+    let shop = StreamScene::ready(1).await;
+    shop.scene.edit("[nats]", "relay.lease = '2s'\n[nats]");
+    let mut world = World {
+        relay: Some(shop.scene.serve_fast()),
+        shop,
+        appended: 0,
+        committed: BTreeSet::new(),
+    };
+    world.append().await;
+    world.settle().await;
+    let mut choices = Choices(crate::Bounds::of_environment().seed);
+    for action in choices.shuffled([KillRelay, RecreateStream, RestoreDatabase, Republish]) {
+        println!("{action:?}");
+        match action {
+            KillRelay => world.kill_relay().await,
+            RecreateStream => world.recreate_stream().await,
+            RestoreDatabase => world.restore_database().await,
+            Republish => world.republish().await,
+        }
+        world.append().await;
+        world.settle().await;
+    }
+}
+
+impl World {
+    async fn append(&mut self) {
+        let numbers = self.appended + 1..=self.appended + BURST;
+        self.committed
+            .extend(numbers.clone().map(|n| format!("e-{n}")));
+        self.shop.append(numbers, AGGREGATES).await;
+        self.appended += BURST;
+    }
+
+    async fn kill_relay(&mut self) {
+        self.append().await;
+        self.relay.take().unwrap().kill();
+        self.relay = Some(self.shop.scene.serve_fast());
+    }
+
+    async fn recreate_stream(&mut self) {
+        self.shop.stream().delete();
+        self.shop.create_stream();
+        self.wait_for_account("missing", self.committed.len()).await;
+        self.shop.operate("reconciliation repair");
+    }
+
+    /// The restore loses events that are already in the stream.
+    async fn restore_database(&mut self) {
+        let (name, committed) = (self.shop.scene.topic.clone(), self.committed.clone());
+        self.while_stopped(&[format!("CREATE DATABASE {name}_backup TEMPLATE {name}")])
+            .await;
+        self.append().await;
+        self.shop.wait_until_delivered().await;
+        self.while_stopped(&[
+            format!("DROP DATABASE {name} WITH (FORCE)"),
+            format!("ALTER DATABASE {name}_backup RENAME TO {name}"),
+        ])
+        .await;
+        self.committed = committed;
+        self.wait_for_account("unexplained", BURST as usize).await;
+        (self.shop).operate("reconciliation acknowledge --kind UNEXPLAINED");
+    }
+
+    async fn republish(&mut self) {
+        let copies = || {
+            let ids = self.shop.stream().event_ids();
+            ids.iter().filter(|id| *id == "e-1").count()
+        };
+        let before = copies();
+        (self.shop).operate("events republish --aggregate order-1 --no-input");
+        eventually("the event is in the stream again", async || {
+            (copies() > before).then_some(())
+        })
+        .await;
+    }
+
+    async fn while_stopped(&mut self, statements: &[String]) {
+        assert_eq!(self.relay.take().unwrap().stop().await, Some(0));
+        for statement in statements {
+            execute(&server(), statement).await;
+        }
+        self.relay = Some(self.shop.scene.serve_fast());
+    }
+
+    fn account(&self) -> Value {
+        self.shop.query("reconciliation status")["accounts"][0].take()
+    }
+
+    async fn wait_for_account(&self, count: &str, expected: usize) {
+        eventually(
+            &format!("reconciliation reports {expected} {count}"),
+            async || (self.account()[count] == expected).then_some(()),
+        )
+        .await;
+    }
+
+    /// Waits until the product reports no problem, and checks the stream itself.
+    async fn settle(&self) {
+        self.shop.wait_until_delivered().await;
+        (self.shop)
+            .wait_for("EXISTS (SELECT FROM countersign.outbox_topic)")
+            .await;
+        eventually("every event is accounted for", async || {
+            let account = self.account();
+            (account["state"] == "CHECKED" && account["inTransit"] == 0).then_some(())
+        })
+        .await;
+        let stored = BTreeSet::from_iter(self.shop.stream().event_ids());
+        assert_eq!(&self.committed - &stored, BTreeSet::new());
+        self.shop.assert_ordered();
+    }
+}

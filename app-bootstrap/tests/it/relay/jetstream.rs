@@ -1,0 +1,179 @@
+//! The relay with a JetStream destination and no Kafka.
+
+use crate::scene::eventually;
+use serde_json::json;
+use std::process::Command;
+use testkit::postgres::execute;
+use testkit::service::jetstream::{StreamScene, guide_block};
+use testkit::stream::Stream;
+
+const VERIFY: &str = "outbox verify --destination shop-events";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delivers_verifies_and_republishes() {
+    let shop = StreamScene::ready(1).await;
+    assert!(
+        shop.scene
+            .run(&["preflight"])
+            .contains("stream SHOP/shop.events")
+    );
+    shop.append(1..=300, 7).await;
+    let relay = shop.scene.serve_fast();
+    shop.wait_until_delivered().await;
+    assert_eq!(shop.assert_ordered(), 300);
+
+    // The inbox helpers parse the body as an envelope, and the history has the stream sequence.
+    let first = shop.stream().messages().swap_remove(0);
+    let mut connection = shop.scene.connect().await;
+    let envelope = "SELECT envelope_bytes FROM countersign.outbox_event WHERE event_id = 'e-1'";
+    let envelope = sqlx::query_scalar::<_, Vec<u8>>(envelope).fetch_one(&mut connection);
+    assert_eq!(first.body, envelope.await.unwrap());
+    assert_eq!(first.headers["contract-id"], "shop.order.placed");
+    let history = shop.query("events show e-1").to_string();
+    assert!(history.contains("\"offset\":1"), "{history}");
+
+    // The stream still remembers the ids of purged messages.
+    shop.stream().call("PURGE", json!({"seq": 101}));
+    let report = shop.query(VERIFY);
+    assert_eq!(
+        [&report["found"], &report["missing"]],
+        [200, 100],
+        "{report}"
+    );
+    let id = report["reportId"].as_str().unwrap();
+    shop.operate(&format!("events republish --report {id} --no-input"));
+    eventually("the events are back", async || {
+        (shop.query(VERIFY)["found"] == 300).then_some(())
+    })
+    .await;
+    assert_eq!(relay.stop().await, Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_oversized_event_fails_alone_and_can_be_requeued() {
+    let shop = StreamScene::ready(1).await;
+    shop.append(1..=4, 2).await;
+    let large = "SELECT countersign.append('shop.order.placed', 'order-1', \
+                 '{\"customer\": \"Ada\", ' || repeat(' ', 20000) || '\"total\": \"1\", \"lines\": []}', event_id => 'e-5')";
+    execute(&shop.scene.url, large).await;
+    shop.append(6..=9, 2).await;
+    shop.stream().update(json!({"max_msg_size": 10_000}));
+    (shop.scene).edit("stream = ", "record-bytes = 10000\nstream = ");
+    let _relay = shop.scene.serve_fast();
+    shop.wait_until_delivered().await;
+    let failed = "(SELECT failure_class = 'RECORD_TOO_LARGE' FROM countersign.outbox_delivery WHERE state = 'EXHAUSTED')";
+    shop.wait_for(failed).await;
+    let mut delivered = shop.stream().event_ids();
+    delivered.sort();
+    assert_eq!(delivered, ["e-1", "e-2", "e-3", "e-4", "e-6", "e-8"]);
+
+    shop.stream().update(json!({"max_msg_size": -1}));
+    shop.operate("events requeue e-5");
+    eventually("the aggregate continues in order", async || {
+        (shop.stream().event_ids()[6..] == ["e-5", "e-7", "e-9"]).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reports_a_missing_stream_and_resumes() {
+    let shop = StreamScene::new(1).await;
+    let fails_with = |command: &str, expected: &str| {
+        let output = shop.scene.output(&Vec::from_iter(command.split(' ')));
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(
+            !output.status.success() && text.contains(expected),
+            "{command}: {text}"
+        );
+    };
+    fails_with("contracts publish", "stream SHOP does not exist");
+    fails_with("adopt status", "adoption needs Kafka");
+    fails_with("cdc verify", "CDC needs Kafka");
+    shop.scene.run(&["contracts", "publish", "--offline"]);
+    fails_with("preflight", "DESTINATION_MISSING");
+
+    shop.append(1..=3, 1).await;
+    let _relay = shop.scene.serve_fast();
+    eventually("status says how to create the stream", async || {
+        let status = shop.query("status").to_string();
+        (status.contains("nats stream add SHOP --subjects shop.events")).then_some(())
+    })
+    .await;
+    shop.create_stream();
+    shop.wait_until_delivered().await;
+    assert_eq!(shop.assert_ordered(), 3);
+}
+
+/// The `nats` CLI is not installed, so its two commands are replaced by API requests for the same stream and subject.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_guides_five_commands_deliver_an_event() {
+    let (shop, commands) = (StreamScene::new(1).await, guide_block("sh"));
+    assert_eq!(commands.lines().count(), 5);
+    let (mut relay, mut received) = (None, None);
+    for line in commands.lines() {
+        match Vec::from_iter(line.split(' '))[..] {
+            [
+                "nats",
+                "stream",
+                "add",
+                name,
+                "--subjects",
+                subject,
+                "--defaults",
+            ] => {
+                Stream(&shop.nats, name).create(subject, json!({}));
+            }
+            ["nats", "subscribe", subject, "--all", "--count", "1"] => {
+                let request = json!({"seq": 1, "next_by_subj": subject});
+                eventually("the subject has a message", async || {
+                    let response = shop.nats.answer("STREAM.MSG.GET.SHOP", &request);
+                    response.get("message").map(drop)
+                })
+                .await;
+                received = shop.stream().messages().pop();
+            }
+            ["countersign", "serve", "&"] => relay = Some(shop.scene.serve()),
+            ["countersign", ref arguments @ ..] => drop(shop.scene.run(arguments)),
+            _ => {
+                let mut shell = Command::new("sh");
+                shell.args(["-c", line]).current_dir(shop.scene.path());
+                let status = shell.env("DATABASE_URL", &shop.scene.url).status();
+                assert!(status.unwrap().success(), "{line}");
+            }
+        }
+    }
+    let envelope: serde_json::Value = serde_json::from_slice(&received.unwrap().body).unwrap();
+    assert_eq!(envelope["payload"]["customer"], "Ada");
+    assert_eq!(relay.unwrap().stop().await, Some(0));
+}
+
+mod soak {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn loses_and_reorders_nothing_when_the_leader_is_killed() {
+        const EVENTS: u32 = 10_000;
+        let mut shop = StreamScene::ready(3).await;
+        shop.append(1..=EVENTS, 20).await;
+        let relay = shop.scene.serve_fast();
+        let stored = |shop: &StreamScene| shop.stream().info()["state"]["messages"].as_u64();
+        eventually("delivery has begun", async || {
+            stored(&shop).filter(|count| *count > 500)
+        })
+        .await;
+        shop.nats.kill_leader("STREAM.INFO.SHOP");
+        // The fault hit a batch in flight.
+        shop.wait_for(
+            "EXISTS (SELECT FROM countersign.outbox_window WHERE failure_class IS NOT NULL)",
+        )
+        .await;
+        shop.append(EVENTS + 1..=EVENTS + 500, 20).await;
+        shop.wait_until_delivered().await;
+        assert_eq!(shop.assert_ordered(), EVENTS as usize + 500);
+        assert_eq!(shop.query(VERIFY)["found"], EVENTS + 500);
+        // A new leader is not a new stream.
+        shop.wait_for("(SELECT count(*) = 1 FROM countersign.outbox_topic)")
+            .await;
+        assert_eq!(relay.stop().await, Some(0));
+    }
+}

@@ -21,7 +21,8 @@ fn commands(folder: &str) -> Vec<Vec<String>> {
             // What follows is for the shell.
             let line = line.split(['&', '>', '|']).next().unwrap().trim_end();
             // Every second part stood between quotes, and is one word.
-            let parts = line.split('"').enumerate().flat_map(|(place, part)| {
+            let quote = line.chars().find(|one| "\"'".contains(*one)).unwrap_or('"');
+            let parts = line.split(quote).enumerate().flat_map(|(place, part)| {
                 let one = (place % 2 == 1).then(|| part.to_owned());
                 let many = part.split_whitespace().map(str::to_owned);
                 one.map_or_else(|| many.collect(), |one| vec![one])

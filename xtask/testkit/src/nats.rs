@@ -178,7 +178,13 @@ impl Nats {
 
     /// Repeats a JetStream API request until there is a response, so it may take effect twice.
     pub fn answer(&self, subject: &str, body: &Value) -> Value {
-        until("JetStream responds", || self.ask(subject, body))
+        // After deleting its last stream, a server removes the streams' folder in the background. That can fail the
+        // creation of the next stream with this code.
+        const STORE_NOT_CREATED: u32 = 10049;
+        until("JetStream responds", || {
+            let response = self.ask(subject, body)?;
+            (response["error"]["err_code"] != STORE_NOT_CREATED).then_some(response)
+        })
     }
 
     /// Sends one JetStream API request.

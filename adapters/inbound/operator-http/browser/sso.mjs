@@ -61,7 +61,13 @@ async function open(/** @type {string} */ url, options = {}) {
 }
 
 const begin = (page) => page.getByRole("link", { name: "Continue with single sign-on" }).click();
-const signedIn = (page, /** @type {string} */ name) => page.locator(".who").getByText(name).waitFor();
+
+async function signedIn(page, /** @type {string} */ name) {
+  await page.locator(".who").getByText(name).waitFor().catch(async (cause) => {
+    const logs = relays.map((relay) => relay.output).join("\n");
+    throw new Error(`${name} is not signed in:\n${await page.locator("body").innerText()}\n${logs}`, { cause });
+  });
+}
 
 async function logIn(page, /** @type {string} */ user) {
   await page.getByLabel("User").fill(user);

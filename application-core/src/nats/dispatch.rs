@@ -222,14 +222,9 @@ impl Executor {
                 "fence": at.fence,
             });
             batch.origins.push((index, at.attempt, true));
-            batch.messages.push(Outgoing {
-                subject,
-                payload: payload.to_string(),
-                message_id: run
-                    .admission
-                    .message_id(format_args!("{id}.{}.cancel", at.attempt)),
-                stream: request.stream.as_ref().map(|stream| stream.name.clone()),
-            });
+            let name = format!("{id}.{}.cancel", at.attempt);
+            let message = (run.admission).outgoing(request, name, subject, payload.to_string());
+            batch.messages.push(message);
         }
         if record
             .branches()
@@ -249,12 +244,6 @@ fn outgoing(
     subject: String,
     payload: String,
 ) -> Outgoing {
-    Outgoing {
-        subject,
-        payload,
-        message_id: run
-            .admission
-            .message_id(format_args!("{}.{}", branch.id, branch.at.attempt)),
-        stream: request.stream.as_ref().map(|stream| stream.name.clone()),
-    }
+    let name = format_args!("{}.{}", branch.id, branch.at.attempt);
+    run.admission.outgoing(request, name, subject, payload)
 }

@@ -9,7 +9,7 @@ use super::admit::key_reused;
 use super::bind::{Sources, matches_any};
 use super::cache::{Home, Key, Transaction};
 use super::definition::{Action, Binding, Bindings, Sender, Step, Token};
-use super::ports::{Committed, Outgoing, Published, Response};
+use super::ports::{Committed, Published, Response};
 use super::record::{
     Admission, Decision, MAX_DEPTH, Progress, Record, StepAttempt, StepRecord, is_shallow,
 };
@@ -308,7 +308,7 @@ impl Executor {
                 };
                 let (subject, payload) =
                     sources.message(sender, bindings, self.setup.schemas.as_ref())?;
-                let message = outgoing(admission, index, sender, subject, payload.to_string());
+                let message = admission.outgoing(sender, index, subject, payload.to_string());
                 self.setup.transport.check_size(&message)?;
                 StepAttempt {
                     until_ms,
@@ -559,7 +559,7 @@ impl Executor {
                 }
             }));
         }
-        let message = outgoing(&current.admission, current.index, sender, subject, payload);
+        let message = (current.admission).outgoing(sender, current.index, subject, payload);
         Ok(match transport.publish(&[message]).await.pop() {
             None => None,
             Some(Published::Acknowledged) => Some(End::succeeded(None)),
@@ -574,21 +574,6 @@ impl Executor {
             Some(Published::Refused(why)) => Some(End::stopped(Outcome::Failed, why)),
             Some(Published::Unknown(why)) => Some(End::stopped(Outcome::Indeterminate, why)),
         })
-    }
-}
-
-fn outgoing(
-    admission: &Admission,
-    index: usize,
-    sender: &Sender,
-    subject: String,
-    payload: String,
-) -> Outgoing {
-    Outgoing {
-        subject,
-        payload,
-        message_id: admission.message_id(format_args!("{index}")),
-        stream: sender.stream.as_ref().map(|stream| stream.name.clone()),
     }
 }
 

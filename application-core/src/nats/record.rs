@@ -4,6 +4,8 @@
 //! Invariant: field and state names here are a stored format. Changes are tracked, so that a failed
 //! commit is undone and a successful one costs only what it changed.
 
+use super::definition::Sender;
+use super::ports::Outgoing;
 use domain_core::interaction::{Branch, BranchEvent, BranchState, Ignored, Outcome, Rule, Tally};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -207,11 +209,22 @@ struct Saved {
 }
 
 impl Admission {
-    /// The `Nats-Msg-Id` of one of the operation's messages. It includes the time of admission,
+    /// One of the operation's messages. Its `Nats-Msg-Id` ends with `name`, and includes the time of admission,
     /// because a stream may still remember an earlier operation with the same key and id, from
     /// another store or from before a purge.
-    pub(super) fn message_id(&self, message: std::fmt::Arguments<'_>) -> String {
-        format!("{}.{}.{message}", self.invocation, self.created_ms)
+    pub(super) fn outgoing(
+        &self,
+        sender: &Sender,
+        name: impl std::fmt::Display,
+        subject: String,
+        payload: String,
+    ) -> Outgoing {
+        Outgoing {
+            subject,
+            payload,
+            message_id: format!("{}.{}.{name}", self.invocation, self.created_ms),
+            stream: sender.stream.as_ref().map(|stream| stream.name.clone()),
+        }
     }
 }
 

@@ -3,17 +3,16 @@
 //! Invariant: a profile's destinations are all on Kafka or all on JetStream, and it sets no key that its broker ignores.
 
 use super::index::Index;
+use super::nats::connection;
 use super::read::{Problem, Setting};
 use super::value::Value;
 use super::values::{Validation, Values};
-use super::{Environment, Profile, Secret, keys};
-use anyhow::Context as _;
+use super::{Environment, Profile, keys};
 use domain_core::subject::{MOST_TOKENS, is_token};
 use domain_core::topic::StreamSubject;
 use outbound_messaging_nats::Settings;
 use outbound_messaging_nats::jetstream::{Binding, Bindings};
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
 
 /// The keys of `[nats]` that describe the connection. The others belong to operations.
 pub(super) const CONNECTION_KEYS: [&str; 11] = [
@@ -84,36 +83,17 @@ impl Profile {
 
     /// The connection settings, with the current value of `nats.password`.
     pub(crate) fn nats_connection(&self) -> anyhow::Result<Settings> {
-        let text = |key| self.find(key).map(str::to_owned);
-        let path = |key| self.find(key).map(|path| self.beside_profile(path));
-        let password = self.find(keys::NATS_PASSWORD).map(Secret::read);
-        Ok(Settings {
-            servers: Values(&self.settings).list(keys::NATS_SERVERS).to_vec(),
-            credentials_file: path(keys::NATS_CREDENTIALS_FILE),
-            nkey_file: path(keys::NATS_NKEY_FILE),
-            user: text(keys::NATS_USER),
-            password: password.transpose().context(keys::NATS_PASSWORD.name)?,
-            ca_file: path(keys::NATS_CA_FILE),
-            certificate_file: path(keys::NATS_CERTIFICATE_FILE),
-            key_file: path(keys::NATS_KEY_FILE),
-            tls_first: self.find(keys::NATS_TLS_FIRST) == Some("true"),
-            domain: text(keys::NATS_DOMAIN),
-            inbox_prefix: text(keys::NATS_INBOX_PREFIX),
-        })
+        connection::settings(&self.file, Values(&self.settings))
     }
 
     /// The contents of the credential files, which a connection reads only once. It reads the TLS files on each reconnect.
     pub(crate) fn nats_credentials(&self) -> Vec<u8> {
         let files = [keys::NATS_CREDENTIALS_FILE, keys::NATS_NKEY_FILE];
         let files = files.into_iter().filter_map(|key| self.find(key));
-        let read = |path| library_input::CREDENTIALS.read(self.beside_profile(path));
+        let read = |path| library_input::CREDENTIALS.read(connection::beside(&self.file, path));
         files
             .flat_map(|path| read(path).unwrap_or_default())
             .collect()
-    }
-
-    fn beside_profile(&self, path: &Path) -> PathBuf {
-        self.file.parent().unwrap_or(Path::new("")).join(path)
     }
 }
 

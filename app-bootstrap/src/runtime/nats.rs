@@ -8,9 +8,7 @@ use crate::runtime::process::ProcessTimer;
 use crate::runtime::signals::Signals;
 use anyhow::Context as _;
 use application_core::clock::Timer as _;
-use countersign_operations::{
-    Attestation, Config, Operations, Policy, PostgresStore, Settings, Store,
-};
+use countersign_operations::{Attestation, Config, Operations, Policy, PostgresStore, Store};
 use domain_core::hashing::Sha256Digest;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -348,25 +346,7 @@ async fn open(
     );
     config.application = nats.text(keys::NATS_APPLICATION);
     config.require_connection = require_connection;
-    config.nats = Settings {
-        servers: nats.list(keys::NATS_SERVERS),
-        credentials_file: nats.path(keys::NATS_CREDENTIALS_FILE),
-        nkey_file: nats.path(keys::NATS_NKEY_FILE),
-        user: nats.text(keys::NATS_USER),
-        password: nats
-            .find(keys::NATS_PASSWORD)
-            .map(Secret::read)
-            .transpose()
-            .context("nats.password")?,
-        ca_file: nats.path(keys::NATS_CA_FILE),
-        certificate_file: nats.path(keys::NATS_CERTIFICATE_FILE),
-        key_file: nats.path(keys::NATS_KEY_FILE),
-        tls_first: nats
-            .text(keys::NATS_TLS_FIRST)
-            .is_some_and(|word| word == "true"),
-        domain: nats.text(keys::NATS_DOMAIN),
-        inbox_prefix: nats.text(keys::NATS_INBOX_PREFIX),
-    };
+    config.nats = nats.connection()?;
     config.principal = nats.text(keys::NATS_PRINCIPAL).unwrap_or(config.principal);
     config.peer = nats.text(keys::NATS_PEER).unwrap_or(config.peer);
     config.retention = nats.find(keys::NATS_RETENTION).unwrap_or(config.retention);

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// JetStream's error code while an earlier message with the same id is being replicated.
-const DUPLICATE_IN_PROGRESS: u32 = 10158;
+pub(crate) const DUPLICATE_IN_PROGRESS: u32 = 10158;
 
 /// Why a message was not acknowledged.
 #[derive(Debug, thiserror::Error)]

@@ -73,9 +73,9 @@ impl Watch {
 
     /// Updates the finding, and returns whether the database is refused.
     async fn check(&mut self, inspect: bool) -> Result<bool, SurveyError> {
-        let inspect = inspect || self.store.has_unjoined_group().await?;
         // JetStream has no consumer groups, so a copy is known only from a Kafka relay on the same database.
-        if inspect && !self.profile.get().uses_jetstream() {
+        let has_groups = !self.profile.get().uses_jetstream();
+        if has_groups && (inspect || self.store.has_unjoined_group().await?) {
             self.inspect_groups().await?;
         }
         let refusal = self.store.enter_service().await?;

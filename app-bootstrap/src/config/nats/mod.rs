@@ -1,5 +1,6 @@
 //! The `[nats]` table of a profile. A profile with that table and no outbox needs no database or Kafka.
 
+pub(super) mod connection;
 pub(super) mod rules;
 
 use super::schema::{OptionalKey, ValueType, types};
@@ -99,8 +100,11 @@ impl Nats {
 
     /// A path, resolved against the profile's directory.
     pub(crate) fn path(&self, key: OptionalKey<types::Path>) -> Option<PathBuf> {
-        let directory = self.file.parent().unwrap_or(Path::new(""));
-        Some(directory.join(self.find(key)?))
+        Some(connection::beside(&self.file, self.find(key)?))
+    }
+
+    pub(crate) fn connection(&self) -> anyhow::Result<outbound_messaging_nats::Settings> {
+        connection::settings(&self.file, self.values())
     }
 
     pub(crate) fn evidence(&self) -> Option<Evidence> {

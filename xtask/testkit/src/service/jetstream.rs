@@ -81,8 +81,7 @@ impl StreamScene {
 
     /// Runs an operator action that must succeed.
     pub fn operate(&self, command: &str) {
-        let arguments = command.split(' ').chain(super::billing::REASON);
-        self.scene.run(&Vec::from_iter(arguments));
+        super::billing::operate(&self.scene, command);
     }
 
     /// Asserts that the stream has each aggregate's first deliveries once and in order. Returns how many there are.

@@ -3,7 +3,7 @@
 //! Invariant: a request counts as not accepted only if it was never sent or the server rejected it.
 
 use crate::Connection;
-use crate::publish::{self, TIMEOUT};
+use crate::publish::{self, DUPLICATE_IN_PROGRESS, TIMEOUT};
 use async_nats::Request;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::topic::TopicIdentity;
@@ -17,7 +17,6 @@ const STREAM_NOT_FOUND: u32 = 10059;
 const ANOTHER_STREAM: u32 = 10060;
 const HEADERS_TOO_LARGE: u32 = 10097;
 const STREAM_SEALED: u32 = 10109;
-const DUPLICATE_IN_PROGRESS: u32 = 10158;
 pub(super) const NO_MESSAGE: u32 = 10037;
 
 /// An error in JetStream's response.

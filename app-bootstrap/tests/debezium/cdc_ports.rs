@@ -90,7 +90,13 @@ async fn sends_basic_auth_and_tells_rejections_from_outages() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/connect/", listener.local_addr().unwrap());
     let server = std::thread::spawn(move || {
-        ["401 Unauthorized", "409 Conflict", "200 OK"].map(|status| {
+        [
+            "401 Unauthorized",
+            "503 Service Unavailable",
+            "409 Conflict",
+            "200 OK",
+        ]
+        .map(|status| {
             let (mut stream, _) = listener.accept().unwrap();
             let lines = BufReader::new(&stream).lines().map(Result::unwrap);
             let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
@@ -108,6 +114,7 @@ async fn sends_basic_auth_and_tells_rejections_from_outages() {
     let error = async || client.config("a/b").await.unwrap_err();
     assert!(matches!(error().await, ConnectError::Rejected(why) if why.contains("credentials")));
     assert!(matches!(error().await, ConnectError::Unavailable(_)));
+    // The request is repeated after a rebalance.
     assert!(matches!(error().await, ConnectError::Rejected(why) if why.contains("check the URL")));
     let [head, ..] = server.join().unwrap();
     assert_eq!(head[0], "GET /connect/connectors/a%2Fb/config HTTP/1.1");

@@ -18,11 +18,14 @@ use library_http::{Bytes, Client, Request, Uri};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::de::DeserializeOwned;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// A write may validate the connector against its database. Connect's own limit is 90 s.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(100);
+/// A change to any connector rebalances the cluster, which rejects requests with 409 meanwhile.
+const REBALANCE_LIMIT: Duration = Duration::from_secs(15);
+const REBALANCE_PAUSE: Duration = Duration::from_millis(200);
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
 
 /// A client for one Kafka Connect cluster.
@@ -110,12 +113,19 @@ impl ConnectClient {
         } else {
             WRITE_TIMEOUT
         };
-        let response = self
-            .client
-            .fetch(request, MAX_RESPONSE_BYTES, timeout)
-            .await;
-        let response = response
-            .map_err(|error| ConnectError::Unavailable(format!("{host}: {}", chain(&error))))?;
+        let started = Instant::now();
+        let response = loop {
+            let response = self
+                .client
+                .fetch(request.clone(), MAX_RESPONSE_BYTES, timeout)
+                .await;
+            let response = response
+                .map_err(|error| ConnectError::Unavailable(format!("{host}: {}", chain(&error))))?;
+            if response.status() != 409 || started.elapsed() >= REBALANCE_LIMIT {
+                break response;
+            }
+            tokio::time::sleep(REBALANCE_PAUSE).await;
+        };
         let status = response.status();
         let detail = || {
             let message = wire::error_message(response.body(), config);
@@ -127,7 +137,6 @@ impl ConnectClient {
             401 | 403 => Err(ConnectError::Rejected(format!(
                 "{host} responded with {status}; check the REST credentials"
             ))),
-            // Connect responds with 409 during a rebalance.
             408 | 409 | 429 | 500.. => Err(ConnectError::Unavailable(detail())),
             _ => Err(ConnectError::Rejected(detail())),
         }

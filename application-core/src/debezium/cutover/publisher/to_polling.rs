@@ -94,11 +94,18 @@ impl Procedure for ToPolling {
         let unmanaged = "the CDC epoch was not started by `countersign cutover`; leave it with `countersign outbox epoch`, \
                          as in runbooks/cut-over.md";
         let status = status.ok_or_else(|| StepError::Failed(unmanaged.to_owned()))?;
-        require(
-            switch.options.recover || status.gap().is_none() && status.is_streaming(),
-            "the connector is not streaming or is in DATA_GAP_SUSPECTED, so it cannot drain. Repair it \
-             (`countersign cdc verify`), or add --recover to leave it and resend the events that it missed",
-        )?;
+        let can_drain = status.gap().is_none() && status.is_streaming();
+        if !can_drain && !switch.options.recover {
+            let text = "the connector is not streaming or is in DATA_GAP_SUSPECTED, so it cannot drain. Repair it \
+                        (`countersign cdc verify`), or add --recover to leave it and resend the events that it missed";
+            // A restarting task or an outage of Kafka Connect ends by itself.
+            let is_lasting =
+                status.gap().is_some() || status.is_stopped() || status.failure().is_some();
+            return Err(match is_lasting {
+                true => StepError::Failed(text.to_owned()),
+                false => StepError::Unavailable(text.to_owned()),
+            });
+        }
         if switch.options.connector_principal.is_some() {
             return switch.check_exclusive(None).await;
         }

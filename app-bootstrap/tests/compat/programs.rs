@@ -1,15 +1,11 @@
-//! The newest release's client suites and Rust programs. Those of older releases are in `release_tier`.
+//! The newest release's Rust programs. Those of older releases, and the client suites, are in `release_tier`.
 
 pub(crate) const NEWEST: &str = "b0d819f4";
 
-/// One test per language or Rust program of a release, so that they run in parallel.
+/// One test per Rust program of a release, so that they run in parallel.
 macro_rules! tests {
     ($commit:expr) => {
         crate::programs::tests! { $commit;
-            python_client_passes = clients::run_suite("python"),
-            typescript_client_passes = clients::run_suite("typescript"),
-            java_client_passes = clients::run_suite("java"),
-            go_client_passes = clients::run_suite("go"),
             rust_orders_example_passes = rust::run_example("orders", "tests/orders.rs"),
             rust_printing_example_passes = rust::run_example("printing", "tests/printing.rs"),
             rust_portfolio_example_passes = rust::run_example("portfolio", "tests/input.rs"),

@@ -1,4 +1,4 @@
-//! The expensive checks: the programs of older releases, and the newest release's binary beside the current one.
+//! The expensive checks: the released client suites, the programs of older releases, and the newest release's binary beside the current one.
 
 use crate::libraries::{Libraries, Package};
 use crate::postgres::{column, execute, until};
@@ -18,26 +18,26 @@ macro_rules! older_releases {
 
 older_releases!(release_acd9e2c = "acd9e2c");
 
-/// Every release's client suites with its own libraries.
-mod unchanged_libraries {
-    macro_rules! suites {
-        ($($name:ident = $language:literal),+) => {
-            $(#[test]
-            fn $name() {
-                for release in crate::release::releases() {
-                    crate::clients::run_unchanged_suite(&release.commit, $language);
-                }
-            })+
-        };
-    }
-
-    suites!(
-        python_client_passes = "python",
-        typescript_client_passes = "typescript",
-        java_client_passes = "java",
-        go_client_passes = "go"
-    );
+/// One test per language, which runs every release's client suite with a function of `clients`.
+macro_rules! client_suites {
+    ($module:ident, $run:ident) => {
+        mod $module {
+            client_suites!($run; python_client_passes = "python", typescript_client_passes = "typescript",
+                           java_client_passes = "java", go_client_passes = "go");
+        }
+    };
+    ($run:ident; $($name:ident = $language:literal),+) => {
+        $(#[test]
+        fn $name() {
+            for release in crate::release::releases() {
+                crate::clients::$run(&release.commit, $language);
+            }
+        })+
+    };
 }
+
+client_suites!(current_libraries, run_suite);
+client_suites!(unchanged_libraries, run_unchanged_suite);
 
 const AGGREGATES: u64 = 60;
 

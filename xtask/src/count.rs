@@ -1,5 +1,9 @@
 //! Test results, read from the output of nextest and of Rust's own test harness.
 
+/// How much of a panic's message the summary repeats.
+const PANIC_LINES: usize = 12;
+const PANIC_COLUMNS: usize = 400;
+
 /// Tests by result.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Count {
@@ -10,6 +14,9 @@ pub(crate) struct Count {
     pub(crate) successes: Vec<String>,
     pub(crate) failures: Vec<String>,
     pub(crate) skipped: Vec<String>,
+    /// The first lines of each panic, for a reader who sees only the end of a long log.
+    pub(crate) panics: Vec<String>,
+    panic_lines_left: usize,
 }
 
 impl Count {
@@ -33,7 +40,20 @@ impl Count {
 
     /// Takes a line of output; `true` if it came from a test runner that counts.
     pub(crate) fn read(&mut self, line: &str) -> bool {
+        self.read_panic(line.trim_start());
         self.read_nextest(line).is_some() || self.read_harness(line)
+    }
+
+    fn read_panic(&mut self, line: &str) {
+        if line.starts_with("thread '") && line.contains(" panicked at ") {
+            self.panic_lines_left = PANIC_LINES;
+        } else if line.starts_with("note: run with `RUST_BACKTRACE") {
+            self.panic_lines_left = 0;
+        }
+        if self.panic_lines_left > 0 {
+            self.panic_lines_left -= 1;
+            self.panics.push(line.chars().take(PANIC_COLUMNS).collect());
+        }
     }
 
     /// Reads a line such as `PASS [ 0.012s] ( 3/80) package::binary module::test`.
@@ -114,6 +134,21 @@ mod tests {
                 vec!["a::c".to_owned()]
             )
         );
+    }
+
+    #[test]
+    fn keeps_the_message_of_a_panic() {
+        let (mut count, place) = (Count::default(), "thread 'a::b' (7) panicked at a.rs:1:2:");
+        for line in [
+            "before",
+            place,
+            "    left: 1",
+            "note: run with `RUST_BACKTRACE=1`",
+            "after",
+        ] {
+            count.read(line);
+        }
+        assert_eq!(count.panics, [place, "left: 1"]);
     }
 
     #[test]

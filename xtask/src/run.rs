@@ -157,6 +157,9 @@ impl Report {
         for name in &count.failures {
             self.table += &format!("    {name} failed\n");
         }
+        for line in count.panics.iter().filter(|_| count.failed > 0) {
+            self.table += &format!("      | {line}\n");
+        }
         self.total.add(count);
     }
 

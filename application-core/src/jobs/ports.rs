@@ -98,6 +98,12 @@ pub trait TopicInspector: Send + Sync {
         partitions: i32,
     ) -> Result<(TopicIdentity, Vec<PartitionOffsets>), String>;
 
+    /// The offset after each partition's last record, read now. Empty if the broker is unavailable or cannot tell cheaply.
+    #[doc(hidden)]
+    async fn end_offsets(&self, _topic: &str) -> Vec<i64> {
+        Vec::new()
+    }
+
     /// Whether a destination's topic may be compacted.
     fn allows_compaction(&self, _destination: &str) -> bool {
         false

@@ -25,10 +25,10 @@ impl BackgroundJobs {
         );
         loop {
             let (served, mut pause) = (topics.topics(), INTERVAL);
-            for (destination, _) in &served {
-                let step = store
-                    .advance(destination, topics.allows_compaction(destination))
-                    .await;
+            for (destination, topic) in &served {
+                let compacted = topics.allows_compaction(destination);
+                let end_offsets = topics.end_offsets(topic).await;
+                let step = store.advance(destination, compacted, &end_offsets).await;
                 if steps.check(step) == Some(Step::Behind) {
                     pause = CATCH_UP_PAUSE;
                 }

@@ -168,9 +168,26 @@ impl Nats {
 
     /// Kills all nodes, deletes their data and starts them again.
     pub fn wipe(&mut self) {
+        self.restart_after(r#"rm -r "$0""#);
+    }
+
+    /// Copies each node's data while the nodes are down.
+    pub fn back_up(&mut self) {
+        self.restart_after(r#"cp -a "$0" "$0.backup""#);
+    }
+
+    /// Returns to the copy, as after a power failure that loses the later messages.
+    pub fn restore(&mut self) {
+        self.restart_after(r#"rm -r "$0" && mv "$0.backup" "$0""#);
+    }
+
+    /// Kills all nodes, runs a shell script with each one's data folder as `$0`, and starts them again.
+    fn restart_after(&mut self, script: &str) {
         self.nodes.iter_mut().for_each(Node::kill);
         for (number, node) in self.nodes.iter_mut().enumerate() {
-            std::fs::remove_dir_all(self.data.path().join(format!("n{number}"))).unwrap();
+            let folder = self.data.path().join(format!("n{number}"));
+            let ran = Command::new("sh").args(["-c", script]).arg(folder).status();
+            assert!(ran.unwrap().success(), "{script}");
             node.process = Some(node.command.spawn().unwrap());
         }
         self.wait_for_jetstream();

@@ -38,6 +38,8 @@ CREATE TABLE IF NOT EXISTS outbox_account (
     report_id        text COLLATE "C",
     imported_to      bigint   NOT NULL DEFAULT 0,
     topic_checked_at timestamptz,
+    -- By lane: the `position` up to which its batches were examined, and the `tick` and `highest` offset of the latest.
+    lane_ends        jsonb    NOT NULL DEFAULT '{}',
     PRIMARY KEY (destination, consumer_id)
 ) WITH (fillfactor = 50, vacuum_truncate = off, toast.vacuum_truncate = off);
 

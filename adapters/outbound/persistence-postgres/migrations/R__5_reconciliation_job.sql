@@ -108,12 +108,68 @@ AS $$
     VALUES ('reconciliation-' || gen_random_uuid(), $1, $2, $3, $4, 'system:reconciliation') RETURNING report_id
 $$;
 
--- Starts a verification of the topic's recent range after a sign of a restore, a failover or a new topic, and turns its
--- report into discrepancies, up to `most` per call. A verification that failed is repeated with a growing delay.
+-- Follows each lane's acknowledged offsets up to the watermark, to notice that the broker has lost the end of a log: an
+-- acknowledgement reuses an offset, or one of `end_offsets` (by partition; may be empty) is below an earlier one.
+-- `lost_since` is then the time from which events may be lost. A deduplicated retry can look the same, so this is only a
+-- reason to verify the topic.
+CREATE OR REPLACE FUNCTION follow_offsets(INOUT account outbox_account, end_offsets bigint[], OUT lost_since timestamptz)
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    -- Offsets of another incarnation are not comparable.
+    first_tick bigint := (SELECT t.first_seen_tick FROM outbox_topic t WHERE t.destination = account.destination
+                           ORDER BY t.incarnation DESC LIMIT 1);
+    known      record;
+    seen       record;
+    lost_from  bigint;
+BEGIN
+    FOR known IN
+        SELECT l.lane, l.partition, coalesce(e.position, account.checked_below - 1) AS position, e.tick, e.highest
+          FROM outbox_lane l, jsonb_to_record(account.lane_ends -> l.lane::text) AS e (position bigint, tick bigint, highest bigint)
+         WHERE l.destination = account.destination
+    LOOP
+        WITH batch AS MATERIALIZED (
+            SELECT b.last_position, b.acknowledged_tick AS tick, o.lowest, o.highest
+              FROM outbox_acknowledged_batch b,
+                   LATERAL (SELECT min(one) AS lowest, max(one) AS highest FROM unnest(b.offsets) AS one WHERE one >= 0) AS o
+             WHERE b.lane = known.lane AND b.last_position > known.position AND b.last_position < account.checked_below
+        ), ordered AS (
+            SELECT b.*, lag(b.highest) OVER (ORDER BY b.tick) AS previous
+              FROM (SELECT tick, lowest, highest FROM batch UNION ALL SELECT known.tick, known.highest, known.highest) AS b
+             WHERE b.highest IS NOT NULL AND b.tick > first_tick
+        )
+        SELECT coalesce((SELECT max(last_position) FROM batch), known.position) AS position, max(tick) AS tick,
+               (array_agg(highest ORDER BY tick DESC))[1] AS highest, max(highest) AS peak,
+               min(lowest) FILTER (WHERE lowest <= previous) AS reused
+          INTO seen FROM ordered;
+        lost_from := seen.reused;
+        -- Only a batch from an earlier call is certain to be older than the end offsets.
+        IF known.tick > first_tick AND end_offsets[known.partition + 1] <= known.highest THEN
+            lost_from := least(lost_from, end_offsets[known.partition + 1]);
+            seen.highest := NULL;
+        END IF;
+        IF lost_from IS NOT NULL THEN
+            -- The last surviving batch is found by reading the lost ones, so after a large loss everything is verified.
+            lost_since := least(lost_since, coalesce(
+                (SELECT e.created_at FROM outbox_event e WHERE seen.peak - lost_from <= 100000 AND e.position = (
+                    SELECT b.last_position FROM outbox_acknowledged_batch b
+                     WHERE b.lane = known.lane AND b.last_position <= seen.position
+                       AND (b.acknowledged_tick < first_tick OR lost_from > ALL (b.offsets))
+                     ORDER BY b.last_position DESC LIMIT 1)),
+                (SELECT r.expired_before FROM outbox_reconciliation r)));
+        END IF;
+        account.lane_ends := jsonb_set(account.lane_ends, ARRAY[known.lane::text],
+                                       jsonb_build_object('position', seen.position, 'tick', seen.tick, 'highest', seen.highest));
+    END LOOP;
+END $$;
+
+-- Starts a verification of the topic's recent range after a sign of a restore, a failover, a new topic or records that
+-- were lost since `lost_since`, and turns its report into discrepancies, up to `most` per call. A verification that failed
+-- is repeated with a growing delay.
 --
 -- Transactions that a restore lost may have been published before a move, so the former topics are searched afterwards.
 -- Such a verification expects no event, and therefore finds only unexplained records.
-CREATE OR REPLACE FUNCTION watch_topic(INOUT account outbox_account, most integer, OUT more boolean)
+CREATE OR REPLACE FUNCTION watch_topic(INOUT account outbox_account, lost_since timestamptz, most integer, OUT more boolean)
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
@@ -130,7 +186,7 @@ BEGIN
     SELECT * INTO report FROM outbox_verification v WHERE v.report_id = account.report_id;
     -- The last condition holds if retention has deleted a report that kept failing.
     IF account.server <> server OR account.server IS NOT NULL AND coalesce(account.incarnation, 1) <> latest
-       OR account.report_id IS NOT NULL AND report.report_id IS NULL THEN
+       OR lost_since IS NOT NULL OR account.report_id IS NOT NULL AND report.report_id IS NULL THEN
         account.former_topics := ARRAY(
             SELECT t.topic FROM outbox_topic t
              WHERE t.destination = account.destination AND t.incarnation >= coalesce(account.incarnation, 1) AND account.server <> server
@@ -140,8 +196,9 @@ BEGIN
         UPDATE outbox_verification v SET state = 'FAILED', run = NULL, error = 'a later verification has replaced it'
          WHERE v.report_id = report.report_id AND v.state <> 'DONE';
         account.report_id := request_verification(account.destination, current, coalesce((SELECT max(position) FROM outbox_event), 0),
-            least(report.since, least(clock_timestamp(), (SELECT e.created_at FROM outbox_event e WHERE e.position < account.checked_below
-                                                           ORDER BY e.position DESC LIMIT 1)) - interval '10 minutes',
+            least(report.since,
+                  least(clock_timestamp(), lost_since, (SELECT e.created_at FROM outbox_event e WHERE e.position < account.checked_below
+                                                         ORDER BY e.position DESC LIMIT 1)) - interval '10 minutes',
                   -- With no checked event to go by, the whole topic is recent.
                   CASE WHEN NOT EXISTS (SELECT FROM outbox_event e WHERE e.position < account.checked_below)
                        THEN (SELECT r.expired_before FROM outbox_reconciliation r) END));
@@ -184,7 +241,7 @@ END $$;
 
 -- One bounded step for a destination and its subscriptions. Returns whether another is due at once. An idle call writes
 -- nothing, and a call beside another process's does nothing. Needs READ COMMITTED.
-CREATE OR REPLACE FUNCTION reconcile(name text, compacted boolean, most integer) RETURNS boolean
+CREATE OR REPLACE FUNCTION reconcile(name text, compacted boolean, most integer, end_offsets bigint[] DEFAULT '{}') RETURNS boolean
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
     SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off
     SET jit = off SET work_mem = '16MB' SET plan_cache_mode = force_generic_plan
@@ -222,7 +279,8 @@ BEGIN
         account := before;
         account.checked_below := greatest(account.checked_below, start);
         IF account.consumer_id = '' THEN
-            step := watch_topic(account, most);
+            step := follow_offsets(account, end_offsets);
+            step := watch_topic(step.account, step.lost_since, most);
             account := step.account;
             more := step.more;
             -- The bound is one call behind the writers, so that most events have arrived when they are examined.
@@ -247,10 +305,10 @@ BEGIN
             -- Retention updates `expired` meanwhile.
             UPDATE outbox_account a
                SET (checked_below, in_transit, rechecked_to, undecidable, closed_below, closing_below, writers, server, incarnation,
-                    report_id, imported_to, topic_checked_at, former_topics)
+                    report_id, imported_to, topic_checked_at, former_topics, lane_ends)
                  = (account.checked_below, account.in_transit, account.rechecked_to, account.undecidable, account.closed_below,
                     account.closing_below, account.writers, account.server, account.incarnation, account.report_id,
-                    account.imported_to, account.topic_checked_at, account.former_topics)
+                    account.imported_to, account.topic_checked_at, account.former_topics, account.lane_ends)
              WHERE (a.destination, a.consumer_id) = (name, account.consumer_id);
         END IF;
     END LOOP;

@@ -5,6 +5,7 @@
 use crate::Choices;
 use crate::scene::{Serving, eventually};
 use serde_json::Value;
+use sqlx::{Connection as _, Executor as _};
 use std::collections::BTreeSet;
 use testkit::postgres::{execute, server};
 use testkit::service::jetstream::StreamScene;
@@ -17,6 +18,8 @@ enum Action {
     KillRelay,
     RecreateStream,
     RestoreDatabase,
+    RestoreStream,
+    RestoreStreamUnderLoad,
     Republish,
 }
 
@@ -30,7 +33,10 @@ struct World {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn accounts_for_every_event_on_jetstream() {
-    use Action::{KillRelay, RecreateStream, Republish, RestoreDatabase};
+    use Action::{
+        KillRelay, RecreateStream, Republish, RestoreDatabase, RestoreStream,
+        RestoreStreamUnderLoad,
+    };
     let shop = StreamScene::ready(1).await;
     shop.scene.edit("[nats]", "relay.lease = '2s'\n[nats]");
     let mut world = World {
@@ -42,12 +48,21 @@ async fn accounts_for_every_event_on_jetstream() {
     world.append().await;
     world.settle().await;
     let mut choices = Choices(crate::Bounds::of_environment().seed);
-    for action in choices.shuffled([KillRelay, RecreateStream, RestoreDatabase, Republish]) {
+    for action in choices.shuffled([
+        KillRelay,
+        RecreateStream,
+        RestoreDatabase,
+        RestoreStream,
+        RestoreStreamUnderLoad,
+        Republish,
+    ]) {
         println!("{action:?}");
         match action {
             KillRelay => world.kill_relay().await,
             RecreateStream => world.recreate_stream().await,
             RestoreDatabase => world.restore_database().await,
+            RestoreStream => world.restore_stream(0).await,
+            RestoreStreamUnderLoad => world.restore_stream(2).await,
             Republish => world.republish().await,
         }
         world.append().await;
@@ -74,6 +89,26 @@ impl World {
         self.shop.stream().delete();
         self.shop.create_stream();
         self.wait_for_account("missing", self.committed.len()).await;
+        self.shop.operate("reconciliation repair");
+    }
+
+    /// The stream loses a burst, and gets `bursts` more before reconciliation can see that it has become shorter.
+    async fn restore_stream(&mut self, bursts: u32) {
+        let created = self.shop.stream().info()["created"].take();
+        self.shop.nats.back_up();
+        self.append().await;
+        self.settle().await;
+        let mut blocker = self.shop.scene.connect().await;
+        let block = "SELECT pg_advisory_lock('countersign.outbox_account'::regclass::oid::integer, hashtext('shop-events'))";
+        blocker.execute(block).await.unwrap();
+        self.shop.nats.restore();
+        assert_eq!(self.shop.stream().info()["created"], created);
+        for _ in 0..bursts {
+            self.append().await;
+        }
+        self.shop.wait_until_delivered().await;
+        blocker.close().await.unwrap();
+        self.wait_for_account("missing", BURST as usize).await;
         self.shop.operate("reconciliation repair");
     }
 

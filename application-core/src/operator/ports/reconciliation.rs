@@ -14,7 +14,13 @@ use domain_core::instant::DatabaseInstant;
 pub trait ReconciliationStore: Send + Sync {
     /// Checks a bounded number of a destination's events. Several processes MAY call it at once. A `compacted` topic
     /// can drop unread records, so an event that a subscription passed is then undecidable instead of missing.
-    async fn advance(&self, destination: &str, compacted: bool) -> Result<Step, StoreError>;
+    /// `end_offsets`, by partition, MUST have been read after the previous call returned, and MAY be empty.
+    async fn advance(
+        &self,
+        destination: &str,
+        compacted: bool,
+        end_offsets: &[i64],
+    ) -> Result<Step, StoreError>;
 
     /// The accounts of all destinations and subscriptions.
     async fn accounts(&self) -> Result<Vec<Account>, StoreError>;

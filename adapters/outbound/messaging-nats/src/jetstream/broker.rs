@@ -85,6 +85,13 @@ impl JetStream {
         };
         state.bindings.keys().filter_map(warning).collect()
     }
+
+    async fn stream_info(&self, topic: &str) -> Option<api::StreamInfo> {
+        let (state, target) = (self.monitor.state(), StreamSubject::parse(topic)?);
+        api::stream_info(&state.connection, target.stream)
+            .await
+            .ok()
+    }
 }
 
 impl Drop for JetStream {
@@ -204,9 +211,12 @@ impl TopicInspector for JetStream {
     }
 
     async fn identify(&self, topic: &str) -> Option<TopicIdentity> {
-        let (state, target) = (self.monitor.state(), StreamSubject::parse(topic)?);
-        let info = api::stream_info(&state.connection, target.stream).await;
-        Some(info.ok()?.identity())
+        Some(self.stream_info(topic).await?.identity())
+    }
+
+    async fn end_offsets(&self, topic: &str) -> Vec<i64> {
+        let info = self.stream_info(topic).await;
+        Vec::from_iter(info.map(|info| info.state.last_seq + 1))
     }
 
     async fn group_offsets(

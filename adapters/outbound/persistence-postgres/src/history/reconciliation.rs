@@ -26,12 +26,18 @@ const NO_MATCH: &str = "No open discrepancy matches. Check `countersign reconcil
 
 #[async_trait::async_trait]
 impl ReconciliationStore for PostgresStore {
-    async fn advance(&self, destination: &str, compacted: bool) -> Result<Step, StoreError> {
+    async fn advance(
+        &self,
+        destination: &str,
+        compacted: bool,
+        end_offsets: &[i64],
+    ) -> Result<Step, StoreError> {
         self.run_for(STEP_DEADLINE, async |tx| {
-            let step = sqlx::query("SELECT countersign.reconcile($1, $2, $3) AS more")
+            let step = sqlx::query("SELECT countersign.reconcile($1, $2, $3, $4) AS more")
                 .bind(destination)
                 .bind(compacted)
-                .bind(STEP_EVENTS);
+                .bind(STEP_EVENTS)
+                .bind(end_offsets);
             let more: Option<bool> = tx
                 .fetch_and_commit(step)
                 .await?

@@ -176,3 +176,36 @@ async fn verification_waits_for_another_producers_transaction() {
         "{verified:?}"
     );
 }
+
+mod soak {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn reports_and_restores_the_events_that_a_restored_broker_lacks() {
+        let mut broker = Server::start("kafka", &[]);
+        let scene = Scene::on(testkit::postgres::server(), broker.url().await).await;
+        recreate(&scene, 1).await;
+        scene.prepare();
+        let _serving = scene.serve_fast();
+        rows(&scene, "outbox_topic", 1).await;
+        sql(&scene, &events(1, 10)).await;
+        balances(&scene, 1).await;
+        let backup = broker.copy().await;
+        sql(&scene, &events(11, 20)).await;
+        balances(&scene, 1).await;
+
+        broker.kill().await;
+        let data = broker.folder().join("data");
+        std::fs::remove_dir_all(&data).unwrap();
+        std::fs::rename(backup.join("data"), data).unwrap();
+        broker.start_again().await;
+        sql(&scene, &events(21, 50)).await;
+        lists(&scene, "NOT_IN_TOPIC", &ids(11..=20)).await;
+        describes(&scene, Some("EVENTS_MISSING")).await;
+
+        operate(&scene, "reconciliation repair");
+        balances(&scene, 1).await;
+        let verified = scene.run(&VERIFY);
+        assert!(verified.contains(" 50  found"), "{verified}");
+    }
+}

@@ -87,22 +87,25 @@ async fn manages_a_connector_and_reads_its_topic() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sends_basic_auth_and_tells_rejections_from_outages() {
+    const REBALANCE: &str = r#"{"error_code":500,"message":"Request cannot be completed because a rebalance is expected"}"#;
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/connect/", listener.local_addr().unwrap());
     let server = std::thread::spawn(move || {
         [
-            "401 Unauthorized",
-            "503 Service Unavailable",
-            "409 Conflict",
-            "200 OK",
+            ("401 Unauthorized", "<html>"),
+            ("500 Internal Server Error", "<html>"),
+            ("409 Conflict", "<html>"),
+            ("500 Internal Server Error", REBALANCE),
+            ("200 OK", "<html>"),
         ]
-        .map(|status| {
+        .map(|(status, body)| {
             let (mut stream, _) = listener.accept().unwrap();
             let lines = BufReader::new(&stream).lines().map(Result::unwrap);
             let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
             write!(
                 stream,
-                "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: 6\r\n\r\n<html>"
+                "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
+                body.len()
             )
             .unwrap();
             head

@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use library_http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
-use library_http::{Bytes, Client, Request, Uri};
+use library_http::{Bytes, Client, Request, Response, Uri};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::de::DeserializeOwned;
@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// A write may validate the connector against its database. Connect's own limit is 90 s.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(100);
-/// A change to any connector rebalances the cluster, which rejects requests with 409 meanwhile.
+/// A change to any connector rebalances the cluster, which rejects requests meanwhile.
 const REBALANCE_LIMIT: Duration = Duration::from_secs(15);
 const REBALANCE_PAUSE: Duration = Duration::from_millis(200);
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
@@ -121,7 +121,7 @@ impl ConnectClient {
                 .await;
             let response = response
                 .map_err(|error| ConnectError::Unavailable(format!("{host}: {}", chain(&error))))?;
-            if response.status() != 409 || started.elapsed() >= REBALANCE_LIMIT {
+            if !is_rebalancing(&response) || started.elapsed() >= REBALANCE_LIMIT {
                 break response;
             }
             tokio::time::sleep(REBALANCE_PAUSE).await;
@@ -224,6 +224,12 @@ impl KafkaConnect for ConnectClient {
                 .collect(),
         })
     }
+}
+
+/// The documented status is 409, but reading a configuration gives 500 with an explanation.
+fn is_rebalancing(response: &Response<Bytes>) -> bool {
+    let is_explained = || String::from_utf8_lossy(response.body()).contains("rebalance");
+    response.status() == 409 || response.status() == 500 && is_explained()
 }
 
 fn connector(name: &str, rest: &str) -> String {

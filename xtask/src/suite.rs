@@ -51,6 +51,8 @@ pub(crate) enum Suite {
     Api,
     /// Soak tests, older releases and their client suites, and the NATS tests on every server version.
     Releases,
+    /// The type generators of the recipes page.
+    Recipes,
     /// Lints with feature sets that need a build of their own.
     Features,
     /// Ten minutes of fault injection, and the NATS fault tests on clusters.
@@ -97,6 +99,7 @@ impl Suite {
             | Self::Features
             | Self::Benches
             | Self::Releases
+            | Self::Recipes
             | Self::Faults
             | Self::Admin => Tier::Release,
         }
@@ -109,10 +112,10 @@ impl Suite {
 
     /// Whether it runs binaries of the test build without building them.
     pub(crate) fn uses_test_build(self) -> bool {
-        use Suite::{Api, Clients, Console, Demo, Deployment, Docs, Rust};
+        use Suite::{Api, Clients, Console, Demo, Deployment, Docs, Recipes, Rust};
         matches!(
             self,
-            Rust | Clients | Console | Demo | Deployment | Docs | Api
+            Rust | Clients | Console | Demo | Deployment | Docs | Api | Recipes
         )
     }
 
@@ -197,11 +200,12 @@ impl Suite {
             Self::Golden => golden()?,
             Self::Clients => clients()?,
             Self::Console => {
-                let test = root().join("adapters/inbound/operator-http/browser/test.sh");
-                let path = crate::setup::path().display().to_string();
-                let mut command = Command::new(test);
-                command.env("PATH", format!("{}/target/debug:{path}", root().display()));
-                vec![Step::new("console in a browser", command)]
+                let test = with_binary("adapters/inbound/operator-http/browser/test.sh");
+                vec![Step::new("console in a browser", test)]
+            }
+            Self::Recipes => {
+                let test = with_binary("shared-contract/clients/recipes.sh");
+                vec![Step::new("type generators", test)]
             }
             Self::Benches => {
                 let mut command = nextest::on_build("test");
@@ -223,12 +227,8 @@ impl Suite {
                 vec![Step::new("deployment", test)]
             }
             Self::Api => {
-                let mut command = shell(&format!(
-                    "PATH={root}/target/debug:$PATH {root}/adapters/inbound/operator-http/tests/description/test.sh",
-                    root = root().display()
-                ));
-                command.current_dir(root());
-                vec![Step::new("answers as described", command)]
+                let test = with_binary("adapters/inbound/operator-http/tests/description/test.sh");
+                vec![Step::new("answers as described", test)]
             }
         })
     }
@@ -256,6 +256,14 @@ pub(crate) fn faults(minutes: u64, seed: u64) -> Result<Vec<Step>> {
 fn step(name: &str, mut command: Command, arguments: &str) -> Step {
     command.args(arguments.split(' '));
     Step::new(name, command)
+}
+
+/// A script of this workspace, with the test build's `countersign` on its path.
+fn with_binary(script: &str) -> Command {
+    let path = crate::setup::path().display().to_string();
+    let mut command = Command::new(root().join(script));
+    command.env("PATH", format!("{}/target/debug:{path}", root().display()));
+    command
 }
 
 fn shell(script: &str) -> Command {

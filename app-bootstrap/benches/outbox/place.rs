@@ -348,6 +348,18 @@ impl Scene {
         self.database.run("VACUUM ANALYZE".to_owned()).await;
     }
 
+    /// Indexes the stored events and writes them to disk, which would otherwise compete with the measured load.
+    pub(crate) async fn finish_background_work(&self) {
+        let mut connection = self.database.connect().await;
+        let step = || sqlx::query_scalar::<_, bool>("SELECT countersign.index_history(100)");
+        while step()
+            .fetch_one(&mut connection)
+            .await
+            .expect("an indexing step")
+        {}
+        self.database.run("CHECKPOINT".to_owned()).await;
+    }
+
     /// Events that are not recorded yet.
     pub(crate) async fn waiting(&self, connection: &mut PgConnection) -> bool {
         let left = sqlx::query_scalar("SELECT EXISTS (SELECT FROM countersign.outbox_waiting)");

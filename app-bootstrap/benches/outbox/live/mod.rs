@@ -85,6 +85,7 @@ pub(crate) async fn measure_rate(
 ) {
     let scene = Scene::with_partitions(partitions).await;
     scene.add_recorded(stored).await;
+    scene.finish_background_work().await;
     let mut subject = Subject::countersign(&scene, relays, SECOND, None).await;
     if rate == 0 {
         show(report, "countersign", &subject.saturation(5).await);

@@ -124,6 +124,10 @@ impl ConnectClient {
             if !is_rebalancing(&response) || started.elapsed() >= REBALANCE_LIMIT {
                 break response;
             }
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "Connect does not announce the end of a rebalance"
+            )]
             tokio::time::sleep(REBALANCE_PAUSE).await;
         };
         let status = response.status();

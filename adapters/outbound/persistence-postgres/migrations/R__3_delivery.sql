@@ -174,7 +174,10 @@ AS $$
           JOIN outbox_event e ON e.position = w.position
          WHERE d.destination = name
     ), gone AS (
-        DELETE FROM outbox_waiting w USING old WHERE w.lane = old.before AND w.position = old.position
+        -- The same rows as `old`. With the statistics of an empty queue, a join would scan the queue once for each of them.
+        DELETE FROM outbox_waiting w
+         WHERE w.lane = ANY (ARRAY(SELECT DISTINCT before FROM old)) AND w.position >= (SELECT min(position) FROM old)
+           AND EXISTS (SELECT FROM outbox_event e WHERE e.position = w.position OFFSET 0)
     ), moved AS (
         INSERT INTO outbox_placement (position, lane) SELECT position, lane FROM old
             ON CONFLICT (position) DO UPDATE SET lane = excluded.lane, placed_at = excluded.placed_at

@@ -1,7 +1,7 @@
 //! `countersign.resend` on delivered events, and what retention does meanwhile.
 
 use crate::place::{Login, Place, destinations, run};
-use crate::relay::{Worker, append};
+use crate::relay::{Worker, append, one};
 use application_core::operator::ports::{OperatorStore as _, Retention};
 use domain_core::identity::TenantMode;
 use sqlx::{Executor as _, Row as _};
@@ -27,6 +27,37 @@ async fn deliver(place: &Place, events: u32) -> Worker {
     append(place, events).await;
     assert_eq!(worker.turn().await.concat().len(), events as usize);
     worker
+}
+
+#[test]
+fn rebind_moves_the_newest_events_without_rescanning_a_queue_that_was_vacuumed_empty() {
+    run(async |place| {
+        let mut owner = place.session(Login::Owner).await;
+        deliver(place, 10).await;
+        owner.execute("VACUUM ANALYZE").await.expect("vacuumed");
+        append(place, 2_000).await;
+        let mut bound = destinations(TenantMode::Optional);
+        for destination in &mut bound {
+            destination.partitions += 1;
+        }
+        let store = place.store(Login::Operator);
+        store
+            .publish(&bound, &[], Duration::from_secs(30))
+            .await
+            .expect("rebound");
+
+        let rebind = "BEGIN; SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off;
+                      SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off; SET LOCAL enable_material = off;
+                      SELECT countersign.rebind(destination, 100) FROM countersign.outbox_destination";
+        owner.execute(rebind).await.expect("moved");
+        let read = "SELECT sum(idx_tup_fetch + seq_tup_read)::bigint FROM pg_stat_xact_user_tables WHERE relname LIKE 'outbox_waiting%'";
+        let read: i64 = one(&mut owner, read).await;
+        assert!((100..5_000).contains(&read), "{read} rows were read");
+        let moved = "SELECT array_agg(l.binding_revision = d.binding_revision ORDER BY w.position) FROM countersign.outbox_waiting w
+                       JOIN countersign.outbox_lane l USING (lane) JOIN countersign.outbox_destination d USING (destination)";
+        let moved: Vec<bool> = one(&mut owner, moved).await;
+        assert_eq!(moved, [vec![false; 1_900], vec![true; 100]].concat());
+    });
 }
 
 #[test]

@@ -2,6 +2,14 @@
 -- statement, in one message with BEGIN or COMMIT. They run with the caller's privileges and planner settings.
 SET LOCAL search_path = countersign, pg_temp;
 
+-- Whether any event is pending; an idle relay polls this. It forces an index scan, because a partition that is vacuumed but
+-- never truncated keeps its empty pages.
+CREATE OR REPLACE FUNCTION any_pending() RETURNS boolean LANGUAGE plpgsql STABLE SET enable_seqscan = off SET enable_bitmapscan = off
+AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM countersign.outbox_waiting);
+END $$;
+
 -- Returns each lane's first pending events, up to its limit, and the first eight bytes of the last one's hash. Omits a lane
 -- whose last fetched event (`seen`, or 0, with its digest) was lost in a failover or restore. STABLE gives all its statements
 -- one snapshot.

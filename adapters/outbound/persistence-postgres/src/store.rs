@@ -143,11 +143,7 @@ impl PostgresStore {
     /// stay blocked on a lock.
     pub(crate) async fn any_waits(&self) -> Result<bool, StoreError> {
         let limits = limits(self.deadline);
-        // Force an index scan: a partition that is vacuumed but never truncated keeps its empty pages.
-        let look_up = format!(
-            "{limits}; SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; \
-             SELECT FROM countersign.outbox_waiting LIMIT 1"
-        );
+        let look_up = format!("{limits}; SELECT WHERE countersign.any_pending()");
         match self.pool.exists(look_up).await {
             // The fetch that follows retries by itself.
             Err(Fault::Again(_)) => Ok(true),

@@ -15,8 +15,8 @@ const TICK: Duration = Duration::from_millis(22);
 /// After this long without work, the worker polls at `QUIET_TICK`.
 const QUIET_AFTER: Duration = Duration::from_secs(1);
 const QUIET_TICK: Duration = Duration::from_millis(120);
-/// Each millisecond by which a typical cycle exceeds 1.5 times the fastest one plus this margin adds `SLOW_FACTOR`
-/// milliseconds to the tick, up to `QUIET_TICK`. The proportional part allows for network jitter, which grows with distance.
+/// Each millisecond by which a typical cycle exceeds the fastest one and at least this margin adds `SLOW_FACTOR` milliseconds
+/// to the tick, up to `QUIET_TICK`.
 const SLOW_MARGIN: Duration = Duration::from_millis(6);
 const SLOW_FACTOR: u32 = 8;
 /// How many cycles are compared. The typical one is their median, so that a short stall does not slow the following cycles.
@@ -50,7 +50,9 @@ impl Cadence {
         let mut sorted = Vec::from(self.samples.clone());
         sorted.sort_unstable();
         let typical = sorted[(sorted.len() - 1) / 2];
-        self.extra = typical.saturating_sub(sorted[0] * 3 / 2 + SLOW_MARGIN) * SLOW_FACTOR;
+        // Network jitter grows with distance.
+        let margin = SLOW_MARGIN.max(sorted[0] * 3 / 4);
+        self.extra = typical.saturating_sub(sorted[0] + margin) * SLOW_FACTOR;
     }
 
     /// When the next cycle is due, given this one's start and whether it left or did any work.
@@ -97,7 +99,7 @@ mod tests {
         assert_eq!(tick_after(cadence, &[6], 100), TICK);
         assert_eq!(tick_after(cadence, &[5_000], 1), TICK);
         assert_eq!(
-            tick_after(cadence, &[6, 20, 40], 100),
+            tick_after(cadence, &[6, 17, 40], 100),
             TICK + Duration::from_millis(5) * SLOW_FACTOR
         );
         assert_eq!(tick_after(cadence, &[20, 300, 500], 100), QUIET_TICK);

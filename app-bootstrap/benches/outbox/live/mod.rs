@@ -15,6 +15,7 @@ use subject::{Figures, Subject};
 use traffic::{APPEND, INSERT, Rate};
 
 const SECOND: Duration = Duration::from_secs(1);
+const IDLE: (&str, Rate) = ("idle", Rate::Idle);
 const LIGHT: (&str, Rate) = ("100", Rate::PerSecond(100.0));
 const STEADY: (&str, Rate) = ("400", Rate::PerSecond(400.0));
 const SATURATED: (&str, Rate) = ("saturated", Rate::Saturated);
@@ -61,13 +62,13 @@ pub(crate) async fn measure(length: Length, worker: Option<&Worker>, report: &mu
         worker,
         report,
     };
+    let unsaturated: &[_] = match length {
+        Length::Short => &[LIGHT, STEADY],
+        Length::Quick | Length::Full => &[LIGHT, STEADY, IDLE],
+    };
     // Saturated rounds come last, because they leave work for autovacuum.
     comparison
-        .run(
-            "",
-            Topology::LOCAL,
-            &[&[LIGHT, STEADY], &[SATURATED, TPC_B]],
-        )
+        .run("", Topology::LOCAL, &[unsaturated, &[SATURATED, TPC_B]])
         .await;
     comparison.run("distant_", distant, &[&[LIGHT]]).await;
     comparison
@@ -76,7 +77,7 @@ pub(crate) async fn measure(length: Length, worker: Option<&Worker>, report: &mu
 }
 
 impl Comparison<'_> {
-    /// Compares the systems in one topology. The baseline, which has no prefix, includes an adopted table and idle costs.
+    /// Compares the systems in one topology. The baseline, which has no prefix, includes an adopted table.
     async fn run(&mut self, prefix: &str, topology: Topology, rounds: &[&[(&str, Rate)]]) {
         let (second, turns) = match self.length {
             Length::Quick => (SECOND / 100, 1),
@@ -169,7 +170,7 @@ pub(crate) async fn measure_rate(
     scene.remove().await;
 }
 
-/// Warms a subject up, for longer if the JVMs are `cold`. Returns its idle figures if `idle` is set.
+/// Warms a subject up, for longer if the JVMs are `cold`. Returns the latency of single events if `idle` is set.
 async fn warm_up(subject: &mut Subject<'_>, cold: bool, idle: bool) -> Figures {
     subject.start().await;
     // The JVMs compile what runs per event, and then what runs per request.
@@ -181,9 +182,8 @@ async fn warm_up(subject: &mut Subject<'_>, cold: bool, idle: bool) -> Figures {
     let mut figures = Figures::new();
     if idle {
         settle();
-        // An idle backend may report its last transactions ten seconds late.
-        figures = subject.phase(Rate::Idle, 12, 20).await;
-        figures.extend(subject.first_events().await);
+        subject.phase(Rate::Idle, 0, 2).await;
+        figures = subject.first_events().await;
     }
     subject.stop().await;
     prefixed("idle", figures)
@@ -201,7 +201,12 @@ async fn take_turns(
             subject.start().await;
             settle();
             for (name, rate) in rates {
-                samples.extend(prefixed(name, subject.phase(*rate, 3, 8).await));
+                let (lead_in, seconds) = match rate {
+                    // An idle backend may report its last transactions ten seconds late, and some jobs run only that often.
+                    Rate::Idle => (12, 10),
+                    _ => (3, 8),
+                };
+                samples.extend(prefixed(name, subject.phase(*rate, lead_in, seconds).await));
             }
             subject.stop().await;
         }

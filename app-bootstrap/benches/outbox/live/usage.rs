@@ -84,7 +84,12 @@ impl Processes {
     }
 }
 
+/// Prefers the scheduler's exact count. `/proc/stat` is sampled at timer ticks, which misjudges short, periodic work: on an
+/// idle machine, its total can be less than the sum of the processes.
 fn machine_cpu() -> f64 {
+    if let Ok(nanoseconds) = std::fs::read_to_string("/sys/fs/cgroup/cpuacct/cpuacct.usage") {
+        return nanoseconds.trim().parse::<f64>().expect("a CPU time") / 1e9;
+    }
     let stat = std::fs::read_to_string("/proc/stat").expect("/proc/stat");
     let fields: Vec<_> = stat.split_whitespace().skip(1).take(7).collect();
     // user, nice, system, irq and softirq

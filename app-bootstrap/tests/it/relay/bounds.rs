@@ -73,7 +73,11 @@ async fn deliver_slow_events(events: usize) {
     crate::wire::sql(&scene, &append).await;
 
     let _relay = scene.serve();
-    crate::wire::wait_until_delivered(&scene).await;
+    // The total time depends on the machine's speed, so the deadline applies to each step.
+    for left in (0..events).step_by(50).rev() {
+        let progress = format!("(SELECT count(*) FROM countersign.outbox_waiting) <= {left}");
+        crate::wire::wait_for(&scene, &progress).await;
+    }
     let mut latest = std::collections::BTreeMap::new();
     for record in scene.records(events).await {
         let sequence = record["aggregate"]["sequence"].as_u64().unwrap();

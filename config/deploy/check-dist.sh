@@ -79,6 +79,38 @@ npm init --yes > /dev/null
 npm install --silent --no-audit --no-fund pg "$dist"/countersign-cli-*.tgz "$dist"/countersign-[0-9]*.tgz
 first_event "$PWD/node_modules/.bin" append_from_guide Node.js
 
+project jar
+cp "$dist"/*.pom pom.xml
+cp "$dist"/*.jar .
+mvn --quiet --batch-mode org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies \
+    -DoutputDirectory=. -DincludeScope=runtime
+cat > Main.java << 'END'
+import java.util.List;
+import java.util.Map;
+
+class Main {
+    public static void main(String[] arguments) throws Exception {
+        var url = java.net.URI.create(System.getenv("DATABASE_URL"));
+        String[] login = url.getUserInfo().split(":", 2);
+        String jdbc = url.toString().replaceFirst(".*@", "jdbc:postgresql://");
+        try (var connection = java.sql.DriverManager.getConnection(jdbc, login[0], login.length > 1 ? login[1] : null)) {
+            connection.setAutoCommit(false);
+            var outbox = new countersign.Outbox(java.nio.file.Path.of("messaging/contracts"));
+            outbox.append(connection, "shop.order.placed", "order-1", Map.of("customer", "Ada", "total", "19.90", "lines", List.of()));
+            connection.commit();
+        }
+    }
+}
+END
+first_event "$work/archive" java -cp './*' Main.java
+
+# Installing the chart needs a cluster, so this checks that the package renders like the tested source.
+project chart
+chart=$root/config/deploy/helm/countersign
+helm template outbox "$dist"/countersign-chart-*.tgz --values "$chart/ci/example-values.yaml" > packaged.yaml
+helm template outbox "$chart" --values "$chart/ci/example-values.yaml" | diff - packaged.yaml
+echo "test packaged chart renders ... ok"
+
 if [ "${1:-}" = --git ]; then
     project git
     first_event "$PWD/bin" sql "$DATABASE_URL" --file append.sql

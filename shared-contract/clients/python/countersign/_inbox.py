@@ -34,9 +34,20 @@ class KafkaMessage(Protocol):
     def timestamp(self) -> tuple[int, int]: ...
 
 
+class KafkaRecord(Protocol):
+    """The fields of aiokafka's and kafka-python's `ConsumerRecord` that `Event.from_kafka` reads."""
+
+    @property
+    def value(self) -> Any: ...
+    @property
+    def headers(self) -> Any: ...
+    @property
+    def timestamp(self) -> int | None: ...
+
+
 @dataclass(frozen=True)
 class Event:
-    """A received event. Construct one yourself for a source other than a webhook or confluent-kafka."""
+    """A received event. Construct one yourself for a source other than a webhook or Kafka."""
 
     id: str
     content: bytes = field(repr=False)  # the bytes as received; a duplicate has the same
@@ -48,21 +59,25 @@ class Event:
     payload: Any = field(default=None, repr=False)  # parsed JSON, or None for a tombstone record
 
     @classmethod
-    def from_webhook(cls, body: bytes) -> "Event":
-        """Parses the raw body of a webhook request. Verify its signature first. Raises `MalformedEvent`."""
+    def from_webhook(cls, body: bytes | str) -> "Event":
+        """Parses the raw body of a webhook request. Verify its signature first.
+
+        Raises `MalformedEvent`, or `TypeError` for a body that is already parsed.
+        """
+        content = _raw(body, "the raw request body", "read it before any JSON parsing")
         with _parsing("the request body is not an event envelope"):
-            return _from_envelope(body, None)
+            return _from_envelope(content, None)
 
     @classmethod
-    def from_kafka(cls, message: KafkaMessage) -> "Event":
-        """Parses a record in any wire format, or one from Debezium's outbox router. Raises `MalformedEvent`."""
-        with _parsing("the record needs a JSON value and an event id in a known wire format"):
-            value = message.value() or b""
-            pairs = dict(message.headers() or ()).items()
-            headers = {name: text.decode(errors="replace") for name, text in pairs if text is not None}
-            millis = message.timestamp()[1]
-            written_at = datetime.fromtimestamp(millis / 1000, timezone.utc) if millis > 0 else None
+    def from_kafka(cls, message: KafkaMessage | KafkaRecord) -> "Event":
+        """Parses a record in any wire format, or one from Debezium's outbox router.
 
+        Raises `MalformedEvent`, or `TypeError` unless it is a record of confluent-kafka, aiokafka or kafka-python with
+        its original value.
+        """
+        value, headers, millis = _unpack(message)
+        with _parsing("the record needs a JSON value and an event id in a known wire format"):
+            written_at = datetime.fromtimestamp(millis / 1000, timezone.utc) if millis > 0 else None
             if headers.get("content-type", "").startswith("application/cloudevents+json"):
                 document = json.loads(value)
                 return _from_fields(document, _ATTRIBUTES, value, written_at, document.get("data"))
@@ -105,6 +120,32 @@ class Inbox:
 _HEADERS = ("id", "tenant-id", "contract-id", "payload-version", "aggregate-id")
 _ATTRIBUTES = ("id", "tenantid", "contractid", "payloadversion", "subject")
 _MEMBERS = ("eventId", "tenantId", "contractId", "payloadVersion", "aggregateId")
+
+
+def _unpack(message: Any) -> tuple[bytes, dict[str, str], int]:
+    """A record's value, headers and timestamp in milliseconds. Only the caller's mistakes make it fail."""
+    if not all(hasattr(message, name) for name in ("value", "headers", "timestamp")):
+        raise TypeError(
+            f"expected one record of confluent-kafka, aiokafka or kafka-python, not {type(message).__name__}")
+    value, pairs, millis = message.value, message.headers, message.timestamp
+    if callable(value):
+        # confluent-kafka also reports errors as messages, with the error's text as their value.
+        if hasattr(message, "error") and type(message.error()).__name__ == "KafkaError":
+            raise TypeError("expected a record, not a consumer error; check message.error() first")
+        value, pairs, millis = value(), pairs(), millis()[1]
+    headers = {
+        name: _raw(text, "header values", "pass the record unchanged").decode(errors="replace")
+        for name, text in dict(pairs or ()).items() if text is not None}
+    content = b"" if value is None else _raw(value, "the record's original value", "remove the value deserializer")
+    return content, headers, int(millis or 0)
+
+
+def _raw(value: object, subject: str, fix: str) -> bytes:
+    if isinstance(value, str):
+        return value.encode(errors="surrogateescape")
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    raise TypeError(f"expected {subject} as bytes or str, not {type(value).__name__}; {fix}")
 
 
 def _from_envelope(content: bytes, written_at: datetime | None) -> Event:

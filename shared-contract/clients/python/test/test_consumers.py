@@ -1,6 +1,8 @@
-"""Consumers of what the real relay sends: confluent-kafka in every wire format, and a webhook receiver."""
+"""Consumers of what the real relay sends: three Kafka clients in every wire format, and a webhook receiver."""
 
+import asyncio
 import base64
+import json
 import os
 import subprocess
 from collections.abc import Callable, Iterator
@@ -12,6 +14,8 @@ from threading import Thread
 from typing import Any
 from uuid import uuid4
 
+import aiokafka
+import kafka
 import psycopg
 import pytest
 from confluent_kafka import Consumer, Message, Producer, TopicPartition
@@ -70,6 +74,27 @@ def read(stack: ExitStack, topics: list[str], count: int) -> tuple[Consumer, lis
     messages = consumer.consume(count, timeout=90)
     assert [message.error() for message in messages] == [None] * count
     return consumer, messages
+
+
+def read_with_kafka_python(topics: list[str], count: int, **options: Any) -> list[Any]:
+    consumer = kafka.KafkaConsumer(
+        bootstrap_servers=BROKERS["bootstrap.servers"], auto_offset_reset="earliest", consumer_timeout_ms=90_000,
+        **options)
+    try:
+        consumer.assign([kafka.TopicPartition(name, 0) for name in topics])
+        return [next(consumer) for _ in range(count)]
+    finally:
+        consumer.close()
+
+
+def read_with_aiokafka(topics: list[str], count: int, **options: Any) -> list[Any]:
+    async def fetch() -> list[Any]:
+        async with aiokafka.AIOKafkaConsumer(
+            *topics, bootstrap_servers=BROKERS["bootstrap.servers"], auto_offset_reset="earliest", **options,
+        ) as consumer:
+            return [await consumer.getone() for _ in range(count)]
+
+    return asyncio.run(asyncio.wait_for(fetch(), 90))
 
 
 def write_project(directory: Path, topics: dict[str, str], port: int) -> None:
@@ -136,6 +161,9 @@ def test_relayed_events_are_applied_once(empty_url: str, topic: Callable[[], str
         events = [Event.from_kafka(message) for message in messages]
         assert {e.id: (e.contract, e.version, e.aggregate_id, e.tenant_id, e.payload) for e in events} == expected
         assert all(abs(datetime.now(timezone.utc) - event.written_at) < timedelta(hours=1) for event in events)
+        for read_records in (read_with_kafka_python, read_with_aiokafka):
+            records = read_records(list(topics.values()), len(expected))
+            assert {e.id: e for e in map(Event.from_kafka, records)} == {e.id: e for e in events}
         for message in messages * 2:
             handle_record(url, consumer, message)
         assert sorted(row[0] for row in database.execute("SELECT * FROM shipments")) == sorted([*FORMATS, "erased"])
@@ -164,6 +192,10 @@ def test_records_of_other_producers(topic: Callable[[], str]) -> None:
     event = Event.from_kafka(routed)
     assert (event.id, event.contract, event.payload) == ("debezium-1", None, {"total": 1})
     assert "total" not in repr(event)
+    for read_records in (read_with_kafka_python, read_with_aiokafka):
+        first, *others = read_records([name], len(records))
+        assert Event.from_kafka(first) == event
+        malformed += others
     for message in malformed:
         with pytest.raises(MalformedEvent) as error:
             Event.from_kafka(message)
@@ -174,3 +206,29 @@ def test_records_of_other_producers(topic: Callable[[], str]) -> None:
 def test_rejects_a_body_that_is_no_envelope(body: bytes) -> None:
     with pytest.raises(MalformedEvent):
         Event.from_webhook(body)
+
+
+def test_a_wrong_argument_is_not_a_malformed_event(topic: Callable[[], str]) -> None:
+    name, producer = topic(), Producer(BROKERS)
+    producer.produce(name, '{"secret": "é"}', headers={"id": "e-1"})
+    assert producer.flush(90) == 0
+    with ExitStack() as stack:
+        consumer = Consumer({**BROKERS, "group.id": uuid4().hex, "enable.partition.eof": True})
+        stack.callback(consumer.close)
+        consumer.assign([TopicPartition(name, 0, 0)])
+        message, end_of_partition = consumer.poll(90), consumer.poll(90)
+    [text] = read_with_aiokafka([name], 1, value_deserializer=bytes.decode)
+    [parsed] = read_with_aiokafka([name], 1, value_deserializer=json.loads)
+    assert Event.from_kafka(text) == Event.from_kafka(message)
+
+    mistakes = [(Event.from_kafka, one) for one in (parsed, end_of_partition, None, [message], message.value(), {})]
+    mistakes += [(Event.from_webhook, one) for one in (parsed.value, None, message)]
+    for parse, argument in mistakes:
+        with pytest.raises(TypeError, match="expected") as error:
+            parse(argument)
+        assert "secret" not in str(error.value)
+
+
+def test_a_text_body_has_the_content_of_its_bytes() -> None:
+    body = json.dumps({"eventId": "e-1", "aggregate": {"id": "é"}, "payload": {}})
+    assert Event.from_webhook(body) == Event.from_webhook(body.encode())

@@ -1,5 +1,6 @@
 /** Deduplicates received events in the consumer's own transaction. */
 
+import { types } from "node:util";
 import { type Call, diagnostics, type Handle, invoke, transactionOf } from "./transactions.js";
 
 /** The event cannot be applied, and retrying will not help. Set it aside for an operator. */
@@ -78,6 +79,9 @@ export class Inbox {
       const subject = `event ${JSON.stringify(event.id)}`;
       switch (code) {
         case "CS001": {
+          if (typeof event.id !== "string") {
+            throw new TypeError("expected an event with a string id, as fromWebhook and fromKafka return");
+          }
           const problem = storable ? detail : "its id or tenant id contains NUL or an unpaired surrogate";
           // A wrong consumer name or retention fails every event, so it must not look like a poison message.
           throw new (/^(consumer|retention):/m.test(problem) ? RangeError : MalformedEvent)(`cannot record the event: ${problem}`);
@@ -96,7 +100,7 @@ export class Inbox {
 
 /** Parses the raw body of a webhook request. Verify its signature first. Throws `MalformedEvent`. */
 export function fromWebhook(body: Uint8Array | string): ReceivedEvent {
-  if (typeof body !== "string" && !ArrayBuffer.isView(body)) {
+  if (!isRaw(body)) {
     throw new TypeError("expected the raw request body as bytes or a string; turn off JSON parsing for this route");
   }
   return parsing("the request body is not an event envelope", () => fromEnvelope(Buffer.from(body)));
@@ -104,8 +108,11 @@ export function fromWebhook(body: Uint8Array | string): ReceivedEvent {
 
 /** Parses a record in any wire format, or one from Debezium's outbox router. Throws `MalformedEvent`. */
 export function fromKafka(message: KafkaMessage): ReceivedEvent {
-  if (typeof message.timestamp !== "string") {
+  if (typeof message.timestamp !== "string" || Symbol.iterator in (message.headers ?? {})) {
     throw new TypeError("expected a KafkaJS message: the `message` member of eachMessage's argument");
+  }
+  if (!isRaw(message.value ?? "")) {
+    throw new TypeError("expected the record's original value as bytes or a string; turn off deserialization for this consumer");
   }
   const headers = Object.fromEntries(
     Object.entries(message.headers ?? {}).map(([name, values]) => [name, lastValue(values)]));
@@ -120,6 +127,11 @@ type Fields = Record<string, unknown>;
 const HEADERS = ["id", "tenant-id", "contract-id", "payload-version", "aggregate-id"];
 const ATTRIBUTES = ["id", "tenantid", "contractid", "payloadversion", "subject"];
 const MEMBERS = ["eventId", "tenantId", "contractId", "payloadVersion", "aggregateId"];
+
+/** It avoids `instanceof`, which fails across realms such as Jest's. */
+function isRaw(value: unknown): boolean {
+  return typeof value === "string" || types.isUint8Array(value) || types.isAnyArrayBuffer(value);
+}
 
 function lastValue(header: HeaderValue | HeaderValue[] | null | undefined): string | undefined {
   const value = Array.isArray(header) ? header.at(-1) : header;

@@ -169,4 +169,11 @@ test("rejects what is not an event, without quoting it", () => {
 test("a wrong argument does not look like a poison message", () => {
   assert.throws(() => fromWebhook({ eventId: "e-1" } as never), /TypeError: .*raw request body/);
   assert.throws(() => fromKafka({ topic: "orders", message: {} } as never), /TypeError: .*KafkaJS message/);
+  const message = { value: Buffer.from("{}"), headers: { id: "e-1" }, timestamp: "1" };
+  for (const value of [{ total: 1 }, [1], 7]) {
+    assert.throws(() => fromKafka({ ...message, value } as never), /TypeError: .*original value/);
+  }
+  for (const headers of [[message.headers], new Map([["id", "e-1"]])]) {
+    assert.throws(() => fromKafka({ ...message, headers } as never), /TypeError: .*KafkaJS message/);
+  }
 });

@@ -267,6 +267,7 @@ for (const [name, connect] of Object.entries(FRAMEWORKS)) {
       assert.deepEqual(answers.sort(), [false, true, true]);
 
       await assert.rejects(receive({ content: Buffer.from("other") }), IdentityCollision);
+      await assert.rejects(receive({ id: undefined }), TypeError);
       for (const change of [{ id: "" }, { id: "a\0" }, { tenantId: "\ud83d" }]) {
         await assert.rejects(receive(change), MalformedEvent);
       }

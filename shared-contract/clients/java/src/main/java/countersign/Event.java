@@ -3,6 +3,7 @@ package countersign;
 import java.time.Instant;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.function.Function;
 import tools.jackson.databind.JsonNode;
 
@@ -34,6 +35,7 @@ public record Event(
      * @throws InboxException.MalformedEvent if the body is not an event envelope
      */
     public static Event fromWebhook(byte[] body) {
+        Objects.requireNonNull(body, "expected the raw request body, not null");
         try {
             return fromEnvelope(body, null);
         } catch (RuntimeException error) {

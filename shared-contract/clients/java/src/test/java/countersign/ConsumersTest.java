@@ -194,7 +194,13 @@ class ConsumersTest {
         assertEquals("debezium-1", event.id());
         assertEquals("12345678901234567890.5", event.payload().get("total").decimalValue().toPlainString());
         assertFalse(event.toString().contains("total"));
+    }
+
+    @Test
+    void aWrongArgumentIsNotAMalformedEvent() {
         assertThrows(IllegalArgumentException.class, () -> KafkaEvents.from(record(Map.of(), "id", "e-1")));
+        assertThrows(NullPointerException.class, () -> KafkaEvents.from(null));
+        assertThrows(NullPointerException.class, () -> Event.fromWebhook(null));
     }
 
     @Test

@@ -11,6 +11,7 @@ mod commands;
 mod environment;
 mod files;
 mod interface;
+mod jwt;
 mod layout1;
 mod libraries;
 mod postgres;

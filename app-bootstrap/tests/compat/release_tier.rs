@@ -16,7 +16,11 @@ macro_rules! older_releases {
     };
 }
 
-older_releases!(release_acd9e2c = "acd9e2c", release_b0d819f4 = "b0d819f4");
+older_releases!(
+    release_acd9e2c = "acd9e2c",
+    release_b0d819f4 = "b0d819f4",
+    release_f728c0b8 = "f728c0b8"
+);
 
 /// One test per language, which runs every release's client suite with a function of `clients`.
 macro_rules! client_suites {

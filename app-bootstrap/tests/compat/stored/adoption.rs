@@ -8,9 +8,9 @@ use crate::service::{act, words};
 use std::path::Path;
 
 /// The suffixes of the planned topic, and of one that the released plan lacks.
-const ROWS: &str = ".rows";
+pub(super) const ROWS: &str = ".rows";
 const NEW: &str = ".new";
-const TABLES: &str = "
+pub(super) const TABLES: &str = "
     CREATE TABLE routed (id uuid PRIMARY KEY, aggregatetype text NOT NULL, aggregateid text NOT NULL, payload jsonb);
     CREATE TABLE polled (id bigserial PRIMARY KEY, aggregate text NOT NULL, body text NOT NULL, state text NOT NULL DEFAULT 'PENDING');
     CREATE VIEW polled_records AS
@@ -18,9 +18,9 @@ const TABLES: &str = "
            id AS sort_key, state AS status
       FROM polled;
     INSERT INTO polled (aggregate, body) VALUES ('polled', '1')";
-const QUEUE: &str =
+pub(super) const QUEUE: &str =
     "SELECT string_agg(state, ' ' ORDER BY number) FROM countersign.outbox_adopted_row";
-const DELIVERED: &str =
+pub(super) const DELIVERED: &str =
     "SELECT count(*)::text FROM countersign.outbox_status WHERE state = 'DELIVERY_RECORDED'";
 const REPORTS: [&str; 2] = ["adopt status", "cutover status"];
 
@@ -119,14 +119,14 @@ async fn resume(fixture: &Path) {
 }
 
 /// An insert for the scene's topic with this suffix.
-fn row(suffix: &str, key: &str, value: u32) -> String {
+pub(super) fn row(suffix: &str, key: &str, value: u32) -> String {
     format!(
         "INSERT INTO routed VALUES (gen_random_uuid(), current_database() || '{suffix}', '{key}', '{value}')"
     )
 }
 
 /// `KEY VALUE` of each record, in topic order within a key.
-async fn by_key(scene: &Scene, suffix: &str) -> Vec<String> {
+pub(super) async fn by_key(scene: &Scene, suffix: &str) -> Vec<String> {
     let mut records = records(scene, suffix).await;
     records.sort_by_key(|record| record.key.clone());
     let lines = records

@@ -6,6 +6,8 @@ mod adoption;
 mod cdc;
 mod consumers;
 mod erasure;
+mod identities;
+mod missed_rows;
 mod nats;
 mod reconciliation;
 mod snapshot;
@@ -22,6 +24,7 @@ async fn scenario(name: &str, record: impl AsyncFn(&Path), resume: impl AsyncFn(
     if let Some(release) = recording() {
         let scratch = tempfile::tempdir().unwrap();
         record(scratch.path()).await;
+        snapshot::replace_dump_with_patch(scratch.path(), &release.fixtures);
         crate::release::copy_directory(scratch.path(), &release.fixtures.join(name));
     }
     let fixtures = releases().into_iter().map(|it| it.fixtures.join(name));

@@ -4,7 +4,7 @@
 //! the servers gave it.
 
 use crate::postgres::{column, load, migrate_whole, produce};
-use crate::release::{copy_directory, read};
+use crate::release::{copy_directory, read, run};
 use crate::scene::{LIMIT, PARTITIONS, Scene, eventually};
 use application_core::history::ports::topic_reader::{ReadFrom, TopicReader as _, TopicRecord};
 use domain_core::topic::TopicIdentity;
@@ -15,8 +15,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 const BROKERS: &str = "localhost:9092";
+/// A release's only whole dump. Each scenario stores its differences from it in `dump.patch`.
+const BASE_DUMP: &str = "postgres/dump.sql";
 
 /// The content of `kafka.json`.
 #[derive(Serialize, Deserialize)]
@@ -82,11 +85,32 @@ pub(super) async fn save(scene: &Scene, suffixes: &[&str], output: &Path) {
     fs::write(output.join("kafka.json"), kafka + "\n").unwrap();
 }
 
+/// Reduces the dump that [`save`] wrote to its differences from the release's.
+pub(super) fn replace_dump_with_patch(output: &Path, release: &Path) {
+    let (base, dump) = (release.join(BASE_DUMP), output.join("dump.sql"));
+    assert!(base.exists(), "run `record::` before `stored::`");
+    let diff = Command::new("diff").args([&base, &dump]).output().unwrap();
+    fs::write(output.join("dump.patch"), diff.stdout).unwrap();
+    assert!(
+        rebuild_dump(output, release) == read(&dump),
+        "the patch does not rebuild the dump"
+    );
+    fs::remove_file(dump).unwrap();
+}
+
+fn rebuild_dump(fixture: &Path, release: &Path) -> String {
+    run(Command::new("patch")
+        .args(["--silent", "--normal", "--output=-"])
+        .args([release.join(BASE_DUMP), fixture.join("dump.patch")]))
+}
+
 /// Restores a fixture and migrates its database.
 pub(super) async fn restore(fixture: &Path) -> Scene {
     let scene = Scene::new().await;
     fs::remove_dir_all(scene.path().join("messaging")).unwrap();
     copy_directory(fixture, scene.path());
+    let dump = rebuild_dump(fixture, fixture.parent().unwrap());
+    fs::write(scene.path().join("dump.sql"), dump).unwrap();
     let kafka: Kafka = serde_json::from_str(&read(fixture.join("kafka.json"))).unwrap();
     let mut names = vec![
         (kafka.scene, scene.topic.clone()),

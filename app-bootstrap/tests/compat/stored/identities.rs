@@ -1,0 +1,97 @@
+//! An erasure that waits for approval, with the stored identity of the Entra ID user who requested it.
+
+use super::scenario;
+use super::snapshot::{restore, save};
+use crate::jwt::{SigningKey, server_url};
+use crate::postgres::{append, field, until};
+use crate::release::run;
+use crate::scene::{Scene, Serving};
+use serde_json::json;
+use std::path::Path;
+use std::process::Command;
+use std::time::UNIX_EPOCH;
+
+const PROFILE: &str = r#"[operators]
+listen = "127.0.0.1:0"
+issuer = "https://login.test/"
+keys = "jwks.json"
+roles-claim = "roles"
+
+[operators.roles.privacy]
+permissions = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"]
+
+[kafka]"#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stored_identity_prevents_self_approval() {
+    scenario("identities", record, resume).await;
+}
+
+async fn record(output: &Path) {
+    let scene = Scene::ready().await;
+    scene.edit("[kafka]", PROFILE);
+    append(&scene, "order-1").await;
+    let api = Api::start(&scene);
+    until(
+        &scene,
+        "SELECT count(*)::text FROM countersign.outbox_waiting",
+        "0",
+    )
+    .await;
+    run(&mut api
+        .command(
+            "ada",
+            "console",
+            &["events", "erase", "--aggregate", "order"],
+        )
+        .await);
+    assert_eq!(api.relay.stop().await, Some(0));
+    save(&scene, &[], output).await;
+}
+
+async fn resume(fixture: &Path) {
+    let scene = restore(fixture).await;
+    let api = Api::start(&scene);
+    let approve = [
+        "erasures",
+        "approve",
+        &field(&scene, "erasures list", "erasureId"),
+    ];
+    let refused = api.command("ada", "cli", &approve).await.output().unwrap();
+    assert_eq!(refused.status.code(), Some(10), "{refused:?}");
+    // Without the stored identity, nobody could approve from another client.
+    run(&mut api.command("grace", "cli", &approve).await);
+    assert_eq!(api.relay.stop().await, Some(0));
+}
+
+struct Api<'a> {
+    scene: &'a Scene,
+    key: SigningKey,
+    relay: Serving,
+}
+
+impl<'a> Api<'a> {
+    fn start(scene: &'a Scene) -> Self {
+        let key = SigningKey::generate();
+        std::fs::write(scene.path().join("jwks.json"), key.jwks().to_string()).unwrap();
+        Self {
+            scene,
+            key,
+            relay: scene.serve(),
+        }
+    }
+
+    /// A command whose token has another `sub` for each client.
+    async fn command(&self, person: &str, client: &str, arguments: &[&str]) -> Command {
+        let token = self.key.sign(&json!({
+            "iss": "https://login.test/", "aud": "countersign", "exp": UNIX_EPOCH.elapsed().unwrap().as_secs() + 3_600,
+            "sub": format!("{person}-{client}"), "oid": person, "tid": "shop", "azp": client, "roles": ["privacy"],
+        }));
+        let mut command = self.scene.command(arguments);
+        command
+            .args(["--reference", "INC-1", "--reason", "compatibility"])
+            .env("COUNTERSIGN_SERVER", server_url(&self.relay).await)
+            .env("COUNTERSIGN_TOKEN", token);
+        command
+    }
+}

@@ -57,7 +57,7 @@ func (o *Outbox) AppendManySQL(ctx context.Context, tx SQLTx, events ...Outgoing
 func (o *Outbox) appendMany(ctx context.Context, tx transaction, events []OutgoingEvent) ([]string, error) {
 	batch := make([]pgx.NamedArgs, len(events))
 	for index, event := range events {
-		batch[index] = o.arguments(event)
+		batch[index] = o.arguments(ctx, event)
 		findings := o.judge(batch[index], event.payload)
 		if len(findings) == 0 {
 			findings = unencodable(batch[index])

@@ -52,6 +52,7 @@ type Outbox struct {
 	recorder *RecordingOutbox // takes the place of the database if set
 	// By contract; 1 for a contract that is absent.
 	defaultVersions map[string]int
+	injectTrace     func(context.Context, map[string]string)
 }
 
 // Load reads the contracts of a folder: os.DirFS("messaging/contracts"), or one that is embedded.
@@ -85,6 +86,14 @@ func (o *Outbox) WithNewestVersion() *Outbox {
 	return &newest
 }
 
+// WithTraceContext returns an outbox that calls inject, with the append's context, for each event without a
+// [Traceparent]. The function sets the headers "traceparent" and "tracestate", as an OpenTelemetry propagator does.
+func (o *Outbox) WithTraceContext(inject func(ctx context.Context, headers map[string]string)) *Outbox {
+	traced := *o
+	traced.injectTrace = inject
+	return &traced
+}
+
 // Option sets optional event metadata.
 type Option func(pgx.NamedArgs)
 
@@ -112,10 +121,10 @@ func Traceparent(parent string) Option { return traceHeader("traceparent", paren
 // Tracestate sets the W3C Trace Context tracestate. A long one is truncated.
 func Tracestate(state string) Option { return traceHeader("tracestate", state) }
 
-// traceHeader drops a header that PostgreSQL might not accept as text. The database normalizes the others.
+// traceHeader empties a header that PostgreSQL might not accept as text. The database drops it, and normalizes the others.
 func traceHeader(name, value string) Option {
 	if strings.ContainsFunc(value, func(r rune) bool { return r != '\t' && (r < ' ' || r > '~') }) {
-		return func(arguments pgx.NamedArgs) { delete(arguments, name) }
+		value = ""
 	}
 	return say(name, value)
 }
@@ -149,7 +158,7 @@ func (o *Outbox) AppendSQL(
 func (o *Outbox) append(
 	ctx context.Context, tx transaction, contract, aggregateID string, sequence int64, payload any, options []Option,
 ) (string, error) {
-	event := o.arguments(NewEvent(contract, aggregateID, sequence, payload, options...))
+	event := o.arguments(ctx, NewEvent(contract, aggregateID, sequence, payload, options...))
 	findings := o.judge(event, payload)
 	switch {
 	case len(findings) > 0 && (o.recorder != nil || isDryRun(tx)):
@@ -176,7 +185,7 @@ func (o *Outbox) append(
 }
 
 // arguments returns an event's SQL arguments by name, except those that judge adds.
-func (o *Outbox) arguments(event OutgoingEvent) pgx.NamedArgs {
+func (o *Outbox) arguments(ctx context.Context, event OutgoingEvent) pgx.NamedArgs {
 	arguments := pgx.NamedArgs{
 		"contract": event.contract, "aggregate_id": event.aggregateID, "sequence": event.sequence, "event_index": 0,
 		"version": cmp.Or(o.defaultVersions[event.contract], 1),
@@ -186,6 +195,15 @@ func (o *Outbox) arguments(event OutgoingEvent) pgx.NamedArgs {
 	}
 	for _, option := range event.options {
 		option(arguments)
+	}
+	if o.injectTrace != nil && arguments["traceparent"] == nil {
+		headers := map[string]string{}
+		o.injectTrace(ctx, headers)
+		for _, name := range []string{"traceparent", "tracestate"} {
+			if headers[name] != "" && arguments[name] == nil {
+				traceHeader(name, headers[name])(arguments)
+			}
+		}
 	}
 	return arguments
 }

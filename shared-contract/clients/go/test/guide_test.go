@@ -106,10 +106,11 @@ func TestRecordsABatchOfTheNewestVersion(t *testing.T) {
 
 func TestGuideExamplesAreShortAndComeFromTheTests(t *testing.T) {
 	words := func(text string) string { return strings.Join(strings.Fields(text), " ") }
-	sources := words(string(must(os.ReadFile("guide_test.go"))) + string(must(os.ReadFile("consumers_test.go"))))
+	sources := words(string(must(os.ReadFile("guide_test.go"))) + string(must(os.ReadFile("consumers_test.go"))) +
+		string(must(os.ReadFile("metadata_test.go"))))
 	guide := string(must(os.ReadFile("../../../../docs/guides/go.md")))
 	examples := regexp.MustCompile("(?s)```go\n(.*?)\n```").FindAllStringSubmatch(guide, -1)
-	equal(t, len(examples), "9")
+	equal(t, len(examples), "10")
 	for _, example := range examples {
 		if strings.Count(example[1], "\n") >= 10 || !strings.Contains(sources, words(example[1])) {
 			t.Error(example[1])

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypedDict, Union
 from uuid import UUID
 
 from ._inbox import Event, IdentityCollision, Inbox, InboxError, MalformedEvent, TooOld
+from ._metadata import trace_context
 from ._misuse import TransactionWarning
 from ._schema import Schema
 from ._transactions import AsyncHandle, Handle, detail, run, run_async, sqlstate
@@ -59,7 +60,7 @@ class Options(TypedDict, total=False):
     occurred_at: datetime  # must be timezone-aware; defaults to now
     correlation_id: Id  # groups the events of one workflow; defaults to the event ID
     causation_id: Id
-    traceparent: str  # W3C Trace Context
+    traceparent: str  # W3C Trace Context; defaults to the active OpenTelemetry span
     tracestate: str
     tenant_id: Id
 
@@ -197,7 +198,7 @@ class Outbox:
             "SELECT countersign.append(%s, %s::text, %s, %s::bigint, %s::integer, %s::integer, %s::text,"
             " %s::timestamptz, %s::text, %s::text, %s, %s, %s::text, %s)",
             [contract, _text(aggregate_id), text, sequence, event_index, version, _text(event_id), occurred_at,
-             _text(correlation_id), _text(causation_id), _trace_header(traceparent), _trace_header(tracestate),
+             _text(correlation_id), _text(causation_id), *trace_context(traceparent, tracestate),
              _text(tenant_id), schema.sha256],
         )
 
@@ -205,12 +206,6 @@ class Outbox:
 def _text(value: Id | None) -> Id | None:
     """An id as a string, which asyncpg requires. The driver accepts or rejects any other type."""
     return str(value) if type(value) is int or isinstance(value, UUID) else value
-
-
-def _trace_header(value: object) -> str | None:
-    """Drops a trace header that the driver might not send. The database normalizes the others."""
-    text = value.decode("latin-1") if isinstance(value, bytes) else value  # as ASGI and Kafka clients give headers
-    return text if isinstance(text, str) and re.fullmatch(r"[\t -~]*", text) else None
 
 
 def _pydantic_json(value: Any) -> str | None:

@@ -100,6 +100,13 @@ class Framework(ExitStack):
     def wait(self, result: Any) -> Any:
         return self.loop.run_until_complete(result) if isawaitable(result) else result
 
+    def append_both_ways(self, outbox: Outbox, handle: Any, contract: str, **options: Any) -> None:
+        """Appends one event by itself and one in a batch."""
+        arguments = contract, "a", None, {"total": 1}
+        self.wait((outbox.append_async if self.is_async else outbox.append)(handle, *arguments, **options))
+        batch = [NewEvent(*arguments, **options)]
+        self.wait((outbox.append_many_async if self.is_async else outbox.append_many)(handle, batch))
+
     def close_later(self, close: Callable[[], Any]) -> None:
         self.callback(lambda: self.wait(close()))
 

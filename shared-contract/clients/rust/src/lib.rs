@@ -22,10 +22,10 @@
 //! # }
 //! ```
 //!
-//! With the feature `sqlite` the same call takes a transaction of a SQLite file that has an outbox.
+//! With the `sqlite` feature, `append` also accepts a transaction on a SQLite database that has an outbox.
 //!
-//! Invariant: after a refusal the transaction cannot commit, also when the caller ignores the error. What
-//! was written since a savepoint goes with that savepoint: keep a row and its event inside the same one.
+//! A rejected append aborts the transaction, even if the caller ignores the error. To continue after a rejection, put
+//! the business write and its append in one savepoint, and roll that back.
 #![forbid(unsafe_code)]
 
 mod contract;

@@ -2,14 +2,15 @@
 
 use crate::{Contract, Error, Event};
 use shared_contract::findings::Findings;
+use std::collections::HashMap;
 use std::fmt::Display;
 use std::time::SystemTime;
 use uuid::Uuid;
 
-/// Appends events, and keeps what is said of them beside their payload.
+/// Appends events with optional metadata.
 ///
-/// A plain one is enough. What belongs to a whole request can be said once, and what belongs to one event
-/// just before it: `outbox.causation_id(command).index(1).append(…)`.
+/// Each metadata method returns a copy, so set a request's metadata once, and an event's just before its
+/// append: `outbox.causation_id(command).index(1).append(…)`.
 #[derive(Debug, Clone, Default)]
 pub struct Outbox {
     event_id: Option<String>,
@@ -19,11 +20,12 @@ pub struct Outbox {
     causation_id: Option<String>,
     traceparent: Option<String>,
     tracestate: Option<String>,
+    inject_trace: Option<fn(&mut HashMap<String, String>)>,
     tenant_id: Option<String>,
 }
 
 impl Outbox {
-    /// An outbox that says nothing more than it must.
+    /// An outbox with default metadata.
     pub fn new() -> Self {
         Self::default()
     }
@@ -65,13 +67,20 @@ impl Outbox {
     ) -> NewEvent {
         let contract = E::contract();
         let id = self.event_id.clone();
+        let mut metadata = self.clone();
+        if let (None, Some(inject)) = (&self.traceparent, self.inject_trace) {
+            let mut headers = HashMap::new();
+            inject(&mut headers);
+            metadata.traceparent = headers.remove("traceparent");
+            metadata.tracestate = headers.remove("tracestate");
+        }
         NewEvent {
             id: id.unwrap_or_else(|| Uuid::now_v7().to_string()),
             contract,
             aggregate_id: aggregate_id.to_string(),
             sequence: sequence.into().0,
             payload: contract.payload(event),
-            metadata: self.clone(),
+            metadata,
         }
     }
 
@@ -100,7 +109,7 @@ impl Outbox {
         Ok(events.iter().map(|event| event.id.clone()).collect())
     }
 
-    /// The next event's id; a new UUIDv7 unless said.
+    /// The next event's id; a new UUIDv7 by default.
     #[must_use]
     pub fn event_id(&self, id: impl Display) -> Self {
         self.with(|outbox| outbox.event_id = Some(id.to_string()))
@@ -112,23 +121,23 @@ impl Outbox {
         self.with(|outbox| outbox.index = index)
     }
 
-    /// When it happened; the time of the append unless said. Takes the instants of `std`, `time` and
+    /// When it happened; the time of the append by default. Takes the instants of `std`, `time` and
     /// `chrono`.
     #[must_use]
     pub fn occurred_at(&self, instant: impl Into<SystemTime>) -> Self {
         self.with(|outbox| outbox.occurred_at = Some(instant.into()))
     }
 
-    /// Groups the events of one workflow; the event's own id unless said.
+    /// Groups the events of one workflow; the event's own id by default.
     #[must_use]
     pub fn correlation_id(&self, id: impl Display) -> Self {
-        self.with(|outbox| outbox.correlation_id = Some(id.to_string()))
+        self.with(|outbox| outbox.correlation_id = Some(request_id(id)))
     }
 
     /// What caused the event.
     #[must_use]
     pub fn causation_id(&self, id: impl Display) -> Self {
-        self.with(|outbox| outbox.causation_id = Some(id.to_string()))
+        self.with(|outbox| outbox.causation_id = Some(request_id(id)))
     }
 
     /// The W3C trace context that the event belongs to. An unusable header is dropped, and never fails the append.
@@ -139,6 +148,20 @@ impl Outbox {
             outbox.traceparent = Some(traceparent.to_string());
             outbox.tracestate = (!state.is_empty()).then_some(state);
         })
+    }
+
+    /// Calls `inject` for each event without an explicit [`Outbox::trace`]. It sets the headers `traceparent` and
+    /// `tracestate`, as an OpenTelemetry propagator does. For a batch, it runs in [`Outbox::event`].
+    ///
+    /// ```
+    /// use opentelemetry::propagation::TextMapPropagator as _;
+    /// use opentelemetry_sdk::propagation::TraceContextPropagator;
+    ///
+    /// let outbox = countersign::Outbox::new().trace_context(|headers| TraceContextPropagator::new().inject(headers));
+    /// ```
+    #[must_use]
+    pub fn trace_context(&self, inject: fn(&mut HashMap<String, String>)) -> Self {
+        self.with(|outbox| outbox.inject_trace = Some(inject))
     }
 
     /// The tenant, where there are tenants.
@@ -152,6 +175,11 @@ impl Outbox {
         say(&mut outbox);
         outbox
     }
+}
+
+/// Replaces NUL, which PostgreSQL cannot receive. The database then normalizes or rejects the id.
+fn request_id(id: impl Display) -> String {
+    id.to_string().replace('\0', "\u{fffd}")
 }
 
 /// An event for [`Outbox::append_many`]. [`Outbox::event`] creates one.
@@ -219,7 +247,7 @@ macro_rules! sequence_from {
 }
 sequence_from!(i16 i32 i64 u16 u32 u64 usize);
 
-/// One event on its way into the outbox; its payload satisfies the schema.
+/// A validated event, as a [`Writer`] receives it.
 #[derive(Debug, Clone, Copy)]
 pub struct Append<'a> {
     /// Its contract.
@@ -236,7 +264,7 @@ pub struct Append<'a> {
     pub schema_sha256: Option<&'a str>,
     /// Its place within the sequence.
     pub index: i32,
-    /// When it happened; now, if nothing is said.
+    /// When it happened; now by default.
     pub occurred_at: Option<SystemTime>,
     /// Groups the events of one workflow.
     pub correlation_id: Option<&'a str>,
@@ -250,7 +278,7 @@ pub struct Append<'a> {
     pub tenant_id: Option<&'a str>,
 }
 
-/// A transaction or connection of the caller's, of a database that has an outbox.
+/// The caller's transaction or connection, on a database that has an outbox.
 pub trait Writer: Send {
     /// Appends the event. After an error the transaction MUST be unable to commit.
     fn append(&mut self, append: &Append<'_>) -> impl Future<Output = Result<(), Error>> + Send;

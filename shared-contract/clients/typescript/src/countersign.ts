@@ -6,6 +6,7 @@
 
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
+import { traceContext } from "./metadata.js";
 import { Schema } from "./schema.js";
 import { type Call, diagnostics, type Handle, invoke, parameter, preventCommit, transactionOf } from "./transactions.js";
 
@@ -41,7 +42,7 @@ export interface Options {
   /** Groups the events of one workflow. Defaults to the event ID. */
   correlationId?: string;
   causationId?: string;
-  /** W3C Trace Context. */
+  /** W3C Trace Context. Defaults to the active OpenTelemetry span. */
   traceparent?: string;
   tracestate?: string;
   tenantId?: string;
@@ -192,15 +193,9 @@ export class Outbox {
     }
     return [
       contract, aggregateId, text, sequence, eventIndex, version, eventId, occurredAt, correlationId, causationId,
-      traceHeader(traceparent), traceHeader(tracestate), tenantId, schema.sha256,
+      ...traceContext(traceparent, tracestate), tenantId, schema.sha256,
     ];
   }
-}
-
-/** Drops a trace header that the driver might not send. The database normalizes the others. */
-function traceHeader(value: unknown): string | undefined {
-  const text = Buffer.isBuffer(value) ? value.toString("latin1") : value; // as Kafka clients give headers
-  return typeof text === "string" && !/[^\t -~]/.test(text) ? text : undefined;
 }
 
 /** An argument as a member of a batch. An unpaired surrogate is replaced, as a driver does in a parameter. */

@@ -5,4 +5,5 @@ mod autocommit;
 mod database;
 mod everything;
 mod golden;
+mod metadata;
 mod written;

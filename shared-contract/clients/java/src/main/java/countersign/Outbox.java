@@ -121,19 +121,14 @@ public final class Outbox {
         return say("causation_id", id);
     }
 
-    /** The W3C Trace Context header of this name. */
+    /** The W3C Trace Context header of this name. Defaults to the active OpenTelemetry span. */
     public Outbox traceparent(String parent) {
-        return say("traceparent", traceHeader(parent));
+        return say("traceparent", TraceContext.header(parent));
     }
 
     /** The W3C Trace Context header of this name. */
     public Outbox tracestate(String state) {
-        return say("tracestate", traceHeader(state));
-    }
-
-    /** Drops a trace header that the driver might alter or not send. The database normalizes the others. */
-    private static String traceHeader(String value) {
-        return value != null && value.chars().allMatch(c -> c == '\t' || c >= ' ' && c <= '~') ? value : null;
+        return say("tracestate", TraceContext.header(state));
     }
 
     /** The event's tenant. */
@@ -322,9 +317,10 @@ public final class Outbox {
         if (!findings.isEmpty()) {
             return new Call(REFUSE, String.join("\n", findings));
         }
+        var trace = TraceContext.of((String) said.get("traceparent"), (String) said.get("tracestate"));
         return new Call(APPEND, name, aggregateId, text, sequence, said.get("event_index"), versionOf(name),
                 said.get("event_id"), said.get("occurred_at"), said.get("correlation_id"), said.get("causation_id"),
-                said.get("traceparent"), said.get("tracestate"), said.get("tenant_id"), contract.sha256);
+                trace.parent(), trace.state(), said.get("tenant_id"), contract.sha256);
     }
 
     private static Map<String, Contract> read(Path folder) throws IOException {

@@ -1,0 +1,44 @@
+package test
+
+import (
+	"context"
+	"testing"
+
+	"countersign"
+
+	"go.opentelemetry.io/otel/propagation"
+)
+
+// stored appends one event by itself and one in a batch, and returns the distinct values of a SQL expression on them.
+func (d database) stored(
+	ctx context.Context, outbox *countersign.Outbox, expression string, options ...countersign.Option,
+) string {
+	tx := must(d.Begin())
+	defer tx.Rollback()
+	must(outbox.AppendSQL(ctx, tx, "shop.order.placed", "a", countersign.Unsequenced, Placed{1}, options...))
+	must(outbox.AppendManySQL(ctx, tx, placed("a", 1, options...)))
+	var values string
+	check(tx.QueryRow("SELECT string_agg(DISTINCT " + expression + ", '|') FROM countersign.outbox_event").Scan(&values))
+	return values
+}
+
+func TestTraceContextDefaultsToTheActiveSpan(t *testing.T) {
+	const (
+		active   = "00-11111111111111111111111111111111-2222222222222222-01"
+		explicit = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
+		trace    = "concat(traceparent, ' ', tracestate)"
+	)
+	d, outbox := withContract(t)
+	request := propagation.TraceContext{}.Extract(ctx, propagation.MapCarrier{"traceparent": active, "tracestate": "a=1"})
+	equal(t, d.stored(request, outbox, trace), " ")
+
+	outbox = outbox.WithTraceContext(func(ctx context.Context, headers map[string]string) {
+		propagation.TraceContext{}.Inject(ctx, propagation.MapCarrier(headers))
+	})
+	equal(t, d.stored(request, outbox, trace), active+" a=1")
+	equal(t, d.stored(request, outbox, trace, countersign.Tracestate("c=3")), active+" c=3")
+	equal(t, d.stored(request, outbox, trace, countersign.Traceparent(explicit)), explicit+" ")
+	equal(t, d.stored(request, outbox, trace, countersign.Traceparent("")), " ")
+	equal(t, d.stored(request, outbox, trace, countersign.Traceparent("\x00")), " ")
+	equal(t, d.stored(ctx, outbox, trace), " ")
+}

@@ -1,0 +1,39 @@
+/** Prepares the metadata that comes from the application's request. */
+
+/** The part of OpenTelemetry's `SpanContext` that the W3C headers carry. */
+interface SpanContext {
+  traceId: string;
+  spanId: string;
+  traceFlags: number;
+  traceState?: { serialize(): string };
+}
+
+interface OpenTelemetry {
+  context?: { active(): { getValue(key: symbol): { spanContext(): SpanContext } | undefined } };
+}
+
+// All 1.x copies of @opentelemetry/api in a process share their state through these symbols. Unlike an optional import,
+// they also work in a bundle, and where the package manager hides the application's dependencies from this package.
+const API = Symbol.for("opentelemetry.js.api.1");
+const SPAN = Symbol.for("OpenTelemetry Context Key SPAN");
+
+/** The W3C headers to send. Without a `traceparent`, the active OpenTelemetry span supplies the missing ones. */
+export function traceContext(traceparent: unknown, tracestate: unknown): [string | undefined, string | undefined] {
+  const [parent, state] = traceparent === undefined || traceparent === null ? activeSpan() : [traceparent];
+  return [traceHeader(parent), traceHeader(tracestate ?? state)];
+}
+
+function activeSpan(): [traceparent?: string, tracestate?: string] {
+  try {
+    const span = (globalThis as { [API]?: OpenTelemetry })[API]?.context?.active().getValue(SPAN)?.spanContext();
+    return span ? [`00-${span.traceId}-${span.spanId}-${span.traceFlags.toString(16).padStart(2, "0")}`, span.traceState?.serialize()] : [];
+  } catch {
+    return []; // tracing must not fail the business transaction
+  }
+}
+
+/** Drops a trace header that the driver might not send. The database normalizes the others. */
+function traceHeader(value: unknown): string | undefined {
+  const text = Buffer.isBuffer(value) ? value.toString("latin1") : value; // as Kafka clients give headers
+  return typeof text === "string" && !/[^\t -~]/.test(text) ? text : undefined;
+}

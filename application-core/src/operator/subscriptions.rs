@@ -7,7 +7,7 @@ use super::action::{Action, Requirements};
 use super::{Denial, Justification, Operators, Principal};
 use crate::operator::ports::{
     ActionContext, ActionOutcome, BulkStatus, HeldRecord, OperatorStore, PendingRetry, Refusal,
-    SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
+    RetryDetails, SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
 };
 use domain_core::identity::CommandId;
 use domain_core::permission::Permission;
@@ -40,6 +40,29 @@ impl Operators {
         match self.store.subscription_admin() {
             Some(admin) => Ok(admin.pending_retries(limit).await?),
             None => Ok(Vec::new()),
+        }
+    }
+
+    /// The details of stored records, by record id. A limited principal gets none.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    pub async fn retry_details(
+        &self,
+        who: &Principal,
+        records: &[HeldRecord],
+    ) -> Result<BTreeMap<String, RetryDetails>, Denial> {
+        may_read(who)?;
+        match self.store.subscription_admin() {
+            Some(admin) if !records.is_empty() && !who.is_limited() => {
+                let details = admin.retry_details(records).await?;
+                Ok(records
+                    .iter()
+                    .map(ToString::to_string)
+                    .zip(details)
+                    .collect())
+            }
+            _ => Ok(BTreeMap::new()),
         }
     }
 

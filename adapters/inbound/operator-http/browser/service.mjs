@@ -66,21 +66,27 @@ export function publishNumericTotals() {
   run("contracts", "publish");
 }
 
+/** Removes an event from the outbox, which leaves its record like one from another service. */
+export const forget = (event) => sql(url, `DELETE FROM countersign.outbox_event WHERE event_id = '${event}'`);
+
 /** Whether nothing waits to be sent. */
 export const allSent = () => sql(url, "SELECT NOT EXISTS (SELECT FROM countersign.outbox_waiting)") === "t";
 
-/** Starts a webhook receiver on loopback that rejects the events for which `rejects(envelope)` holds. */
-export async function receive(rejects) {
+/** Starts a webhook receiver on loopback that answers `status` to the events for which `rejects(envelope)` holds. */
+export async function receive(rejects, status = 422) {
   const receiver = createServer(async (request, response) => {
-    response.statusCode = rejects(await json(request)) ? 422 : 200;
-    response.end();
+    response.statusCode = rejects(await json(request)) ? status : 200;
+    response.end("private response");
   });
   await once(receiver.listen(0, "127.0.0.1"), "listening");
   return { url: `http://127.0.0.1:${receiver.address().port}/`, stop: () => receiver.close().closeAllConnections() };
 }
 
-/** Starts a relay, with a subscription `billing` if `webhook` is a URL. Returns the sign-in link and a function that stops it. */
-export async function start({ topic = "shop.events", webhook } = {}) {
+/**
+ * Starts a relay. If `webhook` is a URL, it has a subscription `billing` with the further `settings`. Returns the sign-in link
+ * and a function that stops it.
+ */
+export async function start({ topic = "shop.events", webhook, settings = "" } = {}) {
   sql(server, `CREATE DATABASE ${name}`);
   run("init", ".");
   const profile = join(folder, "countersign.toml");
@@ -97,6 +103,7 @@ destination = "shop-events"
 contracts = ["shop.order.placed"]
 url = "${webhook}"
 secret = "secret://file${secret}"
+${settings}
 `;
   }
   writeFileSync(profile, text);

@@ -1,7 +1,7 @@
 //! Records in backoff, and the failed attempts of a stored record.
 
 use crate::timestamp;
-use application_core::operator::ports::PendingRetry;
+use application_core::operator::ports::{PendingRetry, RetryDetails};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -26,6 +26,22 @@ pub struct RetryLine {
     pub attempts: u32,
     /// The time of the next attempt.
     pub retry_at: String,
+    /// Why it is retrying. Only the list of subscriptions has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<RecordDetails>,
+}
+
+/// A stored record's aggregate and failed attempts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct RecordDetails {
+    /// The aggregate's type, a space and its id, if the record names one.
+    pub aggregate: Option<String>,
+    /// Whether this database's outbox has the event.
+    pub in_outbox: bool,
+    /// The first and the latest 49 failed attempts, oldest first, without their excerpts.
+    pub failures: Vec<FailedAttempt>,
 }
 
 /// A stored record's failed attempts.
@@ -50,6 +66,25 @@ pub struct FailedAttempt {
     pub excerpt: Option<String>,
 }
 
+/// Leaves out the excerpt, which may quote the payload.
+impl std::fmt::Debug for FailedAttempt {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut attempt = out.debug_struct("FailedAttempt");
+        attempt.field("at", &self.at).field("status", &self.status);
+        attempt.finish_non_exhaustive()
+    }
+}
+
+impl From<RetryDetails> for RecordDetails {
+    fn from(details: RetryDetails) -> Self {
+        Self {
+            aggregate: details.aggregate,
+            in_outbox: details.in_outbox,
+            failures: FailedAttempts::from_stored(&details.failures).attempts,
+        }
+    }
+}
+
 impl From<PendingRetry> for RetryLine {
     fn from(retry: PendingRetry) -> Self {
         Self {
@@ -57,6 +92,7 @@ impl From<PendingRetry> for RetryLine {
             event_id: retry.event_id,
             attempts: retry.attempts,
             retry_at: timestamp::format(retry.retry_at),
+            details: None,
         }
     }
 }

@@ -179,7 +179,7 @@ pub struct SubscriptionDelivery {
     /// When the record was applied, stored, dead-lettered or skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
-    /// The failure, if it is held or dead-lettered.
+    /// The latest failure, if it is retrying, held or dead-lettered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// The stored record's id, for the inbox routes, while it is retrying, held or blocked.
@@ -191,6 +191,9 @@ pub struct SubscriptionDelivery {
     /// The time of the next attempt, while it is retrying.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_at: Option<String>,
+    /// The stored record's details. Only an event's timeline has them, and not for a limited principal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<crate::attempts::RecordDetails>,
 }
 
 /// An erasure that removed events.
@@ -338,6 +341,7 @@ impl From<&ConsumerOutcome> for SubscriptionDelivery {
             record: outcome.record.as_ref().map(ToString::to_string),
             attempts: outcome.attempts,
             retry_at: outcome.retry_at.map(timestamp::format),
+            details: None,
         }
     }
 }

@@ -302,7 +302,8 @@ AS $$
     SELECT e.position, h.consumer_id, h.effect_generation, 2,
            CASE WHEN h.released THEN 'RETRYING' WHEN h.trouble IS NOT NULL THEN 'HELD'
                 WHEN h.retry_at IS NOT NULL THEN 'RETRYING' ELSE 'BLOCKED' END,
-           h.stored_at, h.trouble || coalesce(': ' || h.reason, ''), h.topic, h.partition, h.record_offset, h.attempts,
+           h.stored_at, coalesce(h.trouble || coalesce(': ' || h.reason, ''), h.failures -> -1 ->> 'reason'),
+           h.topic, h.partition, h.record_offset, h.attempts,
            CASE WHEN h.trouble IS NULL THEN h.retry_at END
       FROM inbox_hold h JOIN event e ON e.event_id = h.event_id COLLATE "C"
      UNION ALL

@@ -27,6 +27,21 @@ BEGIN
     INSERT INTO outbox_audit (operator, act, subject, details) VALUES ('local:' || session_user, action, consumer, details);
 END $$;
 
+-- What an operator may see of a stored record without an audit: its aggregate, and its failed attempts without the response
+-- excerpts. The aggregate is null unless the record has an envelope or its event is in this outbox.
+CREATE OR REPLACE FUNCTION retry_details(consumer text, generation bigint, topic_name text, part integer, at bigint)
+    RETURNS TABLE (aggregate text, in_outbox boolean, failures jsonb)
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    SELECT (header #>> '{aggregate,type}') || ' ' || (header #>> '{aggregate,id}'), e.event_id IS NOT NULL,
+           to_jsonb(ARRAY(SELECT jsonb_array_elements(h.failures) - 'excerpt'))
+      FROM inbox_hold h
+      LEFT JOIN outbox_event e ON e.event_id = h.event_id COLLATE "C"
+     CROSS JOIN LATERAL (SELECT coalesce(record_header(h.record_value), head(e.envelope_bytes)::json) OFFSET 0) AS parsed (header)
+     WHERE (h.consumer_id, h.effect_generation, h.topic, h.partition, h.record_offset)
+         = (consumer, generation, topic_name, part, at)
+$$;
+
 -- Returns a stored record's failed attempts, provided that this transaction has audited the access.
 CREATE OR REPLACE FUNCTION failed_attempts(consumer text, generation bigint, topic_name text, part integer, at bigint)
     RETURNS jsonb LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT

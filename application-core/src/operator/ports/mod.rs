@@ -46,7 +46,8 @@ pub use refusal::Refusal;
 pub use store::RetentionStep;
 pub use store::{OperatorStore, Retention};
 pub use subscriptions::{
-    HoldSelection, PendingRetry, SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
+    HoldSelection, PendingRetry, RetryDetails, SubscriptionAction, SubscriptionAdmin,
+    SubscriptionStatus,
 };
 pub use transaction::{
     Applied, BulkItem, BulkProgress, BulkTransaction, CommandTransaction, ControlTransaction,

@@ -98,6 +98,18 @@ pub struct PendingRetry {
     pub retry_at: DatabaseInstant,
 }
 
+/// Why a stored record is retrying. It has nothing from the payload or from a response body.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RetryDetails {
+    /// The aggregate's type, a space and its id, if the record names one.
+    pub aggregate: Option<String>,
+    /// Whether this database's outbox has the event.
+    pub in_outbox: bool,
+    /// The failed attempts, oldest first, as objects with `at`, `status` and `reason`.
+    pub failures: Vec<Value>,
+}
+
 /// The operators' side of subscriptions. Each method is one transaction and MAY fail with any [`StoreError`].
 #[async_trait::async_trait]
 pub trait SubscriptionAdmin: Send + Sync {
@@ -114,6 +126,11 @@ pub trait SubscriptionAdmin: Send + Sync {
 
     /// Up to `limit` records in backoff, oldest first.
     async fn pending_retries(&self, limit: u32) -> Result<Vec<PendingRetry>, StoreError>;
+
+    /// The details of each record, in order. They are empty for a record that is not stored.
+    async fn retry_details(&self, records: &[HeldRecord]) -> Result<Vec<RetryDetails>, StoreError> {
+        Ok(vec![RetryDetails::default(); records.len()])
+    }
 
     /// The [filters](HoldSelection::filter) of those bulk decisions that are about held records, by id.
     async fn hold_filters(&self, bulks: &[&str]) -> Result<BTreeMap<String, Value>, StoreError>;

@@ -485,9 +485,13 @@ pub(crate) fn subscription(one: &SubscriptionLine) -> String {
     )];
     lines.extend(one.reason.clone());
     lines.extend(one.oldest_retries.iter().map(|retry| {
+        let latest = retry.details.as_ref().and_then(|one| one.failures.last());
+        let cause = latest.map(|failure| format!(" ({})", failure.reason.escape_debug()));
         format!(
-            "retrying {}, next attempt at {}",
-            retry.record, retry.retry_at
+            "retrying {}, next attempt at {}{}",
+            retry.record,
+            retry.retry_at,
+            cause.unwrap_or_default()
         )
     }));
     let losses = one.possible_loss.iter();

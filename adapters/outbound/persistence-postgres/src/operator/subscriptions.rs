@@ -12,7 +12,7 @@ use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::{Column as _, Row as _};
 use application_core::operator::ports::{
     ActionContext, ActionOutcome, ControlTransaction as _, HeldRecord, PendingRetry, Refusal,
-    SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
+    RetryDetails, SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
 };
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
@@ -52,6 +52,25 @@ impl SubscriptionAdmin for PostgresStore {
             let retries = retries(&mut tx, limit, limit).await?;
             tx.commit().await?;
             Ok(retries)
+        })
+        .await
+    }
+
+    async fn retry_details(&self, records: &[HeldRecord]) -> Result<Vec<RetryDetails>, StoreError> {
+        self.run(async |mut tx| {
+            let query = sqlx::query(include_str!("sql/retry_details.sql"))
+                .bind(Vec::from_iter(
+                    records.iter().map(|one| one.consumer.id.as_str()),
+                ))
+                .bind(Vec::from_iter(
+                    records.iter().map(|one| one.consumer.effect_generation),
+                ))
+                .bind(Vec::from_iter(records.iter().map(|one| one.topic.as_str())))
+                .bind(Vec::from_iter(records.iter().map(|one| one.partition)))
+                .bind(Vec::from_iter(records.iter().map(|one| one.offset)));
+            let rows = tx.all(query).await?;
+            tx.commit().await?;
+            rows.iter().map(retry_details).collect()
         })
         .await
     }
@@ -180,6 +199,16 @@ async fn retries(tx: &mut Tx, limit: u32, per_subscription: u32) -> Result<Vec<P
             retry_at: row.instant("retry_micros")?,
         })
     })
+}
+
+fn retry_details(row: &PgRow) -> Result<RetryDetails> {
+    let (aggregate, in_outbox, failures): (_, _, &str) = sqlx::FromRow::from_row(row)?;
+    let mut details = RetryDetails::default();
+    details.aggregate = aggregate;
+    details.in_outbox = in_outbox;
+    details.failures = serde_json::from_str(failures)
+        .map_err(|error| Fault::Refused(format!("stored JSON is invalid: {error}")))?;
+    Ok(details)
 }
 
 fn status(row: &PgRow, retries: &[PendingRetry]) -> Result<SubscriptionStatus> {

@@ -15,5 +15,15 @@ pub(crate) async fn subscriptions(
     State(api): State<Api>,
     Who(who): Who,
 ) -> Result<Json<SubscriptionList>, ApiError> {
-    Ok(Json(api.subscriptions(&who).await?.into()))
+    let statuses = api.subscriptions(&who).await?;
+    let retries = statuses.iter().flat_map(|one| &one.oldest_retries);
+    let records: Vec<_> = retries.map(|retry| retry.record.clone()).collect();
+    let mut details = api.retry_details(&who, &records).await?;
+    let mut list = SubscriptionList::from(statuses);
+    for subscription in &mut list.subscriptions {
+        for retry in &mut subscription.oldest_retries {
+            retry.details = details.remove(&retry.record).map(Into::into);
+        }
+    }
+    Ok(Json(list))
 }

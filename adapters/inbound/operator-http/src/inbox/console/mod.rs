@@ -4,3 +4,4 @@ pub(crate) mod record_actions;
 pub(crate) mod records;
 pub(crate) mod replay_actions;
 pub(crate) mod replays;
+pub(crate) mod retries;

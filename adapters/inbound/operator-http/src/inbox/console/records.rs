@@ -1,5 +1,6 @@
 //! Subscriptions, held records, and actions on those records.
 
+use super::retries::{self, RETRY_NOW};
 use crate::console::action::{about_all_records, about_record, about_selected_records};
 use crate::console::context::{Context, Form, Params, segment, url};
 use crate::console::form::{buttons, handle};
@@ -14,8 +15,6 @@ use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
 
-const RETRY_NOW: &str = "/console/actions/retry_now";
-
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
     let held: HeldRecords = context.get("/inbox").await?;
     let list: SubscriptionList = context.get("/subscriptions").await?;
@@ -28,6 +27,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
         @if list.subscriptions.is_empty() { p.empty { "No subscription has run yet." } }
         @else { (table("Subscriptions", &head, &html! { @for one in &list.subscriptions { (subscription(one)) } })) }
         (command("countersign subscriptions list"))
+        (retries::section(&list.subscriptions))
         h2 #held { "Held records" }
         (held_records(&context, &params, &held.records))
         (command("countersign inbox list"))
@@ -54,10 +54,6 @@ fn subscription(one: &SubscriptionLine) -> Markup {
             td.line.wrap {
                 @if let Some(reason) = &one.reason { p { (reason) } }
                 @if let Some(loss) = &one.possible_loss { p { "Topic replaced: " (loss) } }
-                @for retry in &one.oldest_retries {
-                    p.fine { code { (retry.record) } " next attempt " (timestamp(&retry.retry_at)) " "
-                        a href=(url(RETRY_NOW, &[("name", &one.name), ("record", &retry.record)])) { "Retry now" } }
-                }
                 @if one.retrying > 0 { p { a href=(url(RETRY_NOW, &[("name", &one.name)])) { "Retry all now" } } }
                 (runbooks::link(runbook))
             }

@@ -65,7 +65,13 @@ pub(crate) async fn story(
     let approvals = api.approvals(&who, &history.decisions).await?;
     let approvals: Vec<_> = approvals.into_iter().map(Into::into).collect();
     let outcomes = api.consumer_outcomes(&who, &[story.position]).await?;
-    let timeline = EventTimeline::new(&event_id, story, history, &approvals, &outcomes);
+    let records = Vec::from_iter(outcomes.iter().filter_map(|one| one.record.clone()));
+    let mut details = api.retry_details(&who, &records).await?;
+    let mut timeline = EventTimeline::new(&event_id, story, history, &approvals, &outcomes);
+    for delivery in &mut timeline.extra.subscriptions {
+        let found = delivery.record.as_ref().and_then(|id| details.remove(id));
+        delivery.details = found.map(Into::into);
+    }
     Ok(Json(timeline))
 }
 

@@ -10,6 +10,7 @@ use crate::console::page::{ErrorPage, at_least, badge, command, page, prose, qua
 use crate::console::runbooks;
 use crate::console::table::{aggregate_link, table};
 use crate::history::console::search::{consumer, outcome};
+use crate::inbox::console::retries::{attempts, retry_link};
 use axum::extract::Path;
 use axum::response::Response;
 use library_operator_api::event_actions::EventActions;
@@ -126,12 +127,17 @@ fn subscriptions(deliveries: &[SubscriptionDelivery]) -> Markup {
                 "NOT_RECORDED" => "Not consumed yet, filtered out, or no longer remembered by the inbox. ",
                 _ => {}
             }
-            @if let Some(reason) = &one.reason { (reason) " " }
+            @if let Some(reason) = &one.reason { p { (reason) } }
             @if let Some(at) = &one.retry_at {
                 (quantity(&one.attempts.to_string(), "failed attempts")) "; the next is at " (timestamp(at))
+                @if let Some(record) = &one.record { " " (retry_link(&one.consumer, record)) }
             } @else if let Some(at) = &one.at { (timestamp(at)) }
             @if let Some(record) = one.record.as_ref().filter(|_| one.state == "HELD") {
                 " " a href={ "/console/inbox/" (segment(record)) } { "Retry or skip the record" }
+            }
+            @if let Some(details) = one.details.as_ref().filter(|details| !details.failures.is_empty()) {
+                p.fine { "Failed attempts (UTC)" }
+                (attempts(&details.failures))
             }
         }
     } } };

@@ -1,7 +1,93 @@
-//! The top-level help, which groups the commands by task. clap has no headings for subcommands.
+//! The layout of the help: its width, examples, and headings for commands and options.
 
-use clap::Command;
-use std::fmt::Write as _;
+use clap::{Arg, Command};
+
+/// Help wraps at the terminal's width, up to this many columns.
+const WIDTH: usize = 100;
+
+/// Examples by command. Their lines fit 80 columns, because a wrapped line could not be pasted.
+const EXAMPLES: [(&str, &str); 12] = [
+    ("init", "countersign init\ncountersign init services/orders"),
+    ("dev", "countersign dev\ncountersign dev --port 8080"),
+    (
+        "serve",
+        "countersign serve --profile /etc/countersign/countersign.toml --json",
+    ),
+    (
+        "status",
+        "countersign status\ncountersign status --server https://countersign.internal",
+    ),
+    (
+        "migrate",
+        "countersign migrate --database secret://env/OWNER_URL",
+    ),
+    (
+        "contracts add",
+        r"countersign contracts add --name shop.order.paid --to shop-events \
+  --aggregate order --sample paid.json",
+    ),
+    (
+        "contracts publish",
+        "countersign contracts publish\ncountersign contracts publish --offline",
+    ),
+    (
+        "events list",
+        "countersign events list --state HOLD --destination shop-events",
+    ),
+    ("events show", "countersign events show EVENT_ID"),
+    (
+        "events requeue",
+        r"countersign events requeue EVENT_ID --reference INC-7 --reason 'limit raised'
+countersign events requeue --all --failure RECORD_TOO_LARGE --canary 10 \
+  --reference INC-7 --reason 'limit raised'",
+    ),
+    (
+        "events skip",
+        r"countersign events skip EVENT_ID --reference INC-7 --approval CHG-12 \
+  --reason 'test order'",
+    ),
+    (
+        "inbox retry",
+        r"countersign inbox retry --all --subscription billing --reference INC-7 \
+  --reason 'receiver fixed'",
+    ),
+];
+
+/// A command with this many options of its own lists them under [`HEADINGS`].
+const MANY_OPTIONS: usize = 7;
+
+/// The start of a command's name, a heading and its options. The first match wins. Going by name also covers the
+/// commands that are built from descriptors.
+const HEADINGS: [(&str, &str, &str); 11] = [
+    (
+        "bundle provision",
+        "Connection",
+        "server credentials nkey user password-file tls-ca tls-cert tls-key tls-first domain",
+    ),
+    ("replay count", "Pacing", "rate"),
+    ("contracts add", "Schema", "sample schema no-schema open"),
+    ("contracts add", "Contract", "name version to aggregate"),
+    (
+        "adopt plan",
+        "Connector",
+        "connector set ignore rename-column",
+    ),
+    ("adopt plan", "Polled table", "view id-column quiet-seconds"),
+    (
+        "adopt plan",
+        "Kafka",
+        "brokers topic without-topic partitioner",
+    ),
+    ("audit list", "Filters", "subject operator action reference"),
+    ("", "Audit", "reference reason reason-code approval key"),
+    ("", "Bulk action", "all canary rate no-input"),
+    (
+        "",
+        "Filters",
+        "state failure contract payload-version destination subscription topic partition tenant aggregate \
+         event report before since until from to",
+    ),
+];
 
 /// A command that is missing here is listed under the last heading.
 const GROUPS: [(&str, &str); 7] = [
@@ -32,7 +118,33 @@ Options:
 
 Run `countersign COMMAND --help` for a command's options and exit codes.";
 
-/// Replaces the flat list of commands in the help of `root`.
+/// Adds the examples and the option headings to a command and its subcommands.
+fn annotate(mut command: Command, parents: &str) -> Command {
+    let path = format!("{parents}{}", command.get_name());
+    if let Some((_, examples)) = EXAMPLES.iter().find(|(name, _)| *name == path) {
+        let rest = command.get_after_help().cloned().unwrap_or_default();
+        let text = format!("Examples:\n  {}\n\n{rest}", examples.replace('\n', "\n  "));
+        command = command.after_help(text.trim_end().to_owned());
+    }
+    // clap would spell out all six filters, on a line that it does not wrap.
+    if path == "events republish" {
+        command = command.override_usage(
+            "countersign events republish [OPTIONS] --reference <ID> --reason <TEXT> <FILTERS>",
+        );
+    }
+    if command.get_arguments().filter_map(Arg::get_long).count() >= MANY_OPTIONS {
+        command = command.mut_args(|option| {
+            let found = HEADINGS.iter().find(|(start, _, names)| {
+                path.starts_with(start)
+                    && names.split(' ').any(|name| option.get_long() == Some(name))
+            });
+            option.help_heading(found.map(|(_, heading, _)| *heading))
+        });
+    }
+    command.mut_subcommands(|child| annotate(child, &format!("{path} ")))
+}
+
+/// Lays out every help page, and groups the commands of `root` by task. clap has no headings for subcommands.
 pub(super) fn grouped(root: Command) -> Command {
     let place = |command: &Command| {
         let mut groups = GROUPS.iter().enumerate();
@@ -45,16 +157,24 @@ pub(super) fn grouped(root: Command) -> Command {
     let mut commands: Vec<_> = root.get_subcommands().collect();
     commands.retain(|command| !command.is_hide_set());
     commands.sort_by_key(|command| place(command));
-    let width = commands.iter().map(|one| one.get_name().len()).max();
-    let (width, mut text) = (width.unwrap_or(0), String::new());
+    // clap aligns and wraps the whole list, and the headings are inserted afterwards.
+    let ordered = commands
+        .iter()
+        .enumerate()
+        .map(|(order, &one)| one.clone().display_order(order));
+    let mut list = Command::new("")
+        .subcommands(ordered)
+        .disable_help_subcommand(true)
+        .max_term_width(WIDTH)
+        .help_template("{subcommands}");
+    let mut text = format!("\n{}", list.render_help());
     for group in commands.chunk_by(|one, next| place(one).0 == place(next).0) {
-        // Writing to a string cannot fail.
-        let _ = writeln!(text, "\n{}:", GROUPS[place(group[0]).0].0);
-        for command in group {
-            let about = command.get_about().cloned().unwrap_or_default();
-            let _ = writeln!(text, "  {:width$}  {about}", command.get_name());
-        }
+        let first = format!("\n  {}", group[0].get_name());
+        let heading = GROUPS[place(group[0]).0].0;
+        text = text.replacen(&first, &format!("\n\n{heading}:{first}"), 1);
     }
     root.after_help(text.trim().to_owned())
         .help_template(TEMPLATE)
+        .max_term_width(WIDTH)
+        .mut_subcommands(|command| annotate(command, ""))
 }

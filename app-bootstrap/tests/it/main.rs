@@ -6,6 +6,7 @@
 mod commands;
 mod debezium;
 mod health;
+mod help;
 mod history;
 mod inbox;
 mod journal;

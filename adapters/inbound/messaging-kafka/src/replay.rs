@@ -150,7 +150,7 @@ impl Session for KafkaSession<'_> {
     }
 
     fn stall_reasons(&self) -> Vec<String> {
-        self.status.reasons()
+        self.status.stall_reasons()
     }
 
     async fn committed(&self, partitions: Vec<i32>) -> Result<BTreeMap<i32, i64>, String> {

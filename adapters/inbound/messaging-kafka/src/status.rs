@@ -84,7 +84,7 @@ impl ConsumerStatus {
     }
 
     /// Why the consumer is stalled; empty if it is healthy.
-    pub fn reasons(&self) -> Vec<String> {
+    pub fn stall_reasons(&self) -> Vec<String> {
         let state = self.state();
         let mut stalled = BTreeMap::<&String, Vec<String>>::new();
         for (partition, reason) in &state.partitions {
@@ -98,7 +98,7 @@ impl ConsumerStatus {
         }
         let waiting = stalled.into_iter().map(|(reason, partitions)| {
             format!(
-                "the offset stands still on partition {}: {reason}",
+                "consumption is stalled on partition {}: {reason}",
                 partitions.join(", ")
             )
         });
@@ -135,7 +135,7 @@ impl ConsumerStatus {
 
     /// Records a partition's next offset. The time of a stall with a known reason does not count as waiting.
     pub(crate) fn measured(&self, partition: i32, next: i64, has_work: bool) {
-        let (is_explained, mut state) = (!self.reasons().is_empty(), self.state());
+        let (is_explained, mut state) = (!self.stall_reasons().is_empty(), self.state());
         let known = state.waiting.remove(&partition);
         if has_work && !is_explained && state.partitions.contains_key(&partition) {
             let unchanged = known.filter(|(offset, _)| *offset == next);
@@ -353,7 +353,7 @@ mod tests {
                 0,
                 &Trouble::new(TroubleClass::HandlerFailed, "503"),
             ));
-            assert_eq!(status.reasons().len(), reasons);
+            assert_eq!(status.stall_reasons().len(), reasons);
         }
     }
 
@@ -363,8 +363,8 @@ mod tests {
         let status = ConsumerStatus::default();
         status.assigned(3);
         status.fetch_failed(3, "a broker closed the connection".to_owned());
-        assert_eq!(status.reasons().len(), 1);
+        assert_eq!(status.stall_reasons().len(), 1);
         status.observe(Observation::Passed(3));
-        assert!(status.reasons().is_empty());
+        assert!(status.stall_reasons().is_empty());
     }
 }

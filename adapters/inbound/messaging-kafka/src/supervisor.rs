@@ -209,7 +209,7 @@ impl Member {
                 }
                 self.read_peers(session).await.map_err(|error| {
                     let cause = chain(&error);
-                    format!("the offset stands still until the other replicas' contracts can be read: {cause}")
+                    format!("consumption is stalled until the other replicas' contracts can be read: {cause}")
                 })
             };
             match tokio::join!(inspector.identify(), read_peers) {
@@ -291,7 +291,10 @@ impl Member {
     async fn measure(&self, session: &Session, inspector: &Inspector) -> MemberReport {
         let mut owned = self.status.partitions();
         // A deleted topic has no partitions to own, and its last reports would go on showing no lag.
-        if owned.is_empty() && !self.status.reasons().is_empty() && inspector.is_missing().await {
+        if owned.is_empty()
+            && !self.status.stall_reasons().is_empty()
+            && inspector.is_missing().await
+        {
             owned = lock(&session.state).partitions.keys().copied().collect();
         }
         // Offsets count only if the topic is still the same after they were read.
@@ -323,7 +326,7 @@ impl Member {
             revision: session.stamp.revision,
             reason: self
                 .status
-                .reasons()
+                .stall_reasons()
                 .into_iter()
                 .next()
                 .or(wait)

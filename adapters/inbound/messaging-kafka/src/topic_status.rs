@@ -136,7 +136,7 @@ impl ConsumerStatus {
     fn describe_truncation(&self, partitions: &BTreeSet<i32>) -> String {
         let partitions: Vec<_> = partitions.iter().map(i32::to_string).collect();
         format!(
-            "the offset stands still on partition {}: the log no longer contains the next offset; `countersign subscriptions reset {}` \
+            "consumption is stalled on partition {}: the log no longer contains the next offset; `countersign subscriptions reset {}` \
              accepts the loss and resumes at the start of the log",
             partitions.join(", "),
             self.log.subscription

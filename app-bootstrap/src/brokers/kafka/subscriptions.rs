@@ -108,7 +108,7 @@ async fn monitor(
         let found = states.iter().flat_map(|(name, state)| {
             let state = state.lock().unwrap_or_else(PoisonError::into_inner);
             let reasons = match &*state {
-                Ok(status) => status.reasons(),
+                Ok(status) => status.stall_reasons(),
                 Err(reason) => vec![reason.clone()],
             };
             let waits =

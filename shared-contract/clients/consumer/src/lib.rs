@@ -26,10 +26,10 @@
 //! # }
 //! ```
 //!
-//! The transaction that a handler gets has the event's inbox row in it; whoever gives it back has both committed,
-//! and only then the offset passes. What the handler appends to the outbox is part of it too. After an error nothing
-//! of it is there, and the event is tried again a few times; then it goes to the dead-letter topic, or is held with
-//! the later events of its key until an operator decides.
+//! The handler's transaction already contains the event's inbox row. When the handler returns the transaction, the
+//! consumer commits it, including any events that the handler appended, and then commits the Kafka offset. An error
+//! rolls the transaction back. After five failed attempts, the event goes to the dead-letter topic if there is one.
+//! Otherwise it is held, with the later events of its key, until an operator retries or skips it.
 //!
 //! A managed cluster needs a login, and dead letters can have their own:
 //!
@@ -53,8 +53,8 @@
 //! # }
 //! ```
 //!
-//! Invariant: an effect is committed once for each event and consumer, whatever comes twice. An effect outside of
-//! the transaction is not part of that.
+//! Each consumer commits an event's effect once, however often the event is delivered. Effects outside the
+//! transaction, such as HTTP calls, can repeat.
 #![forbid(unsafe_code)]
 
 mod deprecated;

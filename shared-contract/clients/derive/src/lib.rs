@@ -1,7 +1,7 @@
 //! `#[derive(Event)]`: a type that can be appended to the outbox, with its contract compiled in.
 //!
-//! Invariant: a type whose contract is missing, or says something else than the type, does not compile.
-//! The contract lies in `messaging/contracts`, in the crate's folder or one above it.
+//! The macro reads the contract from `messaging/contracts`, in the crate's directory or a parent of it. Compilation
+//! fails if the contract is missing or disagrees with the type.
 #![forbid(unsafe_code)]
 
 mod attribute;

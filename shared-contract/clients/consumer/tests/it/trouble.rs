@@ -209,6 +209,8 @@ async fn lost_offsets_are_an_incident() {
     deleted.unwrap();
     let second = scene.consume(scene.configuration());
     second.says("stands still").await;
+    let reason = second.standing.stall_reasons().remove(0);
+    assert!(reason.starts_with("consumption is stalled"), "{reason}");
     let incidents = second.standing.topic_incidents();
     let codes: Vec<_> = incidents.iter().map(|incident| incident.code).collect();
     assert_eq!(codes, ["LOG_TRUNCATED"]);

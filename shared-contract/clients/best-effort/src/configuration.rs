@@ -37,6 +37,9 @@ pub struct Destination {
     pub key: KeySource,
     /// Whether events name a tenant; optional by default.
     pub tenants: TenantMode,
+    /// Whether an invalid correlation or causation id is normalized, as with the profile's `request-ids = "normalize"`.
+    /// By default it is rejected.
+    pub normalize_request_ids: bool,
     /// The largest record, which the topic's `max.message.bytes` must allow.
     pub record_bytes: u32,
     /// The lowest acceptable `min.insync.replicas` of the topic; 1 by default.
@@ -52,6 +55,7 @@ pub(crate) struct Route {
     pub(crate) schema_identity: Option<String>,
     pub(crate) format: EventFormat,
     pub(crate) tenants: TenantMode,
+    pub(crate) normalize_request_ids: bool,
 }
 
 impl Destination {
@@ -63,6 +67,7 @@ impl Destination {
             format: Format::default(),
             key: KeySource::default(),
             tenants: TenantMode::Optional,
+            normalize_request_ids: false,
             record_bytes: TopicBinding::MESSAGE_BYTES,
             minimum_in_sync_replicas: 1,
         }
@@ -106,6 +111,7 @@ impl Configuration {
                         contract: format,
                     },
                     tenants: destination.tenants,
+                    normalize_request_ids: destination.normalize_request_ids,
                     schema_identity: shared_contract::schema::identity(&contract.schema),
                     contract,
                 }),

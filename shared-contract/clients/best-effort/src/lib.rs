@@ -164,6 +164,8 @@ impl BestEffort {
             ));
         }
         let aggregate_id = AggregateId::parse(aggregate_id.to_string()).map_err(invalid)?;
+        let normalized = route.normalize_request_ids.then(|| metadata.normalized());
+        let metadata = normalized.as_ref().unwrap_or(metadata);
         metadata.check(route.tenants).map_err(invalid)?;
 
         let event_id = metadata

@@ -1,5 +1,6 @@
 //! The optional fields of an event.
 
+use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{CausationId, CorrelationId, EventId, TenantId, TenantMode};
 
 /// The optional fields of an event. They have the same limits as in the outbox.
@@ -20,6 +21,15 @@ pub struct Metadata {
 }
 
 impl Metadata {
+    /// A copy whose correlation and causation ids are valid.
+    pub(crate) fn normalized(&self) -> Self {
+        Self {
+            correlation_id: self.correlation_id.as_deref().map(normalize_request_id),
+            causation_id: self.causation_id.as_deref().map(normalize_request_id),
+            ..self.clone()
+        }
+    }
+
     /// Names every invalid field, but not its value.
     pub(crate) fn check(&self, tenants: TenantMode) -> Result<(), String> {
         let ids = [
@@ -44,4 +54,20 @@ impl Metadata {
             Err(problems.join("; "))
         }
     }
+}
+
+/// The id that an append would store; `golden/request-ids.json` keeps the two equal.
+fn normalize_request_id(id: &str) -> String {
+    if CorrelationId::parse(id).is_ok() {
+        return id.to_owned();
+    }
+    let allowed = |c: char| c.is_ascii_alphanumeric() || "._:-".contains(c);
+    let start = id
+        .chars()
+        .take(64)
+        .skip_while(|c| !c.is_ascii_alphanumeric());
+    let prefix: String = start.map(|c| if allowed(c) { c } else { '_' }).collect();
+    let separator = if prefix.is_empty() { "" } else { "-" };
+    let hash = Sha256Digest::of(id.replace('\0', "\u{fffd}").as_bytes()).to_hex();
+    format!("{prefix}{separator}{hash:.16}")
 }

@@ -79,13 +79,17 @@ async fn create(destination: &Destination, publisher: &BestEffort) {
 }
 
 fn first_record(topic: &str) -> OwnedMessage {
+    records(topic).next().unwrap()
+}
+
+fn records(topic: &str) -> impl Iterator<Item = OwnedMessage> {
     let consumer: BaseConsumer = client().set("group.id", topic).create().unwrap();
     let mut partitions = TopicPartitionList::new();
     partitions
         .add_partition_offset(topic, 0, Offset::Beginning)
         .unwrap();
     consumer.assign(&partitions).unwrap();
-    consumer.poll(PATIENCE).unwrap().unwrap().detach()
+    std::iter::repeat_with(move || consumer.poll(PATIENCE).unwrap().unwrap().detach())
 }
 
 fn count(publisher: &BestEffort, outcome: &str) -> u64 {
@@ -216,4 +220,32 @@ async fn misuse_is_an_error_and_sends_nothing() {
         assert!(!message.contains("secret"), "{message}");
     }
     assert_eq!(Outcome::NAMES.map(|name| count(&publisher, name)), [0; 4]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn normalizes_request_ids_as_an_append_does() {
+    let mut destination = destination();
+    destination.normalize_request_ids = true;
+    let publisher = start(&destination).await;
+    create(&destination, &publisher).await;
+    let mut records = records(&destination.topic);
+    let cases = include_str!("../../../../golden/request-ids.json");
+    for case in serde_json::from_str::<Vec<serde_json::Value>>(cases).unwrap() {
+        let id = case["given"].as_str().map(str::to_owned);
+        let metadata = Metadata {
+            correlation_id: id.clone(),
+            causation_id: id,
+            ..Metadata::default()
+        };
+        publisher
+            .publish_with("v-1", &viewed("/"), &metadata)
+            .await
+            .unwrap();
+        let record = records.next().unwrap();
+        let sent: serde_json::Value = serde_json::from_slice(record.payload().unwrap()).unwrap();
+        assert_eq!(
+            [&sent["correlationId"], &sent["causationId"]],
+            [&case["stored"]; 2]
+        );
+    }
 }

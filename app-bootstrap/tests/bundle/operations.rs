@@ -1,5 +1,6 @@
 //! `countersign operation` and `serve` with a profile that has only NATS.
 
+mod connections;
 mod server;
 
 use crate::plant::Plant;
@@ -463,114 +464,6 @@ fn serve_starts_quietly_explains_invalid_results_and_exports_metrics() {
 }
 
 #[test]
-fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_dead() {
-    let (site, [port]) = (Site::new(&[]), testkit::ports::reserve());
-    site.provision();
-    let write = |name: &str, text: &str| {
-        let file = site.plant.folder().with_file_name(name);
-        std::fs::write(&file, text).unwrap();
-        file.display().to_string()
-    };
-    let (runtime, name) = (
-        tokio::runtime::Runtime::new().unwrap(),
-        testkit::unique_name("executor"),
-    );
-    let admin = testkit::postgres::url(&testkit::postgres::server(), &name);
-    let execute = |sql: String| runtime.block_on(testkit::postgres::execute(&admin, &sql));
-    let url = |password: &str| {
-        format!(
-            "postgres://{name}:{password}@{}",
-            admin.split_once('@').unwrap().1
-        )
-    };
-    runtime.block_on(testkit::postgres::create_migrated(&name));
-    execute(format!(
-        "CREATE ROLE {name} LOGIN PASSWORD 'first' IN ROLE countersign_executor"
-    ));
-    let database = write("database", &url("first"));
-    let configure = |server: &Nats, login: &str| {
-        let text = format!(
-            "environment = 'development'\nmetrics.listen = '127.0.0.1:{port}'\n[nats]\nbundle = 'plant'\n\
-             servers = ['{}']\ngroups.day.peers = ['ada', 'bob', 'cyd']\ndatabase = 'secret://file{database}'\n{login}",
-            server.url()
-        );
-        write("countersign.toml", &text);
-    };
-    let becomes_ready = |is_ready: bool| {
-        until("the readiness changes", || {
-            get(port, "/livez")?;
-            (get(port, "/readyz").is_some() == is_ready).then_some(())
-        })
-    };
-
-    let key = nkeys::KeyPair::new_user();
-    let users = json!([{"user": "ops", "password": "current"}, {"nkey": key.public_key()}]);
-    let [first, second] = [(); 2]
-        .map(|()| Nats::configured(VERSIONS[1], &format!("authorization {{ users: {users} }}")));
-    for server in [&first, &second] {
-        let url = server.url().replace("//", "//ops:current@");
-        let arguments = [
-            "provision",
-            "plant",
-            "--apply",
-            "--value=peer=ada",
-            "--server",
-            &url,
-        ];
-        assert_eq!(bundle(&site.plant, &arguments).code, Some(0));
-    }
-    let password = write("password", "revoked");
-    configure(
-        &first,
-        &format!("user = 'ops'\npassword = 'secret://file{password}'"),
-    );
-    let log = std::fs::File::create(site.plant.folder().with_file_name("log")).unwrap();
-    let mut serve = site.command(&["serve"]);
-    serve
-        .env("COUNTERSIGN_TEST_MAX_INTERVAL_MS", "300")
-        .env_remove("RUST_LOG");
-    let _serve = Serve(serve.stderr(log).spawn().unwrap());
-    becomes_ready(false);
-    write("password", "current");
-    becomes_ready(true);
-
-    drop(first);
-    becomes_ready(false);
-    write("user.nk", &nkeys::KeyPair::new_user().seed().unwrap());
-    configure(&second, "nkey-file = 'user.nk'");
-    site.log("stay in use: cannot connect to the NATS server: authorization violation");
-    write("user.nk", &key.seed().unwrap());
-    becomes_ready(true);
-
-    execute(format!("ALTER ROLE {name} PASSWORD 'second'"));
-    execute(format!(
-        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{name}'"
-    ));
-    becomes_ready(false);
-    write("database", &url("second"));
-    becomes_ready(true);
-
-    drop(second);
-    configure(&site.nats, "");
-    let start = [
-        "start",
-        "inspect",
-        "--key",
-        "a",
-        "--input",
-        INPUT,
-        "--no-wait",
-    ];
-    let id = site.json(0, &start)["id"].clone();
-    for peer in ["ada", "bob"] {
-        let answer = json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "approved": true});
-        site.nats
-            .request(&format!("crew.{peer}.answer"), &answer.to_string());
-    }
-    site.log("operation decided");
-}
-
-#[test]
 fn start_prints_the_id_while_it_waits() {
     let site = Site::new(&REQUEST);
     site.provision();
@@ -615,18 +508,4 @@ fn a_key_runs_again_on_another_store_within_the_duplicate_window() {
         let stream = site.nats.answer("STREAM.INFO.CREW", &json!({}));
         assert_eq!(stream["state"]["messages"], requests);
     }
-}
-
-#[test]
-fn serve_explains_rejected_credentials() {
-    let mut site = Site::new(&[]);
-    site.nats = Nats::configured(
-        VERSIONS[1],
-        "authorization { user: ops, password: hunter2 }",
-    );
-    site.configure("");
-    let _serve = site.spawn(&["serve"]);
-    let log =
-        site.log("not connected to NATS: authorization violation; check the user and password");
-    assert_eq!(log.matches("authorization violation").count(), 1, "{log}");
 }

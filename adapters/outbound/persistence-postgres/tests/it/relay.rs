@@ -1,5 +1,8 @@
 //! The relay's statements on a server: one way to run them, truncation beside others, new bindings.
 
+mod plans;
+mod truncation;
+
 use crate::place::{Login, Place, run};
 use application_core::operator::ports::{AuditFilter, OperatorView as _};
 use application_core::relay::ports::{
@@ -182,50 +185,6 @@ where
         .unwrap_or_else(|error| panic!("{sql}: {error}"))
 }
 
-/// Whatever the planner believes of the tables, rows are found by their keys.
-#[test]
-fn plans_do_not_depend_on_statistics() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
-        let mut worker = Worker::new(place.store(Login::Relay));
-        // The first look at what waits passes no more than one row.
-        let scans = "SELECT coalesce(sum(CASE WHEN relname ~ 'waiting' THEN greatest(seq_tup_read - seq_scan, 0)
-                                              ELSE seq_scan END), 0)::bigint FROM pg_stat_user_tables
-                      WHERE relname ~ '^outbox_(event|waiting|window|parked|delivery)'";
-        // Analyzed while empty, while full, and never.
-        for statistics in ["ANALYZE", "SELECT 1", "ANALYZE"] {
-            owner.execute(statistics).await.expect("analyzed");
-            append(place, 5_000).await;
-            if statistics == "SELECT 1" {
-                owner.execute("ANALYZE").await.expect("analyzed");
-            }
-            owner
-                .execute("SELECT pg_stat_reset()")
-                .await
-                .expect("reset");
-            let mut delivered = 0;
-            while delivered < 5_000 {
-                delivered += worker.turn().await.iter().map(Vec::len).sum::<usize>();
-            }
-            // A session that ends has said what it did.
-            worker.store.close().await;
-            worker.store = place.store(Login::Relay);
-            let until = tokio::time::Instant::now() + WAIT;
-            while one::<i64>(
-                &mut owner,
-                "SELECT idx_scan FROM pg_stat_user_tables WHERE relname = 'outbox_event'",
-            )
-            .await
-                == 0
-            {
-                assert!(tokio::time::Instant::now() < until, "no statistics came");
-                tokio::task::yield_now().await;
-            }
-            assert_eq!(one::<i64>(&mut owner, scans).await, 0, "{statistics}");
-        }
-    });
-}
-
 /// One transaction with many events is relayed piece by piece, whole and in order. By hand, with
 /// `COUNTERSIGN_TEST_LARGE` set, it has a million.
 #[test]
@@ -278,134 +237,6 @@ fn workers_that_start_together_share_from_the_start() {
     });
 }
 
-/// Emptied parts are truncated, but neither under a dump nor under an open writer, and nothing is lost.
-#[test]
-fn truncation_does_not_block_open_transactions() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
-        let mut worker = Worker::new(place.store(Login::Relay));
-        append(place, 100).await;
-        worker.turn().await;
-        // The next events go to another part.
-        owner
-            .execute("SELECT setval('countersign.outbox_position', (1 << 16) + 1)")
-            .await
-            .expect("moved");
-        let size = "SELECT pg_relation_size('countersign.outbox_waiting_0')";
-        for other in [
-            "BEGIN; LOCK TABLE countersign.outbox_waiting_0 IN ACCESS SHARE MODE",
-            "BEGIN; INSERT INTO countersign.outbox_waiting VALUES (0, 0, 1, 101)",
-        ] {
-            let mut session = place.session(Login::Owner).await;
-            session.execute(other).await.expect("at work");
-            worker.store.tidy().await.expect("nobody waits");
-            assert!(one::<i64>(&mut owner, size).await > 0, "{other}");
-            session.execute("ROLLBACK").await.expect("gone");
-            let again =
-                "UPDATE countersign.outbox_part SET after = '-infinity' WHERE after > now()";
-            let tried = owner.execute(again).await.expect("reset");
-            assert_eq!(tried.rows_affected(), 1, "{other}");
-        }
-        owner
-            .execute("INSERT INTO countersign.outbox_waiting VALUES (0, 0, 1, 102)")
-            .await
-            .expect("one waits");
-        worker.store.tidy().await.expect("tidied");
-        assert!(one::<i64>(&mut owner, size).await > 0, "one still waits");
-        owner
-            .execute("DELETE FROM countersign.outbox_waiting")
-            .await
-            .expect("gone");
-        append(place, 10).await;
-        worker.store.tidy().await.expect("tidied");
-        assert_eq!(one::<i64>(&mut owner, size).await, 0);
-        assert_eq!(
-            worker.turn().await.concat().len(),
-            10,
-            "the part in use is left alone"
-        );
-    });
-}
-
-/// Rows that a snapshot keeps from vacuum are in nobody's way once nothing waits, also where writers go on.
-#[test]
-fn an_idle_relay_passes_no_dead_rows() {
-    run(async |place| {
-        let mut snapshot = place.session(Login::Owner).await;
-        snapshot
-            .execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
-            .await
-            .expect("held");
-        let mut worker = Worker::new(place.store(Login::Relay));
-        append(place, 6_000).await;
-        let mut delivered = 0;
-        while delivered < 6_000 {
-            delivered += worker.turn().await.iter().map(Vec::len).sum::<usize>();
-        }
-        // The part in use is left, then truncated.
-        for _ in 0..2 {
-            worker.store.tidy().await.expect("tidied");
-        }
-        let mut owner = place.session(Login::Owner).await;
-        let size = "SELECT sum(pg_relation_size(relid))::bigint FROM pg_partition_tree('countersign.outbox_waiting')";
-        assert_eq!(one::<i64>(&mut owner, size).await, 0);
-        append(place, 10).await;
-        assert_eq!(worker.turn().await.concat().len(), 10);
-    });
-}
-
-/// A writer that stays open keeps its part from being truncated. The one before it used to fill with dead rows for that.
-#[test]
-fn a_part_that_an_open_writer_keeps_is_passed_over() {
-    run(async |place| {
-        let mut writer = place.session(Login::Business).await;
-        let open = "BEGIN; SELECT countersign.append('shop.order.placed', 'slow', '{}')";
-        writer.execute(open).await.expect("appended");
-        let mut owner = place.session(Login::Owner).await;
-        let dead = "SELECT setval('countersign.outbox_position', 7 << 16);
-                    INSERT INTO countersign.outbox_waiting
-                    SELECT 7, 0, 1, nextval('countersign.outbox_position') FROM generate_series(1, 6000);
-                    DELETE FROM countersign.outbox_waiting";
-        owner.execute(dead).await.expect("sent");
-        let mut worker = Worker::new(place.store(Login::Relay));
-        // The last part is left, then truncated.
-        for _ in 0..2 {
-            worker.store.tidy().await.expect("tidied");
-        }
-        let size = "SELECT pg_relation_size('countersign.outbox_waiting_7')";
-        assert_eq!(one::<i64>(&mut owner, size).await, 0);
-        append(place, 1).await;
-        assert_eq!(worker.turn().await.concat(), [(9 << 16) + 1]);
-        writer.execute("COMMIT").await.expect("committed");
-        assert_eq!(worker.turn().await.concat(), [1]);
-    });
-}
-
-/// In a busy outbox something always waits. The part of a writer that stays open is left all the same.
-#[test]
-fn the_part_of_an_open_writer_does_not_fill_up() {
-    run(async |place| {
-        append(place, 6_000).await;
-        let mut slow = place.session(Login::Business).await;
-        slow.execute("BEGIN; SELECT pg_current_xact_id()")
-            .await
-            .expect("begun");
-        let mut owner = place.session(Login::Owner).await;
-        let others = "DO $$ BEGIN FOR n IN 1..1000 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END $$";
-        owner.execute(others).await.expect("committed");
-        let mut parts = async || {
-            place.store(Login::Relay).tidy().await.expect("tidied");
-            append(place, 1).await;
-            let parts = "SELECT ARRAY(SELECT count(*) FROM countersign.outbox_waiting GROUP BY part ORDER BY part)";
-            one::<Vec<i64>>(&mut owner, parts).await
-        };
-        assert_eq!(parts().await, [6_001], "it keeps no part before it appends");
-        let event = "SELECT countersign.append('shop.order.placed', 'slow', '{}')";
-        slow.execute(event).await.expect("appended");
-        assert_eq!(parts().await, [6_001, 1]);
-    });
-}
-
 /// A server does not notice that a client has gone while it waits for a lock: each look would leave a session behind.
 #[test]
 fn a_poll_blocked_by_a_lock_times_out_on_the_server() {
@@ -422,44 +253,6 @@ fn a_poll_blocked_by_a_lock_times_out_on_the_server() {
         let waits = "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
         let ended = async { while one::<bool>(&mut owner, waits).await {} };
         tokio::time::timeout(WAIT, ended).await.expect("ended");
-    });
-}
-
-/// A relay keeps its plans. Those of a new outbox used to read all windows for each one that was settled.
-#[test]
-fn plans_of_a_small_outbox_read_no_more_of_a_large_one() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
-        let mut worker = Worker::new(PostgresStore::new(place.options(Login::Relay), 1));
-        let small = "ALTER TABLE countersign.outbox_window SET (autovacuum_enabled = off);
-                     ALTER TABLE countersign.outbox_event SET (autovacuum_enabled = off); ANALYZE";
-        let large = "INSERT INTO countersign.outbox_window (window_id, phase, lane, positions)
-                     SELECT int4send(n), 'OPENED', 0, '' FROM generate_series(1, 10000) n;
-                     INSERT INTO countersign.outbox_event
-                     SELECT -n, n, now(), 0, 0, 1, true, 'c', n, 'k', NULL, NULL, '', '' FROM generate_series(1, 10000) n";
-        for size in [small, large] {
-            append(place, 10).await;
-            owner.execute(size).await.expect("prepared");
-            let reads = worker.read(&worker.lanes().await).await.expect("an answer");
-            let again = FetchRequest {
-                lane: reads[0].lane,
-                under_way: vec![reads[0].revision.last.0],
-                seen: Some(reads[0].revision),
-                records: 1_000,
-                ..FetchRequest::default()
-            };
-            worker.store.read(&[again]).await.expect("an answer");
-            assert_eq!(worker.turn().await.concat().len(), 10);
-        }
-        // A session tells what it did when it ends, at the latest.
-        worker.store.close().await;
-        let told = "SELECT sum(n_tup_del) = 20 FROM pg_stat_user_tables WHERE relname LIKE 'outbox_waiting%'";
-        let told = async { while !one::<bool>(&mut owner, told).await {} };
-        tokio::time::timeout(WAIT, told).await.expect("counted");
-        let read = "SELECT sum(pg_stat_get_tuples_returned(oid))::bigint FROM pg_class
-                     WHERE relname ~ '^outbox_(event|window)'";
-        let read: i64 = one(&mut owner, read).await;
-        assert!((20..1_000).contains(&read), "{read} rows were read");
     });
 }
 

@@ -1,0 +1,200 @@
+//! Lists, actions on selected rows, and search.
+
+use super::{FORM, answer, see, signed_in};
+use crate::world::World;
+use application_core::inbox::ports::Inbox as _;
+use application_core::operator::ports::OperatorView as _;
+use application_core::operator::{Principal, Reach, Role};
+use axum::http::{Request, StatusCode};
+use conformance::suite::Append;
+use conformance::suite::inbox::{consumer, event};
+use domain_core::identity::{EventId, LogicalDestinationId, OperatorId};
+use domain_core::inbox::{Trouble, TroubleClass};
+use domain_core::permission::Permission;
+use domain_core::trouble::State;
+
+/// Fails the first event of another aggregate, and returns its id.
+async fn fail_another(world: &World, aggregate: &str) -> String {
+    let mut transaction = world.store.begin();
+    let event = transaction.append(&Append::order(aggregate)).unwrap();
+    transaction.commit().unwrap();
+    world.give_up(&event).await;
+    event
+}
+
+async fn state_of(world: &World, event: &str) -> State {
+    let event = EventId::parse(event).unwrap();
+    let details = world.store.story(&event).await.unwrap().unwrap();
+    details.standing.state
+}
+
+#[tokio::test]
+async fn lists_aggregate_ids_and_state_counts_below_the_actions() {
+    let world = World::new().await;
+    fail_another(&world, "<b>&co").await;
+    let page = see(&world.guarded(), "/console/events?failure=RECORD_TOO_LARGE").await;
+    for part in [
+        "href=\"/console/history?aggregate=%3Cb%3E%26co\"",
+        ">&lt;b&gt;&amp;co</a>",
+        "Exhausted <span class=\"count\" data-still>2<",
+        "Skipped <span class=\"count\">0<",
+        &format!("name=\"row.{}\" value=\"1.1\"", world.event),
+    ] {
+        assert!(page.contains(part), "{part}\n{page}");
+    }
+    let above = page.split_once("<table").unwrap().0;
+    for action in [
+        "/console/selected/events/requeue\"",
+        "/console/select/skip?failure=RECORD_TOO_LARGE\"",
+    ] {
+        assert!(above.contains(action), "{action}\n{above}");
+    }
+}
+
+#[tokio::test]
+async fn applies_an_action_once_to_the_selected_events_only() {
+    let world = World::new().await;
+    let router = world.guarded();
+    let stale = fail_another(&world, "b").await;
+    let unselected = fail_another(&world, "c").await;
+    let form = format!(
+        "/console/selected/events/hold?row.{}=1.1&row.{stale}=1.7&row.gone=1.1",
+        world.event
+    );
+    let page = see(&router, &form).await;
+    assert!(page.contains(&format!(" {}@1.1", world.event)), "{page}");
+
+    for _ in 0..2 {
+        let page = answer(&router, signed_in(Request::post(&form)), FORM)
+            .await
+            .into_body();
+        for part in ["Applied to 1 of 3 events", "CHANGED", "NOT_FOUND"] {
+            assert!(page.contains(part), "{part}\n{page}");
+        }
+    }
+    assert_eq!(state_of(&world, &world.event).await, State::Hold);
+    assert_eq!(state_of(&world, &stale).await, State::Exhausted);
+    assert_eq!(state_of(&world, &unselected).await, State::Exhausted);
+}
+
+#[tokio::test]
+async fn skips_one_selected_event_with_an_approval_reference() {
+    let world = World::new().await;
+    let router = world.guarded();
+    let form = format!("/console/selected/events/skip?row.{}=1.1", world.event);
+    let submit = async |body: &str| answer(&router, signed_in(Request::post(&form)), body).await;
+    let unapproved = submit(FORM).await;
+    assert_eq!(unapproved.status(), StatusCode::UNPROCESSABLE_ENTITY);
+    assert!(unapproved.body().contains("value=\"it is a test\""));
+    assert_eq!(state_of(&world, &world.event).await, State::Exhausted);
+
+    submit(&format!("{FORM}&approval=CHG-1")).await;
+    assert_eq!(state_of(&world, &world.event).await, State::Skipped);
+}
+
+#[tokio::test]
+async fn rejects_an_empty_or_oversized_selection() {
+    let router = World::new().await.guarded();
+    let too_many: String = (0..101).map(|n| format!("row.e-{n}=1.1&")).collect();
+    for (query, problem) in [
+        ("", "No rows are selected"),
+        (too_many.as_str(), "limit is 100"),
+    ] {
+        let path = format!("/console/selected/events/requeue?{query}");
+        let response = answer(&router, signed_in(Request::post(path)), FORM).await;
+        assert_eq!(response.status(), StatusCode::BAD_REQUEST);
+        assert!(response.body().contains(problem), "{}", response.body());
+    }
+}
+
+#[tokio::test]
+async fn pages_held_records_and_retries_the_selected_ones() {
+    let world = World::new().await;
+    let router = world.guarded();
+    let inbox = world.store.inboxes.inbox(&consumer("revenue"), 1_000);
+    let failure = Trouble::new(TroubleClass::HandlerFailed, "no stock");
+    for offset in 1..=101 {
+        let record = event(&format!("e-{offset}"), &format!("k-{offset}"), offset).record;
+        inbox.hold(&record, &failure).await.unwrap();
+    }
+    for (query, rows) in [
+        ("", 100),
+        ("cursor=100", 1),
+        ("subscription=revenue", 100),
+        ("subscription=rev", 0),
+    ] {
+        let page = see(&router, &format!("/console/inbox?{query}")).await;
+        assert_eq!(page.matches("type=\"checkbox\"").count(), rows, "{query}");
+    }
+    let form = "/console/selected/records/retry?row.revenue:shop.events:0:1=1&row.revenue:shop.events:0:2=1";
+    let page = answer(&router, signed_in(Request::post(form)), FORM).await;
+    assert!(
+        page.body().contains("Applied to 2 of 2 records"),
+        "{page:?}"
+    );
+    let mut released = 0;
+    for query in ["", "cursor=100"] {
+        let page = see(&router, &format!("/console/inbox?{query}")).await;
+        released += page.matches("data-state=\"RETRYING\"").count();
+    }
+    assert_eq!(released, 2);
+}
+
+#[tokio::test]
+async fn search_opens_the_only_match_and_lists_several() {
+    let world = World::new().await;
+    let router = world.guarded();
+    let event = &world.event;
+    let preview = signed_in(Request::post("/console/select/requeue"));
+    answer(&router, preview, FORM).await;
+    let details = world.store.story(&EventId::parse(event).unwrap()).await;
+    let ordering_key = details.unwrap().unwrap().key;
+    for (text, page) in [
+        (event.as_str(), format!("/console/events/{event}")),
+        ("+a+", "/console/events?aggregate=a".to_owned()),
+        ("order+a", "/console/events?aggregate=a".to_owned()),
+        (
+            ordering_key.as_str(),
+            "/console/events?aggregate=a".to_owned(),
+        ),
+        ("k", "/console/bulk/k".to_owned()),
+        ("INC-1", "/console/audit?reference=INC-1".to_owned()),
+    ] {
+        let search = signed_in(Request::get(format!("/console/search?q={text}")));
+        let found = answer(&router, search, "").await;
+        assert_eq!(found.status(), StatusCode::SEE_OTHER, "{text}");
+        assert_eq!(found.headers()["location"], page, "{text}");
+    }
+    fail_another(&world, "k").await;
+    let several = see(&router, "/console/search?q=k").await;
+    assert!(several.contains(">Aggregate</a>") && several.contains(">Bulk action</a>"));
+    for text in [
+        "retries",
+        "%3Cb%3E",
+        "..%2Faudit",
+        "%00",
+        &"x".repeat(2_000),
+    ] {
+        let page = see(&router, &format!("/console/search?q={text}")).await;
+        assert!(
+            page.contains("Nothing has the id") && !page.contains("<b>"),
+            "{page}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn search_by_a_limited_role_reveals_nothing() {
+    let world = World::new().await;
+    let role = Role {
+        permissions: [Permission::Read].into(),
+        destinations: Reach::Only([LogicalDestinationId::parse("mail").unwrap()].into()),
+        tenants: Reach::All,
+    };
+    let limited = Principal::with_roles(OperatorId::parse("grace").unwrap(), [&role]);
+    let router = world.guarded_for(limited);
+    for text in ["a", &world.event, "revenue:shop.events:0:1", "INC-1"] {
+        let page = see(&router, &format!("/console/search?q={text}")).await;
+        assert!(page.contains("Nothing has the id"), "{page}");
+    }
+}

@@ -1,0 +1,89 @@
+//! Query plans that must not depend on the size of the outbox.
+
+use super::{WAIT, Worker, append, one};
+use crate::place::{Login, run};
+use application_core::relay::ports::{FetchRequest, RelayStore as _};
+use outbound_persistence_postgres::PostgresStore;
+use sqlx::Executor as _;
+
+/// Whatever the planner believes of the tables, rows are found by their keys.
+#[test]
+fn plans_do_not_depend_on_statistics() {
+    run(async |place| {
+        let mut owner = place.session(Login::Owner).await;
+        let mut worker = Worker::new(place.store(Login::Relay));
+        // The first look at what waits passes no more than one row.
+        let scans = "SELECT coalesce(sum(CASE WHEN relname ~ 'waiting' THEN greatest(seq_tup_read - seq_scan, 0)
+                                              ELSE seq_scan END), 0)::bigint FROM pg_stat_user_tables
+                      WHERE relname ~ '^outbox_(event|waiting|window|parked|delivery)'";
+        // Analyzed while empty, while full, and never.
+        for statistics in ["ANALYZE", "SELECT 1", "ANALYZE"] {
+            owner.execute(statistics).await.expect("analyzed");
+            append(place, 5_000).await;
+            if statistics == "SELECT 1" {
+                owner.execute("ANALYZE").await.expect("analyzed");
+            }
+            owner
+                .execute("SELECT pg_stat_reset()")
+                .await
+                .expect("reset");
+            let mut delivered = 0;
+            while delivered < 5_000 {
+                delivered += worker.turn().await.iter().map(Vec::len).sum::<usize>();
+            }
+            // A session that ends has said what it did.
+            worker.store.close().await;
+            worker.store = place.store(Login::Relay);
+            let until = tokio::time::Instant::now() + WAIT;
+            while one::<i64>(
+                &mut owner,
+                "SELECT idx_scan FROM pg_stat_user_tables WHERE relname = 'outbox_event'",
+            )
+            .await
+                == 0
+            {
+                assert!(tokio::time::Instant::now() < until, "no statistics came");
+                tokio::task::yield_now().await;
+            }
+            assert_eq!(one::<i64>(&mut owner, scans).await, 0, "{statistics}");
+        }
+    });
+}
+
+/// A relay keeps its plans. Those of a new outbox used to read all windows for each one that was settled.
+#[test]
+fn plans_of_a_small_outbox_read_no_more_of_a_large_one() {
+    run(async |place| {
+        let mut owner = place.session(Login::Owner).await;
+        let mut worker = Worker::new(PostgresStore::new(place.options(Login::Relay), 1));
+        let small = "ALTER TABLE countersign.outbox_window SET (autovacuum_enabled = off);
+                     ALTER TABLE countersign.outbox_event SET (autovacuum_enabled = off); ANALYZE";
+        let large = "INSERT INTO countersign.outbox_window (window_id, phase, lane, positions)
+                     SELECT int4send(n), 'OPENED', 0, '' FROM generate_series(1, 10000) n;
+                     INSERT INTO countersign.outbox_event
+                     SELECT -n, n, now(), 0, 0, 1, true, 'c', n, 'k', NULL, NULL, '', '' FROM generate_series(1, 10000) n";
+        for size in [small, large] {
+            append(place, 10).await;
+            owner.execute(size).await.expect("prepared");
+            let reads = worker.read(&worker.lanes().await).await.expect("an answer");
+            let again = FetchRequest {
+                lane: reads[0].lane,
+                under_way: vec![reads[0].revision.last.0],
+                seen: Some(reads[0].revision),
+                records: 1_000,
+                ..FetchRequest::default()
+            };
+            worker.store.read(&[again]).await.expect("an answer");
+            assert_eq!(worker.turn().await.concat().len(), 10);
+        }
+        // A session tells what it did when it ends, at the latest.
+        worker.store.close().await;
+        let told = "SELECT sum(n_tup_del) = 20 FROM pg_stat_user_tables WHERE relname LIKE 'outbox_waiting%'";
+        let told = async { while !one::<bool>(&mut owner, told).await {} };
+        tokio::time::timeout(WAIT, told).await.expect("counted");
+        let read = "SELECT sum(pg_stat_get_tuples_returned(oid))::bigint FROM pg_class
+                     WHERE relname ~ '^outbox_(event|window)'";
+        let read: i64 = one(&mut owner, read).await;
+        assert!((20..1_000).contains(&read), "{read} rows were read");
+    });
+}

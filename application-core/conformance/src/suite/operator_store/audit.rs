@@ -1,0 +1,140 @@
+//! Idempotent commands and the audit log.
+
+use super::event_in;
+use crate::suite::hand::{act, command, commit_one, dispose, request, story};
+use crate::suite::{Append, StoreSubject};
+use application_core::operator::ports::{AuditFilter, OperatorAction, Refusal};
+use domain_core::audit::{AuditCheck, AuditEntry};
+use domain_core::envelope::Envelope;
+use domain_core::identity::{EventId, OperatorId};
+use domain_core::permission::Permission;
+use domain_core::trouble::{Disposition, State};
+use serde_json::json;
+
+/// Fifty equal commands at once act once, and all get one answer; the same id for anything else is refused, and a
+/// refused command leaves its id free.
+pub async fn fifty_equal_commands_act_once(subject: &dyn StoreSubject) {
+    let event = event_in(subject, 1, State::Exhausted).await;
+    let (id, act, acts) = (command(), act(), subject.acts().await);
+    let mut early = request(subject, &event, Disposition::Requeue).await;
+    early.row_version += 1;
+    let early = OperatorAction::Dispose(early);
+    let refused = subject.operator().perform(&id, &act, &early).await;
+    assert!(matches!(refused, Ok(Err(Refusal::Changed(_)))));
+
+    let deed = OperatorAction::Dispose(request(subject, &event, Disposition::Requeue).await);
+    let equal = (0..50).map(|_| subject.operator().perform(&id, &act, &deed));
+    let answers = futures_util::future::join_all(equal).await;
+    let answers = answers.into_iter().map(|answer| {
+        answer
+            .expect("the store answers")
+            .expect("the event waits for a person")
+    });
+    let answers: Vec<_> = answers.collect();
+    assert_eq!(answers.iter().filter(|answer| !answer.again).count(), 1);
+    assert!(
+        answers
+            .iter()
+            .all(|answer| answer.outcome == answers[0].outcome)
+    );
+    assert_eq!(subject.acts().await, acts + 1);
+    assert_eq!(story(subject, &event.id).await.standing.generation, 2);
+
+    let mut other = act.clone();
+    other.operator = OperatorId::parse("grace").expect("valid");
+    for (act, deed) in [(&other, &deed), (&act, &early)] {
+        let conflict = subject.operator().perform(&id, act, deed).await;
+        assert_eq!(conflict.expect("the store answers"), Err(Refusal::Conflict));
+    }
+    assert_eq!(subject.acts().await, acts + 1);
+}
+
+/// The audit says who did what and why, without a gap, and fits an older export of itself.
+pub async fn the_audit_is_one_unbroken_chain(subject: &dyn StoreSubject) {
+    let event = event_in(subject, 1, State::Exhausted).await;
+    let all = AuditFilter::default();
+    let find = async |filter: &AuditFilter, from| {
+        let rows = subject.view().audit(filter, from, 15).await;
+        rows.expect("the store answers")
+    };
+    let read = async || {
+        let mut rows = find(&all, None).await;
+        if let Some(last) = rows.last().map(|last| last.number) {
+            rows.extend(find(&all, Some(last)).await);
+        }
+        rows
+    };
+    dispose(subject, &event, Disposition::Skip)
+        .await
+        .expect("it is in trouble");
+    let older = read().await;
+    let denied = AuditEntry {
+        operator: "mallory".to_owned(),
+        act: "denied".to_owned(),
+        subject: event.id.to_string(),
+        details: r#"{"permission":"outbox:disposition","reason":"é\\\""}"#.to_owned(),
+        ..AuditEntry::default()
+    };
+    let notes = (0..20).map(|_| subject.operator().note(&denied));
+    for noted in futures_util::future::join_all(notes).await {
+        noted.expect("the store answers");
+    }
+    let newer = read().await;
+    assert_eq!((older.len(), newer.len()), (1, 21));
+    let latest = AuditFilter {
+        newest_first: true,
+        ..all.clone()
+    };
+    let backwards = find(&latest, Some(20)).await;
+    assert!(backwards.iter().eq(newer[4..19].iter().rev()));
+    let hers = AuditFilter {
+        subject: Some(event.id.to_string()),
+        operator: Some("ada".to_owned()),
+        ..latest
+    };
+    assert_eq!(find(&hers, None).await, newer[..1]);
+    assert_eq!(newer[20].entry, denied);
+    let skipped = &newer[0].entry;
+    assert_eq!(
+        (skipped.act.as_str(), skipped.subject.as_str()),
+        ("skip_with_gap", event.id.as_str())
+    );
+    assert_eq!(skipped.reason.as_deref(), Some("it is a test"));
+    assert_eq!(skipped.approval.as_deref(), Some("approval-1"));
+
+    let mut older = older.iter();
+    let mut check = AuditCheck::default();
+    for row in &newer {
+        check.next(row, older.next()).expect("unbroken");
+    }
+    assert_eq!(check.end(older.next()), Ok(21));
+}
+
+/// A document is shown as it is sent, and each time the audit says to whom.
+pub async fn who_reads_a_payload_is_written_down(subject: &dyn StoreSubject) {
+    let mut append = Append::order("a");
+    append.payload = r#"{"total": 1.50,"customer":"Zo\u00eb"}"#.to_owned();
+    let event = commit_one(subject, append.clone()).await;
+    let mut by = act();
+    by.permission = Permission::Payload.as_str();
+    let acts = subject.acts().await;
+    let read = async |event: &EventId| {
+        let entry = by.entry("read_payload", event.as_str(), &json!({}));
+        let document = subject.operator().document(event, &entry).await;
+        document.expect("the store answers")
+    };
+    for times in 1..3 {
+        let document = read(&event.id).await.expect("it is there");
+        let document = std::str::from_utf8(&document).expect("UTF-8");
+        let envelope = Envelope::read(document).expect("the one layout");
+        assert_eq!(envelope.payload, append.payload);
+        assert_eq!(subject.acts().await, acts + times);
+    }
+    let nobody = EventId::parse("nobody").expect("valid");
+    assert_eq!(read(&nobody).await, None);
+    assert_eq!(subject.acts().await, acts + 2);
+    let history = subject.view().history(&event.id).await;
+    let decisions = history.expect("the store answers").decisions;
+    assert_eq!(decisions.len(), 2);
+    assert!(!decisions[0].entry.details.contains("Zo"));
+}

@@ -1,10 +1,10 @@
 //! `serve` authenticates operators with JWTs, verified against the JWKS that its profile names.
 
-use crate::scene::{Scene, eventually};
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
+#[path = "../../compat/jwt.rs"]
+mod jwt;
+
+use crate::scene::Scene;
+use jwt::{SigningKey, server_url, signing_input};
 use serde_json::{Value, json};
 use std::time::UNIX_EPOCH;
 
@@ -24,36 +24,6 @@ permissions = ["outbox:read"]
 
 [kafka]"#;
 
-/// An ES256 key with the id `k1`.
-struct SigningKey(EcdsaKeyPair);
-
-impl SigningKey {
-    fn generate() -> Self {
-        let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
-        let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
-        Self(EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref(), &random).unwrap())
-    }
-
-    fn jwks(&self) -> Value {
-        // An uncompressed point is one tag byte followed by both coordinates.
-        let (x, y) = self.0.public_key().as_ref()[1..].split_at(32);
-        let [x, y] = [x, y].map(|coordinate| URL_SAFE_NO_PAD.encode(coordinate));
-        json!({ "keys": [{ "kty": "EC", "crv": "P-256", "kid": "k1", "x": x, "y": y }] })
-    }
-
-    fn sign(&self, claims: &Value) -> String {
-        let input = signing_input("ES256", claims);
-        let signature = self.0.sign(&SystemRandom::new(), input.as_bytes()).unwrap();
-        format!("{input}.{}", URL_SAFE_NO_PAD.encode(signature))
-    }
-}
-
-fn signing_input(algorithm: &str, claims: &Value) -> String {
-    [&json!({ "alg": algorithm, "kid": "k1" }), claims]
-        .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
-        .join(".")
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn accepts_only_valid_jwts_and_audits_their_subject() {
     let scene = Scene::ready().await;
@@ -66,15 +36,7 @@ async fn accepts_only_valid_jwts_and_audits_their_subject() {
     );
     std::fs::write(scene.path().join("jwks.json"), key.jwks().to_string()).unwrap();
     let relay = scene.serve();
-    let server = eventually("the operator API listens", async || {
-        let log = relay.log();
-        let (_, rest) = log.split_once("console listening address=")?;
-        Some(format!(
-            "http://{}",
-            rest.split_once(char::is_whitespace)?.0
-        ))
-    })
-    .await;
+    let server = server_url(&relay).await;
     let mut connection = scene.connect().await;
     let invalid =
         "SELECT countersign.append('shop.order.placed', 'order-1', '{}', event_id => 'e-1')";

@@ -3,12 +3,12 @@
 use crate::brokers::{jetstream, kafka};
 use crate::config::{self, Environment, Profile};
 use anyhow::Context as _;
-use application_core::relay::ports::{Catalog as _, Publication};
+use application_core::relay::ports::Publication;
 use application_core::store::StoreError;
 use application_core::wire::Formats;
 use contracts::Contract;
 use domain_core::identity::LogicalDestinationId;
-use inbound_cli::{Binding, Project};
+use inbound_cli::{Binding, Project, complain};
 use outbound_messaging_kafka::Kafka;
 use outbound_persistence_postgres::{Destination, PostgresStore};
 use std::collections::BTreeMap;
@@ -41,7 +41,9 @@ pub(crate) async fn publish(
     let retention = contracts::retention_periods(&profile.contracts, contracts)?;
     let rules = super::append_rules::configured(profile, contracts)?;
     let before = store.destinations().await?;
-    store.publish_formatted(&publication, &formats).await?;
+    store
+        .publish_catalog(&publication, &formats, &profile.destination_options())
+        .await?;
     store.publish_append_rules(&rules).await?;
     store.publish_retention(&retention).await?;
     // An offline publish assumed one partition.
@@ -49,6 +51,11 @@ pub(crate) async fn publish(
         let has_grown = |new: &Destination| new.name == old.name && new.partitions > 1;
         if publication.destinations.iter().any(has_grown) {
             store.place_unsent_events(&old.name).await?;
+        }
+    }
+    if !offline && !profile.uses_jetstream() {
+        for (topic, warning) in kafka::sample::warnings(profile, store).await {
+            complain(format_args!("warning: topic {topic}: {warning}"));
         }
     }
     let bindings = publication.destinations.into_iter().map(|one| Binding {
@@ -149,7 +156,7 @@ fn formats(profile: &Profile, contracts: &[Contract]) -> anyhow::Result<Formats>
     Ok(formats)
 }
 
-/// Describes each destination whose format or key in the profile is not the published one, which the relay uses.
+/// Describes each destination whose wire settings in the profile are not the published ones, which the relay uses.
 pub(crate) async fn unpublished_formats(
     profile: &Profile,
     store: &PostgresStore,
@@ -169,5 +176,20 @@ pub(crate) async fn unpublished_formats(
             )
         })
     });
-    Ok(differences.collect())
+    let mut differences: Vec<_> = differences.collect();
+    let published = store.destination_options().await?;
+    for (name, wanted) in profile.destination_options() {
+        let published = published.get(&name).unwrap_or(&wanted);
+        for (key, differs) in [
+            ("partitioner", wanted.partitioner != published.partitioner),
+            ("headers", wanted.headers != published.headers),
+            (
+                "request-ids",
+                wanted.normalizes_request_ids != published.normalizes_request_ids,
+            ),
+        ] {
+            differences.extend(differs.then(|| format!("{name} is published with another value of `{key}`; run `countersign contracts publish`")));
+        }
+    }
+    Ok(differences)
 }

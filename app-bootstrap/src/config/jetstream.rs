@@ -30,8 +30,9 @@ pub(super) const CONNECTION_KEYS: [&str; 11] = [
 ];
 
 /// The keys of a destination that apply to a stream.
-const DESTINATION_KEYS: [&str; 8] = [
+const DESTINATION_KEYS: [&str; 9] = [
     "stream",
+    "headers",
     "subject",
     "shared-topic",
     "format",

@@ -182,6 +182,8 @@ fn flatten<'t>(
             return Err(name.span());
         }
         let inner = match value.get_ref() {
+            // The names in this table are not profile keys.
+            DeValue::Table(_) if matches!(path[..], ["destinations", _, "headers"]) => None,
             DeValue::Table(inner) => Some(inner),
             _ => None,
         };

@@ -174,13 +174,33 @@ impl<T, const ALWAYS_SET: bool> fmt::Display for TypedKey<'_, T, ALWAYS_SET> {
     }
 }
 
-/// A retry schedule is read as [`Kind::Names`] and checked here, since a new variant would break released programs.
+/// A retry schedule and a table of headers are [`Kind::Names`] and checked here, since a new variant would break released
+/// programs. A header is kept as `NAME:VALUE`.
 impl Key {
     fn is_schedule(&self) -> bool {
         self.name.ends_with(".retry-schedule")
     }
 
+    fn is_headers(&self) -> bool {
+        self.name == "destinations.*.headers"
+    }
+
     pub(super) fn read(&self, value: &DeValue<'_>) -> Result<Value, String> {
+        if self.is_headers() {
+            let entries =
+                value
+                    .as_table()
+                    .ok_or_else(|| self.allowed())?
+                    .iter()
+                    .map(|(name, value)| {
+                        let (name, value) = (name.get_ref(), value.get_ref().as_str()?);
+                        (!name.contains(':')).then(|| format!("{name}:{value}"))
+                    });
+            return entries
+                .collect::<Option<_>>()
+                .map(Value::Texts)
+                .ok_or_else(|| self.allowed());
+        }
         let value = self.kind.read(value).map_err(|error| {
             if self.is_schedule() {
                 self.allowed()
@@ -201,6 +221,10 @@ impl Key {
     pub(super) fn allowed(&self) -> String {
         if self.is_schedule() {
             return "a non-empty list of durations from \"10ms\" to \"7d\"".to_owned();
+        }
+        if self.is_headers() {
+            return "a table of strings; a name has no colon, and is quoted if it has a dot"
+                .to_owned();
         }
         self.kind.allowed()
     }

@@ -2,8 +2,8 @@
 //!
 //! Invariant: a secret is shown as its reference, never as its value.
 
-use super::keys::{RELAY_POLL_INTERVAL, RENAMED, current_name};
-use super::{Default, KEYS, Key, Kind, Profile, Setting};
+use super::keys::{DESTINATION_HEADERS, RELAY_POLL_INTERVAL, RENAMED, current_name};
+use super::{Default, KEYS, Key, Kind, Profile, Setting, Value};
 use serde_json::json;
 use std::fmt::Write as _;
 use std::path::Path;
@@ -29,6 +29,12 @@ pub(crate) fn settings_as_text(file: &Path, settings: &[Setting]) -> String {
             // Copying this default into a profile would turn adaptive polling off.
             Some(_) if RELAY_POLL_INTERVAL.matches(&setting.name) && setting.line.is_none() => {
                 format!("# {name} is not set: polling is adaptive")
+            }
+            Some(Value::Texts(headers)) if DESTINATION_HEADERS.entry_in(name).is_some() => {
+                format!(
+                    "{name} = {}",
+                    toml::Value::from(super::formats::declarations(headers))
+                )
             }
             Some(value) => format!("{name} = {value}"),
             None => format!("# {name} is not set"),

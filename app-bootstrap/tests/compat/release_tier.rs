@@ -44,6 +44,8 @@ client_suites!(current_libraries, run_suite);
 client_suites!(unchanged_libraries, run_unchanged_suite);
 
 const AGGREGATES: u64 = 60;
+/// A line of a new profile that 0.1.3 does not know.
+const REQUEST_IDS: &str = "request-ids = \"normalize\"";
 
 /// A relay of the released binary, which ends with the test.
 struct ReleasedRelay(Child);
@@ -67,7 +69,8 @@ fn every_release_has_program_tests() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_binary_relays_beside_the_current_one() {
-    let (binary, scene) = (released_binary(), Scene::new().await);
+    let (binary, scene) = (released_binary(NEWEST, "binary"), Scene::new().await);
+    scene.edit(REQUEST_IDS, "");
     run(released(&binary, &scene).arg("migrate"));
     run(released(&binary, &scene).args(["contracts", "publish"]));
     let serve = || ReleasedRelay(released(&binary, &scene).arg("serve").spawn().unwrap());
@@ -137,6 +140,40 @@ async fn released_binary_relays_beside_the_current_one() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_relay_of_0_1_3_leaves_a_destination_with_headers_alone() {
+    let (binary, scene) = (
+        released_binary("ce1b2f37", "headers"),
+        Scene::migrated().await,
+    );
+    let (topic, headers) = (format!("{}.typed", scene.topic), "headers.source = 'shop'");
+    scene.create_topic(&topic, 1).await;
+    scene.edit(
+        REQUEST_IDS,
+        &format!("[destinations.typed]\ntopic = '{topic}'\n{headers}"),
+    );
+    scene.run(&["contracts", "publish"]);
+    execute(&scene, "SELECT countersign.publish_contract('shop.typed', 1, 'typed', 'order', true, '1 day', 'internal', schema) FROM countersign.outbox_contract").await;
+    execute(&scene, r#"SELECT countersign.append('shop.typed', 'a', '{"customer": "Ada", "total": "1", "lines": []}')"#).await;
+    scene.append(0..10).await;
+
+    scene.edit(headers, "");
+    let _old = ReleasedRelay(released(&binary, &scene).arg("serve").spawn().unwrap());
+    let undelivered = "SELECT concat(string_agg(contract_id || ' ' || state, ', ')) FROM countersign.outbox_status WHERE state <> 'DELIVERY_RECORDED'";
+    until(&scene, undelivered, "shop.typed READY").await;
+    assert_eq!(
+        column(
+            &scene,
+            "SELECT destinations::text FROM countersign.outbox_worker"
+        )
+        .await,
+        ["{shop-events}"]
+    );
+    assert_eq!(scene.output(&["status"]).status.code(), Some(7));
+    let _current = scene.serve();
+    until(&scene, undelivered, "").await;
+}
+
 fn released(binary: &Path, scene: &Scene) -> Command {
     let mut command = Command::new(binary);
     command
@@ -145,12 +182,12 @@ fn released(binary: &Path, scene: &Scene) -> Command {
     command
 }
 
-/// Builds the newest release's own crates against the current build's dependencies, unless a binary is given.
-fn released_binary() -> PathBuf {
+/// Builds a release's own crates against the current build's dependencies, unless a binary is given.
+fn released_binary(commit: &str, test: &str) -> PathBuf {
     if let Some(binary) = std::env::var_os("COUNTERSIGN_TEST_RELEASED_BINARY") {
         return binary.into();
     }
-    let tree = checkout(NEWEST, "binary");
+    let tree = checkout(commit, test);
     let mut packages = Package::all(&tree);
     packages.truncate(
         packages

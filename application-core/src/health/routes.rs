@@ -44,7 +44,8 @@ pub(crate) fn finding(problem: &RouteProblem) -> Finding {
             &[],
             format!(
                 "events are pending, and no running relay serves this destination. Start the relay of its service, or \
-                 add [destinations.{destination}] to this profile"
+                 add [destinations.{destination}] to this profile. If a relay has it already, upgrade that relay: its \
+                 release cannot send this destination's records"
             ),
         ),
     };

@@ -20,7 +20,7 @@ pub(crate) struct Rendered {
     pub(crate) scope: Option<PartitionKey>,
 }
 
-/// Renders an event. Only a `record` payload can be malformed.
+/// Renders an event, or says why its payload does not fit the format.
 pub(crate) fn render(
     event: &OutboxEvent,
     envelope: &Envelope<'_>,
@@ -35,7 +35,17 @@ pub(crate) fn render(
         (metadata::TRACESTATE, event.tracestate.as_deref()),
     ]);
     let payload = || (!tombstone).then(|| envelope.payload.as_bytes().to_vec());
-    let (value, mut headers) = match format.destination.format {
+    let (base, declared) = match format.destination.format {
+        Format::Published(layout) => (
+            layout.format,
+            layout
+                .headers
+                .render(fields.iter().chain(&trace), envelope.payload)?,
+        ),
+        base => (base, Vec::new()),
+    };
+    let (value, mut headers) = match base {
+        Format::Published(_) => return Err("a published layout cannot contain another".to_owned()),
         Format::Record => {
             let mut record = record::parse(envelope.payload)?;
             let key = record.key.as_deref().map(String::from_utf8_lossy);
@@ -63,6 +73,7 @@ pub(crate) fn render(
     };
     // Kafka instrumentation looks for these headers in every format.
     headers.extend(plain(&trace));
+    headers.extend(declared);
     let (key, scope) = match format.destination.key {
         KeySource::Hash => (event.key.as_str(), None),
         KeySource::AggregateId => (&*envelope.aggregate_id, scope_of(&envelope.aggregate_id)),

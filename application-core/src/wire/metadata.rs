@@ -48,6 +48,24 @@ pub const TRACEPARENT: Field = field("traceparent", "traceparent");
 /// The W3C trace state.
 pub const TRACESTATE: Field = field("tracestate", "tracestate");
 
+pub(super) const ALL: [Field; 15] = [
+    ID,
+    EVENT_TYPE,
+    CONTRACT_ID,
+    PAYLOAD_VERSION,
+    DESTINATION,
+    AGGREGATE_TYPE,
+    AGGREGATE_ID,
+    SEQUENCE,
+    EVENT_INDEX,
+    OCCURRED_AT,
+    CORRELATION_ID,
+    CAUSATION_ID,
+    TENANT_ID,
+    TRACEPARENT,
+    TRACESTATE,
+];
+
 /// The prefix of an attribute's header in the binary content mode.
 pub const ATTRIBUTE_PREFIX: &str = "ce_";
 /// The header that names the value's media type.

@@ -5,11 +5,22 @@
 
 mod captured;
 mod encoding;
+mod headers;
+mod layout;
 pub mod metadata;
+mod options;
+mod pointer;
 pub(crate) mod record;
 
 pub use captured::{Captured, Content, RawHeader};
 pub(crate) use encoding::quote;
+#[doc(hidden)]
+pub use {
+    headers::HeaderSet,
+    layout::Layout,
+    options::{CAPABILITY_LEVEL, DestinationOptions},
+    pointer::{NotScalar, Pointer},
+};
 
 use std::collections::BTreeMap;
 
@@ -28,6 +39,9 @@ pub enum Format {
     CloudEventsStructured,
     /// The payload spells out the record's key, value, headers and timestamp.
     Record,
+    /// The format of a stored event that needs published data. Carrying it here lets it pass through every store's wrapper.
+    #[doc(hidden)]
+    Published(&'static Layout),
 }
 
 /// The source of a record's key. [`Format::Record`] takes the key from the payload instead.
@@ -105,6 +119,7 @@ impl Format {
             Self::CloudEvents => "cloudevents",
             Self::CloudEventsStructured => "cloudevents-structured",
             Self::Record => "record",
+            Self::Published(layout) => layout.format.as_str(),
         }
     }
 

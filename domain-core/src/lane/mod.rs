@@ -7,7 +7,7 @@ mod partition;
 mod positions;
 
 pub use pace::{Ending, Limits, Next, Pace};
-pub use partition::partition_of;
+pub use partition::{Partitioner, partition_of};
 pub use positions::encode_positions;
 
 use crate::identity::LogicalDestinationId;

@@ -1,17 +1,73 @@
-//! The partition of a key, as Java producers and Kafka Connect choose it.
+//! The partition of a key, as Kafka's producers choose it.
 //!
-//! Invariant: `positive(murmur2(key)) mod partitions` (Apache Kafka, `Utils.murmur2` and
-//! `BuiltInPartitioner.partitionForKey`), so that another producer can take a topic over and keep
-//! every key where it is.
+//! Invariant: each partitioner agrees with its producers and with the SQL function `append`, so that one producer can
+//! take a topic over from another and keep every key where it is.
 
-/// The partition of a record key.
+/// A rule that assigns record keys to partitions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Partitioner {
+    /// `positive(murmur2(key)) mod partitions`: Java's `BuiltInPartitioner.partitionForKey`.
+    #[default]
+    Murmur2,
+    /// The unsigned CRC-32: librdkafka's `consistent_random`.
+    Crc32,
+    /// The absolute value of the signed 32-bit FNV-1a hash: Sarama's `NewHashPartitioner`.
+    Fnv1a,
+}
+
+impl Partitioner {
+    /// Every partitioner.
+    pub const ALL: &[Self] = &[Self::Murmur2, Self::Crc32, Self::Fnv1a];
+
+    /// The name in profiles and in the database.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Murmur2 => "murmur2",
+            Self::Crc32 => "crc32",
+            Self::Fnv1a => "fnv1a",
+        }
+    }
+
+    /// The inverse of [`Self::as_str`].
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|one| one.as_str() == name)
+    }
+
+    /// The partition of a record key.
+    ///
+    /// # Panics
+    /// When `partitions` is not positive.
+    pub fn partition_of(self, key: &[u8], partitions: i32) -> i32 {
+        assert!(partitions > 0, "a topic has at least one partition");
+        let hash = match self {
+            Self::Murmur2 => murmur2(key) & 0x7FFF_FFFF,
+            Self::Crc32 => crc32(key),
+            Self::Fnv1a => fnv1a(key).cast_signed().unsigned_abs(),
+        };
+        (hash % partitions.unsigned_abs()).cast_signed()
+    }
+}
+
+/// The partition of a record key under the default partitioner.
 ///
 /// # Panics
 /// When `partitions` is not positive.
 pub fn partition_of(key: &[u8], partitions: i32) -> i32 {
-    assert!(partitions > 0, "a topic has at least one partition");
-    let positive = murmur2(key) & 0x7FFF_FFFF;
-    i32::try_from(positive).expect("31 bits") % partitions
+    Partitioner::Murmur2.partition_of(key, partitions)
+}
+
+fn crc32(data: &[u8]) -> u32 {
+    let shift = |hash: u32, _| (hash >> 1) ^ ((hash & 1) * 0xEDB8_8320);
+    !data.iter().fold(u32::MAX, |hash, byte| {
+        (0..8).fold(hash ^ u32::from(*byte), shift)
+    })
+}
+
+fn fnv1a(data: &[u8]) -> u32 {
+    data.iter().fold(0x811C_9DC5, |hash, byte| {
+        (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
+    })
 }
 
 fn murmur2(data: &[u8]) -> u32 {

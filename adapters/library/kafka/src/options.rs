@@ -4,6 +4,7 @@
 
 use crate::durability::Durability;
 use crate::metadata::Topic;
+use domain_core::lane::Partitioner;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Compression and declared topic settings.
@@ -21,6 +22,9 @@ pub struct Options {
     /// The minimum retention and replication factor, by topic.
     #[doc(hidden)]
     pub durability: BTreeMap<String, Durability>,
+    /// The partitioner of best-effort records, by topic. The relay's events are assigned when they are appended.
+    #[doc(hidden)]
+    pub partitioners: BTreeMap<String, Partitioner>,
 }
 
 /// A codec for record batches.

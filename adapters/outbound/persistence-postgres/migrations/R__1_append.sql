@@ -45,10 +45,36 @@ BEGIN
     RETURN (hash # (hash >> 15)) & 2147483647;
 END $$;
 
+-- The `key_hash` of a key under the partitioner `crc32` or `fnv1a`: an unsigned number, stored in a signed integer.
+CREATE OR REPLACE FUNCTION partitioner_hash(partitioner text, key bytea) RETURNS integer LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE
+AS $$
+DECLARE
+    -- The CRC-32 remainders of the sixteen four-bit values.
+    remainders CONSTANT bigint[] := '[0:15]={0,498536548,997073096,651767980,1994146192,1802195444,1303535960,1342533948,'
+                                    '3988292384,4027552580,3604390888,3412177804,2607071920,2262029012,2685067896,3183342108}';
+    hash bigint;
+BEGIN
+    IF partitioner = 'crc32' THEN
+        hash := 4294967295;
+        FOR place IN 0..octet_length(key) - 1 LOOP
+            hash := hash # get_byte(key, place);
+            hash := (hash >> 4) # remainders[hash & 15];
+            hash := (hash >> 4) # remainders[hash & 15];
+        END LOOP;
+        RETURN (~hash)::bit(32)::integer;
+    END IF;
+    hash := 2166136261;
+    FOR place IN 0..octet_length(key) - 1 LOOP
+        hash := (hash # get_byte(key, place)) * 16777619 & 4294967295;
+    END LOOP;
+    -- Sarama takes the absolute value of the signed hash.
+    RETURN least(hash, 4294967296 - hash)::bit(32)::integer;
+END $$;
+
 -- The partition of a stored event, from its `partition_key_text` and `key_hash`.
 CREATE OR REPLACE FUNCTION partition_of_event(key text, key_hash integer, partitions integer) RETURNS integer
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
-    RETURN coalesce(key_hash % partitions, partition_of(key, partitions));
+    RETURN coalesce(((key_hash::bigint & 4294967295) % partitions)::integer, partition_of(key, partitions));
 
 -- The text that places and orders an event of the `record` format: its key, or its aggregate id if the key is null.
 CREATE OR REPLACE FUNCTION record_key(payload text, aggregate_id text) RETURNS text
@@ -69,6 +95,12 @@ END $$;
 CREATE OR REPLACE FUNCTION is_token(value text, maximum integer) RETURNS boolean
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN octet_length(value) <= maximum AND value ~ '^[A-Za-z0-9][A-Za-z0-9._:-]*$' COLLATE "C";
+
+-- Returns a valid correlation or causation id unchanged, and any other as a readable prefix and a hash.
+CREATE OR REPLACE FUNCTION normalize_request_id(value text) RETURNS text LANGUAGE sql STABLE STRICT PARALLEL SAFE
+    RETURN CASE WHEN is_token(value, 128) THEN value ELSE
+        ltrim(regexp_replace(left(value, 64) COLLATE "C", '[^A-Za-z0-9._:-]', '_', 'g') || '-', '._:-')
+        || left(encode(sha256(convert_to(value, 'UTF8')), 'hex'), 16) END;
 
 -- Accepts NFC text of visible characters separated by single spaces, so that ids that look equal are equal.
 CREATE OR REPLACE FUNCTION is_visible_text(value text) RETURNS boolean
@@ -129,8 +161,10 @@ AS $$
         (sequence IS NULL AND r.requires_sequence, 'sequence: missing; this contract requires the aggregate''s version'),
         (event_index >= 0 IS NOT TRUE, 'event_index: must be 0 or more'),
         (NOT is_token(event_id, 96), 'event_id: must be 1 to 96 characters of A-Z a-z 0-9 . _ : -, starting with a letter or digit'),
-        (NOT is_token(correlation_id, 128), 'correlation_id: must be 1 to 128 characters of A-Z a-z 0-9 . _ : -, starting with a letter or digit'),
-        (NOT is_token(causation_id, 128), 'causation_id: must be 1 to 128 characters of A-Z a-z 0-9 . _ : -, starting with a letter or digit'),
+        (NOT is_token(correlation_id, 128) AND r.normalizes_request_ids IS NOT TRUE,
+            'correlation_id: must be 1 to 128 characters of A-Z a-z 0-9 . _ : -, starting with a letter or digit'),
+        (NOT is_token(causation_id, 128) AND r.normalizes_request_ids IS NOT TRUE,
+            'causation_id: must be 1 to 128 characters of A-Z a-z 0-9 . _ : -, starting with a letter or digit'),
         (NOT is_token(tenant_id, 96) OR lower(tenant_id) = 'system',
             'tenant_id: must be 1 to 96 characters of A-Z a-z 0-9 . _ : -, starting with a letter or digit, and not "system"'),
         (tenant_id IS NULL AND d.tenants = 'required', 'tenant_id: missing; this outbox requires a tenant on every event'),
@@ -184,6 +218,11 @@ BEGIN
         IF correlation_id IS NOT NULL OR causation_id IS NOT NULL OR occurred_at IS NOT NULL THEN
             invalid := NOT countersign.is_token(correlation_id, 128) OR NOT countersign.is_token(causation_id, 128)
                 OR occurred_at < '0001-01-01Z' OR occurred_at >= '10000-01-01Z';
+            IF invalid AND known.normalizes_request_ids THEN
+                correlation_id := countersign.normalize_request_id(correlation_id);
+                causation_id := countersign.normalize_request_id(causation_id);
+                invalid := occurred_at < '0001-01-01Z' OR occurred_at >= '10000-01-01Z';
+            END IF;
             members := '","causationId":"' || causation_id;
         END IF;
         IF tenant_id IS NOT NULL THEN
@@ -250,14 +289,14 @@ BEGIN
     ELSIF known.key_source IS NOT NULL THEN
         sent_key := convert_to(CASE known.key_source WHEN 'record' THEN countersign.record_key(payload, aggregate_id)
                                                      ELSE aggregate_id END, 'UTF8');
-        key_hash := countersign.murmur2(sent_key);
+        key_hash := coalesce(countersign.partitioner_hash(known.partitioner, sent_key), countersign.murmur2(sent_key));
         -- Aggregates that share a record key share an ordering key, but not their sequences. Mixing the aggregate's
         -- hash into the stored sequence keeps `outbox_event_order` unique per aggregate. The envelope has the real one.
         sequence := sequence # ('x' || left(key, 16))::bit(64)::bigint;
         key := encode(sha256('ca-skeleton.messaging.partition-key.v1\000'::bytea || int4send(0)
             || int4send(octet_length(known.destination)) || convert_to(known.destination, 'UTF8') || int4send(0)
             || int4send(octet_length(sent_key)) || sent_key), 'hex');
-        lane := known.first_lane + key_hash % known.partitions;
+        lane := known.first_lane + (key_hash::bigint & 4294967295) % known.partitions;
     END IF;
     sequence := coalesce(sequence, place);
     wire_format := known.wire_format;

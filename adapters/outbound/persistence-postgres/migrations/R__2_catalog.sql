@@ -74,19 +74,23 @@ BEGIN
                d.partitions, d.maximum_payload_bytes, d.tenants, c.destination, c.aggregate_type, c.schema_sha256,
                int4send(octet_length(c.destination)) || convert_to(c.destination, 'UTF8')
                    || int4send(octet_length(c.aggregate_type)) || convert_to(c.aggregate_type, 'UTF8') AS key_part,
-               CASE WHEN (d.format, d.key_source, c.tombstone) <> ('envelope', 'hash', false) THEN d.format END AS wire_format,
-               nullif(d.key_source, 'hash') AS key_source, d.requires_validation
+               CASE WHEN d.header_revision IS NOT NULL THEN d.format || '@' || d.header_revision
+                    WHEN (d.format, d.key_source, c.tombstone) <> ('envelope', 'hash', false) THEN d.format END AS wire_format,
+               nullif(d.key_source, 'hash') AS key_source, d.requires_validation,
+               nullif(d.partitioner, 'murmur2') AS partitioner, d.normalizes_request_ids
           FROM outbox_contract c JOIN outbox_destination d USING (destination) CROSS JOIN outbox_gate g
     ) AS now ON r.contract_id = now.contract_id AND r.payload_version = now.payload_version
     WHEN NOT MATCHED THEN INSERT (contract_id, payload_version, open, first_lane, partitions, maximum_payload_bytes,
-        tenants, destination, aggregate_type, schema_sha256, key_part, wire_format, key_source, requires_validation) VALUES (now.*)
+        tenants, destination, aggregate_type, schema_sha256, key_part, wire_format, key_source, requires_validation,
+        partitioner, normalizes_request_ids) VALUES (now.*)
     WHEN MATCHED AND (r.open, r.first_lane, r.partitions, r.maximum_payload_bytes, r.tenants, r.wire_format, r.key_source,
-                      r.requires_validation)
+                      r.requires_validation, r.partitioner, r.normalizes_request_ids)
        IS DISTINCT FROM (now.open, now.first_lane, now.partitions, now.maximum_payload_bytes, now.tenants,
-                         now.wire_format, now.key_source, now.requires_validation) THEN UPDATE
+                         now.wire_format, now.key_source, now.requires_validation, now.partitioner, now.normalizes_request_ids) THEN UPDATE
      SET open = now.open, first_lane = now.first_lane, partitions = now.partitions,
          maximum_payload_bytes = now.maximum_payload_bytes, tenants = now.tenants,
-         wire_format = now.wire_format, key_source = now.key_source, requires_validation = now.requires_validation;
+         wire_format = now.wire_format, key_source = now.key_source, requires_validation = now.requires_validation,
+         partitioner = now.partitioner, normalizes_request_ids = now.normalizes_request_ids;
     UPDATE outbox_route r SET schema_json_sha256 = schema_identity(c.schema) FROM outbox_contract c
      WHERE TG_OP = 'INSERT' AND r.schema_json_sha256 IS NULL
        AND (c.contract_id, c.payload_version) = (r.contract_id, r.payload_version);
@@ -103,89 +107,151 @@ BEGIN
     END IF;
 END $$;
 
--- Binds a destination to a topic and a wire format, and returns the binding revision. A null `format` or `key` keeps
--- the published one. A new topic, partition count or format creates new lanes, which start when the old ones are
+-- Whether a relay has opened a batch of a destination, under this binding revision or a later one.
+CREATE OR REPLACE FUNCTION has_batches(name text, revision integer) RETURNS boolean LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    SELECT EXISTS (SELECT FROM outbox_lane l WHERE l.destination = $1 AND l.binding_revision >= $2
+                      AND EXISTS (SELECT FROM outbox_window w WHERE w.lane = l.lane OFFSET 0))
+$$;
+
+-- A destination's row with the arguments of `publish_binding` applied. `bound` is all nulls for a new destination.
+CREATE OR REPLACE FUNCTION wanted_binding(
+    INOUT bound outbox_destination, topic text, partitions integer, maximum_payload_bytes integer, tenants text, format text, key text,
+    options jsonb
+) LANGUAGE plpgsql STABLE
+AS $$
+BEGIN
+    bound.topic := topic;
+    bound.partitions := partitions;
+    bound.maximum_payload_bytes := maximum_payload_bytes;
+    bound.tenants := tenants;
+    bound.format := coalesce(format, bound.format, 'envelope');
+    bound.key_source := CASE bound.format WHEN 'record' THEN 'record' ELSE coalesce(key, nullif(bound.key_source, 'record'), 'hash') END;
+    bound.partitioner := coalesce(options ->> 'partitioner', bound.partitioner, 'murmur2');
+    bound.normalizes_request_ids := coalesce((options -> 'normalizesRequestIds')::boolean, bound.normalizes_request_ids, false);
+    IF options -> 'headers' IS NOT NULL THEN
+        bound.header_revision := left(countersign.json_sha256(nullif(options -> 'headers', '{}')), 12);
+    END IF;
+    bound.capability_level := greatest(bound.capability_level, CASE WHEN bound.header_revision IS NOT NULL THEN 1 ELSE 0 END);
+END $$;
+
+-- Why a caller with capability `level` cannot change a destination from `bound` to `wanted`, or null.
+CREATE OR REPLACE FUNCTION binding_obstacle(bound outbox_destination, wanted outbox_destination, level integer) RETURNS text
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    lanes integer[] := ARRAY(SELECT lane FROM outbox_lane WHERE destination = bound.destination);
+BEGIN
+    -- Comparisons with a new destination's nulls would not cut the conditions short.
+    IF bound.destination IS NULL THEN
+        bound := wanted;
+        bound.capability_level := 0;
+    END IF;
+    RETURN CASE
+    WHEN level < wanted.capability_level THEN
+        'it has settings that this release does not support; publish with the latest release'
+    WHEN wanted.format NOT IN ('envelope', 'payload', 'cloudevents', 'cloudevents-structured', 'record')
+      OR wanted.key_source NOT IN ('hash', 'aggregate-id') AND wanted.format <> 'record' THEN
+        'format must be envelope, payload, cloudevents, cloudevents-structured or record, and key must be hash or aggregate-id'
+    WHEN wanted.partitioner <> 'murmur2' AND (wanted.partitioner NOT IN ('crc32', 'fnv1a') OR wanted.key_source = 'hash') THEN
+        'partitioner must be murmur2, or else crc32 or fnv1a with the aggregate-id key or the record format'
+    WHEN wanted.header_revision IS NOT NULL AND wanted.format = 'record' THEN
+        'the record format takes its headers from the payload; remove the declared headers'
+    WHEN wanted.capability_level > bound.capability_level
+     AND EXISTS (SELECT FROM outbox_worker WHERE lease_until > clock_timestamp() AND capability_level < wanted.capability_level) THEN
+        'a relay of an earlier release is running and cannot send these records; upgrade it first'
+    -- Another key would move an aggregate to another partition, where its events could overtake earlier ones.
+    WHEN bound.key_source <> wanted.key_source AND bound.topic = wanted.topic THEN
+        format('changing the record key from %s to %s needs a new topic, because events in %s would lose their order',
+               bound.key_source, wanted.key_source, bound.topic)
+    -- Requeue, resend and rebind reuse an event's `key_hash`. The first conditions save a scan of the events while appends wait.
+    WHEN bound.partitioner <> wanted.partitioner AND bound.key_source <> 'hash'
+     AND (has_batches(bound.destination, 1) OR EXISTS (SELECT FROM outbox_waiting WHERE lane = ANY (lanes))
+          OR EXISTS (TABLE outbox_parked) OR EXISTS (TABLE outbox_legal_hold))
+     AND EXISTS (SELECT FROM outbox_event WHERE lane = ANY (lanes) AND key_hash IS NOT NULL) THEN
+        format('the partitioner cannot change from %s to %s while the destination has stored events, which would keep their '
+               'partitions; use a new destination', bound.partitioner, wanted.partitioner)
+    -- A failed event is parked too.
+    WHEN (bound.format, bound.key_source) <> (wanted.format, wanted.key_source)
+     AND (EXISTS (SELECT FROM outbox_waiting WHERE lane = ANY (lanes))
+          OR EXISTS (SELECT FROM outbox_parked p JOIN outbox_event_lane e ON e.position = p.position WHERE e.lane = ANY (lanes))) THEN
+        'the format and key cannot change while events are pending, parked or failed; wait for their '
+        'delivery and resolve the failed ones, with `countersign outbox freeze` if appends keep arriving'
+    -- Pending events are assigned to the old partitions.
+    WHEN (bound.topic <> wanted.topic OR bound.partitions > wanted.partitions)
+     AND EXISTS (SELECT FROM outbox_waiting WHERE lane = ANY (lanes)) THEN
+        format('events are still pending for topic %s with %s partitions; wait until they are delivered, '
+               'and if the topic has lost partitions, add them back first', bound.topic, bound.partitions)
+    -- A relay reads its topics at startup.
+    WHEN bound.topic <> wanted.topic
+     AND EXISTS (SELECT FROM outbox_worker WHERE lease_until > clock_timestamp() AND can_serve(destinations, bound.destination)) THEN
+        format('relays are running that send to topic %s; stop them first', bound.topic)
+    END;
+END $$;
+
+-- Binds a destination to a topic and a wire format, and returns the binding revision. `options` may have `partitioner`,
+-- `headers` and `normalizesRequestIds`. An absent option, or a null `format` or `key`, keeps the published one. `level` is the
+-- caller's capability level. A new topic, partition count or format creates new lanes, which start when the old ones are
 -- drained. Any change waits for open appends (A6).
+DROP FUNCTION IF EXISTS publish_binding(text, text, integer, integer, text, text, text);
 CREATE OR REPLACE FUNCTION publish_binding(
-    destination text, topic text, partitions integer, maximum_payload_bytes integer, tenants text, format text, key text
+    destination text, topic text, partitions integer, maximum_payload_bytes integer, tenants text, format text, key text,
+    options jsonb DEFAULT '{}', level integer DEFAULT 0
 ) RETURNS integer LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 #variable_conflict use_variable
 DECLARE
-    bound   outbox_destination;
-    next    integer;
-    details json := json_build_object('topic', topic, 'partitions', partitions,
-                                      'maximumPayloadBytes', maximum_payload_bytes, 'tenants', tenants);
+    bound    outbox_destination;
+    wanted   outbox_destination;
+    obstacle text;
+    details  json := json_build_object('topic', topic, 'partitions', partitions,
+                                       'maximumPayloadBytes', maximum_payload_bytes, 'tenants', tenants);
 BEGIN
-    IF format NOT IN ('envelope', 'payload', 'cloudevents', 'cloudevents-structured', 'record')
-       OR key NOT IN ('hash', 'aggregate-id') AND format IS DISTINCT FROM 'record' THEN
-        RAISE EXCEPTION 'cannot change the destination' USING ERRCODE = 'CS001', DETAIL = destination
-            || ': format must be envelope, payload, cloudevents, cloudevents-structured or record, and key must be hash or aggregate-id';
-    END IF;
     SELECT * INTO bound FROM outbox_destination d WHERE d.destination = destination;
-    IF (bound.topic, bound.partitions, bound.maximum_payload_bytes, bound.tenants)
-       IS NOT DISTINCT FROM (topic, partitions, maximum_payload_bytes, tenants)
-       AND coalesce(format = bound.format, true) AND coalesce(bound.key_source IN (key, 'record'), true) THEN
+    IF bound IS NOT DISTINCT FROM wanted_binding(bound, topic, partitions, maximum_payload_bytes, tenants, format, key, options) THEN
         RETURN bound.binding_revision;
     END IF;
     PERFORM hold_appends();
     PERFORM correct_clock_step();
     -- Read again: a concurrent call may have changed the binding.
     SELECT * INTO bound FROM outbox_destination d WHERE d.destination = destination;
-    format := coalesce(format, bound.format, 'envelope');
-    key := CASE format WHEN 'record' THEN 'record' ELSE coalesce(key, nullif(bound.key_source, 'record'), 'hash') END;
-    IF (format, key) <> (coalesce(bound.format, 'envelope'), coalesce(bound.key_source, 'hash')) THEN
-        details := details::jsonb || jsonb_build_object('format', format, 'key', key);
+    wanted := wanted_binding(bound, topic, partitions, maximum_payload_bytes, tenants, format, key, options);
+    obstacle := binding_obstacle(bound, wanted, level);
+    IF obstacle IS NOT NULL THEN
+        RAISE EXCEPTION 'cannot change the destination' USING ERRCODE = 'CS001', DETAIL = destination || ': ' || obstacle;
+    END IF;
+    IF (wanted.format, wanted.key_source) <> (coalesce(bound.format, 'envelope'), coalesce(bound.key_source, 'hash')) THEN
+        details := details::jsonb || jsonb_build_object('format', wanted.format, 'key', wanted.key_source);
         PERFORM require_format_support(destination);
+    END IF;
+    IF (wanted.partitioner, wanted.header_revision, wanted.normalizes_request_ids)
+       IS DISTINCT FROM (bound.partitioner, bound.header_revision, bound.normalizes_request_ids) THEN
+        details := details::jsonb || (options - 'headers') || jsonb_build_object('headerRevision', wanted.header_revision);
+        INSERT INTO outbox_header_set SELECT wanted.header_revision, options -> 'headers' WHERE options -> 'headers' <> '{}'
+            ON CONFLICT DO NOTHING;
     END IF;
     IF bound.destination IS NOT NULL THEN
         INSERT INTO outbox_audit (operator, act, subject, details)
         VALUES ('local:' || session_user, 'bind_destination', destination, details);
     END IF;
-    IF (bound.topic, bound.partitions, bound.format, bound.key_source) IS NOT DISTINCT FROM (topic, partitions, format, key) THEN
-        UPDATE outbox_destination d SET maximum_payload_bytes = maximum_payload_bytes, tenants = tenants
-         WHERE d.destination = destination;
-        RETURN bound.binding_revision;
+    IF (bound.topic, bound.partitions, bound.format, bound.key_source) IS DISTINCT FROM (topic, partitions, wanted.format, wanted.key_source) THEN
+        wanted.binding_revision := coalesce(bound.binding_revision, 0) + 1;
+        wanted.first_lane := coalesce((SELECT max(lane) + 1 FROM outbox_lane), 0);
     END IF;
-    -- Another key would move an aggregate to another partition, where its events could overtake earlier ones.
-    IF bound.key_source <> key AND bound.topic = topic THEN
-        RAISE EXCEPTION 'cannot change the destination' USING ERRCODE = 'CS001', DETAIL =
-            format('%s: changing the record key from %s to %s needs a new topic, because events in %s would lose their order',
-                   destination, bound.key_source, key, bound.topic);
-    -- A failed event is parked too.
-    ELSIF (bound.format, bound.key_source) <> (format, key) AND (
-        EXISTS (SELECT FROM outbox_waiting w JOIN outbox_lane l ON l.lane = w.lane WHERE l.destination = destination)
-        OR EXISTS (SELECT FROM outbox_parked p JOIN outbox_event_lane e ON e.position = p.position
-                     JOIN outbox_lane l ON l.lane = e.lane WHERE l.destination = destination)) THEN
-        RAISE EXCEPTION 'cannot change the destination' USING ERRCODE = 'CS001', DETAIL =
-            format('%s: the format and key cannot change while events are pending, parked or failed; wait for their '
-                   'delivery and resolve the failed ones, with `countersign outbox freeze` if appends keep arriving',
-                   destination);
-    -- Pending events are assigned to the old partitions.
-    ELSIF (bound.topic <> topic OR bound.partitions > partitions)
-       AND EXISTS (SELECT FROM outbox_waiting w JOIN outbox_lane l ON l.lane = w.lane WHERE l.destination = destination) THEN
-        RAISE EXCEPTION 'cannot change the destination' USING ERRCODE = 'CS001', DETAIL =
-            format('%s: events are still pending for topic %s with %s partitions; wait until they are delivered, '
-                   'and if the topic has lost partitions, add them back first',
-                   destination, bound.topic, bound.partitions);
-    -- A relay reads its topics at startup.
-    ELSIF bound.topic <> topic AND EXISTS (SELECT FROM outbox_worker w
-                                            WHERE w.lease_until > clock_timestamp() AND can_serve(w.destinations, destination)) THEN
-        RAISE EXCEPTION 'cannot change the destination' USING ERRCODE = 'CS001', DETAIL =
-            format('%s: relays are running that send to topic %s; stop them first', destination, bound.topic);
-    END IF;
-    next := coalesce((SELECT max(lane) + 1 FROM outbox_lane), 0);
-    INSERT INTO outbox_destination AS d (destination, binding_revision, topic, partitions, first_lane,
-                                         maximum_payload_bytes, tenants, format, key_source)
-    VALUES (destination, 1, topic, partitions, next, maximum_payload_bytes, tenants, format, key)
+    INSERT INTO outbox_destination (destination, binding_revision, topic, partitions, first_lane, maximum_payload_bytes, tenants,
+                                    format, key_source, capability_level, partitioner, header_revision, normalizes_request_ids)
+    VALUES (destination, wanted.binding_revision, topic, partitions, wanted.first_lane, maximum_payload_bytes, tenants, wanted.format,
+            wanted.key_source, wanted.capability_level, wanted.partitioner, wanted.header_revision, wanted.normalizes_request_ids)
     ON CONFLICT ON CONSTRAINT outbox_destination_pkey DO UPDATE
-       SET binding_revision = d.binding_revision + 1, topic = excluded.topic, partitions = excluded.partitions,
+       SET binding_revision = excluded.binding_revision, topic = excluded.topic, partitions = excluded.partitions,
            first_lane = excluded.first_lane, maximum_payload_bytes = excluded.maximum_payload_bytes,
-           tenants = excluded.tenants, format = excluded.format, key_source = excluded.key_source
-    RETURNING * INTO bound;
+           tenants = excluded.tenants, format = excluded.format, key_source = excluded.key_source,
+           capability_level = excluded.capability_level, partitioner = excluded.partitioner,
+           header_revision = excluded.header_revision, normalizes_request_ids = excluded.normalizes_request_ids;
     INSERT INTO outbox_lane (lane, destination, binding_revision, partition)
-    SELECT next + number, destination, bound.binding_revision, number FROM generate_series(0, partitions - 1) AS number;
-    RETURN bound.binding_revision;
+    SELECT wanted.first_lane + number, destination, wanted.binding_revision, number FROM generate_series(0, partitions - 1) AS number
+     WHERE wanted.binding_revision IS DISTINCT FROM bound.binding_revision;
+    RETURN wanted.binding_revision;
 END $$;
 
 -- `publish_binding` without a change of format or key.

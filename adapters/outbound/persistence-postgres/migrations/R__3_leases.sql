@@ -123,8 +123,11 @@ END $$;
 
 -- Renews a worker's lease for those of its `configured` destinations that it may serve on `cluster`, and returns what
 -- the worker should report. A null `configured` stands for all destinations, and a null `cluster` is not checked.
+-- Destinations above the worker's capability `level` are left out, because it could not render their events.
+DROP FUNCTION IF EXISTS renew_worker(bytea, text, smallint, interval, boolean, text[], text);
 CREATE OR REPLACE FUNCTION renew_worker(
-    own_token bytea, own_name text, worker_count smallint, duration interval, is_leaving boolean, configured text[], cluster text
+    own_token bytea, own_name text, worker_count smallint, duration interval, is_leaving boolean, configured text[], cluster text,
+    level integer DEFAULT 0
 ) RETURNS TABLE (kind text, destination text, active_cluster_id text, other_cluster_id text)
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -136,6 +139,9 @@ DECLARE
     name     text;
 BEGIN
     PERFORM correct_clock_step();
+    IF EXISTS (SELECT FROM outbox_destination WHERE capability_level > level) THEN
+        configured := ARRAY(SELECT destination FROM outbox_destination WHERE capability_level <= level AND can_serve(configured, destination));
+    END IF;
     SELECT * INTO own FROM outbox_worker WHERE token = own_token;
     since := coalesce(CASE WHEN own.cluster_id = cluster THEN own.cluster_since END, clock_timestamp());
     IF configured IS NOT NULL AND is_leaving THEN
@@ -150,9 +156,9 @@ BEGIN
     END IF;
     -- A worker without destinations is marked as leaving, so that a relay of an earlier release reserves no lanes for it.
     INSERT INTO outbox_worker (token, worker, workers, lease_until, leaving, knows_formats,
-                               lease_duration, destinations, cluster_id, cluster_since)
+                               lease_duration, destinations, cluster_id, cluster_since, capability_level)
     VALUES (own_token, own_name, worker_count, clock_timestamp() + duration, is_leaving OR (admitted = '{}') IS TRUE, true,
-            duration, admitted, cluster, since)
+            duration, admitted, cluster, since, level)
     ON CONFLICT (token) DO UPDATE
        SET lease_until = excluded.lease_until, leaving = excluded.leaving, lease_duration = excluded.lease_duration,
            destinations = excluded.destinations, cluster_id = excluded.cluster_id, cluster_since = excluded.cluster_since;
@@ -186,3 +192,17 @@ BEGIN
                       AND EXISTS (SELECT FROM outbox_waiting q WHERE q.lane = l.lane OFFSET 0))
      ORDER BY 2, 1;
 END $$;
+
+-- Relays of 0.1.0 and 0.1.1 write their leases themselves and serve every destination, so they can only be refused.
+CREATE OR REPLACE FUNCTION refuse_outdated_worker() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    name text := (SELECT min(destination) FROM outbox_destination WHERE capability_level > new.capability_level);
+BEGIN
+    IF name IS NOT NULL THEN
+        RAISE EXCEPTION 'this relay cannot send the records of destination %; upgrade it', name USING ERRCODE = 'CS001';
+    END IF;
+    RETURN new;
+END $$;
+CREATE OR REPLACE TRIGGER refuse_outdated_worker BEFORE INSERT ON outbox_worker FOR EACH ROW WHEN (new.destinations IS NULL)
+    EXECUTE FUNCTION refuse_outdated_worker();

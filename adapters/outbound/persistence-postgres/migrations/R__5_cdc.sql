@@ -45,7 +45,7 @@ CREATE OR REPLACE FUNCTION cdc_catalog_blockers(connector integer, allow_ordered
 AS $$
 BEGIN
     RETURN QUERY
-    SELECT DISTINCT format('contract %s: CDC publishes only the envelope format with the hashed key, and no tombstones; '
+    SELECT DISTINCT format('contract %s: CDC publishes only the envelope format with the hashed key, and no tombstones or declared headers; '
                            'keep this outbox on polling', r.contract_id)
       FROM outbox_route r WHERE r.wire_format IS NOT NULL
     UNION ALL

@@ -33,7 +33,8 @@ BEGIN
             RAISE EXCEPTION '% is missing, or does not set destination and aggregate', file.toml USING ERRCODE = 'CS001';
         END IF;
         IF NOT EXISTS (SELECT FROM outbox_destination WHERE destination = settings ->> 'destination') THEN
-            PERFORM publish_destination(settings ->> 'destination', settings ->> 'destination', 1, 1000000);
+            PERFORM publish_binding(settings ->> 'destination', settings ->> 'destination', 1, 1000000, 'optional', NULL, NULL,
+                                    '{"normalizesRequestIds": true}');
         END IF;
         PERFORM publish_contract(file.contract, file.version, settings ->> 'destination', settings ->> 'aggregate',
                                  settings ->> 'ordering' IS DISTINCT FROM 'none', '7 days', 'internal', file.schema);

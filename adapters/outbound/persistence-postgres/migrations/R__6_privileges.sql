@@ -102,6 +102,10 @@ GRANT SELECT (key_hash) ON outbox_event TO countersign_operator;
 GRANT SELECT (knows_formats) ON outbox_worker TO countersign_operator;
 GRANT EXECUTE ON FUNCTION publish_binding, publish_contract_as, require_format_support, partition_of_event
    TO countersign_operator;
+GRANT SELECT ON outbox_header_set TO countersign_relay, countersign_reader, countersign_operator;
+GRANT INSERT ON outbox_header_set TO countersign_operator;
+GRANT EXECUTE ON FUNCTION wanted_binding, binding_obstacle TO countersign_operator;
+GRANT EXECUTE ON FUNCTION has_batches TO countersign_relay, countersign_operator;
 GRANT EXECUTE ON FUNCTION json_sha256, schema_identity TO countersign_operator;
 
 -- Session hosts admit and run commands. Their role exists only if it could be created.

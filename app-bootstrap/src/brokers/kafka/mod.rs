@@ -5,6 +5,7 @@ pub(crate) mod cdc;
 pub(crate) mod copies;
 pub(crate) mod login;
 mod producer;
+pub(crate) mod sample;
 mod subscriptions;
 pub(crate) mod topics;
 

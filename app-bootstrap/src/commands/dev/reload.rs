@@ -7,7 +7,7 @@ use crate::commands::publish;
 use crate::config;
 use crate::runtime::process::ProcessTimer;
 use application_core::clock::Timer as _;
-use application_core::relay::ports::{Catalog as _, Contracts, PublishedContract};
+use application_core::relay::ports::{Contracts, PublishedContract};
 use application_core::store::StoreError;
 use contracts::{Findings, Published};
 use inbound_cli::complain;
@@ -94,7 +94,9 @@ impl Reloader {
         let edited = std::mem::take(&mut publication.contracts);
         // Only `serve` could complete a handover.
         publication.handover_groups.clear();
-        self.store.publish_formatted(&publication, &formats).await?;
+        self.store
+            .publish_catalog(&publication, &formats, &profile.destination_options())
+            .await?;
         let published = overlay(edited.clone(), self.store.clone());
         published.refresh().await?;
         *self

@@ -96,7 +96,13 @@ async fn destinations(
         Err(error) => return findings.wrong("brokers", format!("{error:#}")),
     };
     // What is wrong is asked for topic by topic.
-    let _ = kafka.partitions().await;
+    if kafka.partitions().await.is_ok()
+        && let Ok(store) = database::open(profile, DATABASE, &profile.database)
+    {
+        for (topic, warning) in kafka::sample::warnings(profile, &store).await {
+            findings.warn(format!("records in topic {topic}"), warning);
+        }
+    }
     let (partitions, warnings) = (kafka.topics(), kafka.topic_warnings());
     if let Some(routes) = kafka.routes().filter(|_| !bound.is_empty()) {
         super::clusters::check(profile, &routes, findings).await;

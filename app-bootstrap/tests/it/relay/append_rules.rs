@@ -38,7 +38,7 @@ async fn rejected(
 }
 
 /// Runs a command with only the privileges of a role.
-fn run_as(scene: &Scene, role: &str, arguments: &[&str]) -> (bool, String) {
+pub(crate) fn run_as(scene: &Scene, role: &str, arguments: &[&str]) -> (bool, String) {
     let url = format!("{}?options=-c%20role%3Dcountersign_{role}", scene.url);
     let output = scene
         .command(arguments)
@@ -126,4 +126,40 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
         audited.unwrap(),
         ["require_validation require_sequence"; 2].join(" ")
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_project_accepts_any_request_id() {
+    let scene = Scene::ready().await;
+    let mut connection = scene.connect().await;
+    let append = |id| {
+        let append =
+            "SELECT countersign.append($1, 'a', $2, correlation_id => $3, causation_id => $3)";
+        sqlx::query(append).bind(PLACED).bind(PAYLOAD).bind(id)
+    };
+    let (long, cut) = ("x".repeat(129), "x".repeat(64) + "-");
+    let cases = [
+        ("Root=1-6a1b-00aa", "Root_1-6a1b-00aa-"),
+        ("Qm9v+2Zz/A==", "Qm9v_2Zz_A__-"),
+        ("_x7Tq", "x7Tq-"),
+        ("주문\"", ""),
+        ("", ""),
+        (&long, &cut),
+    ];
+    for id in cases.iter().map(|(id, _)| *id).chain(["valid:1"]) {
+        append(id).execute(&mut connection).await.unwrap();
+    }
+    let _relay = scene.serve();
+    let records = scene.records(cases.len() + 1).await;
+    for ((id, prefix), record) in cases.iter().zip(&records) {
+        let hash = domain_core::hashing::Sha256Digest::of(id.as_bytes()).to_hex();
+        assert_eq!(record["correlationId"], format!("{prefix}{}", &hash[..16]));
+        assert_eq!(record["causationId"], record["correlationId"]);
+    }
+    assert_eq!(records[cases.len()]["correlationId"], "valid:1");
+
+    scene.edit("request-ids = \"normalize\"", "");
+    scene.run(&["contracts", "publish"]);
+    let error = append("_x7Tq").execute(&mut connection).await.unwrap_err();
+    assert_eq!(error.as_database_error().unwrap().code().unwrap(), "CS001");
 }

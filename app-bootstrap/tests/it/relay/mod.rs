@@ -1,6 +1,6 @@
 //! The relay.
 
-mod append_rules;
+pub(crate) mod append_rules;
 mod attested;
 mod bounds;
 mod clock;

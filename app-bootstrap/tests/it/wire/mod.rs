@@ -1,7 +1,9 @@
 //! Wire formats, and the fixtures that their tests share.
 
 mod consumers;
+mod headers;
 mod keys;
+mod partitioners;
 mod records;
 mod rejections;
 mod sdks;

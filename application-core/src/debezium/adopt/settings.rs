@@ -50,7 +50,7 @@ const VERDICTS: [(&str, bool, &str); 8] = [
     (
         "producer.override.partitioner.",
         true,
-        "records are always partitioned by the murmur2 hash of their key",
+        "records are partitioned by the murmur2 hash of their key; if --partitioner offers the same rule, pass it with --ignore",
     ),
     (
         "producer.override.interceptor.",

@@ -3,8 +3,11 @@
 //! Invariant: an event counts as published only if a record has its id, key and exact value. Memory use is one batch of
 //! records, and progress is saved after each batch.
 
+mod sample;
 mod verify;
 
+#[doc(hidden)]
+pub use sample::sample_topic;
 pub use verify::Verifier;
 
 use crate::history::ports::topic_reader::{

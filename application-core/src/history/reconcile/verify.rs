@@ -27,7 +27,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Attempts before an outage fails a verification.
 const ATTEMPTS: u32 = 3;
-const ENVELOPE_START: &str = r#"{"envelopeVersion":1,"eventId":""#;
+pub(super) const ENVELOPE_START: &str = r#"{"envelopeVersion":1,"eventId":""#;
 const STRUCTURED_START: &str = r#"{"specversion":"1.0","id":""#;
 
 /// Called after each page, because a verification can take hours.
@@ -232,7 +232,7 @@ fn expected_digest(DeliveredEvent { event, format }: &DeliveredEvent) -> RecordD
     )
 }
 
-fn observed(record: &TopicRecord) -> ObservedRecord {
+pub(super) fn observed(record: &TopicRecord) -> ObservedRecord {
     let (key, value) = (record.key.as_deref(), record.value.as_deref());
     let headers = record.headers.iter();
     let headers = headers.map(|(name, value)| (name.as_str(), value.as_deref()));
@@ -253,7 +253,9 @@ fn observed(record: &TopicRecord) -> ObservedRecord {
 }
 
 /// Recognizes the wire formats that name a destination, which are all but `record`.
-fn outbox_record((record, observed): (&TopicRecord, ObservedRecord)) -> Option<OutboxRecord> {
+pub(super) fn outbox_record(
+    (record, observed): (&TopicRecord, ObservedRecord),
+) -> Option<OutboxRecord> {
     // Both documents have the destination among their first members, ahead of any free text.
     let member = |start: &str, name: &str| {
         let rest = record.value.as_deref()?.strip_prefix(start.as_bytes())?;

@@ -3,6 +3,7 @@
 use application_core::wire::{DestinationFormat, EventFormat, Format, KeySource};
 use contracts::{Contract, Findings};
 use domain_core::identity::{LogicalDestinationId, TenantMode};
+use domain_core::lane::Partitioner;
 use outbound_messaging_kafka::{
     self as kafka, Compression, ConfigurationError, Connection, Kafka, Options, TopicBinding,
 };
@@ -35,6 +36,8 @@ pub struct Destination {
     pub format: Format,
     /// The record key; the aggregate's hash by default.
     pub key: KeySource,
+    /// Assigns keys to partitions; murmur2 by default.
+    pub partitioner: Partitioner,
     /// Whether events name a tenant; optional by default.
     pub tenants: TenantMode,
     /// Whether an invalid correlation or causation id is normalized, as with the profile's `request-ids = "normalize"`.
@@ -66,6 +69,7 @@ impl Destination {
             topic: topic.to_owned(),
             format: Format::default(),
             key: KeySource::default(),
+            partitioner: Partitioner::default(),
             tenants: TenantMode::Optional,
             normalize_request_ids: false,
             record_bytes: TopicBinding::MESSAGE_BYTES,
@@ -122,13 +126,16 @@ impl Configuration {
     }
 
     pub(crate) fn connect(self) -> Result<Kafka, ConfigurationError> {
-        let mut destinations = BTreeMap::new();
+        let (mut destinations, mut options) = (BTreeMap::new(), Options::default());
         for destination in self.destinations {
             let problem = |reason| {
                 ConfigurationError(vec![format!("destination {}: {reason}", destination.name)])
             };
             let id = LogicalDestinationId::parse(destination.name.clone())
                 .map_err(|error| problem(error.to_string()))?;
+            options
+                .partitioners
+                .insert(destination.topic.clone(), destination.partitioner);
             let binding = TopicBinding {
                 topic: destination.topic,
                 message_bytes: destination.record_bytes,
@@ -144,7 +151,6 @@ impl Configuration {
             buffer_bytes: kafka::Configuration::BUFFER_BYTES,
             evidence: None,
         };
-        let mut options = Options::default();
         options.compression = self.compression;
         Kafka::start_with(configuration, options)
     }

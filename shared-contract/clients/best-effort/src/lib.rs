@@ -45,6 +45,7 @@ pub use application_core::wire::{Format, KeySource};
 pub use configuration::{Configuration, Destination};
 pub use domain_core::failure::Failure;
 pub use domain_core::identity::TenantMode;
+pub use domain_core::lane::Partitioner;
 pub use metadata::Metadata;
 pub use outbound_messaging_kafka::{
     Authorities, ClientCertificate, ClientCredentials, Compression, ConfigurationError, Connection,

@@ -8,6 +8,7 @@ use application_core::relay::best_effort::BestEffortBroker;
 use application_core::wire::WireRecord;
 use domain_core::failure::{Certainty, Failure};
 use domain_core::identity::LogicalDestinationId;
+use domain_core::lane::Partitioner;
 use library_kafka::names_record;
 use std::sync::atomic::Ordering;
 
@@ -31,6 +32,15 @@ impl BestEffortBroker for Kafka {
         })?;
         let mut sent = formatted_record(&topic, 0, record);
         sent.partition = None;
+        // The client implements the default itself.
+        let partitioner = parts.setup().options.partitioners.get(&topic).copied();
+        if let Some((partitioner, key)) = partitioner
+            .filter(|one| *one != Partitioner::default())
+            .zip(record.key.as_ref())
+        {
+            let partitions = self.topics().remove(destination).ok_or_else(closed)?;
+            sent.partition = Some(partitioner.partition_of(key, partitions));
+        }
         let outcome = producer.send_one(sent).outcome().await;
         match (outcome.offsets.first(), outcome.record_error) {
             (Some(offset), _) => Ok(*offset),

@@ -14,6 +14,7 @@ use application_core::relay::ports::{
     Batch, BatchOutcome, Broker, DeliveryGenerations, OutboxEvent, PublishResult, Routes,
     TopicCheck,
 };
+use application_core::wire::WireRecords;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;
 use domain_core::lane::Lane;
@@ -111,6 +112,14 @@ impl Drop for JetStream {
 #[async_trait::async_trait]
 impl Broker for JetStream {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
+        self.publish_formatted(batch, WireRecords::new())
+    }
+
+    fn publish_formatted(
+        &self,
+        batch: Batch,
+        records: WireRecords,
+    ) -> BoxFuture<'static, PublishResult> {
         let called = Instant::now();
         let (monitor, generations) = (Arc::clone(&self.monitor), Arc::clone(&self.generations));
         let (completed, is_complete) = oneshot::channel();
@@ -119,7 +128,7 @@ impl Broker for JetStream {
             .unwrap_or_else(PoisonError::into_inner)
             .insert(batch.lane.number, LatestBatch { id, is_complete });
         let task = tokio::spawn(async move {
-            let result = send(&monitor, &*generations, &batch, previous, called).await;
+            let result = send(&monitor, &*generations, &batch, &records, previous, called).await;
             let result =
                 result.unwrap_or_else(|failure| PublishResult::nothing(batch::failed(failure)));
             if matches!(result.end, BatchOutcome::Failed(_)) {
@@ -173,6 +182,7 @@ async fn send(
     monitor: &Monitor,
     generations: &dyn DeliveryGenerations,
     batch: &Batch,
+    records: &WireRecords,
     previous: Option<LatestBatch>,
     called: Instant,
 ) -> Result<PublishResult, Failure> {
@@ -195,7 +205,13 @@ async fn send(
     let (connection, binding) = (&state.connection, &state.bindings[destination]);
     let headers_of = |event: &OutboxEvent| {
         let generation = generations.get(&event.position);
-        message::headers(event, generation, &binding.stream, stream.max_message_bytes)
+        message::headers(
+            event,
+            records.get(&event.position),
+            generation,
+            &binding.stream,
+            stream.max_message_bytes,
+        )
     };
     let send = called.elapsed();
     let (offsets, end) = batch::publish(

@@ -5,6 +5,7 @@
 
 use super::api::rejected;
 use application_core::relay::ports::{DeliveryGeneration, OutboxEvent};
+use application_core::wire::WireRecord;
 use async_nats::HeaderMap;
 use domain_core::envelope::Envelope;
 use domain_core::failure::{Failure, FailureClass};
@@ -19,6 +20,7 @@ const HEADER_FRAMING: usize = "NATS/1.0\r\n\r\n".len();
 /// The event's headers, unless its message would exceed `max_bytes`.
 pub(super) fn headers(
     event: &OutboxEvent,
+    record: Option<&WireRecord>,
     generation: Option<&DeliveryGeneration>,
     stream: &str,
     max_bytes: usize,
@@ -29,9 +31,22 @@ pub(super) fn headers(
             "the stored envelope is malformed: its contract id and version cannot be read",
         )
     })?;
+    if record.is_some_and(|record| {
+        record.value.as_ref() != Some(&event.envelope)
+            || record.key.as_deref() != Some(event.key.as_bytes())
+    }) {
+        let reason = format!(
+            "an event has a wire format that cannot be sent to stream {stream}; JetStream supports only the envelope format with the hash key"
+        );
+        return Err(rejected(FailureClass::DestinationChanged, reason));
+    }
+    let rendered = record.iter().flat_map(|record| &record.headers);
+    let declared = rendered
+        .map(|(name, value)| (name.as_str(), value.as_deref()))
+        .filter(|(name, _)| !header::ALL.contains(name));
     let message_id = message_id(event, generation);
     let (mut headers, mut bytes) = (HeaderMap::new(), HEADER_FRAMING + event.envelope.len());
-    for (name, value) in [
+    let own = [
         ("Nats-Msg-Id", Some(message_id.as_str())),
         (ORDERING_KEY, Some(event.key.as_str())),
         (header::ID, Some(event.event_id.as_str())),
@@ -39,10 +54,12 @@ pub(super) fn headers(
         (header::PAYLOAD_VERSION, Some(version)),
         (header::TRACEPARENT, event.traceparent.as_deref()),
         (header::TRACESTATE, event.tracestate.as_deref()),
-    ] {
+    ];
+    for (name, value) in own.into_iter().chain(declared) {
         if let Some(value) = value {
             bytes += name.len() + ": \r\n".len() + value.len();
-            headers.insert(name, value);
+            // A line break would end the header, and let a payload's value start another.
+            headers.insert(name, value.replace(['\r', '\n'], " "));
         }
     }
     if bytes > max_bytes {

@@ -6,8 +6,12 @@ use crate::store::Statement;
 use application_core::operator::ports::rows::Row as _;
 use application_core::relay::ports::{Catalog, Destination, Publication, PublishedContract};
 use application_core::store::StoreError;
-use application_core::wire::{DestinationFormat, Format, Formats, KeySource};
+use application_core::wire::{
+    CAPABILITY_LEVEL, DestinationFormat, DestinationOptions, Format, Formats, KeySource,
+};
 use domain_core::identity::TenantMode;
+use domain_core::lane::Partitioner;
+use serde_json::{Value, json};
 use sqlx::Row as _;
 use sqlx::postgres::PgRow;
 use std::collections::BTreeMap;
@@ -37,6 +41,15 @@ pub(crate) fn with_contract<'q>(
         .bind(format.is_some_and(|one| one.tombstone))
 }
 
+/// The argument `options` of `publish_binding`.
+fn options_json(options: &DestinationOptions) -> Value {
+    json!({
+        "partitioner": options.partitioner.as_str(),
+        "headers": options.headers,
+        "normalizesRequestIds": options.normalizes_request_ids,
+    })
+}
+
 #[async_trait::async_trait]
 impl Catalog for PostgresStore {
     async fn publish(&self, publication: &Publication) -> Result<(), StoreError> {
@@ -49,6 +62,27 @@ impl Catalog for PostgresStore {
         publication: &Publication,
         formats: &Formats,
     ) -> Result<(), StoreError> {
+        self.publish_catalog(publication, formats, &BTreeMap::new())
+            .await
+    }
+
+    async fn contracts(&self) -> Result<Vec<PublishedContract>, StoreError> {
+        PostgresStore::contracts(self).await
+    }
+}
+
+impl PostgresStore {
+    /// [`Catalog::publish_formatted`], which also sets the options of the destinations that have an entry in `options`.
+    ///
+    /// # Errors
+    /// [`StoreError::Refused`] for a change that is not allowed. Nothing is published then.
+    #[doc(hidden)]
+    pub async fn publish_catalog(
+        &self,
+        publication: &Publication,
+        formats: &Formats,
+        options: &BTreeMap<String, DestinationOptions>,
+    ) -> Result<(), StoreError> {
         let Publication {
             destinations,
             contracts,
@@ -60,14 +94,16 @@ impl Catalog for PostgresStore {
                 let before = "SELECT topic, partitions FROM countersign.outbox_destination WHERE destination = $1";
                 let before = tx.all(sqlx::query(before).bind(&one.name)).await?.pop();
                 let format = formats.destinations.get(&one.name);
-                let publish = sqlx::query("SELECT countersign.publish_binding($1, $2, $3, $4, $5, $6, $7)")
+                let publish = sqlx::query("SELECT countersign.publish_binding($1, $2, $3, $4, $5, $6, $7, $8::text::jsonb, $9)")
                     .bind(&one.name)
                     .bind(&one.topic)
                     .bind(one.partitions)
                     .bind(one.maximum_payload_bytes)
                     .bind(one.tenants.as_str())
                     .bind(format.map(|one| one.format.as_str()))
-                    .bind(format.map(|one| one.key.as_str()));
+                    .bind(format.map(|one| one.key.as_str()))
+                    .bind(options.get(&one.name).map_or(json!({}), options_json).to_string())
+                    .bind(CAPABILITY_LEVEL);
                 tx.all(publish).await?;
                 if let Some(before) = before {
                     let handover = sqlx::query(include_str!("sql/begin_handover.sql"))
@@ -86,12 +122,6 @@ impl Catalog for PostgresStore {
         .await
     }
 
-    async fn contracts(&self) -> Result<Vec<PublishedContract>, StoreError> {
-        PostgresStore::contracts(self).await
-    }
-}
-
-impl PostgresStore {
     /// [`Catalog::publish`] without consumer groups to wait for.
     ///
     /// # Errors
@@ -187,6 +217,45 @@ impl PostgresStore {
                 Ok((row.try_get("destination")?, format))
             };
             rows.iter().map(entry).collect()
+        })
+        .await
+    }
+
+    /// The published options of each destination.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn destination_options(
+        &self,
+    ) -> Result<BTreeMap<String, DestinationOptions>, StoreError> {
+        self.run(async |tx| {
+            let query = "SELECT destination, partitioner, coalesce(headers, '{}')::text, normalizes_request_ids \
+                           FROM countersign.outbox_destination LEFT JOIN countersign.outbox_header_set ON revision = header_revision";
+            let rows = tx.fetch_and_commit(sqlx::query(query)).await?.0;
+            let entry = |row: &PgRow| {
+                let (name, partitioner, headers, normalizes) = sqlx::FromRow::from_row(row)?;
+                let mut options = DestinationOptions::default();
+                options.partitioner = Partitioner::from_name(partitioner).unwrap_or_default();
+                options.headers = super::formats::declarations(headers)?;
+                options.normalizes_request_ids = normalizes;
+                Ok((name, options))
+            };
+            rows.iter().map(entry).collect()
+        })
+        .await
+    }
+
+    /// The destinations that have sent events under their current binding, each with its topic.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn written_topics(&self) -> Result<BTreeMap<String, String>, StoreError> {
+        self.run(async |tx| {
+            let query = "SELECT destination, topic FROM countersign.outbox_destination WHERE countersign.has_batches(destination, binding_revision)";
+            let rows = tx.fetch_and_commit(sqlx::query(query)).await?.0;
+            rows.iter().map(|row| Ok(sqlx::FromRow::from_row(row)?)).collect()
         })
         .await
     }

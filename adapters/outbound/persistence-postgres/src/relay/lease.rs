@@ -5,6 +5,7 @@ use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::relay::ports::{LeaseRequest, RouteProblem, RouteProblemKind, Routes};
 use application_core::store::StoreError;
+use application_core::wire::CAPABILITY_LEVEL;
 use domain_core::identity::LogicalDestinationId;
 use domain_core::lane::Lane;
 use sqlx::FromRow;
@@ -62,7 +63,7 @@ async fn renew_and_share(
             .collect()
     });
     let renew = "SELECT kind, destination, active_cluster_id, other_cluster_id \
-                   FROM countersign.renew_worker($1, $2, $3, $4 * interval '1 second', $5, $6, $7)";
+                   FROM countersign.renew_worker($1, $2, $3, $4 * interval '1 second', $5, $6, $7, $8)";
     let renew = sqlx::query(renew)
         .bind(token)
         .bind(&lease.worker)
@@ -70,7 +71,8 @@ async fn renew_and_share(
         .bind(duration.as_secs_f64())
         .bind(lease.leaving)
         .bind(destinations)
-        .bind(routes.and_then(|routes| routes.cluster_id.as_deref()));
+        .bind(routes.and_then(|routes| routes.cluster_id.as_deref()))
+        .bind(CAPABILITY_LEVEL);
     let problems = tx.all(renew).await?;
     let share = sqlx::query(include_str!("sql/share_lanes.sql"))
         .bind(token)

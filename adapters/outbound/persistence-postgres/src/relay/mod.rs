@@ -7,6 +7,7 @@ pub(crate) mod catalog;
 pub(crate) mod clusters;
 mod entries;
 mod first_placement;
+pub(crate) mod formats;
 mod generations;
 mod lease;
 mod literal;

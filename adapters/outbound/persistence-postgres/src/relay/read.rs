@@ -9,6 +9,7 @@
 //! which is safe: envelopes are immutable, and any action that requeues or pauses events in between changes the lane's
 //! [`Revision`], so that the write that precedes sending the batch is rejected as stale.
 
+use super::formats::{FormatRow, load_layouts};
 use super::literal::integers;
 use crate::PostgresStore;
 use crate::errors::Fault;
@@ -17,9 +18,7 @@ use application_core::relay::ports::{
     EventRef, FetchRequest, FetchedLane, OutboxEvent, PendingEvent, Revision,
 };
 use application_core::store::StoreError;
-use application_core::wire::{
-    ContractFormat, DestinationFormat, EventFormat, EventFormats, Format, KeySource,
-};
+use application_core::wire::EventFormats;
 use domain_core::instant::DatabaseInstant;
 use sqlx::FromRow;
 use sqlx::postgres::PgRow;
@@ -56,7 +55,6 @@ struct LaneRow {
 
 /// A row of `read_events.sql`.
 #[derive(FromRow)]
-#[expect(clippy::struct_excessive_bools, reason = "one field for each column")]
 struct EventRow<'r> {
     position: i64,
     event_id: &'r str,
@@ -69,11 +67,8 @@ struct EventRow<'r> {
     created_micros: i64,
     now_micros: i64,
     blocked: bool,
-    /// Null for a plain envelope. The remaining columns apply only to other formats.
-    wire_format: Option<&'r str>,
-    has_own_key: bool,
-    event_type: Option<&'r str>,
-    tombstone: bool,
+    #[sqlx(flatten)]
+    format: FormatRow<'r>,
 }
 
 pub(super) async fn fetch(
@@ -167,9 +162,11 @@ async fn load_events(
         .bind(starts)
         .bind(ends)
         .bind(&positions);
-    for row in &tx.all(query).await? {
+    let rows = tx.all(query).await?;
+    load_layouts(tx, &rows).await?;
+    for row in &rows {
         let row = EventRow::from_row(row)?;
-        if let Some(format) = row.format()? {
+        if let Some(format) = row.format.decode()? {
             formats.insert(row.position, format);
         }
         // Two lanes can select one position: after a failover, one of them may have prefetched it from the old primary.
@@ -266,29 +263,6 @@ impl EventRow<'_> {
             age: Duration::from_micros(age),
             blocked: self.blocked,
         })
-    }
-
-    fn format(&self) -> Result<Option<EventFormat>, Fault> {
-        let Some(name) = self.wire_format else {
-            return Ok(None);
-        };
-        let format = Format::from_name(name).ok_or_else(|| {
-            Fault::Refused(
-                "a pending event has a wire format that this release does not know; upgrade the relay"
-                    .to_owned(),
-            )
-        })?;
-        let key = match self.has_own_key {
-            true => KeySource::AggregateId,
-            false => KeySource::Hash,
-        };
-        Ok(Some(EventFormat {
-            destination: DestinationFormat { format, key },
-            contract: ContractFormat {
-                event_type: self.event_type.map(str::to_owned),
-                tombstone: self.tombstone,
-            },
-        }))
     }
 }
 

@@ -73,6 +73,15 @@ impl AdoptFiles {
     /// # Errors
     /// A file cannot be written.
     pub fn write(&self, plan: &Plan, new: &NewProfile<'_>) -> anyhow::Result<Vec<PathBuf>> {
+        self.write_files(plan, new, None)
+    }
+
+    pub(super) fn write_files(
+        &self,
+        plan: &Plan,
+        new: &NewProfile<'_>,
+        partitioner: Option<&str>,
+    ) -> anyhow::Result<Vec<PathBuf>> {
         let mut written = Vec::new();
         let mut sections = String::new();
         let encoding = plan.mapping.encoding.as_ref();
@@ -97,6 +106,11 @@ impl AdoptFiles {
                 if tombstones {
                     sections += "compaction = \"allowed\"\n";
                 }
+                sections.extend(partitioner.map(|name| format!("partitioner = \"{name}\"\n")));
+            } else if partitioner.is_some() {
+                crate::complain(format_args!(
+                    "--partitioner does not change an existing destination; set destinations.{destination}.partitioner in the profile"
+                ));
             }
         }
         if !self.profile.exists() {

@@ -10,6 +10,8 @@ use application_core::debezium::adopt::{
 };
 use application_core::debezium::ports::connect::{ConnectError, ConnectorConfig, KafkaConnect};
 use clap::Args;
+use clap::builder::PossibleValuesParser;
+use domain_core::lane::Partitioner;
 use serde_json::json;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -47,6 +49,9 @@ pub struct AdoptPlan {
     /// Leave out a topic that is no longer used; repeatable
     #[arg(long, value_name = "NAME")]
     without_topic: Vec<String>,
+    /// Partitioner of the new destinations, if the table's publisher was not a Java producer
+    #[arg(long, value_name = "NAME", value_parser = PossibleValuesParser::new(Partitioner::ALL.iter().map(|one| one.as_str())))]
+    partitioner: Option<String>,
     /// Bootstrap servers for a new profile, separated by commas
     #[arg(
         long,
@@ -151,7 +156,11 @@ impl AdoptPlan {
         providers::annotate(resolved, &mut draft.remarks);
         let brokers = &self.brokers;
         let written = match &draft.plan {
-            Some(plan) => files.write(plan, &NewProfile { database, brokers })?,
+            Some(plan) => files.write_files(
+                plan,
+                &NewProfile { database, brokers },
+                self.partitioner.as_deref(),
+            )?,
             None => Vec::new(),
         };
         if json {

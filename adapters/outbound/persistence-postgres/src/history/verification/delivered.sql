@@ -9,7 +9,8 @@ WITH page AS MATERIALIZED (
          ORDER BY position LIMIT 4000) AS sized
      WHERE coalesce(bytes_before, 0) < 8 << 20
 )
-SELECT position, wanted, event_id, partition_key_text, envelope_sha256, traceparent, tracestate, wire_format, event_type, tombstone,
+SELECT position, wanted, event_id, partition_key_text, envelope_sha256, traceparent, tracestate, event_type, tombstone,
+       CASE WHEN wanted THEN wire_format END AS wire_format,
        key_hash IS NOT NULL AS has_own_key, CASE WHEN wanted AND wire_format IS NOT NULL THEN envelope_bytes ELSE '' END AS envelope
   FROM (
     SELECT e.*, c.event_type, c.tombstone,

@@ -5,6 +5,7 @@
 use crate::PostgresStore;
 use crate::columns::{Columns, Rows};
 use crate::errors::{Fault, Result};
+use crate::relay::formats::{FormatRow, load_layouts};
 use crate::store::Statement;
 use application_core::history::ports::verification::{
     ClaimedVerification, DeliveredEvent, ObservedRecord, OutboxRecord, RecordDigest, RunEnd,
@@ -13,11 +14,11 @@ use application_core::history::ports::verification::{
 use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
 use application_core::relay::ports::OutboxEvent;
 use application_core::store::StoreError;
-use application_core::wire::{ContractFormat, DestinationFormat, EventFormat, Format, KeySource};
 use domain_core::identity::CommandId;
 use domain_core::instant::DatabaseInstant;
 use domain_core::topic::TopicIdentity;
 use domain_core::verification::{Absence, UnmatchedEvent, VerificationState};
+use sqlx::FromRow as _;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
@@ -104,7 +105,14 @@ impl VerificationRun for Run {
             return Ok(None);
         };
         self.delivered_to = last.get("position")?;
-        Ok(Some(page.each(delivered)?.into_iter().flatten().collect()))
+        let events = self.store.run(async |mut tx| {
+            load_layouts(&mut tx, &page.0).await?;
+            tx.commit().await?;
+            page.iter()
+                .filter_map(|row| delivered(row).transpose())
+                .collect()
+        });
+        events.await.map(Some)
     }
 
     async fn expect(&mut self, events: &[(i64, RecordDigest)]) -> Result<(), StoreError> {
@@ -297,20 +305,11 @@ fn key_hash(digest: &RecordDigest) -> Option<&[u8]> {
     digest.key.as_ref().map(|key| &key.as_bytes()[..8])
 }
 
-fn delivered(row: Columns<'_>) -> Decoded<Option<DeliveredEvent>> {
+fn delivered(row: Columns<'_>) -> Result<Option<DeliveredEvent>, Fault> {
     let wanted: bool = row.get("wanted")?;
     if !wanted {
         return Ok(None);
     }
-    let key = match row.get("has_own_key")? {
-        true => KeySource::AggregateId,
-        false => KeySource::Hash,
-    };
-    let contract = ContractFormat {
-        event_type: row.get("event_type")?,
-        tombstone: row.get("tombstone")?,
-    };
-    let format = row.optional_variant("wire_format", Format::from_name)?;
     Ok(Some(DeliveredEvent {
         event: OutboxEvent {
             position: row.get("position")?,
@@ -321,10 +320,7 @@ fn delivered(row: Columns<'_>) -> Decoded<Option<DeliveredEvent>> {
             traceparent: row.get("traceparent")?,
             tracestate: row.get("tracestate")?,
         },
-        format: format.map(|format| EventFormat {
-            destination: DestinationFormat { format, key },
-            contract,
-        }),
+        format: FormatRow::from_row(row.0)?.decode()?,
     }))
 }
 

@@ -1,0 +1,93 @@
+//! Decodes the wire format of a stored event, for the relay and for verification.
+//!
+//! Invariant: a layout's name is a hash of its content, so a cached layout is valid in every database and after a restore.
+
+use crate::errors::Fault;
+use crate::store::Tx;
+use application_core::wire::{
+    ContractFormat, DestinationFormat, EventFormat, Format, HeaderSet, KeySource, Layout,
+};
+use sqlx::postgres::PgRow;
+use sqlx::{FromRow, Row as _};
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// The format columns of `read_events.sql` and `delivered.sql`.
+#[derive(FromRow)]
+pub(crate) struct FormatRow<'r> {
+    /// Null for a plain envelope. The remaining columns apply only to other formats.
+    wire_format: Option<&'r str>,
+    has_own_key: bool,
+    event_type: Option<&'r str>,
+    tombstone: bool,
+}
+
+/// The layouts by name. They are never freed; there is one for each published revision that an event has used.
+fn layouts() -> MutexGuard<'static, BTreeMap<String, &'static Layout>> {
+    static LAYOUTS: Mutex<BTreeMap<String, &'static Layout>> = Mutex::new(BTreeMap::new());
+    LAYOUTS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Loads the layouts that these rows are the first to use.
+pub(crate) async fn load_layouts(tx: &mut Tx, rows: &[PgRow]) -> Result<(), Fault> {
+    for row in rows {
+        let name: Option<&str> = row.try_get("wire_format")?;
+        if let Some(name) = name.filter(|name| lookup(name).is_none()) {
+            let layout = load(tx, name).await?;
+            layouts()
+                .entry(name.to_owned())
+                .or_insert_with(|| Box::leak(Box::new(layout)));
+        }
+    }
+    Ok(())
+}
+
+async fn load(tx: &mut Tx, name: &str) -> Result<Layout, Fault> {
+    let (format, revision) = name.split_once('@').ok_or_else(unknown_format)?;
+    let format = Format::from_name(format).ok_or_else(unknown_format)?;
+    let read =
+        sqlx::query("SELECT headers::text FROM countersign.outbox_header_set WHERE revision = $1");
+    let headers = declarations(tx.one(read.bind(revision)).await?.try_get(0)?)?;
+    Ok(Layout::new(
+        format,
+        HeaderSet::parse(&headers).map_err(Fault::Refused)?,
+    ))
+}
+
+/// Parses `outbox_header_set.headers`.
+pub(super) fn declarations(json: &str) -> Result<BTreeMap<String, String>, Fault> {
+    serde_json::from_str(json).map_err(|_| {
+        Fault::Refused("table outbox_header_set has a value that is not a string".to_owned())
+    })
+}
+
+fn lookup(name: &str) -> Option<Format> {
+    Format::from_name(name).or_else(|| layouts().get(name).copied().map(Format::Published))
+}
+
+fn unknown_format() -> Fault {
+    Fault::Refused(
+        "an event has a wire format that this release does not know; upgrade the relay".to_owned(),
+    )
+}
+
+impl FormatRow<'_> {
+    /// The event's format, once [`load_layouts`] has seen the row.
+    pub(crate) fn decode(&self) -> Result<Option<EventFormat>, Fault> {
+        let Some(name) = self.wire_format else {
+            return Ok(None);
+        };
+        let format = lookup(name).ok_or_else(unknown_format)?;
+        let key = match self.has_own_key {
+            true => KeySource::AggregateId,
+            false => KeySource::Hash,
+        };
+        Ok(Some(EventFormat {
+            destination: DestinationFormat { format, key },
+            contract: ContractFormat {
+                event_type: self.event_type.map(str::to_owned),
+                tombstone: self.tombstone,
+            },
+        }))
+    }
+}

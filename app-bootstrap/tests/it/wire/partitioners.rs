@@ -1,0 +1,132 @@
+//! Taking over a topic that another producer has filled.
+
+use super::{
+    PAYLOAD, REASON, add_contract, assert_fails, configure, read, sql, wait_until_delivered,
+};
+use crate::relay::append_rules::run_as;
+use crate::scene::{LIMIT, Scene};
+use domain_core::lane::Partitioner;
+use futures_util::future::join_all;
+use rdkafka::producer::{FutureProducer, FutureRecord};
+use std::collections::BTreeMap;
+
+/// Writes each key with one of librdkafka's partitioners, and returns its partition.
+async fn fill(scene: &Scene, topic: &str, partitioner: &str, keys: u32) -> BTreeMap<String, i32> {
+    let mut config = rdkafka::ClientConfig::new();
+    let producer: FutureProducer = config
+        .set("bootstrap.servers", &scene.brokers)
+        .set("partitioner", partitioner)
+        .create()
+        .unwrap();
+    let send = async |number: u32| {
+        let key = format!(
+            "{}{number}",
+            ["order-", "ä", "주문", "🦀"][number as usize % 4]
+        );
+        let sent = producer
+            .send(FutureRecord::to(topic).key(&key).payload(PAYLOAD), LIMIT)
+            .await
+            .unwrap();
+        (key, sent.partition)
+    };
+    join_all((0..keys).map(send)).await.into_iter().collect()
+}
+
+async fn takes_over_from(theirs: &str, ours: Partitioner) {
+    let scene = Scene::migrated().await;
+    let topic = format!("{}.seven", scene.topic);
+    scene.create_topic(&topic, 7).await;
+    scene.edit(&scene.topic, &topic);
+    let partitions = fill(&scene, &topic, theirs, 1_000).await;
+    let setting = format!("partitioner = \"{}\"", ours.as_str());
+    let (_, preflight) = run_as(&scene, "relay", &["preflight"]);
+    for advice in ["shop-events.format", "key = \"aggregate-id\"", &setting] {
+        assert!(preflight.contains(advice), "{preflight}");
+    }
+    configure(&scene, "format = \"payload\"\nkey = \"aggregate-id\"");
+    add_contract(&scene, "clinic.booked", "");
+    let publish = || run_as(&scene, "operator", &["contracts", "publish"]);
+    assert!(matches!(publish(), (true, output) if output.contains(&setting)));
+    configure(&scene, &setting);
+    assert!(matches!(publish(), (true, output) if !output.contains("warning")));
+
+    let append = "SELECT countersign.append('clinic.booked', key, '{}', event_id => 'e-' || n) FROM unnest($1) WITH ORDINALITY AS k (key, n)";
+    sqlx::query(append)
+        .bind(Vec::from_iter(partitions.keys().cloned()))
+        .execute(&mut scene.connect().await)
+        .await
+        .unwrap();
+    for action in ["hold", "requeue"] {
+        scene.run(
+            &[
+                &["events", action, "e-1", "e-2", "e-3", "e-4", "e-5", "e-6"][..],
+                &REASON[..4],
+            ]
+            .concat(),
+        );
+    }
+    let _relay = scene.serve();
+    wait_until_delivered(&scene).await;
+    sql(
+        &scene,
+        "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event",
+    )
+    .await;
+    for record in read(&scene, &topic, 3_000) {
+        let key = record.key.unwrap();
+        assert_eq!(record.partition, partitions[&key], "{key}");
+        assert_eq!(
+            record.partition,
+            ours.partition_of(key.as_bytes(), 7),
+            "{key}"
+        );
+    }
+    scene.edit(&setting, "");
+    assert_fails(
+        &scene,
+        &["contracts", "publish"],
+        "while the destination has stored events",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn crc32_keeps_the_partitions_of_librdkafka() {
+    takes_over_from("consistent_random", Partitioner::Crc32).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fnv1a_keeps_the_partitions_of_librdkafka() {
+    takes_over_from("fnv1a", Partitioner::Fnv1a).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_adopted_table_keeps_its_partitioner() {
+    let scene = Scene::ready().await;
+    let topic = format!("{}.rows", scene.topic);
+    scene.create_topic(&topic, 7).await;
+    let partitions = fill(&scene, &topic, "consistent_random", 40).await;
+    sql(&scene, "CREATE TABLE outbox (id uuid PRIMARY KEY, aggregatetype text NOT NULL, aggregateid text NOT NULL, payload jsonb)").await;
+    scene.run(&[
+        "adopt",
+        "plan",
+        "outbox",
+        "--set",
+        "route.topic.replacement=${routedByValue}",
+        "--topic",
+        &topic,
+        "--partitioner",
+        "crc32",
+    ]);
+    let _relay = scene.serve();
+    scene.run(&[&["adopt", "apply", "outbox"][..], &REASON].concat());
+    let insert = sqlx::query("INSERT INTO outbox SELECT gen_random_uuid(), $1, unnest($2), '{}'");
+    insert
+        .bind(&topic)
+        .bind(Vec::from_iter(partitions.keys().cloned()))
+        .execute(&mut scene.connect().await)
+        .await
+        .unwrap();
+    for record in read(&scene, &topic, 80) {
+        assert_eq!(record.partition, partitions[&record.key.unwrap()]);
+    }
+}

@@ -1,0 +1,128 @@
+//! Compares a destination's settings with the records that other producers have written to its topic.
+//!
+//! Invariant: a warning quotes no key and no value.
+
+use super::verify::{ENVELOPE_START, observed, outbox_record};
+use crate::history::ports::topic_reader::{ReadFrom, TopicReadError, TopicReader, TopicRecord};
+use crate::wire::{DestinationFormat, Format, KeySource};
+use domain_core::lane::Partitioner;
+use std::collections::BTreeSet;
+
+/// The offsets that are read at the end of each partition.
+const SAMPLE_OFFSETS: i64 = 20;
+
+#[derive(Default)]
+struct Sample {
+    partitions: i32,
+    has_records: bool,
+    has_envelopes: bool,
+    /// Each key with its partition.
+    keys: BTreeSet<(Vec<u8>, i32)>,
+}
+
+/// Reads the latest records of a topic, and warns about each setting that would surprise its consumers. A topic that
+/// already has records of this destination gets no warnings.
+///
+/// # Errors
+/// The topic cannot be read.
+pub async fn sample_topic(
+    reader: &dyn TopicReader,
+    destination: &str,
+    topic: &str,
+    format: DestinationFormat,
+    partitioner: Partitioner,
+) -> Result<Vec<String>, TopicReadError> {
+    let ends = reader.end_offsets(topic).await?;
+    if ends.values().all(|end| *end == 0) {
+        return Ok(Vec::new());
+    }
+    let mut sample = Sample {
+        partitions: i32::try_from(ends.len()).unwrap_or(i32::MAX),
+        ..Sample::default()
+    };
+    let starts = ends
+        .into_iter()
+        .map(|(partition, end)| (partition, (end - SAMPLE_OFFSETS).max(0)));
+    let mut cursor = reader
+        .read(topic, ReadFrom::Offsets(starts.collect()))
+        .await?;
+    while let Some(records) = cursor.next_batch().await? {
+        for record in records {
+            if outbox_record((&record, observed(&record)))
+                .is_some_and(|own| own.destination == destination)
+            {
+                return Ok(Vec::new());
+            }
+            sample.add(record);
+        }
+    }
+    Ok(sample.warnings(&format!("destinations.{destination}"), format, partitioner))
+}
+
+impl Sample {
+    fn add(&mut self, record: TopicRecord) {
+        self.has_records = true;
+        self.has_envelopes |= record
+            .value
+            .is_some_and(|value| value.starts_with(ENVELOPE_START.as_bytes()));
+        // librdkafka places an empty key at random.
+        self.keys.extend(
+            record
+                .key
+                .filter(|key| !key.is_empty())
+                .map(|key| (key, record.partition)),
+        );
+    }
+
+    fn warnings(
+        &self,
+        table: &str,
+        format: DestinationFormat,
+        partitioner: Partitioner,
+    ) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.has_records && !self.has_envelopes && format.format == Format::Envelope {
+            warnings.push(format!(
+                "its latest records are not Countersign envelopes, so its consumers may reject ours; set {table}.format, for example to \"payload\""
+            ));
+        }
+        let is_hash =
+            |(key, _): &(Vec<u8>, i32)| key.len() == 64 && key.iter().all(u8::is_ascii_hexdigit);
+        let sends_hashes = format.key == KeySource::Hash && format.format != Format::Record;
+        if sends_hashes && !self.keys.is_empty() && !self.keys.iter().any(is_hash) {
+            warnings.push(format!("its latest keys are not hashes, but ours would be; set {table}.key = \"aggregate-id\""));
+        }
+        warnings.extend(self.partitioner_warning(table, partitioner));
+        warnings
+    }
+
+    fn partitioner_warning(&self, table: &str, configured: Partitioner) -> Option<String> {
+        let moved = |partitioner: Partitioner| {
+            self.keys
+                .iter()
+                .filter(|(key, partition)| {
+                    partitioner.partition_of(key, self.partitions) != *partition
+                })
+                .count()
+        };
+        let (keys, moving) = (self.keys.len(), moved(configured));
+        if moving == 0 {
+            return None;
+        }
+        // A few records from a console producer must not hide the main producer's rule.
+        let fitting = Partitioner::ALL
+            .iter()
+            .filter(|other| moved(**other) < moving && moved(**other) * 10 <= keys);
+        let names: Vec<_> = fitting
+            .map(|other| format!("{:?}", other.as_str()))
+            .collect();
+        let remedy = match names.is_empty() {
+            true => "no other partitioner fits, so check for a custom partitioner, several kinds of producer or recently added partitions".to_owned(),
+            false => format!("set {table}.partitioner = {} before the first append", names.join(" or ")),
+        };
+        Some(format!(
+            "{} would move {moving} of {keys} sampled keys to another partition, which breaks their order; {remedy}",
+            configured.as_str()
+        ))
+    }
+}

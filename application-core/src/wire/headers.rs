@@ -1,0 +1,216 @@
+//! The headers that a destination declares and the relay adds to each record.
+//!
+//! Invariant: a set renders in the order of its names, and an error never quotes the payload.
+
+use super::metadata::{self, ATTRIBUTE_PREFIX, CONTENT_TYPE, Field};
+use super::pointer::Pointer;
+use std::collections::BTreeMap;
+
+const MAX_HEADERS: usize = 16;
+const MAX_NAME_BYTES: usize = 128;
+const MAX_VALUE_BYTES: usize = 1_024;
+/// Names that Countersign, NATS or a registry's deserializers interpret, besides those of the metadata.
+const RESERVED_NAMES: [&str; 3] = [CONTENT_TYPE, "ordering-key", "__value_schema_id"];
+const RESERVED_PREFIXES: [&str; 3] = [ATTRIBUTE_PREFIX, "dead-letter-", "nats-"];
+
+/// Validated header declarations.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HeaderSet(BTreeMap<String, Source>);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Source {
+    Constant(String),
+    Metadata(Field),
+    Payload(Pointer),
+}
+
+impl HeaderSet {
+    /// Parses declarations by header name. A value is a constant, `{FIELD}` or `{/JSON/POINTER}`.
+    ///
+    /// # Errors
+    /// The first invalid declaration, with its rule.
+    pub fn parse(declarations: &BTreeMap<String, String>) -> Result<Self, String> {
+        if declarations.len() > MAX_HEADERS {
+            return Err(format!(
+                "at most {MAX_HEADERS} headers are allowed; remove some"
+            ));
+        }
+        let entry = |(name, value): (&String, &String)| {
+            let source = check_name(name).and_then(|()| Source::parse(value));
+            Ok((
+                name.clone(),
+                source.map_err(|rule| format!("header {name:?}: {rule}"))?,
+            ))
+        };
+        declarations
+            .iter()
+            .map(entry)
+            .collect::<Result<_, _>>()
+            .map(Self)
+    }
+
+    /// The headers of one event. Those whose value is absent or null are omitted.
+    pub(crate) fn render<'a>(
+        &self,
+        fields: impl Iterator<Item = &'a (Field, String)> + Clone,
+        payload: &str,
+    ) -> Result<Vec<(String, Option<String>)>, String> {
+        let mut headers = Vec::new();
+        for (name, source) in &self.0 {
+            let value = match source {
+                Source::Constant(text) => Some(text.clone()),
+                Source::Metadata(field) => fields
+                    .clone()
+                    .find(|(other, _)| other == field)
+                    .map(|(_, value)| value.clone()),
+                Source::Payload(pointer) => {
+                    let fits = |value: &Option<String>| {
+                        value.as_ref().map_or(0, String::len) <= MAX_VALUE_BYTES
+                    };
+                    pointer.scalar_in(payload).ok().filter(fits).ok_or_else(|| format!(
+                        "{pointer}: must be a string, number or boolean of at most {MAX_VALUE_BYTES} bytes, because it is sent as header {name}"
+                    ))?
+                }
+            };
+            headers.extend(value.map(|value| (name.clone(), Some(value))));
+        }
+        Ok(headers)
+    }
+}
+
+fn check_name(name: &str) -> Result<(), String> {
+    let is_legal = |byte: u8| byte.is_ascii_graphic() && byte != b':';
+    if !(1..=MAX_NAME_BYTES).contains(&name.len()) || !name.bytes().all(is_legal) {
+        return Err(format!(
+            "the name must be 1 to {MAX_NAME_BYTES} visible ASCII characters, without a colon"
+        ));
+    }
+    let lower_case = name.to_ascii_lowercase();
+    if RESERVED_NAMES.contains(&name)
+        || RESERVED_PREFIXES
+            .iter()
+            .any(|prefix| lower_case.starts_with(prefix))
+        || metadata::ALL.iter().any(|field| field.header == name)
+    {
+        return Err("the name is reserved; choose another".to_owned());
+    }
+    Ok(())
+}
+
+impl Source {
+    fn parse(text: &str) -> Result<Self, String> {
+        if text.len() > MAX_VALUE_BYTES || text.contains(char::is_control) {
+            return Err(format!(
+                "the value must have at most {MAX_VALUE_BYTES} bytes and no control characters"
+            ));
+        }
+        if !text
+            .replace("{{", "")
+            .replace("}}", "")
+            .contains(['{', '}'])
+        {
+            return Ok(Self::Constant(text.replace("{{", "{").replace("}}", "}")));
+        }
+        let inner = text
+            .strip_prefix('{')
+            .and_then(|rest| rest.strip_suffix('}'));
+        let inner = inner
+            .filter(|inner| !inner.contains(['{', '}']))
+            .unwrap_or_default();
+        let field = metadata::ALL
+            .into_iter()
+            .find(|field| field.header == inner);
+        let source = field
+            .map(Self::Metadata)
+            .or_else(|| Pointer::parse(inner).map(Self::Payload));
+        source.ok_or_else(|| {
+            let fields = metadata::ALL.map(|field| format!("{{{}}}", field.header)).join(", ");
+            format!("the value must be a constant with any braces doubled, one JSON pointer such as {{/shipping/region}}, or one of {fields}")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(name: &str, value: &str) -> Result<HeaderSet, String> {
+        HeaderSet::parse(&[(name.to_owned(), value.to_owned())].into())
+    }
+
+    #[test]
+    fn renders_scalars_as_written_and_omits_absent_values() {
+        let payload = r#"{"a/b": [{"n": 1.50}], "s": "x\u00e4", "t": true, "z": null}"#;
+        for (declared, expected) in [
+            ("{/a~1b/0/n}", Some("1.50")),
+            ("{/s}", Some("xä")),
+            ("{/t}", Some("true")),
+            (r#"{{"a":1}}"#, Some(r#"{"a":1}"#)),
+            ("", Some("")),
+            ("{/z}", None),
+            ("{/s/deeper}", None),
+            ("{/a~1b/00/n}", None),
+            ("{tenant-id}", None),
+        ] {
+            let headers = parse("h", declared)
+                .unwrap()
+                .render([].iter(), payload)
+                .unwrap();
+            assert_eq!(
+                headers,
+                Vec::from_iter(expected.map(|value| ("h".to_owned(), Some(value.to_owned())))),
+                "{declared}"
+            );
+        }
+    }
+
+    #[test]
+    fn rejects_structured_and_long_values_without_quoting_them() {
+        for value in [
+            r#"["secret"]"#.to_owned(),
+            format!("{:?}", "secret".repeat(200)),
+        ] {
+            let error = parse("h", "{/a}")
+                .unwrap()
+                .render([].iter(), &format!(r#"{{"a":{value}}}"#))
+                .unwrap_err();
+            assert!(
+                error.starts_with("/a: must be") && !error.contains("secret"),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn rejects_invalid_declarations() {
+        for name in [
+            "",
+            "a b",
+            "a:b",
+            "ä",
+            "id",
+            "traceparent",
+            "ce_type",
+            "Nats-Msg-Id",
+            "content-type",
+        ] {
+            assert!(parse(name, "x").unwrap_err().contains("the name"), "{name}");
+        }
+        for value in [
+            "{}",
+            "{eventType}",
+            "order-{id}",
+            "{/a}-{/b}",
+            "{/a~2}",
+            "a\nb",
+            &"x".repeat(1_025),
+        ] {
+            assert!(
+                parse("h", value).unwrap_err().contains("the value"),
+                "{value}"
+            );
+        }
+        let many = (0..17).map(|number| (format!("h{number}"), String::new()));
+        assert!(HeaderSet::parse(&many.collect()).is_err());
+    }
+}

@@ -1,0 +1,19 @@
+//! The settings of a destination beyond its format and key, as they are published.
+
+use domain_core::lane::Partitioner;
+use std::collections::BTreeMap;
+
+/// The highest capability level of a destination that this release can serve. Level 1 has declared headers.
+pub const CAPABILITY_LEVEL: i32 = 1;
+
+/// How a destination's records fit a topic that others use too.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DestinationOptions {
+    /// Assigns record keys to partitions.
+    pub partitioner: Partitioner,
+    /// The declarations of a [`HeaderSet`](super::HeaderSet).
+    pub headers: BTreeMap<String, String>,
+    /// Whether an append replaces an invalid correlation or causation id instead of failing.
+    pub normalizes_request_ids: bool,
+}

@@ -97,6 +97,45 @@ pub struct TopicRead<'a> {
     pub now: i64,
 }
 
+/// A cleanup setting that a topic has had, which goes on explaining the deletions of its time.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct CleanupRule {
+    facts: TopicFacts,
+    is_known: bool,
+    until: i64,
+}
+
+impl CleanupRule {
+    /// `starts` has the partitions' start offsets at the time `until`. `cleanup` is `None` if the setting was not recorded.
+    pub fn new(
+        identity: TopicIdentity,
+        cleanup: Option<Cleanup>,
+        starts: Vec<i64>,
+        until: i64,
+    ) -> Self {
+        let any_prefix = Cleanup {
+            limits_size: true,
+            ..Cleanup::default()
+        };
+        let facts = TopicFacts {
+            identity,
+            cleanup: cleanup.unwrap_or(any_prefix),
+            start_offsets: (0..).zip(starts).collect(),
+        };
+        Self {
+            facts,
+            is_known: cleanup.is_some(),
+            until,
+        }
+    }
+
+    /// Whether the topic was compacted.
+    pub fn compacts(&self) -> bool {
+        self.facts.cleanup.compacts
+    }
+}
+
 impl Cleanup {
     /// Reads a topic's configuration, by Kafka's names.
     pub fn from_settings(settings: &BTreeMap<String, String>) -> Self {
@@ -124,11 +163,45 @@ impl TopicRead<'_> {
     /// Whether a missing event is old enough for another producer's tombstone to have deleted its key and expired too.
     /// If the topic has no record with that key, nothing tells such a deletion from a loss.
     #[doc(hidden)]
-    pub fn key_may_be_deleted(&self, event: &UnmatchedEvent) -> bool {
-        let limit = self.facts.and_then(|facts| facts.cleanup.tombstone_millis);
-        self.is_past(event.timestamp, limit)
+    pub fn key_may_be_deleted(&self, event: &UnmatchedEvent, rules: &[CleanupRule]) -> bool {
+        let is_old = |read: TopicRead<'_>| {
+            let limit = read.facts.and_then(|facts| facts.cleanup.tombstone_millis);
+            read.is_past(event.timestamp, limit)
+        };
+        (is_old(*self) || rules.iter().any(|rule| is_old(self.under(rule))))
             && self.change_since(event).is_none()
-            && self.explain(event) == Absence::Missing
+            && self.judge(event, rules) == Some(Absence::Missing)
+    }
+
+    /// Explains an event's absence by the current settings, or else by former ones. `None` if those are unknown.
+    #[doc(hidden)]
+    pub fn judge(&self, event: &UnmatchedEvent, rules: &[CleanupRule]) -> Option<Absence> {
+        let mut verdict = Some(self.explain(event));
+        if verdict != Some(Absence::Missing) {
+            return verdict;
+        }
+        // A size limit's offsets are from when the partition had records, whether or not it has any now.
+        let filled = (event.partition.zip(event.offset)).map(|(own, _)| BTreeMap::from([(own, 0)]));
+        for rule in rules.iter().filter(|rule| event.timestamp <= rule.until) {
+            let then = TopicRead {
+                first_timestamps: filled.as_ref().unwrap_or(self.first_timestamps),
+                ..self.under(rule)
+            };
+            match then.explain(event) {
+                Absence::Expired if !rule.is_known => verdict = None,
+                explained @ (Absence::Expired | Absence::Compacted) => return Some(explained),
+                _ => {}
+            }
+        }
+        verdict
+    }
+
+    fn under<'r>(&'r self, rule: &'r CleanupRule) -> TopicRead<'r> {
+        TopicRead {
+            facts: Some(&rule.facts),
+            now: rule.until,
+            ..*self
+        }
     }
 
     fn change_since(&self, event: &UnmatchedEvent) -> Option<TopicChange> {

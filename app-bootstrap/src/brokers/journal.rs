@@ -15,6 +15,7 @@ use domain_core::lane::Lane;
 use futures_util::future::BoxFuture;
 use outbound_journal::broker::{EnvelopePublished, JournalBroker, MAX_ENVELOPE_BYTES, registry};
 use outbound_journal::{OpenError, ReadError, Reader, Schemas, export_valid};
+use outbound_persistence_postgres::PostgresStore;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -27,6 +28,7 @@ type Listener = Arc<dyn Fn(&[u8]) + Send + Sync>;
 
 pub(crate) struct DevJournal {
     broker: JournalBroker,
+    store: Arc<PostgresStore>,
     offset_base: i64,
     listener: Listener,
 }
@@ -77,11 +79,13 @@ impl DevJournal {
     /// An event's offset is `offset_base` plus the number of its last record.
     pub(crate) fn new(
         broker: JournalBroker,
+        store: Arc<PostgresStore>,
         offset_base: i64,
         listener: impl Fn(&[u8]) + Send + Sync + 'static,
     ) -> Self {
         Self {
             broker,
+            store,
             offset_base,
             listener: Arc::new(listener),
         }
@@ -122,6 +126,7 @@ impl Broker for DevJournal {
             ..batch
         });
         let (offset_base, listener) = (self.offset_base, Arc::clone(&self.listener));
+        let store = Arc::clone(&self.store);
         Box::pin(async move {
             let written = written.await;
             let numbers = last_fragments.iter();
@@ -129,6 +134,10 @@ impl Broker for DevJournal {
             let offsets: Vec<_> = numbers.map(|number| offset_base + number).collect();
             for event in &events[..offsets.len()] {
                 listener(&event.envelope);
+            }
+            if let Some(last) = events[..offsets.len()].last() {
+                // The relay reports an outage, and the next batch's mark covers this one.
+                drop(store.mark_journaled(last.position).await);
             }
             PublishResult { offsets, ..written }
         })

@@ -48,18 +48,20 @@ impl LogWatch {
         let mut starts = self.offsets(name, partitions, Offset::Beginning)?;
         let ends = self.offsets(name, partitions, Offset::End)?;
         let cleanup = Cleanup::from_settings(&topic.settings);
-        let is_reported = topic.settings.contains_key("retention.ms");
-        for (start, end) in starts.iter_mut().zip(&ends) {
-            if !is_reported || *start < *end && (cleanup.limits_size || cleanup.compacts) {
-                *start = 0;
-            }
+        if !topic.settings.contains_key("retention.ms") {
+            starts.fill(0);
         }
+        let size_limit = topic
+            .settings
+            .get("retention.bytes")
+            .filter(|_| cleanup.limits_size);
         Some(LogBounds {
             read_at,
             identity,
             starts,
             ends,
-            retention_millis: cleanup.retention_millis,
+            cleanup,
+            size_limit: size_limit.and_then(|bytes| bytes.parse().ok()),
         })
     }
 

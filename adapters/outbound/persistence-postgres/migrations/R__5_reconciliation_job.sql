@@ -188,15 +188,16 @@ BEGIN
 END $$;
 
 -- Takes what a relay has seen of a destination's topic `age` ago, before it calls `reconcile`. `starts` has each partition's
--- start offset, or 0 where size or compaction may explain it. If one has passed an event that is younger than `retention`, the
--- topic is verified. Returns whether the end offsets that were read with them can be compared with `lane_ends`.
+-- start offset, or 0 where compaction may explain it. If one has passed an event that is younger than `retention`, and
+-- no former setting explains that, the topic is verified.
+-- Returns whether the end offsets that were read with them can be compared with `lane_ends`.
 CREATE OR REPLACE FUNCTION observe_log(
     name text, shared boolean, topic_name text, cluster text, id text, starts bigint[], retention interval, age interval
 ) RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
 AS $$
 DECLARE
-    -- The minute allows for the difference between the database's clock and the brokers'.
-    young   timestamptz := coalesce(clock_timestamp() - retention + interval '1 minute', '-infinity');
+    expiry  timestamptz := coalesce(clock_timestamp() - retention, '-infinity');
+    young   timestamptz;
     account outbox_account;
     latest  outbox_topic;
     moved   integer[];
@@ -213,9 +214,12 @@ BEGIN
     IF (starts <> '{}' AND account.incarnation = latest.incarnation AND is_incarnation(latest, topic_name, cluster, id)) IS NOT TRUE THEN
         RETURN false;
     END IF;
-    moved := ARRAY(SELECT l.lane FROM outbox_lane l
-                    WHERE l.destination = name AND starts[l.partition + 1] NOT IN (0, coalesce(account.log_starts[l.partition + 1], 0)));
-    IF moved <> '{}' THEN
+    FOR young, moved IN
+        -- The minute allows for the difference between the database's clock and the brokers'.
+        SELECT greatest(expiry, explained_until(latest, l.partition, starts[l.partition + 1])) + interval '1 minute', array_agg(l.lane)
+          FROM outbox_lane l
+         WHERE l.destination = name AND starts[l.partition + 1] NOT IN (0, coalesce(account.log_starts[l.partition + 1], 0)) GROUP BY 1
+    LOOP
         low := greatest(position_at(young), (SELECT min(position) FROM outbox_event), (SELECT start_position FROM outbox_reconciliation),
                         CASE WHEN latest.incarnation > 1 THEN latest.after_position + 1 END);
         -- A lost prefix includes the oldest young batch. It is found by position or, if its events were sent late or again, by time.
@@ -234,7 +238,7 @@ BEGIN
               JOIN outbox_lane l USING (lane)
              WHERE (latest.incarnation = 1 OR b.sent_tick > latest.first_seen_tick) AND b.sent_at > young
                AND b.first_offset BETWEEN 0 AND starts[l.partition + 1] - 1);
-    END IF;
+    END LOOP;
     -- Another process may have followed later batches since the offsets were read.
     RETURN account.followed_at NOT BETWEEN now() - age AND clock_timestamp();
 END $$;

@@ -239,7 +239,7 @@ GRANT EXECUTE ON FUNCTION select_republish, republish_batch TO countersign_opera
 GRANT SELECT ON outbox_acknowledged_batch TO countersign_relay, countersign_reader, countersign_operator;
 GRANT SELECT ON outbox_discrepancy, inbox_filter TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION reconciliation_status, stalled_accounts TO countersign_relay, countersign_reader, countersign_operator;
-GRANT EXECUTE ON FUNCTION reconcile, observe_log, record_unexplained TO countersign_relay;
+GRANT EXECUTE ON FUNCTION reconcile, observe_log, record_unexplained, record_cleanup_rules, cleanup_rules, journal_end TO countersign_relay;
 GRANT EXECUTE ON FUNCTION record_filter, peer_contracts TO countersign_consumer;
 GRANT USAGE ON SEQUENCE logical_clock TO countersign_relay, countersign_consumer, countersign_operator;
 GRANT EXECUTE ON FUNCTION batch_scan_end TO countersign_relay;
@@ -253,4 +253,4 @@ GRANT EXECUTE ON FUNCTION compensation_candidates, envelopes_to_validate, join_w
    TO countersign_operator;
 
 -- The two-person rule.
-GRANT SELECT, INSERT, UPDATE (pairwise, seen_at) ON operator_identity TO countersign_operator;
+GRANT SELECT, INSERT, UPDATE (pairwise, seen_at, claim) ON operator_identity TO countersign_operator;

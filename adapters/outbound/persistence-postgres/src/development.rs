@@ -79,6 +79,21 @@ impl PostgresStore {
         .await
     }
 
+    /// Records that the events up to a position go to the journal, so that a later `serve` does not miss them in a topic.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn mark_journaled(&self, position: i64) -> Result<(), StoreError> {
+        let mark = "UPDATE countersign.outbox_reconciliation SET start_position = $1 + 1 WHERE countersign.journal_end() IS NOT NULL AND start_position <= $1";
+        self.run(async |tx| {
+            tx.fetch_and_commit(sqlx::query(mark).bind(position))
+                .await
+                .map(drop)
+        })
+        .await
+    }
+
     /// Publishes contracts in one transaction, replacing published versions that differ. Requires the schema's owner.
     ///
     /// # Errors

@@ -65,7 +65,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     let console = console.context("cannot start the console; choose another port with --port")?;
     let address = console.as_ref().context("no console")?.address();
     let print = move |envelope: &[u8]| print_event(envelope, address, json);
-    let journal = Arc::new(DevJournal::new(journal, offset_base, print));
+    let journal = Arc::new(DevJournal::new(journal, store.clone(), offset_base, print));
 
     runtime.spawn_health_probe(journal.clone(), descriptor, None);
     for subscription in &profile.subscriptions {

@@ -459,3 +459,24 @@ async fn the_migration_script_installs_upgrades_and_repeats() {
     let class = scene.run(&[&java[..], &["2.1"]].concat());
     assert!(class.contains("class V2_1_1__Countersign "), "{class}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kafka_does_not_owe_the_events_that_dev_delivered() {
+    let scene = Scene::migrated().await;
+    let dev = Dev::start(&scene).await;
+    append(&scene, "order-1", &order("Ada")).await;
+    dev.console_page().await;
+    dev.stop().await;
+
+    scene.run(&["contracts", "publish"]);
+    let billing = testkit::service::billing::Billing::subscribe(&scene, "").await;
+    scene.append(0..12).await;
+    let _serving = scene.serve_fast();
+    billing.receives(12).await;
+    let report = scene.run(&["--json", "outbox", "verify", "--destination", "shop-events"]);
+    assert!(report.contains("\"otherTopic\":1"), "{report}");
+    let checked = "(SELECT count(*) = 2 FROM countersign.reconciliation_status() \
+                    WHERE not_checked IS NULL AND behind IS NULL AND in_transit = 0)";
+    crate::wire::wait_for(&scene, checked).await;
+    crate::status::shows(&scene, &[]).await;
+}

@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{CommandId, EventId};
 use domain_core::instant::DatabaseInstant;
-use domain_core::verification::{Absence, UnmatchedEvent};
+use domain_core::verification::{Absence, CleanupRule, TopicFacts, UnmatchedEvent};
 
 /// The worker's side. It reads payloads, so it needs the relay's privileges.
 #[async_trait]
@@ -57,6 +57,17 @@ pub trait VerificationRun: Send + Sync {
     #[doc(hidden)]
     async fn record_unknown(&mut self, _positions: &[i64]) -> Result<(), StoreError> {
         Ok(())
+    }
+
+    /// Saves the topic's current retention and start offsets, and returns every rule that the destination's topics have had.
+    /// `filled` lists the partitions that are known to have records.
+    #[doc(hidden)]
+    async fn cleanup_rules(
+        &mut self,
+        _facts: Option<&TopicFacts>,
+        _filled: &[i32],
+    ) -> Result<Vec<CleanupRule>, StoreError> {
+        Ok(Vec::new())
     }
 
     /// For a verification of recent events: the time, in Unix milliseconds, from which their records are expected.

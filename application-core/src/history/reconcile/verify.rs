@@ -19,7 +19,7 @@ use crate::wire::metadata;
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{Sha256Digest, envelope_sha256};
 use domain_core::identity::{CommandId, EventId, LogicalDestinationId};
-use domain_core::verification::{TopicFacts, TopicRead};
+use domain_core::verification::{CleanupRule, TopicFacts, TopicRead};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -122,7 +122,10 @@ impl Verifier {
         }
         run.locate().await?;
         let mut first_timestamps = BTreeMap::new();
-        let compacted = before.as_ref().is_some_and(|facts| facts.cleanup.compacts);
+        let rules = run.cleanup_rules(None, &[]).await?;
+        let compacted = before
+            .as_ref()
+            .is_some_and(|facts| facts.cleanup.compacts || rules.iter().any(CleanupRule::compacts));
         if before.is_some() {
             self.topics.wait_for_transactions(topic).await?;
             let recent = run.recent_from();
@@ -147,6 +150,8 @@ impl Verifier {
                 reason: "it was deleted or created during the verification".to_owned(),
             }));
         }
+        let filled: Vec<_> = first_timestamps.keys().copied().collect();
+        let rules = run.cleanup_rules(after.as_ref(), &filled).await?;
         loop {
             let (now, events) = run.next_unmatched().await?;
             heartbeat();
@@ -161,13 +166,15 @@ impl Verifier {
             };
             // The run has observed the records' keys only if the topic was compacted from the start.
             if compacted {
-                let deletable = events.iter().filter(|event| read.key_may_be_deleted(event));
+                let deletable = events
+                    .iter()
+                    .filter(|event| read.key_may_be_deleted(event, &rules));
                 let positions: Vec<_> = deletable.map(|event| event.position).collect();
                 run.record_unknown(&positions).await?;
             }
             let absences = events
                 .iter()
-                .map(|event| (event.position, read.explain(event)));
+                .filter_map(|event| Some((event.position, read.judge(event, &rules)?)));
             run.record(&absences.collect::<Vec<_>>()).await?;
         }
     }

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use domain_core::identity::LogicalDestinationId;
 use domain_core::instant::DatabaseInstant;
 use domain_core::topic::TopicIdentity;
+use domain_core::verification::Cleanup;
 use std::time::Instant;
 
 /// Each method is one transaction and MAY fail with any [`StoreError`].
@@ -53,12 +54,14 @@ pub struct LogBounds {
     pub read_at: Instant,
     /// The incarnation that they belong to.
     pub identity: TopicIdentity,
-    /// The first retained offsets, or 0 where anything but age may explain the deletion of earlier records.
+    /// The first retained offsets, or 0 if the brokers do not report the topic's retention.
     pub starts: Vec<i64>,
     /// The offsets after the last records, committed or not.
     pub ends: Vec<i64>,
-    /// The age at which records are deleted, if there is one.
-    pub retention_millis: Option<i64>,
+    /// The settings under which records are deleted now.
+    pub cleanup: Cleanup,
+    /// A number that changes with the configured size limits, if there are any, whether or not they are reached.
+    pub size_limit: Option<i64>,
 }
 
 /// The result of [`ReconciliationStore::advance`].

@@ -184,7 +184,7 @@ fn summary(report: &Verification) -> String {
         (
             report.unknown(),
             false,
-            "unknown: lost, or deleted by another producer's tombstone",
+            "unknown: lost, or deleted by another producer's tombstone or a former setting",
         ),
     ] {
         if always || count > 0 {

@@ -88,6 +88,16 @@ impl StreamInfo {
         }
     }
 
+    /// The sum of the limits at which old messages are discarded. It serves only to notice a change.
+    pub(super) fn size_limit(&self) -> Option<i64> {
+        let sum = self
+            .config
+            .max_bytes
+            .max(0)
+            .saturating_add(self.config.max_msgs.max(0));
+        (self.config.discard == "old" && sum > 0).then_some(sum)
+    }
+
     /// Sequences start at 1, but a start offset above 0 means that records were deleted.
     pub(super) fn start_offset(&self) -> i64 {
         match self.state.first_seq {

@@ -248,18 +248,13 @@ impl TopicInspector for JetStream {
     async fn log_bounds(&self, topic: &str) -> Option<LogBounds> {
         let read_at = Instant::now();
         let info = self.stream_info(topic).await?;
-        let cleanup = info.cleanup();
-        let start = if cleanup.limits_size {
-            0
-        } else {
-            info.start_offset()
-        };
         Some(LogBounds {
             read_at,
             identity: info.identity(),
-            starts: vec![start],
+            starts: vec![info.start_offset()],
             ends: vec![info.state.last_seq + 1],
-            retention_millis: cleanup.retention_millis,
+            cleanup: info.cleanup(),
+            size_limit: info.size_limit(),
         })
     }
 

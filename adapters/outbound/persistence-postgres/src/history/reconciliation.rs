@@ -1,5 +1,6 @@
 //! Calls of the functions in `R__5_reconciliation_job.sql` and `R__5_reconciliation_results.sql`.
 
+use super::cleanup_rules;
 use crate::PostgresStore;
 use crate::columns::Columns;
 use crate::errors::Result;
@@ -21,8 +22,6 @@ use std::time::Duration;
 const STEP_DEADLINE: Duration = Duration::from_secs(60);
 /// The events that one repair resends. Its transaction locks every lane.
 const REPAIR_EVENTS: i32 = 5_000;
-/// A century. A longer retention stands for no limit, and may not fit an interval.
-const UNLIMITED_MILLIS: i64 = 36_500 * 86_400_000;
 const NO_MATCH: &str = "No open discrepancy matches. Check `countersign reconciliation list`.";
 
 #[async_trait::async_trait]
@@ -33,6 +32,12 @@ impl ReconciliationStore for PostgresStore {
         topic: &WatchedTopic<'_>,
         events: u32,
     ) -> Result<Step, StoreError> {
+        if let Some(bounds) = &topic.bounds {
+            // In a transaction of its own, so that a verification does not wait for the step.
+            let record = || cleanup_rules::record_watched(destination, topic, bounds);
+            self.run(async |tx| tx.fetch_and_commit(record()).await)
+                .await?;
+        }
         self.run_for(STEP_DEADLINE, async |mut tx| {
             let end_offsets = observe_log(&mut tx, destination, topic).await?;
             let step = sqlx::query("SELECT countersign.reconcile($1, $2, $3, $4) AS more")
@@ -104,15 +109,25 @@ async fn observe_log<'t>(
 ) -> Result<&'t [i64]> {
     let observe = "SELECT countersign.observe_log($1, $2, $3, $4, $5, $6, $7 * interval '1 ms', $8 * interval '1 s') AS is_current";
     let bounds = topic.bounds.as_ref();
-    let retention = bounds.and_then(|one| one.retention_millis);
+    // Compaction can move the start of a partition that still has records.
+    let starts = bounds.map(|one| {
+        let start = |(start, end): (&i64, &i64)| {
+            if one.cleanup.compacts && start < end {
+                0
+            } else {
+                *start
+            }
+        };
+        Vec::from_iter(one.starts.iter().zip(&one.ends).map(start))
+    });
     let observe = sqlx::query(observe)
         .bind(destination)
         .bind(topic.shared)
         .bind(topic.name)
         .bind(bounds.and_then(|one| one.identity.cluster_id.as_deref()))
         .bind(bounds.and_then(|one| one.identity.topic_id.as_deref()))
-        .bind(bounds.map(|one| one.starts.as_slice()))
-        .bind(retention.filter(|millis| *millis < UNLIMITED_MILLIS))
+        .bind(starts)
+        .bind(bounds.and_then(|one| cleanup_rules::retention_millis(one.cleanup)))
         .bind(bounds.map(|one| one.read_at.elapsed().as_secs_f64()));
     let is_current: bool = Columns(&tx.one(observe).await?).get("is_current")?;
     Ok(bounds

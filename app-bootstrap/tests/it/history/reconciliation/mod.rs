@@ -2,6 +2,7 @@
 
 mod limits;
 mod quiet;
+mod settings;
 mod subscriptions;
 mod topic;
 mod verdicts;

@@ -9,20 +9,25 @@ use rdkafka::admin::AdminOptions;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
-const VERIFY: [&str; 4] = ["outbox", "verify", "--destination", "shop-events"];
+pub(super) const VERIFY: [&str; 4] = ["outbox", "verify", "--destination", "shop-events"];
 const VERIFIED: &str = "outbox_account WHERE topic_checked_at IS NOT NULL AND report_id IS NULL";
 
 /// Appends and delivers events, and stops the relay once it has seen the topic again.
-async fn deliver(scene: &Scene, append: &str) {
+pub(super) async fn deliver(scene: &Scene, append: &str) {
     sql(scene, append).await;
     let serving = scene.serve_with("countersign.toml", &[(Scene::SHORT_INTERVALS.0, "300")]);
     balances(scene, 1).await;
     wait_for(scene, "EXISTS (SELECT FROM countersign.outbox_topic WHERE last_seen_tick > (SELECT max(tick) FROM countersign.outbox_window))").await;
+    wait_for(
+        scene,
+        "EXISTS (SELECT FROM countersign.outbox_cleanup_rule)",
+    )
+    .await;
     assert_eq!(serving.stop().await, Some(0));
 }
 
 /// Moves everything that has been delivered into the past.
-async fn age(scene: &Scene, by: &str) {
+pub(super) async fn age(scene: &Scene, by: &str) {
     let age = format!(
         "UPDATE countersign.outbox_event SET created_at = created_at - interval '{by}'; \
          UPDATE countersign.outbox_window SET written_at = written_at - interval '{by}'"
@@ -47,7 +52,7 @@ async fn move_to_mirror(scene: &mut Scene, count: usize, keeps: impl Fn(u32) -> 
     mirror.flush(LIMIT).unwrap();
 }
 
-async fn delete_before(scene: &Scene, offset: i64) {
+pub(super) async fn delete_before(scene: &Scene, offset: i64) {
     let mut before = TopicPartitionList::new();
     before
         .add_partition_offset(&scene.topic, 0, Offset::Offset(offset))
@@ -108,7 +113,7 @@ async fn reads_the_topic_only_for_a_deletion_that_no_setting_explains() {
 
     delete_before(&scene, 30).await;
     let _serving = scene.serve_fast();
-    lists(&scene, "NOT_IN_TOPIC", &ids(11..=30)).await;
+    lists(&scene, "NOT_IN_TOPIC", &ids(16..=30)).await;
     operate(&scene, "reconciliation repair");
     balances(&scene, 1).await;
     assert_eq!(texts(&scene, verifications).await, ["1"]);

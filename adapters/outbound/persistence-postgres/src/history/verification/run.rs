@@ -5,6 +5,7 @@
 use crate::PostgresStore;
 use crate::columns::{Columns, Rows};
 use crate::errors::{Fault, Result};
+use crate::history::cleanup_rules;
 use crate::relay::formats::{FormatRow, load_layouts};
 use crate::store::Statement;
 use application_core::history::ports::verification::{
@@ -17,7 +18,9 @@ use application_core::store::StoreError;
 use domain_core::identity::CommandId;
 use domain_core::instant::DatabaseInstant;
 use domain_core::topic::TopicIdentity;
-use domain_core::verification::{Absence, UnmatchedEvent, VerificationState};
+use domain_core::verification::{
+    Absence, CleanupRule, TopicFacts, UnmatchedEvent, VerificationState,
+};
 use sqlx::FromRow as _;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -206,6 +209,19 @@ impl VerificationRun for Run {
                 .bind(positions)
         };
         self.step(remove).await.map(drop)
+    }
+
+    async fn cleanup_rules(
+        &mut self,
+        facts: Option<&TopicFacts>,
+        filled: &[i32],
+    ) -> Result<Vec<CleanupRule>, StoreError> {
+        if let Some(facts) = facts {
+            self.step(|| cleanup_rules::record_verified(&self.report, facts, filled))
+                .await?;
+        }
+        let (_, rules) = self.step(|| cleanup_rules::select(&self.report)).await?;
+        Ok(rules.each(cleanup_rules::decode)?)
     }
 
     fn recent_from(&self) -> Option<i64> {

@@ -14,7 +14,8 @@ WITH incarnation AS MATERIALIZED (
      WHERE v.report_id = $1
 )
 SELECT x.position, x.partition, x.record_offset, x.id_found, x.superseded, t.topic_id,
-       CASE WHEN t.owed THEN t.verified_topic ELSE t.topic END AS topic, CASE WHEN t.owed IS NOT TRUE THEN t.cluster_id END AS cluster_id,
+       CASE WHEN x.position < (SELECT countersign.journal_end()) THEN '' WHEN t.owed THEN t.verified_topic ELSE t.topic END AS topic,
+       CASE WHEN t.owed IS NOT TRUE THEN t.cluster_id END AS cluster_id,
        least(x.record_at, (extract(epoch FROM coalesce(x.sent_at, e.created_at, now())) * 1000)::bigint) AS timestamp,
        (SELECT least(d.record_at, (extract(epoch FROM d.sent_at) * 1000)::bigint)
           FROM countersign.outbox_verification_expected d

@@ -12,6 +12,8 @@ pub struct OperatorIdentity {
     pub subject: Option<Sha256Digest>,
     /// The claim that is the same for every client.
     pub person: Option<Sha256Digest>,
+    /// The configured name of that claim, or empty for the default.
+    pub claim: String,
     /// The client that obtained the token, and its audience.
     pub client: Sha256Digest,
     /// Whether the issuer may give each client another `sub` for one person.

@@ -25,6 +25,7 @@ impl Tokens {
             name,
             subject: claims.get("sub").and_then(hash),
             person: person.and_then(hash),
+            claim: self.person_claim.clone().unwrap_or_default(),
             client: Sha256Digest::of(json!(client).to_string().as_bytes()),
             pairwise,
         }

@@ -9,14 +9,15 @@ use sqlx::Row as _;
 pub(super) async fn record(tx: &mut Tx, identity: &OperatorIdentity) -> Result<()> {
     let bytes =
         |hash: Option<&Sha256Digest>| hash.map_or_else(Vec::new, |hash| hash.as_bytes().to_vec());
-    let upsert = "INSERT INTO countersign.operator_identity VALUES ($1, $2, $3, $4, $5) \
-                      ON CONFLICT (name, subject, person, client) DO UPDATE SET pairwise = $5, seen_at = excluded.seen_at";
+    let upsert = "INSERT INTO countersign.operator_identity (name, subject, person, client, pairwise, claim) VALUES ($1, $2, $3, $4, $5, $6) \
+                      ON CONFLICT (name, subject, person, client) DO UPDATE SET pairwise = $5, claim = $6, seen_at = excluded.seen_at";
     let upsert = sqlx::query(upsert)
         .bind(identity.name.as_str())
         .bind(bytes(identity.subject.as_ref()))
         .bind(bytes(identity.person.as_ref()))
         .bind(bytes(Some(&identity.client)))
-        .bind(identity.pairwise);
+        .bind(identity.pairwise)
+        .bind(&identity.claim);
     tx.change(upsert).await?;
     Ok(())
 }

@@ -250,6 +250,40 @@ async fn pairwise_subjects_need_one_client_or_a_person_claim() {
 }
 
 #[tokio::test]
+async fn correcting_the_person_claim_separates_colleagues() {
+    let provider = Provider::start("public").await;
+    let token = |client: &str, person: &str| {
+        provider.token(json!({ "aud": client, "sub": format!("{client}-{person}"), "oid": "acme", "staff": person }))
+    };
+    with_database(async |database| {
+        let (ada, bob) = (&token("console", "ada"), &token("cli", "bob"));
+        let router = &database.behind(provider.authenticator(None));
+        assert!(
+            skip(database, router, ada, bob)
+                .await
+                .starts_with("NO_APPROVAL")
+        );
+        let request = json!({ "aggregate": "a" });
+        assert_eq!(act(router, ada, "/erasures", "e", request).await, "OK");
+        let counted = "UPDATE countersign.outbox_erasure SET state = 'PREVIEWED'";
+        database.execute(counted).await.unwrap();
+
+        // Values of two different claims do not prove that there are two people.
+        let router = &database.behind(provider.authenticator(Some("staff")));
+        let ada_again = &token("cli", "ada");
+        let own = step(router, ada_again, "/erasures/e", "APPROVE").await;
+        assert_eq!(skip(database, router, ada, bob).await, "OK");
+        assert!(own.starts_with("NO_APPROVAL"), "{own}");
+        assert!(
+            skip(database, router, ada, ada_again)
+                .await
+                .starts_with("NO_APPROVAL")
+        );
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn accepts_client_id_only_in_an_access_token_without_an_audience() {
     let cognito = Provider::start("public").await;
     let authenticator = cognito.authenticator(None);

@@ -1,42 +1,81 @@
 //! Waits for the long transactions that block a migration, without requesting a lock: appends would queue behind it.
 
 use super::{run, texts};
-use sqlx::PgConnection;
-use tokio::time::Instant;
+use crate::PostgresStore;
+use sqlx::{PgConnection, Row as _};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
-/// The other transactions with a lock on the outbox. Vacuum yields by itself. Another user's start time is hidden, so a long
-/// transaction is recognized by still being there after a pause.
-const HOLDERS: &str = "\
-    SELECT DISTINCT CASE WHEN l.pid IS NULL THEN format('prepared transaction %s', l.virtualtransaction) \
-           ELSE format('pid %s (user %s, application %L, transaction %s)', l.pid, a.usename, a.application_name, l.virtualtransaction) END \
-      FROM pg_locks l JOIN pg_class c ON c.oid = l.relation LEFT JOIN pg_stat_activity a ON a.pid = l.pid \
-     WHERE l.database = (SELECT oid FROM pg_database WHERE datname = current_database()) AND l.granted \
-       AND c.relnamespace = to_regnamespace('countersign') AND (l.pid IS NULL OR a.usename IS NOT NULL)";
+/// A fraction of the shortest lock timeout.
+const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Pauses for a second, and then until the transactions that outlasted it have ended. Returns those that remain at the deadline.
-pub(super) async fn wait(
-    connection: &mut PgConnection,
-    deadline: Instant,
-    report: &mut (dyn FnMut(String) + Send),
-) -> sqlx::Result<Vec<String>> {
-    let mut blockers = texts(connection, HOLDERS).await?;
-    let mut reported = false;
-    loop {
-        run(
-            connection,
-            "SET LOCAL statement_timeout = 0; SELECT pg_sleep(1)",
-        )
-        .await?;
-        let holders = texts(connection, HOLDERS).await?;
-        blockers.retain(|one| holders.contains(one));
-        if blockers.is_empty() || Instant::now() >= deadline {
-            return Ok(blockers);
+/// Descriptions of transactions, by virtual transaction id.
+#[derive(Default)]
+pub(super) struct Blockers(BTreeMap<String, String>);
+
+impl Blockers {
+    /// Keeps the blockers of the running step's latest lock wait, because a lock timeout names neither the lock nor its holder.
+    /// It needs a second connection. Without one, the step is only retried.
+    #[expect(clippy::disallowed_methods, reason = "a lock wait can only be polled")]
+    pub(super) async fn watch(&mut self, store: &PostgresStore) -> Infallible {
+        loop {
+            sleep(WATCH_INTERVAL).await;
+            let found = store.run(async |tx| {
+                let rows = tx
+                    .fetch_and_commit(sqlx::query(include_str!("blockers.sql")))
+                    .await?;
+                rows.0
+                    .iter()
+                    .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
+                    .collect()
+            });
+            match found.await.map(Self) {
+                Ok(found) if found.0.is_empty() => {}
+                Ok(found) => *self = found,
+                Err(_) => std::future::pending().await,
+            }
         }
-        if !std::mem::replace(&mut reported, true) {
-            report(format!(
-                "waiting for long transactions, while appends continue: {}",
-                blockers.join(", ")
-            ));
+    }
+
+    /// Pauses for a second, and then until the blockers have ended or the deadline has passed. Returns whether one outlasted
+    /// the pause, which is the only sign of a long transaction: another user's start time is hidden.
+    pub(super) async fn wait(
+        &mut self,
+        connection: &mut PgConnection,
+        deadline: Instant,
+        report: &mut (dyn FnMut(String) + Send),
+    ) -> sqlx::Result<bool> {
+        let mut is_long = false;
+        loop {
+            run(
+                connection,
+                "SET LOCAL statement_timeout = 0; SELECT pg_sleep(1)",
+            )
+            .await?;
+            let open = texts(
+                connection,
+                "SELECT DISTINCT virtualtransaction FROM pg_locks",
+            )
+            .await?;
+            self.0.retain(|transaction, _| open.contains(transaction));
+            if self.0.is_empty() || Instant::now() >= deadline {
+                return Ok(is_long);
+            }
+            if !std::mem::replace(&mut is_long, true) {
+                report(format!(
+                    "waiting for long transactions, while appends continue: {}",
+                    self.list()
+                ));
+            }
+        }
+    }
+
+    pub(super) fn list(&self) -> String {
+        match self.0.is_empty() {
+            true => "see pg_stat_activity".to_owned(),
+            false => Vec::from_iter(self.0.values().cloned()).join(", "),
         }
     }
 }

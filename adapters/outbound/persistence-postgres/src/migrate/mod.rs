@@ -84,7 +84,7 @@ impl PostgresStore {
         }
         let mut connection = self.dedicated_connection().await?;
         loop {
-            match step_with_retries(&mut connection, Task::Schema, &mut report).await? {
+            match step_with_retries(self, &mut connection, Task::Schema, &mut report).await? {
                 Step::More(changes) => changes.into_iter().for_each(&mut report),
                 Step::Last(changes) => break changes.into_iter().for_each(report),
                 Step::Rejected(reason) | Step::NeedsContracts(reason) | Step::Waiting(reason) => {
@@ -98,13 +98,19 @@ impl PostgresStore {
 }
 
 async fn step_with_retries(
+    store: &PostgresStore,
     connection: &mut PgConnection,
     task: Task<'_>,
     report: &mut (dyn FnMut(String) + Send),
 ) -> Result<Step, Fault> {
-    let mut deadline = None;
+    let (mut deadline, mut short_waits) = (None, 0);
     loop {
-        match step(connection, task, deadline.is_none()).await {
+        let mut blockers = blockers::Blockers::default();
+        let attempt = tokio::select! {
+            attempt = step(connection, task, short_waits >= 2) => attempt,
+            never = blockers.watch(store) => match never {},
+        };
+        match attempt {
             Ok(step @ (Step::More(_) | Step::Last(_))) => {
                 run(connection, "COMMIT").await.map_err(Fault::of_commit)?;
                 return Ok(step);
@@ -117,16 +123,14 @@ async fn step_with_retries(
             Err(_) => run(connection, "ROLLBACK").await?,
         };
         let deadline = *deadline.get_or_insert_with(|| Instant::now() + LOCK_RETRIES);
-        let blockers = blockers::wait(connection, deadline, report).await?;
+        let was_long = blockers.wait(connection, deadline, report).await?;
+        short_waits = if was_long { 0 } else { short_waits + 1 };
         if Instant::now() >= deadline {
             return Err(Fault::Unavailable(format!(
                 "the migration could not lock the outbox tables within {} s; end the long transaction or dump \
                  that uses them, and run `countersign migrate` again: {}",
                 LOCK_RETRIES.as_secs(),
-                match blockers.is_empty() {
-                    true => "see pg_stat_activity".to_owned(),
-                    false => blockers.join(", "),
-                }
+                blockers.list()
             )));
         }
     }
@@ -135,11 +139,11 @@ async fn step_with_retries(
 async fn step(
     connection: &mut PgConnection,
     task: Task<'_>,
-    is_first_attempt: bool,
+    may_queue: bool,
 ) -> sqlx::Result<Step> {
     run(connection, include_str!("begin.sql")).await?;
-    if is_first_attempt {
-        // A long transaction may hold the lock. Later attempts have waited for those.
+    if !may_queue {
+        // A long transaction may hold the lock. Only attempts that keep meeting short ones, or autovacuum, wait longer.
         run(connection, "SET LOCAL lock_timeout = '200ms'").await?;
     }
     if let Task::Layout1(from) = task {

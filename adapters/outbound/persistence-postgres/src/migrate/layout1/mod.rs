@@ -63,7 +63,8 @@ impl PostgresStore {
         let mut connection = self.dedicated_connection().await?;
         let mut waiting_since = None;
         let outcome = loop {
-            match step_with_retries(&mut connection, Task::Layout1(from), &mut report).await? {
+            match step_with_retries(self, &mut connection, Task::Layout1(from), &mut report).await?
+            {
                 Step::More(changes) => changes.into_iter().for_each(&mut report),
                 Step::Last(changes) => {
                     changes.into_iter().for_each(&mut report);

@@ -54,6 +54,32 @@ BEGIN
     RETURN EXISTS (SELECT FROM installation WHERE standby_seen_at > clock_timestamp() - interval '1 hour');
 END $$;
 
+-- The other transactions that hold or await a lock on a table, in one mode or in any.
+CREATE OR REPLACE FUNCTION lock_holders(target regclass, in_mode text DEFAULT NULL) RETURNS text[] LANGUAGE sql
+AS $$
+    SELECT ARRAY(SELECT virtualtransaction FROM pg_locks
+                  WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database()) AND relation = target
+                    AND mode = coalesce(in_mode, mode) AND pid IS DISTINCT FROM pg_backend_pid())
+$$;
+
+-- Locks a table exclusively, or raises `lock_not_available`. The workers of a parallel dump lock with NOWAIT, and fail if a request
+-- is queued behind their leader. A busy table may never be free, so this does queue, but only after seeing all its holders leave.
+CREATE OR REPLACE FUNCTION lock_unless_pinned(target regclass) RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    holders text[];
+    passing boolean;
+BEGIN
+    FOR attempt IN 1..3 LOOP
+        holders := lock_holders(target);
+        EXIT WHEN holders = '{}';
+        PERFORM pg_sleep(0.015);
+        passing := NOT holders && lock_holders(target);
+        EXIT WHEN passing;
+    END LOOP;
+    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE %s', target, CASE WHEN holders <> '{}' AND NOT passing THEN 'NOWAIT' END);
+END $$;
+
 -- Truncates one drained partition of `outbox_waiting`. This removes dead rows even while an old snapshot keeps them
 -- from vacuum. A partition that is in use is skipped and tried again later.
 CREATE OR REPLACE FUNCTION truncate_drained() RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT
@@ -74,7 +100,7 @@ BEGIN
             SELECT last_value INTO latest FROM outbox_position;
             IF number <> latest >> 16 & 7 THEN
                 CONTINUE WHEN NOT empty;
-                EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', part);
+                PERFORM lock_unless_pinned(part);
                 EXECUTE format('SELECT NOT EXISTS (SELECT FROM %s)', part) INTO empty;
                 IF empty THEN
                     EXECUTE format('TRUNCATE %s', part);
@@ -101,7 +127,31 @@ BEGIN
     END LOOP;
 END $$;
 
--- One bounded step of maintenance: continues large releases, deletes long-expired workers and reclaims queue space.
+-- Analyzes the tables that have outgrown their statistics, for about a second. The planner takes a table or partial index that was
+-- empty at its last analysis to be empty at any size, and scans all of it once per row of a join. Autovacuum corrects that a minute
+-- later at best. A table that was never analyzed is planned by its size, and the queue's partitions have only one index.
+CREATE OR REPLACE FUNCTION refresh_statistics() RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT
+    SET default_statistics_target = 10 SET client_min_messages = error
+AS $$
+DECLARE
+    deadline timestamptz := clock_timestamp() + interval '1 second';
+    changed  record;
+BEGIN
+    FOR changed IN SELECT c.oid::regclass AS name, c.reltuples FROM pg_depend d JOIN pg_class c ON c.oid = d.objid
+                    WHERE (d.refclassid, d.refobjid, d.classid) = ('pg_namespace'::regclass, 'countersign'::regnamespace, 'pg_class'::regclass)
+                      AND pg_stat_get_mod_since_analyze(d.objid) > 200 AND c.relkind = 'r' AND NOT c.relispartition AND c.reltuples >= 0 LOOP
+        -- The row count notices a table that refills its free pages.
+        IF pg_stat_get_live_tuples(changed.name) > 4 * changed.reltuples + 200 OR EXISTS (
+            SELECT FROM pg_index i WHERE i.indrelid = changed.name AND i.indpred IS NOT NULL
+               AND pg_relation_size(i.indexrelid) / 8192 > (SELECT 4 * relpages::bigint FROM pg_class WHERE oid = i.indexrelid)
+        ) THEN
+            EXECUTE format('ANALYZE (SKIP_LOCKED) %s', changed.name);
+            EXIT WHEN clock_timestamp() > deadline;
+        END IF;
+    END LOOP;
+END $$;
+
+-- One bounded step of maintenance: refreshes statistics, continues large releases, deletes long-expired workers and reclaims queue space.
 -- `may_truncate` null means "unless there is a standby": TRUNCATE takes an ACCESS EXCLUSIVE lock, which a standby must
 -- replay, so it would stall replication and then cancel any query there that has read the table, such as pg_dump.
 CREATE OR REPLACE FUNCTION maintain(may_truncate boolean) RETURNS void
@@ -111,6 +161,7 @@ DECLARE
     scope  record;
     budget bigint := 10000;
 BEGIN
+    PERFORM refresh_statistics();
     IF EXISTS (SELECT FROM outbox_release) THEN
         PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
         FOR scope IN SELECT * FROM outbox_release r

@@ -13,6 +13,7 @@ mod growth;
 mod inbox;
 mod interactions;
 mod limits;
+mod locks;
 mod many;
 mod network;
 mod place;

@@ -2,7 +2,7 @@
 -- trouble, and sent again because somebody said so.
 SELECT (SELECT count(*)
           FROM (SELECT position FROM countersign.outbox_parked WHERE position > 0 ORDER BY position LIMIT $1) AS p
-         WHERE NOT EXISTS (SELECT FROM countersign.outbox_delivery d
-                            WHERE d.position = p.position AND d.state IN ('EXHAUSTED', 'HOLD'))) AS parked,
+         -- By position alone: a sample of a large table can miss every failed event, and their index then looks empty.
+         WHERE (SELECT d.state IN ('EXHAUSTED', 'HOLD') FROM countersign.outbox_delivery d WHERE d.position = p.position) IS NOT TRUE) AS parked,
        (SELECT count(*)
           FROM (SELECT FROM countersign.outbox_delivery WHERE state = 'READY' LIMIT $1) AS again) AS requeued

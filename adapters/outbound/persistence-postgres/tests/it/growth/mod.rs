@@ -24,6 +24,12 @@ const STATES: [&str; 9] = [
 const PLANS: &str = "SET enable_seqscan = off; SET enable_hashjoin = off; SET enable_mergejoin = off; \
                      SET enable_bitmapscan = off; SET enable_memoize = off; SET enable_material = off; SET jit = off; \
                      SET plan_cache_mode = force_generic_plan; SET max_parallel_workers_per_gather = 0";
+const NO_AUTOVACUUM: &str = "
+    DO $$ DECLARE one regclass; BEGIN
+        FOR one IN SELECT oid FROM pg_class WHERE relnamespace = 'countersign'::regnamespace AND relkind = 'r' LOOP
+            EXECUTE format('ALTER TABLE %s SET (autovacuum_enabled = off)', one);
+        END LOOP;
+    END $$";
 
 async fn execute(session: &mut PgConnection, sql: &str) {
     session.execute(AssertSqlSafe(sql)).await.expect(sql);
@@ -34,15 +40,53 @@ async fn assert_true(session: &mut PgConnection, sql: &str) {
     assert!(row.get::<bool, _>(0), "{sql}");
 }
 
-async fn seed(place: &Place, events: u32) -> PgConnection {
+/// What the planner knows about the seeded rows.
+#[derive(Clone, Copy, PartialEq)]
+enum Statistics {
+    Current,
+    /// The tables were analyzed after their rows had been deleted, and autovacuum has not returned since.
+    OfEmptyTables,
+}
+
+async fn seed(place: &Place, events: u32, statistics: Statistics) -> PgConnection {
     let mut session = place.session(Login::Owner).await;
-    let seed = include_str!("seed.sql").replace("{events}", &events.to_string());
-    execute(
-        &mut session,
-        &format!("SET search_path = countersign; {seed}"),
-    )
-    .await;
+    let seed = |events: u32, analyze| {
+        let seed = include_str!("seed.sql").replace("{events}", &events.to_string());
+        seed.replace("{analyze}", analyze)
+    };
+    execute(&mut session, "SET search_path = countersign").await;
+    if statistics == Statistics::Current {
+        execute(&mut session, &seed(events, "ANALYZE")).await;
+        return session;
+    }
+    let discrepancy = "INSERT INTO outbox_discrepancy (position, destination, consumer_id, kind, event_id) \
+                       VALUES (1, 'shop-events', '', 'NOT_PUBLISHED', 'e-1')";
+    let dead_rows = format!("BEGIN; {}; {discrepancy}; ROLLBACK", seed(120, ""));
+    for sql in [
+        NO_AUTOVACUUM,
+        &dead_rows,
+        "VACUUM ANALYZE",
+        &seed(events, ""),
+    ] {
+        execute(&mut session, sql).await;
+    }
     session
+}
+
+/// The queries of `status` after a bad deploy, in the format of `cases.sql`.
+fn status_cases() -> String {
+    let kept_back = include_str!("../../../src/jobs/sql/kept_back.sql").replace("$1", "200");
+    let backlog = include_str!("../../../src/operator/sql/backlog.sql").replace("$1", "200");
+    format!(
+        "-- case: counting parked events after many failures\n\
+         INSERT INTO outbox_delivery (position, state, contract_id, destination, tenant_scope, aggregate_id) \
+         SELECT position, 'EXHAUSTED', contract_id, 'shop-events', 'system', event_id FROM outbox_event \
+          WHERE position % 5 = 1 AND position > 110 ORDER BY position DESC; \
+         INSERT INTO outbox_parked SELECT partition_key_text, position, true FROM outbox_event WHERE position % 5 = 1 AND position > 110;\n\
+         -- step\nSELECT parked = 0 FROM ({kept_back}) AS counts\n\
+         -- case: the backlog after many failures\n\
+         -- step\nSELECT exhausted = 200 AND scopes = 1000 FROM ({backlog}) AS backlog\n"
+    )
 }
 
 /// The lookups of `events show`, in the format of `cases.sql`.
@@ -68,16 +112,28 @@ fn lookups() -> String {
 }
 
 /// The buffers that each case reads.
-fn measure(events: u32) -> Vec<(String, i64)> {
+fn measure(events: u32, statistics: Statistics) -> Vec<(String, i64)> {
     let mut costs = Vec::new();
     run(async |place| {
-        let session = &mut seed(place, events).await;
+        let session = &mut seed(place, events, statistics).await;
         execute(session, PLANS).await;
-        let cases = lookups() + &include_str!("cases.sql").replace("{events}", &events.to_string());
+        let cases = lookups()
+            + &include_str!("cases.sql").replace("{events}", &events.to_string())
+            + &status_cases();
         for case in cases.split("-- case: ").skip(1) {
             let (name, case) = case.split_once('\n').expect("a name");
             let (setup, step) = case.split_once("-- step\n").expect("a step");
             execute(session, setup).await;
+            if statistics == Statistics::OfEmptyTables {
+                // A relay's maintenance, once the server has counted the new rows.
+                for sql in [
+                    "SELECT pg_stat_force_next_flush()",
+                    "SELECT maintain(false)",
+                    "SELECT maintain(false)",
+                ] {
+                    execute(session, sql).await;
+                }
+            }
             execute(session, "BEGIN").await;
             assert_true(session, step).await;
             // DDL in any database can reset the catalog cache, and refilling it would dominate a small step.
@@ -98,8 +154,17 @@ fn measure(events: u32) -> Vec<(String, i64)> {
 
 #[test]
 fn no_step_reads_twice_as_much_with_ten_times_the_events() {
-    let few = std::thread::spawn(|| measure(EVENTS));
-    let many = measure(10 * EVENTS);
+    assert_no_growth(Statistics::Current);
+}
+
+#[test]
+fn no_step_grows_after_the_tables_were_analyzed_while_empty() {
+    assert_no_growth(Statistics::OfEmptyTables);
+}
+
+fn assert_no_growth(statistics: Statistics) {
+    let few = std::thread::spawn(move || measure(EVENTS, statistics));
+    let many = measure(10 * EVENTS, statistics);
     let mut grown = Vec::new();
     for ((name, few), (_, many)) in few.join().expect("measured").into_iter().zip(many) {
         println!("{name}: {few} buffers, then {many}");
@@ -111,7 +176,7 @@ fn no_step_reads_twice_as_much_with_ten_times_the_events() {
 #[test]
 fn retention_passes_kept_events_and_returns_for_them() {
     run(async |place| {
-        let session = &mut seed(place, 600).await;
+        let session = &mut seed(place, 600, Statistics::Current).await;
         let relay = place.store(Login::Relay);
         // A second process with a longer period shares the cursors.
         let [short, long] = [10, 100_000].map(|minutes| Retention {

@@ -25,7 +25,7 @@ INSERT INTO outbox_account (destination, consumer_id, checked_below, closed_belo
 VALUES ('shop-events', '', {events} + 1, {events} + 1, {events} + 1);
 SELECT index_history(1000);
 SET default_statistics_target = 10;
-ANALYZE;
+{analyze};
 
 -- A live worker has e-102 in flight, in one batch with the newest event. The events from e-101 to e-108 are in each other state.
 INSERT INTO outbox_worker (token, worker, workers, leaving, lease_until) VALUES ('w', 'w', 1, false, now() + interval '1 hour');

@@ -1,0 +1,116 @@
+//! Maintenance and migrations beside other sessions' table locks.
+
+use crate::place::{Login, Place, run};
+use sqlx::{Executor as _, PgConnection};
+use std::time::Duration;
+use testkit::wait::eventually;
+
+/// Leaves a dead row in a partition that receives no appends.
+async fn drain_partition(place: &Place) -> PgConnection {
+    let mut owner = place.session(Login::Owner).await;
+    let drain = "INSERT INTO countersign.outbox_waiting (part, lane, bytes, position) VALUES (3, 1, 1, 3 << 16); \
+                 DELETE FROM countersign.outbox_waiting";
+    owner.execute(drain).await.expect("drained");
+    owner
+}
+
+/// Runs maintenance without its backoff, and returns whether that partition is truncated.
+async fn maintain(owner: &mut PgConnection) -> bool {
+    let maintain =
+        "UPDATE countersign.outbox_part SET after = '-infinity'; SELECT countersign.maintain(true)";
+    owner.execute(maintain).await.expect("maintained");
+    let is_empty =
+        sqlx::query_scalar("SELECT pg_relation_size('countersign.outbox_waiting_3') = 0");
+    is_empty.fetch_one(owner).await.expect("a size")
+}
+
+/// Never returns, and panics if the statement fails.
+async fn repeat(place: &Place, sql: &'static str) {
+    let mut session = place.session(Login::Owner).await;
+    loop {
+        session.execute(sql).await.expect(sql);
+    }
+}
+
+#[test]
+fn truncation_does_not_queue_between_a_dump_and_its_workers() {
+    run(async |place| {
+        let owner = &mut drain_partition(place).await;
+        let mut leader = place.session(Login::Owner).await;
+        let lock = "BEGIN; LOCK countersign.outbox_waiting IN ACCESS SHARE MODE";
+        leader.execute(lock).await.expect("locked");
+        let worker = "BEGIN; LOCK countersign.outbox_waiting_3 IN ACCESS SHARE MODE NOWAIT; COMMIT";
+        let rounds = async {
+            for _ in 0..20 {
+                assert!(!maintain(owner).await);
+            }
+        };
+        tokio::select! {
+            () = repeat(place, worker) => {}
+            () = rounds => {}
+        }
+        leader.execute("COMMIT").await.expect("committed");
+        eventually("the truncation", async || {
+            maintain(owner).await.then_some(())
+        })
+        .await;
+    });
+}
+
+#[test]
+fn truncates_a_partition_that_short_readers_never_leave() {
+    run(async |place| {
+        let owner = &mut drain_partition(place).await;
+        let reader = || {
+            repeat(
+                place,
+                "SELECT count(*), pg_sleep(0.003 + random() * 0.004) FROM countersign.outbox_waiting",
+            )
+        };
+        let busy = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep' HAVING count(*) = 4";
+        let truncated = eventually("the truncation", async || {
+            owner.fetch_optional(busy).await.expect("an answer")?;
+            maintain(owner).await.then_some(())
+        });
+        tokio::select! {
+            _ = async { tokio::join!(reader(), reader(), reader(), reader()) } => {}
+            () = truncated => {}
+        }
+    });
+}
+
+#[test]
+fn a_migration_waits_only_for_the_transactions_that_block_it() {
+    run(async |place| {
+        let (mut reader, mut blocker) = (
+            place.session(Login::Owner).await,
+            place.session(Login::Owner).await,
+        );
+        let outdate = "DELETE FROM countersign.migration WHERE version = 43";
+        reader.execute(outdate).await.expect("deleted");
+        let read = "SET application_name = reader; BEGIN; SELECT FROM countersign.outbox_audit";
+        reader.execute(read).await.expect("read");
+        let block =
+            "SET application_name = blocker; BEGIN; SELECT FROM countersign.outbox_adoption";
+        blocker.execute(block).await.expect("read");
+
+        let (store, (send, mut reports)) = (
+            place.store(Login::Owner),
+            tokio::sync::mpsc::unbounded_channel(),
+        );
+        let migrate = store.migrate_schema(move |line| drop(send.send(line)));
+        let unblock = async {
+            let report = reports.recv().await.expect("a report");
+            assert!(
+                report.contains("'blocker'") && !report.contains("'reader'"),
+                "{report}"
+            );
+            blocker.execute("COMMIT").await.expect("committed");
+        };
+        let (migrated, ()) = tokio::join!(
+            tokio::time::timeout(Duration::from_secs(50), migrate),
+            unblock
+        );
+        migrated.expect("in time").expect("migrated");
+    });
+}

@@ -197,7 +197,9 @@ async fn dispatch(
         Command::Config(ConfigCommand::Show) if json => say(load()?.as_json())?,
         Command::Config(ConfigCommand::Show) => write!(io::stdout(), "{}", load()?.as_text())?,
         Command::Config(ConfigCommand::Check) => {
-            contracts(ContractsCommand::Check, &load()?).await?;
+            let profile = &load()?;
+            profile.check_token_keys()?;
+            contracts(ContractsCommand::Check, profile).await?;
         }
         Command::Config(ConfigCommand::Convert { file, to }) => {
             config::layout1::convert(&file)?.write(&to)?;

@@ -7,7 +7,7 @@ use super::{contracts, migrate};
 use crate::config::{Profile, Secret};
 use crate::runtime::database;
 use anyhow::Context as _;
-use inbound_cli::{ContractsCommand, Database, Exit, complain};
+use inbound_cli::{ContractsCommand, Database, Exit, complain, divert_prose};
 use outbound_persistence_postgres::{Layout1, PostgresStore};
 use std::process::ExitCode;
 
@@ -17,26 +17,45 @@ pub(super) async fn run(
     json: bool,
 ) -> anyhow::Result<ExitCode> {
     let owner = migrate::open_as_owner(profile, &user)?;
-    contracts(ContractsCommand::Check, profile).await?;
+    divert_prose(json, contracts(ContractsCommand::Check, profile)).await?;
     if !preflight::passes(profile, Stage::BeforeMigration, json).await? {
         complain("nothing was changed");
         return Ok(Exit::NotReady.into());
     }
-    migrate::apply(&profile.file, &owner, &Layout1::Detect, complain).await?;
+    let owner_key = if user.database.is_some() {
+        "--database"
+    } else {
+        database::DATABASE
+    };
+    for ((key, url), _) in preflight::database_users(profile) {
+        if key != owner_key
+            && !owner
+                .is_same_database(&database::open(profile, key, url)?)
+                .await?
+        {
+            complain(format!(
+                "nothing was changed, because `{owner_key}` and the profile's `{key}` connect to different databases; \
+                 check the host and the database name in both URLs"
+            ));
+            return Ok(Exit::NotReady.into());
+        }
+    }
+    divert_prose(
+        json,
+        migrate::apply(&profile.file, &owner, &Layout1::Detect, complain),
+    )
+    .await?;
     grant_roles(profile, &owner).await?;
     if !preflight::passes(profile, Stage::BeforePublication, json).await? {
         complain("the schema is up to date, but nothing was published");
         return Ok(Exit::NotReady.into());
     }
-    contracts(
-        ContractsCommand::Publish {
-            user,
-            offline: false,
-            no_lock: false,
-        },
-        profile,
-    )
-    .await?;
+    let publish = ContractsCommand::Publish {
+        user,
+        offline: false,
+        no_lock: false,
+    };
+    divert_prose(json, contracts(publish, profile)).await?;
     preflight::preflight(profile, json).await
 }
 

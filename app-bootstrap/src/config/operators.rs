@@ -192,6 +192,17 @@ impl Profile {
         })
     }
 
+    /// Rejects a URL that would be read as a file name. Loading accepts it, so that a relay with such a profile still starts.
+    pub(crate) fn check_token_keys(&self) -> anyhow::Result<()> {
+        let source = self.find(keys::OPERATORS_KEYS).unwrap_or_default();
+        anyhow::ensure!(
+            source.starts_with("https://") || !source.contains("://"),
+            "{}: operators.keys: must be a file or an https:// URL; if the provider has no TLS, save its keys in a file",
+            self.file.display()
+        );
+        Ok(())
+    }
+
     /// Verifies operators' tokens. `None` without an issuer.
     pub(crate) fn authenticator(&self) -> Option<Authenticator> {
         let issuer = self.operators.as_ref()?.issuer.clone()?;

@@ -37,7 +37,7 @@ pub use migrate::script::MigrationScript;
 pub use migrate::{Migrate, migrate};
 pub use nats::OperationCommand;
 pub use operator::{Endpoint, Group, OperatorCommand, Session};
-pub use output::{complain, say};
+pub use output::{complain, divert_prose, say};
 #[doc(hidden)]
 pub use relay::compatibility::RequiredCompatibility;
 pub use relay::contract::{Binding, ContractsCommand, Project};

@@ -7,12 +7,26 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 static CLOSED: AtomicBool = AtomicBool::new(false);
+static DIVERTED: AtomicBool = AtomicBool::new(false);
+
+/// Runs a step that reports in prose. With `json`, its lines go to standard error, so that standard output stays JSON.
+#[doc(hidden)]
+pub async fn divert_prose<T>(json: bool, step: impl Future<Output = T>) -> T {
+    DIVERTED.store(json, Ordering::Relaxed);
+    let result = step.await;
+    DIVERTED.store(false, Ordering::Relaxed);
+    result
+}
 
 /// Prints a line to standard output. On a terminal, control characters are escaped.
 ///
 /// # Errors
 /// Any write error except a closed pipe.
 pub fn say(text: impl Display) -> io::Result<()> {
+    if DIVERTED.load(Ordering::Relaxed) {
+        complain(text);
+        return Ok(());
+    }
     match io::stdout().is_terminal() {
         true => say_json(escape(&text.to_string())),
         false => say_json(text),

@@ -6,6 +6,7 @@ mod demo;
 mod dev;
 mod dev_frameworks;
 mod missing_schema;
+mod prepare;
 mod reload;
 #[cfg(feature = "qualification")]
 mod supervision;

@@ -29,6 +29,25 @@ pub(super) fn execute(sql: &str) -> String {
 }
 
 impl PostgresStore {
+    /// Whether both stores reach one database, by whichever route. A copy has the same ids, but does not share its locks.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn is_same_database(&self, other: &Self) -> Result<bool, StoreError> {
+        self.run(async |mut tx| {
+            let lock = "SELECT key, pg_advisory_xact_lock(key) FROM hashtextextended(gen_random_uuid()::text, 0) AS key";
+            let key: i64 = tx.one(sqlx::query(lock)).await?.try_get(0)?;
+            let is_locked = other.run(async |tx| {
+                let probe = sqlx::query("SELECT WHERE NOT pg_try_advisory_xact_lock($1)");
+                Ok(!tx.fetch_and_commit(probe.bind(key)).await?.0.is_empty())
+            });
+            let is_locked = is_locked.await;
+            tx.commit().await.map(|()| is_locked)
+        })
+        .await?
+    }
+
     /// Grants a role to the user of `grantee`, and returns that user's quoted name.
     ///
     /// # Errors
@@ -47,7 +66,7 @@ impl PostgresStore {
             tx.commit().await.map(|()| user)
         });
         let user = user.await?;
-        let grant = format!("GRANT {role} TO {user}");
+        let grant = format!("GRANT {role} TO {user} WITH INHERIT TRUE");
         self.run(async |mut tx| {
             tx.change(sqlx::query(AssertSqlSafe(grant.as_str())))
                 .await?;

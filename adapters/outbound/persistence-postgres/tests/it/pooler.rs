@@ -111,6 +111,20 @@ fn a_pooler_in_transaction_mode_costs_no_event_and_no_error() {
     });
 }
 
+#[test]
+fn a_pooled_and_a_direct_url_reach_the_same_database() {
+    run(async |place| {
+        let server = place.options(Login::Relay);
+        let pooler = Pooler::start(&server).await;
+        let (owner, pooled) = (
+            place.store(Login::Owner),
+            PostgresStore::new(pooler.options(&server), 1),
+        );
+        assert!(owner.is_same_database(&pooled).await.expect("an answer"));
+        assert!(pooled.is_same_database(&owner).await.expect("an answer"));
+    });
+}
+
 const CREDIT: &str = "INSERT INTO ledger VALUES ($1, 1)";
 const DEBIT: &str = "INSERT INTO ledger VALUES ($1, -1)";
 

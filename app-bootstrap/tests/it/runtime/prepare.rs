@@ -1,0 +1,69 @@
+//! `countersign prepare`, and the profile check that precedes it.
+
+use crate::inbox::topics::fixture::texts;
+use crate::scene::Scene;
+use crate::wire::sql;
+use serde_json::Value;
+use std::process::Output;
+
+fn prepare(scene: &Scene, owner: &str) -> Output {
+    let mut prepare = scene.command(&["--json", "prepare", "--database", "secret://env/OWNER_URL"]);
+    prepare.env("OWNER_URL", owner).output().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refuses_the_owner_url_of_another_deployment() {
+    let (scene, other) = (Scene::migrated().await, Scene::ready().await);
+    sql(
+        &other,
+        "DELETE FROM countersign.migration WHERE version = 43",
+    )
+    .await;
+    let state = "SELECT topic || (SELECT count(*) FROM countersign.migration) FROM countersign.outbox_destination";
+    let before = texts(&other, state).await;
+    let output = prepare(&scene, &other.url);
+    assert_eq!(texts(&other, state).await, before);
+    assert_eq!(output.status.code(), Some(7));
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert!(message.contains("different databases"), "{message}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn grants_to_a_noinherit_user_and_prints_only_json() {
+    let mut scene = Scene::migrated().await;
+    let (owner, user) = (scene.url.clone(), &scene.topic);
+    sql(
+        &scene,
+        &format!("CREATE ROLE {user} LOGIN NOINHERIT PASSWORD 'test'"),
+    )
+    .await;
+    scene.url = format!(
+        "postgres://{user}:test@{}",
+        owner.split_once('@').unwrap().1
+    );
+    let output = prepare(&scene, &owner);
+    assert!(output.status.success(), "{output:?}");
+    let printed = String::from_utf8(output.stdout).unwrap();
+    let is_json = |line| serde_json::from_str::<Value>(line).is_ok();
+    assert!(
+        !printed.is_empty() && printed.lines().all(is_json),
+        "{printed}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn config_check_rejects_token_keys_at_a_plain_http_url() {
+    let scene = Scene::migrated().await;
+    let operators = "[operators]\nlisten = '127.0.0.1:0'\nissuer = 'https://id.invalid'\nkeys = 'http://id.invalid/keys'\n[kafka]";
+    scene.edit("[kafka]", operators);
+    let output = scene.output(&["config", "check"]);
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert!(
+        !output.status.success() && message.contains("operators.keys: must be"),
+        "{message}"
+    );
+    // A relay with this profile still starts after an upgrade.
+    scene.run(&["config", "show"]);
+    scene.edit("http://id.invalid", "https://id.invalid");
+    scene.run(&["config", "check"]);
+}

@@ -24,6 +24,8 @@ helm template outbox "${chart[@]}" --set monitoring.podMonitor=false,monitoring.
 for setting in database-proxy HTTPS_PROXY configMapRef nodeAffinity priorityClassName; do
     [ "$(grep -c "$setting" "$tools/chart.yaml")" = 2 ]
 done
+# With a relay on every node, their anti-affinity would leave none for the job.
+[ "$(grep -c podAntiAffinity "$tools/chart.yaml")" = 1 ]
 # The text below a key of the rendered chart, without its indentation.
 extract() { helm template outbox "${chart[@]}" --show-only "templates/$1" | sed -n "/^ *$2/,/^---/s/^$3//p"; }
 extract monitoring.yaml 'kind: PrometheusRule' '  ' | sed -n '/^groups:/,$p' | promtool check rules /dev/stdin

@@ -14,6 +14,7 @@ topologySpreadConstraints: []
 podLabels: {}
 nodeSelector: {}
 tolerations: []
+# The job does not get podAntiAffinity. Select the relays by app.kubernetes.io/name, because a rule on podLabels repels the job too.
 affinity: {}
 priorityClassName: ""
 # For example HTTPS_PROXY or OTEL_EXPORTER_OTLP_ENDPOINT.

@@ -20,6 +20,9 @@ spec:
       labels: {{ toJson (.Values.podLabels | default dict) }}
     spec:
       {{- include "countersign.pod" . | nindent 6 }}
+      {{- with omit (.Values.affinity | default dict) "podAntiAffinity" }}
+      affinity: {{ toJson . }}
+      {{- end }}
       restartPolicy: Never
       containers:
         - name: prepare

@@ -4,24 +4,38 @@ use domain_core::failure::{Failure, FailureClass};
 
 pub(crate) const QUOTA_ADVICE: &str = "Delivery continues at the rate the quota allows. Raise the principal's quota or set `kafka.compression`.";
 
-/// Like [`advice`], and also recognizes throttling and JetStream, whose reasons start with `stream `.
-pub fn advice_for(failure: &Failure) -> &'static str {
-    match failure.class {
-        _ if failure.is_throttled() => QUOTA_ADVICE,
-        class if !failure.reason.starts_with("stream ") => advice(class),
-        FailureClass::DestinationMissing => {
-            "Create it with `nats stream add`, or correct its name in the profile. Delivery then resumes automatically."
+/// The kind of broker whose tools the advice names.
+#[doc(hidden)]
+#[non_exhaustive]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum BrokerKind {
+    /// Apache Kafka.
+    #[default]
+    Kafka,
+    /// NATS JetStream.
+    JetStream,
+}
+
+impl BrokerKind {
+    /// Like [`advice`], for this broker, and also recognizes throttling.
+    pub fn advice(self, failure: &Failure) -> &'static str {
+        match failure.class {
+            _ if failure.is_throttled() => QUOTA_ADVICE,
+            class if self == Self::Kafka => advice(class),
+            FailureClass::DestinationMissing => {
+                "Create the stream with `nats stream add`, or correct its name in the profile. Delivery then resumes automatically."
+            }
+            FailureClass::DestinationChanged => {
+                "Correct the stream with `nats stream edit`, or match `destinations.*` in the profile to it. Delivery then resumes automatically."
+            }
+            FailureClass::Unauthorized => {
+                "Add the subject to the user's publish permissions. Delivery then resumes automatically."
+            }
+            FailureClass::BrokerUnavailable => {
+                "Check that NATS is reachable, and the stream's leader and limits with `nats stream info`. Delivery resumes automatically."
+            }
+            class => advice(class),
         }
-        FailureClass::DestinationChanged => {
-            "Correct it with `nats stream edit`, or match `destinations.*` in the profile to it. Delivery then resumes automatically."
-        }
-        FailureClass::Unauthorized => {
-            "Add the subject to the user's publish permissions. Delivery then resumes automatically."
-        }
-        FailureClass::BrokerUnavailable => {
-            "Check its leader and limits with `nats stream info`. Delivery resumes automatically."
-        }
-        class => advice(class),
     }
 }
 

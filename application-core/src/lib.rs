@@ -23,7 +23,7 @@ pub mod status;
 pub mod store;
 pub mod wire;
 
-pub use advice::{advice, advice_for};
+pub use advice::{BrokerKind, advice};
 pub use deprecated::*;
 
 /// The cause of a technical error, as its adapter saw it. Adapters keep secrets and payloads out.

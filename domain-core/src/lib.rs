@@ -23,6 +23,8 @@ pub mod interaction;
 pub mod journal;
 pub mod lane;
 pub mod permission;
+#[doc(hidden)]
+pub mod severity;
 pub mod subject;
 pub mod tail;
 pub mod topic;

@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 use domain_core::failure::{FailureClass, THROTTLED};
+use domain_core::severity::{SEVERITIES, Severity};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -128,6 +129,58 @@ fn every_code_has_one_section_and_a_file_that_links_to_it() {
     assert_eq!(covered, codes());
     let files: Words = pages().into_iter().filter(|page| is_code(page)).collect();
     assert_eq!(files, covered);
+}
+
+#[test]
+fn every_code_has_one_severity_and_the_alerts_follow_it() {
+    const FILE: &str = "config/deploy/prometheus/alerts.yml";
+    const GENERATED: [&str; 2] = ["CountersignStandsStill", "CountersignOtherProblem"];
+    let listed = Vec::from_iter(SEVERITIES.iter().map(|(code, _)| *code));
+    assert_eq!(
+        listed,
+        Vec::from_iter(codes()),
+        "domain-core/src/severity.rs must list every code, in order"
+    );
+
+    let alerts = read(FILE);
+    let rules = alerts.split("- alert: ").skip(1);
+    let (generated, written): (Vec<_>, Vec<_>) =
+        rules.partition(|rule| GENERATED.iter().any(|name| rule.starts_with(name)));
+    let mut has_rule = BTreeSet::new();
+    for rule in written {
+        let (rule, _) = rule.split_once("annotations:").unwrap();
+        for code in words(rule, |sign| sign.is_ascii_alphabetic() || sign == '_')
+            .filter(|word| is_code(word))
+        {
+            let label = format!("severity: {}", Severity::of(code));
+            assert!(
+                listed.contains(&code) && rule.contains(&label),
+                "{code} needs {label}: {rule}"
+            );
+            has_rule.insert(code);
+        }
+    }
+    let is_left = |code: &str, severity| !has_rule.contains(code) && Severity::of(code) == severity;
+    let (mut pages, mut no_tickets) = (listed.clone(), listed);
+    pages.retain(|code| is_left(code, Severity::Page));
+    no_tickets.retain(|code| !is_left(code, Severity::Ticket));
+    let mut expected = alerts.clone();
+    assert_eq!(generated.len(), GENERATED.len());
+    for (rule, codes) in generated.into_iter().zip([pages, no_tickets]) {
+        let (mut parts, list) = (Vec::from_iter(rule.split('"')), codes.join("|"));
+        parts[1] = &list;
+        expected = expected.replace(rule, &parts.join("\""));
+    }
+    if std::env::var_os("COUNTERSIGN_UPDATE").is_some() {
+        // Other tests are reading the file.
+        let draft = root().join(FILE).with_extension("new");
+        std::fs::write(&draft, &expected).unwrap();
+        std::fs::rename(draft, root().join(FILE)).unwrap();
+    }
+    assert!(
+        read(FILE) == expected,
+        "set COUNTERSIGN_UPDATE=1 to update {FILE}"
+    );
 }
 
 #[test]

@@ -38,6 +38,11 @@ pub(super) async fn serve(profile: &Profile, nats: Option<&NatsMetrics>) -> anyh
         return Ok(());
     }
     let mut runtime = Runtime::new(worker_name());
+    if profile.uses_jetstream() {
+        runtime
+            .health
+            .set_broker_kind(application_core::BrokerKind::JetStream);
+    }
     // Production accepts only a combination of database, broker and login that this build was tested with.
     let capabilities = Tuple::of(profile);
     capabilities.admit(profile.environment)?;

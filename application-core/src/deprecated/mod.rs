@@ -14,3 +14,11 @@ pub use crate::{
     relay::best_effort,
     sessions as session,
 };
+
+/// Like [`advice`](crate::advice()), and also recognizes throttling and JetStream, whose reasons start with `stream `.
+pub fn advice_for(failure: &domain_core::failure::Failure) -> &'static str {
+    match failure.reason.starts_with("stream ") {
+        true => crate::BrokerKind::JetStream.advice(failure),
+        false => crate::BrokerKind::Kafka.advice(failure),
+    }
+}

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 /// The code for failed events.
 pub(super) const TROUBLE: &str = "TROUBLE";
+pub(crate) const RELAY_STARTING: &str = "RELAY_STARTING";
 
 /// A condition that operators should know about.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -36,7 +37,27 @@ pub enum About {
     Subscription(String),
 }
 
+impl About {
+    /// The check for database copies that precedes a relay's start.
+    #[doc(hidden)]
+    pub const CONSUMER_GROUPS: Self = Self::Whole("consumer groups");
+    /// Rows that were inserted into an adopted table while it had no trigger.
+    pub(crate) const MISSED_ROWS: Self = Self::Whole("missed rows");
+}
+
 impl Finding {
+    /// The relay waits for the first result of the check for database copies.
+    #[doc(hidden)]
+    pub fn relay_starting() -> Self {
+        Self {
+            code: RELAY_STARTING,
+            about: About::CONSUMER_GROUPS,
+            stops: &[Role::Relay],
+            text: "the relay starts once the groups show that this database is not a copy"
+                .to_owned(),
+        }
+    }
+
     /// A broker quota slows a client down without making it unready.
     pub fn throttled(about: About, delay: Duration) -> Self {
         Self {

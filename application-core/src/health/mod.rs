@@ -19,6 +19,7 @@ mod state_tests;
 
 #[doc(hidden)]
 pub use append::AppendObstacle;
+pub(crate) use finding::RELAY_STARTING;
 pub use finding::{About, Finding};
 #[doc(hidden)]
 pub use progress::{DELIVERY_LIMIT, LaneHead};
@@ -120,6 +121,12 @@ impl HealthMonitor {
         let now = self.clock.now();
         self.state()
             .probe(now, broker.reachable(), |lane| broker.ready(lane));
+    }
+
+    /// Selects the broker whose tools the findings name.
+    #[doc(hidden)]
+    pub fn set_broker_kind(&self, kind: crate::BrokerKind) {
+        self.state().broker = kind;
     }
 
     /// Records the store's count of failed events.

@@ -7,6 +7,7 @@ use domain_core::failure::FailureClass;
 use domain_core::identity::LogicalDestinationId;
 use domain_core::instant::MonotonicInstant;
 use domain_core::lane::Lane;
+use domain_core::severity::Severity;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -234,7 +235,9 @@ pub(crate) fn explains_stall(code: &str) -> bool {
 
 fn is_explained(destination: &LogicalDestinationId, findings: &[&Finding]) -> bool {
     findings.iter().any(|finding| {
-        let stops_relay = finding.stops.contains(&Role::Relay);
+        // A notice fires no alert, so it cannot stand in for a stall.
+        let stops_relay =
+            finding.stops.contains(&Role::Relay) && Severity::of(finding.code) != Severity::Notice;
         match &finding.about {
             About::Whole(_) => stops_relay,
             About::Destination(other) => {

@@ -8,7 +8,7 @@ use super::progress::{LaneHead, Progress};
 use super::readiness::{Debounce, Readiness};
 use super::{About, Finding, LaneReport, Level, Line, Reason, Report, Role};
 use crate::relay::Observation;
-use crate::{advice, advice_for};
+use crate::{BrokerKind, advice};
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;
 use domain_core::instant::MonotonicInstant;
@@ -53,6 +53,7 @@ pub struct HealthState {
     /// Findings whose start was logged and whose end was not.
     logged: BTreeMap<(&'static str, About), MonotonicInstant>,
     readiness: BTreeMap<Role, Readiness>,
+    pub(super) broker: BrokerKind,
     pub(super) debounce: Debounce,
     pub(super) progress: Progress,
 }
@@ -252,7 +253,7 @@ impl HealthState {
                 code: failure.code(),
                 about: About::Whole("brokers"),
                 stops: &[Role::Producer, Role::Relay],
-                text: format!("{}. {}", failure.reason, advice_for(failure)),
+                text: format!("{}. {}", failure.reason, self.broker.advice(failure)),
             };
             found.push((*since, finding));
         } else {
@@ -329,7 +330,7 @@ impl HealthState {
                             _ => format!("{} of {all} partitions are", lanes.len()),
                         },
                         failure.reason,
-                        advice_for(failure)
+                        self.broker.advice(failure)
                     ),
                 };
                 (*since, finding)

@@ -308,3 +308,24 @@ fn an_outage_is_one_finding_and_its_time_is_no_stall() {
     );
     assert!(state.report(at(1_700)).roles.values().all(|ready| *ready));
 }
+
+#[test]
+fn a_quota_does_not_hide_stalled_delivery() {
+    let mut state = HealthState::default();
+    state.start();
+    let timeout = failure(FailureClass::DeadlineExceeded, "timed out");
+    state.probe(
+        at(0),
+        Err(timeout.throttled(Duration::from_secs(40))),
+        |_| Ok(()),
+    );
+    for second in (0..=150).step_by(15) {
+        let head = super::LaneHead {
+            lane: lane(0),
+            position: 7,
+        };
+        state.set_lane_heads(at(second), vec![head]);
+    }
+    let codes = Vec::from_iter(state.reasons(at(150)).iter().map(|one| one.finding.code));
+    assert_eq!(codes, ["THROTTLED", "DELIVERY_STALLED"]);
+}

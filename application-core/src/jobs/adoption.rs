@@ -69,7 +69,7 @@ pub async fn inspect_adoptions(
 fn missed_rows(tables: &[String]) -> Option<Finding> {
     (!tables.is_empty()).then(|| Finding {
         code: "ADOPTION_TRIGGER",
-        about: About::Whole("missed rows"),
+        about: About::MISSED_ROWS,
         stops: &[],
         text: format!(
             "{}: the trigger works again, but rows that were inserted without it are not published. Insert them again \

@@ -3,6 +3,7 @@
 //! Invariant: a destructive command comes after one that shows what it would affect. Words in capitals are placeholders.
 
 use super::snapshot::Snapshot;
+use crate::health::About;
 use crate::operator::ports::status::ReportedFinding;
 use domain_core::topic::StreamSubject;
 
@@ -31,7 +32,7 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
     let is_nats = is_about_jetstream(finding, snapshot);
     let topic = if is_nats { "stream" } else { "topic" };
     let fixed = match finding.code.as_str() {
-        _ if finding.about == "consumer groups" => "A relay is waiting to start",
+        _ if finding.is_about(&About::CONSUMER_GROUPS) => "A relay is waiting to start",
         "DOWN" => "No relay is running",
         "SILENT" => "A relay has stopped making progress",
         "STORE_AWAY" => "A relay cannot reach the database",
@@ -53,7 +54,7 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         "BACKLOG_AGE" => "Events have been waiting too long",
         "BACKLOG_EVENTS" | "BACKLOG_BYTES" => "The backlog exceeds its limit",
         "BACKLOG_GROWTH" => "The backlog is growing",
-        "ADOPTION_TRIGGER" if finding.about == "missed rows" => {
+        "ADOPTION_TRIGGER" if finding.is_about(&About::MISSED_ROWS) => {
             "An adopted table may have unpublished rows"
         }
         "ADOPTION_TRIGGER" => "An adopted table has lost its trigger",
@@ -161,7 +162,7 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
             "config show",
             "shows the database and topics in use; then choose a remedy above",
         )],
-        "SILENT" | "THROTTLED" | "DELIVERY_STALLED" => {
+        "SILENT" | "THROTTLED" | "DELIVERY_STALLED" | "RELAY_STARTING" => {
             vec![step("describe", "on the relay's host: shows its activity")]
         }
         "UNVERIFIED_EVENTS" => vec![step(
@@ -179,7 +180,7 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
             )]
         }
         _ if finding.subscription.is_some() => vec![subscriptions()],
-        _ => vec![quoted_query(&finding.text).unwrap_or_else(preflight)],
+        _ => vec![preflight()],
     }
 }
 
@@ -240,15 +241,4 @@ fn restore_topic(finding: &ReportedFinding, snapshot: &Snapshot) -> Option<Vec<S
         ),
     ];
     Some(pause.into_iter().chain(restore).collect())
-}
-
-/// The first command in a finding's text that changes nothing. It serves codes without steps of their own.
-fn quoted_query(text: &str) -> Option<Step> {
-    let mut quoted = text.split('`').skip(1).step_by(2);
-    quoted.find_map(|command| {
-        let arguments = command.strip_prefix("countersign ")?;
-        let verb = arguments.split(' ').nth(1)?;
-        matches!(verb, "list" | "show" | "causes" | "status")
-            .then(|| step(arguments, "shows the details"))
-    })
 }

@@ -6,9 +6,10 @@ use crate::health::{About, Finding, progress, routes};
 use crate::jobs::{backlog, reconciliation};
 use crate::operator::ports::SubscriptionStatus;
 use crate::operator::ports::reconciliation::Stall;
-use crate::operator::ports::status::{PublishedDestination, ReportedFinding};
+use crate::operator::ports::status::{LiveRelay, PublishedDestination, ReportedFinding};
 use crate::relay::ports::{RouteProblem, RouteProblemKind};
 use domain_core::identity::LogicalDestinationId;
+use domain_core::severity::Severity;
 
 /// The codes that are always derived from the store. A relay's copy can be 15 seconds old, and only supplies the age.
 const DERIVED: [&str; 14] = [
@@ -43,8 +44,8 @@ pub struct Problem {
     pub next: Vec<Step>,
     /// The relays that report it.
     pub relays: Vec<String>,
-    /// Whether it is only informational: no event is missing or stalled because of it.
-    pub is_notice: bool,
+    /// That of its code, or a notice if the rest of the deployment shows that it is harmless.
+    pub severity: Severity,
 }
 
 pub(super) fn of(snapshot: &Snapshot, local: Vec<ReportedFinding>) -> Vec<Problem> {
@@ -67,7 +68,10 @@ pub(super) fn of(snapshot: &Snapshot, local: Vec<ReportedFinding>) -> Vec<Proble
             .filter(|relay| relay.findings.iter().any(|one| one.is_same(finding)))
             .map(|relay| relay.name.clone())
             .collect(),
-        is_notice: is_notice(finding, snapshot),
+        severity: match is_harmless(finding, snapshot) {
+            true => Severity::Notice,
+            false => Severity::of(&finding.code),
+        },
         finding: finding.clone(),
     };
     let distinct = findings.iter().filter(|one| !is_repeated(one, &findings));
@@ -151,6 +155,10 @@ fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Ve
             let unserved = RouteProblem::new(id.clone(), RouteProblemKind::Unserved);
             found.push(routes::finding(&unserved));
         }
+        // A starting relay is only a notice, which must not hide a restore.
+        if destination.replaced && relays.iter().any(LiveRelay::is_starting) {
+            found.push(Finding::verification_pending(about(), None));
+        }
         return found;
     }
     let age = pending.map_or(0, |pending| pending.age.as_secs());
@@ -214,14 +222,13 @@ fn is_repeated(finding: &ReportedFinding, all: &[ReportedFinding]) -> bool {
     })
 }
 
-fn is_notice(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
+fn is_harmless(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
     let accounts = snapshot.accounts.iter();
     let mut accounts = accounts.filter(|account| account.subscription == finding.subscription);
     let subscriptions = snapshot.subscriptions.iter();
     let mut subscriptions =
         subscriptions.filter(|one| Some(&one.consumer) == finding.subscription.as_ref());
     match finding.code.as_str() {
-        "THROTTLED" | "TOPIC_NOT_DURABLE" => true,
         // It is shown for an hour, and reconciliation reports the events that were lost.
         "TOPIC_RECREATED" => accounts.any(|account| account.not_checked.is_none()),
         // A stopped consumer matters once an event waits for it.

@@ -11,6 +11,7 @@ use domain_core::capacity::BacklogSample;
 use domain_core::identity::{LogicalDestinationId, OperatorId};
 use domain_core::instant::DatabaseInstant;
 use domain_core::permission::Permission;
+use domain_core::severity::Severity;
 use domain_core::topic::TopicIdentity;
 use std::time::Duration;
 
@@ -98,7 +99,7 @@ fn account(subscription: Option<&str>) -> Account {
 /// The codes of the problems, without the notices.
 fn codes(snapshot: &Snapshot) -> Vec<String> {
     let problems = of(snapshot, Vec::new()).into_iter();
-    let problems = problems.filter(|one| !one.is_notice);
+    let problems = problems.filter(|one| one.severity != Severity::Notice);
     problems.map(|one| one.finding.code).collect()
 }
 
@@ -113,8 +114,8 @@ fn merges_what_several_relays_report_and_keeps_unknown_codes() {
     };
     assert_eq!(problem.relays, ["a", "b"]);
     assert_eq!(problem.finding.seconds, 9);
-    assert_eq!(problem.next[0].command, "countersign bulk list");
-    assert!(!problem.is_notice);
+    assert_eq!(problem.next[0].command, "countersign preflight");
+    assert_eq!(problem.severity, Severity::Ticket);
 }
 
 #[test]

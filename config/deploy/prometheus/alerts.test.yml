@@ -2,6 +2,20 @@
 rule_files: [alerts.yml]
 evaluation_interval: 15s
 tests:
+  - name: notices fire no alert, and an unknown code raises a ticket
+    interval: 15s
+    input_series:
+      - {series: 'countersign_reason_seconds{code="THROTTLED"}', values: '0+15x240'}
+      - {series: 'countersign_reason_seconds{code="TOPIC_NOT_DURABLE"}', values: '0+15x240'}
+      - {series: 'countersign_reason_seconds{code="OF_A_LATER_RELEASE"}', values: '0+15x240'}
+    alert_rule_test:
+      - {eval_time: 1h, alertname: CountersignStandsStill}
+    promql_expr_test:
+      - expr: count by (code, severity) (ALERTS{code!="DOWN"})
+        eval_time: 1h
+        exp_samples:
+          - {labels: '{code="OF_A_LATER_RELEASE", severity="ticket"}', value: 1}
+
   - name: a healthy relay fires no alert
     interval: 15s
     input_series:

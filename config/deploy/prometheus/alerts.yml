@@ -1,5 +1,6 @@
 # The `code` label names the alert's runbook: runbooks/CODE.md, also served at /console/runbooks/CODE on `operators.listen`.
 # Route `severity: page` to the on-call engineer; `severity: ticket` can wait for working hours. Tests: alerts.test.yml.
+# The code lists of CountersignStandsStill and CountersignOtherProblem are generated from domain-core/src/severity.rs.
 groups:
   - name: countersign
     rules:
@@ -15,9 +16,9 @@ groups:
           impact: Without a relay, no events are published to Kafka. They wait in PostgreSQL and none is lost.
           runbook: runbooks/DOWN.md
 
-      # The threshold ignores leader elections and short outages.
+      # Every code that pages and has no rule of its own. The threshold ignores leader elections and short outages.
       - alert: CountersignStandsStill
-        expr: max by (job, code) (countersign_reason_seconds{code!~"CONTRACT_FAILING|JOB_STALLED|VERIFICATION_PENDING|DATABASE_COPY|SUBSCRIPTION_UNSERVED|TOPIC_RECREATED|TROUBLE|RECORDS_HELD|UNVERIFIED_EVENTS|FROZEN|FENCED|BACKLOG_.*|CDC_.*|EVENTS_MISSING|UNEXPLAINED_RECORDS|DATA_GAP_SUSPECTED"}) > 60
+        expr: max by (job, code) (countersign_reason_seconds{code=~"ADOPTION_QUARANTINE|ADOPTION_STALLED|ADOPTION_TRIGGER|AUTHENTICATION_FAILED|BROKER_UNAVAILABLE|CLIENT_CLOSED|CLUSTER_CHANGED|CONSUMER_WAITS|CUTOVER_STALLED|DATABASE_READ_ONLY|DEADLINE_EXCEEDED|DELIVERY_STALLED|DESTINATION_CHANGED|DESTINATION_MISMATCH|DESTINATION_MISSING|EVIDENCE_REFUSED|HANDOVER_WAITS|INVALID_CONTRACT|INVALID_PAYLOAD|LOG_TRUNCATED|NOTHING_PUBLISHED|RECONCILIATION_STALLED|RECORD_INTEGRITY|RECORD_REFUSED|RECORD_TOO_LARGE|SCHEMA_MISSING|SILENT|STORE_AWAY|TASK_FAILED|TLS_FAILED|TOO_OLD|UNAUTHORIZED|UNKNOWN_PROVIDER_FAILURE"}) > 60
         labels: {severity: page}
         annotations:
           summary: 'Event delivery is stalled or degraded: {{ $labels.code }} for {{ $value | humanizeDuration }}'
@@ -27,7 +28,7 @@ groups:
       # BACKLOG_AGE pages only if a pending event is old. An old failed event is covered by CountersignTrouble.
       - alert: CountersignBacklog
         expr: |
-          max by (job, code) (countersign_reason_seconds{code=~"BACKLOG_(EVENTS|GROWTH|BYTES)"}) > 60
+          max by (job, code) (countersign_reason_seconds{code=~"BACKLOG_EVENTS|BACKLOG_GROWTH|BACKLOG_BYTES"}) > 60
             or max by (job, code) (countersign_reason_seconds{code="BACKLOG_AGE"}) > 60
               and on (job) max by (job) (countersign_outbox_oldest_age_seconds) > 60
         labels: {severity: page}
@@ -158,7 +159,7 @@ groups:
 
       # The threshold ignores a rebalance and the automatic restart of a failed task.
       - alert: CountersignConnector
-        expr: max by (job, code) (countersign_reason_seconds{code=~"CDC_(CONNECTOR_DOWN|LAG|DRIFT|WAL_RETAINED)"}) > 120
+        expr: max by (job, code) (countersign_reason_seconds{code=~"CDC_CONNECTOR_DOWN|CDC_LAG|CDC_DRIFT|CDC_WAL_RETAINED"}) > 120
         labels: {severity: page}
         annotations:
           summary: 'The Debezium connector needs attention: {{ $labels.code }}'
@@ -173,3 +174,12 @@ groups:
           summary: The shadow connector is failing
           impact: The CDC rehearsal is incomplete, and its replication slot retains WAL.
           runbook: runbooks/CDC_SHADOW_FAILED.md
+
+      # Every remaining code except the notices, including those of a later release.
+      - alert: CountersignOtherProblem
+        expr: max by (job, code) (countersign_reason_seconds{code!~"ADOPTION_QUARANTINE|ADOPTION_STALLED|ADOPTION_TRIGGER|AUTHENTICATION_FAILED|BACKLOG_AGE|BACKLOG_BYTES|BACKLOG_EVENTS|BACKLOG_GROWTH|BROKER_UNAVAILABLE|CDC_CONNECTOR_DOWN|CDC_DRIFT|CDC_LAG|CDC_SHADOW_FAILED|CDC_WAL_RETAINED|CLIENT_CLOSED|CLUSTER_CHANGED|CONSUMER_LAG|CONSUMER_WAITS|CONTRACT_FAILING|CUTOVER_STALLED|DATABASE_COPY|DATABASE_READ_ONLY|DATA_GAP_SUSPECTED|DEADLINE_EXCEEDED|DELIVERY_STALLED|DESTINATION_CHANGED|DESTINATION_MISMATCH|DESTINATION_MISSING|DOWN|EVENTS_MISSING|EVIDENCE_REFUSED|FENCED|FROZEN|HANDOVER_WAITS|INDETERMINATE|INVALID_CONTRACT|INVALID_PAYLOAD|JOB_STALLED|LEASE_LAPSED|LOG_TRUNCATED|NOTHING_PUBLISHED|RECONCILIATION_STALLED|RECORDS_HELD|RECORD_INTEGRITY|RECORD_REFUSED|RECORD_TOO_LARGE|RELAY_STARTING|SCHEMA_MISSING|SILENT|STORE_AWAY|SUBSCRIPTION_UNSERVED|TASK_FAILED|THROTTLED|TLS_FAILED|TOO_OLD|TOPIC_NOT_DURABLE|TOPIC_RECREATED|TROUBLE|UNAUTHORIZED|UNEXPLAINED_RECORDS|UNKNOWN_PROVIDER_FAILURE|UNVERIFIED_EVENTS|VERIFICATION_PENDING"}) > 60
+        labels: {severity: ticket}
+        annotations:
+          summary: 'A relay reports {{ $labels.code }}'
+          impact: See `countersign status`. If these rules are older than the relay, update them.
+          runbook: 'runbooks/{{ $labels.code }}.md'

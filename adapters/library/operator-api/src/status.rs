@@ -6,6 +6,7 @@ use crate::timestamp;
 use application_core::operator::ports::Fence;
 use application_core::operator::ports::status::{LiveRelay, PublishedDestination};
 use application_core::status::{Problem, Snapshot, Status};
+use domain_core::severity::Severity;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -44,6 +45,8 @@ pub struct DeploymentStatus {
 pub struct StatusProblem {
     /// A stable code.
     pub code: String,
+    /// `page`, `ticket` or `notice`. A server of release 0.1.3 or earlier omits it.
+    pub severity: Option<String>,
     /// The problem in one sentence.
     pub summary: String,
     /// The affected object.
@@ -79,7 +82,7 @@ pub struct NextStep {
 pub struct RelayLine {
     /// Its host and process id.
     pub name: String,
-    /// `ACTIVE`, `STALLED`, or `UNKNOWN` for an embedded relay or one of an earlier release.
+    /// `ACTIVE`, `STARTING`, `STALLED`, or `UNKNOWN` for an embedded relay or one of an earlier release.
     pub state: String,
     /// Its release, unless its state is `UNKNOWN`.
     pub version: Option<String>,
@@ -146,8 +149,9 @@ pub struct AdoptedTableLine {
 
 impl From<Status> for DeploymentStatus {
     fn from(Status { snapshot, problems }: Status) -> Self {
-        let (notices, problems): (Vec<_>, Vec<_>) =
-            problems.into_iter().partition(|one| one.is_notice);
+        let (notices, problems): (Vec<_>, Vec<_>) = problems
+            .into_iter()
+            .partition(|one| one.severity == Severity::Notice);
         let destinations = snapshot.deployment.inventory.destinations.iter();
         let destinations = destinations.map(|one| destination(one, &snapshot));
         let destinations = destinations.collect();
@@ -203,6 +207,7 @@ impl From<Problem> for StatusProblem {
         Self {
             runbook: crate::findings::runbook(&finding.code),
             code: finding.code,
+            severity: Some(problem.severity.to_string()),
             summary: problem.summary,
             about: finding.about,
             destination: finding.destination,
@@ -218,6 +223,7 @@ impl From<Problem> for StatusProblem {
 fn relay(relay: LiveRelay) -> RelayLine {
     let state = match &relay {
         LiveRelay { version: None, .. } => "UNKNOWN",
+        _ if relay.is_starting() => "STARTING",
         LiveRelay { blocked: true, .. } => "STALLED",
         _ => "ACTIVE",
     };

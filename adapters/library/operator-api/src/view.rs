@@ -5,7 +5,7 @@
 use crate::findings::Finding;
 use crate::schema::{one_of, parameters};
 use crate::timestamp;
-use application_core::advice_for;
+use application_core::advice;
 use application_core::operator::ports;
 use application_core::operator::ports::{
     Attempt, AttemptEnd, EventHistory, EventSummary, Fence, Page,
@@ -408,7 +408,7 @@ impl EventDetails {
         Self {
             event_id: event_id.to_string(),
             state: story.standing.state.to_string(),
-            advice: failure.map(|failure| advice_for(failure).to_owned()),
+            advice: failure.map(|failure| advice(failure.class).to_owned()),
             failure: story.failure.map(|failure| failure.to_string()),
             blocks: story.blocks,
             appended_at: timestamp::format(story.created_at),

@@ -10,7 +10,7 @@ use crate::runtime::database::Stores;
 use crate::runtime::intervals::IntervalTimer;
 use crate::runtime::{LiveProfile, Runtime};
 use application_core::clock::Timer as _;
-use application_core::health::{About, Finding, HealthMonitor, Role};
+use application_core::health::{Finding, HealthMonitor};
 use application_core::inbox::consume::chain;
 use application_core::store::StoreError;
 use inbound_messaging_kafka::{GroupSurvey, SurveyError};
@@ -47,7 +47,9 @@ pub(crate) fn spawn(
         health: runtime.health.clone(),
         survey: GroupSurvey::new(topic.unwrap_or("countersign")),
     };
-    watch.report_wait(&SurveyError::Brokers("no answer yet".to_owned()));
+    watch
+        .health
+        .set_findings(COPIES, vec![Finding::relay_starting()]);
     let (inspected, may_start) = oneshot::channel();
     (runtime.supervisor).spawn_background("database copy check", watch.run(inspected));
     may_start
@@ -116,14 +118,12 @@ impl Watch {
             SurveyError::Store(_) => "STORE_AWAY",
             SurveyError::Brokers(_) => "BROKER_UNAVAILABLE",
         };
+        let starting = Finding::relay_starting();
+        let text = format!("{}: {}", starting.text, chain(error));
         let finding = Finding {
             code,
-            about: About::Whole("consumer groups"),
-            stops: &[Role::Relay],
-            text: format!(
-                "the relay starts once the groups show that this database is not a copy: {}",
-                chain(error)
-            ),
+            text,
+            ..starting
         };
         self.health.set_findings(COPIES, vec![finding]);
     }

@@ -6,7 +6,7 @@ use super::Findings;
 use crate::brokers::kafka::{self, login};
 use crate::config::{Login, Profile};
 use crate::runtime::database::{self, DATABASE};
-use application_core::advice_for;
+use application_core::BrokerKind;
 use application_core::debezium::ports::cdc::CdcStore as _;
 use application_core::health::Finding;
 use application_core::relay::ports::Broker as _;
@@ -75,7 +75,10 @@ fn record(
     }
     match result {
         Ok(Ok(())) => findings.fine(what),
-        Ok(Err(failure)) => findings.wrong(what, format!("{failure}. {}", advice_for(&failure))),
+        Ok(Err(failure)) => findings.wrong(
+            what,
+            format!("{failure}. {}", BrokerKind::Kafka.advice(&failure)),
+        ),
         Err(error) => findings.wrong(what, format!("{error:#}")),
     }
 }
@@ -123,7 +126,10 @@ async fn destinations(
         let found = partitions.get(&destination.id);
         match (kafka.ready(&lane), known, found) {
             (Err(failure), _, _) => {
-                findings.wrong(what, format!("{failure}. {}", advice_for(&failure)));
+                findings.wrong(
+                    what,
+                    format!("{failure}. {}", BrokerKind::Kafka.advice(&failure)),
+                );
             }
             (Ok(()), Some(known), Some(found)) if known.partitions != *found => {
                 let counts = format!(

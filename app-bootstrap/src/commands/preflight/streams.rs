@@ -3,7 +3,7 @@
 use super::Findings;
 use crate::brokers::jetstream;
 use crate::config::Profile;
-use application_core::advice_for;
+use application_core::BrokerKind;
 use application_core::health::Finding;
 
 pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
@@ -24,7 +24,10 @@ pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
                 }
                 findings.fine(subject);
             }
-            Err(failure) => findings.wrong(subject, format!("{failure}. {}", advice_for(&failure))),
+            Err(failure) => findings.wrong(
+                subject,
+                format!("{failure}. {}", BrokerKind::JetStream.advice(&failure)),
+            ),
         }
     }
 }

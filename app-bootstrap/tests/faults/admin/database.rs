@@ -75,7 +75,7 @@ impl Database {
         let backup = Backup::empty(false);
         succeed(
             tool("pg_dump")
-                .arg("-f")
+                .args(["--format=directory", "--jobs=4", "--no-sync", "-f"])
                 .arg(backup.folder.join("dump"))
                 .arg(url(&self.server_url, database)),
         );
@@ -95,10 +95,10 @@ impl Database {
         }
         execute(&self.server_url, "CREATE DATABASE restored").await;
         succeed(
-            tool("psql")
-                .args(["-Xq1", "-v", "ON_ERROR_STOP=1", "-f"])
-                .arg(backup.folder.join("dump"))
-                .arg(url(&self.server_url, "restored")),
+            tool("pg_restore")
+                .args(["--single-transaction", "-d"])
+                .arg(url(&self.server_url, "restored"))
+                .arg(backup.folder.join("dump")),
         );
         for statement in [
             format!("ALTER DATABASE {database} ALLOW_CONNECTIONS false"),

@@ -9,6 +9,7 @@ use super::operator::{Status, dead_letter_topic, respond};
 use super::webhook::Behaviour;
 use super::world::World;
 use crate::pass;
+use domain_core::severity::Severity;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -99,6 +100,20 @@ pub(super) async fn await_report(world: &mut World) {
     .await;
     for process in &world.processes {
         world.await_finding(process, "EVENTS_MISSING").await;
+    }
+}
+
+/// Fails if a process reports a code that pages. The caller knows that nothing is missing or stalled.
+pub(super) fn assert_no_page(world: &World) {
+    for readiness in world
+        .processes
+        .iter()
+        .filter_map(|process| world.readiness(process))
+    {
+        for reason in readiness["reasons"].as_array().unwrap() {
+            let severity = Severity::of(reason["code"].as_str().unwrap());
+            assert_ne!(severity, Severity::Page, "false page: {reason}");
+        }
     }
 }
 

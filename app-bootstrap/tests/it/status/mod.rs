@@ -1,5 +1,6 @@
 //! `countersign status`, the console's view of it, and the top-level help.
 
+mod administration;
 mod progress;
 mod recovery;
 
@@ -29,12 +30,13 @@ fn codes(status: &Value) -> Vec<&str> {
     problems.map(|one| one["code"].as_str().unwrap()).collect()
 }
 
-/// Waits until the status has exactly these problems.
+/// Waits until the status has exactly these problems, and no relay is starting.
 pub(crate) async fn shows(scene: &Scene, wanted: &[&str]) -> Value {
     eventually(&format!("status shows {wanted:?}"), async || {
         let status = status(scene);
         println!("{:?}", codes(&status));
-        (codes(&status) == wanted).then_some(status)
+        let is_starting = status["notices"].to_string().contains("RELAY_STARTING");
+        (codes(&status) == wanted && !is_starting).then_some(status)
     })
     .await
 }

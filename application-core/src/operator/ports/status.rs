@@ -1,7 +1,7 @@
 //! The store's port for the status of the whole deployment.
 
 use crate::health::jobs::Depth;
-use crate::health::{About, Finding};
+use crate::health::{About, Finding, RELAY_STARTING};
 use crate::store::StoreError;
 use domain_core::identity::ClaimToken;
 use serde::{Deserialize, Serialize};
@@ -72,6 +72,10 @@ impl ReportedFinding {
         }
     }
 
+    pub(crate) fn is_about(&self, about: &About) -> bool {
+        self.about == about.to_string()
+    }
+
     /// Whether both have the same code and component.
     pub fn is_same(&self, other: &Self) -> bool {
         (&self.code, &self.about) == (&other.code, &other.about)
@@ -133,6 +137,13 @@ pub struct LiveRelay {
     pub lanes: u64,
     /// Its findings.
     pub findings: Vec<ReportedFinding>,
+}
+
+impl LiveRelay {
+    /// Whether it is still making the checks that precede its first lease.
+    pub fn is_starting(&self) -> bool {
+        self.findings.iter().any(|one| one.code == RELAY_STARTING)
+    }
 }
 
 /// A destination and its topic.

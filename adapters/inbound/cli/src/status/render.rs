@@ -42,6 +42,12 @@ fn problem(mark: char, problem: &StatusProblem) -> String {
     if !problem.relays.is_empty() {
         facts.push(format!("reported by {}", problem.relays.join(", ")));
     }
+    facts.extend(
+        problem
+            .severity
+            .iter()
+            .map(|severity| format!("severity {severity}")),
+    );
     let mut lines = vec![
         format!("{mark} {} ({})", problem.summary, facts.join(", ")),
         problem.text.clone(),

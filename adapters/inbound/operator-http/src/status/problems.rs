@@ -34,6 +34,7 @@ fn problem(problem: &StatusProblem) -> Markup {
     html! {
         div.first {
             strong { (problem.summary) }
+            @if let Some(severity) = &problem.severity { span.fine { "severity: " (severity) } }
             @if problem.seconds > 0 { span.fine { "for " (duration(problem.seconds)) } }
         }
         p { (prose(&sentence(text))) }

@@ -1,16 +1,33 @@
 //! Backups, restores, failover and the database's clock.
 
 use crate::admin::database::Sql;
+use crate::admin::oracle::{assert_no_page, settle};
 use crate::admin::world::World;
 use crate::scene::eventually;
 
-/// Takes a base backup, or a dump if `pick` is odd.
+/// Takes a base backup, or a parallel dump if `pick` is odd.
 pub(super) async fn back_up(world: &mut World, pick: usize) {
     let backup = match pick % 2 {
         0 => world.database.base_backup(&[]).await,
         _ => world.database.dump(&world.database_name),
     };
     world.backup = Some((backup, world.losses.repaired));
+}
+
+/// Takes parallel dumps of a healthy deployment whose relays are trying to truncate a partition that a long reader pins.
+pub(super) async fn dump_in_parallel(world: &mut World, _: usize) {
+    settle(world).await;
+    let mut reader = world.sql.0.begin().await.unwrap();
+    let pin = sqlx::raw_sql("LOCK countersign.outbox_waiting IN ACCESS SHARE MODE");
+    pin.execute(&mut *reader).await.unwrap();
+    let next_partition =
+        "SELECT count(nextval('countersign.outbox_position')) FROM generate_series(1, 65536)";
+    for _ in 0..3 {
+        world.sql.execute(next_partition).await;
+        world.database.dump(&world.database_name);
+        assert_no_page(world);
+    }
+    reader.commit().await.unwrap();
 }
 
 /// Restores the backup under running processes, or while they are stopped if `pick` is odd.

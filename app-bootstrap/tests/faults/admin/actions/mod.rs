@@ -44,6 +44,7 @@ pub(super) const ACTIONS: &[Action] = actions! {
     database::back_up, 12, |world| world.backup.is_none();
     database::restore, 6, |world| world.backup.is_some();
     database::promote_standby, 3, World::is_publishing;
+    database::dump_in_parallel, 0, |_| true;
     database::step_clock, 3, |_| true;
     neighbours::start_clone, 3, World::is_delivering;
     neighbours::detach_clone, 1, World::is_delivering;

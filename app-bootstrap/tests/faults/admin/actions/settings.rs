@@ -1,5 +1,7 @@
 //! Server and topic settings that are wrong for a while.
 
+use crate::admin::kafka::positions;
+use crate::admin::oracle::{assert_no_page, settle};
 use crate::admin::world::World;
 use crate::scene::eventually;
 use rdkafka::admin::{AdminOptions, AlterConfig, ResourceSpecifier};
@@ -14,12 +16,20 @@ pub(super) async fn make_read_only(world: &mut World, _: usize) {
     }
 }
 
-/// Sets a retention that is too short to be safe, though longer than a run, and resets it.
+/// Lowers the retention to a minute, expires the consumed records, and raises it again. None of that may page.
 pub(super) async fn shorten_retention(world: &mut World, _: usize) {
+    settle(world).await;
+    let consumed = world.kafka.offsets(&world.scene.topic).await;
+    let consumed = positions(&world.scene.topic, consumed.iter().map(|range| range.end));
+    settle(world).await;
+    // After the database's clock was set back, earlier events look too young to have expired.
+    let can_expire = "(SELECT max(written_at) FROM countersign.outbox_window) <= clock_timestamp()";
+    let can_expire = world.sql.is_true(can_expire).await;
+    let short = if can_expire { "60000" } else { "7200000" };
     let (admin, options) = (world.scene.admin(), AdminOptions::new());
     let topic = ResourceSpecifier::Topic(&world.scene.topic);
     world.await_startup().await;
-    for (millis, is_reported) in [("7200000", true), ("604800000", false)] {
+    for (millis, is_reported) in [(short, true), ("604800000", false)] {
         let change = AlterConfig::new(topic).set("retention.ms", millis);
         let altered = admin.alter_configs([&change], &options).await.unwrap();
         assert!(altered[0].is_ok(), "{altered:?}");
@@ -38,7 +48,26 @@ pub(super) async fn shorten_retention(world: &mut World, _: usize) {
             process.signal("-HUP");
         }
         await_reports(world, "TOPIC_NOT_DURABLE", is_reported).await;
+        if is_reported && can_expire {
+            // Kafka itself looks for expired records only every five minutes.
+            let is_seen = "EXISTS (SELECT FROM countersign.outbox_cleanup_rule WHERE setting = 60000 AND in_force)";
+            world.sql.wait_until(is_seen).await;
+            admin.delete_records(&consumed, &options).await.unwrap();
+        }
+        assert_no_page(world);
     }
+    let report = world
+        .query("outbox verify --destination shop-events")
+        .pop()
+        .unwrap();
+    assert!(
+        report["missing"] == 0 && (report["expired"] != 0 || !can_expire),
+        "{report}"
+    );
+    assert_no_page(world);
+    world.books.topic_has_changed = true;
+    // Consumers that a restore rewinds would find their records gone.
+    world.backup = None;
 }
 
 /// Waits until every process reports a finding, or none does.

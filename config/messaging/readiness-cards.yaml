@@ -31,7 +31,7 @@ base: &card
 cards:
   - <<: *card
     cardId: "messaging-outbox-publish.v1"
-    scenarioVersion: 2
+    scenarioVersion: 3
     guarantees:
       - "an event commits atomically with the application's rows"
       - "an event is resolved only by a broker acknowledgement or an operator action"
@@ -44,6 +44,7 @@ cards:
       - "shared-contract/clients/rust/tests/it/append.rs::who_ignores_a_refusal_commits_nothing"
       - "application-core/conformance/tests/it/simulation.rs::nothing_is_lost_invented_stuck_or_out_of_order"
       - "app-bootstrap/tests/it/relay/serve.rs::an_event_in_trouble_holds_back_its_aggregate_alone_and_says_so"
+      - "app-bootstrap/tests/faults/chaos.rs::every_event_is_accounted_for_whatever_fails"
     runbookIds: ["TROUBLE", "TOO_OLD", "BACKLOG_AGE", "BACKLOG_BYTES", "BACKLOG_EVENTS", "BACKLOG_GROWTH", "DOWN"]
     owner: "application-core"
 
@@ -70,7 +71,7 @@ cards:
 
   - <<: *card
     cardId: "kafka-rdkafka-acknowledged-idempotent.v1"
-    scenarioVersion: 2
+    scenarioVersion: 3
     providerId: "rdkafka"
     providerVersion: "0.39"
     guarantees:
@@ -83,6 +84,11 @@ cards:
       - "adapters/outbound/messaging-kafka/tests/it/faults.rs::an_outage_longer_than_every_deadline_costs_nothing"
       - "app-bootstrap/tests/production/topics.rs::reports_quota_as_throttled"
       - "adapters/outbound/messaging-kafka/tests/it/sending.rs::a_producers_first_record_goes_alone_and_the_rest_as_it_is"
+      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::stalls_below_the_minimum_in_sync_replicas_and_recovers"
+      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::acknowledges_nothing_that_the_follower_lacks"
+      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::one_record_that_is_too_large_costs_no_other"
+      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::secrets_that_are_read_while_brokers_hang_cost_nothing"
+      - "adapters/outbound/messaging-kafka/tests/it/rejections.rs::replaces_the_producer_after_a_fatal_error"
     runbookIds: ["BROKER_UNAVAILABLE", "CLIENT_CLOSED", "DEADLINE_EXCEEDED", "INDETERMINATE", "RECORD_REFUSED", "THROTTLED", "UNKNOWN_PROVIDER_FAILURE"]
     owner: "outbound-messaging-kafka"
 
@@ -113,7 +119,7 @@ cards:
   - <<: *card
     cardId: "postgresql-polling-outbox.v2"
     cardVersion: 2
-    scenarioVersion: 2
+    scenarioVersion: 3
     providerId: "postgresql"
     providerVersion: "16, 17, 18"
     guarantees:
@@ -126,6 +132,9 @@ cards:
       - "adapters/outbound/persistence-postgres/tests/it/gate.rs::a_freeze_waits_for_writers_of_every_level"
       - "adapters/outbound/persistence-postgres/tests/it/rights.rs::no_role_goes_beyond_its_work"
       - "adapters/outbound/persistence-postgres/tests/it/together.rs::a_lease_expires_by_the_database_clock"
+      - "adapters/outbound/persistence-postgres/tests/it/together.rs::overlapping_requeues_start_one_generation"
+      - "adapters/outbound/persistence-postgres/tests/it/together.rs::a_hold_and_retention_agree"
+      - "adapters/outbound/persistence-postgres/tests/it/gate.rs::every_event_belongs_to_the_authority_of_its_commit"
     evidenceTasks: ["cargo xtask test", "cargo xtask evidence", "cargo xtask matrix"]
     runbookIds: ["STORE_AWAY", "STORE_REFUSED", "FROZEN", "deploy"]
     owner: "outbound-persistence-postgres"
@@ -152,6 +161,7 @@ cards:
 
   - <<: *card
     cardId: "json-schema-envelope.v1"
+    scenarioVersion: 2
     guarantees:
       - "the payload is sent exactly as the application serialized it"
       - "a payload that was not prevalidated is validated before it is sent"
@@ -161,12 +171,17 @@ cards:
     requiredScenarios:
       - "shared-contract/clients/rust/tests/it/golden.rs::every_valid_append_makes_its_bytes"
       - "app-bootstrap/tests/it/relay/serve.rs::an_event_in_trouble_holds_back_its_aggregate_alone_and_says_so"
+      - "shared-contract/clients/rust/tests/it/golden.rs::every_invalid_append_is_refused_by_name"
+      - "shared-contract/clients/rust/tests/it/golden.rs::what_breaks_its_schema_is_refused_before_it_is_sent"
+      - "shared-contract/src/bounded/tests.rs::validation_is_bounded"
+      - "shared-contract/src/json.rs::what_two_readers_could_understand_differently_is_refused"
+      - "adapters/library/contracts/tests/it/evolution.rs::a_wider_version_is_backward_but_not_forward_compatible"
     runbookIds: ["INVALID_CONTRACT", "INVALID_PAYLOAD", "NOTHING_PUBLISHED", "RECORD_INTEGRITY"]
     owner: "library-contracts"
 
   - <<: *card
     cardId: "external-topic-validated.v1"
-    scenarioVersion: 2
+    scenarioVersion: 3
     guarantees:
       - "topics are never created or changed"
       - "a broker rejection fails an event only if the topic still matches its binding"
@@ -176,20 +191,28 @@ cards:
       - "adapters/outbound/messaging-kafka/tests/it/faults.rs::a_limit_that_is_lowered_for_a_while_exhausts_nothing"
       - "adapters/outbound/messaging-kafka/tests/it/faults.rs::a_topic_that_grows_or_is_made_anew_is_gone_on_with"
       - "app-bootstrap/tests/it/relay/outage.rs::a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing"
+      - "adapters/outbound/messaging-kafka/tests/it/drift.rs::never_asks_the_broker_to_create_a_topic"
+      - "adapters/outbound/messaging-kafka/tests/it/drift.rs::stops_lanes_while_a_topic_setting_is_unsafe"
+      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::what_the_clusters_owner_vouches_for_is_held_against_the_brokers"
+      - "app-bootstrap/tests/it/health/durability.rs::warns_of_short_retention_and_stalls_below_a_minimum"
+      - "app-bootstrap/tests/it/relay/clusters.rs::refuses_a_second_cluster_until_an_operator_accepts_it"
     runbookIds: ["DESTINATION_CHANGED", "DESTINATION_MISMATCH", "DESTINATION_MISSING", "EVIDENCE_REFUSED"]
     owner: "outbound-messaging-kafka"
 
   - <<: *card
     cardId: "local-plaintext.v1"
+    scenarioVersion: 2
     guarantees: ["none: traffic is neither encrypted nor authenticated"]
     explicitNonGuarantees: ["confidentiality", "authentication of the broker or client"]
     requiredScenarios:
       - "adapters/outbound/messaging-kafka/tests/it/sending.rs::a_producers_first_record_goes_alone_and_the_rest_as_it_is"
+      - "app-bootstrap/tests/it/commands.rs::production_refuses_plaintext"
     runbookIds: ["BROKER_UNAVAILABLE"]
     owner: "outbound-messaging-kafka"
 
   - <<: *card
     cardId: "kafka-sasl-ssl-scram-sha-512.v1"
+    scenarioVersion: 2
     securityProfile: "SASL_SSL with SCRAM-SHA-512"
     guarantees:
       - "the broker's certificate and host name are verified before credentials or records are sent"
@@ -197,6 +220,8 @@ cards:
     requiredScenarios:
       - "adapters/outbound/messaging-kafka/tests/it/security.rs::who_is_not_let_in_is_told_why_and_secrets_change_under_load"
       - "app-bootstrap/tests/production/logins.rs::delivers_over_scram_sha_512"
+      - "adapters/outbound/messaging-kafka/tests/it/security.rs::refuses_a_broker_certificate_that_is_not_valid_yet"
+      - "adapters/outbound/messaging-kafka/tests/it/security.rs::refuses_an_expired_broker_certificate_until_it_is_renewed"
     runbookIds: ["AUTHENTICATION_FAILED", "TLS_FAILED", "UNAUTHORIZED", "SECRETS_REFUSED", "revoke"]
     owner: "outbound-messaging-kafka"
 
@@ -259,13 +284,14 @@ cards:
     requiredScenarios:
       - "app-bootstrap/tests/it/operator/actions.rs::the_night_call"
       - "app-bootstrap/tests/it/operator/tokens.rs::accepts_only_valid_jwts_and_audits_their_subject"
-      - "adapters/inbound/operator-http/tests/it/operator/api.rs::who_may_see_an_event_learns_what_is_missing_and_others_learn_nothing"
+      - "adapters/inbound/operator-http/tests/it/operator/api/access.rs::who_may_see_an_event_learns_what_is_missing_and_others_learn_nothing"
       - "adapters/inbound/operator-http/tests/it/operator/api.rs::fifty_equal_decisions_at_once_act_once_and_get_one_answer"
     runbookIds: ["NO_TOKEN", "TOKEN_KEYS_AWAY"]
     owner: "app-bootstrap"
 
   - <<: *card
     cardId: "messaging-inbox-consume.v1"
+    scenarioVersion: 2
     semanticContractIds: ["messaging-inbox-consume.v1"]
     automaticPublicationAge: null
     guarantees:
@@ -277,12 +303,15 @@ cards:
       - "shared-contract/clients/consumer/tests/it/applying.rs::effects_come_once_in_order_and_before_their_offset"
       - "shared-contract/clients/consumer/tests/it/trouble.rs::a_poisoned_key_is_held_until_an_operator_acts"
       - "app-bootstrap/tests/it/inbox/subscriptions.rs::a_service_is_handed_every_event_and_a_refused_one_is_held"
+      - "shared-contract/clients/consumer/tests/it/trouble.rs::every_kind_of_poison_has_its_class"
+      - "shared-contract/clients/consumer/tests/it/replaying.rs::effects_are_made_anew_when_somebody_else_approves"
+      - "app-bootstrap/tests/faults/chaos.rs::every_event_is_accounted_for_whatever_fails"
     runbookIds: ["CONSUMER_WAITS", "RECORDS_HELD"]
     owner: "application-core"
 
   - <<: *card
     cardId: "kafka-rdkafka-consumer.v1"
-    scenarioVersion: 2
+    scenarioVersion: 3
     providerId: "rdkafka"
     providerVersion: "0.39"
     semanticContractIds: ["messaging-inbox-consume.v1"]
@@ -299,6 +328,8 @@ cards:
       - "shared-contract/clients/consumer/tests/it/membership.rs::an_eager_rebalance_loses_and_reorders_nothing"
       - "shared-contract/clients/consumer/tests/it/trouble.rs::lost_offsets_are_an_incident"
       - "shared-contract/clients/consumer/tests/it/applying.rs::a_store_that_is_away_is_waited_for"
+      - "shared-contract/clients/consumer/tests/it/applying.rs::a_blocked_handler_holds_its_offset_but_not_a_rebalance"
+      - "app-bootstrap/tests/production/principals.rs::relay_consumer_and_dead_letters_use_separate_principals"
     runbookIds: ["CONSUMER_WAITS", "THROTTLED"]
     owner: "inbound-messaging-kafka"
 
@@ -442,6 +473,26 @@ cards:
       - "app-bootstrap/tests/production/topics.rs::declared_settings_replace_only_unreported_ones"
     runbookIds: ["DESTINATION_CHANGED"]
     owner: "library-kafka"
+
+  - <<: *card
+    cardId: "external-topic-compacted.v1"
+    topologyProfile: "external-topic-compacted.v1"
+    guarantees:
+      - "a compacted topic and tombstone contracts are refused unless the destination allows compaction"
+      - "the record key identifies the entity: its aggregate, its aggregate id, or the key in the record format"
+      - "a tombstone has its entity's key and a null value, and follows the entity's earlier events"
+      - "verification accepts an absent event as compacted only if a later record has its key, or its tombstone has expired"
+    explicitNonGuarantees:
+      - "that a consumer receives intermediate events or consecutive sequences: each event must carry the entity's whole state"
+      - "that a new consumer or a replay reads more than each key's latest record"
+      - "a minimum compaction lag: the topic's min.compaction.lag.ms is not checked"
+      - "that a consumer sees a tombstone if it lags by more than the topic's delete.retention.ms"
+    requiredScenarios:
+      - "app-bootstrap/tests/it/wire/records.rs::compacted_topics_and_tombstones_need_the_opt_in"
+      - "app-bootstrap/tests/it/history/verify.rs::allows_for_compaction"
+      - "app-bootstrap/tests/it/history/reconciliation/limits.rs::reports_the_last_event_of_a_key_on_a_compacted_topic"
+    runbookIds: ["DESTINATION_CHANGED", "INBOX_KEEPS_ALL", "RECORD_REFUSED"]
+    owner: "outbound-messaging-kafka"
 
   - <<: *card
     cardId: "postgresql-debezium-cdc.v1"

@@ -83,6 +83,10 @@ impl Tuple {
         if !profile.declared_settings().is_empty() {
             selected.insert("external-topic-declared.v1");
         }
+        let mut destinations = profile.destinations.iter();
+        if destinations.any(|one| profile.allows_compaction(one.id.as_str())) {
+            selected.insert("external-topic-compacted.v1");
+        }
         if profile.connect_endpoint().is_some() {
             selected.insert("postgresql-debezium-cdc.v1");
         }
@@ -244,7 +248,7 @@ mod tests {
             let cards = Tuple::of(&profile).cards.into_iter();
             cards.map(|card| card.card_id).collect::<BTreeSet<_>>()
         };
-        let tables = "declared.min.insync.replicas = 2\n[subscriptions.billing]\ndestination = 'shop'\n\
+        let tables = "compaction = 'allowed'\ndeclared.min.insync.replicas = 2\n[subscriptions.billing]\ndestination = 'shop'\n\
                       contracts = ['shop.order.placed']\nurl = 'https://localhost/events'\n\
                       secret = 'secret://env/SECRET'\ndead-letter-topic = 'dead'";
         let plain = "mechanism = 'PLAIN'\nusername = 'secret://env/USER'\npassword = 'secret://env/PASSWORD'";
@@ -267,6 +271,7 @@ mod tests {
             assert_eq!(
                 Vec::from_iter(&full - &basic),
                 [
+                    "external-topic-compacted.v1",
                     "external-topic-declared.v1",
                     "kafka-compression-batch.v1",
                     "kafka-dead-letter-acknowledged.v1",
@@ -274,6 +279,21 @@ mod tests {
                     "messaging-inbox-consume.v1",
                     "postgresql-inbox.v1"
                 ]
+            );
+        }
+    }
+
+    #[test]
+    fn status_page_lists_each_card_with_its_maturity() {
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/status.md");
+        let page = std::fs::read_to_string(page).unwrap();
+        for card in cards() {
+            let id = format!("`{}`", card.card_id);
+            let row = page.lines().find(|line| line.contains(&id)).expect(&id);
+            let maturity = serde_json::to_value(card.maturity).unwrap();
+            assert!(
+                row.contains(maturity.as_str().unwrap()),
+                "{id} is {maturity}"
             );
         }
     }

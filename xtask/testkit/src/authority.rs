@@ -86,6 +86,16 @@ impl Authority {
 impl Authority {
     /// Like [`Self::broker`], with a certificate that expired an hour ago.
     pub fn expired_broker(&self) -> String {
+        self.dated_broker(Duration::ZERO)
+    }
+
+    /// Like [`Self::broker`], with a certificate that becomes valid tomorrow.
+    pub fn future_broker(&self) -> String {
+        self.dated_broker(Duration::days(2))
+    }
+
+    /// Valid for 23 hours, from `delay` after this time yesterday.
+    fn dated_broker(&self, delay: Duration) -> String {
         let mut parameters =
             CertificateParams::new(vec!["localhost".to_owned()]).expect("a host name");
         parameters
@@ -93,8 +103,8 @@ impl Authority {
             .push(DnType::CommonName, "broker");
         parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let (yesterday, _) = period();
-        parameters.not_before = yesterday;
-        parameters.not_after = yesterday + Duration::hours(23);
+        parameters.not_before = yesterday + delay;
+        parameters.not_after = yesterday + delay + Duration::hours(23);
         let key = KeyPair::generate().expect("key");
         let certificate = parameters
             .signed_by(&key, &self.issuer)

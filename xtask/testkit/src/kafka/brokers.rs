@@ -336,6 +336,19 @@ impl Brokers {
         .await;
     }
 
+    /// Waits until exactly these replicas of every partition are in sync.
+    pub async fn until_in_sync(&self, topic: &str, replicas: &[i32]) {
+        self.wait("the in-sync replicas change", |consumer| {
+            let metadata = consumer
+                .fetch_metadata(Some(topic), Duration::from_secs(1))
+                .ok()?;
+            let partitions = metadata.topics().first()?.partitions();
+            let all = partitions.iter().all(|one| one.isr() == replicas);
+            (all && !partitions.is_empty()).then_some(())
+        })
+        .await;
+    }
+
     async fn wait<T>(&self, what: &str, look: impl Fn(&BaseConsumer) -> Option<T>) -> T {
         let consumer: BaseConsumer = self.client().create().expect("client");
         let probe = async || tokio::task::block_in_place(|| look(&consumer));

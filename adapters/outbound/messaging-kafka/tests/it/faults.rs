@@ -67,6 +67,22 @@ async fn acknowledges_nothing_that_the_follower_lacks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn stalls_below_the_minimum_in_sync_replicas_and_recovers() {
+    let (brokers, _turn, mut world) = at_work(|_| vec![1, 2]).await;
+    brokers.freeze(2);
+    // Until the follower has left the in-sync replicas, a send would time out instead of being rejected.
+    brokers.until_in_sync(&world.topic, &[1]).await;
+    world.append(500);
+    let pending = world.waiting_lanes();
+    world
+        .becomes_unready(0, FailureClass::BrokerUnavailable)
+        .await;
+    assert_eq!(world.waiting_lanes(), pending);
+    brokers.resume(2);
+    world.judge(brokers, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_outage_longer_than_every_deadline_costs_nothing() {
     let (brokers, _turn, mut world) = at_work(everywhere).await;
     for broker in [2, 3, 1] {

@@ -146,17 +146,26 @@ async fn who_is_not_let_in_is_told_why_and_secrets_change_under_load() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_an_expired_broker_certificate_until_it_is_renewed() {
+    assert_refused_until_renewed("expired", Authority::expired_broker).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refuses_a_broker_certificate_that_is_not_valid_yet() {
+    assert_refused_until_renewed("future", Authority::future_broker).await;
+}
+
+async fn assert_refused_until_renewed(name: &str, certificate: fn(&Authority) -> String) {
     let (brokers, _turn) = Brokers::exclusive().await;
     let topic = brokers.topic(1, |_| vec![1]).await;
     let [(user, password), _] = USERS;
     rights::grant(brokers.controller(), user, &topic, &PRODUCER);
-    // Both CAs are trusted and the two certificates differ only in their dates, so expiry is the only possible cause.
+    // Both CAs are trusted and the two certificates differ only in their dates, so those are the only possible cause.
     let authority = Authority::create("the renewing authority");
     let trusted = format!("{}{}", brokers.authority.pem, authority.pem);
     let configuration = secure(brokers, &topic, user, password, &trusted);
 
     brokers
-        .install("expired.pem", &authority.expired_broker())
+        .install(&format!("{name}.pem"), &certificate(&authority))
         .await;
     let deadline = Instant::now() + SOON;
     // An established connection outlives the change, so each attempt needs a new client.
@@ -175,7 +184,7 @@ async fn refuses_an_expired_broker_certificate_until_it_is_renewed() {
         probe_until(kafka, None).await;
     }
     restore_certificates(brokers, &topic).await;
-    assert!(kafka.is_some(), "an expired certificate was accepted");
+    assert!(kafka.is_some(), "the {name} certificate was accepted");
 }
 
 /// Returns the cluster to its own CA for the next test.

@@ -126,19 +126,41 @@ async fn poison_keys_are_held_while_healthy_keys_are_delivered() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_throttled_customer_does_not_starve_the_others() {
+    const BURST: usize = 380;
     let (scene, receiver) = subscribed(&format!("retry-schedule = {:?}", ["1s"; 20])).await;
     receiver.answer(|aggregate, _| match aggregate.starts_with("limited") {
         true => "429 Too Many Requests",
         false => "200 OK",
     });
+    // It gets the same events under the same load, and throttles none.
+    let control = Receiver::start(Duration::ZERO);
+    control.subscribe(&scene, "control", "");
     let _relay = scene.serve();
-    for round in 1..=20 {
-        append(&scene, &format!("limited{round}"), 2, 2).await;
-        append(&scene, &format!("other{round}"), 38, 38).await;
-        receiver.accepts(38 * round).await;
+    let mut times = Vec::new();
+    for burst in 1..=3 {
+        let started = Instant::now();
+        for round in 0..10 {
+            append(&scene, &format!("limited{burst}.{round}"), 2, 2).await;
+            append(&scene, &format!("other{burst}.{round}"), BURST / 10, BURST).await;
+        }
+        receiver.accepts(burst * BURST).await;
+        control.accepts(burst * (BURST + 20)).await;
+        times.push([&receiver, &control].map(|one| {
+            let requests = one.requests();
+            requests
+                .iter()
+                .rfind(|request| request.accepted)
+                .unwrap()
+                .at
+                - started
+        }));
     }
+    // The first burst includes the startup. From the second on, more aggregates are throttled than requests can be in flight.
+    let [throttled, unthrottled] = [0, 1].map(|side| times[1][side] + times[2][side]);
+    println!("{throttled:?} beside the throttled customer, and {unthrottled:?} without");
+    assert!(throttled < 3 * unthrottled + Duration::from_secs(2));
     receiver.assert_each_once_in_order();
-    wait_for_stored(&scene, "true", 40).await;
+    wait_for_stored(&scene, "true", 60).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

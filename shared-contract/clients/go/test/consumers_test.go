@@ -57,12 +57,12 @@ func handleRecord(db *sql.DB, client *kgo.Client, record *kgo.Record) error {
 	return client.CommitRecords(ctx, record)
 }
 
-func createTopics(t *testing.T, names []string) {
+func createTopics(t *testing.T, names []string, partitions int32) {
 	admin := must(kgo.NewClient(kgo.SeedBrokers(broker)))
 	create, remove := kmsg.NewPtrCreateTopicsRequest(), kmsg.NewPtrDeleteTopicsRequest()
 	metadata := kmsg.NewPtrMetadataRequest()
 	for _, name := range names {
-		create.Topics = append(create.Topics, kmsg.CreateTopicsRequestTopic{Topic: name, NumPartitions: 1, ReplicationFactor: 1})
+		create.Topics = append(create.Topics, kmsg.CreateTopicsRequestTopic{Topic: name, NumPartitions: partitions, ReplicationFactor: 1})
 		remove.Topics = append(remove.Topics, kmsg.DeleteTopicsRequestTopic{Topic: &name})
 		metadata.Topics = append(metadata.Topics, kmsg.MetadataRequestTopic{Topic: &name})
 	}
@@ -103,7 +103,7 @@ func TestRelayedEventsAreAppliedOnce(t *testing.T) {
 		contracts["shop."+strings.TrimPrefix(format, "cloudevents-")+".placed"] = "'" + format + "'"
 		profile += fmt.Sprintf("\n[destinations.%s]\ntopic = %q\nformat = %[1]q\ncompaction = 'allowed'", format, prefix+format)
 	}
-	createTopics(t, topics)
+	createTopics(t, topics, 1)
 	d := newDatabase(t, profile)
 	for contract, settings := range contracts {
 		d.write("contracts/"+contract+".v1.toml", "aggregate = 'order'\ndestination = "+settings)

@@ -110,10 +110,15 @@ func EventID(id string) Option { return say("event_id", id) }
 func OccurredAt(instant time.Time) Option { return say("occurred_at", instant) }
 
 // CorrelationID groups the events of one workflow. It defaults to the event ID.
-func CorrelationID(id string) Option { return say("correlation_id", id) }
+func CorrelationID(id string) Option { return say("correlation_id", requestID(id)) }
 
 // CausationID identifies the event or command that caused this event.
-func CausationID(id string) Option { return say("causation_id", id) }
+func CausationID(id string) Option { return say("causation_id", requestID(id)) }
+
+// requestID replaces the bytes that PostgreSQL cannot receive. The database then normalizes or rejects the ID.
+func requestID(id string) string {
+	return strings.ReplaceAll(strings.ToValidUTF8(id, "\uFFFD"), "\x00", "\uFFFD")
+}
 
 // Traceparent sets the W3C Trace Context traceparent. An invalid one is dropped.
 func Traceparent(parent string) Option { return traceHeader("traceparent", parent) }

@@ -2,6 +2,10 @@ package test
 
 import (
 	"context"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 
 	"countersign"
@@ -41,4 +45,27 @@ func TestTraceContextDefaultsToTheActiveSpan(t *testing.T) {
 	equal(t, d.stored(request, outbox, trace, countersign.Traceparent("")), " ")
 	equal(t, d.stored(request, outbox, trace, countersign.Traceparent("\x00")), " ")
 	equal(t, d.stored(ctx, outbox, trace), " ")
+}
+
+func TestRequestIDsAreNormalized(t *testing.T) {
+	const ids = `(SELECT concat(e::json ->> 'correlationId', ' ', e::json ->> 'causationId')
+		FROM convert_from(envelope_bytes, 'UTF8') e)`
+	var cases []struct{ Given, Stored string }
+	check(json.Unmarshal(must(os.ReadFile("../../../golden/request-ids.json")), &cases))
+	d := newDatabase(t, "destinations.shop.topic = 'shop'")
+	d.write("contracts/shop.order.placed.v1.toml", "aggregate = 'order'\ndestination = 'shop'")
+	d.write("contracts/shop.order.placed.v1.schema.json", schema)
+	contracts, tx := os.DirFS(filepath.Join(d.directory, "contracts")), must(d.Begin())
+	check(countersign.PrepareTestDatabaseSQL(ctx, tx, contracts))
+	check(tx.Commit())
+
+	outbox, recording := d.outbox(), must(countersign.LoadRecording(contracts))
+	for _, one := range cases {
+		// An HTTP header can have invalid UTF-8, which is treated like NUL.
+		options := []countersign.Option{
+			countersign.CorrelationID(one.Given), countersign.CausationID(strings.ReplaceAll(one.Given, "\x00", "\xff")),
+		}
+		equal(t, d.stored(ctx, outbox, ids, options...), one.Stored+" "+one.Stored)
+		must(recording.AppendMany(ctx, nil, placed("a", 1, options...)))
+	}
 }

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypedDict, Union
 from uuid import UUID
 
 from ._inbox import Event, IdentityCollision, Inbox, InboxError, MalformedEvent, TooOld
-from ._metadata import trace_context
+from ._metadata import request_id, trace_context
 from ._misuse import TransactionWarning
 from ._schema import Schema
 from ._transactions import AsyncHandle, Handle, detail, run, run_async, sqlstate
@@ -198,8 +198,8 @@ class Outbox:
             "SELECT countersign.append(%s, %s::text, %s, %s::bigint, %s::integer, %s::integer, %s::text,"
             " %s::timestamptz, %s::text, %s::text, %s, %s, %s::text, %s)",
             [contract, _text(aggregate_id), text, sequence, event_index, version, _text(event_id), occurred_at,
-             _text(correlation_id), _text(causation_id), *trace_context(traceparent, tracestate),
-             _text(tenant_id), schema.sha256],
+             request_id(_text(correlation_id)), request_id(_text(causation_id)),
+             *trace_context(traceparent, tracestate), _text(tenant_id), schema.sha256],
         )
 
 

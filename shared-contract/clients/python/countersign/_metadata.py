@@ -17,6 +17,11 @@ def trace_context(traceparent: object, tracestate: object) -> tuple[str | None, 
     return _trace_header(traceparent), _trace_header(tracestate)
 
 
+def request_id(value: object) -> object:
+    """Replaces the characters that PostgreSQL cannot receive. The database then normalizes or rejects the id."""
+    return re.sub(r"[\0\ud800-\udfff]", "\ufffd", value) if isinstance(value, str) else value
+
+
 def _trace_header(value: object) -> str | None:
     """Drops a trace header that the driver might not send. The database normalizes the others."""
     text = value.decode("latin-1") if isinstance(value, bytes) else value  # as ASGI and Kafka clients give headers

@@ -6,7 +6,7 @@
 
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { traceContext } from "./metadata.js";
+import { requestId, traceContext } from "./metadata.js";
 import { Schema } from "./schema.js";
 import { type Call, diagnostics, type Handle, invoke, parameter, preventCommit, transactionOf } from "./transactions.js";
 
@@ -185,15 +185,14 @@ export class Outbox {
       return "aggregate_id, payload: contains an unpaired UTF-16 surrogate; check for a truncated string";
     }
     // PostgreSQL would abort the transaction before the append starts, which some frameworks report as a commit.
-    const texts = { aggregate_id: aggregateId, sequence, event_id: eventId, correlation_id: correlationId,
-      causation_id: causationId, tenant_id: tenantId };
+    const texts = { aggregate_id: aggregateId, sequence, event_id: eventId, tenant_id: tenantId };
     const withNul = Object.entries(texts).filter(([, value]) => typeof value === "string" && value.includes("\0"));
     if (withNul.length > 0) {
       return withNul.map(([name]) => `${name}: must not contain a NUL character`).join("\n");
     }
     return [
-      contract, aggregateId, text, sequence, eventIndex, version, eventId, occurredAt, correlationId, causationId,
-      ...traceContext(traceparent, tracestate), tenantId, schema.sha256,
+      contract, aggregateId, text, sequence, eventIndex, version, eventId, occurredAt, requestId(correlationId),
+      requestId(causationId), ...traceContext(traceparent, tracestate), tenantId, schema.sha256,
     ];
   }
 }

@@ -23,6 +23,11 @@ export function traceContext(traceparent: unknown, tracestate: unknown): [string
   return [traceHeader(parent), traceHeader(tracestate ?? state)];
 }
 
+/** Replaces the characters that PostgreSQL cannot receive. The database then normalizes or rejects the id. */
+export function requestId(id: unknown): unknown {
+  return typeof id === "string" ? id.replaceAll(/[\0\p{Surrogate}]/gu, "\uFFFD") : id;
+}
+
 function activeSpan(): [traceparent?: string, tracestate?: string] {
   try {
     const span = (globalThis as { [API]?: OpenTelemetry })[API]?.context?.active().getValue(SPAN)?.spanContext();

@@ -1,6 +1,6 @@
 //! Metadata that comes from the request.
 
-use crate::database::with_outbox;
+use crate::database::{golden, with_outbox};
 use countersign::{Event, Outbox};
 use opentelemetry::context::FutureExt as _;
 use opentelemetry::propagation::TextMapPropagator as _;
@@ -58,5 +58,24 @@ fn trace_context_defaults_to_the_active_span() {
                 .await;
         }
         assert_stored(&pool, &traced, TRACE, "").await;
+    });
+}
+
+#[test]
+fn request_ids_are_normalized() {
+    const IDS: &str = "(SELECT concat(e::json ->> 'correlationId', ' ', e::json ->> 'causationId') \
+                          FROM convert_from(envelope_bytes, 'UTF8') e)";
+    with_outbox("request_ids", |pool| async move {
+        let publish = "UPDATE countersign.outbox_route SET normalizes_request_ids = true";
+        sqlx::query(publish)
+            .execute(&pool)
+            .await
+            .expect("published");
+        for case in golden("request-ids.json").as_array().expect("cases") {
+            let [given, stored] =
+                ["given", "stored"].map(|name| case[name].as_str().expect("text"));
+            let outbox = Outbox::new().correlation_id(given).causation_id(given);
+            assert_stored(&pool, &outbox, IDS, &format!("{stored} {stored}")).await;
+        }
     });
 }

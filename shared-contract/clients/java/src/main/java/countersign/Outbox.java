@@ -39,6 +39,7 @@ public final class Outbox {
     private static final List<String> ARGUMENTS = List.of("contract", "aggregate_id", "payload", "sequence",
             "event_index", "version", "event_id", "occurred_at", "correlation_id", "causation_id", "traceparent",
             "tracestate", "tenant_id", "schema_sha256");
+    private static final Pattern UNSENDABLE = Pattern.compile("[\\x00\\p{Cs}]");
     private static final Pattern REJECTED_INDEX = Pattern.compile("the event at index (\\d+)");
 
     private static final String ENDING = ".schema.json";
@@ -113,12 +114,17 @@ public final class Outbox {
 
     /** Groups the events of one workflow. Defaults to the event ID. */
     public Outbox correlationId(String id) {
-        return say("correlation_id", id);
+        return say("correlation_id", requestId(id));
     }
 
     /** Identifies the event or command that caused this event. */
     public Outbox causationId(String id) {
-        return say("causation_id", id);
+        return say("causation_id", requestId(id));
+    }
+
+    /** Replaces the characters that PostgreSQL cannot receive. The database then normalizes or rejects the id. */
+    private static String requestId(String id) {
+        return id == null ? null : UNSENDABLE.matcher(id).replaceAll("\uFFFD");
     }
 
     /** The W3C Trace Context header of this name. Defaults to the active OpenTelemetry span. */

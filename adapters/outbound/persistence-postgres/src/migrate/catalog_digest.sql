@@ -1,6 +1,8 @@
 -- A digest of the schema's functions and of the privileges of PUBLIC and our roles. It is independent of OIDs and
--- ownership, so a complete dump and restore keeps it.
-WITH object (name, acl) AS (
+-- ownership, so a complete dump and restore keeps it. It leaves out the trigger functions that are generated for adopted tables.
+WITH installed AS (
+    SELECT * FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace AND NOT starts_with(proname, 'queue_insert_')
+), object (name, acl) AS (
     SELECT nspname::text, nspacl FROM pg_namespace WHERE nspname = 'countersign'
     UNION ALL
     SELECT relname, relacl FROM pg_class WHERE relnamespace = 'countersign'::regnamespace
@@ -8,8 +10,7 @@ WITH object (name, acl) AS (
     SELECT relname || '.' || attname, attacl FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
      WHERE relnamespace = 'countersign'::regnamespace
     UNION ALL
-    SELECT proname || '()', coalesce(proacl, acldefault('f', proowner)) FROM pg_proc
-     WHERE pronamespace = 'countersign'::regnamespace
+    SELECT proname || '()', coalesce(proacl, acldefault('f', proowner)) FROM installed
 ), fact (line) AS (
     SELECT concat_ws(' ', name, grantee::regrole, privilege_type) FROM object, aclexplode(acl)
      WHERE grantee = 0 OR grantee::regrole::text ~ '^countersign_(business|relay|consumer|operator|reader|session|executor)$'
@@ -17,6 +18,6 @@ WITH object (name, acl) AS (
     -- The roles are optional. If one is created later, its privileges are still to be granted.
     SELECT rolname::text FROM pg_roles WHERE rolname ~ '^countersign_(business|relay|consumer|operator|reader|session|executor)$'
     UNION
-    SELECT proname || prosrc FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace
+    SELECT proname || prosrc FROM installed
 )
 SELECT encode(sha256(convert_to(string_agg(line, E'\n' ORDER BY line COLLATE "C"), 'UTF8')), 'hex') FROM fact

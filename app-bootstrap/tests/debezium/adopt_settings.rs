@@ -68,6 +68,33 @@ async fn every_file_format_gives_the_same_plan() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn resolves_debezium_servers_expressions_from_its_own_file() {
+    let scene = shop().await;
+    for (expression, lines, topic) in [
+        ("${shop.stage:sandbox}", "shop.stage=eu", "eu"),
+        ("${shop.stage:sandbox}", "shop.stage=", "sandbox"),
+        (
+            "${shop.stage}",
+            "shop.stage=dev\n%prod.shop.stage=${shop.region}-1\nshop.region=us",
+            "us-1",
+        ),
+        (
+            "${shop.stage:${shop.region:none}}",
+            "shop.region=asia",
+            "asia",
+        ),
+        // The variable STAGE takes precedence.
+        ("${stage:sandbox}", "stage=file", "live"),
+    ] {
+        let file = SERVER.replace("${SHOP_TOPIC_PREFIX:shop}", expression) + lines;
+        let said = plan(&scene, 0, "application.properties", &file);
+        assert!(said.contains(&format!("topic    {topic}.Order")), "{said}");
+    }
+    let cycle = SERVER.replace("SHOP_TOPIC_PREFIX", "shop.a") + "shop.a=${shop.a}${shop.a}";
+    plan(&scene, 1, "application.properties", &cycle);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn explains_unusable_files_without_quoting_them() {
     let scene = shop().await;
     for (name, text, cause) in [

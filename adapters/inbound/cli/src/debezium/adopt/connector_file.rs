@@ -25,7 +25,7 @@ pub(super) fn read(file: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {
 fn parse(name: &str, text: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {
     // A pipe has no extension.
     let is_resource = text.lines().any(|line| line.starts_with("kind:"));
-    let settings = if name.ends_with(".yaml") || name.ends_with(".yml") || is_resource {
+    let mut settings = if name.ends_with(".yaml") || name.ends_with(".yml") || is_resource {
         select(serde_saphyr::from_multiple(text).map_err(|error| {
             let place = error.location().map(|at| format!(" at line {} column {}", at.line(), at.column()));
             anyhow!("invalid YAML{}; check the indentation, quotes and duplicate keys, and render a template first", place.unwrap_or_default())
@@ -46,7 +46,10 @@ fn parse(name: &str, text: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {
     let (settings, syntax) = match settings.keys().any(|key| key.contains("debezium.source."))
         && !settings.contains_key(CLASS)
     {
-        true => (from_server(settings)?, Syntax::Server),
+        true => {
+            settings.extend(moved(&settings, "%prod.", ""));
+            (from_server(&settings)?, Syntax::Server(settings))
+        }
         false => (settings, Syntax::Connect),
     };
     ensure!(
@@ -112,23 +115,22 @@ fn from_strimzi(connector: &Value, documents: &[Value]) -> Properties {
 }
 
 /// The Kafka Connect settings that give the same records as Debezium Server's Kafka sink.
-fn from_server(mut server: Properties) -> anyhow::Result<Properties> {
-    server.extend(moved(&server, "%prod.", ""));
+fn from_server(server: &Properties) -> anyhow::Result<Properties> {
     if server
         .get("debezium.sink.type")
         .is_some_and(|sink| sink.trim() != "kafka")
     {
         bail!("debezium.sink.type must be kafka, because an adopted table is published to Kafka");
     }
-    let mut settings = moved(&server, "debezium.source.", "");
-    settings.extend(moved(&server, "debezium.transforms", "transforms"));
+    let mut settings = moved(server, "debezium.source.", "");
+    settings.extend(moved(server, "debezium.transforms", "transforms"));
     settings.extend(moved(
-        &server,
+        server,
         "debezium.sink.kafka.producer.",
         "producer.override.",
     ));
     let parts = ["key", "value", "header"];
-    let mut shared = moved(&server, "debezium.format.", "");
+    let mut shared = moved(server, "debezium.format.", "");
     shared.retain(|key, _| !parts.iter().any(|part| key.starts_with(part)));
     for part in parts {
         let (format, options) = (
@@ -139,7 +141,7 @@ fn from_server(mut server: Properties) -> anyhow::Result<Properties> {
             settings.entry(key).or_insert(value);
         }
         settings.extend(moved(&shared, "", &options));
-        settings.extend(moved(&server, &format!("{format}."), &options));
+        settings.extend(moved(server, &format!("{format}."), &options));
         let class = match server.get(&format).map_or("json", |name| name.trim()) {
             _ if settings.contains_key(&format!("{options}apicurio.registry.url")) => {
                 "ExtJsonConverter"

@@ -6,7 +6,7 @@ use crate::{Exit, complain, say};
 use anyhow::{Context as _, bail, ensure};
 use application_core::clock::Timer;
 use application_core::debezium::adopt::{
-    Connector, Plan, Planner, Remark, Request, TableInspector, View,
+    Connector, Plan, Planner, Remark, Request, TableInspector, TableLists, View,
 };
 use application_core::debezium::ports::connect::{ConnectError, ConnectorConfig, KafkaConnect};
 use clap::Args;
@@ -113,30 +113,13 @@ impl AdoptPlan {
             );
         }
         request.config.0.extend(self.set);
-        let resolved = providers::resolve(&mut request.config, syntax);
-        // A renamed table keeps the name under which it was adopted.
+        let resolved = providers::resolve(&mut request.config, &syntax);
+        let adopted_as = follow_rename(tables, &mut request).await?;
         let table = tables.describe(&request.table).await?;
-        request.previous =
-            files.read_plan(table.as_ref().map_or(&request.table, |table| &table.name))?;
-        for (old, new) in &self.rename_column {
-            let plan = request
-                .previous
-                .as_mut()
-                .context("--rename-column changes an existing plan, and this table has none")?;
-            // A view keeps its own column names when the table's change.
-            match plan
-                .mapping
-                .view
-                .as_mut()
-                .filter(|view| view.table_column == *old)
-            {
-                Some(view) => view.table_column.clone_from(new),
-                None => ensure!(
-                    plan.mapping.rename_column(old, new),
-                    "--rename-column: the plan does not use a column {old}"
-                ),
-            }
-        }
+        let name = table.as_ref().map_or(&request.table, |table| &table.name);
+        request.previous = files.read_plan(adopted_as.as_ref().unwrap_or(name))?;
+        rename_columns(&mut request, &self.rename_column)?;
+        let config = request.config.clone();
         request.destinations = files.destinations.clone();
         let view = self.view.map(|name| View {
             name,
@@ -153,16 +136,23 @@ impl AdoptPlan {
             Some(view) => Planner { tables }.plan_polled(request, view).await?,
             None => Planner { tables }.plan(request).await?,
         };
+        let (brokers, mut written) = (&self.brokers, Vec::new());
+        if let Some(plan) = &mut draft.plan {
+            let lists = match tables.replication() {
+                Some(replication) => {
+                    TableLists::of(replication, plan, &config, &mut draft.remarks).await?
+                }
+                None => None,
+            };
+            plan.table = adopted_as.unwrap_or_else(|| plan.table.clone());
+            written = files.write(plan, &NewProfile { database, brokers })?;
+            written.extend(
+                lists
+                    .map(|lists| files.write_lists(&plan.table, &lists))
+                    .transpose()?,
+            );
+        }
         providers::annotate(resolved, &mut draft.remarks);
-        let brokers = &self.brokers;
-        let written = match &draft.plan {
-            Some(plan) => files.write_files(
-                plan,
-                &NewProfile { database, brokers },
-                self.partitioner.as_deref(),
-            )?,
-            None => Vec::new(),
-        };
         if json {
             say(json!({ "plan": draft.plan, "remarks": draft.remarks, "files": written }))?;
         } else {
@@ -177,6 +167,54 @@ impl AdoptPlan {
         );
         Ok(Exit::Failed)
     }
+}
+
+/// Points the request at a renamed table's current name, and returns the name under which it was adopted, which its plan keeps.
+async fn follow_rename(
+    tables: &dyn TableInspector,
+    request: &mut Request,
+) -> anyhow::Result<Option<String>> {
+    let Some(replication) = tables.replication() else {
+        return Ok(None);
+    };
+    let Some((adopted_as, current)) = replication.renamed_table(&request.table).await? else {
+        return Ok(None);
+    };
+    // The connector was stopped before the rename, so it has skipped nothing.
+    if let Some(list) = request.config.0.get_mut("table.include.list") {
+        *list += &format!(
+            ",{}",
+            current.replace('"', "").replace(
+                |letter: char| !letter.is_alphanumeric() && letter != '_',
+                "."
+            )
+        );
+    }
+    request.table = current;
+    Ok(Some(adopted_as))
+}
+
+fn rename_columns(request: &mut Request, renames: &[(String, String)]) -> anyhow::Result<()> {
+    for (old, new) in renames {
+        let plan = request
+            .previous
+            .as_mut()
+            .context("--rename-column changes an existing plan, and this table has none")?;
+        // A view keeps its own column names when the table's change.
+        match plan
+            .mapping
+            .view
+            .as_mut()
+            .filter(|view| view.table_column == *old)
+        {
+            Some(view) => view.table_column.clone_from(new),
+            None => ensure!(
+                plan.mapping.rename_column(old, new),
+                "--rename-column: the plan does not use a column {old}"
+            ),
+        }
+    }
+    Ok(())
 }
 
 fn print(plan: Option<&Plan>, remarks: &[Remark], written: &[PathBuf]) -> std::io::Result<()> {

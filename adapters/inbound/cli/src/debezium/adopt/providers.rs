@@ -5,18 +5,20 @@
 use super::properties;
 use application_core::debezium::adopt::Remark;
 use application_core::debezium::ports::connect::ConnectorConfig;
+use std::collections::BTreeMap;
 
 /// The starts of the settings that shape the plan.
 const PLANNED: &str = "transforms table. schema.include. schema.exclude. slot. publication. plugin.name topic.prefix \
     database.server.name time.precision.mode binary.handling.mode message.prefix. provide.transaction.metadata";
+/// The most placeholders that are replaced in one setting. Properties can refer to each other in a cycle.
+const MAX_LOOKUPS: usize = 32;
 
 /// The syntax of a placeholder.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Syntax {
     /// `${PROVIDER:PATH:KEY}`, or `${NAME}` in a template.
     Connect,
-    /// `${NAME:DEFAULT}`, which another `$` or a backslash escapes.
-    Server,
+    /// `${NAME:DEFAULT}`, which another `$` or a backslash escapes. `NAME` is a variable or one of these properties.
+    Server(BTreeMap<String, String>),
 }
 
 /// A placeholder that was replaced.
@@ -26,39 +28,48 @@ pub(super) struct Resolved {
 }
 
 /// Replaces the placeholders that have a value here. The planner reports the others.
-pub(super) fn resolve(config: &mut ConnectorConfig, syntax: Syntax) -> Vec<Resolved> {
+pub(super) fn resolve(config: &mut ConnectorConfig, syntax: &Syntax) -> Vec<Resolved> {
     let mut resolved = Vec::new();
     for (key, text) in config.0.iter_mut().filter(|(key, _)| is_planned(key)) {
-        let original = std::mem::take(text);
-        let mut rest = original.as_str();
-        while let Some((before, reference)) = rest.split_once("${")
-            && let Some((name, after)) = reference.split_once('}')
-        {
-            let escaped = before
-                .strip_suffix(['$', '\\'])
-                .filter(|_| syntax == Syntax::Server);
-            let is_group = syntax == Syntax::Connect
-                && key.ends_with(".replacement")
-                && name.chars().all(char::is_alphanumeric);
-            *text += escaped.unwrap_or(before);
-            match (escaped.is_none() && !is_group)
-                .then(|| look_up(name, syntax))
-                .flatten()
-            {
-                Some(value) => {
-                    *text += &value;
-                    resolved.push(Resolved {
-                        setting: key.clone(),
-                        value,
-                    });
-                }
-                None => *text += &format!("${{{name}}}"),
-            }
-            rest = after;
-        }
-        *text += rest;
+        let mut values = Vec::new();
+        *text = expand(key, text, syntax, &mut values);
+        resolved.extend(values.into_iter().map(|value| Resolved {
+            setting: key.clone(),
+            value,
+        }));
     }
     resolved
+}
+
+/// Replaces the placeholders in a part of the setting `key`, and adds what it looked up to `values`.
+fn expand(key: &str, mut rest: &str, syntax: &Syntax, values: &mut Vec<String>) -> String {
+    let (mut text, is_server) = (String::new(), matches!(syntax, Syntax::Server(_)));
+    while let Some((before, reference)) = rest.split_once("${")
+        && let Some((name, after)) = split_at_closing_brace(reference)
+    {
+        let escaped = before.strip_suffix(['$', '\\']).filter(|_| is_server);
+        let is_group =
+            !is_server && key.ends_with(".replacement") && name.chars().all(char::is_alphanumeric);
+        let is_wanted = escaped.is_none() && !is_group && values.len() < MAX_LOOKUPS;
+        let value = is_wanted.then(|| look_up(name, syntax)).flatten();
+        values.extend(value.clone());
+        text += escaped.unwrap_or(before);
+        text += &match value {
+            Some(value) if is_server => expand(key, &value, syntax, values),
+            Some(value) => value,
+            None => format!("${{{name}}}"),
+        };
+        rest = after;
+    }
+    text + rest
+}
+
+fn split_at_closing_brace(text: &str) -> Option<(&str, &str)> {
+    let mut depth = 1;
+    text.split_once(|letter| {
+        depth += i32::from(letter == '{') - i32::from(letter == '}');
+        depth == 0
+    })
 }
 
 /// Keeps the resolved values out of the remarks, and adds a note on each setting.
@@ -88,13 +99,24 @@ fn is_planned(key: &str) -> bool {
         || key.ends_with(".schemas.enable")
 }
 
-fn look_up(reference: &str, syntax: Syntax) -> Option<String> {
-    let variable = |name| std::env::var(name).ok();
+fn look_up(reference: &str, syntax: &Syntax) -> Option<String> {
+    let variable = |name: &str| std::env::var(name).ok();
     match (syntax, reference.split_once(':')) {
-        (_, None) => variable(reference),
-        (Syntax::Server, Some((name, default))) => {
-            variable(name).or_else(|| Some(default.to_owned()))
+        // A computed name is left for `--set`, because its default may be the wrong value.
+        (_, Some((name, _))) if name.contains('{') => None,
+        // The order and the spellings of MicroProfile Config, in which an empty value is an absent one.
+        (Syntax::Server(file), parts) => {
+            let name = parts.map_or(reference, |(name, _)| name);
+            let plain = name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
+            let value = [name, &plain, &plain.to_uppercase()]
+                .into_iter()
+                .find_map(variable);
+            let value = value.or_else(|| file.get(name).cloned());
+            value
+                .filter(|value| !value.is_empty())
+                .or_else(|| Some(parts?.1.to_owned()))
         }
+        (_, None) => variable(reference),
         (_, Some(("env" | "strimzienv", name))) => variable(name.trim_start_matches(':')),
         (_, Some(("file" | "strimzifile", place))) => {
             let (path, key) = place.split_once(':')?;

@@ -16,7 +16,7 @@ const KAFKA: [&str; 2] = ["4", "3.9"];
 /// The store, the inbox, a relay's crash, restores, standbys and logical replication.
 const STORE_TESTS: &str = "(package(=outbound-persistence-postgres) or package(=countersign)) and kind(test) \
     or package(=countersign-consumer) and test(/^applying::/) \
-    or package(=app-bootstrap) and test(/^(postgres::(replication|migrate)::|relay::serve::a_relay_killed)/)";
+    or package(=app-bootstrap) and test(/^(postgres::(replication|migrate)::|relay::serve::a_relay_killed|adopt_source::)/)";
 const BROKER_TESTS: &str =
     "(package(=outbound-messaging-kafka) or package(=countersign-consumer)) and kind(test)";
 

@@ -7,13 +7,13 @@ use crate::runtime::process::ProcessTimer;
 use anyhow::{Context as _, bail, ensure};
 use application_core::debezium::adopt::{
     AdoptionQueue as _, CONTRACT_PREFIX, Capture as _, Handover, Kind, Lock, Plan, PollerTakeover,
-    Ports, Revert, State, Status, TableInspector as _, Takeover, View,
+    Ports, Replication as _, Revert, State, Status, TableInspector as _, Takeover, View,
 };
 use application_core::debezium::cutover::{CutoverStore, Procedure};
 use application_core::debezium::ports::connect::KafkaConnect;
 use application_core::operator::ports::ActionContext;
 use inbound_cli::{
-    AdoptAction, AdoptCommand, AdoptFiles, AdoptHandover, AdoptPlan, Database, Exit, complain, say,
+    AdoptAction, AdoptFiles, AdoptHandover, AdoptPlan, AdoptRepair, Database, Exit, complain, say,
 };
 use outbound_kafka_connect::ConnectClient;
 use outbound_persistence_postgres::PostgresStore;
@@ -29,6 +29,27 @@ const DEFAULT_VARIABLE: &str = "DATABASE_URL";
 /// Holds `user:password` for Kafka Connect. It is not a profile key, because `plan` runs before there is a profile.
 const AUTH_VARIABLE: &str = "COUNTERSIGN_CONNECT_AUTH";
 
+// Replaces `inbound_cli::AdoptCommand`, whose enum of subcommands is closed.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "If Kafka Connect requires Basic authentication, set COUNTERSIGN_CONNECT_AUTH to user:password."
+)]
+pub(super) struct Adopt {
+    /// Connect as another database user: secret://env/NAME or secret://file/PATH holding the connection URL
+    #[arg(long, global = true, value_name = "SECRET", value_parser = <Secret as inbound_cli::SecretRef>::parse)]
+    database: Option<Secret>,
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Action {
+    #[command(flatten)]
+    Main(AdoptAction),
+    #[command(flatten)]
+    Repair(AdoptRepair),
+}
+
 /// What the commands other than `plan` work with.
 struct Adoption {
     profile: Profile,
@@ -36,14 +57,10 @@ struct Adoption {
     json: bool,
 }
 
-pub(super) async fn run(
-    command: AdoptCommand<Secret>,
-    profile: &Path,
-    json: bool,
-) -> anyhow::Result<Exit> {
+pub(super) async fn run(command: Adopt, profile: &Path, json: bool) -> anyhow::Result<Exit> {
     let database = command.database;
     let action = match command.action {
-        AdoptAction::Plan(arguments) => {
+        Action::Main(AdoptAction::Plan(arguments)) => {
             return plan(arguments, profile, database, json).await;
         }
         action => action,
@@ -58,6 +75,16 @@ pub(super) async fn run(
     };
     let store = adoption.store.as_ref();
     let session = || cutover::session(adoption.store.clone(), json);
+    let action = match action {
+        Action::Main(action) => action,
+        Action::Repair(repair) => {
+            let (table, why) = repair.target();
+            let table = adoption.adopted(table).await?.table;
+            return repair
+                .run(store, &table, &session()?.action(why)?, json)
+                .await;
+        }
+    };
     match action {
         AdoptAction::Apply { handover, offset } => adoption.apply(handover, offset).await,
         AdoptAction::Status { limit } => inbound_cli::adopt_status(store, limit, json).await,
@@ -172,6 +199,9 @@ async fn plan(
 impl Adoption {
     /// A table's qualified name. A table that was dropped or renamed is known by the name that `adopt status` shows.
     async fn qualify(&self, table: &str) -> anyhow::Result<String> {
+        if let Some((adopted_as, _)) = self.store.renamed_table(table).await? {
+            return Ok(adopted_as);
+        }
         let found = self.store.describe(table).await?;
         Ok(found.map_or_else(|| table.to_owned(), |table| table.name))
     }
@@ -233,6 +263,8 @@ impl Adoption {
         };
         if self.unfinished(kind, &table).await?.is_none() {
             self.publish().await?;
+            let lists = files(&self.profile).read_lists(&table)?;
+            self.store.remember_source(&plan, lists.as_ref()).await?;
             if let Some(status) = self
                 .status(&table)
                 .await?
@@ -326,7 +358,7 @@ impl Adoption {
                 "updated {table} and restored its trigger; rows that were inserted without it are not published.\n\
                  Up to {rows} rows in the table were missed. List them with `SELECT countersign.uncaptured_rows('{}', {reused_ids})`, \
                  then delete and insert again those that are not history. `countersign status` reports the table until you \
-                 acknowledge that; the runbook ADOPTION_TRIGGER has both statements",
+                 run `countersign adopt acknowledge`; see the runbook ADOPTION_TRIGGER",
                 table.replace('\'', "''")
             ))?,
         }

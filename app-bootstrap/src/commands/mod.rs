@@ -60,7 +60,7 @@ enum RootCommand {
     /// Develop without Kafka: migrate, reload contracts, print events, deliver webhooks and serve the console
     Dev(dev::Dev),
     /// Take over an outbox table from Debezium, without changing its producers or consumers
-    Adopt(inbound_cli::AdoptCommand<Secret>),
+    Adopt(adopt::Adopt),
     /// Hand publishing over between the relay and Debezium, or resume or abort a handover
     Cutover(inbound_cli::CutoverCommand<Secret>),
     /// Generate, verify and rehearse the Debezium connector, and repair data gaps

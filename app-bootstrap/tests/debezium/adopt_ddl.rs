@@ -12,6 +12,20 @@ impl Adopted {
         execute(&mut self.scene.connect().await, sql).await;
     }
 
+    /// Runs a command as an operator who owns the table, and checks that it wrote one audit row with this detail.
+    async fn repair(&self, arguments: &[&str], detail: &str) {
+        let grants = "GRANT countersign_operator TO {user}; ALTER TABLE outbox OWNER TO {user}";
+        let operator = create_user(&self.scene, "operator", grants).await;
+        exits(
+            0,
+            audited(&self.scene, arguments).env("DATABASE_URL", operator),
+        );
+        let audit = format!(
+            "countersign.outbox_audit WHERE reference = 'CHG-1' AND details::jsonb ? '{detail}'"
+        );
+        assert_eq!(count(&mut self.scene.connect().await, &audit).await, 1);
+    }
+
     /// Applies the plan with the privileges that the guide lists.
     async fn apply_as_owner(&self, tables: &[&str]) -> String {
         let mut grants = vec!["GRANT countersign_operator TO {user}".to_owned()];
@@ -58,7 +72,7 @@ async fn reports_and_repairs_a_replaced_table() {
     assert!(said.contains("Up to 2 rows"), "{said}");
     for command in [&["adopt", "status"][..], &["status"]] {
         let said = exits(7, table.scene.command(command).env("DATABASE_URL", &relay));
-        assert!(said.contains("acknowledge_missed_rows"), "{said}");
+        assert!(said.contains("adopt acknowledge"), "{said}");
     }
     let reinsert = repair("WITH missed").replace(":'since'", "'-infinity'");
     table.alter(&reinsert).await;
@@ -69,9 +83,8 @@ async fn reports_and_repairs_a_replaced_table() {
         .await;
     table.run("ROW(k, 4)").await;
     assert_eq!(table.values("k", 4).await, ["1", "2", "3", "4"]);
-    let acknowledge = repair("acknowledge_missed_rows");
     table
-        .alter(&format!("SET ROLE countersign_operator; {acknowledge}"))
+        .repair(&["acknowledge", "outbox"], "missedRowsAcknowledged")
         .await;
     table.scene.run(&["adopt", "status"]);
 }
@@ -88,7 +101,8 @@ async fn reports_missed_rows_after_a_trigger_is_enabled_by_hand() {
         (count(&mut owner, noted).await == 1).then_some(())
     })
     .await;
-    let acknowledge = repair("acknowledge_missed_rows");
+    let acknowledge =
+        "SELECT countersign.acknowledge_missed_rows('public.outbox', reason => 'inserted again')";
     let early = sqlx::raw_sql(acknowledge).execute(&mut owner).await;
     assert!(early.unwrap_err().to_string().contains("needs repair"));
 
@@ -201,8 +215,54 @@ async fn repairs_the_rows_of_a_rename_that_was_rolled_back() {
     table
         .alter("ALTER TABLE outbox RENAME aggregate_id TO aggregateid")
         .await;
-    table.alter(repair("rename_queued_column")).await;
+    let undo = |from| {
+        [
+            "undo-rename",
+            "outbox",
+            "--from",
+            from,
+            "--to",
+            "aggregateid",
+        ]
+    };
+    exits(10, &mut audited(&table.scene, &undo("typo")));
+    table.repair(&undo("aggregate_id"), "renamedColumn").await;
     table.run("ROW(k, 3)").await;
-    exits(0, &mut audited(&table.scene, &["retry", "outbox"]));
     assert_eq!(table.values("k", 3).await, ["1", "2", "3"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_generated_trigger_function_is_no_drift_in_either_capture_mode() {
+    let table = Adopted::new(OUTBOX).await;
+    assert!(!table.scene.run(&["preflight"]).contains("differ"));
+    assert!(!table.scene.run(&["migrate"]).contains("installed"));
+    table
+        .repair(&["capture-mode", "outbox", "inline"], "captureMode")
+        .await;
+    let inline = "pg_trigger WHERE tgfoid = 'countersign.capture_insert'::regproc";
+    assert_eq!(count(&mut table.scene.connect().await, inline).await, 1);
+    assert!(!table.scene.run(&["preflight"]).contains("differ"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renamed_table_gets_a_topic_under_either_name() {
+    let table = Adopted::new(OUTBOX).await;
+    let scene = &table.scene;
+    table.alter("ALTER TABLE outbox RENAME TO events").await;
+    let route = ["--set", "route.topic.replacement=${routedByValue}"];
+    for (name, options) in [
+        ("outbox", &[][..]),
+        ("events", &[]),
+        ("public.outbox", &route),
+    ] {
+        let topic = format!("{}.{name}", scene.topic);
+        scene.create_topic(&topic, 1).await;
+        scene.run(&[&["adopt", "plan", name, "--topic", &topic], options].concat());
+        exits(0, &mut audited(scene, &["apply", name]));
+        let routed = format!(
+            "countersign.outbox_adoption WHERE name = 'public.outbox' AND mapping -> 'topics' ? '{topic}'"
+        );
+        assert_eq!(count(&mut scene.connect().await, &routed).await, 1);
+    }
+    scene.run(&["adopt", "status"]);
 }

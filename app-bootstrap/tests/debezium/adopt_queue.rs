@@ -2,6 +2,8 @@
 
 use crate::adopt_fixture::{Adopted, BINARY, JSON, OUTBOX, count, execute, status_with};
 use crate::connect::records;
+use sqlx::PgConnection;
+use testkit::postgres::buffers;
 
 /// About 880 kB of JSON, which takes over 1.2 MB as a JSON string.
 const DOCUMENT: &str = "INSERT INTO outbox SELECT gen_random_uuid(), current_database(), 'k', 'T', jsonb_agg('x'::text) FROM generate_series(1, 176000)";
@@ -182,4 +184,86 @@ async fn queued_rows_count_toward_the_backlog_unless_appends_are_frozen() {
         "test",
     ]);
     assert_eq!(json(&["outbox", "status", "--json"])["unresolved"], 0);
+}
+
+const RELEASE: &str = "SELECT countersign.release_adopted_rows(500)";
+
+fn insert_rows(key: &str, rows: u32) -> String {
+    format!(
+        "INSERT INTO outbox SELECT gen_random_uuid(), current_database(), '{key}', 'T', to_jsonb(n) FROM generate_series(1, {rows}) n"
+    )
+}
+
+/// Queues rows and polls until they are events. Returns the number of all events.
+async fn admit(database: &mut PgConnection, key: &str, rows: u32) -> i64 {
+    execute(database, &insert_rows(key, rows)).await;
+    for _ in 0..rows / 500 + 3 {
+        execute(database, RELEASE).await;
+    }
+    count(database, "countersign.outbox_event").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_poll_does_not_grow_under_a_dumps_snapshot_and_locks() {
+    let Adopted { relay, scene, .. } = Adopted::new(OUTBOX).await;
+    relay.stop().await;
+    let (dump, database) = (&mut scene.connect().await, &mut scene.connect().await);
+    let hold = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT FROM countersign.outbox_adopted_row; \
+                SELECT pg_sequence_last_value('countersign.outbox_adopted_row_number_seq')";
+    execute(dump, hold).await;
+    execute(
+        database,
+        "SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off",
+    )
+    .await;
+    let mut costs = [[i64::MAX; 2]; 2];
+    for (cost, (rows, total)) in costs.iter_mut().zip([(1_000, 1_000), (9_000, 10_000)]) {
+        assert_eq!(admit(database, "k", rows).await, total);
+        // DDL in any database can reset the catalog cache.
+        for _ in 0..5 {
+            cost[0] = cost[0].min(buffers(database, RELEASE).await);
+            cost[1] = cost[1].min(buffers(database, "SELECT countersign.queued_depths(100)").await);
+        }
+    }
+    let [few, many] = costs;
+    println!("a poll and the backlog: {few:?} buffers, then {many:?}");
+    assert!(many[0] <= 2 * few[0] && many[1] <= 2 * few[1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn admits_rows_that_appear_below_those_already_admitted() {
+    let Adopted {
+        relay,
+        mut app,
+        scene,
+    } = Adopted::new(OUTBOX).await;
+    relay.stop().await;
+    let database = &mut scene.connect().await;
+    let late = format!(
+        "BEGIN; SET CONSTRAINTS ALL IMMEDIATE; {}",
+        insert_rows("late", 1)
+    );
+    execute(&mut app, &late).await;
+    assert_eq!(admit(database, "k", 600).await, 600);
+    execute(&mut app, "COMMIT").await;
+    assert_eq!(admit(database, "late", 1).await, 602);
+    let in_order = "(SELECT array_agg(o.ctid ORDER BY e.position) = array_agg(o.ctid ORDER BY o.ctid) AS same \
+                       FROM outbox o JOIN countersign.outbox_event e ON e.event_id = o.id::text WHERE aggregateid = 'late') t WHERE same";
+    assert_eq!(count(database, in_order).await, 1);
+
+    // Released binaries retry quarantined rows with such an update.
+    let set_state = "UPDATE countersign.outbox_adopted_row SET state =";
+    execute(database, &insert_rows("retried", 2)).await;
+    execute(database, &format!("{set_state} 'QUARANTINED'")).await;
+    assert_eq!(admit(database, "k", 300).await, 902);
+    execute(database, &format!("{set_state} 'WAITING'")).await;
+    assert_eq!(admit(database, "k", 0).await, 904);
+
+    // Logical replication copies rows, but not sequences.
+    execute(
+        database,
+        "ALTER SEQUENCE countersign.outbox_adopted_row_number_seq RESTART",
+    )
+    .await;
+    assert_eq!(admit(database, "k", 1_000).await, 1_904);
 }

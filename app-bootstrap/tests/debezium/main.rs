@@ -12,6 +12,7 @@ mod adopt_queue;
 mod adopt_registry;
 mod adopt_settings;
 mod adopt_slot;
+mod adopt_source;
 mod adopt_table;
 mod cdc_active;
 mod cdc_faults;

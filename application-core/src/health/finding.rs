@@ -43,6 +43,8 @@ impl About {
     pub const CONSUMER_GROUPS: Self = Self::Whole("consumer groups");
     /// Rows that were inserted into an adopted table while it had no trigger.
     pub(crate) const MISSED_ROWS: Self = Self::Whole("missed rows");
+    /// New tables that a former connector would have read.
+    pub(crate) const UNADOPTED_TABLES: Self = Self::Whole("unadopted tables");
 }
 
 impl Finding {

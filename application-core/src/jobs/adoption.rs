@@ -62,8 +62,22 @@ pub async fn inspect_adoptions(
     let mut findings = adoption_findings(&statuses);
     if !statuses.is_empty() {
         findings.extend(missed_rows(&queue.tables_with_missed_rows().await?));
+        findings.extend(unadopted(&queue.unadopted_tables().await?));
     }
     Ok((statuses, findings))
+}
+
+fn unadopted(tables: &[String]) -> Option<Finding> {
+    (!tables.is_empty()).then(|| Finding {
+        code: "ADOPTION_TRIGGER",
+        about: About::UNADOPTED_TABLES,
+        stops: &[],
+        text: format!(
+            "{}: the former connector's table list matches, but the table is not adopted, so its rows are not published. \
+             Adopt it, or exclude it as the runbook shows",
+            tables.join(", ")
+        ),
+    })
 }
 
 fn missed_rows(tables: &[String]) -> Option<Finding> {
@@ -72,8 +86,8 @@ fn missed_rows(tables: &[String]) -> Option<Finding> {
         about: About::MISSED_ROWS,
         stops: &[],
         text: format!(
-            "{}: the trigger works again, but rows that were inserted without it are not published. Insert them again \
-             as the runbook shows, then run `SELECT countersign.acknowledge_missed_rows('TABLE', 'REASON')`",
+            "{}: the trigger works now, but rows that were inserted without it are not published. Insert them again \
+             as the runbook shows, then run `countersign adopt acknowledge TABLE`",
             tables.join(", ")
         ),
     })

@@ -57,6 +57,9 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         "ADOPTION_TRIGGER" if finding.is_about(&About::MISSED_ROWS) => {
             "An adopted table may have unpublished rows"
         }
+        "ADOPTION_TRIGGER" if finding.is_about(&About::UNADOPTED_TABLES) => {
+            "A new outbox table is not adopted"
+        }
         "ADOPTION_TRIGGER" => "An adopted table has lost its trigger",
         "ADOPTION_QUARANTINE" => "An adopted table has quarantined rows",
         "ADOPTION_STALLED" => "An adopted table needs attention",

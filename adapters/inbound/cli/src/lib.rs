@@ -22,8 +22,8 @@ mod status;
 pub use command::{Command, ConfigCommand, Database, GlobalOptions, SecretRef};
 pub use convert::ConvertedProfile;
 pub use debezium::adopt::{
-    AdoptAction, AdoptCommand, AdoptFiles, AdoptHandover, AdoptPlan, NewProfile, adopt_status,
-    discard_quarantined, retry_quarantined,
+    AdoptAction, AdoptCommand, AdoptFiles, AdoptHandover, AdoptPlan, AdoptRepair, NewProfile,
+    adopt_status, discard_quarantined, retry_quarantined,
 };
 pub use debezium::cdc::{CdcCommand, CdcSession};
 pub use debezium::cutover::{CutoverCommand, CutoverJustification, CutoverPrinter, CutoverSession};

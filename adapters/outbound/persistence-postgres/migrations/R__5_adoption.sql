@@ -327,6 +327,15 @@ BEGIN
     RETURN pg_current_wal_insert_lsn();
 END $$;
 
+-- Audits a change to an adoption. A command passes its operator and justification in the setting `countersign.action`.
+CREATE OR REPLACE FUNCTION audit_adoption(adopted text, details json, reason text DEFAULT NULL) RETURNS void LANGUAGE sql SET search_path FROM CURRENT
+AS $$
+    INSERT INTO outbox_audit (operator, permission, reason_code, reason, reference, approval, act, subject, details)
+    SELECT coalesce(action ->> 'operator', 'local:' || session_user), action ->> 'permission', action ->> 'reasonCode',
+           coalesce(action ->> 'reason', $3), action ->> 'reference', action ->> 'approval', 'update_adoption', $1, $2
+      FROM CAST(nullif(current_setting('countersign.action', true), '') AS json) AS action
+$$;
+
 -- Switches an adopted table between the modes `queue` and `inline`. The caller must own the table.
 CREATE OR REPLACE FUNCTION set_capture_mode(adopted text, mode text) RETURNS void LANGUAGE plpgsql
     SET search_path FROM CURRENT SET lock_timeout = 1500
@@ -344,8 +353,7 @@ BEGIN
     ELSIF NOT changed.mapping ? 'view' THEN
         PERFORM install_capture(adopted, changed.mapping #>> '{key,column}');
     END IF;
-    INSERT INTO outbox_audit (operator, act, subject, details)
-    VALUES ('local:' || session_user, 'update_adoption', adopted, json_build_object('captureMode', mode));
+    PERFORM audit_adoption(adopted, json_build_object('captureMode', mode));
 END $$;
 
 -- Copies a column to its new name in the queued rows that lack that name, and recomputes the key hashes, which the
@@ -368,6 +376,7 @@ BEGIN
                            ELSE key_hash END
      WHERE adoption = adopted AND CASE WHEN columns ? new_name THEN is_key ELSE columns ? old_name END;
     GET DIAGNOSTICS changed = ROW_COUNT;
+    PERFORM audit_adoption(adopted, json_build_object('renamedColumn', old_name, 'to', new_name, 'rows', changed));
     RETURN changed;
 END $$;
 
@@ -414,6 +423,31 @@ BEGIN
     IF NOT FOUND OR (SELECT bool_and(enabled) FROM adoption_triggers(adopted)) IS NOT TRUE THEN
         RAISE EXCEPTION 'table % is not adopted, or its trigger needs repair; see `countersign adopt status`', adopted USING ERRCODE = 'CS001';
     END IF;
-    INSERT INTO outbox_audit (operator, reason, act, subject, details)
-    VALUES ('local:' || session_user, trim(reason), 'update_adoption', adopted, json_build_object('missedRowsAcknowledged', true));
+    PERFORM audit_adoption(adopted, json_build_object('missedRowsAcknowledged', true), trim(reason));
 END $$;
+
+-- The outbox tables that a former connector would have read, and that have appeared since its plan. An outbox table has the plan's
+-- key and payload columns. Tables named after a partitioned one are taken for its detached or future partitions.
+CREATE OR REPLACE FUNCTION unadopted_tables() RETURNS SETOF text LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+    SET enable_seqscan = on SET enable_hashjoin = on SET jit = off
+AS $$
+    WITH matched AS MATERIALIZED (
+        SELECT c.oid, n.nspname, c.relname, a.mapping, a.source, s.lists
+          FROM outbox_adoption a JOIN outbox_adoption_source s ON s.adoption = a.name,
+               pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, LATERAL (VALUES (n.nspname || '.' || c.relname)) AS t (name)
+         WHERE a.state = 'ACTIVE' AND a.source IS NOT NULL AND c.relkind IN ('r', 'p') AND c.relpersistence = 'p'
+           AND n.nspname <> 'countersign' AND NOT lists -> 'known' ? t.name
+           AND coalesce(n.nspname ~* (lists #>> '{schemas,include}'), n.nspname !~* (lists #>> '{schemas,exclude}'), true)
+           AND coalesce(t.name ~* (lists #>> '{tables,include}'), t.name !~* (lists #>> '{tables,exclude}'), true)
+    ), uncaptured AS MATERIALIZED (
+        SELECT * FROM matched m
+         WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE (tgrelid, tgname) = (m.oid, 'countersign_adopt'))
+           AND ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = m.oid) @> ARRAY[mapping #>> '{key,column}', mapping #>> '{payload,column}']
+    )
+    SELECT (pg_identify_object('pg_class'::regclass, coalesce(pg_partition_root(m.oid)::oid, m.oid), 0)).identity FROM uncaptured m
+     WHERE (lists #>> '{tables,include}' IS NOT NULL OR EXISTS (
+                SELECT FROM pg_publication_tables WHERE (pubname, schemaname, tablename) = (source ->> 'publication', m.nspname, m.relname)))
+       AND NOT EXISTS (SELECT FROM pg_trigger t JOIN pg_class root ON root.oid = t.tgrelid JOIN pg_namespace n ON n.oid = root.relnamespace
+                        WHERE t.tgname = 'countersign_adopt' AND root.relkind = 'p' AND n.nspname = m.nspname AND starts_with(m.relname, root.relname))
+    EXCEPT SELECT name FROM outbox_adoption
+$$;

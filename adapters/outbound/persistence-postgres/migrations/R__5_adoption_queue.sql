@@ -1,5 +1,5 @@
 -- Current definitions of the functions that turn the queued rows of adopted tables into events. A queue is always read
--- from its first row, because writers commit out of the order of `number`. Its statistics are rarely current, so probes
+-- from its floor, because writers commit out of the order of `number`. Its statistics are rarely current, so probes
 -- select their index with ORDER BY.
 SET LOCAL search_path = countersign, pg_temp;
 
@@ -45,26 +45,54 @@ DECLARE
     blocks boolean := (SELECT topic FROM outbox_adopted_row WHERE adoption = adopted.name AND state <> 'WAITING'
                         ORDER BY key_hash, topic LIMIT 1) IS NOT NULL;
     bytes  bigint := 0;
-    events text[] := '{}';
+    events outbox_event[] := '{}';
+    stored outbox_event;
+    route  outbox_route;
+    built  record;
     places tid[] := '{}';
     queued record;
     event  record;
 BEGIN
     done := 0;
+    -- Takes the sequence lock before a route is read, as `build_event` does.
+    PERFORM nextval('outbox_position');
     FOR queued IN SELECT ctid AS place, key_hash, columns FROM outbox_adopted_row WHERE adoption = adopted.name AND state = 'WAITING'
-                   ORDER BY number LIMIT batch LOOP
+                     AND number >= (SELECT queue_floor(adopted.name)) ORDER BY number LIMIT batch LOOP
         done := done + 1;
         CONTINUE WHEN blocks AND set_row_aside(adopted, queued.place, queued.key_hash, queued.columns, NULL);
         -- The concatenation decompresses a large row once, instead of for each field.
         event := row_event(adopted.mapping, queued.columns || '{}');
-        events := events || json_build_object('contract', event.contract, 'aggregate_id', event.aggregate,
-                                              'event_id', event.id, 'payload', event.payload)::text;
+        IF route.contract_id IS DISTINCT FROM event.contract AND current_setting('transaction_isolation') = 'read committed' THEN
+            SELECT * INTO route FROM outbox_route WHERE contract_id = event.contract AND payload_version = 1;
+        END IF;
+        built := build_event(event.contract, event.aggregate, event.payload::text, NULL, 0, 1, event.id, NULL, NULL, NULL, NULL, NULL, NULL, NULL, route);
+        -- Field by field, because a row constructor would fail once a later migration adds a column.
+        stored.position := built.place;
+        stored.aggregate_sequence := built.sequence;
+        stored.created_at := built.now;
+        stored.lane := built.lane;
+        stored.contract_id := event.contract;
+        stored.event_id := built.event_id;
+        stored.partition_key_text := built.key;
+        stored.envelope_sha256 := built.envelope_sha256;
+        stored.envelope_bytes := built.envelope;
+        stored.wire_format := built.wire_format;
+        stored.key_hash := built.key_hash;
+        events := events || stored;
         places := places || queued.place;
-        bytes := bytes + octet_length(events[cardinality(events)]);
+        bytes := bytes + octet_length(built.envelope);
         partial := bytes > 4 << 20;
         EXIT WHEN partial;
     END LOOP;
-    PERFORM insert_events(('[' || array_to_string(events, ',') || ']')::json);
+    -- The statement of `insert_events`, without its round trip through JSON. Keep them in step.
+    WITH inserted AS (
+        INSERT INTO outbox_event (position, aggregate_sequence, created_at, aggregate_event_index, lane, payload_version, vouched,
+            contract_id, event_id, partition_key_text, envelope_sha256, envelope_bytes, wire_format, key_hash)
+        SELECT position, aggregate_sequence, created_at, 0, lane, 1, false,
+               contract_id, event_id, partition_key_text, envelope_sha256, envelope_bytes, wire_format, key_hash FROM unnest(events)
+        RETURNING position, lane, octet_length(envelope_bytes) AS size
+    )
+    INSERT INTO outbox_waiting SELECT position >> 16 & 7, lane, size, position FROM inserted WHERE lane IS NOT NULL;
     DELETE FROM outbox_adopted_row WHERE ctid = ANY (places);
 EXCEPTION WHEN SQLSTATE 'CS001' OR SQLSTATE 'CS002' OR unique_violation OR data_exception OR feature_not_supported OR program_limit_exceeded THEN
     done := 0;
@@ -81,7 +109,7 @@ DECLARE
     code    text;
 BEGIN
     FOR queued IN SELECT ctid AS place, key_hash, columns FROM outbox_adopted_row WHERE adoption = adopted.name AND state = 'WAITING'
-                   ORDER BY number LIMIT batch LOOP
+                     AND number >= (SELECT queue_floor(adopted.name)) ORDER BY number LIMIT batch LOOP
         IF NOT set_row_aside(adopted, queued.place, queued.key_hash, queued.columns, NULL) THEN
             BEGIN
                 PERFORM append_row(adopted.mapping, queued.columns || '{}');
@@ -111,13 +139,15 @@ AS $$
 DECLARE
     adopted  outbox_adoption;
     admitted record;
+    lowest   bigint;
     done     integer;
 BEGIN
     FOR adopted IN SELECT * FROM outbox_adoption ORDER BY name LOOP
         done := coalesce(done, 0);
-        CONTINUE WHEN adopted.state = 'HOLDING'
-                   OR (SELECT number FROM outbox_adopted_row WHERE adoption = adopted.name AND state = 'WAITING' ORDER BY number LIMIT 1) IS NULL
-                   OR EXISTS (SELECT FROM outbox_gate WHERE admission = 'FROZEN');
+        CONTINUE WHEN adopted.state = 'HOLDING' OR EXISTS (SELECT FROM outbox_gate WHERE admission = 'FROZEN');
+        lowest := raise_queue_floor(adopted.name);
+        CONTINUE WHEN (SELECT number FROM outbox_adopted_row
+                        WHERE adoption = adopted.name AND state = 'WAITING' AND number >= lowest ORDER BY number LIMIT 1) IS NULL;
         PERFORM lock_adopted_rows();
         -- An operator may have changed the mapping while this waited for the lock.
         SELECT * INTO adopted FROM outbox_adoption WHERE name = adopted.name AND state <> 'HOLDING';
@@ -139,7 +169,8 @@ CREATE OR REPLACE FUNCTION queued_backlog(most bigint) RETURNS TABLE (adoption t
 AS $$
     SELECT a.name, q.waiting, q.oldest FROM outbox_adoption a CROSS JOIN LATERAL (
         SELECT count(*) AS waiting, min(queued_at) AS oldest
-          FROM (SELECT queued_at FROM outbox_adopted_row r WHERE r.adoption = a.name AND r.state = 'WAITING' ORDER BY number LIMIT most) AS r) AS q
+          FROM (SELECT queued_at FROM outbox_adopted_row r WHERE r.adoption = a.name AND r.state = 'WAITING'
+                   AND number >= (SELECT queue_floor(a.name)) ORDER BY number LIMIT most) AS r) AS q
      WHERE a.state <> 'HOLDING' AND q.waiting > 0 AND NOT EXISTS (SELECT FROM outbox_gate WHERE admission = 'FROZEN')
 $$;
 
@@ -157,7 +188,8 @@ AS $$
                 SELECT queued_topic(a.mapping, columns) AS topic, min(queued_at) AS oldest, count(*) AS waiting
                   FROM (SELECT queued_at, columns,
                                sum(pg_column_size(columns)) OVER (ORDER BY number ROWS UNBOUNDED PRECEDING) - pg_column_size(columns) AS bytes_before
-                          FROM outbox_adopted_row WHERE adoption = a.name AND state = 'WAITING' ORDER BY number LIMIT most) AS first
+                          FROM outbox_adopted_row WHERE adoption = a.name AND state = 'WAITING'
+                           AND number >= (SELECT queue_floor(a.name)) ORDER BY number LIMIT most) AS first
                  WHERE bytes_before < 4 << 20 GROUP BY 1) AS r
     )
     SELECT c.destination, r.oldest, r.waiting, r.capped

@@ -145,6 +145,7 @@ BEGIN
         INSERT INTO outbox_adopted_row (adoption, number, key_hash, columns)
         VALUES (adopted, queued - (1::bigint << 62), sha256(convert_to(columns ->> (held.mapping #>> '{key,column}'), 'UTF8')), columns);
     END LOOP;
+    PERFORM lower_queue_floor(adopted, -(1::bigint << 62));
     DELETE FROM outbox_former_partition WHERE adoption = adopted;
     RETURN queued;
 END $$;

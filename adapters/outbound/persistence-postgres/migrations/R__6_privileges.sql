@@ -125,14 +125,16 @@ END $$;
 GRANT SELECT ON outbox_adoption TO countersign_relay, countersign_reader, countersign_operator;
 GRANT SELECT (adoption, number, state, queued_at, key_hash, row_id, reason, topic) ON outbox_adopted_row
    TO countersign_relay, countersign_reader, countersign_operator;
-GRANT EXECUTE ON FUNCTION adoption_triggers, queued_backlog, queued_depths TO countersign_relay, countersign_reader, countersign_operator;
+GRANT EXECUTE ON FUNCTION adoption_triggers, queued_backlog, queued_depths, queue_floor, unadopted_tables
+   TO countersign_relay, countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION release_adopted_rows, note_missed_rows TO countersign_relay, countersign_operator;
 GRANT INSERT, UPDATE, DELETE ON outbox_adoption TO countersign_operator;
 GRANT INSERT, UPDATE (state, reason), DELETE ON outbox_adopted_row TO countersign_operator;
 GRANT EXECUTE ON FUNCTION capture_insert, install_capture, remove_capture, queue_unpublished_rows, lock_adopted_rows,
                           slot_copy_name, was_adopted_relation, adopted_table, rename_queued_column, queued_row_ids, uncaptured_rows,
-                          define_queue_function, set_capture_mode, acknowledge_missed_rows
+                          define_queue_function, set_capture_mode, acknowledge_missed_rows, lower_queue_floor, audit_adoption
    TO countersign_operator;
+GRANT SELECT, INSERT, UPDATE ON outbox_adoption_source TO countersign_operator;
 GRANT SELECT, INSERT, DELETE ON outbox_former_partition TO countersign_operator;
 
 -- Topic tracking and subscriptions. Operators read response excerpts only through `failed_attempts`, which is audited.

@@ -5,9 +5,10 @@
 
 use super::route::Pattern;
 use super::settings::has_reference;
-use super::{Coverage, Filter, Remark, Replication, Source};
+use super::{Coverage, Filter, Plan, Remark, Replication, Source};
 use crate::debezium::ports::connect::ConnectorConfig;
 use crate::store::StoreError;
+use serde::{Deserialize, Serialize};
 
 pub(super) const TABLES: &str = "table.include.list";
 const MESSAGES: &str = "message.prefix.include.list";
@@ -19,6 +20,69 @@ pub(super) struct Reader<'a> {
     pub(super) source: &'a Source,
     /// Empty if it is unknown, in which case only the publication is checked.
     pub(super) config: &'a ConnectorConfig,
+}
+
+/// Which tables a connector would read if they were created. The SQL function `unadopted_tables` reads the JSON form.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct TableLists {
+    schemas: Filter,
+    tables: Filter,
+    /// The other tables that matched when the plan was made.
+    known: Vec<String>,
+}
+
+impl TableLists {
+    /// Reads the lists of a plan's connector, if its settings are given, and warns if they can match future tables.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn of(
+        replication: &dyn Replication,
+        plan: &Plan,
+        config: &ConnectorConfig,
+        remarks: &mut Vec<Remark>,
+    ) -> Result<Option<Self>, StoreError> {
+        let Some(source) = plan.source.as_ref().filter(|_| !config.0.is_empty()) else {
+            return Ok(None);
+        };
+        let reader = Reader {
+            replication,
+            table: &plan.table,
+            source,
+            config,
+        };
+        let Coverage { others, unread, .. } = reader.coverage().await?;
+        let [schemas, tables] =
+            ["schema", "table"].map(|kind| reader.filter(kind).unwrap_or_default());
+        let mut warn = |text| {
+            remarks.push(Remark {
+                blocking: false,
+                ..Remark::blocking(TABLES, text)
+            })
+        };
+        if reader
+            .setting(TABLES)
+            .replace(r"\.", ".")
+            .contains(['*', '+', '?', '[', '|', '\\'])
+        {
+            warn(format!(
+                "it can match tables that are created later, but only {} and its partitions are adopted. Adopt each new \
+                 table before its first insert; `countersign status` reports those that are left out",
+                plan.table
+            ));
+        }
+        if !unread.is_empty() {
+            warn(format!(
+                "it matches {}, which the publication lacks; these are neither adopted nor reported",
+                list(&unread)
+            ));
+        }
+        Ok(Some(Self {
+            schemas,
+            tables,
+            known: [others, unread].concat(),
+        }))
+    }
 }
 
 impl Reader<'_> {

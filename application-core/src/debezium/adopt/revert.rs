@@ -232,7 +232,11 @@ impl Procedure for Revert {
             ("create-slot", Some(source)) => {
                 let stopped = self.ports.stop_connector(&self.handover, source).await?;
                 if stopped == Outcome::Done && slots.slot(&source.slot).await? == Slot::Missing {
-                    slots.create_slot(&source.slot).await?;
+                    let failover = self.ports.lacks_failover(&self.handover, &source.slot).await?;
+match slots.replication().filter(|_| failover) {
+Some(replication) => replication.create_failover_slot(&source.slot).await?,
+None => slots.create_slot(&source.slot).await?,
+}
                 }
                 Ok(stopped)
             }

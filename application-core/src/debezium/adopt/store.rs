@@ -44,6 +44,12 @@ pub trait AdoptionQueue: Send + Sync {
         Ok(())
     }
 
+    /// The tables that a former connector would have read, and that are not adopted.
+    #[doc(hidden)]
+    async fn unadopted_tables(&self) -> Result<Vec<String>, StoreError> {
+        Ok(Vec::new())
+    }
+
     /// The tables whose triggers work again, and whose missed rows no operator has acknowledged.
     #[doc(hidden)]
     async fn tables_with_missed_rows(&self) -> Result<Vec<String>, StoreError> {
@@ -132,7 +138,7 @@ pub trait Slots: Send + Sync {
     async fn drop_slot(&self, name: &str) -> Result<(), StoreError>;
 }
 
-/// Publications and the contents of slots. Only [`copy_name`](Self::copy_name) needs the migrated schema.
+/// Publications and the contents of slots. The methods that planning calls MUST work without the migrated schema.
 #[doc(hidden)]
 #[async_trait]
 pub trait Replication: TableInspector {
@@ -152,6 +158,21 @@ pub trait Replication: TableInspector {
         prefixes: &Filter,
     ) -> Result<Vec<String>, StoreError>;
 
+    /// The adoption's name and the current name of a renamed table, given either.
+    async fn renamed_table(&self, table: &str) -> Result<Option<(String, String)>, StoreError>;
+
+    /// Whether a table's slot should have the failover option and lacks it or is missing. It should if it had the option
+    /// before a handover, or if the connector is `configured` so and the server supports it.
+    async fn lacks_failover(
+        &self,
+        table: &str,
+        slot: &str,
+        configured: bool,
+    ) -> Result<bool, StoreError>;
+
+    /// Creates a `pgoutput` slot with the failover option.
+    async fn create_failover_slot(&self, name: &str) -> Result<(), StoreError>;
+
     /// The position of the next WAL record.
     async fn wal_end(&self) -> Result<u64, StoreError>;
 
@@ -164,7 +185,7 @@ pub trait Replication: TableInspector {
 
 /// A connector's pair of include and exclude lists, as anchored PostgreSQL expressions. `include` takes precedence.
 #[doc(hidden)]
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Filter {
     pub include: Option<String>,
     pub exclude: Option<String>,
@@ -182,6 +203,38 @@ pub struct Coverage {
     pub excluded: Vec<String>,
     /// Other tables that pass the filters.
     pub others: Vec<String>,
+    /// Other tables that match the include list, but are not in the publication.
+    pub unread: Vec<String>,
+}
+
+/// An operator's change to an adopted table that needs no new plan.
+#[doc(hidden)]
+#[async_trait]
+pub trait Repairs: Send + Sync {
+    /// Ends the finding about rows that were inserted without the trigger.
+    async fn acknowledge_missed_rows(
+        &self,
+        table: &str,
+        action: &ActionContext,
+    ) -> Result<(), StoreError>;
+
+    /// Replaces the trigger with that of the mode `queue` or `inline`.
+    async fn set_capture_mode(
+        &self,
+        table: &str,
+        mode: &str,
+        action: &ActionContext,
+    ) -> Result<Lock, StoreError>;
+
+    /// Renames a column in the queued rows and retries the quarantined ones. Returns the number of changed rows; with none,
+    /// nothing is changed.
+    async fn undo_rename(
+        &self,
+        table: &str,
+        from: &str,
+        to: &str,
+        action: &ActionContext,
+    ) -> Result<u64, StoreError>;
 }
 
 /// The result of an attempt that needs the table's lock.

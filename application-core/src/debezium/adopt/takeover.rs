@@ -92,6 +92,24 @@ impl Ports {
             .unwrap_or_default())
     }
 
+    /// Whether the slot should be synchronized to standbys, and is missing or is not.
+    pub(super) async fn lacks_failover(
+        &self,
+        handover: &Handover,
+        slot: &str,
+    ) -> Result<bool, StepError> {
+        let Some(replication) = self.slots.replication() else {
+            return Ok(false);
+        };
+        let config = self.config(handover).await?;
+        let configured = config
+            .get("slot.failover")
+            .is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
+        Ok(replication
+            .lacks_failover(&handover.plan.table, slot, configured)
+            .await?)
+    }
+
     /// Checks what both directions need, and adds the problems that the caller found.
     pub(super) async fn check(
         &self,
@@ -218,6 +236,21 @@ impl Takeover {
                     Err(StepError::Failed(reason)) => return Err(StepError::Failed(kept(reason))),
                 }
                 replication.copy_slot(&copy, &source.slot).await?;
+                // PostgreSQL does not copy the option, and sets it only over the replication protocol.
+                // A failure to say so must not keep the connector stopped.
+                if matches!(
+                    self.ports
+                        .lacks_failover(&self.handover, &source.slot)
+                        .await,
+                    Ok(true)
+                ) {
+                    let warning = format!(
+                        "slot {0} lacks the failover option, so a standby does not get it. While no connector reads it, run \
+                         `ALTER_REPLICATION_SLOT {0} (FAILOVER true)` in psql with replication=database",
+                        source.slot
+                    );
+                    drop(cx.progress(warning).await);
+                }
                 slots.drop_slot(&copy).await?;
             }
         }

@@ -1,9 +1,9 @@
 //! The files of an adoption: the plan, one contract for each topic, and the profile's destinations.
 //!
-//! Invariant: only the plan file is ever overwritten. An existing profile is appended to.
+//! Invariant: only the plan and its table lists are ever overwritten. An existing profile is appended to.
 
 use anyhow::{Context as _, ensure};
-use application_core::debezium::adopt::{Plan, destination_of};
+use application_core::debezium::adopt::{Plan, TableLists, destination_of};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fs;
@@ -49,16 +49,9 @@ impl AdoptFiles {
     /// The file is unreadable or invalid.
     pub fn read_plan(&self, table: &str) -> anyhow::Result<Option<Plan>> {
         let file = self.plan_file(table);
-        let text = match library_input::PLAN.read(&file) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            text => text.with_context(|| format!("cannot read {}", file.display()))?,
+        let Some(plan) = read::<Plan>(&file)? else {
+            return Ok(None);
         };
-        let plan: Plan = serde_json::from_slice(&contracts::to_utf8(&text)).with_context(|| {
-            format!(
-                "{} is not a valid plan; delete it and plan again",
-                file.display()
-            )
-        })?;
         ensure!(
             plan.table == table,
             "{} is the plan of table {}",
@@ -126,6 +119,26 @@ impl AdoptFiles {
         Ok(written)
     }
 
+    /// Reads the table lists of a plan's connector. Plans of release 0.1.3 and earlier have none.
+    ///
+    /// # Errors
+    /// The file is unreadable or invalid.
+    #[doc(hidden)]
+    pub fn read_lists(&self, table: &str) -> anyhow::Result<Option<TableLists>> {
+        read(&self.lists_file(table))
+    }
+
+    pub(super) fn write_lists(&self, table: &str, lists: &TableLists) -> anyhow::Result<PathBuf> {
+        let file = self.lists_file(table);
+        write(&file, &(serde_json::to_string_pretty(lists)? + "\n"), false)?;
+        Ok(file)
+    }
+
+    /// Not a part of the plan file, in which earlier releases reject unknown members.
+    fn lists_file(&self, table: &str) -> PathBuf {
+        self.plan_file(table).with_extension("table-lists.json")
+    }
+
     fn plan_file(&self, table: &str) -> PathBuf {
         let name = table.replace('"', "");
         let name = name.replace(
@@ -149,6 +162,20 @@ impl NewProfile<'_> {
             json!(self.brokers)
         )
     }
+}
+
+fn read<T: serde::de::DeserializeOwned>(file: &Path) -> anyhow::Result<Option<T>> {
+    let text = match library_input::PLAN.read(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        text => text.with_context(|| format!("cannot read {}", file.display()))?,
+    };
+    let value = serde_json::from_slice(&contracts::to_utf8(&text)).with_context(|| {
+        format!(
+            "{} is not a valid plan; delete it and plan again",
+            file.display()
+        )
+    })?;
+    Ok(Some(value))
 }
 
 fn write(file: &Path, text: &str, append: bool) -> anyhow::Result<()> {

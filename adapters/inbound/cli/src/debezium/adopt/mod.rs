@@ -5,10 +5,12 @@ mod files;
 mod plan;
 mod properties;
 mod providers;
+mod repair;
 mod status;
 
 pub use files::{AdoptFiles, NewProfile};
 pub use plan::AdoptPlan;
+pub use repair::AdoptRepair;
 pub use status::{adopt_status, discard_quarantined, retry_quarantined};
 
 use crate::{CutoverJustification, SecretRef};

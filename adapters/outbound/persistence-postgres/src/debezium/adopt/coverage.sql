@@ -26,5 +26,9 @@ SELECT json_build_object(
          ORDER BY 1),
     'included', ARRAY(SELECT name FROM matched WHERE is_target AND is_read ORDER BY 1),
     'excluded', ARRAY(SELECT name FROM matched WHERE is_target AND NOT is_read ORDER BY 1),
-    'others', ARRAY(SELECT name FROM matched WHERE NOT is_target AND is_read ORDER BY 1)
+    'others', ARRAY(SELECT name FROM matched WHERE NOT is_target AND is_read ORDER BY 1),
+    'unread', ARRAY(
+        SELECT n.nspname || '.' || c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+         WHERE c.relkind IN ('r', 'p') AND n.nspname || '.' || c.relname ~* $5 AND n.nspname !~ '^(pg_.*|information_schema|countersign)$'
+           AND c.oid NOT IN (TABLE part) AND c.oid NOT IN (SELECT oid FROM sent) ORDER BY 1)
 )::text

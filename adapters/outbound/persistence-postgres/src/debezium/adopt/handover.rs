@@ -24,7 +24,7 @@ const LOCK_WAIT: Duration = Duration::from_millis(1500);
 /// How long decoding a slot may take. Its connector may have been down for days.
 const DECODE_DEADLINE: Duration = Duration::from_secs(6 * 3600);
 /// How long creating a slot may wait for the server's open transactions.
-const CREATE_DEADLINE: Duration = Duration::from_secs(60);
+pub(super) const CREATE_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Deletes the rows that were queued while the slot or its copy still holds them too.
 const DISCARD_HELD: &str = "DELETE FROM countersign.outbox_adopted_row WHERE adoption = $1 AND EXISTS ( \
@@ -52,6 +52,8 @@ impl Capture for PostgresStore {
     async fn install(&self, plan: &Plan, ticket: Ticket) -> Result<Lock, StoreError> {
         self.run(async |mut tx| {
             cutover::enter(&mut tx, ticket).await?;
+            let reported = sqlx::query("SELECT FROM countersign.unadopted_tables() AS name WHERE name = $1");
+            let was_reported = !tx.all(reported.bind(&plan.table)).await?.is_empty();
             let Some(barrier) = with_lock(&mut tx, install(plan)).await? else {
                 return busy(tx).await;
             };
@@ -70,6 +72,9 @@ impl Capture for PostgresStore {
             .bind(barrier);
             tx.change(adopt).await?;
             if plan.source.is_none() {
+                // Its earlier rows are still unpublished.
+                let missed = "UPDATE countersign.outbox_adoption SET missed_rows = true WHERE name = $1 AND $2";
+                tx.change(sqlx::query(missed).bind(&plan.table).bind(was_reported)).await?;
                 cutover::commit(&mut tx, ticket).await?;
             }
             tx.commit().await.map(|()| Lock::Acquired)

@@ -5,6 +5,9 @@ SELECT reason FROM plan
   LEFT JOIN pg_replication_slots s ON s.slot_name = plan.slot AND s.database = current_database()
  CROSS JOIN LATERAL (VALUES
     (c.oid IS NULL, format('table %s does not exist', plan.name)),
+    (EXISTS (SELECT FROM countersign.outbox_adoption a, countersign.adoption_triggers(a.name) AS t
+              WHERE a.name <> plan.name AND t.relation = c.oid AND t.name IS NOT NULL),
+     format('table %s has the trigger of an adoption with another name; see `countersign adopt status`', plan.name)),
     (NOT pg_has_role(c.relowner, 'USAGE'),
      format('the database user must own table %s; pass the owner''s URL with --database', plan.name)),
     ($2 AND s.slot_name IS NULL, format('replication slot %s does not exist in this database', plan.slot)),

@@ -39,6 +39,13 @@ impl AdoptionQueue for PostgresStore {
         self.statement(note).await.map(drop)
     }
 
+    async fn unadopted_tables(&self) -> Result<Vec<String>, StoreError> {
+        let tables =
+            || sqlx::query("SELECT * FROM countersign.unadopted_tables() ORDER BY 1 LIMIT 20");
+        let rows = self.statement(tables).await?;
+        rows.iter().map(|row| Ok(text(row)?.to_owned())).collect()
+    }
+
     async fn tables_with_missed_rows(&self) -> Result<Vec<String>, StoreError> {
         let tables = "SELECT a.name FROM countersign.outbox_adoption a \
                        WHERE a.missed_rows AND (SELECT bool_and(enabled) FROM countersign.adoption_triggers(a.name)) ORDER BY 1";

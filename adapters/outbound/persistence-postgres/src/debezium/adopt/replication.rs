@@ -1,9 +1,10 @@
 //! Inspects what a connector reads, and keeps a copy of its slot during a handover.
 
+use super::handover::CREATE_DEADLINE;
 use super::{text, undecodable};
 use crate::PostgresStore;
 use crate::errors::Fault;
-use application_core::debezium::adopt::{Coverage, Filter, Replication, Source};
+use application_core::debezium::adopt::{Coverage, Filter, Plan, Replication, Source, TableLists};
 use application_core::store::StoreError;
 use sqlx::Row as _;
 use std::time::Duration;
@@ -57,6 +58,40 @@ impl Replication for PostgresStore {
         .await
     }
 
+    async fn renamed_table(&self, table: &str) -> Result<Option<(String, String)>, StoreError> {
+        let rows = self
+            .statement(|| sqlx::query(include_str!("renamed.sql")).bind(table))
+            .await?;
+        Ok(rows
+            .first()
+            .map(sqlx::FromRow::from_row)
+            .transpose()
+            .map_err(Fault::from)?)
+    }
+
+    async fn lacks_failover(
+        &self,
+        table: &str,
+        slot: &str,
+        configured: bool,
+    ) -> Result<bool, StoreError> {
+        let lacks = "SELECT WHERE current_setting('server_version_num')::integer >= 170000 \
+                        AND ($3 OR EXISTS (SELECT FROM countersign.outbox_adoption_source WHERE adoption = $1 AND failover)) \
+                        AND NOT EXISTS (SELECT FROM pg_replication_slots s WHERE slot_name = $2 AND to_jsonb(s) -> 'failover' = 'true')";
+        let lacks = || sqlx::query(lacks).bind(table).bind(slot).bind(configured);
+        Ok(!self.statement(lacks).await?.is_empty())
+    }
+
+    async fn create_failover_slot(&self, name: &str) -> Result<(), StoreError> {
+        let create = "SELECT FROM pg_create_logical_replication_slot($1::name, 'pgoutput', failover => true)";
+        self.run_for(CREATE_DEADLINE, async |tx| {
+            tx.fetch_and_commit(sqlx::query(create).bind(name))
+                .await
+                .map(drop)
+        })
+        .await
+    }
+
     async fn wal_end(&self) -> Result<u64, StoreError> {
         let end = || sqlx::query("SELECT (pg_current_wal_insert_lsn() - '0/0')::bigint");
         let end: i64 = self.statement(end).await?[0]
@@ -77,5 +112,36 @@ impl Replication for PostgresStore {
         self.statement(|| sqlx::query(copy).bind(from).bind(to))
             .await
             .map(drop)
+    }
+}
+
+impl PostgresStore {
+    /// Saves what a handover removes with the connector: its table lists, and its slot's failover option.
+    ///
+    /// # Errors
+    /// The store fails.
+    #[doc(hidden)]
+    pub async fn remember_source(
+        &self,
+        plan: &Plan,
+        lists: Option<&TableLists>,
+    ) -> Result<(), StoreError> {
+        let Some(source) = &plan.source else {
+            return Ok(());
+        };
+        // The column `failover` exists from PostgreSQL 17. The expressions are tried, so that an invalid one cannot break the status.
+        let save = "INSERT INTO countersign.outbox_adoption_source AS known VALUES ($1, $2::jsonb, \
+                        EXISTS (SELECT FROM pg_replication_slots s WHERE slot_name = $3 AND to_jsonb(s) -> 'failover' = 'true')) \
+                    ON CONFLICT (adoption) DO UPDATE SET lists = coalesce(excluded.lists, known.lists), failover = known.failover OR excluded.failover \
+                    RETURNING ARRAY(SELECT '' ~* (one #>> '{}') FROM jsonb_path_query(lists, '$.*.*') AS one)";
+        let lists = lists.map(|lists| serde_json::json!(lists).to_string());
+        self.statement(|| {
+            sqlx::query(save)
+                .bind(&plan.table)
+                .bind(&lists)
+                .bind(&source.slot)
+        })
+        .await
+        .map(drop)
     }
 }

@@ -6,11 +6,13 @@ SELECT json_build_object(
     'waiting', counts.rows[1], 'quarantined', counts.rows[2], 'blocked', counts.rows[3],
     'waitingSeconds', coalesce((SELECT greatest(extract(epoch FROM clock_timestamp() - queued_at), 0)::bigint
                                   FROM countersign.outbox_adopted_row
-                                 WHERE adoption = a.name AND state = 'WAITING' ORDER BY number LIMIT 1), 0)
+                                 WHERE adoption = a.name AND state = 'WAITING' AND number >= floor ORDER BY number LIMIT 1), 0)
 )::text
-FROM countersign.outbox_adoption a, LATERAL (
+FROM countersign.outbox_adoption a, countersign.queue_floor(a.name) AS floor, LATERAL (
     SELECT ARRAY(SELECT (SELECT count(*) FROM (SELECT FROM countersign.outbox_adopted_row r
-                                                WHERE r.adoption = a.name AND r.state = states.state LIMIT $1) AS capped)
+                                                WHERE r.adoption = a.name AND r.state = states.state
+                                                  AND r.number >= CASE states.state WHEN 'WAITING' THEN floor ELSE -(1::bigint << 62) END
+                                                ORDER BY r.number LIMIT $1) AS capped)
                    FROM unnest('{WAITING,QUARANTINED,BLOCKED}'::text[]) AS states (state)) AS rows
 ) AS counts
 ORDER BY a.name

@@ -10,7 +10,7 @@ use crate::PostgresStore;
 use crate::errors::{Fault, Result};
 use crate::operator::audit;
 use crate::store::Tx;
-use application_core::debezium::adopt::{Lock, Mapping, Plan, View};
+use application_core::debezium::adopt::{Lock, Mapping, Plan, Repairs, View};
 use application_core::operator::ports::ActionContext;
 use application_core::store::StoreError;
 use serde_json::json;
@@ -95,6 +95,7 @@ impl PostgresStore {
             );
             tx.change(update.bind(&plan.table).bind(mapping.to_string()))
                 .await?;
+            audit_as(&mut tx, action).await?;
             for (from, to) in old.renames(&plan.mapping, &columns) {
                 let rename = sqlx::query("SELECT countersign.rename_queued_column($1, $2, $3)");
                 tx.all(rename.bind(&plan.table).bind(from).bind(to)).await?;
@@ -110,6 +111,80 @@ impl PostgresStore {
         })
         .await
     }
+}
+
+#[async_trait::async_trait]
+impl Repairs for PostgresStore {
+    async fn acknowledge_missed_rows(
+        &self,
+        table: &str,
+        action: &ActionContext,
+    ) -> Result<(), StoreError> {
+        self.run(async |mut tx| {
+            audit_as(&mut tx, action).await?;
+            let acknowledge =
+                sqlx::query("SELECT countersign.acknowledge_missed_rows($1, left($2, 500))");
+            tx.fetch_and_commit(acknowledge.bind(table).bind(action.reason.to_string()))
+                .await
+                .map(drop)
+        })
+        .await
+    }
+
+    async fn set_capture_mode(
+        &self,
+        table: &str,
+        mode: &str,
+        action: &ActionContext,
+    ) -> Result<Lock, StoreError> {
+        self.run(async |mut tx| {
+            audit_as(&mut tx, action).await?;
+            let set = sqlx::query("SELECT countersign.set_capture_mode($1, $2)::text");
+            match with_lock(&mut tx, set.bind(table).bind(mode)).await? {
+                Some(_) => tx.commit().await.map(|()| Lock::Acquired),
+                None => busy(tx).await,
+            }
+        })
+        .await
+    }
+
+    async fn undo_rename(
+        &self,
+        table: &str,
+        from: &str,
+        to: &str,
+        action: &ActionContext,
+    ) -> Result<u64, StoreError> {
+        self.run_for(REWRITE_DEADLINE, async |mut tx| {
+            audit_as(&mut tx, action).await?;
+            retry_all(&mut tx, table).await?;
+            let rename = sqlx::query("SELECT countersign.rename_queued_column($1, $2, $3)");
+            match tx
+                .one(rename.bind(table).bind(from).bind(to))
+                .await?
+                .try_get(0)?
+            {
+                0_i64 => tx.rollback().await.map(|()| 0),
+                rows => tx.commit().await.map(|()| rows.unsigned_abs()),
+            }
+        })
+        .await
+    }
+}
+
+/// Gives the operator and the justification to the audit rows that SQL functions write in this transaction.
+async fn audit_as(tx: &mut Tx, action: &ActionContext) -> Result<()> {
+    let action = json!({
+        "operator": action.operator.to_string(),
+        "permission": action.permission,
+        "reasonCode": action.reason_code.to_string(),
+        "reason": action.reason.to_string(),
+        "reference": action.reference.to_string(),
+        "approval": action.approval.as_ref().map(ToString::to_string),
+    });
+    let set = sqlx::query("SELECT set_config('countersign.action', $1, true)");
+    tx.all(set.bind(action.to_string())).await?;
+    Ok(())
 }
 
 /// Locks an active adoption, and returns its mapping and the current columns of its table or view.

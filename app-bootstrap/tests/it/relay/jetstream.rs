@@ -58,18 +58,20 @@ async fn a_size_limit_explains_lost_messages_only_in_a_full_stream() {
     shop.append(1..=50, 7).await;
     let _relay = shop.scene.serve_fast();
     shop.wait_until_delivered().await;
+    shop.wait_for("EXISTS (SELECT FROM countersign.outbox_cleanup_rule WHERE kind = 'SIZE')")
+        .await;
     assert_eq!(shop.query(VERIFY)["expired"], 10);
 
     shop.stream().call("PURGE", json!({}));
-    shop.wait_for("(SELECT count(*) = 50 FROM countersign.outbox_discrepancy)")
+    shop.wait_for("(SELECT count(*) = 40 FROM countersign.outbox_discrepancy)")
         .await;
     shop.stream().update(json!({"max_msgs": -1}));
     let report = shop.query(VERIFY);
-    assert_eq!(report["missing"], 50);
+    assert_eq!(report["missing"], 40);
     let id = report["reportId"].as_str().unwrap();
     shop.operate(&format!("events republish --report {id} --no-input"));
     crate::status::shows(&shop.scene, &[]).await;
-    assert_eq!(shop.query(VERIFY)["found"], 50);
+    assert_eq!(shop.query(VERIFY)["found"], 40);
 }
 
 #[tokio::test(flavor = "multi_thread")]

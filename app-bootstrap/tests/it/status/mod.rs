@@ -197,6 +197,7 @@ fn help_groups_every_command_and_starts_with_the_first_four() {
     let names = |text: &str| -> Vec<String> {
         let lines = text.lines().filter_map(|line| line.strip_prefix("  "));
         lines
+            .filter(|line| !line.starts_with(' '))
             .map(|line| line.split(' ').next().unwrap().to_owned())
             .collect()
     };

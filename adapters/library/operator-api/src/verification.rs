@@ -1,5 +1,6 @@
 //! Verifications: comparisons of a topic with the events recorded as delivered to it.
 
+use crate::extended::extended;
 use crate::schema::parameters;
 use crate::timestamp;
 use crate::wire::{Reasons, requests};
@@ -69,8 +70,7 @@ pub struct Verification {
     /// The cause of the latest failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// Events recorded as delivered. Once it is `DONE`, this is the sum of the six counts after `records`, plus any
-    /// events with an unknown result because their keys are absent from a compacted topic.
+    /// Events recorded as delivered. Once it is `DONE`, this is the sum of the six counts after `records`, and `unknown`.
     pub events: u64,
     /// Records read from the topic.
     pub records: u64,
@@ -86,6 +86,30 @@ pub struct Verification {
     pub compacted: u64,
     /// Events that were delivered to a topic that the destination used earlier.
     pub other_topic: u64,
+}
+
+extended! {
+    /// A verification with all of its counts.
+    #[non_exhaustive]
+    VerificationDetails = Verification + VerificationCounts
+}
+
+/// Further counts of a verification.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct VerificationCounts {
+    /// Events whose key is absent from a compacted topic: they were lost, or deleted by another producer's tombstone.
+    #[serde(default)]
+    pub unknown: u64,
+}
+
+/// The latest verifications.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = VerificationList)]
+#[non_exhaustive]
+pub struct VerificationResults {
+    /// Newest first, at most 100.
+    pub verifications: Vec<VerificationDetails>,
 }
 
 /// A page of a verification's missing and different events.
@@ -162,6 +186,24 @@ impl From<port::Verification> for Verification {
             expired: report.expired,
             compacted: report.compacted,
             other_topic: report.other_topic,
+        }
+    }
+}
+
+impl From<Verification> for VerificationDetails {
+    fn from(base: Verification) -> Self {
+        let unknown = base.unknown();
+        Self {
+            base,
+            extra: VerificationCounts { unknown },
+        }
+    }
+}
+
+impl FromIterator<Verification> for VerificationResults {
+    fn from_iter<I: IntoIterator<Item = Verification>>(reports: I) -> Self {
+        Self {
+            verifications: reports.into_iter().map(Into::into).collect(),
         }
     }
 }

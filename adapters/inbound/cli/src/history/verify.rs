@@ -11,7 +11,7 @@ use domain_core::identity::CommandId;
 use library_operator_api::CallError;
 use library_operator_api::reconciliation::{DiscrepancyQuery, ReconciliationStatus};
 use library_operator_api::verification::{
-    PageQuery, Verification, VerificationItem, VerifyRequest,
+    PageQuery, Verification, VerificationDetails, VerificationItem, VerifyRequest,
 };
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -67,7 +67,8 @@ impl Verify {
                 report.error.unwrap_or_default()
             );
         }
-        session.print(&report, summary)?;
+        let report = VerificationDetails::from(report);
+        session.print(&report, |report| summary(report))?;
         let unexplained = list_unexplained(session, &report.destination, self.limit).await?;
         if report.missing + report.different == 0 {
             return Ok(unexplained);

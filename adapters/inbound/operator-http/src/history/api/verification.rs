@@ -10,7 +10,8 @@ use axum::extract::State;
 use axum::response::Response;
 use domain_core::identity::{CommandId, LogicalDestinationId};
 use library_operator_api::verification::{
-    PageQuery, Verification, VerificationItems, VerificationList, VerifyRequest,
+    PageQuery, Verification, VerificationDetails, VerificationItems, VerificationResults,
+    VerifyRequest,
 };
 
 /// Start a verification of a destination's topic
@@ -38,26 +39,26 @@ pub(crate) async fn start_verification(
 
 /// List the latest 100 verifications
 #[utoipa::path(get, path = "/internal/operations/messaging/verifications", tag = "outbox",
-    responses((status = OK, description = "The verifications", body = VerificationList)), security(("token" = ["outbox:read"])))]
+    responses((status = OK, description = "The verifications", body = VerificationResults)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn verifications(
     State(api): State<Api>,
     Who(who): Who,
-) -> Result<Json<VerificationList>, ApiError> {
+) -> Result<Json<VerificationResults>, ApiError> {
     let reports = api.verifications(&who).await?;
-    let verifications = reports.into_iter().map(Into::into).collect();
-    Ok(Json(VerificationList { verifications }))
+    Ok(Json(reports.into_iter().map(Verification::from).collect()))
 }
 
 /// Get a verification's progress and result
 #[utoipa::path(get, path = "/internal/operations/messaging/verifications/{reportId}", tag = "outbox",
     params(("reportId" = String, Path, description = "The verification's id")),
-    responses((status = OK, description = "The verification", body = Verification)), security(("token" = ["outbox:read"])))]
+    responses((status = OK, description = "The verification", body = VerificationDetails)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn verification(
     State(api): State<Api>,
     Who(who): Who,
     PathId(id): PathId<CommandId>,
-) -> Result<Json<Verification>, ApiError> {
-    Ok(Json(api.verification(&who, &id).await?.into()))
+) -> Result<Json<VerificationDetails>, ApiError> {
+    let report = Verification::from(api.verification(&who, &id).await?);
+    Ok(Json(report.into()))
 }
 
 /// List the events that a verification found missing or different

@@ -222,6 +222,8 @@ async fn contracts(command: ContractsCommand<Secret>, profile: &Profile) -> anyh
     match command {
         ContractsCommand::Add(add) => project.add(add),
         ContractsCommand::Lock => project.lock(),
+        // A profile that only reads has nothing to check or publish.
+        _ if profile.destinations.is_empty() => Ok(Tuple::of(profile).admit(profile.environment)?),
         ContractsCommand::Check => {
             project.check(|| Ok(Tuple::of(profile).admit(profile.environment)?))
         }

@@ -124,6 +124,9 @@ pub(super) async fn connect(
     }
     let (stores, configuration) = both(Stores::new(profile), kafka::configuration(profile))?;
     stores.connect(profile, health).await?;
+    if profile.destinations.is_empty() {
+        return Ok((stores, Arc::new(kafka::ReadOnly::default())));
+    }
     let broker = KafkaBroker::start(profile, configuration, stores.relay.clone()).await?;
     Ok((stores, Arc::new(broker)))
 }

@@ -168,6 +168,9 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             );
         }
     }
+    for (name, _) in values.each(keys::SUBSCRIPTION_TOPIC) {
+        validation.reject(keys::SUBSCRIPTION_TOPIC.of(name), format!("needs Kafka, but destination {first} is a JetStream stream; move the subscription to a second profile"));
+    }
     for (table, reason) in [
         ("cdc", "CDC needs Kafka topics"),
         ("kafka", "[kafka] is unused"),

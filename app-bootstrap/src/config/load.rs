@@ -2,17 +2,15 @@
 
 use super::index::Index;
 use super::login::LoginKind;
-use super::profile::{
-    Destination, Environment, Evidence, Kafka, Profile, Protection, Relay, Subscription,
-};
+use super::profile::{Destination, Environment, Evidence, Kafka, Profile, Protection, Relay};
 use super::read::{self, Problem, Setting};
 use super::secret::Secret;
 use super::value::Value;
 use super::values::{Values, narrow};
-use super::{jetstream, keys, layout1, operators, validate};
+use super::{jetstream, keys, layout1, operators, subscriptions, validate};
 use domain_core::capacity::BacklogQuota;
 use domain_core::hashing::Sha256Digest;
-use domain_core::identity::{ConsumerId, LogicalDestinationId, TenantMode};
+use domain_core::identity::{LogicalDestinationId, TenantMode};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -179,7 +177,10 @@ fn build(file: &Path, mut settings: Vec<Setting>) -> Profile {
         runtime_directory: directory.join(values.find(keys::RUNTIME_DIRECTORY).expect("set above")),
         kafka: kafka(values, directory),
         destinations: destinations(values),
-        subscriptions: subscriptions(values),
+        subscriptions: values
+            .subscriptions()
+            .map(|name| subscriptions::build(values, name))
+            .collect(),
         relay: Relay {
             window_records: narrow(values.get(keys::RELAY_BATCH_SIZE)),
             look_every: values.get(keys::RELAY_POLL_INTERVAL),
@@ -237,27 +238,6 @@ fn destinations(values: Values<'_>) -> Vec<Destination> {
     let topics = values.each(keys::DESTINATION_TOPIC);
     let names = topics.chain(values.each(keys::DESTINATION_STREAM));
     names.map(|(name, _)| destination(name)).collect()
-}
-
-fn subscriptions(values: Values<'_>) -> Vec<Subscription> {
-    let subscription = |(name, destination): (&str, &str)| Subscription {
-        consumer: ConsumerId::parse(name).expect(VALIDATED),
-        destination: destination.to_owned(),
-        topic: values
-            .get(keys::DESTINATION_TOPIC.of(destination))
-            .to_owned(),
-        record_bytes: narrow(values.get(keys::DESTINATION_RECORD_BYTES.of(destination))),
-        contracts: values.get(keys::SUBSCRIPTION_CONTRACTS.of(name)).to_vec(),
-        url: values.get(keys::SUBSCRIPTION_URL.of(name)).to_owned(),
-        secret: values.get(keys::SUBSCRIPTION_SECRET.of(name)).clone(),
-        dead_letter_topic: values
-            .find(keys::SUBSCRIPTION_DEAD_LETTER_TOPIC.of(name))
-            .map(str::to_owned),
-    };
-    values
-        .each(keys::SUBSCRIPTION_DESTINATION)
-        .map(subscription)
-        .collect()
 }
 
 /// Named after the profile's path, so that the sockets of several profiles on one machine stay apart.

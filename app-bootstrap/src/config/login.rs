@@ -232,7 +232,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         );
     }
     check_table(validation, ROOT, kind, kind.required_keys());
-    for (name, _) in values.each(keys::SUBSCRIPTION_DESTINATION) {
+    for name in values.subscriptions() {
         for table in tables_of(name) {
             check_table(validation, &table, kind, &[]);
         }

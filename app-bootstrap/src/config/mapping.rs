@@ -18,6 +18,9 @@ impl Profile {
         if let Some(contract) = values.find(keys::SUBSCRIPTION_TOMBSTONE_CONTRACT.of(name)) {
             mapping = mapping.tombstones(contract);
         }
+        if let Some(rule) = values.find(keys::SUBSCRIPTION_ID.of(name)) {
+            mapping = mapping.id(rule);
+        }
         mapping
     }
 }
@@ -25,7 +28,7 @@ impl Profile {
 /// Rejects malformed mappings, and those to contracts that the subscription does not list.
 pub(super) fn check(validation: &mut Validation<'_>) {
     let values = validation.values;
-    for (name, _) in values.each(keys::SUBSCRIPTION_DESTINATION) {
+    for name in values.subscriptions() {
         let types = keys::SUBSCRIPTION_TYPES.of(name);
         if values.list(types).iter().any(|entry| !entry.contains('=')) {
             validation.reject(
@@ -40,6 +43,10 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             }
         };
         check(types.to_string(), event_types(values, name));
+        let id = keys::SUBSCRIPTION_ID.of(name);
+        if let Some(rule) = values.find(id) {
+            check(id.to_string(), Mapping::default().id(rule));
+        }
         let default = keys::SUBSCRIPTION_DEFAULT_CONTRACT.of(name);
         if let Some(contract) = values.find(default) {
             check(

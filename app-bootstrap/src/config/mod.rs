@@ -28,6 +28,7 @@ mod read;
 mod schema;
 mod secret;
 mod show;
+mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod topics;

@@ -107,6 +107,8 @@ impl Profile {
             Some(keys::ENVIRONMENT.name)
         } else if self.uses_jetstream() != newer.uses_jetstream() {
             Some(keys::DESTINATION_STREAM.name)
+        } else if self.destinations.is_empty() != newer.destinations.is_empty() {
+            Some("destinations")
         } else if self.relay_login().kind != newer.relay_login().kind {
             Some(keys::KAFKA_MECHANISM.name)
         } else {

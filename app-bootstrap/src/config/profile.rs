@@ -32,7 +32,7 @@ pub struct Profile {
     pub runtime_directory: PathBuf,
     /// The Kafka cluster.
     pub kafka: Kafka,
-    /// The destinations; at least one.
+    /// The destinations; none if the profile only reads other services' topics.
     pub destinations: Vec<Destination>,
     /// The webhook subscriptions.
     pub subscriptions: Vec<Subscription>,
@@ -110,13 +110,13 @@ pub struct Destination {
 pub struct Subscription {
     /// The name under which the inbox deduplicates its events.
     pub consumer: ConsumerId,
-    /// The destination that it consumes.
+    /// The destination that it consumes, or `external` for another service's topic.
     pub destination: String,
     /// That destination's topic.
     pub topic: String,
     /// That destination's maximum record size in bytes.
     pub record_bytes: u32,
-    /// The contracts to deliver.
+    /// The contracts to deliver; `*` stands for all.
     pub contracts: Vec<String>,
     /// The webhook URL.
     pub url: String,

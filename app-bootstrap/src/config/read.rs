@@ -133,7 +133,10 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
             ));
         }
     }
-    if names_in("destinations").is_empty() {
+    let reads_a_topic = leaves
+        .iter()
+        .any(|leaf| matches!(leaf.path[..], ["subscriptions", _, "topic"]));
+    if names_in("destinations").is_empty() && !reads_a_topic {
         problems.push(Problem {
             line: None,
             key: "destinations".to_owned(),

@@ -96,7 +96,7 @@ impl Profile {
 /// Rejects dead-letter settings of a subscription that has no dead-letter topic.
 pub(super) fn check(validation: &mut Validation<'_>) {
     let values = validation.values;
-    for (name, _) in values.each(keys::SUBSCRIPTION_DESTINATION) {
+    for name in values.subscriptions() {
         let (table, topic) = (
             format!("subscriptions.{name}"),
             keys::SUBSCRIPTION_DEAD_LETTER_TOPIC.of(name),

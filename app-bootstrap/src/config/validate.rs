@@ -3,8 +3,8 @@
 use super::nats::rules as nats;
 use super::read::Problem;
 use super::values::{Validation, Values};
-use super::{cdc, formats, jetstream, keys, login, mapping, operators, topics};
-use domain_core::identity::{ConsumerId, LogicalDestinationId};
+use super::{cdc, formats, jetstream, keys, login, mapping, operators, subscriptions, topics};
+use domain_core::identity::LogicalDestinationId;
 use std::collections::BTreeSet;
 
 /// Every violation in a profile with an outbox.
@@ -24,7 +24,7 @@ pub(super) fn profile(values: Values<'_>) -> Vec<Problem> {
     validation.require_together([file.name, trusted.name], are_set);
     validation.reject_literal_secrets();
     check_destinations(&mut validation);
-    check_subscriptions(&mut validation);
+    subscriptions::check(&mut validation);
     operators::check(&mut validation);
     validation.problems
 }
@@ -48,33 +48,6 @@ fn check_destinations(validation: &mut Validation<'_>) {
                 &key,
                 format!("another destination already uses this {kind}; give each destination its own {kind}"),
             );
-        }
-    }
-}
-
-fn check_subscriptions(validation: &mut Validation<'_>) {
-    let values = validation.values;
-    for (name, destination) in values.each(keys::SUBSCRIPTION_DESTINATION) {
-        let key = keys::SUBSCRIPTION_DESTINATION.of(name);
-        if let Err(error) = ConsumerId::parse(name) {
-            validation.reject(key, error);
-        }
-        if jetstream::topic(values, destination).is_none() {
-            validation.reject(
-                key,
-                "unknown destination; use the NAME of a [destinations.NAME] table in this profile",
-            );
-        }
-    }
-    for (name, url) in values.each(keys::SUBSCRIPTION_URL) {
-        let key = keys::SUBSCRIPTION_URL.of(name);
-        if !url.starts_with("https://") && !url.starts_with("http://") {
-            validation.reject(
-                key,
-                "must be an http or https URL, such as https://billing.internal/events",
-            );
-        } else if validation.is_production() && !url.starts_with("https://") {
-            validation.reject(key, "must be an https URL in production");
         }
     }
 }

@@ -55,6 +55,14 @@ impl<'s> Values<'s> {
         })
     }
 
+    /// The name of every subscription, valid or not.
+    pub(super) fn subscriptions(self) -> impl Iterator<Item = &'s str> {
+        self.0
+            .all()
+            .iter()
+            .filter_map(|setting| keys::SUBSCRIPTION_URL.entry_in(&setting.name))
+    }
+
     /// Whether the file sets the key, even to an invalid value.
     pub(super) fn is_written<T, const ALWAYS_SET: bool>(
         self,

@@ -129,6 +129,8 @@ impl Runtime {
         stores: &Stores,
         topics: Option<TopicWatch>,
     ) {
+        self.health
+            .set_only_consumes(profile.destinations.is_empty());
         let jobs = BackgroundJobs {
             store: stores.relay.clone(),
             view: stores.relay.clone(),

@@ -64,6 +64,9 @@ pub(crate) fn unknown(
     subscription: &Subscription,
     published: &[PublishedContract],
 ) -> Option<String> {
+    if profile.is_external(subscription) {
+        return None;
+    }
     let topic = published
         .iter()
         .filter(|one| one.destination == subscription.destination);

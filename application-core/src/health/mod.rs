@@ -31,6 +31,7 @@ use crate::clock::Clock;
 use crate::relay::ports::{Broker, RouteProblem};
 use crate::relay::{Observation, Observer};
 use crate::store::StoreError;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -38,6 +39,7 @@ use std::time::Duration;
 pub struct HealthMonitor {
     clock: Arc<dyn Clock>,
     state: Mutex<HealthState>,
+    pub(crate) only_consumes: AtomicBool,
 }
 
 /// A running background job. Until it is dropped, it is a finding whenever it has not succeeded recently.
@@ -53,7 +55,17 @@ impl HealthMonitor {
     /// Creates a monitor that is not ready until [`start`](Self::start) is called.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         let state = Mutex::default();
-        Self { clock, state }
+        Self {
+            clock,
+            state,
+            only_consumes: AtomicBool::new(false),
+        }
+    }
+
+    /// Says whether the process has no destinations, so that it needs no published contracts.
+    #[doc(hidden)]
+    pub fn set_only_consumes(&self, only_consumes: bool) {
+        self.only_consumes.store(only_consumes, Ordering::Relaxed);
     }
 
     /// Shortens the readiness debounce, for tests.

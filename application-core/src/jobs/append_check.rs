@@ -3,6 +3,7 @@
 use super::BackgroundJobs;
 use super::ports::MaintenanceStore;
 use crate::health::{AppendObstacle, Job};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -10,7 +11,10 @@ const INTERVAL: Duration = Duration::from_secs(5);
 impl BackgroundJobs {
     pub(super) async fn check_appends(&self, job: Job<'_>, store: &dyn MaintenanceStore) {
         loop {
-            if let Some(obstacles) = job.check(store.append_obstacles().await) {
+            if let Some(mut obstacles) = job.check(store.append_obstacles().await) {
+                if self.health.only_consumes.load(Ordering::Relaxed) {
+                    obstacles.retain(|one| !matches!(one, AppendObstacle::NothingPublished));
+                }
                 let findings = obstacles.iter().map(AppendObstacle::finding);
                 self.health.set_findings("appends", findings.collect());
             }

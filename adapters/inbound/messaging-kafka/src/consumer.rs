@@ -4,6 +4,7 @@ use crate::configuration::{Configuration, ConfigurationError};
 use crate::error::ConsumerError;
 use crate::member::Member;
 use crate::mode::ByKey;
+use crate::start::Start;
 use crate::status::ConsumerStatus;
 use application_core::inbox::consume::Observer;
 use application_core::inbox::ports::{Consumer, Inbox, RetryStore};
@@ -45,6 +46,7 @@ impl KafkaConsumer {
             status,
             observer: None,
             moved_from: Vec::new(),
+            start: Start::Earliest,
             replay: None,
             client_id: None,
         };
@@ -88,6 +90,13 @@ impl KafkaConsumer {
     #[must_use]
     pub fn moved_from(mut self, topic: &str) -> Self {
         self.member.moved_from.push(topic.to_owned());
+        self
+    }
+
+    /// Sets where the consumer begins if its inbox has not read the topic before.
+    #[must_use]
+    pub fn starting_at(mut self, start: Start) -> Self {
+        self.member.start = start;
         self
     }
 

@@ -1,6 +1,7 @@
 //! The errors that stop a consumer.
 
 use crate::configuration::ConfigurationError;
+use application_core::inbox::consume::chain;
 use application_core::store::StoreError;
 
 /// Why a consumer stopped without being asked to.
@@ -17,4 +18,20 @@ pub enum ConsumerError {
     /// The Kafka client failed fatally.
     #[error("the Kafka consumer stopped: {0}")]
     Client(String),
+}
+
+/// Why a session could not begin.
+pub(crate) enum AttachError {
+    Transient(String),
+    ClusterChanged(String),
+    Store(StoreError),
+}
+
+impl From<StoreError> for AttachError {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::Refused { .. } => Self::Store(error),
+            _ => Self::Transient(chain(&error)),
+        }
+    }
 }

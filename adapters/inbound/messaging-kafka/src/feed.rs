@@ -128,7 +128,7 @@ impl<C: ConsumerContext> Feed<C> {
         while error.is_none() && records.len() < self.batch_records && bytes < BATCH_BYTES {
             match self.queue.poll(Duration::ZERO) {
                 Some(Ok(message)) => {
-                    let record = copy(&message, &self.shared.topic);
+                    let record = copy(&message, &self.shared.origin);
                     bytes += record.value.len();
                     self.fetched_to = Some(record.offset + 1);
                     records.push_back(record);

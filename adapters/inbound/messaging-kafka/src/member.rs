@@ -3,6 +3,7 @@
 use crate::configuration::Configuration;
 use crate::inspector::Inspector;
 use crate::mode::ByKey;
+use crate::start::Start;
 use crate::status::ConsumerStatus;
 use application_core::inbox::consume::Observer;
 use application_core::inbox::ports::{Consumer, Inbox, TopicStore};
@@ -25,6 +26,7 @@ pub(crate) struct Member {
     pub(crate) observer: Option<Arc<dyn Observer>>,
     /// The previous topics that the application has declared, oldest first.
     pub(crate) moved_from: Vec<String>,
+    pub(crate) start: Start,
     /// Set in a member of a replay's group.
     pub(crate) replay: Option<Arc<Plan>>,
     /// Replaces the usual Kafka client id, to carry the database's rank in the group.

@@ -95,6 +95,7 @@ impl Member {
                 topic: topic.to_owned(),
                 ..self.configuration.clone()
             },
+            start: crate::Start::Earliest,
             ..self.clone()
         }
     }

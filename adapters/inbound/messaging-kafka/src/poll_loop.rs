@@ -6,6 +6,7 @@ use crate::error::ConsumerError;
 use crate::member::Member;
 use crate::membership::{Client, GRACE, Membership};
 use crate::mode::Mode;
+use crate::record::Origin;
 use crate::session::Session;
 use crate::shared::Shared;
 use crate::status::ConsumerStatus;
@@ -80,6 +81,11 @@ impl Member {
                 (Some(by_key), None) => Mode::ByKey(by_key.start(&consume)),
             },
             topic: self.configuration.topic.as_str().into(),
+            origin: Origin {
+                topic: self.configuration.topic.as_str().into(),
+                topic_id: session.stamp.identity.topic_id.clone(),
+                consumer: self.consumer.id.clone(),
+            },
             batch_records: self.configuration.window_records,
             consume,
             subscription: Arc::clone(&self.subscription),

@@ -2,6 +2,8 @@
 
 use application_core::inbox::ports::{Headers, Record};
 use application_core::wire::{Captured, metadata};
+use contracts::ORIGIN_HEADER;
+use domain_core::identity::ConsumerId;
 use library_kafka::{all_headers, last_header};
 use rdkafka::message::{BorrowedMessage, Message as _};
 use shared_contract::header;
@@ -10,7 +12,14 @@ use std::sync::Arc;
 /// Longer header values are truncated. A valid event's headers have at most 512 bytes.
 const HEADER_BYTES: usize = 1_000;
 
-pub(crate) fn copy(message: &BorrowedMessage<'_>, topic: &Arc<str>) -> Record {
+/// The topic that a consumer reads.
+pub(crate) struct Origin {
+    pub(crate) topic: Arc<str>,
+    pub(crate) topic_id: Option<String>,
+    pub(crate) consumer: ConsumerId,
+}
+
+pub(crate) fn copy(message: &BorrowedMessage<'_>, origin: &Origin) -> Record {
     // Invalid UTF-8 and NUL become U+FFFD, so a malformed header can be stored and matches no event.
     let text = |name| {
         let value = last_header(message, name)?;
@@ -18,7 +27,7 @@ pub(crate) fn copy(message: &BorrowedMessage<'_>, topic: &Arc<str>) -> Record {
         Some(String::from_utf8_lossy(value).replace('\0', "\u{fffd}"))
     };
     let record = Record {
-        topic: Arc::clone(topic),
+        topic: Arc::clone(&origin.topic),
         partition: message.partition(),
         offset: message.offset(),
         key: message.key().map(<[u8]>::to_vec),
@@ -34,11 +43,20 @@ pub(crate) fn copy(message: &BorrowedMessage<'_>, topic: &Arc<str>) -> Record {
     };
     // The relay's envelopes need no further inspection.
     let is_envelope = record.headers.contract_id.is_some()
+        && record.headers.payload_version.is_some()
         && last_header(message, metadata::SEQUENCE.header).is_none();
     if is_envelope && !Captured::is_packed(&record.value) {
         return record;
     }
-    let headers = all_headers(message);
+    let mut headers = all_headers(message);
+    // A consumer's own dead letter keeps the position at which it was first read.
+    if last_header(message, header::DEAD_LETTER_CONSUMER)
+        != Some(origin.consumer.as_str().as_bytes())
+    {
+        let topic = origin.topic_id.as_deref().unwrap_or(&origin.topic);
+        let position = format!("{topic}/{}/{}", record.partition, record.offset);
+        headers.push((ORIGIN_HEADER.to_owned(), Some(position.into_bytes())));
+    }
     let headers = headers
         .iter()
         .map(|(name, value)| (name.as_bytes(), value.as_deref()));

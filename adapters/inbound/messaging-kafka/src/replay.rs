@@ -142,6 +142,7 @@ impl Session for KafkaSession<'_> {
             status: Arc::clone(&self.status),
             observer: live.observer.clone(),
             moved_from: Vec::new(),
+            start: crate::Start::Earliest,
             replay: Some(plan),
             client_id: None,
         };

@@ -3,6 +3,7 @@
 use crate::checkpoints::{CheckpointError, Checkpoints};
 use crate::error::ConsumerError;
 use crate::mode::Mode;
+use crate::record::Origin;
 use crate::session::Session;
 use crate::status::ConsumerStatus;
 use crate::sync::lock;
@@ -26,6 +27,7 @@ const VERIFY_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) struct Shared {
     pub(crate) topic: Arc<str>,
+    pub(crate) origin: Origin,
     pub(crate) mode: Mode,
     /// The most records that are applied in one transaction.
     pub(crate) batch_records: usize,
@@ -50,7 +52,9 @@ impl Shared {
     /// Whether this member may filter a record out, judging only by its header.
     pub(crate) fn may_filter(&self, record: &Record) -> bool {
         let contract = record.headers.contract_id.as_deref();
-        !contract.is_some_and(|id| self.subscription.accepts(id))
+        !self
+            .subscription
+            .accepts(contract.unwrap_or(Subscription::ANY))
     }
 
     /// Whether this member would filter out a record that another one accepts. That is assumed of a record without a
@@ -61,7 +65,10 @@ impl Shared {
         }
         let peers = lock(&self.session.peers);
         let is_accepted = match &record.headers.contract_id {
-            Some(id) => peers.contracts.contains(id),
+            Some(id) => peers
+                .contracts
+                .iter()
+                .any(|other| other == id || other == Subscription::ANY),
             None => !peers.contracts.is_empty(),
         };
         drop(peers);

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the consumer joins its group only after the store has accepted the topic's identity.
 
-use crate::error::ConsumerError;
+use crate::error::{AttachError, ConsumerError};
 use crate::filter::RENEWAL_INTERVAL;
 use crate::inspector::Inspector;
 use crate::member::Member;
@@ -31,21 +31,6 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 const CHECK_SPACING: Duration = Duration::from_millis(10);
 /// Failures shorter than this, such as a leader election, are not reported.
 const GRACE: Duration = Duration::from_secs(3);
-
-enum AttachError {
-    Transient(String),
-    ClusterChanged(String),
-    Store(StoreError),
-}
-
-impl From<StoreError> for AttachError {
-    fn from(error: StoreError) -> Self {
-        match error {
-            StoreError::Refused { .. } => Self::Store(error),
-            _ => Self::Transient(chain(&error)),
-        }
-    }
-}
 
 impl Member {
     /// Consumes until `stop` completes.
@@ -121,11 +106,13 @@ impl Member {
         let Some(store) = self.topic_store() else {
             return self.replay_state(observed).await;
         };
+        self.start_if_new(&observed, partitions).await?;
         match store
             .attach(topic, self.group(), &observed, partitions)
             .await?
         {
             AttachOutcome::Ready(state) => {
+                self.pin_id_rule().await?;
                 self.record_filter(store, inspector, &state).await?;
                 self.adopt_moved_offsets(store, inspector, state).await
             }

@@ -3,7 +3,8 @@
 //! Invariant: the result depends only on the record, and its hash on nothing that differs between two deliveries of
 //! one event, such as the offset, the timestamp or the trace context.
 
-use crate::foreign::{TYPE_HEADERS, key_text, unwrap_converter};
+use crate::external::{NOT_JSON, ORIGIN_HEADER, UNREAD, header_id, unwrap_payload};
+use crate::foreign::{TYPE_HEADERS, key_text};
 use application_core::inbox::ports::Record;
 use application_core::wire::metadata::{self, ATTRIBUTE_PREFIX, CONTENT_TYPE, Field, STRUCTURED};
 use application_core::wire::{Captured, Content, RawHeader};
@@ -16,8 +17,7 @@ use std::collections::BTreeMap;
 
 type Members<'a> = BTreeMap<String, &'a RawValue>;
 
-/// Completes a record that was copied from the broker with its original `headers`. Envelopes, and records in no known
-/// format, are returned unchanged.
+/// Completes a record that was copied from the broker with its original `headers`. An envelope is returned unchanged.
 pub fn capture(mut record: Record, headers: Vec<RawHeader<'_>>, is_null: bool) -> Record {
     let mut captured = Captured {
         sha256: Sha256Digest::OF_NOTHING,
@@ -25,7 +25,7 @@ pub fn capture(mut record: Record, headers: Vec<RawHeader<'_>>, is_null: bool) -
         timestamp: record.timestamp.unwrap_or_default(),
         headers,
         value: (!is_null).then_some(&record.value),
-        content: Content::Malformed("the record's value is not JSON"),
+        content: Content::Malformed(UNREAD),
     };
     let (rebuilt, payload);
     if let Some(envelope) = rebuild(&captured) {
@@ -50,6 +50,8 @@ pub fn capture(mut record: Record, headers: Vec<RawHeader<'_>>, is_null: bool) -
                 .map(|id| id.to_string());
             record.headers.payload_version = Some(envelope.payload_version.to_string());
         }
+    } else if is_envelope(&record) && !Captured::is_packed(&record.value) {
+        return record;
     } else if let Some((id, unwrapped)) = foreign(&captured) {
         payload = unwrapped;
         let kind = TYPE_HEADERS.iter().find_map(|name| captured.header(name));
@@ -60,13 +62,24 @@ pub fn capture(mut record: Record, headers: Vec<RawHeader<'_>>, is_null: bool) -
             .finish();
         captured.content = Content::Foreign(payload.as_bytes());
         record.headers.id = Some(id);
-    } else if Captured::is_packed(&record.value) {
-        captured.sha256 = envelope_sha256(&record.value);
     } else {
-        return record;
+        captured.sha256 = envelope_sha256(&record.value);
+    }
+    if captured.content != Content::Malformed(UNREAD) {
+        captured
+            .headers
+            .pop_if(|(name, _)| *name == ORIGIN_HEADER.as_bytes());
     }
     record.value = captured.pack();
     record
+}
+
+/// Whether a record's value is meant as an envelope, valid or not.
+pub(crate) fn is_envelope(record: &Record) -> bool {
+    record.headers.contract_id.is_some() && record.headers.payload_version.is_some()
+        || record.value.starts_with(br#"{"envelopeVersion""#)
+        || serde_json::from_slice::<Members<'_>>(&record.value)
+            .is_ok_and(|members| members.contains_key("envelopeVersion"))
 }
 
 /// The envelope of a record in the `payload` or a `CloudEvents` format; `None` for any other record.
@@ -131,7 +144,7 @@ fn envelope(
         correlation_id: &text(metadata::CORRELATION_ID)?,
         causation_id: get(metadata::CAUSATION_ID).map(escaped).as_deref(),
         tenant_id: get(metadata::TENANT_ID).map(escaped).as_deref(),
-        payload: payload.ok_or("the record's value is not JSON")?,
+        payload: payload.ok_or(NOT_JSON)?,
     }
     .write())
 }
@@ -139,25 +152,7 @@ fn envelope(
 /// The event id and payload of a JSON record that has an `id` header but names no contract. The payload of a
 /// tombstone is empty.
 fn foreign(record: &Captured<'_>) -> Option<(String, String)> {
-    let id = key_text(record.header(metadata::ID.header)?);
-    if id.is_empty() || record.header(metadata::CONTRACT_ID.header).is_some() {
-        return None;
-    }
-    let value: &RawValue = serde_json::from_slice(record.value.unwrap_or(b"null")).ok()?;
-    let members = serde_json::from_str::<Members<'_>>(value.get());
-    if members.is_ok_and(|members| members.contains_key("envelopeVersion")) {
-        return None;
-    }
-    let value = unwrap_converter(value).get();
-    // Unless the router expands the payload, `JsonConverter` writes its text as a JSON string.
-    let inner = serde_json::from_str::<String>(value).ok();
-    let inner = inner
-        .as_deref()
-        .and_then(|text| serde_json::from_str::<&RawValue>(text).ok());
-    let payload = Some(inner.map_or(value, RawValue::get)).filter(|payload| *payload != "null");
-    let valid = std::str::from_utf8(&id)
-        .ok()
-        .and_then(|id| EventId::parse(id).ok());
-    let id = valid.map_or_else(|| Sha256Digest::of(&id).to_hex(), |id| id.to_string());
-    Some((id, payload.unwrap_or_default().to_owned()))
+    let id = header_id(record).filter(|_| record.header(metadata::CONTRACT_ID.header).is_none())?;
+    let value = serde_json::from_slice(record.value.unwrap_or(b"null")).ok()?;
+    Some((id, unwrap_payload(value)))
 }

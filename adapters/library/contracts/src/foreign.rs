@@ -3,6 +3,7 @@
 //! Invariant: such a record is skipped only if its type is known and not mapped. Otherwise it is applied or held.
 
 use crate::contract::parse_stem;
+use crate::external::{CloudEvent, IdRule, cloud_event_id, header_id, missing_id};
 use crate::{Event, Findings};
 use application_core::inbox::ports::Record;
 use application_core::wire::Captured;
@@ -35,6 +36,7 @@ pub struct Mapping {
     tombstones: Option<Target>,
     default: Option<Target>,
     aggregates: BTreeMap<String, AggregateType>,
+    pub(crate) id_rule: Option<IdRule>,
     findings: Vec<String>,
 }
 
@@ -70,6 +72,16 @@ impl Mapping {
     #[must_use]
     pub fn default_contract(mut self, contract: &str) -> Self {
         self.default = self.target(contract);
+        self
+    }
+
+    /// Identifies the records that have no `id` header and are not `CloudEvents`: by `json:/POINTER`, `header:NAME` or
+    /// `offset`. The inbox stores the rule, and refuses another one later.
+    #[must_use]
+    pub fn id(mut self, rule: &str) -> Self {
+        self.id_rule = IdRule::parse(rule)
+            .map_err(|error| self.findings.push(error))
+            .ok();
         self
     }
 
@@ -114,6 +126,28 @@ impl Mapping {
             .ok()
     }
 
+    /// Gives the remaining records the contracts of a subscription that accepts everything.
+    pub(crate) fn or_external(mut self) -> Self {
+        if self.default.is_none() {
+            self.default = self.target("external.record");
+            self.tombstones = self
+                .tombstones
+                .take()
+                .or_else(|| self.target("external.tombstone"));
+        }
+        self
+    }
+
+    /// The event id of a record. An empty `payload` is a tombstone, which can lack an id because it has no value.
+    pub(crate) fn id_of(&self, captured: &Captured<'_>, payload: &str) -> Option<String> {
+        let may_use_offset =
+            payload.is_empty() && (self.id_rule.is_some() || self.tombstones.is_some());
+        header_id(captured)
+            .or_else(|| cloud_event_id(captured))
+            .or_else(|| self.id_rule.as_ref()?.id_of(captured, payload))
+            .or_else(|| may_use_offset.then(|| IdRule::Offset.id_of(captured, payload))?)
+    }
+
     /// The contract of a record, or `None` if its type is not mapped.
     pub(crate) fn contract_of(
         &self,
@@ -124,7 +158,18 @@ impl Mapping {
             Some(name) => captured.header(name),
             None => TYPE_HEADERS.iter().find_map(|name| captured.header(name)),
         };
-        let kind = kind.map(key_text);
+        let kind = kind.map(key_text).or_else(|| {
+            let is_wanted = !self.types.is_empty()
+                && self.type_header.is_none()
+                && header_id(captured).is_none();
+            Some(
+                is_wanted
+                    .then(|| CloudEvent::of(captured))??
+                    .kind
+                    .into_bytes()
+                    .into(),
+            )
+        });
         let by_type = kind
             .as_ref()
             .and_then(|kind| self.types.get(std::str::from_utf8(kind).ok()?));
@@ -151,15 +196,20 @@ impl Mapping {
         captured: &Captured<'_>,
         payload: &'a str,
     ) -> Result<Option<Event<'a>>, Trouble> {
-        let Some(target) = self.contract_of(captured, payload.is_empty())? else {
+        let Some(target) = self.contract_of(captured, payload.is_empty()).transpose() else {
             return Ok(None);
         };
         let unreadable = |error: String| Trouble::new(TroubleClass::Unreadable, error);
+        let id = record
+            .headers
+            .id
+            .as_deref()
+            .ok_or_else(|| unreadable(missing_id(self.id_rule.as_ref())))?;
+        let target = target?;
         let occurred_at =
             OccurredAt::from_epoch_millis(captured.timestamp.clamp(0, LATEST_TIMESTAMP))
                 .map_err(|error| unreadable(error.to_string()))?;
         let event = || {
-            let id = record.headers.id.as_deref().unwrap_or_default();
             let key = record.key.as_deref().map_or(id.as_bytes().into(), key_text);
             let aggregate_id = match std::str::from_utf8(&key).map(AggregateId::parse) {
                 Ok(Ok(id)) => id,

@@ -11,6 +11,7 @@ mod compatibility;
 mod contract;
 mod encoding;
 mod envelope;
+mod external;
 mod folder;
 mod foreign;
 mod lock;
@@ -24,6 +25,8 @@ pub use capture::capture;
 pub use contract::{Contract, Sensitivity};
 pub use encoding::to_utf8;
 pub use envelope::{Event, decode};
+#[doc(hidden)]
+pub use external::ORIGIN_HEADER;
 pub use folder::{formats, load};
 pub use foreign::Mapping;
 pub use lock::locked;

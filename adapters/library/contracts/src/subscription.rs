@@ -3,11 +3,13 @@
 //! Invariant: what comes out as an event is within its bound, strict, of a contract and version that the consumer
 //! names, and satisfies that schema. The envelope is the authority; a header that contradicts it spoils the record.
 
+use crate::capture::{capture, is_envelope};
 use crate::envelope::decode_with_payload;
+use crate::external::{self, UNREAD};
 use crate::{Contract, Findings, Mapping};
 use application_core::inbox::consume::Reading;
 use application_core::inbox::ports::{Received, Record};
-use application_core::wire::Content;
+use application_core::wire::{Captured, Content};
 use domain_core::inbox::{Trouble, TroubleClass};
 use serde_json::Value;
 use shared_contract::json::{self, MAXIMUM_DEPTH};
@@ -26,6 +28,9 @@ pub struct Subscription {
 }
 
 impl Subscription {
+    /// The contract id that stands for all contracts, including `external.record` for the records that name none.
+    pub const ANY: &str = "*";
+
     /// None yet. A record may have so many bytes.
     pub fn new(most_bytes: usize) -> Self {
         Self {
@@ -61,10 +66,13 @@ impl Subscription {
     /// Those of [`Mapping::check`].
     pub fn set_mapping(&mut self, mapping: Mapping) -> Result<(), Findings> {
         mapping.check(|id, version| {
-            let versions = self.contracts.get(id);
+            let versions = self.versions(id);
             versions.is_some_and(|versions| versions.is_empty() || versions.contains_key(&version))
         })?;
-        self.mapping = mapping;
+        self.mapping = match self.accepts(Self::ANY) {
+            true => mapping.or_external(),
+            false => mapping,
+        };
         Ok(())
     }
 
@@ -82,11 +90,34 @@ impl Subscription {
     /// Whether any version of a contract is accepted.
     #[doc(hidden)]
     pub fn accepts(&self, contract_id: &str) -> bool {
-        self.contracts.contains_key(contract_id)
+        self.versions(contract_id).is_some()
+    }
+
+    /// The rule of [`Mapping::id`].
+    #[doc(hidden)]
+    pub fn id_rule(&self) -> Option<String> {
+        self.mapping.id_rule.as_ref().map(ToString::to_string)
+    }
+
+    fn versions(&self, contract_id: &str) -> Option<&BTreeMap<u32, Check>> {
+        self.contracts
+            .get(contract_id)
+            .or_else(|| self.contracts.get(Self::ANY))
     }
 
     /// Reads a record.
     pub fn read(&self, mut record: Record) -> Reading {
+        // Releases up to 0.1.3 held other producers' records without packing them.
+        if !Captured::is_packed(&record.value) && !is_envelope(&record) && !record.value.is_empty()
+        {
+            record = capture(record, Vec::new(), false);
+        }
+        if let Err(reason) = self
+            .check_size(&record)
+            .and_then(|()| self.read_external(&mut record))
+        {
+            return Reading::Unreadable(record, Trouble::new(TroubleClass::Unreadable, reason));
+        }
         // Operators select held records by these headers. A held record's earlier mapping is replaced.
         if let Some(captured) = record.captured()
             && let Content::Foreign(payload) = captured.content
@@ -106,22 +137,47 @@ impl Subscription {
         }
     }
 
+    fn check_size(&self, record: &Record) -> Result<(), String> {
+        let bytes = record.captured().map_or(record.value.len(), |captured| {
+            captured.value.map_or(0, <[u8]>::len)
+        });
+        match bytes > self.most_bytes {
+            true => Err(format!(
+                "the record has {bytes} bytes, which exceeds the consumer's limit of {}",
+                self.most_bytes
+            )),
+            false => Ok(()),
+        }
+    }
+
+    /// Gives a record that no outbox wrote its payload and, if it has one, its id. Its hash stays the same.
+    fn read_external(&self, record: &mut Record) -> Result<(), String> {
+        let Some(mut captured) = Captured::unpack(&record.value) else {
+            return Ok(());
+        };
+        match captured.content {
+            Content::Malformed(UNREAD) => {
+                let payload = external::payload(&captured)?;
+                record.headers.id = self.mapping.id_of(&captured, &payload);
+                captured.content = Content::Foreign(payload.as_bytes());
+                record.value = captured.pack();
+            }
+            Content::Foreign(payload) if record.headers.id.is_none() => {
+                record.headers.id = self
+                    .mapping
+                    .id_of(&captured, &String::from_utf8_lossy(payload));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
     fn judge(
         &self,
         record: &Record,
     ) -> Result<Option<impl FnOnce(Record) -> Received + use<>>, Trouble> {
         let unreadable = |reason: String| Trouble::new(TroubleClass::Unreadable, reason);
         let captured = record.captured();
-        let bytes = captured.as_ref().map_or(record.value.len(), |captured| {
-            captured.value.map_or(0, <[u8]>::len)
-        });
-        if bytes > self.most_bytes {
-            let most = self.most_bytes;
-            let reason = format!(
-                "the record has {bytes} bytes, which exceeds the consumer's limit of {most}"
-            );
-            return Err(unreadable(reason));
-        }
         let decode = |envelope| {
             decode_with_payload(envelope).map_err(|findings| unreadable(findings.to_string()))
         };
@@ -167,7 +223,7 @@ impl Subscription {
             }
         }
         let contract = event.contract_id.as_str();
-        let Some(versions) = self.contracts.get(contract) else {
+        let Some(versions) = self.versions(contract) else {
             return Ok(None);
         };
         let check = versions.get(&version);

@@ -60,6 +60,7 @@ CREATE OR REPLACE FUNCTION resume_partition(
 AS $$
 DECLARE
     incarnation text := (SELECT topic_id FROM inbox_subscription WHERE (consumer_id, topic) = (consumer, topic_name));
+    has_start   boolean := (SELECT start_topic_id = topic_id FROM inbox_subscription WHERE (consumer_id, topic) = (consumer, topic_name));
     saved       inbox_partition;
     checkpoint  bigint;
     resumed     bigint := commit_offset;
@@ -77,8 +78,9 @@ BEGIN
          WHERE (p.topic, p.partition, p.group_id) = (topic_name, part, group_name) AND s.topic_id IS NOT DISTINCT FROM incarnation;
     END IF;
     IF commit_offset IS NULL THEN
-        -- Without a topic id, a missing commit may mean a recreated topic.
-        resumed := CASE WHEN saved.group_id = group_name AND incarnation IS NOT NULL THEN saved.next_offset END;
+        -- Without a topic id, a missing commit may mean a recreated topic. A renamed group reads the log again, unless
+        -- that would deliver the records before the subscription's start.
+        resumed := CASE WHEN (saved.group_id = group_name OR has_start) AND incarnation IS NOT NULL THEN saved.next_offset END;
     ELSIF origin = 'OTHER_CLIENT' THEN
         action := CASE WHEN commit_offset > coalesce(checkpoint, 0) THEN 'offset_skipped' END;
     -- An earlier release commits first and reports later, so its last commit is trusted once, at the upgrade.

@@ -4,6 +4,10 @@
 -- for its records and reconciliation's claim to them, at the same offsets.
 SET LOCAL search_path = countersign, pg_temp;
 
+-- The contract `*` stands for all.
+CREATE OR REPLACE FUNCTION filter_accepts(contracts text[], contract text) RETURNS boolean LANGUAGE sql IMMUTABLE PARALLEL SAFE
+    RETURN contract = ANY (contracts) OR '*' = ANY (contracts);
+
 CREATE OR REPLACE FUNCTION filter_covers(from_offsets bigint[], until_offsets bigint[], part integer, record_offset bigint)
     RETURNS boolean LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN record_offset >= coalesce(from_offsets[part + 1], 0)
@@ -41,8 +45,8 @@ BEGIN
         IF FOUND THEN
             DELETE FROM outbox_discrepancy d USING outbox_event e
              WHERE (d.consumer_id, d.kind, d.topic, d.position) = (consumer, 'NOT_CONSUMED', topic_name, e.position)
-               AND (SELECT bool_or(e.contract_id <> ALL (f.contracts) AND filter_covers(f.from_offsets, f.until_offsets, d.partition, d.record_offset))
-                           AND NOT bool_or(e.contract_id = ANY (f.contracts) AND f.until_offsets IS NULL)
+               AND (SELECT bool_or(NOT filter_accepts(f.contracts, e.contract_id) AND filter_covers(f.from_offsets, f.until_offsets, d.partition, d.record_offset))
+                           AND NOT bool_or(filter_accepts(f.contracts, e.contract_id) AND f.until_offsets IS NULL)
                       FROM inbox_filter f
                      WHERE (f.consumer_id, f.topic) = (consumer, topic_name)
                        AND (f.cluster_id = cluster) IS NOT FALSE AND (f.topic_id = id) IS NOT FALSE);
@@ -57,7 +61,7 @@ CREATE OR REPLACE FUNCTION peer_contracts(consumer text, topic_name text, cluste
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 BEGIN
-    SELECT coalesce(array_agg(DISTINCT contract) FILTER (WHERE contract <> ALL (accepted)), '{}'),
+    SELECT coalesce(array_agg(DISTINCT contract) FILTER (WHERE NOT filter_accepts(accepted, contract)), '{}'),
            -- A peer that keeps restarting must not postpone the report.
            coalesce(min(seconds_from_now(coalesce(CASE WHEN f.contracts = accepted THEN f.resumed_at END, f.first_seen_at))) > 90, false)
       INTO contracts, is_overdue

@@ -99,6 +99,7 @@ SELECT DISTINCT s.consumer_id, s.topic, e.position, e.event_id, e.contract_id
   JOIN inbox_subscription s ON s.topic = a.topic
   JOIN outbox_event e ON e.position = a.position
  WHERE a.replaced
+   AND (a.topic_id = s.start_topic_id AND a.record_offset < s.start_offsets[a.partition + 1]) IS NOT TRUE
    AND NOT EXISTS (SELECT FROM inbox_consumption c
                     WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id)
                         = (s.consumer_id, 0, 'system', e.event_id) OFFSET 0)
@@ -223,12 +224,12 @@ AS $$
       LEFT JOIN incarnation i ON (i.incarnation = 1 OR a.acknowledged_tick > i.earliest) AND (a.sent_tick < i.replaced_tick) IS NOT FALSE
      -- An event is owed if every filter at its offset accepts it, or an open one that was recorded before it was sent.
      CROSS JOIN LATERAL (
-            SELECT (SELECT bool_and(e.contract_id = ANY (f.contracts)) FROM filter f
+            SELECT (SELECT bool_and(filter_accepts(f.contracts, e.contract_id)) FROM filter f
                      WHERE f.incarnation = i.incarnation
                        AND filter_covers(f.from_offsets, f.until_offsets, a.partition, a.record_offset)) AS by_all,
                    (SELECT max(f.last_seen_tick) FROM own_filter f
                      WHERE f.incarnation = i.incarnation AND f.until_offsets IS NULL AND f.first_seen_tick < a.sent_tick
-                       AND e.contract_id = ANY (f.contracts)
+                       AND filter_accepts(f.contracts, e.contract_id)
                        AND filter_covers(f.from_offsets, NULL, a.partition, a.record_offset)) AS last_seen_tick OFFSET 0) AS accepted
       LEFT JOIN LATERAL (SELECT * FROM inbox_partition p
                           WHERE (p.consumer_id, p.topic, p.partition) = (consumer, i.topic, a.partition) OFFSET 0) AS p ON true

@@ -82,7 +82,8 @@ BEGIN
         RETURN;
     END IF;
     IF account.consumer_id <> '' THEN
-        wanted := ARRAY(SELECT unnest(wanted) INTERSECT SELECT unnest(f.contracts) FROM inbox_filter f WHERE f.consumer_id = account.consumer_id);
+        wanted := ARRAY(SELECT DISTINCT w.contract FROM unnest(wanted) AS w (contract), inbox_filter f
+                         WHERE f.consumer_id = account.consumer_id AND filter_accepts(f.contracts, w.contract));
     END IF;
     events := ARRAY(SELECT e.position FROM outbox_event e
                      WHERE e.position >= low AND e.position < account.checked_below AND e.contract_id = ANY (wanted));

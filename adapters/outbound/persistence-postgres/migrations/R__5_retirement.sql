@@ -41,7 +41,9 @@ BEGIN
     DELETE FROM inbox_hold h
      WHERE consumer_id = consumer
        AND (effect_generation > 0 OR topic NOT IN (SELECT topic FROM inbox_subscription WHERE consumer_id = successor)
-            OR envelope_sha256 IN (SELECT envelope_sha256 FROM inbox_hold WHERE consumer_id = successor AND effect_generation = 0)
+            -- Other producers' records can have equal values.
+            OR (envelope_sha256, coalesce(event_id, ''), coalesce(record_key, '')) IN (
+                SELECT envelope_sha256, coalesce(event_id, ''), coalesce(record_key, '') FROM inbox_hold WHERE consumer_id = successor AND effect_generation = 0)
             OR EXISTS (SELECT FROM inbox_consumption c
                         WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id) = (successor, 0, h.tenant_scope, h.event_id)
                        OFFSET 0));

@@ -21,7 +21,8 @@ CREATE OR REPLACE FUNCTION audit_offset_change(action text, consumer text, detai
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 BEGIN
-    IF action NOT IN ('topic_recreated', 'cluster_changed', 'offset_moved', 'offset_rewound', 'offset_skipped', 'topic_moved') THEN
+    IF action NOT IN ('topic_recreated', 'cluster_changed', 'offset_moved', 'offset_rewound', 'offset_skipped', 'topic_moved',
+                      'subscription_started') THEN
         RAISE EXCEPTION '% is not an offset change', action USING ERRCODE = 'invalid_parameter_value';
     END IF;
     INSERT INTO outbox_audit (operator, act, subject, details) VALUES ('local:' || session_user, action, consumer, details);
@@ -52,4 +53,30 @@ AS $$
        AND EXISTS (SELECT FROM outbox_audit a
                     WHERE a.subject = concat_ws(':', concat_ws('@', consumer, nullif(generation, 0)), topic_name, part, at)
                       AND a.permission = 'outbox:payload' AND a.xmin = pg_current_xact_id()::xid)
+$$;
+
+-- Creates a subscription whose partitions begin at `offsets`. Returns false, and changes nothing, if another replica was first.
+CREATE OR REPLACE FUNCTION start_subscription(consumer text, topic_name text, group_name text, cluster text, id text, offsets bigint[])
+    RETURNS boolean LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+BEGIN
+    INSERT INTO inbox_subscription (consumer_id, topic, group_id, cluster_id, topic_id, start_topic_id, start_offsets)
+    VALUES (consumer, topic_name, group_name, cluster, id, id, offsets) ON CONFLICT DO NOTHING;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    INSERT INTO inbox_partition (consumer_id, topic, partition, group_id, next_offset, truncated, checkpointed)
+    SELECT consumer, topic_name, place - 1, group_name, first, false, true FROM unnest(offsets) WITH ORDINALITY AS given (first, place);
+    PERFORM audit_offset_change('subscription_started', consumer, json_build_object('topic', topic_name, 'topicId', id, 'offsets', offsets));
+    RETURN true;
+END $$;
+
+-- Stores a subscription's id rule and returns the one in force. A rule can be corrected until a record has received an id.
+CREATE OR REPLACE FUNCTION pin_id_rule(consumer text, topic_name text, rule text) RETURNS text LANGUAGE sql SET search_path FROM CURRENT
+AS $$
+    UPDATE inbox_subscription SET id_rule = rule
+     WHERE (consumer_id, topic) = (consumer, topic_name)
+       AND (id_rule IS NULL OR id_rule <> rule AND NOT EXISTS (SELECT FROM inbox_consumption WHERE consumer_id = consumer)
+                                               AND NOT EXISTS (SELECT FROM inbox_hold WHERE consumer_id = consumer AND event_id IS NOT NULL));
+    SELECT id_rule FROM inbox_subscription WHERE (consumer_id, topic) = (consumer, topic_name);
 $$;

@@ -5,11 +5,13 @@ pub(crate) mod cdc;
 pub(crate) mod copies;
 pub(crate) mod login;
 mod producer;
+mod read_only;
 pub(crate) mod sample;
 mod subscriptions;
 pub(crate) mod topics;
 
 pub(crate) use producer::{KafkaBroker, configuration};
+pub(crate) use read_only::ReadOnly;
 
 use crate::runtime::database::Stores;
 use crate::runtime::{LiveProfile, Runtime};

@@ -244,7 +244,10 @@ async fn consumer(shared: &Shared, profile: &Profile, name: &str) -> anyhow::Res
     configuration.record_bytes = subscription.record_bytes;
     // Replays post one event at a time.
     configuration.window_records = 1;
-    let mut contracts = contracts::Subscription::new(usize::MAX);
+    let mut contracts = contracts::Subscription::new(match profile.is_external(subscription) {
+        true => subscription.record_bytes as usize,
+        false => usize::MAX,
+    });
     for contract in &subscription.contracts {
         contracts.add_unchecked(contract);
     }
@@ -262,6 +265,7 @@ async fn consumer(shared: &Shared, profile: &Profile, name: &str) -> anyhow::Res
         contracts,
     )?;
     Ok(consumer
+        .starting_at(profile.start(subscription))
         .by_key(profile.webhook(subscription).policy, inbox)
         .with_dead_letter_security(dead_letters.security)
         .with_options(profile.kafka_options()))

@@ -69,6 +69,13 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
 
     runtime.spawn_health_probe(journal.clone(), descriptor, None);
     for subscription in &profile.subscriptions {
+        if profile.is_external(subscription) {
+            inbound_cli::complain(format_args!(
+                "subscription {} reads a Kafka topic, so only `countersign serve` runs it",
+                subscription.consumer
+            ));
+            continue;
+        }
         let supervisor = &mut runtime.supervisor;
         let deliver = webhooks::start(
             &profile,

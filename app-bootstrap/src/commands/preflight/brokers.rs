@@ -21,7 +21,9 @@ use std::collections::BTreeSet;
 pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &mut Findings) {
     // Without bindings, the database is unavailable or empty.
     let under_cdc = !bound.is_empty() && is_under_cdc(profile).await;
-    destinations(profile, bound, under_cdc, findings).await;
+    if !profile.destinations.is_empty() {
+        destinations(profile, bound, under_cdc, findings).await;
+    }
     let mut checked = BTreeSet::new();
     if under_cdc {
         // The relay confirms the connector's events by reading its topics.

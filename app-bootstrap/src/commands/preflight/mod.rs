@@ -345,7 +345,7 @@ async fn published(
         .filter(|contract| published(contract).is_none());
     let missing: Vec<_> = missing.map(contracts::Contract::stem).collect();
     match missing.as_slice() {
-        [] if contracts.is_empty() => findings.unpublished(
+        [] if contracts.is_empty() && !profile.destinations.is_empty() => findings.unpublished(
             "contracts",
             "no contracts are published; run `countersign contracts publish`",
         ),

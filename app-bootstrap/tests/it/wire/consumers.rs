@@ -21,7 +21,7 @@ const FORMATS: [&str; 5] = [
 const SUBSCRIBED: &str = r#"contracts = ["shop.order.placed"]"#;
 
 /// Makes the receiver accept everything, and returns the bodies that it gets from now on.
-fn accept(billing: &Billing) -> Arc<Mutex<Vec<Value>>> {
+pub(crate) fn accept(billing: &Billing) -> Arc<Mutex<Vec<Value>>> {
     let bodies = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&bodies);
     billing.respond(move |body| {
@@ -65,7 +65,7 @@ async fn stored_envelopes(scene: &Scene) -> Vec<Value> {
         .collect()
 }
 
-async fn wait_for_offset(scene: &Scene, records: usize) {
+pub(crate) async fn wait_for_offset(scene: &Scene, records: usize) {
     wait_for(
         scene,
         &format!("(SELECT sum(next_offset) = {records} FROM countersign.inbox_partition)"),
@@ -74,7 +74,7 @@ async fn wait_for_offset(scene: &Scene, records: usize) {
 }
 
 /// Retries or skips the one held record that has a failure.
-async fn resolve(scene: &Scene, action: &str, class: &str) {
+pub(crate) async fn resolve(scene: &Scene, action: &str, class: &str) {
     rows(
         scene,
         &format!("inbox_hold WHERE trouble = '{class}' AND NOT released"),
@@ -91,7 +91,7 @@ async fn resolve(scene: &Scene, action: &str, class: &str) {
     );
 }
 
-async fn replay(scene: &Scene, topic: &str, events: usize) {
+pub(crate) async fn replay(scene: &Scene, topic: &str, events: usize) {
     operate(
         scene,
         &format!("replay count billing --topic {topic} --key again"),

@@ -1,6 +1,6 @@
 //! Wire formats, and the fixtures that their tests share.
 
-mod consumers;
+pub(crate) mod consumers;
 mod headers;
 mod keys;
 mod partitioners;
@@ -193,7 +193,7 @@ pub(crate) async fn switch_format(scene: &Scene, from: &str, to: &str) {
     scene.run(&["contracts", "publish"]);
 }
 
-fn assert_fails(scene: &Scene, arguments: &[&str], expected: &str) {
+pub(crate) fn assert_fails(scene: &Scene, arguments: &[&str], expected: &str) {
     let output = scene.output(arguments);
     let message = String::from_utf8_lossy(&output.stderr);
     assert!(

@@ -7,6 +7,7 @@
 use super::topic_state::{MemberReport, TopicState};
 use crate::store::StoreError;
 use domain_core::identity::CommandId;
+use domain_core::topic::TopicIdentity;
 use std::collections::BTreeMap;
 
 /// The consumer group whose checkpoints a member reads and writes.
@@ -89,6 +90,22 @@ pub enum SaveOutcome {
 #[doc(hidden)]
 #[async_trait::async_trait]
 pub trait CheckpointStore: Send + Sync {
+    /// Whether the consumer has yet to begin reading this topic, or one that it replaces.
+    async fn is_new(&self, topic: &str) -> Result<bool, StoreError>;
+
+    /// Creates the subscription with these first offsets, by partition, and audits them. Returns `false`, and changes
+    /// nothing, if it exists.
+    async fn start_at(
+        &self,
+        topic: &str,
+        group: &str,
+        identity: &TopicIdentity,
+        offsets: &[i64],
+    ) -> Result<bool, StoreError>;
+
+    /// Stores the rule that identifies other producers' records, unless another one has been used. Returns the stored rule.
+    async fn pin_id_rule(&self, topic: &str, rule: &str) -> Result<Option<String>, StoreError>;
+
     /// Chooses where partitions resume, and saves those offsets as their checkpoints.
     ///
     /// A consumer's commit beyond the checkpoint means a restore: the partition is rewound to the checkpoint. Another

@@ -76,6 +76,7 @@ pub use domain_core::inbox::schedule::Policy;
 pub use domain_core::instant::DatabaseInstant;
 pub use inbound_messaging_kafka::{
     Configuration, ConfigurationError, ConsumerError, ConsumerStatus, KafkaConsumer, Progress,
+    Start,
 };
 pub use library_kafka::{
     Authorities, ClientCertificate, ClientCredentials, Compression, Connection, Credentials,
@@ -143,6 +144,28 @@ impl Consumer {
         let version = contract.version().unsigned_abs();
         let check: Check = Arc::new(|payload| contract.check(payload));
         self.subscription.add(contract.id(), version, check);
+        self.register(contract.id(), version, handler)
+    }
+
+    /// Applies, without validation, the events of every contract that has no handler of its own. That includes other
+    /// producers' records, as `external.record` or `external.tombstone`. `E` can be `serde_json::Value`.
+    #[must_use]
+    pub fn on_any<E, F, R>(mut self, handler: F) -> Self
+    where
+        E: DeserializeOwned + Send + 'static,
+        F: Fn(Transaction, Received<E>) -> R + Send + Sync + 'static,
+        R: Future<Output = Result<Transaction, Error>> + Send + 'static,
+    {
+        self.subscription.add_unchecked(Subscription::ANY);
+        self.register(Subscription::ANY, 1, handler)
+    }
+
+    fn register<E, F, R>(mut self, contract_id: &str, version: u32, handler: F) -> Self
+    where
+        E: DeserializeOwned + Send + 'static,
+        F: Fn(Transaction, Received<E>) -> R + Send + Sync + 'static,
+        R: Future<Output = Result<Transaction, Error>> + Send + 'static,
+    {
         let typed: Handler<Transaction> = Arc::new(move |tx, event| {
             // The serializer's own words may quote a value.
             let payload = serde_json::from_str(event.payload()).map_err(|error| {
@@ -156,12 +179,10 @@ impl Consumer {
                 Err(error) => Box::pin(async move { Err(error.into()) }),
             }
         });
-        let key = (contract.id().to_owned(), version);
+        let key = (contract_id.to_owned(), version);
         if self.handlers.insert(key, typed).is_some() {
-            let twice = format!(
-                "{} version {version} has two handlers; register only one",
-                contract.id()
-            );
+            let twice =
+                format!("{contract_id} version {version} has two handlers; register only one");
             self.findings.push(twice);
         }
         self
@@ -234,7 +255,10 @@ impl Consumer {
         };
         let dispatch: Handler<Transaction> = Arc::new(move |tx, event| {
             let key = (event.contract_id.to_string(), event.payload_version.value());
-            match handlers.get(&key) {
+            match handlers
+                .get(&key)
+                .or_else(|| handlers.get(&(Subscription::ANY.to_owned(), 1)))
+            {
                 Some(handler) => handler(tx, event),
                 // The subscription has let it through, so there is one.
                 None => Box::pin(async {

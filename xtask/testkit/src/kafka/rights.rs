@@ -24,6 +24,7 @@ pub const PRODUCER: [Operation; 3] = [
 ];
 
 const TOPIC: u8 = 2;
+const GROUP: u8 = 3;
 const LITERAL: u8 = 3;
 const ALLOW: u8 = 3;
 const CREATE_ACLS: u16 = 30;
@@ -31,7 +32,16 @@ const DELETE_ACLS: u16 = 31;
 
 /// Lets a user do this with exactly one topic.
 pub fn grant(broker: SocketAddr, user: &str, topic: &str, operations: &[Operation]) {
-    let answer = change(broker, CREATE_ACLS, user, topic, operations);
+    create(broker, user, (TOPIC, topic), operations);
+}
+
+/// Lets a user consume in one group.
+pub fn grant_group(broker: SocketAddr, user: &str, group: &str) {
+    create(broker, user, (GROUP, group), &[Operation::Read]);
+}
+
+fn create(broker: SocketAddr, user: &str, resource: (u8, &str), operations: &[Operation]) {
+    let answer = change(broker, CREATE_ACLS, user, resource, operations);
     let mut answer = answer.as_slice();
     for _ in 0..array(&mut answer) {
         assert_eq!(number(&mut answer, 2), 0, "the rule was refused");
@@ -41,7 +51,7 @@ pub fn grant(broker: SocketAddr, user: &str, topic: &str, operations: &[Operatio
 
 /// Takes it back.
 pub fn revoke(broker: SocketAddr, user: &str, topic: &str, operations: &[Operation]) {
-    let answer = change(broker, DELETE_ACLS, user, topic, operations);
+    let answer = change(broker, DELETE_ACLS, user, (TOPIC, topic), operations);
     let mut answer = answer.as_slice();
     for _ in 0..array(&mut answer) {
         assert_eq!(number(&mut answer, 2), 0, "the rule was kept");
@@ -63,7 +73,7 @@ fn change(
     broker: SocketAddr,
     key: u16,
     user: &str,
-    topic: &str,
+    (kind, name): (u8, &str),
     operations: &[Operation],
 ) -> Vec<u8> {
     let mut request = Vec::new();
@@ -74,8 +84,8 @@ fn change(
     let count = u32::try_from(operations.len()).expect("few");
     request.extend(count.to_be_bytes());
     for operation in operations {
-        request.push(TOPIC);
-        put(&mut request, topic);
+        request.push(kind);
+        put(&mut request, name);
         request.push(LITERAL);
         put(&mut request, &format!("User:{user}"));
         put(&mut request, "*");

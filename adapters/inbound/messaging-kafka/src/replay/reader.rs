@@ -4,7 +4,7 @@
 
 use crate::checkpoints::origin_of;
 use crate::configuration::Configuration;
-use crate::record::copy;
+use crate::record::{Origin, copy};
 use application_core::inbox::ports::{CommitOrigin, OffsetRange, ReplayScope};
 use application_core::inbox::replay::{Bounds, Tally};
 use domain_core::identity::ConsumerId;
@@ -25,6 +25,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Reader {
     client: Arc<BaseConsumer>,
     topic: Arc<str>,
+    consumer: ConsumerId,
     timeout: Duration,
 }
 
@@ -36,6 +37,7 @@ impl Reader {
         Ok(Self {
             client: configuration.reader(&settings)?,
             topic: configuration.topic.as_str().into(),
+            consumer: consumer.clone(),
             timeout: configuration.connection.timeout,
         })
     }
@@ -45,6 +47,7 @@ impl Reader {
             client,
             topic,
             timeout,
+            ..
         } = self;
         let metadata = client.fetch_metadata(Some(topic), *timeout)?;
         if let Some(error) = metadata.topics().iter().find_map(|topic| topic.error()) {
@@ -85,6 +88,14 @@ impl Reader {
             assignment.add_partition_offset(&self.topic, range.partition, begin)?;
         }
         self.client.assign(&assignment)?;
+        let (identity, _) =
+            library_kafka::identify(self.client.client(), &self.topic, self.timeout)
+                .map_err(|failure| KafkaError::Subscription(failure.to_string()))?;
+        let origin = Origin {
+            topic: Arc::clone(&self.topic),
+            topic_id: identity.topic_id,
+            consumer: self.consumer.clone(),
+        };
         let ends: BTreeMap<_, _> = ranges.iter().map(|one| (one.partition, one.end)).collect();
         let mut unfinished: BTreeSet<_> = ends.keys().copied().collect();
         while !unfinished.is_empty() && !cancelled.load(Ordering::Acquire) {
@@ -93,7 +104,7 @@ impl Reader {
                 Some(Err(KafkaError::PartitionEOF(partition))) => partition,
                 Some(Err(error)) => return Err(error),
                 Some(Ok(message)) => {
-                    let record = copy(&message, &self.topic);
+                    let record = copy(&message, &origin);
                     let (partition, offset) = (record.partition, record.offset);
                     let end = ends.get(&partition).copied().unwrap_or(0);
                     if offset < end {

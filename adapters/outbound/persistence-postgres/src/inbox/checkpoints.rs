@@ -10,6 +10,7 @@ use application_core::inbox::ports::{
 };
 use application_core::store::StoreError;
 use domain_core::identity::CommandId;
+use domain_core::topic::TopicIdentity;
 use sqlx::Row as _;
 use sqlx::postgres::PgRow;
 use std::collections::BTreeMap;
@@ -20,6 +21,56 @@ const MOVE_DEADLINE: Duration = Duration::from_secs(60);
 
 #[async_trait::async_trait]
 impl CheckpointStore for PostgresInbox {
+    async fn is_new(&self, topic: &str) -> Result<bool, StoreError> {
+        // A webhook subscription has exactly one topic, so any other is a predecessor.
+        let find = "SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1 AND (topic = $2 OR $3)";
+        self.store
+            .run(async |tx| {
+                let find = sqlx::query(find)
+                    .bind(self.consumer.id.as_str())
+                    .bind(topic)
+                    .bind(self.forwarder.is_some());
+                Ok(tx.fetch_and_commit(find).await?.0.is_empty())
+            })
+            .await
+    }
+
+    async fn start_at(
+        &self,
+        topic: &str,
+        group: &str,
+        identity: &TopicIdentity,
+        offsets: &[i64],
+    ) -> Result<bool, StoreError> {
+        let start = "SELECT WHERE countersign.start_subscription($1, $2, $3, $4, $5, $6)";
+        self.store
+            .run(async |tx| {
+                let start = sqlx::query(start)
+                    .bind(self.consumer.id.as_str())
+                    .bind(topic)
+                    .bind(group)
+                    .bind(&identity.cluster_id)
+                    .bind(&identity.topic_id)
+                    .bind(offsets);
+                Ok(!tx.fetch_and_commit(start).await?.0.is_empty())
+            })
+            .await
+    }
+
+    async fn pin_id_rule(&self, topic: &str, rule: &str) -> Result<Option<String>, StoreError> {
+        self.store
+            .run(async |mut tx| {
+                let pin = sqlx::query("SELECT countersign.pin_id_rule($1, $2, $3)")
+                    .bind(self.consumer.id.as_str())
+                    .bind(topic)
+                    .bind(rule);
+                let stored = tx.one(pin).await?.try_get(0)?;
+                tx.commit().await?;
+                Ok(stored)
+            })
+            .await
+    }
+
     async fn resume(
         &self,
         owner: &CheckpointOwner,

@@ -1,8 +1,9 @@
--- One row per reported partition, or one without a partition. Another group's offsets are no checkpoint for group $3.
+-- One row per reported partition, or one without a partition. Another group's offsets are no checkpoint for group $3,
+-- unless the subscription has a start.
 SELECT s.cluster_id, s.topic_id, s.revision, s.reset_revision,
        CASE WHEN s.recreated_at > clock_timestamp() - interval '1 hour' THEN s.loss END AS recent_loss,
        p.partition, p.truncated, p.reset_revision AS partition_reset_revision,
-       CASE WHEN p.group_id = $3 THEN p.next_offset END AS checkpoint,
+       CASE WHEN p.group_id = $3 OR s.start_topic_id = s.topic_id THEN p.next_offset END AS checkpoint,
        (SELECT count(*) FROM countersign.inbox_hold h
          WHERE h.consumer_id = $1 AND h.effect_generation = $4 AND h.topic = $2 AND h.partition = p.partition
            AND coalesce(h.record_offset < p.next_offset, true)) AS stored

@@ -1,0 +1,162 @@
+//! Finds the payload and the id of a record that no outbox wrote, such as plain JSON or a standard `CloudEvent`.
+//!
+//! Invariant: an id that a record carries itself takes precedence over a subscription's rule, so adding a rule changes
+//! no identity.
+
+use crate::foreign::{key_text, unwrap_converter};
+use application_core::wire::{Captured, Pointer, metadata};
+use domain_core::hashing::{CanonicalHasher, Sha256Digest};
+use domain_core::identity::EventId;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use std::fmt;
+
+/// The header that a consumer adds to such a record: `TOPIC_ID/PARTITION/OFFSET`. It stays with a dead letter.
+pub const ORIGIN_HEADER: &str = "dead-letter-origin";
+/// The stored content of such a record until a subscription has read it. Earlier releases hold it with this reason.
+pub(crate) const UNREAD: &str =
+    "the record was not written by an outbox; upgrade the consumer to read it";
+pub(crate) const NOT_JSON: &str = "the record's value is not JSON";
+const RULES: &str = r#""json:/POINTER", "header:NAME" or "offset""#;
+
+/// Where a record has its id, if it has no `id` header and is not a `CloudEvent`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum IdRule {
+    Json(Pointer),
+    Header(String),
+    Offset,
+}
+
+/// The attributes of a `CloudEvent` in either content mode.
+#[derive(Deserialize)]
+pub(crate) struct CloudEvent<'a> {
+    #[serde(rename = "specversion")]
+    _version: String,
+    source: String,
+    id: String,
+    #[serde(rename = "type")]
+    pub(crate) kind: String,
+    #[serde(borrow)]
+    data: Option<&'a RawValue>,
+    data_base64: Option<&'a RawValue>,
+}
+
+impl IdRule {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let rule = match text.split_once(':') {
+            Some(("json", pointer)) => Pointer::parse(pointer).map(Self::Json),
+            Some(("header", name)) if !name.is_empty() => Some(Self::Header(name.to_owned())),
+            _ => (text == "offset").then_some(Self::Offset),
+        };
+        rule.ok_or_else(|| format!("the id rule must be {RULES}"))
+    }
+
+    pub(crate) fn id_of(&self, record: &Captured<'_>, payload: &str) -> Option<String> {
+        match self {
+            Self::Json(pointer) => event_id(pointer.scalar_in(payload).ok()??.as_bytes()),
+            Self::Header(name) => event_id(&key_text(record.header(name)?)),
+            Self::Offset => event_id(record.header(ORIGIN_HEADER)?),
+        }
+    }
+}
+
+impl fmt::Display for IdRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Json(pointer) => write!(f, "json:{pointer}"),
+            Self::Header(name) => write!(f, "header:{name}"),
+            Self::Offset => f.write_str("offset"),
+        }
+    }
+}
+
+impl<'a> CloudEvent<'a> {
+    pub(crate) fn of(record: &Captured<'a>) -> Option<Self> {
+        Self::binary(record).or_else(|| Self::structured(record.value?))
+    }
+
+    fn binary(record: &Captured<'_>) -> Option<Self> {
+        let text = |name| String::from_utf8(record.header(name)?.to_vec()).ok();
+        Some(Self {
+            _version: text("ce_specversion")?,
+            source: text("ce_source")?,
+            id: text("ce_id")?,
+            kind: text("ce_type")?,
+            data: None,
+            data_base64: None,
+        })
+    }
+
+    /// Many producers omit the content type, so the required attributes decide.
+    fn structured(value: &'a [u8]) -> Option<Self> {
+        serde_json::from_slice(value)
+            .ok()
+            .filter(|_| value.trim_ascii_start().starts_with(b"{"))
+    }
+}
+
+/// The JSON object in a record's value, or nothing for a tombstone.
+pub(crate) fn payload(record: &Captured<'_>) -> Result<String, &'static str> {
+    let value = record.value.unwrap_or(b"null");
+    let payload =
+        match CloudEvent::structured(value).filter(|_| CloudEvent::binary(record).is_none()) {
+            Some(CloudEvent {
+                data_base64: Some(_),
+                ..
+            }) => return Err("the CloudEvent has data_base64; only JSON data can be delivered"),
+            Some(CloudEvent { data, .. }) => data.map_or_else(|| "{}".to_owned(), unwrap_payload),
+            None => unwrap_payload(serde_json::from_slice(value).map_err(|_| NOT_JSON)?),
+        };
+    match payload.is_empty() || payload.starts_with('{') {
+        true => Ok(payload),
+        false => Err("the record's payload is JSON, but not an object"),
+    }
+}
+
+/// A value without the wrappers of Kafka Connect's `JsonConverter`. Null becomes the empty text.
+pub(crate) fn unwrap_payload(value: &RawValue) -> String {
+    let value = unwrap_converter(value).get();
+    // Unless the router expands the payload, `JsonConverter` writes its text as a JSON string.
+    let inner = serde_json::from_str::<String>(value).ok();
+    let inner = inner
+        .as_deref()
+        .and_then(|text| serde_json::from_str::<&RawValue>(text).ok());
+    let payload = Some(inner.map_or(value, RawValue::get)).filter(|payload| *payload != "null");
+    payload.unwrap_or_default().to_owned()
+}
+
+pub(crate) fn header_id(record: &Captured<'_>) -> Option<String> {
+    event_id(&key_text(record.header(metadata::ID.header)?))
+}
+
+/// A `CloudEvent`'s id is unique only within its source.
+pub(crate) fn cloud_event_id(record: &Captured<'_>) -> Option<String> {
+    let event = CloudEvent::of(record).filter(|event| !event.id.is_empty())?;
+    Some(
+        CanonicalHasher::new("countersign.cloud-event.v1")
+            .part(event.source.as_bytes())
+            .part(event.id.as_bytes())
+            .finish()
+            .to_hex(),
+    )
+}
+
+/// Why a record without an id is held.
+pub(crate) fn missing_id(rule: Option<&IdRule>) -> String {
+    match rule {
+        None => format!(
+            "the record has no `id` header and is not a CloudEvent; set the subscription's `id` to {RULES}, and retry it"
+        ),
+        Some(rule) => format!(
+            "the record has no string or number at the subscription's `id`, \"{rule}\"; correct that setting or skip the record"
+        ),
+    }
+}
+
+/// The text itself if it is a valid event id, and otherwise its hash.
+fn event_id(text: &[u8]) -> Option<String> {
+    let valid = std::str::from_utf8(text)
+        .ok()
+        .filter(|text| EventId::parse(*text).is_ok());
+    (!text.is_empty()).then(|| valid.map_or_else(|| Sha256Digest::of(text).to_hex(), str::to_owned))
+}

@@ -1,0 +1,74 @@
+//! Stands in for the producer of a profile without destinations, whose principal may be unable to write.
+//!
+//! Invariant: it has no routes, so the process leases no lane. Its lease only carries its status reports.
+
+use super::login;
+use crate::config::Profile;
+use crate::runtime::{BrokerStatus, ManagedBroker};
+use anyhow::Context as _;
+use application_core::relay::ports::{
+    Batch, BatchOutcome, Broker, PublishResult, Routes, TopicCheck,
+};
+use domain_core::failure::{Certainty, Failure, FailureClass};
+use domain_core::lane::Lane;
+use futures_util::future::BoxFuture;
+use outbound_messaging_kafka::Access;
+use std::sync::Arc;
+
+#[derive(Default)]
+pub(crate) struct ReadOnly(Arc<Routes>);
+
+fn no_destinations() -> Failure {
+    Failure::new(
+        Certainty::NotAccepted,
+        FailureClass::DestinationMissing,
+        "the profile has no destinations",
+    )
+}
+
+#[async_trait::async_trait]
+impl Broker for ReadOnly {
+    fn publish(&self, _: Batch) -> BoxFuture<'static, PublishResult> {
+        Box::pin(async { PublishResult::nothing(BatchOutcome::Short) })
+    }
+
+    /// The subscriptions report an outage.
+    fn reachable(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn ready(&self, _: &Lane) -> Result<(), Failure> {
+        Err(no_destinations())
+    }
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        Some(Arc::clone(&self.0))
+    }
+
+    async fn check_topic(&self, _: &Lane) -> TopicCheck {
+        TopicCheck::Changed(no_destinations())
+    }
+}
+
+#[async_trait::async_trait]
+impl ManagedBroker for ReadOnly {
+    fn producer(self: Arc<Self>) -> Arc<dyn Broker> {
+        self
+    }
+
+    fn status(&self) -> anyhow::Result<BrokerStatus> {
+        Ok(BrokerStatus::default())
+    }
+
+    async fn reload(&self, profile: &Profile) -> anyhow::Result<()> {
+        for subscription in &profile.subscriptions {
+            let login = profile.subscription_login(subscription);
+            match login::probe(profile, &login, &subscription.topic, Access::Read).await? {
+                // A deleted topic must not block the rotation of a secret.
+                Err(failure) if failure.class == FailureClass::DestinationMissing => {}
+                result => result.context(login.table)?,
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,129 @@
+//! What each subscription reads: one of the profile's destinations, or another service's topic.
+
+use super::values::{Validation, Values, narrow};
+use super::{Profile, Subscription, jetstream, keys};
+use domain_core::identity::ConsumerId;
+use inbound_messaging_kafka::{Configuration, Start};
+
+const VALIDATED: &str = "the profile was validated";
+
+impl Profile {
+    /// Whether a subscription has a `topic` instead of a `destination`.
+    pub(crate) fn is_external(&self, subscription: &Subscription) -> bool {
+        self.find(keys::SUBSCRIPTION_TOPIC.of(subscription.consumer.as_str()))
+            .is_some()
+    }
+
+    pub(crate) fn start(&self, subscription: &Subscription) -> Start {
+        let start = self.find(keys::SUBSCRIPTION_START.of(subscription.consumer.as_str()));
+        start
+            .map(|start| start.parse().expect(VALIDATED))
+            .unwrap_or_default()
+    }
+}
+
+pub(super) fn build(values: Values<'_>, name: &str) -> Subscription {
+    let destination = values.find(keys::SUBSCRIPTION_DESTINATION.of(name));
+    let (topic, record_bytes) = match destination {
+        Some(own) => (
+            values.find(keys::DESTINATION_TOPIC.of(own)),
+            values.find(keys::DESTINATION_RECORD_BYTES.of(own)),
+        ),
+        None => (
+            values.find(keys::SUBSCRIPTION_TOPIC.of(name)),
+            values.find(keys::SUBSCRIPTION_RECORD_BYTES.of(name)),
+        ),
+    };
+    let contracts = values.find(keys::SUBSCRIPTION_CONTRACTS.of(name));
+    Subscription {
+        consumer: ConsumerId::parse(name).expect(VALIDATED),
+        destination: destination.unwrap_or("external").to_owned(),
+        topic: topic.expect(VALIDATED).to_owned(),
+        record_bytes: record_bytes.map_or(Configuration::RECORD_BYTES, narrow),
+        contracts: contracts.map_or_else(
+            || vec![contracts::Subscription::ANY.to_owned()],
+            <[_]>::to_vec,
+        ),
+        url: values.get(keys::SUBSCRIPTION_URL.of(name)).to_owned(),
+        secret: values.get(keys::SUBSCRIPTION_SECRET.of(name)).clone(),
+        dead_letter_topic: values
+            .find(keys::SUBSCRIPTION_DEAD_LETTER_TOPIC.of(name))
+            .map(str::to_owned),
+    }
+}
+
+pub(super) fn check(validation: &mut Validation<'_>) {
+    let values = validation.values;
+    for name in values.subscriptions() {
+        if let Err(error) = ConsumerId::parse(name) {
+            validation.reject(keys::SUBSCRIPTION_DESTINATION.of(name), error);
+        }
+        match values.is_written(keys::SUBSCRIPTION_TOPIC.of(name)) {
+            true => check_topic(validation, name),
+            false => check_destination(validation, name),
+        }
+    }
+    for (name, start) in values.each(keys::SUBSCRIPTION_START) {
+        if let Err(error) = start.parse::<Start>() {
+            validation.reject(keys::SUBSCRIPTION_START.of(name), error);
+        }
+    }
+    for (name, url) in values.each(keys::SUBSCRIPTION_URL) {
+        let key = keys::SUBSCRIPTION_URL.of(name);
+        if !url.starts_with("https://") && !url.starts_with("http://") {
+            validation.reject(
+                key,
+                "must be an http or https URL, such as https://billing.internal/events",
+            );
+        } else if validation.is_production() && !url.starts_with("https://") {
+            validation.reject(key, "must be an https URL in production");
+        }
+    }
+}
+
+fn check_topic(validation: &mut Validation<'_>, name: &str) {
+    let (values, key) = (validation.values, keys::SUBSCRIPTION_TOPIC.of(name));
+    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if values.is_written(keys::SUBSCRIPTION_DESTINATION.of(name)) {
+        validation.reject(key, "not allowed with `destination`; remove one of them");
+    } else if values
+        .find(key)
+        .is_some_and(|topic| !topic.bytes().all(is_legal))
+    {
+        validation.reject(
+            key,
+            "must name one topic, in ASCII letters, digits, dots, underscores and hyphens",
+        );
+    }
+}
+
+fn check_destination(validation: &mut Validation<'_>, name: &str) {
+    let (values, key) = (validation.values, keys::SUBSCRIPTION_DESTINATION.of(name));
+    if !values.is_written(key) {
+        validation.reject(key, "missing; set it to a destination of this profile, or set `topic` to read another service's topic");
+    } else if values
+        .find(key)
+        .is_some_and(|destination| jetstream::topic(values, destination).is_none())
+    {
+        validation.reject(
+            key,
+            "unknown destination; use the NAME of a [destinations.NAME] table in this profile",
+        );
+    }
+    let (contracts, record_bytes) = (
+        keys::SUBSCRIPTION_CONTRACTS.of(name),
+        keys::SUBSCRIPTION_RECORD_BYTES.of(name),
+    );
+    if !values.is_written(contracts) {
+        validation.reject(
+            contracts,
+            format!("missing; set it to {}", super::Kind::Contracts.allowed()),
+        );
+    }
+    if values.is_written(record_bytes) {
+        validation.reject(
+            record_bytes,
+            "applies only with `topic`; set it on the destination",
+        );
+    }
+}

@@ -1,0 +1,333 @@
+//! Subscriptions to a topic that other services write.
+
+use crate::inbox::topics::fixture::{Billing, recreate, rows, texts};
+use crate::scene::{LIMIT, Scene, eventually};
+use crate::status::shows;
+use crate::wire::consumers::{accept, replay, resolve, wait_for_offset};
+use crate::wire::{alter_topic, assert_fails, sql};
+use countersign_consumer::{Consumer, Mapping, Received};
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::{FutureProducer, FutureRecord};
+use serde_json::{Value, json};
+
+const OWN_SOURCE: &str = "destination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]";
+
+/// A service whose profile has only a database, brokers and a subscription, with the other team's producer.
+pub(crate) struct Reader {
+    pub(crate) scene: Scene,
+    pub(crate) billing: Billing,
+    producer: FutureProducer,
+}
+
+impl Reader {
+    pub(crate) async fn new(settings: &str) -> Self {
+        Self::of(Scene::migrated().await, settings).await
+    }
+
+    pub(crate) async fn of(scene: Scene, settings: &str) -> Self {
+        let billing = Billing::subscribe(&scene, &settings.replace("TOPIC", &scene.topic)).await;
+        // The destination's `topic` line becomes the subscription's.
+        scene.edit("[destinations.shop-events]", "");
+        scene.edit(OWN_SOURCE, "");
+        std::fs::remove_dir_all(scene.path().join("messaging")).unwrap();
+        let producer = rdkafka::ClientConfig::new()
+            .set("bootstrap.servers", &scene.brokers)
+            .create()
+            .unwrap();
+        Self {
+            scene,
+            billing,
+            producer,
+        }
+    }
+
+    /// Writes a record to partition 0.
+    pub(crate) async fn send(&self, key: &[u8], value: Option<&[u8]>, headers: &[(&str, &str)]) {
+        let add = |all: OwnedHeaders, (key, value): &(&str, &str)| {
+            all.insert(Header {
+                key,
+                value: Some(*value),
+            })
+        };
+        let mut record = FutureRecord::to(&self.scene.topic)
+            .partition(0)
+            .key(key)
+            .headers(headers.iter().fold(OwnedHeaders::new(), add));
+        record.payload = value;
+        self.producer.send(record, LIMIT).await.unwrap();
+    }
+
+    /// Writes `{"n": number}` with a new producer, which knows the topic's current partitions.
+    pub(super) async fn send_number(&self, partition: i32, number: u32) {
+        let producer: FutureProducer = rdkafka::ClientConfig::new()
+            .set("bootstrap.servers", &self.scene.brokers)
+            .create()
+            .unwrap();
+        let value = json!({ "n": number }).to_string();
+        producer
+            .send(
+                FutureRecord::to(&self.scene.topic)
+                    .partition(partition)
+                    .key("k")
+                    .payload(&value),
+                LIMIT,
+            )
+            .await
+            .unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delivers_plain_json_cloud_events_and_tombstones_once() {
+    let reader = Reader::new("id = 'json:/n'\nrecord-bytes = 8192").await;
+    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
+    alter_topic(scene, &[("max.message.bytes", "500000")]).await;
+    let cloud = |source| {
+        [
+            ("ce_specversion", "1.0"),
+            ("ce_id", "1"),
+            ("ce_source", source),
+            ("ce_type", "Paid"),
+        ]
+    };
+    let structured =
+        br#"{"specversion": "1.0", "id": "1", "source": "/c", "type": "Paid", "data": {"c": 1}}"#;
+    let key = b"\0\0\xff\x07";
+    for _ in 0..2 {
+        reader
+            .send(
+                key,
+                Some(br#"{"n": 9007199254740993}"#),
+                &[("contract-id", "policy 7")],
+            )
+            .await;
+        reader
+            .send(key, Some(br#"{"n": 2}"#), &[("id", "from-header")])
+            .await;
+        reader.send(key, Some(br#"{"a": 1}"#), &cloud("/a")).await;
+        reader.send(key, Some(br#"{"b": 1}"#), &cloud("/b")).await;
+        reader
+            .send(
+                key,
+                Some(structured),
+                &[("content-type", "application/cloudevents+json")],
+            )
+            .await;
+    }
+    reader.send(key, None, &[]).await;
+    scene.run(&["config", "check"]);
+    scene.run(&["prepare"]);
+    let _serving = scene.serve();
+    wait_for_offset(scene, 11).await;
+    let bodies = bodies.lock().unwrap().clone();
+    let payloads: Value = bodies.iter().map(|body| body["payload"].clone()).collect();
+    assert_eq!(
+        payloads,
+        json!([{"n": 9_007_199_254_740_993_u64}, {"n": 2}, {"a": 1}, {"b": 1}, {"c": 1}, {}])
+    );
+    assert_eq!(
+        [&bodies[0]["eventId"], &bodies[1]["eventId"]],
+        ["9007199254740993", "from-header"]
+    );
+    assert_eq!(
+        [
+            &bodies[0]["contractId"],
+            &bodies[5]["contractId"],
+            &bodies[0]["logicalDestination"]
+        ],
+        ["external.record", "external.tombstone", "external"]
+    );
+    for body in &bodies {
+        contracts::decode(body.to_string().as_bytes()).unwrap();
+    }
+    shows(scene, &[]).await;
+
+    let large = json!({ "n": "x".repeat(9_000) }).to_string();
+    let held = [
+        ("{}", "subscription's `id`"),
+        ("[1]", "not an object"),
+        ("<a/>", "not JSON"),
+        (&large, "limit of 8192"),
+    ];
+    for (value, reason) in held {
+        reader
+            .send(reason.as_bytes(), Some(value.as_bytes()), &[])
+            .await;
+        rows(
+            scene,
+            &format!("inbox_hold WHERE strpos(reason, $${reason}$$) > 0"),
+            1,
+        )
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_held_record_is_delivered_once_its_id_is_set_and_then_the_rule_is_fixed() {
+    let reader = Reader::new("id = 'json:/typo'").await;
+    let scene = &reader.scene;
+    reader.send_number(0, 1).await;
+    let serving = scene.serve();
+    rows(scene, "inbox_hold", 1).await;
+    assert_eq!(serving.stop().await, Some(0));
+    // This is how 0.1.3 stored the record.
+    sql(scene, r#"UPDATE countersign.inbox_hold SET record_value = '{"n":1}', contract_id = NULL, payload_version = NULL"#).await;
+    scene.edit("json:/typo", "json:/n");
+    let serving = scene.serve();
+    resolve(scene, "retry", "UNREADABLE").await;
+    rows(scene, "inbox_hold", 0).await;
+    reader.billing.receives(1).await;
+    assert_eq!(serving.stop().await, Some(0));
+
+    scene.edit("json:/n", "offset");
+    scene.serve().logged("`id` cannot change from").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_offset_id_survives_a_dead_letter_but_not_a_recreated_topic() {
+    let reader =
+        Reader::new("id = 'offset'\ndead-letter-topic = 'TOPIC.dead'\nretry-schedule = ['10ms']")
+            .await;
+    let (scene, dead) = (&reader.scene, format!("{}.dead", reader.scene.topic));
+    scene.create_topic(&dead, 1).await;
+    let (rejected, mut ids) = tokio::sync::mpsc::unbounded_channel();
+    reader.billing.respond(move |body| {
+        rejected.send(body["eventId"].clone()).unwrap();
+        422
+    });
+    reader.send_number(3, 1).await;
+    let _serving = scene.serve();
+    crate::wire::read(scene, &dead, 1);
+    rows(scene, "inbox_hold", 0).await;
+    let bodies = accept(&reader.billing);
+    replay(scene, &dead, 1).await;
+    assert_eq!(
+        ids.try_recv().unwrap(),
+        bodies.lock().unwrap()[0]["eventId"]
+    );
+
+    recreate(scene, 6).await;
+    reader.send_number(3, 1).await;
+    reader.billing.receives(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_subscription_without_contracts_owes_all_events_from_its_start() {
+    let scene = Scene::ready().await;
+    let relay = scene.serve();
+    scene.append(0..3).await;
+    crate::wire::wait_until_delivered(&scene).await;
+    assert_eq!(relay.stop().await, Some(0));
+    let billing = Billing::subscribe(&scene, "start = 'latest'").await;
+    scene.edit(OWN_SOURCE, &format!("topic = '{}'", scene.topic));
+    let bodies = accept(&billing);
+    let _serving = scene.serve_fast();
+    rows(&scene, "inbox_filter", 1).await;
+    // The inbox loses every event.
+    sql(&scene, "CREATE FUNCTION lose() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN DELETE FROM countersign.inbox_consumption; RETURN NULL; END';
+                 CREATE TRIGGER lose AFTER INSERT ON countersign.inbox_consumption EXECUTE FUNCTION lose()").await;
+    scene.append(3..4).await;
+    rows(&scene, "outbox_discrepancy", 1).await;
+    assert_eq!(
+        texts(
+            &scene,
+            "SELECT event_id FROM countersign.outbox_discrepancy"
+        )
+        .await,
+        Vec::from_iter(billing.ids())
+    );
+    assert_eq!(bodies.lock().unwrap()[0]["contractId"], "shop.order.placed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rust_handler_takes_any_record() {
+    let reader = Reader::new("").await;
+    reader.send(b"k", Some(br#"{"specversion": "1.0", "id": "1", "source": "/c", "type": "Paid", "data": {"n": 1}}"#), &[]).await;
+    for (id, value) in [
+        ("m-1", r#"{"n": 2}"#),
+        ("m-1", r#"{"n": 2}"#),
+        ("m-2", r#"{"n": 3}"#),
+    ] {
+        reader
+            .send(b"k", Some(value.as_bytes()), &[("message-id", id)])
+            .await;
+    }
+    sql(&reader.scene, "CREATE TABLE seen (line text)").await;
+    let consumer = Consumer::new(
+        "revenue",
+        &sqlx::PgPool::connect_lazy(&reader.scene.url).unwrap(),
+    )
+    .on_any(|mut tx, received: Received<Value>| async move {
+        let line = format!("{} {}", received.payload["n"], received.event.contract_id);
+        sqlx::query("INSERT INTO seen VALUES ($1)")
+            .bind(line)
+            .execute(&mut *tx)
+            .await?;
+        Ok(tx)
+    })
+    .mapping(
+        Mapping::default()
+            .id("header:message-id")
+            .event_type("Paid", "shop.paid"),
+    )
+    .subscribe(super::rust_consumer::configuration(&reader.scene))
+    .unwrap();
+    consumer
+        .run(wait_for_offset(&reader.scene, 4))
+        .await
+        .unwrap();
+    assert_eq!(
+        texts(&reader.scene, "TABLE seen ORDER BY 1").await,
+        ["1 shop.paid", "2 external.record", "3 external.record"]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rejects_invalid_settings() {
+    let reader =
+        Reader::new("id = 'json:n'\nstart = '2026-12-01T00:00:00'\ndestination = 'shop'").await;
+    for expected in [
+        "id: the id rule must be",
+        "a time with a zone",
+        "not allowed with `destination`",
+    ] {
+        assert_fails(&reader.scene, &["config", "check"], expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn needs_only_a_principal_that_can_read() {
+    use testkit::kafka::brokers::{Brokers, Door, USERS};
+    use testkit::kafka::rights::{Operation, grant, grant_group};
+    let (brokers, _turn) = Brokers::exclusive().await;
+    let scene = Scene::at(brokers.addresses(Door::Plain).join(",")).await;
+    scene.run(&["migrate"]);
+    let reader = Reader::of(scene, "id = 'json:/n'\nstart = 'latest'").await;
+    let (scene, (user, password)) = (&reader.scene, USERS[0]);
+    let group = "SELECT current_database() || '.billing.' || left(store_id::text, 8) FROM countersign.outbox_gate";
+    grant_group(brokers.controller(), user, &texts(scene, group).await[0]);
+    grant(brokers.controller(), user, &scene.topic, &[Operation::Read]);
+    let [plain, safe] =
+        [Door::Plain, Door::Safe].map(|door| brokers.addresses(door).join("\", \""));
+    scene.edit(&plain, &safe);
+    let ca = scene.path().join("ca.pem");
+    std::fs::write(&ca, &brokers.authority.pem).unwrap();
+    scene.edit(
+        "[kafka]",
+        &format!(
+            "[kafka]\nusername = '{user}'\npassword = '{password}'\nca = 'secret://file{}'",
+            ca.display()
+        ),
+    );
+
+    let _serving = scene.serve_fast();
+    rows(scene, "inbox_filter", 1).await;
+    reader.send_number(0, 1).await;
+    reader.billing.receives(1).await;
+    scene.run(&["preflight"]);
+    shows(scene, &[]).await;
+    eventually("the process is ready", async || {
+        scene.output(&["describe"]).status.success().then_some(())
+    })
+    .await;
+}

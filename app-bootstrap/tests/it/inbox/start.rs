@@ -1,0 +1,163 @@
+//! Where a new subscription begins. Each record's id is its number.
+
+use super::external::Reader;
+use crate::inbox::topics::fixture::{audited, grow, rows, texts};
+use crate::scene::{Scene, eventually};
+use crate::wire::consumers::wait_for_offset;
+use crate::wire::sql;
+use countersign_consumer::{Consumer, Mapping, Received, Start};
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
+use sqlx::Executor as _;
+use std::time::Duration;
+use testkit::snapshot::Snapshot;
+
+/// A reader whose topic already has record 1.
+async fn reader(start: &str) -> Reader {
+    let reader = Reader::new(&format!("id = 'json:/n'\nstart = '{start}'")).await;
+    reader.send_number(0, 1).await;
+    reader
+}
+
+/// Waits until all of the topic's records are passed, and returns the applied ones.
+async fn applied(scene: &Scene, records: usize) -> Vec<String> {
+    wait_for_offset(scene, records).await;
+    texts(
+        scene,
+        "SELECT event_id FROM countersign.inbox_consumption ORDER BY 1",
+    )
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn latest_survives_a_kill_before_the_first_record_and_added_partitions() {
+    let reader = reader("latest").await;
+    let scene = &reader.scene;
+    // The lock stops the consumer before it joins its group.
+    let mut blocker = scene.connect().await;
+    blocker
+        .execute("BEGIN; LOCK countersign.inbox_filter IN SHARE MODE")
+        .await
+        .unwrap();
+    let mut serving = scene.serve();
+    rows(scene, "inbox_subscription", 1).await;
+    serving.kill();
+    drop(blocker);
+    grow(scene, 7).await;
+    for (partition, number) in [(0, 2), (1, 3), (6, 4)] {
+        reader.send_number(partition, number).await;
+    }
+    let _serving = scene.serve();
+    assert_eq!(applied(scene, 4).await, ["2", "3", "4"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_replicas_agree_on_one_start() {
+    let reader = reader("latest").await;
+    let scene = &reader.scene;
+    // Both resolve `latest`, the second to a later offset, before either can store it.
+    sql(scene, "CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0 AS 'BEGIN PERFORM pg_advisory_xact_lock(7); RETURN NULL; END';
+                CREATE TRIGGER wait BEFORE INSERT ON countersign.inbox_subscription EXECUTE FUNCTION wait()").await;
+    let mut blocker = scene.connect().await;
+    blocker.execute("SELECT pg_advisory_lock(7)").await.unwrap();
+    let mut replicas = Vec::new();
+    for number in [2, 3] {
+        replicas.push(scene.serve());
+        let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'advisory'";
+        crate::wire::wait_for(scene, &format!("({waiting}) >= {}", replicas.len())).await;
+        reader.send_number(0, number).await;
+    }
+    drop(blocker);
+    rows(scene, "inbox_filter", 1).await;
+    reader.send_number(0, 4).await;
+    let applied = applied(scene, 4).await;
+    let [start] = &audited(scene, "subscription_started").await[..] else {
+        panic!("the subscription started more than once");
+    };
+    let first = start["offsets"][0].as_u64().unwrap();
+    assert!(first > 0);
+    assert_eq!(
+        applied,
+        Vec::from_iter((first + 1..=4).map(|number| number.to_string()))
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_to_before_the_start_stops_the_subscription_until_it_gets_a_time() {
+    let reader = reader("latest").await;
+    let scene = &reader.scene;
+    let backup = Snapshot::take(&scene.topic).await;
+    let time = texts(scene, "SELECT to_json(now()) #>> '{}'")
+        .await
+        .remove(0);
+    let serving = scene.serve();
+    rows(scene, "inbox_filter", 1).await;
+    assert_eq!(serving.stop().await, Some(0));
+    reader.send_number(0, 2).await;
+    backup.restore().await;
+
+    let serving = scene.serve_fast();
+    eventually("status explains the stop", async || {
+        let status = scene.output(&["status"]);
+        (!status.status.success() && String::from_utf8_lossy(&status.stdout).contains("restore;"))
+            .then_some(())
+    })
+    .await;
+    assert_eq!(serving.stop().await, Some(0));
+    scene.edit("latest", &time);
+    let _serving = scene.serve();
+    assert_eq!(applied(scene, 2).await, ["2"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn takes_over_from_a_group_once_it_is_inactive() {
+    let reader = reader("group:TOPIC.old").await;
+    let scene = &reader.scene;
+    let old: BaseConsumer = rdkafka::ClientConfig::new()
+        .set("bootstrap.servers", &scene.brokers)
+        .set("group.id", format!("{}.old", scene.topic))
+        .set("auto.offset.reset", "earliest")
+        .set("enable.auto.commit", "false")
+        .create()
+        .unwrap();
+    old.subscribe(&[&scene.topic]).unwrap();
+    eventually("the old consumer commits a record", async || {
+        old.commit_message(
+            &old.poll(Duration::from_millis(100))?.ok()?,
+            CommitMode::Sync,
+        )
+        .ok()
+    })
+    .await;
+    reader.send_number(0, 2).await;
+    reader.send_number(1, 3).await;
+    let serving = scene.serve();
+    serving.logged("to become inactive").await;
+    drop(old);
+    assert_eq!(applied(scene, 3).await, ["2", "3"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rust_consumer_keeps_its_start_in_a_renamed_group() {
+    let reader = reader("earliest").await;
+    let scene = &reader.scene;
+    let consumer = |group: &str| {
+        let mut configuration = super::rust_consumer::configuration(scene);
+        configuration.group = Some(format!("{}.{group}", scene.topic));
+        Consumer::new("revenue", &sqlx::PgPool::connect_lazy(&scene.url).unwrap())
+            .on_any(|tx, _: Received<serde_json::Value>| async { Ok(tx) })
+            .mapping(Mapping::default().id("json:/n"))
+            .subscribe(configuration)
+            .unwrap()
+            .starting_at(Start::Latest)
+    };
+    consumer("old")
+        .run(rows(scene, "inbox_filter", 1))
+        .await
+        .unwrap();
+    reader.send_number(0, 2).await;
+    consumer("new")
+        .run(wait_for_offset(scene, 2))
+        .await
+        .unwrap();
+    assert_eq!(applied(scene, 2).await, ["2"]);
+}

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# Lints shell scripts with ShellCheck, and Python with Ruff and mypy. New files are found automatically.
+# Lints shell scripts with ShellCheck, Python with Ruff and mypy, and the console's JavaScript with ESLint.
+# New files are found automatically.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 exempt=(
     # Older than these checks. Remove an entry once its file passes.
+    adapters/inbound/operator-http/{browser/{console.test,pictures,service}.mjs,src/console/assets/script.js}
     adapters/inbound/operator-http/tests/description/test.sh
     adapters/outbound/journal/golden/{broker,facts}_journal.py
     shared-contract/golden/{kafka_record,vectors}.py
@@ -24,4 +26,9 @@ if ((${#python[@]} > 0)); then
     $tools/bin/ruff check --no-cache "${python[@]}"
     $tools/bin/mypy --strict --ignore-missing-imports --cache-dir $tools/cache "${python[@]}"
 fi
-echo "linted ${#scripts[@]} shell scripts and ${#python[@]} Python files"
+
+console=adapters/inbound/operator-http
+mapfile -t javascript < <(files "$console/*."{js,mjs,cjs})
+npm ci --prefix $console/browser --ignore-scripts --no-audit --no-fund --silent
+$console/browser/node_modules/.bin/eslint --max-warnings 0 --config $console/browser/eslint.config.mjs "${javascript[@]}"
+echo "linted ${#scripts[@]} shell scripts, ${#python[@]} Python files and ${#javascript[@]} JavaScript files"

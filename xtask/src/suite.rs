@@ -23,7 +23,7 @@ pub(crate) enum Suite {
     Clippy,
     /// The API documentation, with warnings denied.
     Rustdoc,
-    /// Lints for shell scripts and Python.
+    /// Lints for shell scripts, Python and the console's JavaScript.
     Lint,
     /// Licences, bans and sources of dependencies; advisories where their database can be had.
     Deny,
@@ -165,7 +165,7 @@ impl Suite {
                 vec![step("rustdoc", command, arguments)]
             }
             Self::Lint => vec![Step::new(
-                "shell and Python lints",
+                "shell, Python and JavaScript lints",
                 Command::new(root().join("xtask/lint.sh")),
             )],
             Self::Deny => vec![

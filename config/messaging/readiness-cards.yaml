@@ -495,6 +495,30 @@ cards:
     owner: "outbound-messaging-kafka"
 
   - <<: *card
+    cardId: "schema-registry-pinned.v1"
+    guarantees:
+      - "a subject is named after the topic, the record or both, and has one record type"
+      - "only `contracts publish --register` writes to the registry, under the subject's own compatibility mode"
+      - "each contract version's schema id is pinned, so appends, delivery and relay readiness do not depend on the registry"
+      - "an event always has the same bytes, without generated code, and keeps its schema while a later version rolls out"
+      - "production reaches the registry over TLS, and preflight checks the login and every pinned id"
+      - "a subscription caches schemas by id, and waits during an outage instead of holding records"
+    explicitNonGuarantees:
+      - "that the subject has a compatibility mode which protects its consumers"
+      - "that consumers can read events whose schema was permanently deleted; only preflight notices that"
+      - "translation of schema ids: another cluster's or a replacement registry must keep them"
+    requiredScenarios:
+      - "app-bootstrap/tests/it/wire/registry/publishing.rs::a_confluent_consumer_of_version_1_reads_two_versions_of_each_format"
+      - "app-bootstrap/tests/it/wire/registry/publishing.rs::delivers_verifies_and_resends_without_the_registry"
+      - "app-bootstrap/tests/it/wire/registry/publishing.rs::names_a_wrong_login_an_unregistered_schema_and_a_shared_subject"
+      - "app-bootstrap/tests/it/wire/registry/consuming.rs::waits_out_an_outage_and_holds_only_the_keys_of_bad_records"
+      - "app-bootstrap/tests/it/wire/registry/consuming.rs::a_dead_letter_keeps_its_bytes_and_can_be_replayed"
+      - "adapters/outbound/schema-registry/src/tests.rs::golden_bytes_never_change"
+      - "adapters/outbound/schema-registry/src/tests.rs::refuses_huge_lengths_and_deep_nesting"
+    runbookIds: ["CONSUMER_WAITS", "INVALID_CONTRACT", "INVALID_PAYLOAD"]
+    owner: "outbound-schema-registry"
+
+  - <<: *card
     cardId: "postgresql-debezium-cdc.v1"
     scenarioVersion: 2
     providerId: "debezium"

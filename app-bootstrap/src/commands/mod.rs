@@ -18,6 +18,7 @@ mod operator;
 mod preflight;
 mod prepare;
 mod publish;
+mod registry;
 mod serve;
 
 use crate::config::{self, Profile, Secret};
@@ -124,6 +125,9 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     environment::check_files()?;
     let (named, json) = (cli.options.profile.as_deref(), cli.options.json);
     let profile = named.unwrap_or(Path::new(config::DEFAULT_FILE));
+    if cli.compatibility.registers() {
+        registry::register(&config::load(profile)?).await?;
+    }
     match cli.command {
         RootCommand::Outbox(Command::Migrate(options)) if options.script.is_requested() => {
             options.script.print(&migration_script(), SCHEMA_VERSION)?;
@@ -220,13 +224,14 @@ async fn dispatch(
 async fn contracts(command: ContractsCommand<Secret>, profile: &Profile) -> anyhow::Result<()> {
     let project = publish::project(profile);
     match command {
-        ContractsCommand::Add(add) => project.add(add),
+        ContractsCommand::Add(add) => registry::add(profile, add).await,
         ContractsCommand::Lock => project.lock(),
         // A profile that only reads has nothing to check or publish.
         _ if profile.destinations.is_empty() => Ok(Tuple::of(profile).admit(profile.environment)?),
-        ContractsCommand::Check => {
-            project.check(|| Ok(Tuple::of(profile).admit(profile.environment)?))
-        }
+        ContractsCommand::Check => project.check(|| {
+            registry::registrations(profile, &contracts::load(&profile.contracts)?)?;
+            Ok(Tuple::of(profile).admit(profile.environment)?)
+        }),
         ContractsCommand::Publish {
             user,
             offline,

@@ -40,9 +40,10 @@ pub(crate) async fn publish(
     let (publication, formats) = prepare(profile, store, contracts, offline).await?;
     let retention = contracts::retention_periods(&profile.contracts, contracts)?;
     let rules = super::append_rules::configured(profile, contracts)?;
+    let options = super::registry::options(profile, store, contracts, offline).await?;
     let before = store.destinations().await?;
     store
-        .publish_catalog(&publication, &formats, &profile.destination_options())
+        .publish_catalog(&publication, &formats, &options)
         .await?;
     store.publish_append_rules(&rules).await?;
     store.publish_retention(&retention).await?;

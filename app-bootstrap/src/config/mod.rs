@@ -25,6 +25,7 @@ mod parts;
 mod postgres;
 mod profile;
 mod read;
+mod registry;
 mod schema;
 mod secret;
 mod show;

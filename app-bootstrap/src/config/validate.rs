@@ -17,6 +17,7 @@ pub(super) fn profile(values: Values<'_>) -> Vec<Problem> {
     nats::check(&mut validation);
     topics::check(&mut validation);
     formats::check(&mut validation);
+    super::registry::check(&mut validation);
     mapping::check(&mut validation);
     cdc::check(&mut validation);
     let (file, trusted) = (keys::KAFKA_EVIDENCE, keys::KAFKA_EVIDENCE_KEYS);

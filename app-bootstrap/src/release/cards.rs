@@ -87,6 +87,15 @@ impl Tuple {
         if destinations.any(|one| profile.allows_compaction(one.id.as_str())) {
             selected.insert("external-topic-compacted.v1");
         }
+        let mut formats = profile
+            .destinations
+            .iter()
+            .map(|one| profile.destination_format(one.id.as_str()).format);
+        if profile.find(crate::config::keys::REGISTRY_URL).is_some()
+            || formats.any(|format| format.schema_type().is_some())
+        {
+            selected.insert("schema-registry-pinned.v1");
+        }
         if profile.connect_endpoint().is_some() {
             selected.insert("postgresql-debezium-cdc.v1");
         }

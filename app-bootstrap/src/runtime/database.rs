@@ -185,7 +185,7 @@ fn pool(
     let store =
         PostgresStore::at(url.expose_secret(), requires_tls(profile), connections).context(key)?;
     log_url_warnings(key, &store);
-    Ok(store)
+    Ok(store.with_encoders(outbound_schema_registry::encoder))
 }
 
 fn switch(profile: &Profile, store: &PostgresStore, key: &str, url: &Secret) -> anyhow::Result<()> {

@@ -112,6 +112,10 @@ async fn traces_follow_exporter_and_service_name_variables() {
 }
 
 impl Proxy {
+    #[allow(
+        deprecated,
+        reason = "the alternative would link a third cryptography library"
+    )]
     fn start(scene: &Scene) -> Self {
         let key = rcgen::generate_simple_self_signed(["service.test".to_owned()]).unwrap();
         let ca = scene.path().join("ca.pem").display().to_string();

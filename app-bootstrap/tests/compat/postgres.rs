@@ -19,12 +19,14 @@ const ROLES: &str = "
             END;
         END LOOP;
     END $$";
-/// One query per table, which renders the columns that exist now. `migrate` has to rewrite its digests of the schema.
+/// One query per table, which renders the columns that exist now. `migrate` has to rewrite its digests of the schema, and
+/// counts the discrepancies again.
 const ROW_QUERIES: &str = "
     SELECT format('SELECT %L || ROW(%s)::text COLLATE \"C\" FROM countersign.%1$I', relname, string_agg(quote_ident(attname), ', ' ORDER BY attnum))
       FROM pg_class t JOIN pg_attribute ON attrelid = t.oid AND attnum > 0 AND NOT attisdropped
      WHERE relnamespace = 'countersign'::regnamespace AND relkind IN ('r', 'p') AND NOT relispartition
        AND (relname, attname) NOT IN (('installation', 'source_digest'), ('installation', 'catalog_digest'))
+       AND relname <> 'outbox_discrepancy_count'
      GROUP BY relname";
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,17 +1,19 @@
 //! The recipe for Avro and Protobuf, with Confluent's serializers and a real schema registry.
 
 mod release_tier {
-    use crate::adopt_fixture::{audited, empty_scene, execute, exits, output};
+    use crate::adopt_fixture::{audited, empty_scene, execute, exits};
     use crate::connect::records;
     use crate::server::Server;
-    use std::process::Command;
+    use serde_json::json;
+    use testkit::service::registry::{convert, request, write_schema};
 
     const GUIDE: &str = include_str!("../../../docs/guides/schema-registry.md");
-    const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/debezium/registry");
-    const VENV: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/registry-venv");
 
     fn block(language: &str) -> &'static str {
         GUIDE
+            .split_once("## Serialize in the application")
+            .unwrap()
+            .1
             .split("```")
             .find_map(|block| block.strip_prefix(language))
             .unwrap()
@@ -20,13 +22,6 @@ mod release_tier {
     #[tokio::test(flavor = "multi_thread")]
     async fn an_adopted_table_carries_avro_and_protobuf_unchanged() {
         let mut registry = Server::start("registry", &[]);
-        let install = r#"[ -x "$0/bin/python" ] || python3 -m venv "$0"; "$0/bin/python" -m pip install --quiet -r requirements.txt"#;
-        exits(
-            0,
-            Command::new("sh")
-                .args(["-ec", install, VENV])
-                .current_dir(FOLDER),
-        );
         let (url, scene) = (registry.url().await, empty_scene().await);
         let mut database = scene.connect().await;
         execute(&mut database, block("sql\n")).await;
@@ -54,25 +49,20 @@ mod release_tier {
         exits(0, &mut audited(&scene, &["apply", "outbox"]));
 
         for (format, topic) in &formats {
-            let codec = |direction: &str, value: &str| {
-                let mut python = Command::new(format!("{VENV}/bin/python"));
-                let result = output(
-                    python
-                        .args(["codec.py", &url, topic, format, direction, value])
-                        .current_dir(FOLDER),
-                );
-                assert!(result.status.success(), "{result:?}");
-                String::from_utf8(result.stdout).unwrap().trim().to_owned()
-            };
-            let written = codec("encode", "café");
+            let (schema, payload) = (write_schema(&scene, format, 1), json!({"item": "café"}));
+            let encoded = convert(&scene, &url, &[request(topic, &schema, &payload)]).remove(0);
+            let bytes: Vec<u8> = serde_json::from_value(encoded).unwrap();
+            let written: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
             let insert = format!(
                 r"INSERT INTO outbox (aggregatetype, aggregateid, payload) VALUES ('{topic}', 'order-1', '\x{written}')"
             );
             execute(&mut database, &insert).await;
             let value = records(&scene, topic, 1).await.remove(0).value.unwrap();
-            let sent: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
-            assert_eq!(sent, written);
-            assert_eq!(codec("decode", &sent), "café");
+            assert_eq!(value, bytes);
+            assert_eq!(
+                convert(&scene, &url, &[request(topic, &schema, &json!(value))]),
+                [payload]
+            );
         }
     }
 }

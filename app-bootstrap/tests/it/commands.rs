@@ -15,7 +15,7 @@ async fn everything_wrong_with_a_profile_is_one_answer() {
     assert_eq!(output.status.code(), Some(1));
     for part in [
         "countersign.toml:2: environment: must be one of \"production\", \"development\"",
-        "countersign.toml:7: kafka.broker: unknown key; did you mean kafka.brokers?",
+        "countersign.toml:8: kafka.broker: unknown key; did you mean kafka.brokers?",
         "countersign.toml: kafka.brokers: missing",
     ] {
         assert!(said.contains(part), "{part}\n{said}");

@@ -35,6 +35,10 @@ pub(crate) struct State {
 }
 
 impl Https {
+    #[allow(
+        deprecated,
+        reason = "the alternative would link a third cryptography library"
+    )]
     pub(crate) fn start() -> Self {
         let ca = Authority::create("web CA");
         let (certificate, key) = ca.issue("localhost", ServerAuth);

@@ -2,7 +2,7 @@
 //!
 //! Invariant: what leaves the outbox is what its writer committed, and satisfies its schema.
 
-use super::render::render;
+use super::render::{UNPINNED, render};
 use crate::relay::ports::{Contracts, OutboxEvent, PendingEvent};
 use crate::wire::{EventFormat, WireRecord};
 use domain_core::envelope::Envelope;
@@ -29,17 +29,31 @@ pub(super) fn validate(
         Ok(envelope) => envelope,
         Err(reason) => return Some(hold(FailureClass::RecordIntegrity, reason)),
     };
+    let (contract, version) = (envelope.contract_id, envelope.payload_version);
+    if format.is_some_and(EventFormat::lacks_pin) {
+        return Some(hold(FailureClass::InvalidContract, UNPINNED.to_owned()));
+    }
     let rendered = format.map(|format| render(&waiting.event, &envelope, format));
     let (record, scope) = match rendered {
         None => (None, None),
         Some(Ok(rendered)) => (Some(rendered.record), rendered.scope),
+        // A derived contract names every wrong field, and an encoder only the first.
+        Some(Err(reason))
+            if format.is_some_and(|format| format.destination.format.pin().is_some()) =>
+        {
+            contracts.requeue_horizon(contract, version)?;
+            let findings = contracts.check(contract, version, envelope.payload).err();
+            return Some(hold(
+                FailureClass::InvalidPayload,
+                findings.unwrap_or(reason),
+            ));
+        }
         Some(Err(reason)) => return Some(hold(FailureClass::InvalidPayload, reason)),
     };
     if scope.unwrap_or_else(|| aggregate_key(&envelope)).as_str() != waiting.event.key {
         let reason = "the stored ordering key does not match the envelope's aggregate";
         return Some(hold(FailureClass::RecordIntegrity, reason.to_owned()));
     }
-    let (contract, version) = (envelope.contract_id, envelope.payload_version);
     let horizon = contracts.requeue_horizon(contract, version)?;
     if !waiting.vouched
         && let Err(reason) = contracts.check(contract, version, envelope.payload)

@@ -9,6 +9,7 @@ use domain_core::hashing::PartitionKey;
 use serde_json::Value;
 
 const JSON: &str = "application/json";
+pub(crate) const UNPINNED: &str = "the event's contract version has no pinned schema id; run `countersign contracts publish` without --offline, then requeue the event";
 
 type Headers = Vec<(String, Option<String>)>;
 
@@ -55,7 +56,17 @@ pub(crate) fn render(
         }
         // The envelope has its own metadata, so only the id, contract and version are repeated.
         Format::Envelope if !tombstone => (Some(event.envelope.clone()), plain(&fields[..3])),
-        Format::Envelope | Format::Payload => (payload(), plain(&fields)),
+        Format::Avro | Format::Protobuf | Format::JsonSchema if !tombstone => {
+            let (id, encoder) = format.destination.format.pin().ok_or(UNPINNED)?;
+            let mut value = [&[0][..], &id.to_be_bytes()].concat();
+            encoder.encode(envelope.payload, &mut value)?;
+            (Some(value), plain(&fields))
+        }
+        Format::Envelope
+        | Format::Payload
+        | Format::Avro
+        | Format::Protobuf
+        | Format::JsonSchema => (payload(), plain(&fields)),
         Format::CloudEventsStructured if !tombstone => {
             let value = structured(attributes(fields, &trace), envelope.payload);
             let content_type = format!("{STRUCTURED}; charset=UTF-8");

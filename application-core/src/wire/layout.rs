@@ -1,17 +1,34 @@
 //! A format together with the published data that rendering it needs.
 
-use super::{Format, HeaderSet};
+use super::{Encoder, Format, HeaderSet};
 
 /// An immutable record layout. A store loads each one once, and keeps it for the life of the process.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct Layout {
     pub(crate) format: Format,
     pub(crate) headers: HeaderSet,
+    pub(crate) schema: Option<(u32, Box<dyn Encoder>)>,
 }
 
 impl Layout {
-    /// A format with declared headers.
-    pub fn new(format: Format, headers: HeaderSet) -> Self {
-        Self { format, headers }
+    /// A format with declared headers and, for a registry format, the pinned schema's id and encoder.
+    pub fn new(
+        format: Format,
+        headers: HeaderSet,
+        schema: Option<(u32, Box<dyn Encoder>)>,
+    ) -> Self {
+        Self {
+            format,
+            headers,
+            schema,
+        }
     }
 }
+
+impl PartialEq for Layout {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
+impl Eq for Layout {}

@@ -11,6 +11,7 @@ pub mod metadata;
 mod options;
 mod pointer;
 pub(crate) mod record;
+mod registry;
 
 pub use captured::{Captured, Content, RawHeader};
 pub(crate) use encoding::quote;
@@ -20,6 +21,10 @@ pub use {
     layout::Layout,
     options::{CAPABILITY_LEVEL, DestinationOptions},
     pointer::{NotScalar, Pointer},
+    registry::{
+        DecodeError, Decoder, Encoder, Encoders, Reference, RegistrySchema, SchemaId, SchemaPin,
+        SchemaType,
+    },
 };
 
 use std::collections::BTreeMap;
@@ -39,6 +44,12 @@ pub enum Format {
     CloudEventsStructured,
     /// The payload spells out the record's key, value, headers and timestamp.
     Record,
+    /// Like [`Self::Payload`], but the value is a schema id and the payload in Avro.
+    Avro,
+    /// Like [`Self::Payload`], but the value is a schema id and the payload in Protobuf.
+    Protobuf,
+    /// Like [`Self::Payload`], with a schema id before the value.
+    JsonSchema,
     /// The format of a stored event that needs published data. Carrying it here lets it pass through every store's wrapper.
     #[doc(hidden)]
     Published(&'static Layout),
@@ -111,6 +122,26 @@ pub struct WireRecord {
 pub type WireRecords = BTreeMap<i64, WireRecord>;
 
 impl Format {
+    /// The language of a registry format's schemas.
+    #[doc(hidden)]
+    pub fn schema_type(self) -> Option<SchemaType> {
+        match self {
+            Self::Avro => Some(SchemaType::Avro),
+            Self::Protobuf => Some(SchemaType::Protobuf),
+            Self::JsonSchema => Some(SchemaType::Json),
+            Self::Published(layout) => layout.format.schema_type(),
+            _ => None,
+        }
+    }
+
+    /// The id and encoder of the pinned schema.
+    pub(crate) fn pin(self) -> Option<&'static (u32, Box<dyn Encoder>)> {
+        match self {
+            Self::Published(layout) => layout.schema.as_ref(),
+            _ => None,
+        }
+    }
+
     /// The name in profiles and in the database.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -119,6 +150,9 @@ impl Format {
             Self::CloudEvents => "cloudevents",
             Self::CloudEventsStructured => "cloudevents-structured",
             Self::Record => "record",
+            Self::Avro => "avro",
+            Self::Protobuf => "protobuf",
+            Self::JsonSchema => "json-schema",
             Self::Published(layout) => layout.format.as_str(),
         }
     }
@@ -131,9 +165,20 @@ impl Format {
             Self::CloudEvents,
             Self::CloudEventsStructured,
             Self::Record,
+            Self::Avro,
+            Self::Protobuf,
+            Self::JsonSchema,
         ]
         .into_iter()
         .find(|format| format.as_str() == name)
+    }
+}
+
+impl EventFormat {
+    /// Whether the event cannot be rendered until its contract's schema is pinned.
+    pub(crate) fn lacks_pin(&self) -> bool {
+        let format = self.destination.format;
+        !self.contract.tombstone && format.schema_type().is_some() && format.pin().is_none()
     }
 }
 

@@ -40,6 +40,8 @@ pub use operator::{Endpoint, Group, OperatorCommand, Session};
 pub use output::{complain, divert_prose, say};
 #[doc(hidden)]
 pub use relay::compatibility::RequiredCompatibility;
+#[doc(hidden)]
+pub use relay::contract::Add as AddContract;
 pub use relay::contract::{Binding, ContractsCommand, Project};
 #[doc(hidden)]
 pub use status::StatusCommand;

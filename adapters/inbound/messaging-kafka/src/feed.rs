@@ -11,7 +11,10 @@
 use crate::record::copy;
 use crate::shared::Shared;
 use crate::sync::lock;
+use crate::time::Sleep;
+use application_core::clock::Timer as _;
 use application_core::inbox::ports::Record;
+use application_core::wire::DecodeError;
 use domain_core::inbox::Grant;
 use rdkafka::Offset;
 use rdkafka::consumer::base_consumer::{BaseConsumer, PartitionQueue};
@@ -29,6 +32,8 @@ const BATCH_RECORDS: usize = 2_000;
 const BATCH_BYTES: usize = 4 << 20;
 /// How often an idle partition checks for trailing transaction markers.
 const MARKER_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a partition checks whether a schema has arrived.
+const SCHEMA_POLL: Duration = Duration::from_millis(20);
 
 pub(crate) struct Feed<C: ConsumerContext> {
     grant: Grant,
@@ -103,6 +108,7 @@ impl<C: ConsumerContext> Feed<C> {
         if self.unverified.is_none() && !self.shared.status.is_truncated(self.grant.partition) {
             self.unverified = self.fetch();
         }
+        let most = self.decode(most);
         let mut next = self.verified.iter().take(most);
         if let Some(count) = next.position(|record| self.shared.is_for_peer(record)) {
             lock(&self.shared.session.waiting_for_peer).insert(self.grant.partition);
@@ -121,6 +127,24 @@ impl<C: ConsumerContext> Feed<C> {
             self.ready.notify_one();
         }
         records
+    }
+
+    /// Decodes the next records. Returns `most`, or the number before the first one that waits for its schema.
+    fn decode(&mut self, most: usize) -> usize {
+        let mut next = self.verified.iter_mut().take(most).enumerate();
+        let Some((count, wait)) =
+            next.find_map(|(place, record)| Some((place, self.shared.schema_wait(record)?)))
+        else {
+            return most;
+        };
+        if wait == DecodeError::Loading {
+            let ready = Arc::clone(&self.ready);
+            tokio::spawn(async move {
+                Sleep.sleep(SCHEMA_POLL).await;
+                ready.notify_one();
+            });
+        }
+        count
     }
 
     fn fetch(&mut self) -> Option<Batch> {

@@ -165,7 +165,7 @@ impl<C: ConsumerContext> Partition<C> {
                     .shared
                     .consume
                     .released(&self.shared.topic, self.grant.partition);
-                if released.await? {
+                if self.has_released_schemas().await && released.await? {
                     idle = false;
                 } else {
                     polled_at = Some(Instant::now());
@@ -183,6 +183,28 @@ impl<C: ConsumerContext> Partition<C> {
             }
         }
         Ok(())
+    }
+
+    /// Whether the released records can be read without waiting for a schema registry.
+    async fn has_released_schemas(&self) -> bool {
+        if !self.shared.subscription.has_decoder() {
+            return true;
+        }
+        let released = self
+            .shared
+            .consume
+            .inbox
+            .released(&self.shared.topic, self.grant.partition)
+            .await;
+        // Retrying them reports a store error. With none, a record that is released meanwhile must wait for the next poll.
+        released.map_or(true, |mut records| {
+            !records.is_empty()
+                && records
+                    .iter_mut()
+                    .filter_map(|record| self.shared.schema_wait(record))
+                    .count()
+                    == 0
+        })
     }
 
     /// Up to `most` records that are ready.
@@ -214,6 +236,9 @@ impl<C: ConsumerContext> consume::Feed for KeyedFeed<'_, C> {
     }
 
     fn is_for_peer(&self, record: &Record) -> bool {
-        self.partition.shared.is_for_peer(record)
+        // A stored record waits for its schema in the same way.
+        let shared = &self.partition.shared;
+        shared.subscription.has_decoder() && shared.schema_wait(&mut record.clone()).is_some()
+            || shared.is_for_peer(record)
     }
 }

@@ -117,7 +117,8 @@ impl Session for KafkaSession<'_> {
         // Dropping this future ends the scan.
         let guard = StopOnDrop::default();
         let cancelled = guard.flag();
-        self.blocking(move |reader| reader.scan(&ranges, tally, &cancelled))
+        let subscription = Arc::clone(&self.live.subscription);
+        self.blocking(move |reader| reader.scan(&subscription, &ranges, tally, &cancelled))
             .await
     }
 

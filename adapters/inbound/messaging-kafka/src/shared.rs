@@ -13,6 +13,7 @@ use application_core::inbox::consume::{Consume, Reading, chain};
 use application_core::inbox::ports::Record;
 use application_core::inbox::replay::Plan;
 use application_core::store::StoreError;
+use application_core::wire::DecodeError;
 use contracts::Subscription;
 use domain_core::inbox::Ownership;
 use std::convert::Infallible;
@@ -77,6 +78,19 @@ impl Shared {
                 self.subscription.read(record.clone()),
                 Reading::NotSubscribed(_)
             )
+    }
+
+    /// Decodes a record, or returns why it must wait for its schema. An unreadable record does not wait.
+    pub(crate) fn schema_wait(&self, record: &mut Record) -> Option<DecodeError> {
+        let error = self
+            .subscription
+            .has_decoder()
+            .then(|| self.subscription.decode(record))?
+            .err()?;
+        if let DecodeError::Unavailable(reason) = &error {
+            self.status.registry_unavailable(reason);
+        }
+        Some(error).filter(|error| !matches!(error, DecodeError::Unreadable(_)))
     }
 
     /// The offsets that may be committed to Kafka.

@@ -7,6 +7,10 @@ use crate::status::ConsumerStatus;
 use crate::sync::lock;
 use application_core::inbox::ports::TopicState;
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+/// A partition that waits for the schema registry repeats its report every second.
+const REGISTRY_REPORT_LIFETIME: Duration = Duration::from_secs(3);
 
 /// A change of the topic that an operator should know about.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,6 +32,8 @@ pub(crate) struct TopicStatus {
     recreated: Option<String>,
     waits_for_peer: Option<String>,
     truncated: BTreeSet<i32>,
+    /// The latest reason why a record waited for the schema registry, and when.
+    registry: Option<(String, Instant)>,
 }
 
 impl ConsumerStatus {
@@ -57,6 +63,7 @@ impl ConsumerStatus {
     }
 
     pub(crate) fn topic_reasons(&self) -> Vec<String> {
+        let registry = self.registry_outage();
         let blocking = self
             .topic_incidents()
             .into_iter()
@@ -64,7 +71,20 @@ impl ConsumerStatus {
         blocking
             .map(|incident| incident.text)
             .chain(lock(&self.topic).unavailable.clone())
+            .chain(registry)
             .collect()
+    }
+
+    fn registry_outage(&self) -> Option<String> {
+        let (reason, at) = lock(&self.topic).registry.clone()?;
+        (at.elapsed() < REGISTRY_REPORT_LIFETIME).then_some(reason)
+    }
+
+    pub(crate) fn registry_unavailable(&self, reason: &str) {
+        if self.registry_outage().is_none() {
+            report!(self, warn, "CONSUMER_WAITS", "{reason}");
+        }
+        lock(&self.topic).registry = Some((reason.to_owned(), Instant::now()));
     }
 
     pub(crate) fn attached(&self, state: &TopicState) {

@@ -7,7 +7,7 @@ use crate::external::{NOT_JSON, ORIGIN_HEADER, UNREAD, header_id, unwrap_payload
 use crate::foreign::{TYPE_HEADERS, key_text};
 use application_core::inbox::ports::Record;
 use application_core::wire::metadata::{self, ATTRIBUTE_PREFIX, CONTENT_TYPE, Field, STRUCTURED};
-use application_core::wire::{Captured, Content, RawHeader};
+use application_core::wire::{Captured, Content, RawHeader, SchemaId};
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{CanonicalHasher, Sha256Digest, envelope_sha256};
 use domain_core::identity::{ContractId, EventId};
@@ -16,6 +16,9 @@ use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
 type Members<'a> = BTreeMap<String, &'a RawValue>;
+
+/// Stands for an encoded payload, so that erasure can read the envelope of a record that was never decoded.
+pub(crate) const ENCODED_PAYLOAD: &[u8] = br#""encoded""#;
 
 /// Completes a record that was copied from the broker with its original `headers`. An envelope is returned unchanged.
 pub fn capture(mut record: Record, headers: Vec<RawHeader<'_>>, is_null: bool) -> Record {
@@ -28,9 +31,21 @@ pub fn capture(mut record: Record, headers: Vec<RawHeader<'_>>, is_null: bool) -
         content: Content::Malformed(UNREAD),
     };
     let (rebuilt, payload);
-    if let Some(envelope) = rebuild(&captured) {
+    let is_encoded = SchemaId::split(&captured).is_some();
+    if let Some(envelope) = rebuild(
+        &captured,
+        if is_encoded {
+            Some(ENCODED_PAYLOAD)
+        } else {
+            captured.value
+        },
+    ) {
         rebuilt = envelope;
-        let document = rebuilt.as_ref().map_or(&record.value[..], String::as_bytes);
+        let document = rebuilt
+            .as_ref()
+            .ok()
+            .filter(|_| !is_encoded)
+            .map_or(&record.value[..], String::as_bytes);
         captured.sha256 = envelope_sha256(document);
         captured.content = match &rebuilt {
             Ok(envelope) => Content::Envelope(envelope.as_bytes()),
@@ -83,22 +98,25 @@ pub(crate) fn is_envelope(record: &Record) -> bool {
 }
 
 /// The envelope of a record in the `payload` or a `CloudEvents` format; `None` for any other record.
-fn rebuild(record: &Captured<'_>) -> Option<Result<String, String>> {
+pub(crate) fn rebuild(
+    record: &Captured<'_>,
+    value: Option<&[u8]>,
+) -> Option<Result<String, String>> {
     let text = |name: &str| Some(String::from_utf8_lossy(record.header(name)?).into_owned());
     let attribute = |field: Field| text(&format!("{ATTRIBUTE_PREFIX}{}", field.attribute));
     let header = |field: Field| text(field.header);
     if attribute(metadata::CONTRACT_ID).is_some() {
-        return Some(envelope(attribute, |field| field.attribute, record.value));
+        return Some(envelope(attribute, |field| field.attribute, value));
     }
     // An adopted table may have headers of its own with some of these names.
     if [metadata::CONTRACT_ID, metadata::SEQUENCE]
         .into_iter()
         .all(|field| header(field).is_some())
     {
-        return Some(envelope(header, |field| field.header, record.value));
+        return Some(envelope(header, |field| field.header, value));
     }
     text(CONTENT_TYPE).filter(|kind| kind.starts_with(STRUCTURED))?;
-    let members: Members<'_> = serde_json::from_slice(record.value?).ok()?;
+    let members: Members<'_> = serde_json::from_slice(value?).ok()?;
     let member = |field: Field| serde_json::from_str(members.get(field.attribute)?.get()).ok();
     member(metadata::CONTRACT_ID)?;
     let data = members.get("data").map(|data| data.get().as_bytes());

@@ -5,9 +5,10 @@
 
 use crate::add::{Draft, admit, from_samples, from_schema, from_source};
 use crate::contract::parse_stem;
-use crate::folder::{SCHEMA, TERMS, read};
+use crate::folder::{REGISTRY, SCHEMA, TERMS, read};
 use crate::lock::Lock;
 use crate::{Findings, load, versions};
+use application_core::wire::RegistrySchema;
 use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -49,7 +50,7 @@ pub fn add_type_to(
     let mut draft = from_source(&text, type_name)?;
     draft.destination = draft.destination.or(to.map(str::to_owned));
     draft.aggregate = draft.aggregate.or(aggregate.map(str::to_owned));
-    write(folder, &draft)
+    write(folder, &draft, None)
 }
 
 /// Writes a contract from samples of its payload; what is not in all of them is optional:
@@ -117,7 +118,33 @@ pub fn add(
     };
     draft.destination = to.map(str::to_owned);
     draft.aggregate = aggregate.map(str::to_owned);
-    write(folder, &draft)
+    write(folder, &draft, None)
+}
+
+/// Writes a contract with its registry schema. Without a `derived` schema, that one is imported as a JSON Schema.
+///
+/// # Errors
+/// Those of [`add`].
+#[doc(hidden)]
+pub fn add_registered(
+    folder: &Path,
+    stem: String,
+    registry: &RegistrySchema,
+    derived: Option<&Value>,
+    open: bool,
+    to: Option<String>,
+    aggregate: Option<String>,
+) -> Result<String, Findings> {
+    let file = folder.join(format!("{stem}{REGISTRY}"));
+    let mut draft = match derived {
+        Some(schema) => Draft {
+            schema: format!("{schema:#}\n"),
+            ..Draft::without_schema(stem)
+        },
+        None => from_schema(stem, &file, registry.schema.as_bytes(), open)?,
+    };
+    (draft.destination, draft.aggregate) = (to, aggregate);
+    write(folder, &draft, Some(registry))
 }
 
 /// Reads every contract of the folder and says how they stand.
@@ -209,7 +236,11 @@ pub fn lock(folder: &Path) -> Result<String, Findings> {
     Ok(format!("Locked: {}", added.join(", ")))
 }
 
-fn write(folder: &Path, draft: &Draft) -> Result<String, Findings> {
+fn write(
+    folder: &Path,
+    draft: &Draft,
+    registry: Option<&RegistrySchema>,
+) -> Result<String, Findings> {
     let stem = &draft.stem;
     let (id, version) = parse_stem(stem)?;
     let schema = folder.join(format!("{stem}{SCHEMA}"));
@@ -217,7 +248,9 @@ fn write(folder: &Path, draft: &Draft) -> Result<String, Findings> {
     admit(&draft.schema)?;
     let before = library_input::SCHEMA.read_to_string(&schema).ok();
     let lock = Lock::read(folder)?;
-    if lock.has(stem) && !lock.has_schema(stem, &draft.schema) {
+    if lock.has(stem)
+        && !(lock.has_schema(stem, &draft.schema) && lock.has_registry_schema(stem, registry))
+    {
         let next = version.value() + 1;
         return Err(format!(
             "{stem} is locked in contracts.lock and cannot change; add the change as version {next}"
@@ -273,6 +306,15 @@ fn write(folder: &Path, draft: &Draft) -> Result<String, Findings> {
             schema.display()
         ),
     });
+    let file = folder.join(format!("{stem}{REGISTRY}"));
+    if let Some(registry) = registry {
+        fs::write(&file, format!("{:#}\n", serde_json::json!(registry)))
+            .map_err(|error| about(&file, error))?;
+        said.push(format!("Wrote {}", file.display()));
+    } else if file.exists() {
+        fs::remove_file(&file).map_err(|error| about(&file, error))?;
+        said.push(format!("Removed {}", file.display()));
+    }
     said.extend(draft.notes.iter().map(|note| format!("Review {note}")));
     let json = |schema: &str| serde_json::from_str(schema).unwrap_or_default();
     if let Some(earlier) = earlier_schema {

@@ -2,13 +2,14 @@
 
 use crate::contract::read_format;
 use crate::{Contract, Findings};
-use application_core::wire::ContractFormat;
+use application_core::wire::{ContractFormat, RegistrySchema};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
 pub(crate) const TERMS: &str = ".toml";
 pub(crate) const SCHEMA: &str = ".schema.json";
+pub(crate) const REGISTRY: &str = ".registry.json";
 
 /// Reads every contract of the folder, in the order of their names.
 ///
@@ -84,6 +85,23 @@ pub fn formats(
     contracts.iter().map(entry).collect()
 }
 
+/// The registry schema that a contract was derived from, if it has one.
+///
+/// # Errors
+/// Its file is unreadable or invalid.
+pub fn registry_schema(
+    folder: &Path,
+    contract: &Contract,
+) -> Result<Option<RegistrySchema>, Findings> {
+    let stem = contract.stem();
+    if !folder.join(format!("{stem}{REGISTRY}")).exists() {
+        return Ok(None);
+    }
+    serde_json::from_str(&read(folder, &stem, REGISTRY)?).map_err(|error| {
+        format!("{stem}{REGISTRY}: {error}; write it again with `countersign contracts add`").into()
+    })
+}
+
 pub(crate) fn format(folder: &Path, contract: &Contract) -> Result<ContractFormat, Findings> {
     let stem = contract.stem();
     if !folder.join(format!("{stem}{TERMS}")).exists() {
@@ -95,7 +113,7 @@ pub(crate) fn format(folder: &Path, contract: &Contract) -> Result<ContractForma
 pub(crate) fn read(folder: &Path, stem: &str, ending: &str) -> Result<String, String> {
     let name = format!("{stem}{ending}");
     let limit = match ending {
-        SCHEMA => library_input::SCHEMA,
+        SCHEMA | REGISTRY => library_input::SCHEMA,
         _ => library_input::CONTRACT,
     };
     let text = limit.read_to_string(folder.join(&name));

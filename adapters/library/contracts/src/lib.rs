@@ -16,6 +16,7 @@ mod folder;
 mod foreign;
 mod lock;
 mod published;
+mod registry;
 mod retention;
 mod review;
 mod subscription;
@@ -27,6 +28,8 @@ pub use encoding::to_utf8;
 pub use envelope::{Event, decode};
 #[doc(hidden)]
 pub use external::ORIGIN_HEADER;
+#[doc(hidden)]
+pub use folder::registry_schema;
 pub use folder::{formats, load};
 pub use foreign::Mapping;
 pub use lock::locked;

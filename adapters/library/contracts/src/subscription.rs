@@ -6,10 +6,10 @@
 use crate::capture::{capture, is_envelope};
 use crate::envelope::decode_with_payload;
 use crate::external::{self, UNREAD};
-use crate::{Contract, Findings, Mapping};
+use crate::{Contract, Findings, Mapping, registry};
 use application_core::inbox::consume::Reading;
 use application_core::inbox::ports::{Received, Record};
-use application_core::wire::{Captured, Content};
+use application_core::wire::{Captured, Content, DecodeError, Decoder, SchemaId};
 use domain_core::inbox::{Trouble, TroubleClass};
 use serde_json::Value;
 use shared_contract::json::{self, MAXIMUM_DEPTH};
@@ -25,6 +25,7 @@ pub struct Subscription {
     most_bytes: usize,
     contracts: BTreeMap<String, BTreeMap<u32, Check>>,
     mapping: Mapping,
+    decoder: Option<Arc<dyn Decoder>>,
 }
 
 impl Subscription {
@@ -37,6 +38,7 @@ impl Subscription {
             most_bytes,
             contracts: BTreeMap::new(),
             mapping: Mapping::default(),
+            decoder: None,
         }
     }
 
@@ -105,17 +107,38 @@ impl Subscription {
             .or_else(|| self.contracts.get(Self::ANY))
     }
 
+    /// Reads the records of a schema registry's formats as JSON.
+    #[doc(hidden)]
+    pub fn set_decoder(&mut self, decoder: Arc<dyn Decoder>) {
+        self.decoder = Some(decoder);
+    }
+
+    /// Whether [`Self::decode`] can ask its caller to wait.
+    #[doc(hidden)]
+    pub fn has_decoder(&self) -> bool {
+        self.decoder.is_some()
+    }
+
+    /// Decodes a record in place, if it has a schema id. [`Self::read`] does that too, but cannot wait for the registry.
+    ///
+    /// # Errors
+    /// [`DecodeError`].
+    #[doc(hidden)]
+    pub fn decode(&self, record: &mut Record) -> Result<(), DecodeError> {
+        self.check_size(record).map_err(DecodeError::Unreadable)?;
+        // Releases up to 0.1.3 held other producers' records without packing them.
+        if !Captured::is_packed(&record.value) && !is_envelope(record) && !record.value.is_empty() {
+            *record = capture(record.clone(), Vec::new(), false);
+        }
+        registry::decode(record, self.decoder.as_deref(), |contract| {
+            self.accepts(contract)
+        })
+    }
+
     /// Reads a record.
     pub fn read(&self, mut record: Record) -> Reading {
-        // Releases up to 0.1.3 held other producers' records without packing them.
-        if !Captured::is_packed(&record.value) && !is_envelope(&record) && !record.value.is_empty()
-        {
-            record = capture(record, Vec::new(), false);
-        }
-        if let Err(reason) = self
-            .check_size(&record)
-            .and_then(|()| self.read_external(&mut record))
-        {
+        let decoded = self.decode(&mut record).map_err(|error| error.to_string());
+        if let Err(reason) = decoded.and_then(|()| self.read_external(&mut record)) {
             return Reading::Unreadable(record, Trouble::new(TroubleClass::Unreadable, reason));
         }
         // Operators select held records by these headers. A held record's earlier mapping is replaced.
@@ -186,6 +209,12 @@ impl Subscription {
             .map(|captured| (captured, captured.content))
         {
             None => decode(&record.value)?,
+            // Only the events of other contracts are left encoded.
+            Some((captured, Content::Envelope(_)))
+                if registry::is_encoded(captured) && SchemaId::split(captured).is_some() =>
+            {
+                return Ok(None);
+            }
             Some((_, Content::Envelope(envelope))) => decode(envelope)?,
             Some((_, Content::Malformed(reason))) => return Err(unreadable(reason.to_owned())),
             Some((captured, Content::Foreign(payload))) => {

@@ -22,6 +22,7 @@ use hyper_util::client::legacy;
 use pool::{LoadTls, Pool};
 use proxies::Proxies;
 use rustls::ClientConfig;
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
@@ -47,6 +48,9 @@ pub enum Error {
     /// The caller's time limit passed. The server may have processed the request.
     #[error("no complete response within {0:?}")]
     Timeout(Duration),
+    /// A private CA is not a PEM certificate.
+    #[error("the CA must be one or more PEM certificates")]
+    Certificates,
 }
 
 /// A request extension: the server may safely receive this request twice, although its method does not say so.
@@ -70,9 +74,39 @@ impl Client {
         Self::new(system_tls, Proxies::read(|name| std::env::var(name).ok()))
     }
 
-    fn new(load_tls: LoadTls, proxies: Proxies) -> Result<Self, Error> {
+    /// Like [`Self::from_environment`], but trusts only the certificates in `pem`.
+    ///
+    /// # Errors
+    /// [`Error::Certificates`].
+    pub fn trusting(pem: &str) -> Result<Self, Error> {
+        let mut roots = rustls::RootCertStore::empty();
+        let (valid, _) = roots.add_parsable_certificates(
+            CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok),
+        );
+        if valid == 0 {
+            return Err(Error::Certificates);
+        }
+        let load = move || {
+            Ok(tls_builder()
+                .with_root_certificates(roots.clone())
+                .with_no_client_auth())
+        };
+        Self::new(load, Proxies::read(|name| std::env::var(name).ok()))
+    }
+
+    fn new(
+        load_tls: impl Fn() -> Result<ClientConfig, Error>
+        + Send
+        + Sync
+        + std::panic::RefUnwindSafe
+        + 'static,
+        proxies: Proxies,
+    ) -> Result<Self, Error> {
         let proxies = Arc::new(proxies);
-        let pool = Arc::new(Pool::new(load_tls, Arc::clone(&proxies))?);
+        let pool = Arc::new(Pool::new(
+            LoadTls(Box::new(load_tls)),
+            Arc::clone(&proxies),
+        )?);
         Ok(Self { proxies, pool })
     }
 
@@ -175,11 +209,19 @@ impl Drop for Outcome<'_> {
     }
 }
 
-fn system_tls() -> Result<ClientConfig, Error> {
+#[allow(
+    deprecated,
+    reason = "the alternative would link a third cryptography library"
+)]
+fn tls_builder() -> rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    Ok(ClientConfig::builder_with_provider(provider)
+    ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("ring supports the default TLS versions")
+}
+
+fn system_tls() -> Result<ClientConfig, Error> {
+    Ok(tls_builder()
         .with_native_roots()
         .map_err(|error| Error::Roots(error.into()))?
         .with_no_client_auth())

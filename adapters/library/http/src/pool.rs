@@ -14,6 +14,7 @@ use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::ClientConfig;
+use std::panic::RefUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -26,7 +27,15 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) type Connections = legacy::Client<HttpsConnector<Connector>, Full<Bytes>>;
 
 /// Reads the CAs.
-pub(crate) type LoadTls = fn() -> Result<ClientConfig, Error>;
+pub(crate) struct LoadTls(
+    pub(crate) Box<dyn Fn() -> Result<ClientConfig, Error> + Send + Sync + RefUnwindSafe>,
+);
+
+impl std::fmt::Debug for LoadTls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LoadTls")
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct Pool {
@@ -65,7 +74,7 @@ impl<T> Expiring<T> {
 
 impl Pool {
     pub(crate) fn new(load_tls: LoadTls, proxies: Arc<Proxies>) -> Result<Self, Error> {
-        let tls = Arc::new(load_tls()?);
+        let tls = Arc::new(load_tls.0()?);
         let state = State {
             connections: Expiring::new(connections(&tls, &proxies, usize::MAX)),
             tls: Expiring::new(tls),
@@ -82,7 +91,7 @@ impl Pool {
         let mut state = self.state();
         let reloads_tls = state.tls.has_expired();
         if reloads_tls {
-            let tls = (self.load_tls)().map(Arc::new).unwrap_or_else(|error| {
+            let tls = self.load_tls.0().map(Arc::new).unwrap_or_else(|error| {
                 tracing::warn!("{error}; the previous ones stay in use");
                 Arc::clone(&state.tls.value)
             });

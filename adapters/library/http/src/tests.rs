@@ -10,6 +10,10 @@ use std::thread::JoinHandle;
 
 const CREDENTIALS: &str = "authorization: basic ywrhomh1bnrlcji=";
 
+#[allow(
+    deprecated,
+    reason = "the alternative would link a third cryptography library"
+)]
 pub(crate) static TLS: LazyLock<(ClientConfig, Arc<ServerConfig>)> = LazyLock::new(|| {
     let key = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());

@@ -132,7 +132,8 @@ BEGIN
     IF options -> 'headers' IS NOT NULL THEN
         bound.header_revision := left(countersign.json_sha256(nullif(options -> 'headers', '{}')), 12);
     END IF;
-    bound.capability_level := greatest(bound.capability_level, CASE WHEN bound.header_revision IS NOT NULL THEN 1 ELSE 0 END);
+    bound.capability_level := greatest(bound.capability_level, CASE WHEN bound.format IN ('avro', 'protobuf', 'json-schema') THEN 2
+                                                                    WHEN bound.header_revision IS NOT NULL THEN 1 ELSE 0 END);
 END $$;
 
 -- Why a caller with capability `level` cannot change a destination from `bound` to `wanted`, or null.
@@ -150,9 +151,10 @@ BEGIN
     RETURN CASE
     WHEN level < wanted.capability_level THEN
         'it has settings that this release does not support; publish with the latest release'
-    WHEN wanted.format NOT IN ('envelope', 'payload', 'cloudevents', 'cloudevents-structured', 'record')
+    WHEN wanted.format NOT IN ('envelope', 'payload', 'cloudevents', 'cloudevents-structured', 'record', 'avro', 'protobuf', 'json-schema')
       OR wanted.key_source NOT IN ('hash', 'aggregate-id') AND wanted.format <> 'record' THEN
-        'format must be envelope, payload, cloudevents, cloudevents-structured or record, and key must be hash or aggregate-id'
+        'format must be envelope, payload, cloudevents, cloudevents-structured, record, avro, protobuf or json-schema, '
+        'and key must be hash or aggregate-id'
     WHEN wanted.partitioner <> 'murmur2' AND (wanted.partitioner NOT IN ('crc32', 'fnv1a') OR wanted.key_source = 'hash') THEN
         'partitioner must be murmur2, or else crc32 or fnv1a with the aggregate-id key or the record format'
     WHEN wanted.header_revision IS NOT NULL AND wanted.format = 'record' THEN

@@ -102,8 +102,8 @@ GRANT SELECT (key_hash) ON outbox_event TO countersign_operator;
 GRANT SELECT (knows_formats) ON outbox_worker TO countersign_operator;
 GRANT EXECUTE ON FUNCTION publish_binding, publish_contract_as, require_format_support, partition_of_event
    TO countersign_operator;
-GRANT SELECT ON outbox_header_set TO countersign_relay, countersign_reader, countersign_operator;
-GRANT INSERT ON outbox_header_set TO countersign_operator;
+GRANT SELECT ON outbox_header_set, outbox_schema_pin TO countersign_relay, countersign_reader, countersign_operator;
+GRANT INSERT ON outbox_header_set, outbox_schema_pin TO countersign_operator;
 GRANT EXECUTE ON FUNCTION wanted_binding, binding_obstacle TO countersign_operator;
 GRANT EXECUTE ON FUNCTION has_batches TO countersign_relay, countersign_operator;
 GRANT EXECUTE ON FUNCTION json_sha256, schema_identity TO countersign_operator;
@@ -163,6 +163,7 @@ GRANT INSERT ON inbox_bulk_item TO countersign_operator;
 GRANT UPDATE (revision, found_cluster_id, accepted_cluster_id) ON inbox_subscription TO countersign_operator;
 GRANT UPDATE (truncated, next_offset, reason, reset_revision) ON inbox_partition TO countersign_operator;
 GRANT EXECUTE ON FUNCTION failed_attempts TO countersign_operator;
+GRANT EXECUTE ON FUNCTION retry_details TO countersign_reader, countersign_operator;
 
 -- Cutovers. The relay reads them to report one whose runner has died.
 GRANT SELECT ON cutover TO countersign_relay, countersign_reader, countersign_operator;

@@ -37,6 +37,7 @@ pub struct PostgresStore {
     pub(crate) pool: Arc<Pool>,
     pub(crate) deadline: Duration,
     privilege_advice: &'static str,
+    pub(crate) encoders: Option<application_core::wire::Encoders>,
 }
 
 impl PostgresStore {
@@ -59,6 +60,7 @@ impl PostgresStore {
             pool,
             deadline,
             privilege_advice: crate::errors::ANY_ROLE,
+            encoders: None,
         }
     }
 

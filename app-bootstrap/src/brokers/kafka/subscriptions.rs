@@ -251,6 +251,9 @@ async fn consumer(shared: &Shared, profile: &Profile, name: &str) -> anyhow::Res
     for contract in &subscription.contracts {
         contracts.add_unchecked(contract);
     }
+    if let Some(registry) = profile.registry()? {
+        contracts.set_decoder(registry.decoder());
+    }
     contracts.set_mapping(
         published
             .iter()

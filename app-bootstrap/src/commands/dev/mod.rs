@@ -15,7 +15,7 @@ use crate::runtime::signals::Signals;
 use crate::runtime::{RelayOptions, Runtime, operator_endpoint};
 use anyhow::{Context as _, ensure};
 use inbound_cli::{complain, say};
-use outbound_persistence_postgres::PostgresStore;
+use outbound_persistence_postgres::{PostgresStore, SCHEMA_VERSION};
 use reload::Reloader;
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -51,7 +51,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
         issuer: None,
     });
     let store = Arc::new(database::open(&profile, DATABASE, &profile.database)?);
-    store.migrate_for_development(complain).await?;
+    migrate(&store).await?;
     let journal = journal::open(&journal_path(&profile, &store).await?)
         .context("cannot open the journal; stop any other `countersign dev` for this profile")?;
     let is_empty = journal.journal().head().records() == 0;
@@ -138,4 +138,25 @@ fn printable(json: &str) -> String {
         }
     }
     text
+}
+
+/// Migrates, with one line for all the routine steps. Waits and repairs are still printed as they happen.
+async fn migrate(store: &PostgresStore) -> anyhow::Result<()> {
+    const ROUTINE: [&str; 3] = [
+        "applied migration",
+        "recorded existing migration",
+        "installed functions",
+    ];
+    let mut migrated = false;
+    let report = |line: String| match ROUTINE.iter().any(|start| line.starts_with(start)) {
+        true => migrated = true,
+        false => complain(line),
+    };
+    store.migrate_for_development(report).await?;
+    if migrated {
+        complain(format_args!(
+            "migrated the database to schema version {SCHEMA_VERSION}"
+        ));
+    }
+    Ok(())
 }

@@ -88,8 +88,16 @@ impl Reloader {
         let profile = config::load(&self.profile)?;
         let loaded =
             contracts::load(&folder).map_err(|Findings(all)| anyhow::anyhow!(all.join("\n")))?;
-        let (mut publication, formats) =
+        let (mut publication, mut formats) =
             publish::prepare(&profile, &self.store, &loaded, true).await?;
+        // The journal stores envelopes, so it needs no registry.
+        for one in formats
+            .destinations
+            .values_mut()
+            .filter(|one| one.format.schema_type().is_some())
+        {
+            one.format = application_core::wire::Format::Payload;
+        }
         let rules = crate::commands::append_rules::configured(&profile, &loaded)?;
         let edited = std::mem::take(&mut publication.contracts);
         // Only `serve` could complete a handover.

@@ -8,6 +8,7 @@ mod appends;
 mod brokers;
 mod clusters;
 mod findings;
+mod registry;
 mod roles;
 mod streams;
 
@@ -323,6 +324,7 @@ async fn published(
         }
     };
     subscriptions(profile, contracts.clone(), &local, findings);
+    registry::check(profile, store, &local, findings).await;
     appends::check(profile, store, &local, findings).await;
     let published = |contract: &contracts::Contract| {
         contracts.iter().find(|one| {

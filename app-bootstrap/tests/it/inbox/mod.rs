@@ -7,7 +7,7 @@ mod erased;
 pub(crate) mod external;
 mod retirement;
 mod retry_now;
-mod rust_consumer;
+pub(crate) mod rust_consumer;
 mod start;
 mod subscriptions;
 pub(crate) mod topics;

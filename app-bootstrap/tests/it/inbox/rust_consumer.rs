@@ -26,7 +26,7 @@ impl Event for OrderPlaced {
 }
 
 /// Reads a scene's topic, in a group with the topic's name.
-pub(super) fn configuration(scene: &Scene) -> Configuration {
+pub(crate) fn configuration(scene: &Scene) -> Configuration {
     let brokers = Connection::plaintext(&[scene.brokers.as_str()]);
     let mut configuration = Configuration::new(brokers, &scene.topic);
     configuration.group = Some(scene.topic.clone());

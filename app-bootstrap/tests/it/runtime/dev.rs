@@ -207,6 +207,8 @@ async fn reloads_an_edited_version_and_locks_nothing() {
     let scene = Scene::new().await;
     let kafka = replace_kafka(&scene);
     let dev = Dev::start(&scene).await;
+    let log = dev.read("dev.err");
+    assert_eq!(log.matches("migrat").count(), 1, "{log}");
     append(&scene, "before", &order("Ada")).await;
     dev.prints("v1 before").await;
 

@@ -136,6 +136,12 @@ impl Configuration {
             options
                 .partitioners
                 .insert(destination.topic.clone(), destination.partitioner);
+            if destination.format.schema_type().is_some() {
+                return Err(problem(
+                    "a schema registry format needs the outbox; append its events instead"
+                        .to_owned(),
+                ));
+            }
             let binding = TopicBinding {
                 topic: destination.topic,
                 message_bytes: destination.record_bytes,

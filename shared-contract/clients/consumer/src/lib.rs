@@ -82,6 +82,8 @@ pub use library_kafka::{
     Authorities, ClientCertificate, ClientCredentials, Compression, Connection, Credentials,
     LoginError, MskIam, Options, Sasl, Security, Tls,
 };
+#[cfg(feature = "registry")]
+pub use outbound_schema_registry::{Registry, RegistryError, RegistryLogin};
 
 /// The transaction that a handler gets, and gives back to have it committed.
 pub type Transaction = sqlx::Transaction<'static, Postgres>;
@@ -200,6 +202,14 @@ impl Consumer {
     #[must_use]
     pub fn mapping(mut self, mapping: Mapping) -> Self {
         self.mapping = mapping;
+        self
+    }
+
+    /// Decodes Avro, Protobuf and JSON Schema records with this schema registry, so that handlers receive their JSON.
+    #[cfg(feature = "registry")]
+    #[must_use]
+    pub fn registry(mut self, registry: Registry) -> Self {
+        self.subscription.set_decoder(registry.decoder());
         self
     }
 

@@ -4,5 +4,6 @@ pub mod billing;
 pub(crate) mod cleanup;
 pub mod jetstream;
 pub mod receiver;
+pub mod registry;
 pub mod scene;
 pub mod second_operator;

@@ -1,8 +1,9 @@
 //! `countersign contracts check --require`: fails on an incompatible contract version.
 //!
-//! `ContractsCommand::Check` is released without fields, so the root command carries these options.
+//! `ContractsCommand::Check` is released without fields, so the root command carries these options. It carries
+//! `contracts publish --register` for the same reason.
 
-use clap::{ArgMatches, Args, Command, Error, FromArgMatches, ValueEnum};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches, ValueEnum};
 use contracts::command::{Direction, require_compatibility};
 use std::path::Path;
 
@@ -28,12 +29,27 @@ struct Options {
 
 /// The options of `contracts check`. Flatten it into the root command, before the field of the subcommand.
 #[derive(Debug)]
-pub struct RequiredCompatibility(Options);
+pub struct RequiredCompatibility {
+    options: Options,
+    register: bool,
+}
 
 impl RequiredCompatibility {
     /// Adds the options to the `contracts` command.
     pub fn declare(contracts: Command) -> Command {
-        contracts.mut_subcommand("check", Options::augment_args)
+        let register = Arg::new("register")
+            .long("register")
+            .action(ArgAction::SetTrue)
+            .conflicts_with("offline")
+            .help("Register the schemas that the schema registry lacks");
+        contracts
+            .mut_subcommand("check", Options::augment_args)
+            .mut_subcommand("publish", |publish| publish.arg(register))
+    }
+
+    /// Whether the command is `contracts publish --register`.
+    pub fn registers(&self) -> bool {
+        self.register
     }
 
     /// Checks the contracts in `folder`, if a compatibility is required.
@@ -41,13 +57,13 @@ impl RequiredCompatibility {
     /// # Errors
     /// One line for each version and direction that is not compatible.
     pub fn enforce(&self, folder: &Path) -> anyhow::Result<()> {
-        let directions: &[Direction] = match self.0.require {
+        let directions: &[Direction] = match self.options.require {
             None => return Ok(()),
             Some(Level::Backward) => &[Direction::Backward],
             Some(Level::Forward) => &[Direction::Forward],
             Some(Level::Full) => &[Direction::Backward, Direction::Forward],
         };
-        require_compatibility(folder, directions, &self.0.allow_breaking)
+        require_compatibility(folder, directions, &self.options.allow_breaking)
             .map_err(super::contract::one_per_line)
     }
 }
@@ -57,7 +73,12 @@ impl FromArgMatches for RequiredCompatibility {
         let contracts = root.subcommand_matches("contracts");
         let check = contracts.and_then(|contracts| contracts.subcommand_matches("check"));
         let options = check.map(Options::from_arg_matches).transpose()?;
-        Ok(Self(options.unwrap_or_default()))
+        let publish = contracts.and_then(|contracts| contracts.subcommand_matches("publish"));
+        Ok(Self {
+            options: options.unwrap_or_default(),
+            register: publish
+                .is_some_and(|publish| matches!(publish.try_get_one("register"), Ok(Some(true)))),
+        })
     }
 
     fn update_from_arg_matches(&mut self, root: &ArgMatches) -> Result<(), Error> {

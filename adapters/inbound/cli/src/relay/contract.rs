@@ -3,7 +3,8 @@
 use crate::command::{Database, SecretRef};
 use crate::say;
 use anyhow::ensure;
-use clap::{Args, Subcommand};
+use application_core::wire::RegistrySchema;
+use clap::{ArgGroup, Args, Subcommand};
 use contracts::command::Origin;
 use contracts::{Contract, Findings, command, load, locked, retention_periods};
 use domain_core::identity::LogicalDestinationId;
@@ -14,7 +15,7 @@ use std::time::Duration;
 /// A subcommand of `contracts`.
 #[derive(Debug, Subcommand)]
 pub enum ContractsCommand<S: SecretRef> {
-    /// Generate a contract from a JSON Schema, sample payloads or a Rust type with #[event(…)], or one without a schema
+    /// Generate a contract from a JSON Schema, Avro, Protobuf, sample payloads or a Rust type with #[event(…)], or one without a schema
     Add(Add),
     /// Validate the profile and its contracts, check that no locked version has changed, and compare each version with the previous one
     Check,
@@ -36,10 +37,12 @@ pub enum ContractsCommand<S: SecretRef> {
     },
 }
 
+#[doc(hidden)]
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("registry").requires("name").conflicts_with_all(["source", "sample", "schema", "no_schema"]))]
 pub struct Add {
     /// Rust source file that defines the type
-    #[arg(required_unless_present_any = ["sample", "schema", "no_schema"], requires = "type_name")]
+    #[arg(required_unless_present_any = ["sample", "schema", "no_schema", "registry"], requires = "type_name")]
     source: Option<PathBuf>,
     /// Name of the Rust type
     type_name: Option<String>,
@@ -53,22 +56,34 @@ pub struct Add {
     sample: Vec<PathBuf>,
     /// JSON Schema of the payload, as Pydantic, zod or another tool exports it; files that it refers to are bundled, and every conversion is reported
     #[arg(long, value_name = "FILE", conflicts_with_all = ["source", "sample"], requires = "name")]
-    schema: Option<PathBuf>,
+    pub schema: Option<PathBuf>,
+    /// Avro schema of the payload, and any files with the types that it uses
+    #[arg(long, value_name = "FILE", num_args = 1.., group = "registry")]
+    pub avro: Vec<PathBuf>,
+    /// Protobuf file with the payload's message; imports are looked up in its directory and above
+    #[arg(long, value_name = "FILE", group = "registry")]
+    pub proto: Option<PathBuf>,
+    /// Copy the latest schema of this subject from the profile's schema registry
+    #[arg(long, group = "registry")]
+    pub subject: Option<String>,
+    /// With --avro, --proto or --subject: the event's record or message, if there are several
+    #[arg(long, value_name = "NAME", requires = "registry")]
+    pub message: Option<String>,
     /// Accept any JSON object as the payload; a later version can add a schema
     #[arg(long, conflicts_with_all = ["source", "sample", "schema"], requires = "name")]
     no_schema: bool,
     /// With --schema or --sample: let objects accept undeclared fields, unless the schema forbids them
     #[arg(long, conflicts_with = "source")]
     open: bool,
-    /// With --schema, --sample or --no-schema: contract name, such as shop.order.placed
+    /// Except for a Rust type: contract name, such as shop.order.placed
     #[arg(long)]
-    name: Option<String>,
-    /// With --schema, --sample or --no-schema: payload version
+    pub name: Option<String>,
+    /// Except for a Rust type: payload version
     #[arg(long, default_value_t = 1)]
     version: u32,
     /// Destination of a new contract, such as shop-events
     #[arg(long, value_name = "DESTINATION")]
-    to: Option<String>,
+    pub to: Option<String>,
     /// Aggregate type of a new contract, such as order
     #[arg(long, value_name = "TYPE")]
     aggregate: Option<String>,
@@ -104,6 +119,10 @@ impl Project<'_> {
     /// # Errors
     /// An input is invalid, or the contract cannot be written.
     pub fn add(&self, add: Add) -> anyhow::Result<()> {
+        ensure!(
+            add.avro.is_empty() && add.proto.is_none() && add.subject.is_none(),
+            "this program has no schema registry support"
+        );
         let report = match (add.source.zip(add.type_name), add.name) {
             (Some((source, type_name)), _) => command::add_type_to(
                 self.contracts,
@@ -133,6 +152,34 @@ impl Project<'_> {
             (None, None) => unreachable!("clap requires a type or a named sample"),
         };
         Ok(say(report.map_err(one_per_line)?)?)
+    }
+
+    /// Runs `contracts add` for a registry schema. `derived` is the contract's schema and an example, except for a JSON Schema.
+    ///
+    /// # Errors
+    /// The contract cannot be written.
+    #[doc(hidden)]
+    pub fn add_registered(
+        &self,
+        add: Add,
+        schema: &RegistrySchema,
+        derived: Option<(serde_json::Value, serde_json::Value)>,
+    ) -> anyhow::Result<()> {
+        let stem = format!("{}.v{}", add.name.unwrap_or_default(), add.version);
+        let (contract, example) = derived.unzip();
+        say(command::add_registered(
+            self.contracts,
+            stem,
+            schema,
+            contract.as_ref(),
+            add.open,
+            add.to,
+            add.aggregate,
+        )
+        .map_err(one_per_line)?)?;
+        Ok(example.map_or(Ok(()), |example| {
+            say(format_args!("Example payload:\n{example:#}"))
+        })?)
     }
 
     /// Runs `contracts lock`.

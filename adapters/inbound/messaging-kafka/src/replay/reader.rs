@@ -5,8 +5,10 @@
 use crate::checkpoints::origin_of;
 use crate::configuration::Configuration;
 use crate::record::{Origin, copy};
-use application_core::inbox::ports::{CommitOrigin, OffsetRange, ReplayScope};
+use application_core::inbox::ports::{CommitOrigin, OffsetRange, Record, ReplayScope};
 use application_core::inbox::replay::{Bounds, Tally};
+use application_core::wire::DecodeError;
+use contracts::Subscription;
 use domain_core::identity::ConsumerId;
 use domain_core::instant::DatabaseInstant;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -78,6 +80,7 @@ impl Reader {
     /// Returns early, with an incomplete tally, once `cancelled` is set.
     pub(super) fn scan(
         &self,
+        subscription: &Subscription,
         ranges: &[OffsetRange],
         mut tally: Tally,
         cancelled: &AtomicBool,
@@ -108,7 +111,7 @@ impl Reader {
                     let (partition, offset) = (record.partition, record.offset);
                     let end = ends.get(&partition).copied().unwrap_or(0);
                     if offset < end {
-                        tally.add(record);
+                        tally.add(decoded(subscription, record)?);
                     }
                     if offset + 1 < end {
                         continue;
@@ -161,5 +164,16 @@ impl Reader {
             list.add_partition(&self.topic, *partition);
         }
         list
+    }
+}
+
+/// Waits for a record's schema. A registry outage fails the scan, which is then repeated.
+fn decoded(subscription: &Subscription, mut record: Record) -> KafkaResult<Record> {
+    loop {
+        match subscription.decode(&mut record) {
+            Err(DecodeError::Loading) => std::thread::park_timeout(POLL),
+            Err(DecodeError::Unavailable(reason)) => return Err(KafkaError::Subscription(reason)),
+            _ => return Ok(record),
+        }
     }
 }

@@ -6,9 +6,7 @@ use crate::store::Statement;
 use application_core::operator::ports::rows::Row as _;
 use application_core::relay::ports::{Catalog, Destination, Publication, PublishedContract};
 use application_core::store::StoreError;
-use application_core::wire::{
-    CAPABILITY_LEVEL, DestinationFormat, DestinationOptions, Format, Formats, KeySource,
-};
+use application_core::wire::{DestinationFormat, DestinationOptions, Format, Formats, KeySource};
 use domain_core::identity::TenantMode;
 use domain_core::lane::Partitioner;
 use serde_json::{Value, json};
@@ -103,8 +101,11 @@ impl PostgresStore {
                     .bind(format.map(|one| one.format.as_str()))
                     .bind(format.map(|one| one.key.as_str()))
                     .bind(options.get(&one.name).map_or(json!({}), options_json).to_string())
-                    .bind(CAPABILITY_LEVEL);
+                    .bind(self.capability_level());
                 tx.all(publish).await?;
+                for pin in options.get(&one.name).into_iter().flat_map(|options| &options.new_pins) {
+                    super::pins::insert(&mut tx, &one.name, pin).await?;
+                }
                 if let Some(before) = before {
                     let handover = sqlx::query(include_str!("sql/begin_handover.sql"))
                         .bind(&one.name)

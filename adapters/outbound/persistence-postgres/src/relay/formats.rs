@@ -5,7 +5,7 @@
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::wire::{
-    ContractFormat, DestinationFormat, EventFormat, Format, HeaderSet, KeySource, Layout,
+    ContractFormat, DestinationFormat, Encoders, EventFormat, Format, HeaderSet, KeySource, Layout,
 };
 use sqlx::postgres::PgRow;
 use sqlx::{FromRow, Row as _};
@@ -29,11 +29,15 @@ fn layouts() -> MutexGuard<'static, BTreeMap<String, &'static Layout>> {
 }
 
 /// Loads the layouts that these rows are the first to use.
-pub(crate) async fn load_layouts(tx: &mut Tx, rows: &[PgRow]) -> Result<(), Fault> {
+pub(crate) async fn load_layouts(
+    tx: &mut Tx,
+    encoders: Option<Encoders>,
+    rows: &[PgRow],
+) -> Result<(), Fault> {
     for row in rows {
         let name: Option<&str> = row.try_get("wire_format")?;
         if let Some(name) = name.filter(|name| lookup(name).is_none()) {
-            let layout = load(tx, name).await?;
+            let layout = load(tx, encoders, name).await?;
             layouts()
                 .entry(name.to_owned())
                 .or_insert_with(|| Box::leak(Box::new(layout)));
@@ -42,15 +46,33 @@ pub(crate) async fn load_layouts(tx: &mut Tx, rows: &[PgRow]) -> Result<(), Faul
     Ok(())
 }
 
-async fn load(tx: &mut Tx, name: &str) -> Result<Layout, Fault> {
-    let (format, revision) = name.split_once('@').ok_or_else(unknown_format)?;
+/// Loads the layout `FORMAT[@HEADER_REVISION][#PIN_DIGEST]`.
+async fn load(tx: &mut Tx, encoders: Option<Encoders>, name: &str) -> Result<Layout, Fault> {
+    let (name, digest) = name.split_once('#').unwrap_or((name, ""));
+    let (format, revision) = name.split_once('@').unwrap_or((name, ""));
     let format = Format::from_name(format).ok_or_else(unknown_format)?;
-    let read =
-        sqlx::query("SELECT headers::text FROM countersign.outbox_header_set WHERE revision = $1");
-    let headers = declarations(tx.one(read.bind(revision)).await?.try_get(0)?)?;
+    let (mut headers, mut schema) = (BTreeMap::new(), None);
+    if !revision.is_empty() {
+        let read = sqlx::query(
+            "SELECT headers::text FROM countersign.outbox_header_set WHERE revision = $1",
+        );
+        headers = declarations(tx.one(read.bind(revision)).await?.try_get(0)?)?;
+    }
+    if !digest.is_empty() {
+        let compile = encoders.ok_or_else(|| {
+            Fault::Refused(
+                "an event has a schema registry format; give the store its encoders".to_owned(),
+            )
+        })?;
+        let read =
+            sqlx::query("SELECT * FROM countersign.outbox_schema_pin WHERE digest = $1 LIMIT 1");
+        let pin = super::pins::decode(&tx.one(read.bind(digest)).await?)?;
+        schema = Some((pin.id, compile(&pin.schema).map_err(Fault::Refused)?));
+    }
     Ok(Layout::new(
         format,
         HeaderSet::parse(&headers).map_err(Fault::Refused)?,
+        schema,
     ))
 }
 

@@ -5,7 +5,6 @@ use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::relay::ports::{LeaseRequest, RouteProblem, RouteProblemKind, Routes};
 use application_core::store::StoreError;
-use application_core::wire::CAPABILITY_LEVEL;
 use domain_core::identity::LogicalDestinationId;
 use domain_core::lane::Lane;
 use sqlx::FromRow;
@@ -39,13 +38,14 @@ pub(super) async fn renew(
     let check = "SELECT countersign.check_consistency()";
     store
         .run_after(check, async |tx, _| {
-            renew_and_share(tx, lease, routes).await
+            renew_and_share(tx, store.capability_level(), lease, routes).await
         })
         .await
 }
 
 async fn renew_and_share(
     mut tx: Tx,
+    level: i32,
     lease: &LeaseRequest,
     routes: Option<&Routes>,
 ) -> Result<(Vec<Lane>, Vec<RouteProblem>), Fault> {
@@ -72,7 +72,7 @@ async fn renew_and_share(
         .bind(lease.leaving)
         .bind(destinations)
         .bind(routes.and_then(|routes| routes.cluster_id.as_deref()))
-        .bind(CAPABILITY_LEVEL);
+        .bind(level);
     let problems = tx.all(renew).await?;
     let share = sqlx::query(include_str!("sql/share_lanes.sql"))
         .bind(token)

@@ -11,6 +11,7 @@ pub(crate) mod formats;
 mod generations;
 mod lease;
 mod literal;
+mod pins;
 mod read;
 mod verifications;
 mod write;

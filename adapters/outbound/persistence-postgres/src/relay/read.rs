@@ -18,7 +18,7 @@ use application_core::relay::ports::{
     EventRef, FetchRequest, FetchedLane, OutboxEvent, PendingEvent, Revision,
 };
 use application_core::store::StoreError;
-use application_core::wire::EventFormats;
+use application_core::wire::{Encoders, EventFormats};
 use domain_core::instant::DatabaseInstant;
 use sqlx::FromRow;
 use sqlx::postgres::PgRow;
@@ -75,7 +75,9 @@ pub(super) async fn fetch(
     store: &PostgresStore,
     requests: &[FetchRequest],
 ) -> Result<(Vec<FetchedLane>, EventFormats), StoreError> {
-    let load = async |tx, rows: Vec<PgRow>| load_batches(tx, lane_heads(requests, &rows)?).await;
+    let load = async |tx, rows: Vec<PgRow>| {
+        load_batches(tx, store.encoders, lane_heads(requests, &rows)?).await
+    };
     store.run_after(&scan_statement(requests), load).await
 }
 
@@ -98,6 +100,7 @@ fn scan_statement(requests: &[FetchRequest]) -> String {
 /// Loads each lane's next batch, and commits.
 async fn load_batches(
     mut tx: Tx,
+    encoders: Option<Encoders>,
     heads: Vec<LaneHead<'_>>,
 ) -> Result<(Vec<FetchedLane>, EventFormats), Fault> {
     let max_bytes = MAX_LANE_BYTES.min(MAX_FETCH_BYTES / heads.len().max(1));
@@ -112,7 +115,7 @@ async fn load_batches(
             rest: head.events,
         });
     }
-    let formats = load_events(&mut tx, selected, &mut lanes).await?;
+    let formats = load_events(&mut tx, encoders, selected, &mut lanes).await?;
     tx.commit().await?;
     lanes.retain(|lane| !lane.events.is_empty());
     for lane in &mut lanes {
@@ -148,6 +151,7 @@ fn lane_heads<'a>(
 /// Loads each selected event into the element of `lanes` that its index names, and returns the wire formats.
 async fn load_events(
     tx: &mut Tx,
+    encoders: Option<Encoders>,
     mut selected: Vec<(EventRef, usize)>,
     lanes: &mut [FetchedLane],
 ) -> Result<EventFormats, Fault> {
@@ -163,7 +167,7 @@ async fn load_events(
         .bind(ends)
         .bind(&positions);
     let rows = tx.all(query).await?;
-    load_layouts(tx, &rows).await?;
+    load_layouts(tx, encoders, &rows).await?;
     for row in &rows {
         let row = EventRow::from_row(row)?;
         if let Some(format) = row.format.decode()? {

@@ -229,7 +229,8 @@ async fn an_old_absent_key_of_an_unreplaced_compacted_topic_is_unknown() {
 
     // A known loss stays one.
     age(&scene, "2 days").await;
-    assert!(verify().contains(" 2  unknown"));
+    let json = scene.output(&[&VERIFY[..], &["--json"]].concat()).stdout;
+    assert!(String::from_utf8(json).unwrap().contains(r#""unknown":2"#));
     assert_eq!(reconciled(&scene).await, ["e-1", "e-2", "e-5"]);
 
     sql(

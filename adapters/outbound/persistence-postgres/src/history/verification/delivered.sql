@@ -10,12 +10,14 @@ WITH page AS MATERIALIZED (
      WHERE coalesce(bytes_before, 0) < 8 << 20
 )
 SELECT position, wanted, event_id, partition_key_text, envelope_sha256, traceparent, tracestate, event_type, tombstone,
-       CASE WHEN wanted THEN wire_format END AS wire_format,
+       CASE WHEN wanted THEN wire_format || coalesce('#' || digest, '') END AS wire_format,
        key_hash IS NOT NULL AS has_own_key, CASE WHEN wanted AND wire_format IS NOT NULL THEN envelope_bytes ELSE '' END AS envelope
   FROM (
-    SELECT e.*, c.event_type, c.tombstone,
+    SELECT e.*, c.event_type, c.tombstone, p.digest,
            (c.destination = v.destination AND e.created_at >= coalesce(v.since, '-infinity')
             AND NOT e.position NOT IN (SELECT countersign.delivered_positions($2, (SELECT max(position) FROM page)))) IS TRUE AS wanted
       FROM page e LEFT JOIN countersign.outbox_contract c USING (contract_id, payload_version)
+      LEFT JOIN countersign.outbox_schema_pin p
+        ON (p.contract_id, p.payload_version, p.format) = (e.contract_id, e.payload_version, split_part(e.wire_format, '@', 1))
       JOIN countersign.outbox_verification v ON v.report_id = $1 OFFSET 0) AS judged
  ORDER BY position

@@ -109,7 +109,7 @@ impl VerificationRun for Run {
         };
         self.delivered_to = last.get("position")?;
         let events = self.store.run(async |mut tx| {
-            load_layouts(&mut tx, &page.0).await?;
+            load_layouts(&mut tx, self.store.encoders, &page.0).await?;
             tx.commit().await?;
             page.iter()
                 .filter_map(|row| delivered(row).transpose())

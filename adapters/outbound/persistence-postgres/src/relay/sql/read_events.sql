@@ -14,7 +14,10 @@ SELECT e.position, e.event_id, e.partition_key_text AS ordering_key, e.envelope_
              WHERE first.position < e.position
                AND (first.position = 0 OR coalesce((SELECT c.ordered FROM countersign.outbox_contract c
                      WHERE c.contract_id = e.contract_id AND c.payload_version = e.payload_version), true))) AS blocked,
-       e.wire_format, e.key_hash IS NOT NULL AS has_own_key,
+       CASE WHEN e.wire_format IS NOT NULL THEN concat(e.wire_format, (SELECT '#' || p.digest FROM countersign.outbox_schema_pin p
+             WHERE (SELECT EXISTS (TABLE countersign.outbox_schema_pin))
+               AND (p.contract_id, p.payload_version, p.format) = (e.contract_id, e.payload_version, split_part(e.wire_format, '@', 1))))
+        END AS wire_format, e.key_hash IS NOT NULL AS has_own_key,
        CASE WHEN e.wire_format IS NOT NULL THEN (SELECT c.event_type FROM countersign.outbox_contract c
              WHERE c.contract_id = e.contract_id AND c.payload_version = e.payload_version) END AS event_type,
        e.wire_format IS NOT NULL AND coalesce((SELECT c.tombstone FROM countersign.outbox_contract c

@@ -1,0 +1,83 @@
+//! Derives the JSON Schema of the payloads that an Avro record can encode.
+
+use super::{Field, Kind, Schema};
+use crate::json_schema::{base64, document, float, integer, nullable, object, reference};
+use serde_json::{Map, Value, json};
+
+impl Schema {
+    pub(crate) fn contract(&self) -> Result<Value, String> {
+        let root = &self.types[0];
+        if !matches!(root.kind, Kind::Record(_)) {
+            return Err(format!(
+                "an event must be an Avro record, but the schema's type is {}",
+                root.name
+            ));
+        }
+        let definitions = self
+            .named
+            .iter()
+            .map(|(name, index)| (name.clone(), self.definition(*index)));
+        Ok(document(&root.name, definitions.collect()))
+    }
+
+    fn use_of(&self, index: usize) -> Value {
+        let name = &self.types[index].name;
+        match self.named.contains_key(name) {
+            true => reference(name),
+            false => self.definition(index),
+        }
+    }
+
+    fn definition(&self, index: usize) -> Value {
+        let own = &self.types[index];
+        if let Some(logical) = own.logical {
+            return logical.json_schema();
+        }
+        match &own.kind {
+            Kind::Null | Kind::Boolean | Kind::Double | Kind::String => {
+                json!({ "type": own.json_type() })
+            }
+            Kind::Int => integer(i32::MIN, i32::MAX),
+            Kind::Long => integer(i64::MIN, i64::MAX),
+            Kind::Float => float(),
+            Kind::Bytes => base64(None),
+            Kind::Fixed(size) => base64(Some(*size)),
+            Kind::Enum(symbols) => json!({ "enum": symbols }),
+            Kind::Array(items) => json!({ "type": "array", "items": self.use_of(*items) }),
+            Kind::Map(values) => {
+                json!({ "type": "object", "additionalProperties": self.use_of(*values) })
+            }
+            Kind::Union {
+                branches,
+                is_tagged,
+            } => self.any_of(branches, *is_tagged),
+            Kind::Record(fields) => {
+                let required = fields
+                    .iter()
+                    .filter(|field| field.default.is_none())
+                    .map(|field| field.name.as_str());
+                let property = |field: &Field| (field.name.clone(), self.use_of(field.index));
+                object(
+                    fields.iter().map(property).collect(),
+                    &Vec::from_iter(required),
+                )
+            }
+        }
+    }
+
+    fn any_of(&self, branches: &[usize], is_tagged: bool) -> Value {
+        let branch = |index: &usize| match &self.types[*index] {
+            own if is_tagged && !own.is_null() => object(
+                Map::from_iter([(own.name.clone(), self.use_of(*index))]),
+                &[&own.name],
+            ),
+            _ => self.use_of(*index),
+        };
+        match *branches {
+            [null, other] | [other, null] if self.types[null].is_null() => {
+                nullable(self.use_of(other))
+            }
+            _ => json!({ "anyOf": Value::from_iter(branches.iter().map(branch)) }),
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Reads Avro's binary encoding as JSON.
+//!
+//! Invariant: nothing is allocated for a declared length, and every value adds to the limited output.
+
+use super::{Kind, Logical, Schema, Type};
+use crate::output::Output;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use shared_contract::json::MAXIMUM_DEPTH;
+
+const TRUNCATED: &str = "it is truncated, or declares a wrong length";
+
+struct Reader<'a> {
+    types: &'a [Type],
+    rest: &'a [u8],
+    output: Output,
+}
+
+impl Schema {
+    pub(crate) fn decode(&self, body: &[u8]) -> Result<String, String> {
+        let mut reader = Reader {
+            types: &self.types,
+            rest: body,
+            output: Output::for_body(body),
+        };
+        reader.value(0, 0)?;
+        match reader.rest.len() {
+            0 => Ok(reader.output.finish()),
+            extra => Err(format!("it has {extra} bytes after its end")),
+        }
+    }
+}
+
+/// Reads a zigzag varint.
+pub(crate) fn read_long(rest: &mut &[u8]) -> Result<i64, &'static str> {
+    let zigzag = prost_reflect::prost::encoding::decode_varint(rest).map_err(|_| TRUNCATED)?;
+    Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed())
+}
+
+impl<'a> Reader<'a> {
+    fn value(&mut self, index: usize, depth: usize) -> Result<(), String> {
+        if depth > MAXIMUM_DEPTH {
+            return Err(format!("it nests more than {MAXIMUM_DEPTH} levels"));
+        }
+        let Type { kind, logical, .. } = &self.types[index];
+        match kind {
+            Kind::Null => self.output.raw("null"),
+            Kind::Boolean => match self.array()? {
+                [byte @ (0 | 1)] => self.output.value(byte == 1),
+                _ => Err("it has an invalid boolean".to_owned()),
+            },
+            Kind::Int | Kind::Long => {
+                let number = read_long(&mut self.rest)?;
+                // Producers use extreme values for "never".
+                match logical.and_then(|logical| logical.format_time(number)) {
+                    Some(text) => self.output.value(text),
+                    None => self.output.value(number),
+                }
+            }
+            Kind::Float => self
+                .array()
+                .and_then(|bytes| self.float(f32::from_le_bytes(bytes))),
+            Kind::Double => self
+                .array()
+                .and_then(|bytes| self.float(f64::from_le_bytes(bytes))),
+            Kind::String => self.text().and_then(|text| self.output.value(text)),
+            Kind::Bytes => self.length().and_then(|size| self.binary(size, *logical)),
+            Kind::Fixed(size) => self.binary(*size, *logical),
+            Kind::Enum(symbols) => self
+                .choose(symbols)
+                .and_then(|symbol| self.output.value(symbol)),
+            Kind::Array(items) => self.blocks(["[", "]"], |reader| reader.value(*items, depth + 1)),
+            Kind::Map(values) => self.blocks(["{", "}"], |reader| {
+                reader
+                    .text()
+                    .and_then(|key| reader.member(key, *values, depth))
+            }),
+            Kind::Union {
+                branches,
+                is_tagged,
+            } => match *self.choose(branches)? {
+                branch if *is_tagged && !self.types[branch].is_null() => {
+                    self.object([(&self.types[branch].name, branch)], depth)
+                }
+                branch => self.value(branch, depth),
+            },
+            Kind::Record(fields) => {
+                self.object(fields.iter().map(|field| (&field.name, field.index)), depth)
+            }
+        }
+    }
+
+    fn object(
+        &mut self,
+        members: impl IntoIterator<Item = (&'a String, usize)>,
+        depth: usize,
+    ) -> Result<(), String> {
+        self.output.raw("{")?;
+        for (place, (name, index)) in members.into_iter().enumerate() {
+            self.output.raw(if place == 0 { "" } else { "," })?;
+            self.member(name, index, depth)?;
+        }
+        self.output.raw("}")
+    }
+
+    fn member(&mut self, name: &str, index: usize, depth: usize) -> Result<(), String> {
+        self.output.value(name)?;
+        self.output.raw(":")?;
+        self.value(index, depth + 1)
+    }
+
+    fn blocks(
+        &mut self,
+        [open, close]: [&str; 2],
+        item: impl Fn(&mut Self) -> Result<(), String>,
+    ) -> Result<(), String> {
+        self.output.raw(open)?;
+        let mut separator = "";
+        loop {
+            let count = read_long(&mut self.rest)?;
+            if count == 0 {
+                return self.output.raw(close);
+            }
+            // A negative count is followed by the block's size.
+            if count < 0 {
+                self.length()?;
+            }
+            for _ in 0..count.unsigned_abs() {
+                self.output.raw(std::mem::replace(&mut separator, ","))?;
+                item(self)?;
+            }
+        }
+    }
+
+    /// JSON has no such numbers, so they are spelt as in Protobuf's mapping.
+    fn float(&mut self, number: impl Into<f64> + Copy + serde::Serialize) -> Result<(), String> {
+        match number.into() {
+            f64::INFINITY => self.output.value("Infinity"),
+            f64::NEG_INFINITY => self.output.value("-Infinity"),
+            wide if wide.is_nan() => self.output.value("NaN"),
+            _ => self.output.value(number),
+        }
+    }
+
+    fn binary(&mut self, size: usize, logical: Option<Logical>) -> Result<(), String> {
+        let bytes = self.take(size)?;
+        self.output.value(match logical {
+            Some(Logical::Decimal(decimal)) => decimal
+                .format(bytes)
+                .ok_or("it has a decimal with too many digits")?,
+            _ => STANDARD.encode(bytes),
+        })
+    }
+
+    fn text(&mut self) -> Result<&'a str, String> {
+        let size = self.length()?;
+        std::str::from_utf8(self.take(size)?)
+            .map_err(|_| "it has a string that is not UTF-8".to_owned())
+    }
+
+    fn choose<T>(&mut self, choices: &'a [T]) -> Result<&'a T, String> {
+        Ok(choices
+            .get(self.length()?)
+            .ok_or("it has an unknown enum symbol or union branch")?)
+    }
+
+    fn length(&mut self) -> Result<usize, String> {
+        Ok(usize::try_from(read_long(&mut self.rest)?).map_err(|_| TRUNCATED)?)
+    }
+
+    fn take(&mut self, size: usize) -> Result<&'a [u8], String> {
+        Ok(self.rest.split_off(..size).ok_or(TRUNCATED)?)
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], String> {
+        Ok(self.take(N)?.try_into().expect("N bytes were taken"))
+    }
+}

@@ -1,0 +1,239 @@
+//! Writes JSON in Avro's binary encoding.
+//!
+//! Invariant: an array or map is one block, and a map's keys are sorted.
+
+use super::{Field, Kind, Logical, Schema, Type};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Map, Value};
+use shared_contract::json::MAXIMUM_DEPTH;
+
+/// Defaults can contain further defaults, so their work is not bounded by the payload's size.
+const MAX_DEFAULT_VALUES: usize = 1 << 22;
+/// From this magnitude on, a number with a fraction or exponent may have been rounded.
+const EXACT_INTEGERS: f64 = 9_007_199_254_740_992.0;
+
+struct Writer<'a> {
+    types: &'a [Type],
+    body: &'a mut Vec<u8>,
+    /// A schema's default has the underlying types, Latin-1 for bytes, and no tags in unions.
+    in_default: bool,
+    default_values: usize,
+    depth: usize,
+}
+
+/// An error is a JSON pointer followed by `: ` and the rule.
+type Written = Result<(), String>;
+
+impl Schema {
+    pub(crate) fn encode(&self, payload: &str, body: &mut Vec<u8>) -> Written {
+        let value = serde_json::from_str(payload)
+            .map_err(|error| format!("the payload is not JSON: {error}"))?;
+        let mut writer = Writer {
+            types: &self.types,
+            body,
+            in_default: false,
+            default_values: 0,
+            depth: 0,
+        };
+        writer.value(0, &value).map_err(|error| {
+            if error.starts_with('/') {
+                error
+            } else {
+                format!("payload{error}")
+            }
+        })
+    }
+}
+
+/// Writes a zigzag varint.
+pub(crate) fn write_long(body: &mut Vec<u8>, number: i64) {
+    prost_reflect::prost::encoding::encode_varint(
+        ((number << 1) ^ (number >> 63)).cast_unsigned(),
+        body,
+    );
+}
+
+impl Writer<'_> {
+    fn value(&mut self, index: usize, value: &Value) -> Written {
+        self.default_values += usize::from(self.in_default);
+        if self.depth > 2 * MAXIMUM_DEPTH || self.default_values > MAX_DEFAULT_VALUES {
+            return Err(": is nested too deeply, or needs too many defaults".to_owned());
+        }
+        let expected = &self.types[index];
+        self.depth += 1;
+        let written = match (&expected.kind, value) {
+            (Kind::Record(fields), Value::Object(members)) => self.record(fields, members),
+            (Kind::Array(items), Value::Array(values)) => {
+                self.block(values.iter().enumerate(), |writer, (place, item)| {
+                    writer
+                        .value(*items, item)
+                        .map_err(|error| format!("/{place}{error}"))
+                })
+            }
+            (Kind::Map(values), Value::Object(members)) => {
+                let mut entries = Vec::from_iter(members);
+                entries.sort_unstable_by_key(|(key, _)| *key);
+                // A key is data, so an error does not name it.
+                self.block(entries.into_iter(), |writer, (key, item)| {
+                    writer.bytes(key.as_bytes());
+                    writer
+                        .value(*values, item)
+                        .map_err(|error| format!("/*{error}"))
+                })
+            }
+            (Kind::Union { branches, .. }, _) if self.in_default => {
+                self.union_default(branches, value)
+            }
+            (
+                Kind::Union {
+                    branches,
+                    is_tagged,
+                },
+                _,
+            ) => self.union(branches, *is_tagged, value),
+            _ => self
+                .scalar(expected, value)
+                .ok_or_else(|| match expected.logical {
+                    Some(logical) => format!(": must be {}", logical.rule()),
+                    None => format!(": does not fit the Avro type {}", expected.name),
+                }),
+        };
+        self.depth -= 1;
+        written
+    }
+
+    fn record(&mut self, fields: &[Field], members: &Map<String, Value>) -> Written {
+        let (mut known, in_default) = (0, self.in_default);
+        for field in fields {
+            let given = members.get(&field.name);
+            let value = given
+                .or(field.default.as_ref())
+                .ok_or_else(|| format!("/{}: is required", field.name))?;
+            known += usize::from(given.is_some());
+            self.in_default |= given.is_none();
+            let written = self.value(field.index, value);
+            self.in_default = in_default;
+            written.map_err(|error| format!("/{}{error}", field.name))?;
+        }
+        match known < members.len() {
+            true => Err(": has a field that the Avro record lacks".to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    fn block<T>(
+        &mut self,
+        mut items: impl ExactSizeIterator<Item = T>,
+        write: impl Fn(&mut Self, T) -> Written,
+    ) -> Written {
+        if items.len() > 0 {
+            self.length(items.len());
+        }
+        items.try_for_each(|item| write(self, item))?;
+        self.length(0);
+        Ok(())
+    }
+
+    fn union(&mut self, branches: &[usize], is_tagged: bool, value: &Value) -> Written {
+        let (label, inner) = match value {
+            Value::Null => ("null", value),
+            Value::Object(members) if is_tagged && members.len() == 1 => members
+                .iter()
+                .next()
+                .map_or(("", value), |(tag, inner)| (tag.as_str(), inner)),
+            _ if is_tagged => ("", value),
+            Value::Bool(_) => ("boolean", value),
+            Value::Number(_) => ("number", value),
+            Value::String(_) => ("string", value),
+            Value::Array(_) => ("array", value),
+            Value::Object(_) => ("object", value),
+        };
+        let labels = branches.iter().map(|index| &self.types[*index]).map(|one| {
+            if is_tagged {
+                &one.name
+            } else {
+                one.json_type()
+            }
+        });
+        let place = labels
+            .clone()
+            .position(|other| other == label)
+            .ok_or_else(|| {
+                let form = if is_tagged {
+                    "an object whose only key is one of"
+                } else {
+                    "one of these types:"
+                };
+                format!(": must be {form} {}", labels.collect::<Vec<_>>().join(", "))
+            })?;
+        self.length(place);
+        self.value(branches[place], inner)
+    }
+
+    /// A default belongs to the first branch that it fits.
+    fn union_default(&mut self, branches: &[usize], value: &Value) -> Written {
+        let start = self.body.len();
+        let fits = branches.iter().enumerate().any(|(place, index)| {
+            self.body.truncate(start);
+            self.length(place);
+            self.value(*index, value).is_ok()
+        });
+        fits.then_some(())
+            .ok_or_else(|| ": is required, because its default does not fit its type".to_owned())
+    }
+
+    fn scalar(&mut self, expected: &Type, value: &Value) -> Option<()> {
+        let (logical, in_default) = (
+            expected.logical.filter(|_| !self.in_default),
+            self.in_default,
+        );
+        let long = || match logical {
+            Some(logical) => logical.parse_time(value.as_str()?),
+            // JSON Schema counts 1.0 as an integer.
+            None => value.as_i64().or_else(|| {
+                value
+                    .as_f64()
+                    .filter(|number| number.fract() == 0.0 && number.abs() < EXACT_INTEGERS)
+                    .map(|number| number as i64)
+            }),
+        };
+        let binary = |size| match (logical, value.as_str()?) {
+            (Some(Logical::Decimal(decimal)), text) => decimal.parse(text, size),
+            (_, text) if in_default => text
+                .chars()
+                .map(|letter| u8::try_from(letter).ok())
+                .collect(),
+            (_, text) => STANDARD.decode(text).ok(),
+        };
+        match &expected.kind {
+            Kind::Null => value.as_null()?,
+            Kind::Boolean => self.body.push(value.as_bool()?.into()),
+            Kind::Int => write_long(self.body, i32::try_from(long()?).ok()?.into()),
+            Kind::Long => write_long(self.body, long()?),
+            Kind::Float => self.body.extend(
+                Some(value.as_f64()? as f32)
+                    .filter(|number| number.is_finite())?
+                    .to_le_bytes(),
+            ),
+            Kind::Double => self.body.extend(value.as_f64()?.to_le_bytes()),
+            Kind::String => self.bytes(value.as_str()?.as_bytes()),
+            Kind::Bytes => self.bytes(&binary(0)?),
+            Kind::Fixed(size) => self
+                .body
+                .extend(binary(*size).filter(|bytes| bytes.len() == *size)?),
+            Kind::Enum(symbols) => self.length(symbols.iter().position(|symbol| value == symbol)?),
+            Kind::Array(_) | Kind::Map(_) | Kind::Union { .. } | Kind::Record(_) => return None,
+        }
+        Some(())
+    }
+
+    fn bytes(&mut self, bytes: &[u8]) {
+        self.length(bytes.len());
+        self.body.extend_from_slice(bytes);
+    }
+
+    fn length(&mut self, length: usize) {
+        write_long(self.body, length as i64);
+    }
+}

@@ -1,0 +1,187 @@
+//! Avro schemas, compiled into a graph of types.
+//!
+//! Invariant: the graph depends on the schema's text alone, so no library upgrade changes an event's bytes.
+
+mod contract;
+mod decode;
+mod encode;
+mod logical;
+mod names;
+
+pub(crate) use decode::read_long;
+pub(crate) use encode::write_long;
+pub(crate) use logical::timestamp_schema;
+pub(crate) use names::{full_name, inline};
+
+use logical::Logical;
+use serde_json::Value;
+use shared_contract::json::{self, MAXIMUM_DEPTH};
+use std::collections::BTreeMap;
+
+const MAX_FIXED_BYTES: u64 = 64 << 10;
+
+/// The types of a schema. They refer to each other by index, and the first is the root.
+#[derive(Debug, Default)]
+pub(crate) struct Schema {
+    types: Vec<Type>,
+    named: BTreeMap<String, usize>,
+}
+
+#[derive(Debug, Default)]
+struct Type {
+    /// The full name, or that of the unnamed type, such as `long` or `map`.
+    name: String,
+    kind: Kind,
+    logical: Option<Logical>,
+}
+
+#[derive(Debug, Default)]
+enum Kind {
+    #[default]
+    Null,
+    Boolean,
+    Int,
+    Long,
+    Float,
+    Double,
+    Bytes,
+    String,
+    Fixed(usize),
+    Enum(Vec<String>),
+    Array(usize),
+    Map(usize),
+    /// If two branches share a JSON type, a value other than null is written as `{"BRANCH": value}`.
+    Union {
+        branches: Vec<usize>,
+        is_tagged: bool,
+    },
+    Record(Vec<Field>),
+}
+
+#[derive(Debug)]
+struct Field {
+    name: String,
+    index: usize,
+    default: Option<Value>,
+}
+
+/// Reads a schema's text, within the depth limit.
+pub(crate) fn read(text: &str) -> Result<Value, String> {
+    json::read(text.as_bytes(), MAXIMUM_DEPTH).map_err(|error| {
+        format!("the Avro schema is not JSON of at most {MAXIMUM_DEPTH} levels: {error}")
+    })
+}
+
+impl Schema {
+    /// Compiles the result of [`inline`].
+    pub(crate) fn parse(document: &Value) -> Result<Self, String> {
+        let mut schema = Self::default();
+        schema.add(document)?;
+        Ok(schema)
+    }
+
+    fn add(&mut self, definition: &Value) -> Result<usize, String> {
+        let keyword = definition
+            .as_str()
+            .or(definition["type"].as_str())
+            .unwrap_or("union");
+        if let Some(index) = self.named.get(keyword) {
+            return Ok(*index);
+        }
+        let (index, own_name) = (self.types.len(), full_name(definition, ""));
+        self.named
+            .extend(own_name.clone().map(|name| (name, index)));
+        // A record is an object also while its fields refer back to it.
+        self.types.push(Type {
+            kind: Kind::Record(Vec::new()),
+            ..Type::default()
+        });
+        let name = own_name.unwrap_or_else(|| keyword.to_owned());
+        let invalid = |part: &str| format!("Avro type {name} has no valid {part}");
+        let kind = match keyword {
+            "null" => Kind::Null,
+            "boolean" => Kind::Boolean,
+            "int" => Kind::Int,
+            "long" => Kind::Long,
+            "float" => Kind::Float,
+            "double" => Kind::Double,
+            "bytes" => Kind::Bytes,
+            "string" => Kind::String,
+            "array" => Kind::Array(self.add(&definition["items"])?),
+            "map" => Kind::Map(self.add(&definition["values"])?),
+            "enum" => Kind::Enum(
+                serde_json::from_value(definition["symbols"].clone())
+                    .map_err(|_| invalid("symbols"))?,
+            ),
+            "fixed" => {
+                let size = definition["size"]
+                    .as_u64()
+                    .filter(|size| *size <= MAX_FIXED_BYTES);
+                Kind::Fixed(size.ok_or_else(|| invalid("size of up to 64 KiB"))? as usize)
+            }
+            "record" | "error" => {
+                let fields = definition["fields"]
+                    .as_array()
+                    .ok_or_else(|| invalid("fields"))?
+                    .iter()
+                    .map(|field| {
+                        let name = field["name"]
+                            .as_str()
+                            .ok_or_else(|| invalid("field name"))?
+                            .to_owned();
+                        Ok(Field {
+                            name,
+                            index: self.add(&field["type"])?,
+                            default: field.get("default").cloned(),
+                        })
+                    });
+                Kind::Record(fields.collect::<Result<_, String>>()?)
+            }
+            _ => self.union(
+                definition
+                    .as_array()
+                    .filter(|all| !all.iter().any(Value::is_array))
+                    .ok_or_else(|| invalid("branches"))?,
+            )?,
+        };
+        self.types[index] = Type {
+            logical: Logical::of(definition, &kind),
+            name,
+            kind,
+        };
+        Ok(index)
+    }
+
+    fn union(&mut self, definitions: &[Value]) -> Result<Kind, String> {
+        let branches = definitions
+            .iter()
+            .map(|one| self.add(one))
+            .collect::<Result<Vec<_>, _>>()?;
+        let json_types: std::collections::BTreeSet<_> = branches
+            .iter()
+            .map(|index| self.types[*index].json_type())
+            .collect();
+        Ok(Kind::Union {
+            is_tagged: json_types.len() < branches.len(),
+            branches,
+        })
+    }
+}
+
+impl Type {
+    fn json_type(&self) -> &'static str {
+        match self.kind {
+            _ if self.logical.is_some() => "string",
+            Kind::Null => "null",
+            Kind::Boolean => "boolean",
+            Kind::Int | Kind::Long | Kind::Float | Kind::Double => "number",
+            Kind::Bytes | Kind::String | Kind::Fixed(_) | Kind::Enum(_) => "string",
+            Kind::Array(_) => "array",
+            Kind::Map(_) | Kind::Record(_) | Kind::Union { .. } => "object",
+        }
+    }
+
+    fn is_null(&self) -> bool {
+        matches!(self.kind, Kind::Null)
+    }
+}

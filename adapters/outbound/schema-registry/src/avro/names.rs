@@ -1,0 +1,140 @@
+//! Resolves Avro's named types across documents.
+
+use serde_json::Value;
+use shared_contract::json::MAXIMUM_DEPTH;
+use std::collections::{BTreeMap, BTreeSet};
+
+const PRIMITIVES: [&str; 8] = [
+    "null", "boolean", "int", "long", "float", "double", "bytes", "string",
+];
+
+#[derive(Default)]
+struct Names<'a> {
+    definitions: BTreeMap<String, &'a Value>,
+    written: BTreeSet<String>,
+}
+
+/// A self-contained copy of `root`, in which each named type of `documents` is defined at its first use. Every definition
+/// has its namespace, and every other use has the full name.
+pub(crate) fn inline(root: &Value, documents: &[Value]) -> Result<Value, String> {
+    let mut names = Names::default();
+    for document in documents {
+        names.collect(document, "");
+    }
+    names.resolve(root, "", 0)
+}
+
+/// The full name of a record, enum or fixed type that is defined within `namespace`.
+pub(crate) fn full_name(definition: &Value, namespace: &str) -> Option<String> {
+    let is_named = matches!(
+        definition["type"].as_str()?,
+        "record" | "error" | "enum" | "fixed"
+    );
+    let name = definition["name"].as_str().filter(|_| is_named)?;
+    Some(qualify(
+        name,
+        definition["namespace"].as_str().unwrap_or(namespace),
+    ))
+}
+
+fn qualify(name: &str, namespace: &str) -> String {
+    match name.contains('.') || namespace.is_empty() {
+        true => name.to_owned(),
+        false => format!("{namespace}.{name}"),
+    }
+}
+
+fn split(full_name: &str) -> (&str, &str) {
+    full_name.rsplit_once('.').unwrap_or(("", full_name))
+}
+
+impl<'a> Names<'a> {
+    fn collect(&mut self, schema: &'a Value, namespace: &str) {
+        let name = full_name(schema, namespace);
+        let namespace = name.as_deref().map_or(namespace, |name| split(name).0);
+        if let Some(name) = &name {
+            self.definitions.entry(name.clone()).or_insert(schema);
+        }
+        let fields = schema["fields"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|field| &field["type"]);
+        let members = ["type", "items", "values"]
+            .into_iter()
+            .filter_map(|member| schema.get(member));
+        for inner in schema
+            .as_array()
+            .into_iter()
+            .flatten()
+            .chain(fields)
+            .chain(members)
+        {
+            self.collect(inner, namespace);
+        }
+    }
+
+    fn resolve(&mut self, schema: &Value, namespace: &str, depth: usize) -> Result<Value, String> {
+        if depth > MAXIMUM_DEPTH {
+            return Err(format!(
+                "the Avro schema nests more than {MAXIMUM_DEPTH} levels of types; flatten it"
+            ));
+        }
+        let mut copy = schema.clone();
+        match (schema, schema["type"].as_str()) {
+            (Value::String(name), _) if PRIMITIVES.contains(&name.as_str()) => {}
+            (Value::String(name), _) => {
+                let qualified = qualify(name, namespace);
+                let found = self
+                    .definitions
+                    .get_key_value(&qualified)
+                    .or_else(|| self.definitions.get_key_value(name));
+                let (name, definition) = found.ok_or_else(|| {
+                    format!(
+                        "Avro type {qualified} is not defined; pass the file that defines it too"
+                    )
+                })?;
+                copy = self.define(&name.clone(), definition, depth)?;
+            }
+            (Value::Array(branches), _) => {
+                copy = branches
+                    .iter()
+                    .map(|one| self.resolve(one, namespace, depth + 1))
+                    .collect::<Result<_, _>>()?
+            }
+            (_, Some(name)) if PRIMITIVES.contains(&name) => {}
+            (_, Some("array")) => {
+                copy["items"] = self.resolve(&schema["items"], namespace, depth + 1)?
+            }
+            (_, Some("map")) => {
+                copy["values"] = self.resolve(&schema["values"], namespace, depth + 1)?
+            }
+            (Value::Object(_), _) => {
+                copy = match full_name(schema, namespace) {
+                    Some(name) => self.define(&name, schema, depth)?,
+                    None => self.resolve(&schema["type"], namespace, depth + 1)?,
+                }
+            }
+            _ => return Err("the Avro schema has a field, array or map without a type".to_owned()),
+        }
+        Ok(copy)
+    }
+
+    fn define(&mut self, name: &str, definition: &Value, depth: usize) -> Result<Value, String> {
+        if !self.written.insert(name.to_owned()) {
+            return Ok(name.into());
+        }
+        let (mut copy, (namespace, short)) = (definition.clone(), split(name));
+        copy["name"] = short.into();
+        copy["namespace"] = namespace.into();
+        for field in copy
+            .get_mut("fields")
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+        {
+            field["type"] = self.resolve(&field["type"], namespace, depth + 1)?;
+        }
+        Ok(copy)
+    }
+}

@@ -1,0 +1,327 @@
+//! The registry's REST API.
+//!
+//! Invariant: only a registry's own answer means that a schema is absent. A 404 from a wrong URL is an outage.
+
+use crate::codec::{MAX_SCHEMA_BYTES, admit};
+use application_core::inbox::consume::chain;
+use application_core::wire::{Reference, RegistrySchema, SchemaId, SchemaType};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use library_http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
+use library_http::{Client, Request, Uri};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use secrecy::{ExposeSecret as _, SecretString};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+
+/// A schema registry with Confluent's API.
+#[derive(Clone)]
+pub struct Registry {
+    client: Client,
+    base: String,
+    login: Option<Arc<dyn Fn() -> Result<RegistryLogin, String> + Send + Sync>>,
+}
+
+/// The credentials of a request.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub enum RegistryLogin {
+    /// `user:password`.
+    Basic(SecretString),
+    /// A token.
+    Bearer(SecretString),
+}
+
+/// Why a registry call failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RegistryError {
+    /// The URL, CA or login is unusable or was refused.
+    #[error("cannot use the schema registry: {0}")]
+    Configuration(String),
+    /// A later call may succeed.
+    #[error("the schema registry is unavailable: {0}")]
+    Unavailable(String),
+    /// The subject, version or id does not exist.
+    #[error("the schema registry does not have it: it was never registered, or was deleted")]
+    NotFound,
+    /// The schema is incompatible, invalid or too large.
+    #[error("{0}")]
+    Rejected(String),
+}
+
+/// The members of any answer about one schema.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Registered {
+    id: Option<u32>,
+    version: u32,
+    schema: String,
+    schema_type: Option<SchemaType>,
+    references: Option<Vec<Link>>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Link {
+    name: String,
+    subject: String,
+    version: u32,
+}
+
+impl Registry {
+    /// A client that trusts the PEM certificates in `ca`, or else the system's CAs.
+    ///
+    /// # Errors
+    /// The URL or the certificates are invalid.
+    pub fn new(url: &str, ca: Option<&str>) -> Result<Self, RegistryError> {
+        let is_http = url
+            .parse::<Uri>()
+            .is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https")));
+        if !is_http || url.contains(['@', '?', '#']) {
+            return Err(RegistryError::Configuration(
+                "its URL must be http or https, without credentials or a query".to_owned(),
+            ));
+        }
+        let client = ca.map_or_else(Client::from_environment, Client::trusting);
+        Ok(Self {
+            client: client.map_err(|error| RegistryError::Configuration(chain(&error)))?,
+            base: url.trim_end_matches('/').to_owned(),
+            login: None,
+        })
+    }
+
+    /// Authenticates each request with the result of `login`, so that a rotated secret needs no restart.
+    #[must_use]
+    pub fn with_login(
+        mut self,
+        login: impl Fn() -> Result<RegistryLogin, String> + Send + Sync + 'static,
+    ) -> Self {
+        self.login = Some(Arc::new(login));
+        self
+    }
+
+    /// The id of a schema under a subject. With `register`, an absent schema and its references are registered.
+    ///
+    /// # Errors
+    /// [`RegistryError`].
+    #[doc(hidden)]
+    pub async fn id_of(
+        &self,
+        subject: &str,
+        schema: &RegistrySchema,
+        register: bool,
+    ) -> Result<u32, RegistryError> {
+        let body = |text: &str, imports: &[String], links: &[Link]| {
+            let references = imports
+                .iter()
+                .filter_map(|name| links.iter().find(|link| link.name == *name));
+            json!({ "schemaType": schema.schema_type, "schema": text, "references": Vec::from_iter(references) })
+        };
+        let mut links = Vec::new();
+        for one in &schema.references {
+            let (subject, version) = match one.registered.clone() {
+                Some(registered) => registered,
+                None => (
+                    one.name.clone(),
+                    self.look_up(
+                        &one.name,
+                        &body(&one.schema, &one.imports, &links),
+                        register,
+                    )
+                    .await?
+                    .version,
+                ),
+            };
+            links.push(Link {
+                name: one.name.clone(),
+                subject,
+                version,
+            });
+        }
+        let found = self
+            .look_up(
+                subject,
+                &body(&schema.schema, &schema.imports, &links),
+                register,
+            )
+            .await?;
+        found
+            .id
+            .ok_or_else(|| RegistryError::Unavailable("its answer has no schema id".to_owned()))
+    }
+
+    /// The latest version of a subject, with its references.
+    ///
+    /// # Errors
+    /// [`RegistryError`].
+    #[doc(hidden)]
+    pub async fn latest(&self, subject: &str) -> Result<RegistrySchema, RegistryError> {
+        let mut schema = self
+            .fetch(&format!("{}/versions/latest", subject_path(subject)))
+            .await?;
+        schema.subject = Some(subject.to_owned());
+        Ok(schema)
+    }
+
+    /// The schema that an id names, with its references.
+    ///
+    /// # Errors
+    /// [`RegistryError`].
+    #[doc(hidden)]
+    pub async fn by_id(&self, id: SchemaId) -> Result<RegistrySchema, RegistryError> {
+        match id {
+            SchemaId::Number(number) => self.fetch(&format!("/schemas/ids/{number}")).await,
+            SchemaId::Guid(guid) => {
+                self.fetch(&format!("/schemas/guids/{}", uuid::Uuid::from_bytes(guid)))
+                    .await
+            }
+            _ => Err(RegistryError::NotFound),
+        }
+    }
+
+    async fn look_up(
+        &self,
+        subject: &str,
+        body: &Value,
+        register: bool,
+    ) -> Result<Registered, RegistryError> {
+        let path = subject_path(subject);
+        match self.call(&path, Some(body)).await {
+            Err(RegistryError::NotFound) if register => {
+                self.call(&format!("{path}/versions"), Some(body)).await?;
+                self.call(&path, Some(body)).await
+            }
+            found => found,
+        }
+    }
+
+    async fn fetch(&self, path: &str) -> Result<RegistrySchema, RegistryError> {
+        let names = |links: &[Link]| links.iter().map(|link| link.name.clone()).collect();
+        let root = self.call(path, None).await?;
+        let mut schema =
+            RegistrySchema::new(root.schema_type.unwrap_or(SchemaType::Avro), root.schema);
+        let mut pending = root.references.unwrap_or_default();
+        schema.imports = names(&pending);
+        while let Some(link) = pending.pop() {
+            admit(&schema).map_err(RegistryError::Rejected)?;
+            if schema.references.iter().all(|one| one.name != link.name) {
+                let found = self
+                    .call(
+                        &format!(
+                            "{}/versions/{}?deleted=true",
+                            subject_path(&link.subject),
+                            link.version
+                        ),
+                        None,
+                    )
+                    .await?;
+                let links = found.references.unwrap_or_default();
+                let mut reference = Reference::new(link.name, found.schema, names(&links));
+                reference.registered = Some((link.subject, link.version));
+                schema.references.push(reference);
+                pending.extend(links);
+            }
+        }
+        Ok(schema)
+    }
+
+    async fn call(&self, path: &str, body: Option<&Value>) -> Result<Registered, RegistryError> {
+        let (status, answer) = self.send(path, body).await?;
+        let message: String = answer["message"]
+            .as_str()
+            .unwrap_or_default()
+            .chars()
+            .filter(|letter| !letter.is_control())
+            .take(2_000)
+            .collect();
+        let has_own_code = answer["error_code"]
+            .as_u64()
+            .is_some_and(|code| code > 40_400);
+        let foreign = || {
+            RegistryError::Unavailable(format!(
+                "its answer with status {status} is not a registry's; check the URL"
+            ))
+        };
+        Err(match status {
+            200 if answer.get("id").or(answer.get("schema")).is_some() => {
+                return serde_json::from_value(answer).map_err(|_| foreign());
+            }
+            401 | 403 => RegistryError::Configuration(format!(
+                "it refused the login with status {status}; check the credentials and their permissions"
+            )),
+            404 if has_own_code || self.send("/subjects?limit=1", None).await?.1.is_array() => {
+                RegistryError::NotFound
+            }
+            200 | 404 => foreign(),
+            409 => RegistryError::Rejected(format!(
+                "the schema is incompatible with an earlier version: {message}"
+            )),
+            422 => RegistryError::Rejected(format!(
+                "the schema registry rejected the schema: {message}"
+            )),
+            _ => RegistryError::Unavailable(format!("status {status} {message}")),
+        })
+    }
+
+    /// Returns the status, and the body or null.
+    async fn send(&self, path: &str, body: Option<&Value>) -> Result<(u16, Value), RegistryError> {
+        let mut request = Request::builder()
+            .method(if body.is_some() { "POST" } else { "GET" })
+            .uri(format!("{}{path}", self.base))
+            .extension(library_http::Idempotent)
+            .header(ACCEPT, format!("{MEDIA_TYPE}, application/json"))
+            .header(CONTENT_TYPE, MEDIA_TYPE);
+        if let Some(login) = &self.login {
+            request = request.header(
+                AUTHORIZATION,
+                login()
+                    .and_then(|login| login.header())
+                    .map_err(RegistryError::Configuration)?,
+            );
+        }
+        let request = request
+            .body(body.map(Value::to_string).unwrap_or_default())
+            .map_err(|error| RegistryError::Configuration(error.to_string()))?;
+        let host = self.client.route(request.uri());
+        let response = self
+            .client
+            .fetch(request, 4 * MAX_SCHEMA_BYTES, TIMEOUT)
+            .await
+            .map_err(|error| match error {
+                library_http::Error::TooLarge(_) => RegistryError::Rejected(format!(
+                    "the schema exceeds the limit of {MAX_SCHEMA_BYTES} bytes"
+                )),
+                _ => RegistryError::Unavailable(format!("{host}: {}", chain(&error))),
+            })?;
+        Ok((
+            response.status().as_u16(),
+            serde_json::from_slice(response.body()).unwrap_or_default(),
+        ))
+    }
+}
+
+impl RegistryLogin {
+    fn header(&self) -> Result<HeaderValue, String> {
+        let text = match self {
+            Self::Basic(pair) if !pair.expose_secret().contains(':') => {
+                return Err("its Basic login must be `user:password`".to_owned());
+            }
+            Self::Basic(pair) => format!("Basic {}", STANDARD.encode(pair.expose_secret())),
+            Self::Bearer(token) => format!("Bearer {}", token.expose_secret()),
+        };
+        let mut header =
+            HeaderValue::try_from(text).map_err(|_| "its token has a control character")?;
+        header.set_sensitive(true);
+        Ok(header)
+    }
+}
+
+fn subject_path(subject: &str) -> String {
+    format!("/subjects/{}", utf8_percent_encode(subject, ESCAPED))
+}

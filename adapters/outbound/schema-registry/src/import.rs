@@ -1,0 +1,149 @@
+//! Reads schema files for `contracts add`, and derives their contracts.
+
+use crate::codec::{Codec, MAX_REFERENCES, admit};
+use crate::{avro, json_schema, protobuf};
+use application_core::wire::{Reference, RegistrySchema, SchemaType};
+use serde_json::Value;
+use std::path::{Component, Path, PathBuf};
+
+/// Reads one Avro record, with the types that it uses from any of the files.
+///
+/// # Errors
+/// A file is unreadable or invalid, or `message` does not identify one record.
+pub fn read_avro(files: &[PathBuf], message: Option<&str>) -> Result<RegistrySchema, String> {
+    let texts = files
+        .iter()
+        .map(|file| read(file))
+        .collect::<Result<Vec<_>, _>>()?;
+    let parse = |(text, file): (&String, &PathBuf)| {
+        avro::read(text).map_err(|error| format!("{}: {error}", file.display()))
+    };
+    let documents = texts
+        .iter()
+        .zip(files)
+        .map(parse)
+        .collect::<Result<Vec<_>, _>>()?;
+    let root = avro::inline(&choose_record(&documents, message)?.into(), &documents)?;
+    // A registry may compare texts, so a self-contained file keeps its own.
+    let text = match &documents[..] {
+        [Value::Object(_)] => texts[0].clone(),
+        _ => root.to_string(),
+    };
+    let schema = RegistrySchema::new(SchemaType::Avro, text);
+    admit(&schema)?;
+    apache_avro::Schema::parse(root)
+        .map_err(|error| format!("the Avro schema is invalid: {error}"))?;
+    Ok(schema)
+}
+
+/// The full name of the record that `message` names, or else of the only one that could be meant.
+fn choose_record(documents: &[Value], message: Option<&str>) -> Result<String, String> {
+    let types = documents.iter().flat_map(|one| {
+        one.as_array()
+            .map_or(std::slice::from_ref(one), Vec::as_slice)
+    });
+    let records: Vec<_> = types
+        .filter(|one| one["type"] == "record")
+        .filter_map(|one| avro::full_name(one, ""))
+        .collect();
+    let needs_every_file = |name: &str| {
+        (0..documents.len()).all(|omitted| {
+            avro::inline(
+                &name.into(),
+                &[&documents[..omitted], &documents[omitted + 1..]].concat(),
+            )
+            .is_err()
+        })
+    };
+    let mut candidates = records.iter().filter(|name| match message {
+        Some(message) => *name == message || name.rsplit('.').next() == Some(message),
+        None => records.len() == 1 || needs_every_file(name),
+    });
+    match (candidates.next(), candidates.next()) {
+        (Some(name), None) => Ok(name.clone()),
+        _ if records.is_empty() => Err(
+            "an event must be an Avro record, but the files have none at their top level"
+                .to_owned(),
+        ),
+        _ => Err(format!(
+            "choose one of the records with --message: {}",
+            records.join(", ")
+        )),
+    }
+}
+
+/// Reads a `.proto` file. Its imports are looked up in its directory, and then in each parent.
+///
+/// # Errors
+/// A file is missing or invalid.
+pub fn read_protobuf(file: &Path) -> Result<RegistrySchema, String> {
+    let mut schema = RegistrySchema::new(SchemaType::Protobuf, read(file)?);
+    admit(&schema)?;
+    schema.imports = protobuf::imports(&file.display().to_string(), &schema.schema)?;
+    let origin = std::path::absolute(file).map_err(|error| error.to_string())?;
+    for name in schema.imports.clone() {
+        add_import(&mut schema, &origin, name, 0)?;
+    }
+    Ok(schema)
+}
+
+fn add_import(
+    schema: &mut RegistrySchema,
+    origin: &Path,
+    name: String,
+    depth: usize,
+) -> Result<(), String> {
+    if schema.references.iter().any(|one| one.name == name) {
+        return Ok(());
+    }
+    if depth > MAX_REFERENCES
+        || !Path::new(&name)
+            .components()
+            .all(|part| matches!(part, Component::Normal(_)))
+    {
+        return Err(format!(
+            "the import of {name} is circular, or is not a plain relative path"
+        ));
+    }
+    let found = origin
+        .ancestors()
+        .skip(1)
+        .map(|directory| directory.join(&name))
+        .find(|path| path.is_file());
+    let text = read(&found.ok_or_else(|| {
+        format!("the import {name} is not in the file's directory or above it; copy it there")
+    })?)?;
+    let imports = protobuf::imports(&name, &text)?;
+    for import in &imports {
+        add_import(schema, origin, import.clone(), depth + 1)?;
+    }
+    schema.references.push(Reference::new(name, text, imports));
+    admit(schema)
+}
+
+/// The JSON Schema and an example of the payloads that an Avro or Protobuf schema can encode; `None` for a JSON Schema.
+/// Sets the schema's `message` to its full name.
+///
+/// # Errors
+/// The schema is invalid, exceeds a limit or cannot be an event.
+pub fn contract_of(schema: &mut RegistrySchema) -> Result<Option<(Value, Value)>, String> {
+    let contract = match Codec::compile(schema)? {
+        Codec::Avro(avro) => avro.contract()?,
+        Codec::Protobuf(protobuf) => protobuf.contract()?,
+        Codec::Json => return Ok(None),
+    };
+    contract["title"]
+        .as_str()
+        .unwrap_or_default()
+        .clone_into(&mut schema.message);
+    let example = json_schema::example(&contract);
+    Ok(Some((contract, example)))
+}
+
+/// A file's text, regardless of how it was checked out.
+fn read(file: &Path) -> Result<String, String> {
+    let text = library_input::SCHEMA
+        .read_to_string(file)
+        .map_err(|error| format!("{}: {error}", file.display()))?;
+    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n"))
+}

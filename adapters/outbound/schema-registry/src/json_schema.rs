@@ -1,0 +1,142 @@
+//! Building blocks of derived contracts, and their example payloads.
+//!
+//! Invariant: patterns use only syntax that the validators of all client libraries share.
+
+use serde_json::{Map, Value, json};
+
+/// Deeper values of an example are as small as their schema allows.
+const EXAMPLE_DEPTH: usize = 8;
+const EXAMPLE_VALUES: usize = 2_000;
+
+/// A schema document whose root is the definition `name`.
+pub(crate) fn document(name: &str, mut definitions: Map<String, Value>) -> Value {
+    let mut root = definitions[name].clone();
+    let own = reference(name).to_string();
+    if !definitions
+        .values()
+        .any(|one| one.to_string().contains(&own))
+    {
+        definitions.remove(name);
+    }
+    root["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
+    root["title"] = name.into();
+    if !definitions.is_empty() {
+        root["$defs"] = definitions.into();
+    }
+    root
+}
+
+pub(crate) fn reference(name: &str) -> Value {
+    json!({ "$ref": format!("#/$defs/{name}") })
+}
+
+pub(crate) fn object(properties: Map<String, Value>, required: &[&str]) -> Value {
+    json!({ "type": "object", "properties": properties, "required": required, "additionalProperties": false })
+}
+
+pub(crate) fn integer<T: Into<Value>>(minimum: T, maximum: T) -> Value {
+    json!({ "type": "integer", "minimum": minimum.into(), "maximum": maximum.into() })
+}
+
+pub(crate) fn float() -> Value {
+    // The shortest decimal form of `f32::MAX`, which is slightly above it.
+    json!({ "type": "number", "minimum": -3.402_823_5e38, "maximum": 3.402_823_5e38 })
+}
+
+pub(crate) fn text(pattern: &str, example: &str) -> Value {
+    json!({ "type": "string", "pattern": format!("^{pattern}$"), "examples": [example] })
+}
+
+/// Padded Base64 of any length, or of exactly `size` bytes.
+pub(crate) fn base64(size: Option<usize>) -> Value {
+    const ENDINGS: [&str; 3] = [
+        "",
+        "[A-Za-z0-9+/][AQgw]==",
+        "[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=",
+    ];
+    let Some(size) = size else {
+        return text(
+            &format!("(?:[A-Za-z0-9+/]{{4}})*(?:{}|{})?", ENDINGS[1], ENDINGS[2]),
+            "AQID",
+        );
+    };
+    let example = "AAAA".repeat(size / 3) + ["", "AA==", "AAA="][size % 3];
+    let mut schema = text(&format!("[A-Za-z0-9+/]*{}", ENDINGS[size % 3]), &example);
+    schema["minLength"] = example.len().into();
+    schema["maxLength"] = example.len().into();
+    schema
+}
+
+/// A list of types gives better validation messages than `anyOf`.
+pub(crate) fn nullable(mut schema: Value) -> Value {
+    if !schema["type"].is_string() {
+        return json!({ "anyOf": [schema, { "type": "null" }] });
+    }
+    schema["type"] = json!([schema["type"], "null"]);
+    schema
+}
+
+/// A payload that satisfies a derived contract.
+pub(crate) fn example(contract: &Value) -> Value {
+    sample(contract, contract, &mut Vec::new(), &mut 0)
+}
+
+/// `path` has the schemas around this one, so that a recursive type ends.
+fn sample<'a>(
+    schema: &'a Value,
+    root: &'a Value,
+    path: &mut Vec<&'a Value>,
+    count: &mut usize,
+) -> Value {
+    *count += 1;
+    if path.len() > EXAMPLE_DEPTH * 16 || *count > EXAMPLE_VALUES * 16 {
+        return Value::Null;
+    }
+    let is_minimal =
+        path.len() > EXAMPLE_DEPTH || *count > EXAMPLE_VALUES || path.contains(&schema);
+    path.push(schema);
+    let mut inner = |schema| sample(schema, root, path, count);
+    let value = if let Some(given) = schema["examples"].get(0).or(schema["enum"].get(0)) {
+        given.clone()
+    } else if let Some(target) = schema["$ref"]
+        .as_str()
+        .and_then(|name| root.pointer(&name[1..]))
+    {
+        inner(target)
+    } else if let Some(branches) = schema["anyOf"].as_array() {
+        let preferred = branches
+            .iter()
+            .find(|one| (one["type"] == "null") == is_minimal);
+        preferred.or(branches.first()).map_or(Value::Null, inner)
+    } else {
+        match schema["type"].get(0).unwrap_or(&schema["type"]).as_str() {
+            Some("boolean") => json!(true),
+            Some("integer") => json!(1),
+            Some("number") => json!(1.5),
+            Some("string") => json!("text"),
+            Some("array") => (!is_minimal)
+                .then(|| inner(&schema["items"]))
+                .into_iter()
+                .collect(),
+            Some("object") => {
+                let is_required = |name: &str| {
+                    schema["required"]
+                        .as_array()
+                        .is_some_and(|all| all.iter().any(|one| one == name))
+                };
+                let properties = schema["properties"].as_object().into_iter().flatten();
+                // All but the first field of a oneof have a dependent schema.
+                properties
+                    .filter(|(name, _)| {
+                        is_required(name)
+                            || !is_minimal && schema["dependentSchemas"].get(name).is_none()
+                    })
+                    .map(|(name, property)| (name, inner(property)))
+                    .collect()
+            }
+            _ => Value::Null,
+        }
+    };
+    path.pop();
+    value
+}

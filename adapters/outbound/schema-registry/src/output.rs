@@ -1,0 +1,49 @@
+//! The JSON text of a decoded record, within a size limit.
+
+use serde::Serialize;
+use std::io;
+
+const MAX_BYTES: usize = 8 << 20;
+
+pub(crate) struct Output {
+    json: Vec<u8>,
+    limit: usize,
+}
+
+impl Output {
+    /// The limit depends on the body, because a few bytes can declare any number of empty items.
+    pub(crate) fn for_body(body: &[u8]) -> Self {
+        Self {
+            json: Vec::new(),
+            limit: MAX_BYTES.min((16 << 10) + body.len() * 100),
+        }
+    }
+
+    pub(crate) fn raw(&mut self, text: &str) -> Result<(), String> {
+        io::Write::write_all(self, text.as_bytes()).map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn value(&mut self, value: impl Serialize) -> Result<(), String> {
+        serde_json::to_writer(self, &value).map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn finish(self) -> String {
+        String::from_utf8(self.json).expect("JSON is UTF-8")
+    }
+}
+
+impl io::Write for Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.json.len() + bytes.len() > self.limit {
+            return Err(io::Error::other(format!(
+                "its JSON exceeds the limit of {} bytes",
+                self.limit
+            )));
+        }
+        self.json.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

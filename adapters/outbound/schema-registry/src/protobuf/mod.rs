@@ -1,0 +1,157 @@
+//! Protobuf messages in their standard JSON mapping, with the message indexes of Confluent's framing.
+//!
+//! Invariant: fields are written by number, and map entries in the order of their bytes.
+
+mod contract;
+mod source;
+
+pub(crate) use source::imports;
+
+use crate::avro::{read_long, write_long};
+use crate::output::Output;
+use application_core::wire::RegistrySchema;
+use prost_reflect::prost::Message as _;
+use prost_reflect::prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
+use prost_reflect::{DynamicMessage, FileDescriptor, Kind, MessageDescriptor, SerializeOptions};
+use std::collections::BTreeMap;
+
+const ANY: &str = "google.protobuf.Any";
+
+#[derive(Debug)]
+pub(crate) struct Schema {
+    file: FileDescriptor,
+    /// The event's message and its index in the file, or why there is none. Decoding does not need it.
+    event: Result<(usize, MessageDescriptor), String>,
+}
+
+impl Schema {
+    pub(crate) fn compile(schema: &RegistrySchema) -> Result<Self, String> {
+        let (file, wanted) = (source::compile(schema)?, schema.message.as_str());
+        let is_only = wanted.is_empty() && file.messages().len() == 1;
+        let event = file
+            .messages()
+            .enumerate()
+            .find(|(_, one)| is_only || [one.name(), one.full_name()].contains(&wanted));
+        let event = event.ok_or_else(|| {
+            let names: Vec<_> = file.messages().map(|one| one.name().to_owned()).collect();
+            format!(
+                "choose one of the file's top-level messages with --message: {}",
+                names.join(", ")
+            )
+        });
+        Ok(Self { file, event })
+    }
+
+    pub(crate) fn encode(&self, payload: &str, body: &mut Vec<u8>) -> Result<(), String> {
+        let (index, event) = self.event.as_ref()?;
+        // The library's message can quote a value.
+        let message = DynamicMessage::deserialize(
+            event.clone(),
+            &mut serde_json::Deserializer::from_str(payload),
+        )
+        .map_err(|error| {
+            format!(
+                "the value at line {}, column {} does not fit its field of {}",
+                error.line(),
+                error.column(),
+                event.full_name()
+            )
+        })?;
+        // The path [0] is abbreviated to an empty one.
+        if *index > 0 {
+            write_long(body, 1);
+        }
+        write_long(body, *index as i64);
+        let mut bytes = message.encode_to_vec();
+        sort_maps(event, &mut bytes).ok_or("the encoded message cannot be read back")?;
+        body.extend(bytes);
+        Ok(())
+    }
+
+    pub(crate) fn decode(&self, mut body: &[u8]) -> Result<String, String> {
+        let descriptor = self
+            .indexed_message(&mut body)
+            .ok_or("its message indexes name no message of the schema")?;
+        // Each `Any` restarts the library's depth limit.
+        if self.file.parent_pool().get_message_by_name(ANY).is_some() {
+            reachable(&descriptor)?;
+        }
+        let message =
+            DynamicMessage::decode(descriptor, body).map_err(|error| error.to_string())?;
+        let mut output = Output::for_body(body);
+        let options = SerializeOptions::new().skip_default_fields(false);
+        message
+            .serialize_with_options(&mut serde_json::Serializer::new(&mut output), &options)
+            .map_err(|error| match error.is_io() {
+                true => error.to_string(),
+                false => {
+                    "it has a value without a JSON form, such as a timestamp that is out of range"
+                        .to_owned()
+                }
+            })?;
+        Ok(output.finish())
+    }
+
+    fn indexed_message(&self, body: &mut &[u8]) -> Option<MessageDescriptor> {
+        let mut next = || usize::try_from(read_long(body).ok()?).ok();
+        let length = next()?;
+        let outermost = self
+            .file
+            .messages()
+            .nth(if length == 0 { 0 } else { next()? })?;
+        (1..length).try_fold(outermost, |outer, _| outer.child_messages().nth(next()?))
+    }
+}
+
+/// A message and all that it contains, by name, unless one of them is unsupported.
+fn reachable(root: &MessageDescriptor) -> Result<BTreeMap<String, MessageDescriptor>, String> {
+    let (mut found, mut pending) = (BTreeMap::new(), vec![root.clone()]);
+    while let Some(message) = pending.pop() {
+        if message.full_name() == ANY || message.fields().any(|field| field.is_group()) {
+            return Err(format!(
+                "{} uses {ANY} or a group, which are not supported; use a oneof or a message field",
+                root.full_name()
+            ));
+        }
+        if found
+            .insert(message.full_name().to_owned(), message.clone())
+            .is_none()
+        {
+            pending.extend(
+                message
+                    .fields()
+                    .filter_map(|field| field.kind().as_message().cloned()),
+            );
+        }
+    }
+    Ok(found)
+}
+
+/// Sorts the entries of every map in an encoded message, which the library writes in hash order.
+fn sort_maps(descriptor: &MessageDescriptor, bytes: &mut [u8]) -> Option<()> {
+    let (mut start, mut maps) = (0, BTreeMap::<u32, (usize, Vec<Vec<u8>>)>::new());
+    while start < bytes.len() {
+        let mut rest = &bytes[start..];
+        let (number, wire_type) = decode_key(&mut rest).ok()?;
+        let (field, mut content) = (descriptor.get_field(number)?, rest);
+        skip_field(wire_type, number, &mut rest, DecodeContext::default()).ok()?;
+        let end = bytes.len() - rest.len();
+        if let Kind::Message(inner) = field.kind() {
+            let length = usize::try_from(decode_varint(&mut content).ok()?).ok()?;
+            sort_maps(&inner, bytes.get_mut(end.checked_sub(length)?..end)?)?;
+        }
+        if field.is_map() {
+            maps.entry(number)
+                .or_insert((start, Vec::new()))
+                .1
+                .push(bytes[start..end].to_vec());
+        }
+        start = end;
+    }
+    for (start, mut entries) in maps.into_values() {
+        entries.sort_unstable();
+        let sorted = entries.concat();
+        bytes[start..start + sorted.len()].copy_from_slice(&sorted);
+    }
+    Some(())
+}

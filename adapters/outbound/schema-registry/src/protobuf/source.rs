@@ -1,0 +1,104 @@
+//! Compiles `.proto` sources in memory.
+
+use application_core::wire::RegistrySchema;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use prost_reflect::FileDescriptor;
+use protox::file::{File, FileResolver, GoogleFileResolver};
+use shared_contract::json::MAXIMUM_DEPTH;
+use std::collections::BTreeMap;
+
+/// A registry does not keep the name of a schema's own file.
+const ROOT: &str = "(schema)";
+
+struct Sources(BTreeMap<String, File>);
+
+impl FileResolver for Sources {
+    fn open_file(&self, name: &str) -> Result<File, protox::Error> {
+        GoogleFileResolver::new()
+            .open_file(name)
+            .or_else(|missing| self.0.get(name).cloned().ok_or(missing))
+    }
+}
+
+pub(super) fn compile(schema: &RegistrySchema) -> Result<FileDescriptor, String> {
+    let references = schema
+        .references
+        .iter()
+        .map(|one| (one.name.as_str(), &one.schema));
+    let files = references
+        .chain([(ROOT, &schema.schema)])
+        .map(|(name, text)| Ok((name.to_owned(), parse(name, text)?)));
+    let mut compiler =
+        protox::Compiler::with_file_resolver(Sources(files.collect::<Result<_, String>>()?));
+    // The debug form has the line and column.
+    compiler
+        .open_file(ROOT)
+        .map_err(|error| format!("{error:?}"))?;
+    Ok(compiler
+        .descriptor_pool()
+        .get_file_by_name(ROOT)
+        .expect("it was just compiled"))
+}
+
+/// A file's imports, except those that every registry has built in.
+pub(crate) fn imports(name: &str, text: &str) -> Result<Vec<String>, String> {
+    let mut imports = parse(name, text)?
+        .file_descriptor_proto()
+        .dependency
+        .clone();
+    imports.retain(|import| !import.starts_with("google/protobuf/"));
+    Ok(imports)
+}
+
+fn parse(name: &str, text: &str) -> Result<File, String> {
+    // Some registries return a serializer's Base64 descriptor as it was registered.
+    if let Ok(bytes) = STANDARD.decode(text)
+        && let Ok(file) = File::decode_file_descriptor_proto(&bytes[..])
+    {
+        let mut descriptor = file.file_descriptor_proto().clone();
+        descriptor.name = Some(name.to_owned());
+        return Ok(File::from_file_descriptor_proto(descriptor));
+    }
+    // The parser is recursive.
+    if nesting(text) > MAXIMUM_DEPTH {
+        return Err(format!(
+            "{name} nests more than {MAXIMUM_DEPTH} levels; flatten it"
+        ));
+    }
+    File::from_source(name, text).map_err(|error| {
+        match text
+            .lines()
+            .any(|line| line.trim_start().starts_with("edition"))
+        {
+            true => format!(
+                "{name}: Protobuf editions are not supported; use syntax = \"proto3\" or \"proto2\""
+            ),
+            false => format!("{error:?}"),
+        }
+    })
+}
+
+/// The deepest nesting of brackets outside comments and strings.
+fn nesting(text: &str) -> usize {
+    let (mut rest, mut depth, mut deepest) = (text.as_bytes(), 0_usize, 0);
+    // The end of the current comment or string.
+    let mut until: &[u8] = b"";
+    while !rest.is_empty() {
+        let mut length = 1;
+        match (until, rest) {
+            (b"\"" | b"'", [b'\\', _, ..]) => length = 2,
+            (b"\"" | b"'", [b'\n', ..]) => until = b"",
+            ([_, ..], _) if rest.starts_with(until) => (length, until) = (until.len(), b""),
+            ([], [b'/', b'/', ..]) => until = b"\n",
+            ([], [b'/', b'*', ..]) => (length, until) = (2, b"*/"),
+            ([], [b'"' | b'\'', ..]) => until = &rest[..1],
+            ([], [b'{' | b'[' | b'<', ..]) => depth += 1,
+            ([], [b'}' | b']' | b'>', ..]) => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        deepest = deepest.max(depth);
+        rest = &rest[length..];
+    }
+    deepest
+}

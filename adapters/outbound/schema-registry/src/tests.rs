@@ -1,0 +1,322 @@
+//! The codecs against golden bytes, `apache-avro`, their derived contracts and damaged input.
+
+use crate::codec::Codec;
+use crate::{contract_of, read_avro, read_protobuf};
+use apache_avro::reader::datum::GenericDatumReader;
+use apache_avro::types::Value as Avro;
+use application_core::wire::{Encoder as _, RegistrySchema, SchemaType};
+use proptest::prelude::*;
+use proptest::test_runner::{Config, RngSeed};
+use serde_json::{Value, json};
+use shared_contract::schema::Schema;
+use std::path::Path;
+use std::sync::LazyLock;
+
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden");
+
+struct Case {
+    schema: RegistrySchema,
+    codec: Codec,
+    contract: Schema,
+    example: Value,
+}
+
+static AVRO: LazyLock<Case> =
+    LazyLock::new(|| Case::of(read_avro(&[Path::new(GOLDEN).join("order.avsc")], None).unwrap()));
+static PROTOBUF: LazyLock<Case> = LazyLock::new(|| {
+    let mut schema = read_protobuf(&Path::new(GOLDEN).join("order.proto")).unwrap();
+    schema.message = "Order".to_owned();
+    Case::of(schema)
+});
+
+impl Case {
+    fn of(mut schema: RegistrySchema) -> Self {
+        let (contract, example) = contract_of(&mut schema).unwrap().unwrap();
+        Self {
+            codec: Codec::compile(&schema).unwrap(),
+            contract: Schema::compile(&contract.to_string()).unwrap(),
+            example,
+            schema,
+        }
+    }
+
+    /// Also asserts that the contract agrees with the encoder.
+    fn encode(&self, payload: &Value) -> Result<Vec<u8>, String> {
+        let mut body = Vec::new();
+        let encoded = self.codec.encode(&payload.to_string(), &mut body);
+        assert_eq!(
+            self.contract.check(payload).is_ok(),
+            encoded.is_ok(),
+            "{payload}: {encoded:?}"
+        );
+        encoded.map(|()| body)
+    }
+
+    fn decode(&self, body: &[u8]) -> Result<Value, String> {
+        self.codec
+            .decode(body)
+            .map(|json| serde_json::from_str(&json).unwrap())
+    }
+}
+
+fn bytes(hex: &str) -> Vec<u8> {
+    hex::decode(hex.replace(' ', "")).unwrap()
+}
+
+/// Verification encodes stored events again, so these bytes never change.
+#[test]
+fn golden_bytes_never_change() {
+    let avro = json!({"id": "ä", "count": -65, "total": "1.28", "at": "1970-01-01T01:00:00.064+01:00", "tags": {"b": {"int": 1}, "a": null}});
+    assert_eq!(
+        AVRO.encode(&avro).unwrap(),
+        bytes("04c3a4 8101 040080 028001 02 02 04 026100 02620202 00 ff61 00 00")
+    );
+    let tags = json!({"d": 4, "b": 2, "c": 3, "a": 1});
+    let protobuf = json!({"next": {"tags": tags}, "itemCount": "300", "total": {"cents": -1}});
+    let expected =
+        "0202 10ac02 22020801 321c 1a050a01611001 1a050a01621002 1a050a01631003 1a050a01641004";
+    assert_eq!(PROTOBUF.encode(&protobuf).unwrap(), bytes(expected));
+}
+
+#[test]
+fn each_avro_type_keeps_a_fitting_value_and_rejects_another() {
+    let logical = |base: &str, name: &str| json!({"type": base, "logicalType": name});
+    let decimal = json!({"type": "fixed", "name": "D", "size": 3, "logicalType": "decimal", "precision": 4, "scale": 2});
+    for (kind, good, golden, bad) in [
+        (
+            json!("int"),
+            json!(i32::MIN),
+            "ffffffff0f",
+            json!(2_147_483_648_i64),
+        ),
+        (
+            json!("long"),
+            json!(i64::MAX),
+            "feffffffffffffffff01",
+            json!(1.5),
+        ),
+        (json!("float"), json!(0.1), "cdcccc3d", json!(1e39)),
+        (json!("bytes"), json!("/w=="), "02ff", json!("secret")),
+        (json!(["string", "boolean"]), json!(true), "0201", json!(1)),
+        (
+            json!(["string", "bytes"]),
+            json!({"bytes": ""}),
+            "0200",
+            json!("secret"),
+        ),
+        (decimal.clone(), json!("-0.05"), "fffffb", json!("0.001")),
+        (decimal, json!("99.99"), "00270f", json!("100")),
+        (
+            logical("int", "date"),
+            json!("1969-12-31"),
+            "01",
+            json!("2026-02-30"),
+        ),
+        (
+            logical("int", "time-millis"),
+            json!("00:00:00.001"),
+            "02",
+            json!("24:00:00"),
+        ),
+        (
+            logical("long", "timestamp-millis"),
+            json!("1969-12-31T23:59:59.999Z"),
+            "01",
+            json!("1970-01-01T00:00:00.0001Z"),
+        ),
+        (
+            logical("long", "timestamp-nanos"),
+            json!("1970-01-01T00:00:00Z"),
+            "00",
+            json!("1970-01-01T00:00:00.0000000001Z"),
+        ),
+        (
+            logical("long", "local-timestamp-micros"),
+            json!("1970-01-01T00:00:00.000002"),
+            "04",
+            json!("1970-01-01T00:00:00Z"),
+        ),
+        (logical("long", "unknown"), json!(1), "02", json!("secret")),
+    ] {
+        let record =
+            json!({"type": "record", "name": "R", "fields": [{"name": "v", "type": kind}]});
+        let case = Case::of(RegistrySchema::new(SchemaType::Avro, record.to_string()));
+        assert_eq!(
+            case.encode(&json!({"v": good})),
+            Ok(bytes(golden)),
+            "{kind}"
+        );
+        assert_eq!(case.decode(&bytes(golden)), Ok(json!({"v": good})));
+        let error = case.encode(&json!({"v": bad})).unwrap_err();
+        assert!(
+            error.starts_with("/v: ") && !error.contains("secret"),
+            "{error}"
+        );
+        case.encode(&case.example).unwrap();
+        case.encode(&json!({"v": good, "extra": 1})).unwrap_err();
+    }
+}
+
+#[test]
+fn protobuf_fills_in_defaults_and_rejects_what_it_would_drop() {
+    assert_eq!(
+        PROTOBUF.decode(&bytes("0202")),
+        Ok(json!({"id": "", "itemCount": "0", "tags": {}}))
+    );
+    assert_eq!(PROTOBUF.decode(&bytes("00 0a0161")), Ok(json!({"id": "a"})));
+    for bad in [
+        json!({"card": "secret", "token": ""}),
+        json!({"extra": 1}),
+        json!({"itemCount": "secret"}),
+    ] {
+        assert!(!PROTOBUF.encode(&bad).unwrap_err().contains("secret"));
+    }
+}
+
+#[test]
+fn inlines_types_from_other_files() {
+    let folder = tempfile::tempdir().unwrap();
+    let (order, own) = (
+        Path::new(GOLDEN).join("order.avsc"),
+        folder.path().join("own.avsc"),
+    );
+    let record = |name: &str| json!({"type": "record", "name": name, "fields": [{"name": "a", "type": "shop.State"}, {"name": "b", "type": "shop.Order"}]});
+    std::fs::write(&own, record("app.Paid").to_string()).unwrap();
+    let files = [order, own.clone()];
+    assert!(
+        read_avro(&files[1..], None)
+            .unwrap_err()
+            .contains("shop.State is not defined")
+    );
+    assert_eq!(
+        Case::of(read_avro(&files, None).unwrap()).schema.message,
+        "app.Paid"
+    );
+    std::fs::write(
+        &own,
+        json!([record("app.Paid"), record("app.Sent")]).to_string(),
+    )
+    .unwrap();
+    assert!(read_avro(&files, None).unwrap_err().contains("--message"));
+    assert_eq!(
+        Case::of(read_avro(&files, Some("Sent")).unwrap())
+            .schema
+            .message,
+        "app.Sent"
+    );
+}
+
+#[test]
+fn refuses_schemas_that_are_unsupported_or_beyond_the_limits() {
+    use SchemaType::{Avro, Protobuf};
+    for (kind, text, expected) in [
+        (
+            Avro,
+            r#"{"type":"array","items":"#.repeat(10_000),
+            "64 levels",
+        ),
+        (Avro, " ".repeat(2 << 20), "exceeds the limit"),
+        (Avro, r#""string""#.to_owned(), "must be an Avro record"),
+        (
+            Avro,
+            r#"{"type":"record","name":"R","fields":[7]}"#.to_owned(),
+            "without a type",
+        ),
+        (Protobuf, "message A { // }\n".repeat(10_000), "64 levels"),
+        (
+            Protobuf,
+            "edition = \"2023\"; message A {}".to_owned(),
+            "editions",
+        ),
+        (
+            Protobuf,
+            "import 'google/protobuf/any.proto'; message A { optional google.protobuf.Any a = 1; }"
+                .to_owned(),
+            "not supported",
+        ),
+        (
+            Protobuf,
+            "message A {} message B {}".to_owned(),
+            "--message: A, B",
+        ),
+    ] {
+        let error = contract_of(&mut RegistrySchema::new(kind, text)).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn refuses_huge_lengths_and_deep_nesting() {
+    let (head, huge) = ("00 00 00 00 00 00 00 0000", "feffffffffffffff7f");
+    let nested = (0..1_000).fold(Vec::new(), |inner: Vec<u8>, _| {
+        let mut outer = Vec::new();
+        prost_reflect::prost::encoding::bytes::encode(6, &inner, &mut outer);
+        outer
+    });
+    for (case, body, expected) in [
+        (&AVRO, bytes(huge), "truncated"),
+        (&AVRO, bytes(&format!("{head} {huge}")), "exceeds the limit"),
+        (
+            &AVRO,
+            bytes(&format!("{head} 00 02").repeat(10_000)),
+            "64 levels",
+        ),
+        (&PROTOBUF, bytes(&format!("00 0a {huge}")), "underflow"),
+        (&PROTOBUF, bytes(huge), "message indexes"),
+        (
+            &PROTOBUF,
+            [bytes("0202"), nested].concat(),
+            "recursion limit",
+        ),
+    ] {
+        let error = case.decode(&body).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+proptest! {
+    #![proptest_config(Config { cases: 1_000, rng_seed: RngSeed::Fixed(7), failure_persistence: None, ..Config::default() })]
+
+    #[test]
+    fn apache_avro_reads_the_same_values(
+        id in any::<String>(),
+        count in any::<i64>(),
+        cents in -999_999..=999_999_i32,
+        millis in -62_135_596_800_000..253_402_300_800_000_i64,
+        tags in prop::collection::btree_map(".{0,5}", prop::num::f64::NORMAL, 0..4),
+    ) {
+        let at = time::OffsetDateTime::UNIX_EPOCH + time::Duration::milliseconds(millis);
+        let payload = json!({
+            "id": id, "count": count, "total": format!("{:.2}", f64::from(cents) / 100.0),
+            "at": at.format(&time::format_description::well_known::Rfc3339).unwrap(),
+            "tags": Value::from_iter(tags.iter().map(|(key, value)| (key, json!({"double": value})))),
+        });
+        let body = AVRO.encode(&payload).unwrap();
+        let schema = apache_avro::Schema::parse_str(&AVRO.schema.schema).unwrap();
+        let reader = GenericDatumReader::builder(&schema).build().unwrap();
+        let Avro::Record(fields) = reader.read_value(&mut &body[..]).unwrap() else { panic!("not a record") };
+        let branch = |index, value| Avro::Union(index, Box::new(value));
+        let expected = [
+            Avro::String(id), Avro::Long(count), Avro::Decimal(apache_avro::Decimal::new(cents.to_be_bytes()).unwrap()), branch(1, Avro::TimestampMillis(millis)),
+            Avro::Date(1), Avro::Enum(1, "PAID".to_owned()),
+            Avro::Map(tags.into_iter().map(|(key, value)| (key, branch(2, Avro::Double(value)))).collect()),
+            Avro::Fixed(2, vec![0xFF, b'a']), Avro::Array(Vec::new()), branch(0, Avro::Null),
+        ];
+        prop_assert_eq!(Vec::from_iter(fields.into_iter().map(|(_, value)| value)), expected);
+        prop_assert_eq!(AVRO.encode(&AVRO.decode(&body).unwrap()), Ok(body));
+    }
+
+    #[test]
+    fn a_mutated_record_is_an_object_or_an_error(
+        edits in prop::collection::vec((any::<prop::sample::Index>(), prop::collection::vec(any::<u8>(), 0..3)), 1..4),
+    ) {
+        for case in [&AVRO, &PROTOBUF] {
+            let mut body = case.encode(&case.example).unwrap();
+            for (place, replacement) in &edits {
+                let place = place.index(body.len());
+                body.splice(place..=place, replacement.iter().copied());
+            }
+            prop_assert!(case.decode(&body).ok().is_none_or(|json| json.is_object()));
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Checks that each pinned schema id still names its schema. Delivery does not need the registry, so an outage only warns.
+
+use super::Findings;
+use crate::commands::registry::{is_registered, registrations};
+use crate::config::Profile;
+use application_core::wire::SchemaId;
+use contracts::Contract;
+use outbound_persistence_postgres::PostgresStore;
+use outbound_schema_registry::RegistryError;
+
+const CHECK: &str = "schema registry";
+
+pub(super) async fn check(
+    profile: &Profile,
+    store: &PostgresStore,
+    local: &[Contract],
+    findings: &mut Findings,
+) {
+    if let Err(error) = run(profile, store, local, findings).await {
+        match error.downcast_ref() {
+            Some(RegistryError::Unavailable(_)) => findings.warn(CHECK, format!("{error:#}")),
+            _ => findings.wrong(CHECK, format!("{error:#}")),
+        }
+    }
+}
+
+async fn run(
+    profile: &Profile,
+    store: &PostgresStore,
+    local: &[Contract],
+    findings: &mut Findings,
+) -> anyhow::Result<()> {
+    let (registrations, registry) = (registrations(profile, local)?, profile.registry()?);
+    if registrations.is_empty() && registry.is_none() {
+        return Ok(());
+    }
+    let mut pins = store.schema_pins().await?;
+    for one in registrations
+        .iter()
+        .filter(|one| one.pin_in(&pins).is_none())
+    {
+        findings.unpublished(
+            one.contract.stem(),
+            "its schema id is not pinned; run `countersign contracts publish`",
+        );
+    }
+    let Some(registry) = registry else {
+        return Ok(());
+    };
+    // Removing a version's files ends the check of its schema. A relay without any files checks all.
+    if !local.is_empty() {
+        pins = registrations
+            .iter()
+            .filter_map(|one| one.pin_in(&pins).cloned())
+            .collect();
+    }
+    // A profile that only reads has no pins, so any id tests its address and login.
+    if pins.is_empty()
+        && let Err(error) = registry.by_id(SchemaId::Number(0)).await
+        && !matches!(error, RegistryError::NotFound)
+    {
+        return Err(error.into());
+    }
+    let mut wrong = Vec::new();
+    for pin in &pins {
+        if !is_registered(&registry, pin).await? {
+            let (name, version) = &pin.contract;
+            wrong.push(format!("id {} no longer names the schema of {name}.v{version}, so consumers cannot read its events; restore the schema under that id", pin.id));
+        }
+    }
+    findings.judge(CHECK, &wrong);
+    Ok(())
+}

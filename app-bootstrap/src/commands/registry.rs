@@ -1,0 +1,268 @@
+//! The schema registry's part in `contracts add`, `contracts publish` and `preflight`.
+//!
+//! Invariant: the registry is called before the publishing transaction, and a pinned version is not looked up again.
+
+use crate::config::{Environment, Profile, keys};
+use anyhow::{Context as _, Error, anyhow, bail, ensure};
+use application_core::wire::{
+    DestinationOptions, Format, RegistrySchema, SchemaId, SchemaPin, SchemaType,
+};
+use contracts::Contract;
+use inbound_cli::{AddContract, complain, say};
+use outbound_persistence_postgres::PostgresStore;
+use outbound_schema_registry::{
+    Registry, RegistryError, contract_of, encoder, read_avro, read_protobuf,
+};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// A contract version that is sent in a registry format.
+pub(super) struct Registration<'c> {
+    pub(super) contract: &'c Contract,
+    subject: String,
+    schema: RegistrySchema,
+}
+
+/// Runs `contracts add`.
+pub(super) async fn add(profile: &Profile, add: AddContract) -> anyhow::Result<()> {
+    let project = super::publish::project(profile);
+    let mut schema = match (&add.proto, &add.subject) {
+        (Some(file), _) => read_protobuf(file).map_err(Error::msg)?,
+        (_, Some(subject)) => client(profile)?
+            .latest(subject)
+            .await
+            .with_context(|| format!("subject {subject}"))?,
+        _ if !add.avro.is_empty() => {
+            read_avro(&add.avro, add.message.as_deref()).map_err(Error::msg)?
+        }
+        _ => match original_json_schema(profile, &add) {
+            Some(schema) => schema,
+            None => return project.add(add),
+        },
+    };
+    ensure!(
+        schema.schema_type != SchemaType::Json
+            || is_self_contained(&serde_json::from_str(&schema.schema)?),
+        "a JSON Schema with references cannot be copied from a subject; save its files and use --schema"
+    );
+    schema.message = add.message.clone().unwrap_or_default();
+    let derived = contract_of(&mut schema).map_err(Error::msg)?;
+    if let Some(name) = add.to.as_deref().filter(|name| {
+        profile.destination_format(name).format.schema_type() != Some(schema.schema_type)
+    }) {
+        complain(format_args!(
+            "note: events are sent under this schema only once destinations.{name}.format names its format"
+        ));
+    }
+    project.add_registered(add, &schema, derived)
+}
+
+/// The text of `--schema` for a `json-schema` destination, because importing changes its dialect. The import reports a bad file.
+fn original_json_schema(profile: &Profile, add: &AddContract) -> Option<RegistrySchema> {
+    let file = add.schema.as_ref()?;
+    let destination = add.to.clone().or_else(|| {
+        let mut earlier = contracts::load(&profile.contracts).ok()?.into_iter();
+        Some(
+            earlier
+                .find(|one| Some(one.id.as_str()) == add.name.as_deref())?
+                .destination
+                .to_string(),
+        )
+    })?;
+    if profile.destination_format(&destination).format != Format::JsonSchema {
+        return None;
+    }
+    let text =
+        String::from_utf8(contracts::to_utf8(&library_input::SCHEMA.read(file).ok()?).to_vec())
+            .ok()?;
+    is_self_contained(&serde_json::from_str(&text).ok()?)
+        .then(|| RegistrySchema::new(SchemaType::Json, text))
+}
+
+fn is_self_contained(schema: &Value) -> bool {
+    let mut inner = schema
+        .as_object()
+        .into_iter()
+        .flat_map(|members| members.values())
+        .chain(schema.as_array().into_iter().flatten());
+    schema["$ref"]
+        .as_str()
+        .is_none_or(|target| target.starts_with('#'))
+        && inner.all(is_self_contained)
+}
+
+/// Registers the schemas that the registry lacks, each contract's oldest version first.
+pub(super) async fn register(profile: &Profile) -> anyhow::Result<()> {
+    contracts::command::check(&profile.contracts)?;
+    let read = if profile.environment == Environment::Development {
+        contracts::load
+    } else {
+        contracts::locked
+    };
+    let mut contracts = read(&profile.contracts)?;
+    contracts.sort_by_key(|one| one.version.value());
+    for one in registrations(profile, &contracts)? {
+        let id = client(profile)?
+            .id_of(&one.subject, &one.schema, true)
+            .await
+            .map_err(|error| one.failure(&error))?;
+        say(format_args!(
+            "{} has schema id {id} under subject {}",
+            one.contract.stem(),
+            one.subject
+        ))?;
+    }
+    Ok(())
+}
+
+/// The destinations' options, with the ids of the contract versions that are not pinned yet.
+pub(super) async fn options(
+    profile: &Profile,
+    store: &PostgresStore,
+    contracts: &[Contract],
+    offline: bool,
+) -> anyhow::Result<BTreeMap<String, DestinationOptions>> {
+    let (mut options, pins) = (profile.destination_options(), store.schema_pins().await?);
+    for mut one in registrations(profile, contracts)? {
+        if let Some(pin) = one.pin_in(&pins) {
+            ensure!(
+                is_same_text(&pin.schema, &one.schema)
+                    && (&pin.schema.message, &pin.schema.references)
+                        == (&one.schema.message, &one.schema.references),
+                "{} is already published with another registry schema; publish the change as a new version",
+                one.contract.stem()
+            );
+        } else if !offline {
+            let id = client(profile)?
+                .id_of(&one.subject, &one.schema, false)
+                .await
+                .map_err(|error| one.failure(&error))?;
+            one.schema.subject = Some(one.subject);
+            let destination = options
+                .entry(one.contract.destination.to_string())
+                .or_default();
+            destination
+                .new_pins
+                .push(SchemaPin::new(key(one.contract), id, one.schema));
+        }
+    }
+    Ok(options)
+}
+
+/// Whether a pinned id still names its schema. A registry may have reformatted the text, and then finds it under its subject.
+pub(super) async fn is_registered(
+    registry: &Registry,
+    pin: &SchemaPin,
+) -> Result<bool, RegistryError> {
+    let check = async {
+        let is_same = is_same_text(
+            &registry.by_id(SchemaId::Number(pin.id)).await?,
+            &pin.schema,
+        );
+        match &pin.schema.subject {
+            Some(subject) if !is_same => {
+                Ok(registry.id_of(subject, &pin.schema, false).await? == pin.id)
+            }
+            _ => Ok(is_same),
+        }
+    };
+    match check.await {
+        Err(RegistryError::NotFound) => Ok(false),
+        result => result,
+    }
+}
+
+fn is_same_text(one: &RegistrySchema, other: &RegistrySchema) -> bool {
+    let parse = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| Value::from(text));
+    parse(&one.schema) == parse(&other.schema)
+}
+
+/// The contracts that need a schema id, each with its subject.
+pub(super) fn registrations<'c>(
+    profile: &Profile,
+    contracts: &'c [Contract],
+) -> anyhow::Result<Vec<Registration<'c>>> {
+    let (mut all, mut names) = (Vec::new(), BTreeMap::new());
+    for destination in &profile.destinations {
+        let (id, topic) = (destination.id.as_str(), &destination.topic);
+        let format = profile.destination_format(id).format;
+        let Some(wanted) = format.schema_type() else {
+            continue;
+        };
+        let terms = contracts::formats(&profile.contracts, contracts)?;
+        for contract in contracts
+            .iter()
+            .filter(|one| one.destination == destination.id && !terms[&key(one)].tombstone)
+        {
+            let schema = match contracts::registry_schema(&profile.contracts, contract)? {
+                Some(schema) if schema.schema_type == wanted => schema,
+                _ if wanted == SchemaType::Json => {
+                    RegistrySchema::new(wanted, contract.schema.clone())
+                }
+                _ => bail!(
+                    "{} has no schema for the format \"{}\" of destination {id}; add it with --avro, --proto or --subject, or remove its files",
+                    contract.stem(),
+                    format.as_str()
+                ),
+            };
+            encoder(&schema).map_err(|error| anyhow!("{}: {error}", contract.stem()))?;
+            let name = match wanted {
+                SchemaType::Json => serde_json::from_str::<Value>(&schema.schema)?["title"]
+                    .as_str()
+                    .unwrap_or(contract.id.as_str())
+                    .to_owned(),
+                _ => schema.message.clone(),
+            };
+            let subject = schema.subject.clone().unwrap_or_else(|| {
+                match profile.find(keys::DESTINATION_SUBJECTS.of(id)) {
+                    Some("record") => name.clone(),
+                    Some("topic-record") => format!("{topic}-{name}"),
+                    _ => format!("{topic}-value"),
+                }
+            });
+            let first = names.entry(subject.clone()).or_insert_with(|| name.clone());
+            ensure!(
+                *first == name,
+                "the record types {first} and {name} would share subject {subject}; set destinations.{id}.subjects to \"record\" or \"topic-record\""
+            );
+            all.push(Registration {
+                contract,
+                subject,
+                schema,
+            });
+        }
+    }
+    Ok(all)
+}
+
+impl Registration<'_> {
+    pub(super) fn pin_in<'p>(&self, pins: &'p [SchemaPin]) -> Option<&'p SchemaPin> {
+        pins.iter().find(|pin| {
+            pin.contract == key(self.contract) && pin.schema.schema_type == self.schema.schema_type
+        })
+    }
+
+    fn failure(&self, error: &RegistryError) -> Error {
+        let remedy = match error {
+            RegistryError::NotFound => {
+                ". Pass --register, or copy the registered text with `countersign contracts add --subject`"
+            }
+            _ => "",
+        };
+        anyhow!(
+            "nothing was published. The schema of {} under subject {}: {error}{remedy}",
+            self.contract.stem(),
+            self.subject
+        )
+    }
+}
+
+fn key(contract: &Contract) -> (String, u32) {
+    (contract.id.to_string(), contract.version.value())
+}
+
+fn client(profile: &Profile) -> anyhow::Result<Registry> {
+    profile
+        .registry()?
+        .context("registry.url: missing; set it to the address of the schema registry")
+}

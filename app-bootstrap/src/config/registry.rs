@@ -1,0 +1,78 @@
+//! The `[registry]` table.
+
+use super::values::Validation;
+use super::{Profile, keys};
+use anyhow::Context as _;
+use application_core::wire::Format;
+use outbound_schema_registry::{Registry, RegistryLogin};
+use secrecy::ExposeSecret as _;
+
+impl Profile {
+    /// The registry's client, if the profile has one. Its login is read again for each request.
+    pub(crate) fn registry(&self) -> anyhow::Result<Option<Registry>> {
+        let Some(url) = self.find(keys::REGISTRY_URL) else {
+            return Ok(None);
+        };
+        let ca = self
+            .find(keys::REGISTRY_CA)
+            .map(|ca| ca.read().context(keys::REGISTRY_CA.name))
+            .transpose()?;
+        let mut registry = Registry::new(url, ca.as_ref().map(|ca| ca.expose_secret()))?;
+        let logins: [(_, fn(_) -> _); 2] = [
+            (keys::REGISTRY_BASIC_AUTH, RegistryLogin::Basic),
+            (keys::REGISTRY_BEARER_TOKEN, RegistryLogin::Bearer),
+        ];
+        for (key, login) in logins {
+            if let Some(secret) = self.find(key).cloned() {
+                registry = registry.with_login(move || {
+                    secret
+                        .read()
+                        .map(login)
+                        .map_err(|error| format!("{key}: {error}"))
+                });
+            }
+        }
+        Ok(Some(registry))
+    }
+}
+
+pub(super) fn check(validation: &mut Validation<'_>) {
+    let (values, key) = (validation.values, keys::REGISTRY_URL);
+    match values.find(key) {
+        None if !values.is_written(key) && values.written_in("registry").next().is_some() => {
+            validation.reject(key, "missing; the other keys of [registry] need it")
+        }
+        Some(url)
+            if url.contains(['@', '?', '#'])
+                || !url.starts_with("https://") && !url.starts_with("http://") =>
+        {
+            validation.reject(
+                key,
+                "must be an http or https URL without credentials or a query",
+            );
+        }
+        Some(url) if values.is_production() && !url.starts_with("https://") => {
+            validation.reject(key, "must be an https URL in production")
+        }
+        _ => {}
+    }
+    if values.is_written(keys::REGISTRY_BASIC_AUTH)
+        && values.is_written(keys::REGISTRY_BEARER_TOKEN)
+    {
+        validation.reject(
+            keys::REGISTRY_BEARER_TOKEN,
+            "not allowed with basic-auth; remove one of them",
+        );
+    }
+    for (name, _) in values.each(keys::DESTINATION_SUBJECTS) {
+        let format = values
+            .find(keys::DESTINATION_FORMAT.of(name))
+            .and_then(Format::from_name);
+        if format.and_then(Format::schema_type).is_none() {
+            validation.reject(
+                keys::DESTINATION_SUBJECTS.of(name),
+                "needs the format \"avro\", \"protobuf\" or \"json-schema\"",
+            );
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! The schemas, framing and ports of the schema registry formats.
+//!
+//! Invariant: the JSON form of a [`RegistrySchema`] is stored in contract folders and in the database, and stays readable.
+
+use super::Captured;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::panic::RefUnwindSafe;
+
+/// The header that can carry a record's schema id in place of the value's first bytes.
+pub(super) const SCHEMA_ID_HEADER: &str = "__value_schema_id";
+
+/// A schema language, under its name in the registry's API.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+#[non_exhaustive]
+pub enum SchemaType {
+    /// Avro.
+    Avro,
+    /// Protobuf.
+    Protobuf,
+    /// JSON Schema.
+    Json,
+}
+
+/// A schema with everything that it refers to: the content of `NAME.vN.registry.json`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RegistrySchema {
+    /// The language.
+    pub schema_type: SchemaType,
+    /// The full name of the event's record or message.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub message: String,
+    /// Replaces the subject that the destination would choose.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
+    /// The exact text.
+    pub schema: String,
+    /// The names of its direct references.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub imports: Vec<String>,
+    /// Its direct and indirect references. An unregistered one follows its own imports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub references: Vec<Reference>,
+}
+
+/// A schema that another one imports.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Reference {
+    /// The import path or type name.
+    pub name: String,
+    /// The exact text.
+    pub schema: String,
+    /// The names of its direct references.
+    pub imports: Vec<String>,
+    /// Its subject and version, if it was read from a registry. Otherwise its name is its subject.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub registered: Option<(String, u32)>,
+}
+
+/// The registry id under which a contract version is sent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SchemaPin {
+    /// The contract's id and version.
+    pub contract: (String, u32),
+    /// The schema id.
+    pub id: u32,
+    /// The schema.
+    pub schema: RegistrySchema,
+}
+
+/// How a record names its schema.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum SchemaId {
+    /// After the magic byte 0.
+    Number(u32),
+    /// After the magic byte 1.
+    Guid([u8; 16]),
+}
+
+/// Converts JSON payloads for one schema.
+pub trait Encoder: fmt::Debug + Send + Sync + RefUnwindSafe {
+    /// Appends the bytes that follow the schema id. They MUST depend only on the payload and the schema.
+    ///
+    /// # Errors
+    /// Where the payload does not fit. The message MUST NOT quote a value.
+    fn encode(&self, payload: &str, body: &mut Vec<u8>) -> Result<(), String>;
+}
+
+/// Compiles a schema's encoder.
+pub type Encoders = fn(&RegistrySchema) -> Result<Box<dyn Encoder>, String>;
+
+/// Converts records of any registered schema to JSON.
+pub trait Decoder: Send + Sync {
+    /// Decodes the bytes that follow the schema id. It MUST NOT block.
+    ///
+    /// # Errors
+    /// [`DecodeError`].
+    fn decode(&self, id: SchemaId, body: &[u8]) -> Result<String, DecodeError>;
+}
+
+/// Why a record was not decoded.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DecodeError {
+    /// The schema is being fetched. Call again soon.
+    #[error("the record's schema was not loaded; retry the record")]
+    Loading,
+    /// The registry does not answer, or refuses the login. Call again later.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The id is unknown, or the body is invalid.
+    #[error("{0}")]
+    Unreadable(String),
+}
+
+impl RegistrySchema {
+    /// A schema without references.
+    pub fn new(schema_type: SchemaType, schema: String) -> Self {
+        Self {
+            schema_type,
+            message: String::new(),
+            subject: None,
+            schema,
+            imports: Vec::new(),
+            references: Vec::new(),
+        }
+    }
+}
+
+impl Reference {
+    /// A reference that is registered under its name.
+    pub fn new(name: String, schema: String, imports: Vec<String>) -> Self {
+        Self {
+            name,
+            schema,
+            imports,
+            registered: None,
+        }
+    }
+}
+
+impl SchemaPin {
+    /// Pins a contract version.
+    pub fn new(contract: (String, u32), id: u32, schema: RegistrySchema) -> Self {
+        Self {
+            contract,
+            id,
+            schema,
+        }
+    }
+}
+
+impl SchemaId {
+    /// The schema id of a record in a registry's framing, and its body in two parts: a header also has Protobuf's message indexes.
+    pub fn split<'a>(record: &Captured<'a>) -> Option<(Self, [&'a [u8]; 2])> {
+        let value = record.value.filter(|value| !Captured::is_packed(value))?;
+        let (prefix, rest) = record
+            .header(SCHEMA_ID_HEADER)
+            .map_or((value, None), |header| (header, Some(value)));
+        let (id, start) = match (prefix.split_first()?, rest) {
+            ((0, after), _) => after
+                .split_first_chunk()
+                .map(|(id, start)| (Self::Number(u32::from_be_bytes(*id)), start))?,
+            ((1, after), Some(_)) => after
+                .split_first_chunk()
+                .map(|(id, start)| (Self::Guid(*id), start))?,
+            _ => return None,
+        };
+        Some((id, [start, rest.unwrap_or_default()]))
+    }
+}
+
+impl fmt::Display for SchemaId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Number(number) => write!(f, "{number}"),
+            Self::Guid(guid) => write!(f, "{:032x}", u128::from_be_bytes(*guid)),
+        }
+    }
+}

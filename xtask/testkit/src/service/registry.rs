@@ -1,0 +1,71 @@
+//! Schemas in each registry format, and Confluent's Python serializers for them.
+
+use super::scene::Scene;
+use serde_json::{Value, json};
+use std::process::Command;
+use std::time::Duration;
+
+pub const FORMATS: [&str; 3] = ["avro", "json-schema", "protobuf"];
+
+/// Writes the schema of `shop.Order`, and returns the file's name. Version 1 has `item`, and version 2 adds an optional `count`.
+pub fn write_schema(scene: &Scene, format: &str, version: u32) -> String {
+    let (ending, text, count) = match format {
+        "avro" => (
+            "avsc",
+            r#"{"type": "record", "name": "Order", "namespace": "shop", "fields": [{"name": "item", "type": "string"}COUNT]}"#,
+            r#", {"name": "count", "type": "int", "default": 0}"#,
+        ),
+        "json-schema" => (
+            "json",
+            r#"{"$schema": "http://json-schema.org/draft-07/schema#", "title": "Order", "type": "object",
+                "properties": {"item": {"type": "string"}COUNT}, "additionalProperties": false}"#,
+            r#", "count": {"type": "integer"}"#,
+        ),
+        _ => (
+            "proto",
+            r#"syntax = "proto3"; package shop; message Refund { bool full = 1; } message Order { string item = 1; COUNT}"#,
+            "int32 count = 2; ",
+        ),
+    };
+    let name = format!("order{version}.{ending}");
+    std::fs::write(
+        scene.path().join(&name),
+        text.replace("COUNT", if version > 1 { count } else { "" }),
+    )
+    .unwrap();
+    name
+}
+
+/// A request for [`convert`] that encodes a payload or, given an array of bytes, decodes a record's value.
+pub fn request(topic: &str, schema: &str, input: &Value) -> Value {
+    let kind = if input.is_array() { "value" } else { "payload" };
+    json!({ "topic": topic, "schema": schema, "message": "shop.Order", kind: input })
+}
+
+/// Runs `registry/codec.py` in the scene's folder.
+pub fn convert(scene: &Scene, registry: &str, requests: &[Value]) -> Vec<Value> {
+    let (folder, venv) = (
+        crate::root().join("xtask/testkit/registry"),
+        crate::built("../tmp/registry-venv"),
+    );
+    let script = r#"cmp -s "$1/requirements.txt" "$0/requirements.txt" || {
+                        python3 -m venv "$0"
+                        "$0/bin/python" -m pip install --quiet --no-compile -r "$1/requirements.txt" >&2
+                        cp "$1/requirements.txt" "$0"
+                    }
+                    exec "$0/bin/python" "$1/codec.py" "$2" "$3""#;
+    let _installing = crate::lock(&venv.with_extension("lock"));
+    let mut command = Command::new("sh");
+    command
+        .args(["-ec", script])
+        .args([venv, folder])
+        .args([registry, &json!(requests).to_string()])
+        .current_dir(scene.path());
+    let output = crate::wait::output(Duration::from_mins(5), &mut command);
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    serde_json::from_slice(&output.stdout).unwrap()
+}

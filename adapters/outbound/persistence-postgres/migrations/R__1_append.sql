@@ -180,7 +180,7 @@ $$;
 
 -- Validates an event, draws its position and computes its row, for `append` and `append_many` to insert. It runs with
 -- their privileges and search path. `known` is null, or the route as read under the sequence lock.
--- Changing the results needs a numbered migration that drops the function.
+-- An event without a lane is also marked as unverified. Changing the results needs a numbered migration that drops the function.
 CREATE OR REPLACE FUNCTION build_event(
     contract text, aggregate_id text, payload text, INOUT sequence bigint, event_index integer, version integer,
     INOUT event_id text, occurred_at timestamptz, correlation_id text, causation_id text,
@@ -286,17 +286,22 @@ BEGIN
             hash := (hash # (hash >> 13)) * 1540483477 & 4294967295;
             lane := known.first_lane + ((hash # (hash >> 15)) & 2147483647) % known.partitions;
         END;
-    ELSIF known.key_source IS NOT NULL THEN
-        sent_key := convert_to(CASE known.key_source WHEN 'record' THEN countersign.record_key(payload, aggregate_id)
-                                                     ELSE aggregate_id END, 'UTF8');
-        key_hash := coalesce(countersign.partitioner_hash(known.partitioner, sent_key), countersign.murmur2(sent_key));
-        -- Aggregates that share a record key share an ordering key, but not their sequences. Mixing the aggregate's
-        -- hash into the stored sequence keeps `outbox_event_order` unique per aggregate. The envelope has the real one.
-        sequence := sequence # ('x' || left(key, 16))::bit(64)::bigint;
-        key := encode(sha256('ca-skeleton.messaging.partition-key.v1\000'::bytea || int4send(0)
-            || int4send(octet_length(known.destination)) || convert_to(known.destination, 'UTF8') || int4send(0)
-            || int4send(octet_length(sent_key)) || sent_key), 'hex');
-        lane := known.first_lane + (key_hash::bigint & 4294967295) % known.partitions;
+    ELSE
+        IF known.first_lane IS NULL THEN
+            PERFORM countersign.mark_unverified(place, now, contract, known.destination, tenant_id, aggregate_id);
+        END IF;
+        IF known.key_source IS NOT NULL THEN
+            sent_key := convert_to(CASE known.key_source WHEN 'record' THEN countersign.record_key(payload, aggregate_id)
+                                                         ELSE aggregate_id END, 'UTF8');
+            key_hash := coalesce(countersign.partitioner_hash(known.partitioner, sent_key), countersign.murmur2(sent_key));
+            -- Aggregates that share a record key share an ordering key, but not their sequences. Mixing the aggregate's
+            -- hash into the stored sequence keeps `outbox_event_order` unique per aggregate. The envelope has the real one.
+            sequence := sequence # ('x' || left(key, 16))::bit(64)::bigint;
+            key := encode(sha256('ca-skeleton.messaging.partition-key.v1\000'::bytea || int4send(0)
+                || int4send(octet_length(known.destination)) || convert_to(known.destination, 'UTF8') || int4send(0)
+                || int4send(octet_length(sent_key)) || sent_key), 'hex');
+            lane := known.first_lane + (key_hash::bigint & 4294967295) % known.partitions;
+        END IF;
     END IF;
     sequence := coalesce(sequence, place);
     wire_format := known.wire_format;
@@ -350,7 +355,21 @@ AS $$
                               correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256)
 $$;
 
--- Gives an event that another authority publishes a delivery row, so that operators can count, list and resolve it.
+-- Gives an event without a lane a delivery row, so that operators can count, list and resolve it. An event that `cdc_stamp`
+-- will hand to a managed connector needs none.
+CREATE OR REPLACE FUNCTION mark_unverified(place bigint, at timestamptz, contract text, destination text, tenant text, aggregate text)
+    RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+BEGIN
+    IF NOT (EXISTS (SELECT FROM outbox_cdc_connector JOIN outbox_gate USING (epoch)) AND EXISTS (
+        SELECT FROM pg_trigger WHERE tgrelid = 'outbox_event'::regclass AND tgname = 'cdc_production' AND tgenabled IN ('O', 'A')
+    )) THEN
+        INSERT INTO outbox_delivery (position, row_version, state, contract_id, destination, tenant_scope, aggregate_id, written_at)
+        VALUES (place, 0, 'LEGACY_RECORDED_UNVERIFIED', contract, destination, coalesce(tenant, 'system'), aggregate, at);
+    END IF;
+END $$;
+
+-- The trigger of a database that was migrated under another authority.
 CREATE OR REPLACE FUNCTION record_unverified() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 BEGIN

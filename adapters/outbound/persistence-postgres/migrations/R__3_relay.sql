@@ -19,15 +19,12 @@ CREATE OR REPLACE FUNCTION read_lanes(lanes integer[], limits integer[], seen bi
     LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
-    short   integer := 8 * cardinality(lanes);
+    short   integer := greatest(8 * cardinality(lanes), 1000);
     pending countersign.outbox_waiting[];
 BEGIN
-    -- With many lanes, reading a short queue whole costs less than a lookup for each lane. The condition selects the index,
-    -- which skips empty pages.
-    IF cardinality(lanes) > 16 THEN
-        pending := ARRAY(SELECT w FROM countersign.outbox_waiting w WHERE w.lane >= 0 LIMIT short);
-    END IF;
-    IF pending IS NULL OR cardinality(pending) = short THEN
+    -- Reading a short queue whole costs less than a lookup for each lane. The condition selects the index, which skips empty pages.
+    pending := ARRAY(SELECT w FROM countersign.outbox_waiting w WHERE w.lane >= 0 LIMIT short);
+    IF cardinality(pending) = short THEN
         pending := ARRAY(
             SELECT head.w FROM unnest(lanes, limits) AS request (lane, most) CROSS JOIN LATERAL (
                 SELECT w FROM countersign.outbox_waiting w WHERE w.lane = request.lane ORDER BY w.position LIMIT request.most) AS head);
@@ -74,6 +71,8 @@ END $$;
 -- cached while there were few batches would read all of them on every call.
 CREATE OR REPLACE FUNCTION write_batches(worker_token bytea, batches json, settled bigint[]) RETURNS void LANGUAGE plpgsql
 AS $$
+DECLARE
+    parts integer[] := ARRAY(SELECT DISTINCT unnest(settled) >> 16 & 7);
 BEGIN
     WITH given AS MATERIALIZED (
         SELECT * FROM json_to_recordset(batches) AS one (
@@ -103,6 +102,8 @@ BEGIN
     -- the whole index for each batch.
     DELETE FROM countersign.outbox_waiting w USING written
      WHERE written.phase = 'SETTLED' AND w.lane = ANY (ARRAY[written.lane])
+       -- A generic plan prunes partitions only for an array whose elements are spelled out.
+       AND w.part = ANY (ARRAY[parts[1], parts[2], parts[3], parts[4], parts[5], parts[6], parts[7], parts[8]])
        AND w.position BETWEEN written.first_position AND written.last_position
        AND NOT w.position NOT IN (SELECT unnest(settled));
 END $$;

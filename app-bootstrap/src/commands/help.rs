@@ -98,7 +98,7 @@ const GROUPS: [(&str, &str); 7] = [
     ),
     (
         "Find and resolve problems",
-        "events aggregates outbox subscriptions inbox bulk",
+        "events scheduled aggregates outbox subscriptions inbox bulk",
     ),
     (
         "Recover and account for events",

@@ -26,7 +26,10 @@ use crate::release::cards::{QUALIFICATION, Tuple, cards, scenarios};
 use crate::release::evidence::{Identity, SOURCES, Status};
 use anyhow::Context as _;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use inbound_cli::{Command, ConfigCommand, ContractsCommand, Exit, GlobalOptions, SecretRef, say};
+use inbound_cli::{
+    Command, ConfigCommand, ContractsCommand, Exit, GlobalOptions, SecretRef, WithContractActions,
+    say,
+};
 use inbound_operator_http::{fetch, sockets};
 use outbound_persistence_postgres::{SCHEMA_VERSION, migration_script};
 use std::io::{self, IsTerminal as _, Write as _};
@@ -45,7 +48,7 @@ pub struct Cli {
     #[command(flatten)]
     compatibility: inbound_cli::RequiredCompatibility,
     #[command(subcommand)]
-    command: RootCommand,
+    command: WithContractActions<RootCommand, Secret>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -56,6 +59,8 @@ enum RootCommand {
     Status(inbound_cli::StatusCommand<Secret>),
     /// Show whether every event is accounted for, and list and resend the missing ones
     Reconciliation(inbound_cli::Group<inbound_cli::Reconciliation, Secret>),
+    /// Count, list and cancel events that enter the outbox later
+    Scheduled(inbound_cli::Group<inbound_cli::Scheduled, Secret>),
     /// Prepare a rollout as the schema's owner: check, migrate, grant the profile's users their roles, and publish
     Prepare(inbound_cli::Database<Secret>),
     /// Develop without Kafka: migrate, reload contracts, print events, deliver webhooks and serve the console
@@ -92,7 +97,9 @@ impl Cli {
     pub fn start_log(&self) -> WorkerGuard {
         // The adapters report their errors themselves, so the drivers' lines would be duplicates.
         let default = match self.command {
-            RootCommand::Outbox(Command::Serve) => "info,sqlx=off,async_nats=off",
+            WithContractActions::Other(RootCommand::Outbox(Command::Serve)) => {
+                "info,sqlx=off,async_nats=off"
+            }
             _ => "warn,sqlx=off,async_nats=off",
         };
         let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
@@ -128,7 +135,13 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     if cli.compatibility.registers() {
         registry::register(&config::load(profile)?).await?;
     }
-    match cli.command {
+    let connect = |endpoint| operator::connect(endpoint, profile, json);
+    let command = match cli.command {
+        WithContractActions::Action(action) => return Ok(action.run(connect).await?.into()),
+        WithContractActions::Other(command) => command,
+        _ => anyhow::bail!("this program does not support the command"),
+    };
+    match command {
         RootCommand::Outbox(Command::Migrate(options)) if options.script.is_requested() => {
             options.script.print(&migration_script(), SCHEMA_VERSION)?;
             Ok(ExitCode::SUCCESS)
@@ -148,13 +161,10 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
                     .await?
                     .into());
             }
-            let connect = |endpoint| operator::connect(endpoint, profile, json);
             Ok(status.run(connect).await?.into())
         }
-        RootCommand::Reconciliation(group) => {
-            let connect = |endpoint| operator::connect(endpoint, profile, json);
-            Ok(group.run(connect).await?.into())
-        }
+        RootCommand::Reconciliation(group) => Ok(group.run(connect).await?.into()),
+        RootCommand::Scheduled(group) => Ok(group.run(connect).await?.into()),
         RootCommand::Prepare(owner) => prepare::run(&config::load(profile)?, owner, json).await,
         RootCommand::Dev(options) => {
             let profile = config::load(profile)?;

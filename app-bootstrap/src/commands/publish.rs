@@ -11,7 +11,7 @@ use domain_core::identity::LogicalDestinationId;
 use inbound_cli::{Binding, Project, complain};
 use outbound_messaging_kafka::Kafka;
 use outbound_persistence_postgres::{Destination, PostgresStore};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long a binding change waits for open transactions that have appended.
@@ -59,12 +59,41 @@ pub(crate) async fn publish(
             complain(format_args!("warning: topic {topic}: {warning}"));
         }
     }
+    note_unused(store, contracts).await?;
     let bindings = publication.destinations.into_iter().map(|one| Binding {
         destination: one.name,
         topic: one.topic,
         partitions: one.partitions,
     });
     Ok(bindings.collect())
+}
+
+/// Lists the versions on which the files and the database disagree. Other services may share the outbox, so none is retired.
+async fn note_unused(store: &PostgresStore, contracts: &[Contract]) -> Result<(), StoreError> {
+    let local: BTreeSet<_> = contracts.iter().map(Contract::stem).collect();
+    let published = store.contract_retirements().await?;
+    for (is_retired, advice) in [
+        (
+            false,
+            "published, but not in the contracts directory; unless another service appends them, run `countersign contracts retire`",
+        ),
+        (
+            true,
+            "retired, so appends fail; remove their files, or run `countersign contracts unretire`",
+        ),
+    ] {
+        let differing = published
+            .iter()
+            .filter(|(stem, retired)| *retired == is_retired && local.contains(stem) == is_retired);
+        let stems: Vec<_> = differing.map(|(stem, _)| stem.as_str()).collect();
+        if !stems.is_empty() {
+            complain(format_args!(
+                "note: these versions are {advice}: {}",
+                stems.join(", ")
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Checks the contracts against the profile and determines the bindings, without changing the database.

@@ -43,6 +43,8 @@ impl About {
     pub const CONSUMER_GROUPS: Self = Self::Whole("consumer groups");
     /// Rows that were inserted into an adopted table while it had no trigger.
     pub(crate) const MISSED_ROWS: Self = Self::Whole("missed rows");
+    /// Events that enter the outbox later.
+    pub(crate) const SCHEDULED_EVENTS: Self = Self::Whole("scheduled events");
     /// New tables that a former connector would have read.
     pub(crate) const UNADOPTED_TABLES: Self = Self::Whole("unadopted tables");
 }
@@ -67,6 +69,16 @@ impl Finding {
             about,
             stops: &[],
             text: format!("a broker quota delays requests by up to {delay:.1?}. {QUOTA_ADVICE}"),
+        }
+    }
+
+    /// Due events are not entering the outbox.
+    pub(crate) fn schedule_stalled(reason: &str) -> Self {
+        Self {
+            code: "DELIVERY_STALLED",
+            about: About::SCHEDULED_EVENTS,
+            stops: &[],
+            text: format!("{reason}; see `countersign scheduled list`"),
         }
     }
 

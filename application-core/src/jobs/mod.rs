@@ -12,6 +12,7 @@ mod handover;
 mod history;
 pub mod ports;
 pub(crate) mod reconciliation;
+mod scheduled;
 mod step_size;
 
 pub use crate::health::jobs::{FailureReporter, Observation, Observer};
@@ -98,6 +99,9 @@ impl BackgroundJobs {
                 self.start("adopted rows", |job| self.release_adopted_rows(job, queue)),
                 self.start("adoption check", |job| self.monitor_adoptions(job, queue)),
             ]);
+        }
+        if let Some(schedule) = self.view.schedule() {
+            jobs.push(self.start("scheduling", |job| self.release_scheduled(job, schedule)));
         }
         if let Some(erasures) = self.operator_store.erasure_store() {
             jobs.push(self.start("erasure", |job| self.run_erasures(job, erasures)));

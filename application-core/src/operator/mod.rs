@@ -23,6 +23,7 @@ pub mod ports;
 mod principal;
 mod queries;
 mod replay_steps;
+mod scheduled;
 mod subscriptions;
 
 pub use access::Denial;

@@ -33,6 +33,7 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
     let topic = if is_nats { "stream" } else { "topic" };
     let fixed = match finding.code.as_str() {
         _ if finding.is_about(&About::CONSUMER_GROUPS) => "A relay is waiting to start",
+        _ if finding.is_about(&About::SCHEDULED_EVENTS) => "Scheduled events are overdue",
         "DOWN" => "No relay is running",
         "SILENT" => "A relay has stopped making progress",
         "STORE_AWAY" => "A relay cannot reach the database",
@@ -112,6 +113,10 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
     };
     let serve = || step("serve", "or start it with your service manager");
     match finding.code.as_str() {
+        _ if finding.is_about(&About::SCHEDULED_EVENTS) => vec![step(
+            "scheduled list",
+            "shows the overdue events first, with any failure",
+        )],
         "DOWN" => vec![preflight(), serve()],
         "DESTINATION_MISSING" if is_unserved(finding, snapshot) => vec![serve()],
         "DESTINATION_MISSING" => {

@@ -96,6 +96,13 @@ fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
     if outbox.in_trouble() > 0 {
         found.push(Finding::failed_events(outbox.in_trouble()));
     }
+    found.extend(
+        deployment
+            .inventory
+            .schedule_stall
+            .as_deref()
+            .map(Finding::schedule_stalled),
+    );
     found.extend(backlog::unverified(&deployment.depth));
     if outbox.epoch.frozen {
         let by_cutover = snapshot.cutover.as_ref().is_some_and(|one| one.frozen);

@@ -37,6 +37,8 @@ pub use migrate::script::MigrationScript;
 pub use migrate::{Migrate, migrate};
 pub use nats::OperationCommand;
 pub use operator::{Endpoint, Group, OperatorCommand, Session};
+#[doc(hidden)]
+pub use operator::{contract_actions::WithContractActions, scheduled::Scheduled};
 pub use output::{complain, divert_prose, say};
 #[doc(hidden)]
 pub use relay::compatibility::RequiredCompatibility;

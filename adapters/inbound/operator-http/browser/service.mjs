@@ -36,6 +36,10 @@ export const appendPayload = (order, payload) =>
 /** Appends an order's event, with a valid or an invalid payload. */
 export const append = (order, good = true) => appendPayload(order, { customer: "Ada", total: good ? "1" : 1, lines: [] });
 
+/** Schedules events of an order for the year 2100. */
+export const schedule = (order, count) =>
+  sql(url, `SELECT countersign.schedule('2100-01-01 00:00Z', 'shop.order.placed', '${order}', '{}') FROM generate_series(1, ${count})`);
+
 /** Appends one event for each of the aggregates `PREFIX1` to `PREFIXCOUNT`. */
 export function appendMany(count, good = true, prefix = "order-") {
   const payload = JSON.stringify({ customer: "Ada", total: good ? "1" : 1, lines: [] });

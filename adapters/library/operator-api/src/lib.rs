@@ -25,6 +25,8 @@ pub mod payload;
 pub mod reconciliation;
 pub mod replay;
 pub mod republish;
+#[doc(hidden)]
+pub mod scheduled;
 mod schema;
 pub mod shell;
 #[doc(hidden)]

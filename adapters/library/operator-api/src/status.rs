@@ -132,6 +132,9 @@ pub struct ContractLine {
     pub ordered: bool,
     /// Its sensitivity level.
     pub sensitivity: String,
+    /// Whether appends are rejected.
+    #[serde(default)]
+    pub retired: bool,
 }
 
 /// An adopted table.
@@ -163,6 +166,7 @@ impl From<Status> for DeploymentStatus {
             aggregate_type: one.aggregate_type,
             ordered: one.ordered,
             sensitivity: one.sensitivity,
+            retired: one.retired,
         });
         let tables = (deployment.adopted_tables.into_iter()).map(|one| AdoptedTableLine {
             table: one.table,

@@ -152,6 +152,7 @@ AS $$
             'contract: not published in this database'),
         (c.contract_id IS NULL AND EXISTS (SELECT FROM outbox_contract WHERE contract_id = contract),
             'version: not published in this database'),
+        (r.retired_reason IS NOT NULL, 'version: retired by an operator: ' || r.retired_reason),
         (NOT is_visible(aggregate_id) IS TRUE,
             'aggregate_id: must be 1 to 256 bytes of visible characters, normalized (NFC), with single spaces between them'),
         (malformed IS NOT NULL, malformed),
@@ -246,7 +247,7 @@ BEGIN
         AND (schema_sha256 IS NULL AND NOT known.requires_validation
              OR schema_sha256 = known.schema_json_sha256 OR schema_sha256 = known.schema_sha256)
     ) IS NOT TRUE THEN
-        IF NOT known.open THEN
+        IF NOT known.open AND known.retired_reason IS NULL THEN
             RAISE EXCEPTION 'appends are frozen' USING ERRCODE = 'CS002',
                 HINT = 'An operator has frozen the outbox. Retry after `countersign outbox unfreeze`.';
         END IF;

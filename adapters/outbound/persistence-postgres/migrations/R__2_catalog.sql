@@ -69,7 +69,7 @@ AS $$
 BEGIN
     LOCK TABLE outbox_route IN SHARE ROW EXCLUSIVE MODE;
     MERGE INTO outbox_route r USING (
-        SELECT c.contract_id, c.payload_version, g.admission = 'OPEN' AS open,
+        SELECT c.contract_id, c.payload_version, g.admission = 'OPEN' AND stored.retired_reason IS NULL AS open,
                CASE WHEN g.authority = 'POLLING_V2' THEN d.first_lane END AS first_lane,
                d.partitions, d.maximum_payload_bytes, d.tenants, c.destination, c.aggregate_type, c.schema_sha256,
                int4send(octet_length(c.destination)) || convert_to(c.destination, 'UTF8')
@@ -79,6 +79,7 @@ BEGIN
                nullif(d.key_source, 'hash') AS key_source, d.requires_validation,
                nullif(d.partitioner, 'murmur2') AS partitioner, d.normalizes_request_ids
           FROM outbox_contract c JOIN outbox_destination d USING (destination) CROSS JOIN outbox_gate g
+          LEFT JOIN outbox_route stored USING (contract_id, payload_version)
     ) AS now ON r.contract_id = now.contract_id AND r.payload_version = now.payload_version
     WHEN NOT MATCHED THEN INSERT (contract_id, payload_version, open, first_lane, partitions, maximum_payload_bytes,
         tenants, destination, aggregate_type, schema_sha256, key_part, wire_format, key_source, requires_validation,

@@ -12,6 +12,14 @@ AS $$ SELECT EXISTS (SELECT FROM outbox_cdc_connector JOIN outbox_gate USING (ep
 CREATE OR REPLACE FUNCTION cdc_audit(act text, subject text, details json) RETURNS void LANGUAGE sql SET search_path FROM CURRENT
 AS $$ INSERT INTO outbox_audit (operator, act, subject, details) VALUES ('local:' || session_user, act, subject, details) $$;
 
+CREATE OR REPLACE FUNCTION refuse_unvalidated() RETURNS void LANGUAGE plpgsql
+AS $$
+BEGIN
+    RAISE EXCEPTION 'the event was rejected' USING ERRCODE = 'CS001', DETAIL =
+        'schema_sha256: required under CDC, where no relay validates payloads; validate the payload and pass its '
+        'schema''s hash, or set cdc.unvalidated-payloads = "allow" and run `countersign cdc update`';
+END $$;
+
 -- Marks an event for the connector whose id is the trigger's argument. A shadow takes every event, and its row is not
 -- read, because the writer's snapshot may be older than the row.
 CREATE OR REPLACE FUNCTION cdc_stamp() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
@@ -25,9 +33,7 @@ BEGIN
         IF NOT FOUND THEN
             RETURN new;
         ELSIF NOT (new.vouched OR active.allow_unvalidated) THEN
-            RAISE EXCEPTION 'the event was rejected' USING ERRCODE = 'CS001', DETAIL =
-                'schema_sha256: required under CDC, where no relay validates payloads; validate the payload and pass its '
-                'schema''s hash, or set cdc.unvalidated-payloads = "allow" and run `countersign cdc update`';
+            PERFORM refuse_unvalidated();
         END IF;
         new.dispatch_authority := 'CDC';
         new.publication_epoch := active.epoch;

@@ -182,6 +182,8 @@ BEGIN
         -- The erasure would not look at the new position.
         WHEN EXISTS (SELECT FROM outbox_erasure job WHERE job.state = 'RUNNING' AND erasure_covers(job, header))
             THEN 'an erasure of the event''s aggregate or tenant is running; if the event remains, preview the compensation again'
+        WHEN (SELECT retired_reason IS NOT NULL FROM outbox_route r WHERE (r.contract_id, r.payload_version) = (target.contract_id, target.payload_version))
+            THEN 'the replacement''s contract version is retired; preview the compensation again with another version'
         WHEN has_cdc_guard() THEN 'a CDC connector guards the outbox; run `countersign cdc remove`, then preview the compensation again'
         WHEN index > 2147483647 OR EXISTS (SELECT FROM outbox_event WHERE event_id = replacement)
             THEN 'the replacement''s id or event index is not available; compensate the event with an event of your own' END;

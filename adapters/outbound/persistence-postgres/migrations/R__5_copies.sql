@@ -149,7 +149,11 @@ DECLARE
     former uuid;
     held   bigint;
     bulks  text[];
+    future bigint;
 BEGIN
+    -- First, so that an event which is being moved is pending by the time those are held.
+    UPDATE outbox_scheduled SET attempt_at = NULL WHERE attempt_at IS NOT NULL;
+    GET DIAGNOSTICS future = ROW_COUNT;
     UPDATE outbox_gate g SET store_id = DEFAULT FROM (SELECT store_id FROM outbox_gate FOR UPDATE) AS before
     RETURNING before.store_id INTO STRICT former;
     INSERT INTO outbox_former_store (store_id) VALUES (former);
@@ -189,5 +193,5 @@ BEGIN
     UPDATE inbox_subscription SET group_id = own_group(group_id);
     UPDATE inbox_partition SET group_id = own_group(group_id);
     RETURN json_build_object('formerStoreId', left(former::text, 8), 'storeId', (SELECT left(store_id::text, 8) FROM outbox_gate),
-                             'heldEvents', held, 'pausedBulkActions', bulks);
+                             'heldEvents', held, 'suspendedSchedules', future, 'pausedBulkActions', bulks);
 END $$;

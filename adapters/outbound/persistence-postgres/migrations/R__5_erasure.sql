@@ -156,6 +156,8 @@ BEGIN
         SELECT concat_ws(' ', coalesce(s.head::json ->> 'tenantId', 'system'), s.head::json #>> '{aggregate,type}') AS name, s.state,
                EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = s.position) AS kept
           FROM outbox_status s WHERE s.position = ANY (page.positions)
+         UNION ALL
+        SELECT tenant_scope || ' ' || aggregate_type, 'READY', false FROM erasure_schedules(job) WHERE page.next IS NULL
     )
     SELECT add_counts(job.preview, jsonb_build_object(
                'events', count(*) FILTER (WHERE NOT kept), 'legalHolds', count(*) FILTER (WHERE kept),
@@ -329,6 +331,11 @@ BEGIN
     ELSIF EXISTS (SELECT FROM cutover WHERE state IN ('RUNNING', 'ABORTING')) OR EXISTS (SELECT FROM outbox_adoption WHERE state = 'HOLDING')
        OR EXISTS (SELECT FROM layout1_import WHERE phase NOT IN ('SKIPPED', 'DONE')) THEN
         job.waiting_for := 'a cutover, an adoption or an import to finish';
+    -- Before the last position is read, so that an event which is moved meanwhile is erased in the outbox.
+    ELSIF job.phase = 'START' AND EXISTS (SELECT FROM erasure_schedules(job)) THEN
+        DELETE FROM outbox_scheduled WHERE event_id = ANY (ARRAY(SELECT event_id FROM erasure_schedules(job) LIMIT 5000));
+        GET DIAGNOSTICS queued = ROW_COUNT;
+        job.erased := add_counts(job.erased, jsonb_build_object('events', queued, 'undelivered', queued));
     ELSIF job.phase = 'START' THEN
         PERFORM lock_adopted_rows();
         DELETE FROM outbox_adopted_row q USING outbox_adoption a
@@ -338,7 +345,7 @@ BEGIN
         UPDATE outbox_adopted_row q SET state = 'WAITING' FROM outbox_adoption a
          WHERE queued > 0 AND q.adoption = a.name AND q.key_hash = erasure_row_key(job) AND q.state = 'BLOCKED'
            AND NOT EXISTS (SELECT FROM outbox_adopted_row o WHERE (o.adoption, o.key_hash, o.state) = (q.adoption, q.key_hash, 'QUARANTINED'));
-        job.erased := jsonb_build_object('sourceRows', queued);
+        job.erased := job.erased || jsonb_build_object('sourceRows', queued);
         job.next_position := last_issued('outbox_position') + 1;
         job.phase := 'EVENTS';
     ELSIF job.phase = 'EVENTS' THEN

@@ -124,6 +124,8 @@ CREATE OR REPLACE FUNCTION is_known_event(id text) RETURNS boolean LANGUAGE sql 
 AS $$
     SELECT EXISTS (SELECT FROM countersign.outbox_event e WHERE e.event_id = id COLLATE "C")
         OR EXISTS (SELECT FROM countersign.outbox_erased_event e WHERE e.event_id = id COLLATE "C")
+        -- A restore can undo the move of an event that was sent.
+        OR EXISTS (SELECT FROM countersign.outbox_scheduled e WHERE e.event_id = id COLLATE "C")
 $$;
 
 -- The events of a finished report that have no verdict.

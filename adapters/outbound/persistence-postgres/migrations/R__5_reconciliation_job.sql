@@ -204,7 +204,7 @@ DECLARE
     moved   integer[];
     low     bigint;
 BEGIN
-    IF NOT pg_try_advisory_xact_lock('outbox_account'::regclass::oid::integer, hashtext(name)) THEN
+    IF NOT pg_try_advisory_xact_lock('outbox_account'::regclass::oid::integer, hashtext(name)) OR is_retired(name) THEN
         RETURN false;
     END IF;
     INSERT INTO outbox_account (destination, consumer_id, checked_below)
@@ -364,7 +364,8 @@ DECLARE
     more    boolean := false;
 BEGIN
     -- An import of layout 1 draws its positions in one transaction and fills them in later ones.
-    IF NOT pg_try_advisory_xact_lock('outbox_account'::regclass::oid::integer, hashtext(name)) OR EXISTS (SELECT FROM layout1_plan) THEN
+    IF NOT pg_try_advisory_xact_lock('outbox_account'::regclass::oid::integer, hashtext(name)) OR EXISTS (SELECT FROM layout1_plan)
+       OR is_retired(name) THEN
         RETURN false;
     END IF;
     WITH current (consumer_id) AS MATERIALIZED (
@@ -459,8 +460,8 @@ BEGIN
     UPDATE outbox_reconciliation SET expired_before = greatest(expired_before, cutoff + interval '1 minute');
     affected := ARRAY(
         SELECT DISTINCT d.destination FROM outbox_destination d LEFT JOIN outbox_account a USING (destination)
-         WHERE a.destination IS NULL OR a.checked_below <= (SELECT max(one) FROM unnest(positions) AS one)
-            OR EXISTS (SELECT unnest(a.in_transit) INTERSECT SELECT unnest(positions)) ORDER BY 1);
+         WHERE (a.destination IS NULL OR a.checked_below <= (SELECT max(one) FROM unnest(positions) AS one)
+                OR EXISTS (SELECT unnest(a.in_transit) INTERSECT SELECT unnest(positions))) AND NOT is_retired(d.destination) ORDER BY 1);
     -- Excludes `reconcile`. Ordered row locks would not prevent a deadlock with it, because a transaction calls this repeatedly.
     PERFORM pg_advisory_xact_lock('outbox_account'::regclass::oid::integer, hashtext(name)) FROM unnest(affected) AS name;
     INSERT INTO outbox_account (destination, consumer_id, checked_below)

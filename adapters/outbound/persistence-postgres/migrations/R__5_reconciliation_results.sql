@@ -111,6 +111,7 @@ AS $$
                      < statement_timestamp() - interval '10 minutes' THEN 'FULL' END
       FROM subject s LEFT JOIN outbox_account a USING (destination, consumer_id) LEFT JOIN counted c USING (destination, consumer_id)
       LEFT JOIN outbox_verification v ON v.report_id = a.report_id
+     WHERE NOT is_retired(s.destination)
      ORDER BY s.destination, s.consumer_id
 $$;
 
@@ -128,7 +129,8 @@ AS $$
                         SELECT open FROM unnest(open_writers()) AS open WHERE open = ANY (a.writers) OR open LIKE '-1/%'))
                 GROUP BY l.virtualtransaction ORDER BY 1 LIMIT 5), ' and '), '')
       FROM outbox_account a
-     WHERE a.consumer_id = '' AND a.advanced_at NOT BETWEEN clock_timestamp() - interval '1 minute' AND clock_timestamp() + interval '1 minute'
+     WHERE a.consumer_id = '' AND NOT is_retired(a.destination)
+       AND a.advanced_at NOT BETWEEN clock_timestamp() - interval '1 minute' AND clock_timestamp() + interval '1 minute'
        AND (SELECT e.created_at FROM outbox_event e WHERE e.position >= a.checked_below ORDER BY e.position LIMIT 1)
            < clock_timestamp() - interval '10 minutes'
 $$;

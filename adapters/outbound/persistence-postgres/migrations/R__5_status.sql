@@ -89,7 +89,9 @@ AS $$
                        OR change_has_ended(d.destination) AS replaced
                   FROM outbox_destination d
                   LEFT JOIN LATERAL (SELECT * FROM outbox_topic t WHERE t.destination = d.destination
-                                      ORDER BY t.incarnation DESC LIMIT 1) AS t ON true) AS d),
+                                      ORDER BY t.incarnation DESC LIMIT 1) AS t ON true
+                 WHERE NOT is_retired(d.destination)) AS d),
+        'schedule_stall', schedule_stall(),
         'retries', (
             SELECT coalesce(json_agg(r), '[]') FROM (
                 SELECT consumer_id AS subscription, topic,
@@ -98,6 +100,7 @@ AS $$
                  GROUP BY consumer_id, topic) AS r),
         'contracts', (
             SELECT coalesce(json_agg(c ORDER BY c.name, c.version), '[]') FROM (
-                SELECT contract_id AS name, payload_version AS version, destination, aggregate_type, ordered, sensitivity
-                  FROM outbox_contract) AS c))
+                SELECT contract_id AS name, payload_version AS version, c.destination, c.aggregate_type, ordered, sensitivity,
+                       retired_reason IS NOT NULL AS retired
+                  FROM outbox_contract c LEFT JOIN outbox_route USING (contract_id, payload_version)) AS c))
 $$;

@@ -17,6 +17,7 @@ BEGIN
     END IF;
     DELETE FROM outbox_event;
     DELETE FROM outbox_waiting;
+    DELETE FROM outbox_scheduled;
     DELETE FROM inbox_receipt;
     DELETE FROM inbox_receipt_horizon;
     FOR file IN

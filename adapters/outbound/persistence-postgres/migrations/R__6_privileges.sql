@@ -257,3 +257,18 @@ GRANT EXECUTE ON FUNCTION compensation_candidates, envelopes_to_validate, join_w
 
 -- The two-person rule.
 GRANT SELECT, INSERT, UPDATE (pairwise, seen_at, claim) ON operator_identity TO countersign_operator;
+
+-- Scheduled events. Operators list and cancel them without seeing a payload.
+GRANT EXECUTE ON FUNCTION cancel_scheduled, try_schedule, try_cancel_scheduled,
+    schedule(anycompatible, text, text, text, integer, text, timestamptz, text, text, text, text, text, text),
+    schedule(anycompatible, text, text, jsonb, integer, text, timestamptz, text, text, text, text, text, text)
+   TO countersign_business;
+GRANT EXECUTE ON FUNCTION release_scheduled, schedule_stall TO countersign_relay;
+GRANT SELECT (number, due_at, attempt_at, payload_version, event_id, contract_id, destination, tenant_scope, aggregate_type, aggregate_id, failure)
+   ON outbox_scheduled TO countersign_reader, countersign_operator;
+GRANT DELETE ON outbox_scheduled TO countersign_operator;
+
+-- Retired contracts.
+GRANT SELECT (retired_reason) ON outbox_route TO countersign_operator;
+GRANT EXECUTE ON FUNCTION set_retirement TO countersign_operator;
+GRANT EXECUTE ON FUNCTION is_retired TO countersign_relay, countersign_reader, countersign_operator;

@@ -60,6 +60,8 @@ pub enum Format {
     Text,
     /// A whole number of up to nine digits.
     Number,
+    /// `true`, or on the command line no value.
+    Flag,
 }
 
 impl Format {
@@ -69,6 +71,7 @@ impl Format {
             Self::Destination => LogicalDestinationId::parse(value).is_ok(),
             Self::Id => ConsumerId::parse(value).is_ok(),
             Self::Text => ReasonText::parse(value).is_ok(),
+            Self::Flag => value == "true",
             Self::Number => {
                 (1..=9).contains(&value.len()) && value.bytes().all(|byte| byte.is_ascii_digit())
             }
@@ -83,6 +86,7 @@ impl Format {
                 "1 to 128 letters, digits or `._:-` characters, starting with a letter or digit"
             }
             Self::Text => "a single, non-blank line of at most 1,000 bytes",
+            Self::Flag => "true, or absent",
             Self::Number => "a whole number of at most nine digits",
         }
     }

@@ -3,6 +3,7 @@
 //! `CONTRIBUTING.md` lists the steps to add one.
 
 mod accept_cluster;
+mod cancel_scheduled;
 mod claim_outbox;
 mod compensate_bulk;
 mod descriptor;
@@ -11,10 +12,12 @@ mod force_handover;
 mod invocation;
 mod reconciliation;
 mod reset_subscription;
+mod retire_contract;
 mod retire_subscription;
 mod retry_now;
 #[cfg(test)]
 mod tests;
+mod unretire_contract;
 
 pub use descriptor::{Descriptor, Format, Parameter};
 pub use invocation::{InvalidArgument, Invocation, Rejection};
@@ -54,4 +57,7 @@ actions! {
     ClaimOutbox => claim_outbox,
     DetachOutbox => detach_outbox,
     CompensateBulk => compensate_bulk,
+    CancelScheduled => cancel_scheduled,
+    RetireContract => retire_contract,
+    UnretireContract => unretire_contract,
 }

@@ -23,6 +23,8 @@ mod refusal;
 pub mod republish;
 pub mod rows;
 #[doc(hidden)]
+pub mod scheduled;
+#[doc(hidden)]
 pub mod search;
 #[doc(hidden)]
 pub mod status;

@@ -116,6 +116,8 @@ pub struct Inventory {
     /// One for each subscription that has records in backoff.
     #[serde(default)]
     pub retries: Vec<OldestRetry>,
+    /// Why scheduled events are stalled.
+    pub schedule_stall: Option<String>,
 }
 
 /// A relay that holds a lease, or is blocked without one.
@@ -188,6 +190,9 @@ pub struct PublishedContract {
     pub ordered: bool,
     /// Its sensitivity level.
     pub sensitivity: String,
+    /// Whether appends are rejected.
+    #[serde(default)]
+    pub retired: bool,
 }
 
 /// An adopted table and its queue.

@@ -372,6 +372,12 @@ pub trait OperatorView: Send + Sync {
         criteria.scan(self, page).await
     }
 
+    /// The scheduled events, if this store supports them.
+    #[doc(hidden)]
+    fn schedule(&self) -> Option<&dyn super::scheduled::Schedule> {
+        None
+    }
+
     /// The relays and destinations of the deployment, if this store records them.
     #[doc(hidden)]
     fn status_store(&self) -> Option<&dyn super::status::StatusStore> {

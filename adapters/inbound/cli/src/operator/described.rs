@@ -30,18 +30,25 @@ pub(super) fn subcommand(descriptor: &'static Descriptor) -> Command {
             .required(true)
     });
     let options = descriptor.options.iter().map(|option| {
+        let flag = Arg::new(option.name)
+            .long(option.cli.trim_start_matches('-'))
+            .help(option.help);
         let placeholder = match option.format {
             Format::Destination => "NAME",
             Format::Id => "ID",
             Format::Text => "TEXT",
             Format::Number => "NUMBER",
+            Format::Flag => {
+                return flag
+                    .num_args(0)
+                    .default_missing_value("true")
+                    .value_parser(clap::value_parser!(String))
+                    .action(clap::ArgAction::Set);
+            }
         };
-        Arg::new(option.name)
-            .long(option.cli.trim_start_matches('-'))
-            .value_name(placeholder)
+        flag.value_name(placeholder)
             // A Kafka cluster or topic id may start with a hyphen.
             .allow_hyphen_values(option.format == Format::Text)
-            .help(option.help)
             .required(option.required)
     });
     let command = Command::new(descriptor.command[1])

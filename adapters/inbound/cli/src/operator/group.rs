@@ -7,7 +7,7 @@ use crate::command::{Database, SecretRef};
 use crate::{Exit, complain};
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 
-const EXIT_CODES: &str = "\
+pub(super) const EXIT_CODES: &str = "\
 Exit codes:
   0   success, now or in an earlier run with the same --key
   10  rejected; nothing was changed, and the message gives the reason
@@ -56,6 +56,13 @@ enum Member<C> {
 }
 
 impl<C: Commands, S: SecretRef> Group<C, S> {
+    pub(super) fn of(endpoint: Endpoint<S>, action: Described) -> Self {
+        Self {
+            endpoint,
+            command: Member::Described(action),
+        }
+    }
+
     /// Runs the command. `connect` is called only if the command needs the API.
     ///
     /// # Errors

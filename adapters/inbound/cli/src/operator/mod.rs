@@ -7,12 +7,14 @@ pub(crate) mod action;
 pub(crate) mod aggregates;
 pub(crate) mod audit;
 pub(crate) mod bulk;
+pub(crate) mod contract_actions;
 mod described;
 pub(crate) mod event_action;
 pub(crate) mod events;
 pub(crate) mod group;
 pub(crate) mod outbox;
 pub(crate) mod render;
+pub(crate) mod scheduled;
 pub(crate) mod session;
 pub(crate) mod suggestion;
 
@@ -95,6 +97,7 @@ groups! {
     "bulk" => bulk::Bulk,
     "erasures" => erasures::Erasures,
     "replay" => replay::Replay,
+    "scheduled" => scheduled::Scheduled,
     "reconciliation" => reconciliation::Reconciliation,
 }
 

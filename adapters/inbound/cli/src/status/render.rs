@@ -5,11 +5,12 @@ use crate::operator::suggestion::SERVER;
 use library_operator_api::status::{DeploymentStatus, StatusProblem};
 
 /// The command groups that take `--server`.
-const REMOTE: [&str; 5] = [
+const REMOTE: [&str; 6] = [
     "events",
     "inbox",
     "outbox",
     "reconciliation",
+    "scheduled",
     "subscriptions",
 ];
 

@@ -33,6 +33,7 @@ pub fn description() -> OpenApi {
         .schema_from::<HistoryQuery>()
         .schema_from::<TailQuery>()
         .schema_from::<ScopeQuery>()
+        .schema_from::<library_operator_api::scheduled::ScheduledQuery>()
         .schema_from::<library_operator_api::erasure::ErasureQuery>()
         .schema_from::<library_operator_api::reconciliation::DiscrepancyQuery>()
         .schema_from::<library_operator_api::verification::PageQuery>()

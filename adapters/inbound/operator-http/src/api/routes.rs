@@ -6,7 +6,7 @@ use crate::identity::{name_limiting_roles, record_identity};
 use crate::inbox::api::{attempts, bulk_records, records, replay, subscriptions};
 use crate::operator::api::{
     actions, audit, bulk, causes, described, event_actions, export, listed, payload, reads,
-    throughput,
+    scheduled, throughput,
 };
 use crate::status::api as status;
 use application_core::operator::Operators;
@@ -45,6 +45,7 @@ pub(crate) fn paths() -> OpenApiRouter<Api> {
         .routes(routes!(reads::story))
         .routes(routes!(search::search))
         .routes(routes!(search::tail))
+        .routes(routes!(scheduled::scheduled_events))
         .routes(routes!(payload::payload))
         .routes(routes!(event_actions::available_actions))
         .routes(routes!(actions::dispose))

@@ -21,7 +21,7 @@ use crate::guard::Guard;
 use crate::history::console::{erasures, recovery, search as history_search};
 use crate::inbox::console::{records, replays};
 use crate::operator::console::{
-    aggregates, audit, bulk, controls, described, event, events, overview, selected,
+    aggregates, audit, bulk, controls, described, event, events, overview, scheduled, selected,
 };
 use axum::Router;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -45,6 +45,7 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>) -> Router {
         .route("/console/selected/records/{act}", any(selected::records))
         .route("/console/deployment", get(crate::status::deployment::show))
         .route("/console/scopes", get(aggregates::list))
+        .route(scheduled::URL, get(scheduled::list))
         .route("/console/bulk", get(bulk::list))
         .route("/console/bulk/{id}", get(bulk::progress))
         .route(

@@ -12,6 +12,7 @@ const SECTIONS: &[(&str, &[Tab])] = &[
         &[
             ("Failed events", &["events", "select", "selected/events"]),
             ("History", &["history"]),
+            ("Scheduled", &["scheduled"]),
             ("Aggregates", &["scopes"]),
             ("Bulk actions", &["bulk"]),
         ],

@@ -79,7 +79,7 @@ fn contracts(contracts: &[ContractLine]) -> Markup {
     };
     let rows = html! { @for one in contracts {
         tr {
-            td.name { a href=(url("/console/history", &[("contract", one.name.as_str())])) { (one.name) } }
+            td.name { a href=(url("/console/history", &[("contract", one.name.as_str())])) { (one.name) } @if one.retired { " " (badge("RETIRED")) } }
             td.number data-prefix="version" { (one.version) }
             td data-prefix="aggregate" { (one.aggregate_type) }
             td { @if one.ordered { "ordered" } @else { "unordered" } }

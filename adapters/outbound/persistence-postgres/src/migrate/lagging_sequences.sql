@@ -1,6 +1,7 @@
 -- Sequences that are behind the values stored from them. Logical replication copies rows but not sequences.
 SELECT sequence, stored FROM (VALUES
-    ('countersign.outbox_position', greatest((SELECT max(position) FROM outbox_event), last_sent_position())),
+    ('countersign.outbox_position', greatest((SELECT max(position) FROM outbox_event), last_sent_position(),
+                                             (SELECT max(number) FROM outbox_scheduled))),
     (pg_get_serial_sequence('outbox_worker', 'number'),
      greatest((SELECT max(number) FROM outbox_worker), (SELECT max(worker) FROM outbox_window WHERE sent IS NOT NULL))),
     (pg_get_serial_sequence('outbox_adopted_row', 'number'), (SELECT max(number) FROM outbox_adopted_row)),

@@ -1,6 +1,8 @@
 //! The store call of each action that has a descriptor.
 
-use super::{compensation, copies, retirement, retries, subscriptions};
+use super::{
+    compensation, copies, retired_contracts, retirement, retries, scheduled, subscriptions,
+};
 use crate::errors::Result;
 use crate::history::reconciliation;
 use crate::store::Tx;
@@ -37,6 +39,11 @@ impl Effect<Tx> for Invocation {
             }
             ActionKind::CompensateBulk => compensation::preview(tx, id, context, self).await?,
             ActionKind::RetryNow => retries::retry_now(tx, self).await?,
+            ActionKind::CancelScheduled => scheduled::cancel(tx, self.subject()).await?,
+            ActionKind::RetireContract => {
+                retired_contracts::set(tx, self, Some(context.reason.as_str())).await?
+            }
+            ActionKind::UnretireContract => retired_contracts::set(tx, self, None).await?,
             ActionKind::ClaimOutbox => copies::claim(tx).await?,
             ActionKind::DetachOutbox => copies::detach(tx, self.option("confirm")).await?,
         })

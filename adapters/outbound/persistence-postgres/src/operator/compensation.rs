@@ -189,6 +189,11 @@ async fn select_invalid(
             "Version {target} of this contract is not published. Check the name, and run `countersign contracts publish`."
         ))));
     }
+    if super::retired_contracts::is_retired(tx, contract, target).await? == Some(true) {
+        return Ok(Err(Rejection::NotAllowed(format!(
+            "Version {target} of this contract is retired. Choose another, or run `countersign contracts unretire`."
+        ))));
+    }
     let find = sqlx::query("SELECT * FROM countersign.compensation_candidates($1, $2, $3)");
     let found = tx
         .all(find.bind(contract).bind(target).bind(MAX_EVENTS))

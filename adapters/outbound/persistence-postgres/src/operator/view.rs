@@ -196,6 +196,10 @@ impl OperatorView for PostgresStore {
             .await
     }
 
+    fn schedule(&self) -> Option<&dyn application_core::operator::ports::scheduled::Schedule> {
+        Some(self)
+    }
+
     fn status_store(&self) -> Option<&dyn StatusStore> {
         Some(self)
     }

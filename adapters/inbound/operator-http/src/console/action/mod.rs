@@ -109,6 +109,9 @@ pub(crate) fn number(
     }
 }
 
+/// The choices of a field whose CLI flag takes no value.
+pub(crate) const FLAG: [(&str, &str); 2] = [("", "No"), ("true", "Yes")];
+
 impl Action {
     /// All of the form's fields.
     pub(crate) fn all_fields(&self) -> Vec<Field> {
@@ -159,6 +162,9 @@ impl Action {
             !field.option.is_empty() && (!field.optional || params.get(field.name).is_some())
         });
         options.fold(self.command.clone(), |command, field| {
+            if field.choices == FLAG {
+                return format!("{command} {}", field.option);
+            }
             let text = params
                 .get(field.name)
                 .map_or_else(|| field.name.to_uppercase(), quoted);

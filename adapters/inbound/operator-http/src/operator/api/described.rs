@@ -88,9 +88,14 @@ fn operation(descriptor: &Descriptor) -> Operation {
         true => "inbox",
         false => "outbox",
     };
+    // Released ids are bare verbs, which are not unique across command groups.
+    let id = match descriptor.command {
+        ["contracts" | "scheduled", _] => descriptor.name.to_owned(),
+        [_, verb] => verb.replace('-', "_"),
+    };
     let permissions = descriptor.permissions.iter().map(|one| one.as_str());
     OperationBuilder::new()
-        .operation_id(Some(descriptor.command[1].replace('-', "_")))
+        .operation_id(Some(id))
         .tag(tag)
         .summary(Some(descriptor.summary))
         .parameters(Some(subject))
@@ -130,6 +135,7 @@ fn option_schema(option: &Parameter) -> RefOr<Schema> {
     let (pattern, max_length) = match option.format {
         Format::Destination => ("^[a-z][a-z0-9-]{0,95}$", None),
         Format::Id => ("^[A-Za-z0-9][A-Za-z0-9._:-]{0,127}$", None),
+        Format::Flag => ("^true$", None),
         Format::Number => ("^[0-9]{1,9}$", None),
         Format::Text => (
             r"^[^\x00-\x1f\x7f-\x9f]*[^\x00-\x20\x7f-\xa0][^\x00-\x1f\x7f-\x9f]*$",

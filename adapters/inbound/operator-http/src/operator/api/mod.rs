@@ -11,4 +11,5 @@ pub mod findings;
 pub(crate) mod listed;
 pub mod payload;
 pub(crate) mod reads;
+pub(crate) mod scheduled;
 pub mod throughput;

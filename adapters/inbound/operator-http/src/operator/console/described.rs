@@ -1,6 +1,6 @@
 //! The list and the forms of the actions that have a descriptor.
 
-use crate::console::action::{Action, Field, field, missing, quoted};
+use crate::console::action::{Action, FLAG, Field, field, missing, quoted};
 use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{buttons, confirmation, label_errors};
 use crate::console::page::{self, ErrorPage, page, prose};
@@ -85,6 +85,11 @@ fn action(descriptor: &'static Descriptor, who: &Principal, params: &Params) -> 
     }
     fields.extend(descriptor.options.iter().map(|option| Field {
         optional: !option.required,
+        choices: if option.format == Format::Flag {
+            FLAG.into()
+        } else {
+            Vec::new()
+        },
         ..field(option.name, option.label, option.help, option.cli)
     }));
     let format = descriptor.subject.as_ref().map(|subject| subject.format);

@@ -15,5 +15,6 @@ pub(crate) mod export;
 pub(crate) mod outbox_actions;
 pub(crate) mod overview;
 mod remedy;
+pub(crate) mod scheduled;
 pub(crate) mod selected;
 pub(crate) mod selected_actions;

@@ -26,3 +26,7 @@ SELECT format('contract %s must be published for topic %s, with format = "record
  WHERE NOT EXISTS (SELECT FROM countersign.outbox_contract c JOIN countersign.outbox_destination d USING (destination)
                     WHERE (c.contract_id, c.payload_version, d.topic, d.format) = (contract, 1, routed.topic, 'record')
                       AND d.tenants <> 'required')
+UNION ALL
+SELECT format('contract %s.v1 is retired; run `countersign contracts unretire`', contract_id)
+  FROM plan, jsonb_each_text(plan.topics) AS routed, countersign.outbox_route
+ WHERE (contract_id, payload_version) = (routed.value, 1) AND retired_reason IS NOT NULL

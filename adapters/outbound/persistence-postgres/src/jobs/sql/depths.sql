@@ -18,4 +18,5 @@ WITH waiting_lane (lane, position) AS MATERIALIZED (
 SELECT destination, coalesce(sum(events), 0)::bigint AS events, count(*) FILTER (WHERE capped) AS uncounted,
        coalesce(greatest(extract(epoch FROM clock_timestamp() - min(created_at)), 0), 0)::float8 AS age
   FROM countersign.outbox_destination d LEFT JOIN counted USING (destination)
+ WHERE NOT countersign.is_retired(d.destination)
  GROUP BY destination ORDER BY destination

@@ -5,6 +5,19 @@
 -- step
 SELECT count(*) = 0 FROM failing_contracts()
 
+-- case: polling the schedule before many future events
+INSERT INTO outbox_scheduled (number, due_at, attempt_at, payload_version, event_id, contract_id, destination, tenant_scope, aggregate_type,
+                              aggregate_id, envelope_bytes, envelope_sha256)
+SELECT n, '2100-01-01Z', '2100-01-01Z', 1, 's-' || n, 'shop.order.placed', 'shop-events', 'system', 'order', 'future-' || n % 100, '","payload":{}}', ''
+  FROM generate_series(1, {events} / 2) AS n;
+-- step
+SELECT release_scheduled() IS NULL AND schedule_stall() IS NULL
+
+-- case: moving due events before many future ones
+UPDATE outbox_scheduled SET due_at = now(), attempt_at = now() WHERE number <= 50;
+-- step
+SELECT release_scheduled() = 50
+
 -- case: erasing five old events
 INSERT INTO outbox_erasure (erasure_id, state, aggregate_id, aggregate_sha256, requested_by, reference, phase, next_position)
 VALUES ('x', 'COUNTING', 'order-7', sha256('order-7'), 'ada', 'INC-1', 'EVENTS', 1000000);

@@ -1,0 +1,113 @@
+//! Events that enter the outbox later.
+
+use crate::schema::parameters;
+use crate::timestamp;
+use application_core::operator::ports::scheduled::{ScheduleFilter, SchedulePage};
+use domain_core::instant::DatabaseInstant;
+use serde::{Deserialize, Serialize};
+use utoipa::openapi::path::{Parameter, ParameterIn};
+use utoipa::{IntoParams, ToSchema};
+
+/// Selects scheduled events.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct ScheduledQuery {
+    /// Only this event.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(pattern = "^[A-Za-z0-9._:-]{1,96}$")]
+    pub event: Option<String>,
+    /// Only this aggregate id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(pattern = r"^[^\x00-\x1f]+$", max_length = 256)]
+    pub aggregate: Option<String>,
+    /// Only this contract, in any version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(pattern = "^[A-Za-z0-9._:-]{1,128}$")]
+    pub contract: Option<String>,
+    /// The `next_cursor` of the previous page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(pattern = "^[0-9]{1,18}~[0-9]{1,18}$")]
+    pub cursor: Option<String>,
+    /// The maximum number of items. The default is 100.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, maximum = 1000)]
+    pub limit: Option<u32>,
+}
+
+/// A page of scheduled events, earliest first.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct ScheduledList {
+    /// The number of matches from this page onwards. Counting stops at 100,000.
+    pub count: u64,
+    /// The events.
+    pub events: Vec<ScheduledLine>,
+    /// Continues the list; null on the last page.
+    pub next_cursor: Option<String>,
+}
+
+/// A scheduled event.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ScheduledLine {
+    /// Its id.
+    pub event_id: String,
+    /// When it is due.
+    pub due_at: String,
+    /// `SCHEDULED`, `DUE`, `FAILED`, or `SUSPENDED` in a detached copy.
+    pub state: String,
+    /// Its contract and version, as `NAME.vN`.
+    pub contract: String,
+    /// Its aggregate's type and id, separated by a space.
+    pub aggregate: String,
+    /// Its tenant.
+    pub tenant: Option<String>,
+    /// Why it could not enter the outbox.
+    pub failure: Option<String>,
+}
+
+impl IntoParams for ScheduledQuery {
+    fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
+        parameters::<Self>()
+    }
+}
+
+impl From<ScheduledQuery> for ScheduleFilter {
+    fn from(query: ScheduledQuery) -> Self {
+        let mut filter = Self::default();
+        (filter.event, filter.aggregate, filter.contract) =
+            (query.event, query.aggregate, query.contract);
+        let after = query
+            .cursor
+            .as_deref()
+            .and_then(|cursor| cursor.split_once('~'));
+        filter.after = after.and_then(|(due, number)| due.parse().ok().zip(number.parse().ok()));
+        filter
+    }
+}
+
+impl From<SchedulePage> for ScheduledList {
+    fn from(page: SchedulePage) -> Self {
+        let last = page
+            .events
+            .last()
+            .filter(|_| page.count > page.events.len() as u64);
+        let next_cursor = last.map(|last| format!("{}~{}", last.due_micros, last.number));
+        let events = page.events.into_iter().map(|one| ScheduledLine {
+            event_id: one.event_id,
+            due_at: timestamp::format(DatabaseInstant::from_epoch_micros(one.due_micros)),
+            state: one.state,
+            contract: one.contract,
+            aggregate: one.aggregate,
+            tenant: one.tenant,
+            failure: one.failure,
+        });
+        Self {
+            count: page.count,
+            events: events.collect(),
+            next_cursor,
+        }
+    }
+}

@@ -1,0 +1,102 @@
+-- Current definitions of the functions that retire contract versions, and with them their destinations.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- When a version was last appended; null if none of its events is stored. If the search of two seconds does not reach the
+-- event, the result is an upper bound and not `exact`.
+CREATE OR REPLACE FUNCTION last_append(contract text, version integer, OUT at timestamptz, OUT exact boolean)
+    LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+AS $$
+DECLARE
+    deadline timestamptz := clock_timestamp() + interval '2 s';
+    page     bigint[];
+    cursor   bigint;
+BEGIN
+    LOOP
+        SELECT * INTO page, cursor FROM search_events(jsonb_build_object('contract', contract), cursor, true, 5000, '0.5 s');
+        SELECT max(created_at) INTO at FROM outbox_event WHERE position = ANY (page) AND payload_version = version;
+        exact := at IS NOT NULL OR cursor IS NULL;
+        EXIT WHEN exact OR clock_timestamp() > deadline;
+    END LOOP;
+    IF NOT exact THEN
+        SELECT created_at INTO at FROM outbox_event WHERE position < cursor ORDER BY position DESC LIMIT 1;
+    END IF;
+END $$;
+
+-- What still uses a version, with the remedy; or null.
+CREATE OR REPLACE FUNCTION retirement_obstacle(route outbox_route) RETURNS text LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+BEGIN
+    RETURN CASE
+    WHEN route.contract_id = 'countersign.cutover.sentinel' THEN
+        'Cutovers need this contract. It does not keep its destination from retiring.'
+    WHEN route.payload_version = 1
+     AND EXISTS (SELECT FROM outbox_adoption, jsonb_each_text(mapping -> 'topics') WHERE value = route.contract_id) THEN
+        'An adopted table uses this version. Check `countersign adopt status`.'
+    WHEN EXISTS (SELECT FROM outbox_scheduled
+                  WHERE (contract_id, payload_version) = (route.contract_id, route.payload_version) AND attempt_at IS NOT NULL) THEN
+        'Scheduled events use this version. Wait for them or cancel them; `countersign scheduled list` shows them.'
+    WHEN EXISTS (
+        SELECT FROM (SELECT w.position FROM outbox_lane l JOIN outbox_waiting w USING (lane) WHERE l.destination = route.destination
+                      UNION ALL SELECT position FROM outbox_parked
+                      UNION ALL SELECT position FROM outbox_cdc_pending
+                      UNION ALL SELECT position FROM outbox_delivery WHERE state = 'LEGACY_RECORDED_UNVERIFIED') AS unresolved
+         WHERE (SELECT (contract_id, payload_version) = (route.contract_id, route.payload_version)
+                  FROM outbox_event e WHERE e.position = unresolved.position)) THEN
+        'Unresolved events use this version. Wait for their delivery, and resolve those in `countersign events list`.'
+    END;
+END $$;
+
+-- Retires a version, or accepts it again if `reason` is null. Returns the audit details, or why nothing was changed.
+CREATE OR REPLACE FUNCTION set_retirement(contract text, version integer, reason text, force boolean, OUT details json, OUT refusal text)
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET lock_timeout = '5s'
+AS $$
+DECLARE
+    route outbox_route;
+    last  record := last_append(contract, version);
+    shown text := CASE WHEN last.exact THEN 'at ' ELSE 'no later than ' END || to_char(last.at AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS "UTC"');
+BEGIN
+    SELECT * INTO STRICT route FROM outbox_route WHERE (contract_id, payload_version) = (contract, version);
+    IF reason IS NOT NULL THEN
+        refusal := retirement_obstacle(route);
+        IF refusal IS NULL AND NOT force AND last.at > clock_timestamp() - interval '1 day' THEN
+            refusal := format('This version was last appended %s, so a writer may still use it, and its transactions would fail. '
+                              'Wait until it has been unused for a day, or pass `--force`.', shown);
+        ELSIF refusal IS NULL THEN
+            -- Only now, so that most refusals do not hold up appends.
+            PERFORM hold_appends();
+            refusal := retirement_obstacle(route);
+        END IF;
+    END IF;
+    IF refusal IS NULL THEN
+        -- The lock of `route`, so that a concurrent freeze is not missed.
+        LOCK TABLE outbox_route IN SHARE ROW EXCLUSIVE MODE;
+        UPDATE outbox_route SET retired_reason = reason, open = reason IS NULL AND (SELECT admission = 'OPEN' FROM outbox_gate)
+         WHERE (contract_id, payload_version) = (contract, version);
+        details := json_build_object('destination', route.destination, 'lastAppended', shown, 'forced', force);
+    END IF;
+EXCEPTION WHEN SQLSTATE 'CS003' THEN
+    GET STACKED DIAGNOSTICS refusal = PG_EXCEPTION_DETAIL;
+    refusal := format('Transactions that have appended events are still open: %s. Try again when they have ended.', refusal);
+END $$;
+
+-- The rule: whether a destination has left the status, the alerts and reconciliation. All its contracts are retired, and all
+-- that was sent to it is accounted for.
+CREATE OR REPLACE FUNCTION is_retired(name text) RETURNS boolean LANGUAGE plpgsql STABLE SECURITY DEFINER
+    SET search_path FROM CURRENT SET jit = off
+AS $$
+BEGIN
+    IF (SELECT bool_and(retired_reason IS NOT NULL) FROM outbox_route
+         WHERE destination = name AND contract_id <> 'countersign.cutover.sentinel') IS NOT TRUE THEN
+        RETURN false;
+    END IF;
+    RETURN NOT EXISTS (SELECT FROM outbox_lane l WHERE destination = name AND EXISTS (SELECT FROM outbox_waiting w WHERE w.lane = l.lane OFFSET 0))
+       AND NOT EXISTS (SELECT FROM outbox_delivery WHERE state IN ('EXHAUSTED', 'HOLD') AND destination = name)
+       AND NOT EXISTS (SELECT FROM discrepancy_groups() WHERE destination = name)
+       AND unimported_report(name) IS NULL
+       AND NOT EXISTS (
+            SELECT FROM outbox_account a
+             WHERE destination = name AND (consumer_id = '' OR consumer_id IN (SELECT s.consumer_id FROM inbox_subscription s))
+               AND (in_transit <> '{}' OR report_id IS NOT NULL OR EXISTS (
+                    SELECT FROM outbox_lane l WHERE l.destination = name
+                       AND EXISTS (SELECT FROM outbox_window w WHERE w.lane = l.lane AND w.last_position >= a.checked_below OFFSET 0))));
+END $$;

@@ -1,0 +1,226 @@
+//! Scheduled events.
+
+use super::append_rules::run_as;
+use crate::history::erasure::{dump_contains, erase};
+use crate::inbox::topics::fixture::{audited, operate, rows, texts};
+use crate::scene::Scene;
+use crate::status::shows;
+use crate::wire::{PAYLOAD, REASON, append, read, sql, wait_for, wait_until_delivered};
+use sqlx::{AssertSqlSafe, Executor as _};
+use testkit::snapshot::Snapshot;
+
+const RELEASE: &str = "SET ROLE countersign_relay; SELECT countersign.release_scheduled()";
+
+/// The aggregate is the id's first letter.
+fn call(time: &str, id: &str) -> String {
+    format!(
+        "SET ROLE countersign_business; SELECT countersign.schedule({time}, 'shop.order.placed', '{}', '{PAYLOAD}', event_id => '{id}')",
+        &id[..1]
+    )
+}
+
+async fn schedule(scene: &Scene, time: &str, ids: &[&str]) {
+    for id in ids {
+        sql(scene, &call(time, id)).await;
+    }
+}
+
+async fn stored(scene: &Scene) -> Vec<String> {
+    texts(
+        scene,
+        "SELECT event_id FROM countersign.outbox_event ORDER BY position",
+    )
+    .await
+}
+
+pub(super) async fn assert_rejected(scene: &Scene, statement: &str, expected: &str) {
+    let result = scene
+        .connect()
+        .await
+        .execute(AssertSqlSafe(statement))
+        .await;
+    assert!(
+        result.is_err() && format!("{result:?}").contains(expected),
+        "{statement}: {result:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_event_is_cancelled_or_sent_and_never_early_with_two_relays_and_a_kill() {
+    let scene = Scene::ready().await;
+    let (mut killed, _survivor) = (scene.serve(), scene.serve());
+    rows(&scene, "outbox_worker", 2).await;
+    sql(&scene, &format!(
+        "CREATE TABLE plan AS SELECT n, 'e-' || n AS event_id, now() + interval '1 s' + n * interval '5 ms' AS due, false AS cancelled
+           FROM generate_series(1, 600) AS n;
+         SELECT countersign.schedule(due, 'shop.order.placed', 'a' || n % 7, '{PAYLOAD}', event_id => event_id) FROM plan;
+         UPDATE plan SET cancelled = countersign.cancel_scheduled(event_id) WHERE n = 1")).await;
+    // Cancellations follow the due time closely and keep their locks, and every other one is rolled back.
+    let cancel = sql(&scene, "DO $$ BEGIN FOR step IN 1..60 LOOP
+        PERFORM pg_sleep_until(due + interval '200 ms') FROM plan WHERE n = 10 * step;
+        UPDATE plan SET cancelled = countersign.cancel_scheduled(event_id) WHERE n BETWEEN 10 * step - 4 AND 10 * step;
+        PERFORM pg_sleep(0.04);
+        IF step % 2 = 0 THEN COMMIT; ELSE ROLLBACK; END IF;
+    END LOOP; END $$");
+    tokio::join!(cancel, async {
+        wait_for(&scene, "EXISTS (TABLE countersign.outbox_event)").await;
+        killed.kill();
+    });
+    rows(&scene, "outbox_scheduled", 0).await;
+    let wrong = "SELECT event_id FROM (SELECT *, lag(position) OVER (PARTITION BY n % 7, cancelled ORDER BY n) AS previous
+                                         FROM plan LEFT JOIN countersign.outbox_event USING (event_id)) AS outcome
+                  WHERE cancelled = (position IS NOT NULL) OR created_at < due OR position < previous";
+    assert_eq!(texts(&scene, wrong).await, [""; 0]);
+    wait_until_delivered(&scene).await;
+    rows(&scene, "outbox_delivery", 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rejects_a_time_without_a_zone_a_duplicate_and_a_required_sequence() {
+    let scene = Scene::ready().await;
+    for time in [
+        "'2100-01-01 09:00'",
+        "localtimestamp",
+        "current_date",
+        "NULL",
+        "'2100-13-01T09:00Z'",
+        "'infinity'::timestamptz",
+    ] {
+        assert_rejected(
+            &scene,
+            &call(time, "a1"),
+            "deliver_at: must be a time with a zone",
+        )
+        .await;
+    }
+    schedule(&scene, "'2100-01-01T09:00:00+02:00'", &["a1"]).await;
+    append(&scene, "shop.order.placed", "a2", "a", PAYLOAD).await;
+    for (id, expected) in [
+        ("a1", "23505"),
+        ("a2", "23505"),
+        ("a b", "event_id: must be"),
+    ] {
+        assert_rejected(&scene, &call("now()", id), expected).await;
+    }
+    sql(&scene, &call("now()", "a3").replace("}'", "}'::jsonb")).await;
+    sql(
+        &scene,
+        "SELECT countersign.require_sequence('shop.order.placed', 1, true)",
+    )
+    .await;
+    assert_rejected(&scene, &call("now()", "a4"), "cannot be scheduled").await;
+    sql(&scene, RELEASE).await;
+    assert_eq!(stored(&scene).await, ["a2", "a3"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_event_is_reported_and_blocks_only_its_aggregate_until_it_is_cancelled() {
+    let scene = Scene::ready().await;
+    schedule(&scene, "now()", &["a1", "a2", "b1"]).await;
+    append(&scene, "shop.order.placed", "a1", "c", PAYLOAD).await;
+    let relay = scene.serve();
+    relay.logged("a due event cannot enter the outbox").await;
+    shows(&scene, &["DELIVERY_STALLED"]).await;
+    assert_eq!(stored(&scene).await, ["a1", "b1"]);
+    let (_, listed) = run_as(
+        &scene,
+        "operator",
+        &["scheduled", "list", "--aggregate", "a"],
+    );
+    assert!(
+        listed.starts_with("a1  FAILED") && listed.contains("this id was appended\na2  DUE"),
+        "{listed}"
+    );
+    assert_eq!(scene.run(&["scheduled", "count", "--event", "a2"]), "1\n");
+
+    let cancel = || {
+        run_as(
+            &scene,
+            "operator",
+            &[&["scheduled", "cancel", "a1"][..], &REASON].concat(),
+        )
+        .1
+    };
+    assert!(cancel().contains("a1: cancelled"));
+    assert!(cancel().contains("No scheduled event"));
+    assert_eq!(
+        audited(&scene, "cancel_scheduled").await[0]["contract"],
+        "shop.order.placed.v1"
+    );
+    rows(&scene, "outbox_event", 3).await;
+    shows(&scene, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_overdue_event_is_a_stall_unless_the_outbox_is_frozen_or_detached() {
+    let scene = Scene::ready().await;
+    schedule(&scene, "now() - interval '1 year'", &["a1"]).await;
+    shows(&scene, &["DOWN"]).await;
+    let age = "UPDATE countersign.outbox_scheduled SET due_at = due_at - interval '3 minutes'";
+    sql(&scene, age).await;
+    shows(&scene, &["DOWN", "DELIVERY_STALLED"]).await;
+
+    operate(&scene, "outbox freeze");
+    assert_rejected(&scene, &call("now()", "a2"), "CS002").await;
+    sql(&scene, RELEASE).await;
+    shows(&scene, &["DOWN", "FROZEN"]).await;
+    assert_eq!(stored(&scene).await, [""; 0]);
+    operate(&scene, "outbox unfreeze");
+    sql(&scene, RELEASE).await;
+
+    schedule(&scene, "now()", &["a2"]).await;
+    sql(&scene, age).await;
+    operate(&scene, "outbox detach --approval CHG-1");
+    schedule(&scene, "now()", &["a3"]).await;
+    sql(&scene, RELEASE).await;
+    assert_eq!(stored(&scene).await, ["a1", "a3"]);
+    assert!(
+        scene
+            .run(&["scheduled", "list"])
+            .starts_with("a2  SUSPENDED")
+    );
+    shows(&scene, &["DOWN", "TROUBLE"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_sends_the_same_record_again() {
+    let scene = Scene::ready().await;
+    schedule(&scene, "now()", &["a1"]).await;
+    let backup = Snapshot::take(&scene.topic).await;
+    let relay = scene.serve();
+    read(&scene, &scene.topic, 1);
+    assert_eq!(relay.stop().await, Some(0));
+    backup.restore().await;
+    sql(&scene, "SELECT nextval('countersign.outbox_position')").await;
+    let _relay = scene.serve_fast();
+    let records = read(&scene, &scene.topic, 2);
+    assert_eq!(
+        (&records[0].key, &records[0].value),
+        (&records[1].key, &records[1].value)
+    );
+    shows(&scene, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_deletes_scheduled_events() {
+    let scene = Scene::ready().await;
+    schedule(&scene, "'2100-01-01 00:00Z'", &["a1", "a2"]).await;
+    sql(
+        &scene,
+        &call("now()", "b1").replace("event_id", "tenant_id"),
+    )
+    .await;
+    for (subject, events) in [("--aggregate a", 2), ("--tenant b1", 1)] {
+        assert!(dump_contains(&scene, "Adä"));
+        let result = erase(&scene, subject).await;
+        assert_eq!(
+            [
+                &result["preview"]["undelivered"],
+                &result["erased"]["events"]
+            ],
+            [events; 2],
+            "{result}"
+        );
+    }
+    assert!(!dump_contains(&scene, "Adä"));
+}

@@ -1,0 +1,24 @@
+//! `scheduled cancel`: deletes an event before it enters the outbox.
+
+use super::{Descriptor, Format, Parameter};
+use domain_core::permission::Permission;
+
+pub(super) static DESCRIPTOR: Descriptor = Descriptor {
+    name: "cancel_scheduled",
+    permissions: &[Permission::Destroy],
+    needs_approval: true,
+    route: "/scheduled/{eventId}/cancel",
+    command: ["scheduled", "cancel"],
+    title: "Cancel scheduled event",
+    summary: "Delete a scheduled event, so that it is never sent",
+    subject: Some(Parameter {
+        name: "eventId",
+        cli: "EVENT",
+        label: "Event",
+        help: "Event ID",
+        format: Format::Id,
+        required: true,
+    }),
+    options: &[],
+    success: |event, _| format!("{event}: cancelled"),
+};

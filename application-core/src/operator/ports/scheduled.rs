@@ -1,0 +1,70 @@
+//! The store's port for events that enter the outbox later.
+
+use crate::store::StoreError;
+use serde::{Deserialize, Serialize};
+
+/// Each method MAY fail with any [`StoreError`].
+#[async_trait::async_trait]
+pub trait Schedule: Send + Sync {
+    /// Moves or defers a bounded number of due events, and returns it; `None` if no event is due.
+    async fn release_due(&self) -> Result<Option<u32>, StoreError>;
+
+    /// Why due events are not entering the outbox, if that needs an operator.
+    async fn stall(&self) -> Result<Option<String>, StoreError>;
+
+    /// The matching events, earliest first.
+    async fn find(&self, filter: &ScheduleFilter, limit: u32) -> Result<SchedulePage, StoreError>;
+}
+
+/// Selects scheduled events. `None` matches all.
+#[derive(Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct ScheduleFilter {
+    /// An event id.
+    pub event: Option<String>,
+    /// An aggregate id.
+    pub aggregate: Option<String>,
+    /// A contract's name.
+    pub contract: Option<String>,
+    /// The due time and number of the previous page's last event.
+    pub after: Option<(i64, i64)>,
+    pub(crate) destinations: Option<Vec<String>>,
+    pub(crate) tenants: Option<Vec<String>>,
+}
+
+/// A page of scheduled events.
+#[derive(Debug, Default, Deserialize)]
+#[non_exhaustive]
+pub struct SchedulePage {
+    /// The matches from this page onwards, up to [`Self::COUNTED`].
+    pub count: u64,
+    /// The page.
+    pub events: Vec<ScheduledEvent>,
+}
+
+impl SchedulePage {
+    /// Where counting stops.
+    pub const COUNTED: u64 = 100_000;
+}
+
+/// A scheduled event, without its payload.
+#[derive(Debug, Deserialize)]
+#[non_exhaustive]
+pub struct ScheduledEvent {
+    /// Its id.
+    pub event_id: String,
+    /// When it is due, since the Unix epoch.
+    pub due_micros: i64,
+    /// Orders events that are due at the same time.
+    pub number: i64,
+    /// `SCHEDULED`, `DUE`, `FAILED` or `SUSPENDED`.
+    pub state: String,
+    /// `NAME.vN`.
+    pub contract: String,
+    /// Its aggregate's type and id, separated by a space.
+    pub aggregate: String,
+    /// Its tenant.
+    pub tenant: Option<String>,
+    /// Why it could not enter the outbox.
+    pub failure: Option<String>,
+}

@@ -1,6 +1,11 @@
-//! Orders: one table and one event, committed together.
+//! Orders: a row and its event are committed together, and an order expires unless it is paid in time.
 
-use axum::{Json, Router, extract::State, http::StatusCode, routing::post};
+use axum::{
+    Json, Router,
+    extract::{Path, State},
+    http::StatusCode,
+    routing::post,
+};
 use countersign::{Event, Outbox};
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
@@ -40,9 +45,25 @@ struct OrderPlaced {
     created_at: OffsetDateTime,
 }
 
-/// The service, on a database that has the outbox and a table `orders (id, customer, total)`.
+#[derive(Serialize, Event)]
+#[event(
+    "shop.order.expired",
+    version = 1,
+    to = "shop-events",
+    aggregate = "order"
+)]
+struct OrderExpired {
+    id: Uuid,
+}
+
+const TIME_TO_PAY: time::Duration = time::Duration::minutes(30);
+
+/// The service, on a database that has the outbox and a table `orders (id, customer, total, paid_at)`.
 pub fn service(pool: PgPool) -> Router {
-    Router::new().route("/orders", post(place)).with_state(pool)
+    Router::new()
+        .route("/orders", post(place))
+        .route("/orders/{id}/payment", post(pay))
+        .with_state(pool)
 }
 
 async fn place(
@@ -64,9 +85,42 @@ async fn place(
         let order = order.bind(&placed.customer).bind(placed.total);
         order.execute(&mut *tx).await?;
         Outbox::new().append(&mut tx, placed.id, 1, &placed).await?;
+        let (id, due) = (placed.id, placed.created_at + TIME_TO_PAY);
+        let expiry = Outbox::new().event_id(expiry_id(id));
+        expiry
+            .schedule(&mut tx, due, id, &OrderExpired { id })
+            .await?;
         tx.commit().await?;
         Ok::<_, Box<dyn std::error::Error + Send + Sync>>(Json(placed.id))
     };
-    let failed = |error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}"));
     commit.await.map_err(failed)
+}
+
+/// The cancellation decides a race with the expiry, so an order is never both paid and expired.
+async fn pay(
+    State(pool): State<PgPool>,
+    Path(id): Path<Uuid>,
+) -> Result<StatusCode, (StatusCode, String)> {
+    let mut tx = pool.begin().await.map_err(failed)?;
+    let cancelled = Outbox::new()
+        .cancel_scheduled(&mut tx, &expiry_id(id))
+        .await;
+    if !cancelled.map_err(failed)? {
+        return Err((
+            StatusCode::CONFLICT,
+            "the order is unknown, paid or expired".to_owned(),
+        ));
+    }
+    let paid = sqlx::query("UPDATE orders SET paid_at = now() WHERE id = $1").bind(id);
+    paid.execute(&mut *tx).await.map_err(failed)?;
+    tx.commit().await.map_err(failed)?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn expiry_id(order: Uuid) -> String {
+    format!("expire-{order}")
+}
+
+fn failed(error: impl std::fmt::Display) -> (StatusCode, String) {
+    (StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
 }

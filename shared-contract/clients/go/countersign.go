@@ -12,6 +12,7 @@ import (
 	"io/fs"
 	"math"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -165,6 +166,10 @@ func (o *Outbox) append(
 ) (string, error) {
 	event := o.arguments(ctx, NewEvent(contract, aggregateID, sequence, payload, options...))
 	findings := o.judge(event, payload)
+	deliverAt, isScheduled := event["deliver_at"].(time.Time)
+	if isScheduled && (deliverAt.IsZero() || event["event_index"] != 0) {
+		findings = append(findings, "deliver_at, event_index: a scheduled event needs a time, and takes no index")
+	}
 	switch {
 	case len(findings) > 0 && (o.recorder != nil || isDryRun(tx)):
 		return "", &Refused{contract, findings}
@@ -180,6 +185,9 @@ func (o *Outbox) append(
 			event["contract"], event["aggregate_id"], event["payload"], event["sequence"], event["event_index"],
 			event["version"], event["event_id"], event["occurred_at"], event["correlation_id"], event["causation_id"],
 			event["traceparent"], event["tracestate"], event["tenant_id"], event["schema_sha256"],
+		}
+		if isScheduled {
+			query, arguments = scheduleEvent, slices.Concat([]any{deliverAt}, arguments[:3], arguments[5:])
 		}
 	}
 	id, err := run(ctx, tx, query, arguments...)

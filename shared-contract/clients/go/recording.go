@@ -23,7 +23,7 @@ type RecordedEvent struct {
 	ID, Contract, AggregateID string
 	Sequence                  int64
 	Payload                   json.RawMessage
-	// The options by their SQL argument names, such as "tenant_id".
+	// The options by their SQL argument names, such as "tenant_id". A scheduled event has a time.Time as "deliver_at".
 	Options map[string]any
 }
 
@@ -34,7 +34,7 @@ func LoadRecording(contracts fs.FS) (*RecordingOutbox, error) {
 	return outbox.recorder, err
 }
 
-// Events returns the accepted appends so far, in order.
+// Events returns the accepted appends so far, and the scheduled events that were not cancelled, in order.
 func (r *RecordingOutbox) Events() []RecordedEvent {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
@@ -59,4 +59,14 @@ func (r *RecordingOutbox) record(arguments map[string]any) string {
 	defer r.mutex.Unlock()
 	r.events = append(r.events, event)
 	return event.ID
+}
+
+func (r *RecordingOutbox) remove(eventID string, tenant any) bool {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	before := len(r.events)
+	r.events = slices.DeleteFunc(r.events, func(event RecordedEvent) bool {
+		return event.ID == eventID && event.Options["deliver_at"] != nil && event.Options["tenant_id"] == tenant
+	})
+	return len(r.events) < before
 }

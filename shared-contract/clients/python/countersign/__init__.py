@@ -36,6 +36,11 @@ _ARGUMENTS = (
     "contract", "aggregate_id", "payload", "sequence", "event_index", "version", "event_id", "occurred_at",
     "correlation_id", "causation_id", "traceparent", "tracestate", "tenant_id", "schema_sha256",
 )
+# After the time, it takes those parameters except `sequence` and `event_index`.
+_SCHEDULE = (
+    "SELECT countersign.schedule(%s::timestamptz, %s, %s::text, %s::text, %s::integer, %s::text, %s::timestamptz,"
+    " %s::text, %s::text, %s, %s, %s::text, %s)")
+_CANCEL = "SELECT countersign.cancel_scheduled(%s::text, %s::text)"
 
 Id = Union[str, int, UUID]
 
@@ -152,6 +157,45 @@ class Outbox:
         batch: list[NewEvent] = []
         return list(await run_async(
             connection, lambda: self._call_many(events, batch), lambda error: _refused_in(batch, error), appends=True))
+
+    def schedule(
+        self, connection: Handle, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
+        **options: Unpack[Options],
+    ) -> str:
+        """Stores an event that enters the outbox at `deliver_at`, or at once if that has passed, and returns its id.
+
+        `deliver_at` must be timezone-aware. The handles, errors and options are those of `append`, without `event_index`.
+        """
+        return str(run(
+            connection, lambda: self._schedule_call(deliver_at, contract, aggregate_id, payload, options),
+            lambda error: _told(error, contract), appends=True))
+
+    def cancel_scheduled(self, connection: Handle, event_id: Id, *, tenant_id: Id | None = None) -> bool:
+        """Cancels a scheduled event in the transaction. Returns False if it is unknown or has entered the outbox."""
+        return bool(run(connection, lambda: (_CANCEL, [_text(event_id), _text(tenant_id)]), lambda _: None))
+
+    async def schedule_async(
+        self, connection: AsyncHandle, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
+        **options: Unpack[Options],
+    ) -> str:
+        """`schedule` on the handles of `append_async`."""
+        return str(await run_async(
+            connection, lambda: self._schedule_call(deliver_at, contract, aggregate_id, payload, options),
+            lambda error: _told(error, contract), appends=True))
+
+    async def cancel_scheduled_async(self, connection: AsyncHandle, event_id: Id, *, tenant_id: Id | None = None) -> bool:
+        """`cancel_scheduled` on the handles of `append_async`."""
+        return bool(await run_async(connection, lambda: (_CANCEL, [_text(event_id), _text(tenant_id)]), lambda _: None))
+
+    def _schedule_call(
+        self, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload, options: Options,
+    ) -> tuple[str, list[Any]]:
+        if not isinstance(deliver_at, datetime) or deliver_at.utcoffset() is None:
+            raise Refused(contract, ["deliver_at: must be a timezone-aware datetime"])
+        if options.get("event_index"):
+            raise Refused(contract, ["event_index: not allowed for a scheduled event"])
+        _, values = self._call(contract, aggregate_id, None, payload, **options)
+        return _SCHEDULE, [deliver_at, *values[:3], *values[5:]]
 
     def _call_many(self, events: Iterable[NewEvent], batch: list[NewEvent]) -> tuple[str, list[Any]]:
         """The batch statement and its parameter. It reads `events` into `batch` here, where a failure aborts."""

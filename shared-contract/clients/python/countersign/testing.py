@@ -6,13 +6,14 @@ import json
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from datetime import datetime
 from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 from uuid import uuid4
 
-from . import Handle, Id, NewEvent, Options, Outbox, Payload
+from . import Handle, Id, NewEvent, Options, Outbox, Payload, _text
 from ._transactions import require_atomic_block, run, sqlstate
 
 if TYPE_CHECKING:
@@ -29,6 +30,7 @@ class RecordedEvent:
     sequence: int | None
     payload: Any
     options: Options
+    deliver_at: datetime | None = None  # set for a scheduled event
 
 
 class RecordingOutbox(Outbox):
@@ -68,13 +70,43 @@ class RecordingOutbox(Outbox):
         """The same as `append_many`."""
         return self.append_many(connection, events)
 
+    def schedule(
+        self, connection: object, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
+        **options: Unpack[Options],
+    ) -> str:
+        """Records the event with its `deliver_at` and returns its id. Raises `Refused`."""
+        self._check_handle(connection)
+        _, (_, _, _, text, *_) = self._schedule_call(deliver_at, contract, aggregate_id, payload, options)
+        return self._record(NewEvent(contract, aggregate_id, None, payload, **options), text, deliver_at)
+
+    async def schedule_async(
+        self, connection: object, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
+        **options: Unpack[Options],
+    ) -> str:
+        """The same as `schedule`."""
+        return self.schedule(connection, deliver_at, contract, aggregate_id, payload, **options)
+
+    def cancel_scheduled(self, connection: object, event_id: Id, *, tenant_id: Id | None = None) -> bool:
+        """Removes a scheduled event from `events`, and returns whether it was there."""
+        self._check_handle(connection)
+        for event in self.events:
+            if event.deliver_at and (event.id, _text(event.options.get("tenant_id"))) == (str(event_id), _text(tenant_id)):
+                self.events.remove(event)
+                return True
+        return False
+
+    async def cancel_scheduled_async(self, connection: object, event_id: Id, *, tenant_id: Id | None = None) -> bool:
+        """The same as `cancel_scheduled`."""
+        return self.cancel_scheduled(connection, event_id, tenant_id=tenant_id)
+
     def _check_handle(self, connection: object) -> None:
         pass
 
-    def _record(self, event: NewEvent, payload: str) -> str:
+    def _record(self, event: NewEvent, payload: str, deliver_at: datetime | None = None) -> str:
         event_id = str(uuid4() if event.options.get("event_id") is None else event.options["event_id"])
         self.events.append(RecordedEvent(
-            event_id, event.contract, str(event.aggregate_id), event.sequence, json.loads(payload), event.options))
+            event_id, event.contract, str(event.aggregate_id), event.sequence, json.loads(payload), event.options,
+            deliver_at))
         return event_id
 
 
@@ -95,7 +127,8 @@ def recording(outbox: Outbox) -> Iterator[list[RecordedEvent]]:
     It suits tests on SQLite. A Django connection must still be in an atomic block.
     """
     recorder = _Recorder(outbox)
-    methods = ("append", "append_async", "append_many", "append_many_async")
+    methods = [name + suffix for name in ("append", "append_many", "schedule", "cancel_scheduled")
+               for suffix in ("", "_async")]
     with patch.multiple(outbox, **{name: getattr(recorder, name) for name in methods}):
         yield recorder.events
 

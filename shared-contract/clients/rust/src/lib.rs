@@ -33,6 +33,8 @@ mod error;
 mod outbox;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg(feature = "postgres")]
+mod schedule;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 

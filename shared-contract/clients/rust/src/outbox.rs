@@ -21,7 +21,7 @@ pub struct Outbox {
     traceparent: Option<String>,
     tracestate: Option<String>,
     inject_trace: Option<fn(&mut HashMap<String, String>)>,
-    tenant_id: Option<String>,
+    pub(crate) tenant_id: Option<String>,
 }
 
 impl Outbox {
@@ -196,7 +196,7 @@ pub struct NewEvent {
 }
 
 impl NewEvent {
-    fn as_append(&self) -> Result<Append<'_>, Findings> {
+    pub(crate) fn as_append(&self) -> Result<Append<'_>, Findings> {
         let (payload, schema_sha256) = self.payload.as_ref().map_err(Findings::clone)?;
         let metadata = &self.metadata;
         Ok(Append {

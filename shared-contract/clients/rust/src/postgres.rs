@@ -39,12 +39,22 @@ macro_rules! writer {
 writer!(PgConnection PoolConnection<Postgres> sqlx::Transaction<'_, Postgres>);
 
 async fn append(connection: &mut PgConnection, event: &Append<'_>) -> Result<(), Error> {
+    store(connection, APPEND, event, event.sequence).await
+}
+
+/// Runs a statement with the parameters of `APPEND`, in which `$4` is `number`.
+pub(crate) async fn store(
+    connection: &mut PgConnection,
+    statement: &'static str,
+    event: &Append<'_>,
+    number: Option<i64>,
+) -> Result<(), Error> {
     warn_in_autocommit(connection, event).await?;
-    let query = sqlx::query(APPEND)
+    let query = sqlx::query(statement)
         .bind(event.contract.id())
         .bind(event.aggregate_id)
         .bind(event.payload)
-        .bind(event.sequence)
+        .bind(number)
         .bind(event.index)
         .bind(event.contract.version())
         .bind(event.event_id)
@@ -144,7 +154,7 @@ fn refusal(error: sqlx::Error) -> Error {
 }
 
 /// Finer parts are cut towards the past; what 64 bits cannot hold becomes a year that the outbox refuses.
-fn epoch_micros(instant: SystemTime) -> i64 {
+pub(crate) fn epoch_micros(instant: SystemTime) -> i64 {
     match instant.duration_since(UNIX_EPOCH) {
         Ok(after) => i64::try_from(after.as_micros()).unwrap_or(i64::MAX),
         Err(before) => {

@@ -6,6 +6,7 @@
 
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
+import { types } from "node:util";
 import { requestId, traceContext } from "./metadata.js";
 import { Schema } from "./schema.js";
 import { type Call, diagnostics, type Handle, invoke, parameter, preventCommit, transactionOf } from "./transactions.js";
@@ -22,6 +23,13 @@ const APPEND_MANY: Call = {
   expression: "array_to_string(countersign.append_many($1::text::json), ',')",
   guarded: "countersign.try_append_many",
 };
+/** After the time, it takes the parameters of `APPEND` except `sequence` and `event_index`. */
+const SCHEDULE: Call = {
+  expression: `countersign.schedule($1::text, $2::text, $3::text, $4::text, $5::text::integer, $6::text, $7::text::timestamptz,
+    $8::text, $9::text, $10::text, $11::text, $12::text, $13::text)`,
+  guarded: "countersign.try_schedule",
+};
+const CANCEL: Call = { expression: "countersign.cancel_scheduled($1::text, $2::text)", guarded: "countersign.try_cancel_scheduled" };
 /** The parameters of `countersign.append`, in order. */
 const ARGUMENTS = [
   "contract", "aggregate_id", "payload", "sequence", "event_index", "version", "event_id", "occurred_at",
@@ -110,18 +118,34 @@ export class Outbox {
     payload: object | string,
     options: Options = {},
   ): Promise<string> {
-    const transaction = transactionOf(handle);
-    const call = this.#call(contract, aggregateId, sequence, payload, options ?? {});
-    try {
-      if (typeof call !== "string") {
-        return await invoke(transaction, APPEND, call);
-      }
-      await preventCommit(transaction, call);
-    } catch (error) {
-      const { code, detail } = diagnostics(error);
-      throw code === "CS001" ? new Refused(contract, detail.split("\n")) : error;
+    return store(handle, APPEND, contract, this.#call(contract, aggregateId, sequence, payload, options ?? {}));
+  }
+
+  /**
+   * Stores an event that enters the outbox at `deliverAt`, or at once if that has passed, and returns its id.
+   *
+   * The handles and errors are those of `append`.
+   */
+  async schedule(
+    handle: Handle,
+    deliverAt: Date,
+    contract: string,
+    aggregateId: string,
+    payload: object | string,
+    options: Omit<Options, "eventIndex"> = {},
+  ): Promise<string> {
+    let call = this.#call(contract, aggregateId, null, payload, options ?? {});
+    if (!types.isDate(deliverAt) || Number.isNaN(deliverAt.getTime())) {
+      call = "deliver_at: must be a valid Date";
+    } else if (typeof call !== "string") {
+      call = call[4] ? "event_index: not allowed for a scheduled event" : [deliverAt.toISOString(), ...call.slice(0, 3), ...call.slice(5)];
     }
-    throw new Refused(contract, call.split("\n"));
+    return store(handle, SCHEDULE, contract, call);
+  }
+
+  /** Cancels a scheduled event in the handle's transaction. Returns false if it is unknown or has entered the outbox. */
+  async cancelScheduled(handle: Handle, eventId: string, { tenantId }: Pick<Options, "tenantId"> = {}): Promise<boolean> {
+    return (await invoke(transactionOf(handle), CANCEL, [requestId(eventId), requestId(tenantId)])) === "true";
   }
 
   /**
@@ -195,6 +219,21 @@ export class Outbox {
       requestId(causationId), ...traceContext(traceparent, tracestate), tenantId, schema.sha256,
     ];
   }
+}
+
+/** Runs a statement that stores one event. If `call` has findings instead of arguments, keeps the transaction from committing. */
+async function store(handle: Handle, statement: Call, contract: string, call: unknown[] | string): Promise<string> {
+  const transaction = transactionOf(handle);
+  try {
+    if (typeof call !== "string") {
+      return await invoke(transaction, statement, call);
+    }
+    await preventCommit(transaction, call);
+  } catch (error) {
+    const { code, detail } = diagnostics(error);
+    throw code === "CS001" ? new Refused(contract, detail.split("\n")) : error;
+  }
+  throw new Refused(contract, call.split("\n"));
 }
 
 /** An argument as a member of a batch. An unpaired surrogate is replaced, as a driver does in a parameter. */

@@ -14,6 +14,8 @@ export interface RecordedEvent {
   sequence: number | bigint | string | null;
   payload: unknown;
   options: Options;
+  /** Present for a scheduled event. */
+  deliverAt?: Date;
 }
 
 /**
@@ -44,10 +46,29 @@ export class RecordingOutbox extends Outbox {
     return super.appendMany(handle, events);
   }
 
-  #record(event: NewEvent, sent: string): string {
+  /** Records the event with its `deliverAt` and returns its id. Throws `Refused`. */
+  override schedule(
+    _handle: unknown,
+    deliverAt: Date,
+    contract: string,
+    aggregateId: string,
+    payload: object | string,
+    options?: Omit<Options, "eventIndex">,
+  ): Promise<string> {
+    const handle = answering((values) => this.#record({ ...options, contract, aggregateId, payload }, values[3]!, { deliverAt }));
+    return super.schedule(handle, deliverAt, contract, aggregateId, payload, options);
+  }
+
+  /** Removes a scheduled event from `events`, and returns whether it was there. */
+  override cancelScheduled(_handle: unknown, eventId: string, { tenantId }: Pick<Options, "tenantId"> = {}): Promise<boolean> {
+    const index = this.events.findIndex(({ id, deliverAt, options }) => deliverAt && id === eventId && options.tenantId === tenantId);
+    return Promise.resolve(index >= 0 && this.events.splice(index, 1).length > 0);
+  }
+
+  #record(event: NewEvent, sent: string, timing: Pick<RecordedEvent, "deliverAt"> = {}): string {
     const { contract, aggregateId, sequence = null, payload, ...options } = { ...event, payload: JSON.parse(sent) as unknown };
     const id = options.eventId ?? randomUUID();
-    this.events.push({ id, contract, aggregateId, sequence, payload, options });
+    this.events.push({ id, contract, aggregateId, sequence, payload, options, ...timing });
     return id;
   }
 }

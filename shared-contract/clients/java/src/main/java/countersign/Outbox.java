@@ -9,6 +9,7 @@ import java.sql.SQLException;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -31,6 +32,8 @@ public final class Outbox {
     static final String REFUSED = "CS001";
     private static final String APPEND =
             "SELECT countersign.append(?, ?, ?, ?, ?, ?, ?, ?::timestamptz, ?, ?, ?, ?, ?, ?)";
+    private static final String SCHEDULE =
+            "SELECT countersign.schedule(?::text, ?, ?, ?, ?, ?, ?::timestamptz, ?, ?, ?, ?, ?, ?)";
     /** Its only answer is an error, which leaves the transaction nothing but to roll back. */
     private static final String REFUSE = "SELECT countersign.refuse(?)";
 
@@ -197,7 +200,7 @@ public final class Outbox {
             return record(recorded, contract, aggregateId, sequence, judge(contract, aggregateId, sequence, payload));
         }
         return Transactions.run(connection, "append", open -> {
-            Call call = judge(contract, aggregateId, sequence, payload);
+            Call call = scheduled(judge(contract, aggregateId, sequence, payload));
             try {
                 return Transactions.query(open, call.sql, call.values);
             } catch (PSQLException error) {
@@ -207,6 +210,49 @@ public final class Outbox {
                 throw error;
             }
         });
+    }
+
+    /**
+     * Stores an event that enters the outbox at {@code deliverAt}, or at once if that has passed, and returns its id.
+     * The errors are those of {@code append}.
+     */
+    public String schedule(Connection connection, Instant deliverAt, String contract, String aggregateId,
+            Object payload) throws SQLException {
+        return say("deliver_at", deliverAt).append(connection, contract, aggregateId, payload);
+    }
+
+    /** Schedules an event in the current Spring transaction, with Spring's unchecked exceptions. */
+    public String schedule(DataSource dataSource, Instant deliverAt, String contract, String aggregateId,
+            Object payload) {
+        return say("deliver_at", deliverAt).append(dataSource, contract, aggregateId, payload);
+    }
+
+    /** Cancels a scheduled event of this outbox's tenant. Returns false if it is unknown or has entered the outbox. */
+    public boolean cancelScheduled(Connection connection, String eventId) throws SQLException {
+        Object tenant = said.get("tenant_id");
+        if (recorded != null) {
+            return recorded.removeIf(event -> event.deliverAt() != null && event.id().equals(eventId)
+                    && Objects.equals(event.options().get("tenant_id"), tenant));
+        }
+        return Transactions.run(connection, "cancelScheduled", open -> Boolean.parseBoolean(
+                Transactions.query(open, "SELECT countersign.cancel_scheduled(?, ?)::text", eventId, tenant)));
+    }
+
+    /** Cancels a scheduled event in the current Spring transaction, with Spring's unchecked exceptions. */
+    public boolean cancelScheduled(DataSource dataSource, String eventId) {
+        Transactions.Work<Boolean> work = connection -> cancelScheduled(connection, eventId);
+        return recorded == null ? Spring.withConnection(dataSource, work) : Spring.unchecked(null, work);
+    }
+
+    /** Turns an append into a schedule, if there is a delivery time. */
+    private Call scheduled(Call call) {
+        if (!said.containsKey("deliver_at") || call.sql.equals(REFUSE)) {
+            return call;
+        }
+        List<Object> values = new ArrayList<>(Arrays.asList(call.values));
+        values.subList(ARGUMENTS.indexOf("sequence"), ARGUMENTS.indexOf("version")).clear();
+        values.add(0, said.get("deliver_at").toString());
+        return new Call(SCHEDULE, values.toArray());
     }
 
     /** An event for {@link #appendMany}, with this outbox's metadata. The outbox numbers it. */
@@ -301,6 +347,9 @@ public final class Outbox {
 
     /** The statement to run: the append, or the refusal that keeps the transaction from committing. */
     private Call judge(String name, String aggregateId, Long sequence, Object payload) {
+        if (said.containsKey("deliver_at") && (said.get("deliver_at") == null || !said.get("event_index").equals(0))) {
+            return new Call(REFUSE, "deliver_at, event_index: a scheduled event needs a time, and takes no index");
+        }
         String stem = name + ".v" + versionOf(name);
         Contract contract = contracts.get(stem);
         if (contract == null) {

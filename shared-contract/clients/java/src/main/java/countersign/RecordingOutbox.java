@@ -2,6 +2,7 @@ package countersign;
 
 import java.io.IOException;
 import java.nio.file.Path;
+import java.time.Instant;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CopyOnWriteArrayList;
@@ -20,7 +21,12 @@ public final class RecordingOutbox {
     /** An accepted append. The keys of {@code options} are SQL argument names, such as {@code tenant_id}. */
     public record RecordedEvent(
             String id, String contract, String aggregateId, Long sequence, JsonNode payload,
-            Map<String, Object> options) {}
+            Map<String, Object> options) {
+        /** When a scheduled event is due; otherwise null. */
+        public Instant deliverAt() {
+            return (Instant) options.get("deliver_at");
+        }
+    }
 
     /** Loads the contracts in a directory, and serializes payloads with Jackson's default settings. */
     public RecordingOutbox(Path contracts) throws IOException {
@@ -37,7 +43,7 @@ public final class RecordingOutbox {
         return outbox;
     }
 
-    /** The accepted appends so far, in order. */
+    /** The accepted appends so far, and the scheduled events that were not cancelled, in order. */
     public List<RecordedEvent> events() {
         return List.copyOf(events);
     }

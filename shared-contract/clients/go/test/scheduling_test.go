@@ -1,0 +1,33 @@
+package test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"countersign"
+)
+
+func TestSchedulesAndCancelsWithAndWithoutADatabase(t *testing.T) {
+	d, stored := withContract(t)
+	recording := must(countersign.LoadRecording(os.DirFS(filepath.Join(d.directory, "contracts"))))
+	due, acme := time.Date(2100, 1, 1, 9, 0, 0, 0, time.FixedZone("", 7200)), countersign.TenantID("acme")
+	for _, outbox := range []*countersign.Outbox{stored, recording.Outbox} {
+		tx := must(d.Begin())
+		must(outbox.ScheduleSQL(ctx, tx, due, "shop.order.placed", "kept", Placed{1}))
+		id := must(outbox.ScheduleSQL(ctx, tx, due, "shop.order.placed", "a", Placed{1}, acme))
+		equal(t, must(outbox.CancelScheduledSQL(ctx, tx, id)), "false")
+		equal(t, must(outbox.CancelScheduledSQL(ctx, tx, id, acme)), "true")
+		equal(t, must(outbox.CancelScheduledSQL(ctx, tx, id, acme)), "false")
+		check(tx.Commit())
+
+		tx = must(d.Begin())
+		_, err := outbox.ScheduleSQL(ctx, tx, time.Time{}, "shop.order.placed", "a", Placed{1})
+		equal(t, errors.As(err, new(*countersign.Refused)), "true")
+		check(tx.Rollback())
+	}
+	equal(t, d.column("SELECT aggregate_id FROM countersign.outbox_scheduled WHERE due_at = '2100-01-01 07:00Z'"), "kept")
+	equal(t, len(recording.Events()) == 1 && recording.Events()[0].Options["deliver_at"] == due, "true")
+}

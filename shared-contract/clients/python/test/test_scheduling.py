@@ -1,0 +1,46 @@
+"""Scheduled events on every framework."""
+
+from collections.abc import Callable
+from datetime import datetime, timedelta, timezone
+from typing import Any
+
+import pytest
+
+from countersign import Outbox, Refused
+from countersign.testing import recording
+
+from frameworks import FRAMEWORKS
+from test_countersign import CONTRACTS
+
+DUE = datetime(2100, 1, 1, 9, tzinfo=timezone(timedelta(hours=2)))
+EVENT = "shop.order.placed", "a", {"total": 1}
+outbox = Outbox(CONTRACTS, newest_version=True)
+
+
+@pytest.mark.parametrize("name", FRAMEWORKS)
+def test_schedules_and_cancels(name: str, url: str, query: Callable[..., list[Any]]) -> None:
+    with FRAMEWORKS[name](url) as framework:
+        schedule = outbox.schedule_async if framework.is_async else outbox.schedule
+        cancel = outbox.cancel_scheduled_async if framework.is_async else outbox.cancel_scheduled
+        with framework.transaction() as handle:
+            framework.write(handle, "a", 1)
+            event_id = framework.wait(schedule(handle, DUE, *EVENT, tenant_id=7))
+        assert query("SELECT due_at FROM countersign.outbox_scheduled") == [DUE]
+        with framework.transaction() as handle:
+            framework.write(handle, "b", 1)
+            results = [framework.wait(cancel(handle, event_id, tenant_id=tenant)) for tenant in (None, 7, 7)]
+        assert results == [False, True, False]
+        with pytest.raises(Refused, match="timezone-aware"), framework.transaction() as handle:
+            framework.wait(schedule(handle, DUE.replace(tzinfo=None), *EVENT))
+    assert query("SELECT due_at FROM countersign.outbox_scheduled") == []
+
+
+def test_records_until_cancelled() -> None:
+    with recording(outbox) as events:
+        event_id = outbox.schedule(None, DUE, *EVENT, tenant_id=7)
+        assert [(event.deliver_at, event.payload) for event in events] == [(DUE, {"total": 1})]
+        assert [outbox.cancel_scheduled(None, event_id, tenant_id=tenant) for tenant in (None, "7", 7)] == [
+            False, True, False]
+        with pytest.raises(Refused, match="event_index"):
+            outbox.schedule(None, DUE, *EVENT, event_index=1)
+        assert events == []

@@ -1,0 +1,48 @@
+/** Scheduled events on every framework. */
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { after, test } from "node:test";
+import { type Handle, Outbox } from "../src/countersign.js";
+import { prepareDatabase, RecordingOutbox } from "../src/testing.js";
+import { CONTRACTS, emptyDatabase } from "./database.js";
+import { FRAMEWORKS } from "./frameworks.js";
+
+const DUE = new Date("2100-01-01T09:00:00+02:00");
+const EVENT = ["shop.order.placed", "a", { total: 1 }, { version: 2, eventId: "e-1", tenantId: "acme" }] as const;
+
+const { url, column, drop } = await emptyDatabase();
+execFileSync("countersign", ["migrate", "--database", "secret://env/URL"], { env: { ...process.env, URL: url } });
+after(drop);
+
+async function assertCancelsOnce(outbox: Outbox, handle: Handle): Promise<void> {
+  assert.equal(await outbox.cancelScheduled(handle, "e-1"), false);
+  assert.equal(await outbox.cancelScheduled(handle, "e-1", { tenantId: "acme" }), true);
+  assert.equal(await outbox.cancelScheduled(handle, "e-1", { tenantId: "acme" }), false);
+}
+
+for (const [name, connect] of Object.entries(FRAMEWORKS)) {
+  test(`${name}: schedules and cancels`, async (t) => {
+    const [framework, outbox] = [connect(url), new Outbox(CONTRACTS)];
+    t.after(framework.close);
+    const schedule = (due: Date): Promise<unknown> => framework.transaction(async ({ handle }) => {
+      assert.equal(await outbox.schedule(handle, due, ...EVENT), "e-1");
+    });
+    await framework.transaction(({ handle }) => prepareDatabase(handle, CONTRACTS));
+    await schedule(DUE);
+    assert.deepEqual(await column("SELECT due_at FROM countersign.outbox_scheduled"), [DUE]);
+    await framework.transaction(({ handle }) => assertCancelsOnce(outbox, handle));
+    for (const invalid of ["2100-01-01 09:00" as never, new Date(NaN), new Date(1e15)]) {
+      await assert.rejects(schedule(invalid), /deliver_at/);
+    }
+    assert.deepEqual(await column("SELECT due_at FROM countersign.outbox_scheduled"), []);
+  });
+}
+
+test("a RecordingOutbox keeps a scheduled event until it is cancelled", async () => {
+  const outbox = new RecordingOutbox(CONTRACTS);
+  await outbox.schedule(null, DUE, ...EVENT);
+  assert.deepEqual(outbox.events.map(({ deliverAt, payload }) => [deliverAt, payload]), [[DUE, { total: 1 }]]);
+  await assertCancelsOnce(outbox, null as never);
+  assert.deepEqual(outbox.events, []);
+});

@@ -181,3 +181,24 @@ func TestRecordsOfOtherProducers(t *testing.T) {
 		malformed(countersign.EventFromWebhook([]byte(value)))
 	}
 }
+
+func TestDeduplicatesAValueThatTheApplicationDecodes(t *testing.T) {
+	type Order struct{ ID string }
+	decode := func(value []byte, order *Order) error {
+		order.ID = fmt.Sprint("order-", value[5])
+		return nil
+	}
+	handle := func(db *sql.DB, record *kgo.Record) error {
+		var order Order
+		if err := decode(record.Value, &order); err != nil {
+			return err
+		}
+		return apply(db, countersign.Event{ID: order.ID, Content: record.Value, AggregateID: order.ID})
+	}
+	d, _ := withContract(t)
+	must(d.Exec("CREATE TABLE IF NOT EXISTS bills (id text)"))
+	for range 2 {
+		check(handle(d.DB, &kgo.Record{Value: []byte{0, 0, 0, 0, 1, 255}}))
+	}
+	equal(t, d.column("TABLE bills"), "order-255")
+}

@@ -110,7 +110,7 @@ func TestGuideExamplesAreShortAndComeFromTheTests(t *testing.T) {
 		string(must(os.ReadFile("metadata_test.go"))))
 	guide := string(must(os.ReadFile("../../../../docs/guides/go.md")))
 	examples := regexp.MustCompile("(?s)```go\n(.*?)\n```").FindAllStringSubmatch(guide, -1)
-	equal(t, len(examples), "10")
+	equal(t, len(examples), "11")
 	for _, example := range examples {
 		if strings.Count(example[1], "\n") >= 10 || !strings.Contains(sources, words(example[1])) {
 			t.Error(example[1])

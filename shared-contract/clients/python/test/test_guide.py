@@ -93,6 +93,27 @@ def test_psycopg2(url: str, placed: Callable[[], bool]) -> None:
     assert placed()
 
 
+def test_own_deserializer(url: str, query: Callable[..., list[Any]]) -> None:
+    from unittest.mock import Mock
+
+    from confluent_kafka.serialization import MessageField, SerializationContext
+
+    from countersign import Event, Inbox
+
+    inbox, deserialize = Inbox("billing"), Mock(return_value={"id": "order-1", "total": 42})
+
+    def handle(message: Any) -> None:
+        order = deserialize(message.value(), SerializationContext(message.topic(), MessageField.VALUE))
+        with connection.transaction():
+            if inbox.receive(connection, Event(order["id"], message.value())):
+                connection.execute("INSERT INTO orders VALUES (%s, %s)", [order["id"], order["total"]])
+
+    with psycopg.connect(url, autocommit=True) as connection:
+        for _ in range(2):
+            handle(Mock(value=lambda: b"\0\0\0\0\1\xff"))
+    assert query("SELECT total FROM orders") == [42]
+
+
 def test_recording_outbox() -> None:
     from countersign.testing import RecordingOutbox
 
@@ -105,7 +126,7 @@ def test_every_snippet_is_short_and_comes_from_a_test() -> None:
     sources = "".join(file.read_text("utf-8") for file in Path(__file__).parent.glob("*.py"))
     page = (SHARED.parent / "docs/guides/python.md").read_text("utf-8")
     snippets = re.findall(r"^```python\n(.*?)^```$", page, re.DOTALL | re.MULTILINE)
-    assert len(snippets) == 16
+    assert len(snippets) == 17
     for snippet in snippets:
         assert len(snippet.splitlines()) <= 10, snippet
         assert any(indent(snippet, " " * depth) in sources for depth in (0, 4, 8)), snippet

@@ -138,7 +138,7 @@ test("each snippet in the guide has at most ten lines and comes from a test", ()
   const tests = unindented(files.map((name) => readFileSync(join(CLIENT, "test", name), "utf8")).join("\n"));
   // The first block only sets up.
   const [, ...snippets] = readFileSync(join(ROOT, "docs/guides/nodejs.md"), "utf8").match(/(?<=```typescript\n)[^]*?(?=\n```)/g)!;
-  assert.equal(snippets.length, 13);
+  assert.equal(snippets.length, 14);
   for (const snippet of snippets) {
     assert.ok(snippet.split("\n").length <= 10 && tests.includes(unindented(snippet)), snippet);
   }

@@ -26,6 +26,7 @@ import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
+import org.apache.kafka.common.serialization.Deserializer;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.springframework.jdbc.core.JdbcTemplate;
@@ -43,6 +44,28 @@ class ConsumersTest {
     private DataSource dataSource;
     private JdbcTemplate jdbc;
     private TransactionTemplate transactions;
+
+    @Test
+    void deduplicatesAValueThatTheApplicationDecodes(@TempDir Path directory) throws Exception {
+        record Order(String id) {}
+        Deserializer<Order> deserializer = (topic, value) -> new Order("order" + value[5]);
+        var encoded = new ConsumerRecord<>("orders", 0, 0, "key", new byte[] {0, 0, 0, 0, 1, -1});
+        try (var database = Database.withContract(directory)) {
+            dataSource = database.pool;
+            jdbc = database.jdbc;
+            transactions = new TransactionTemplate(new DataSourceTransactionManager(dataSource));
+            jdbc.execute("CREATE TABLE bills (id text)");
+            for (var record : List.of(encoded, encoded)) {
+                Order order = deserializer.deserialize(record.topic(), record.headers(), record.value());
+                transactions.executeWithoutResult(status -> {
+                    if (inbox.receive(dataSource, new Event(order.id(), record.value()))) {
+                        jdbc.update("INSERT INTO bills VALUES (?)", order.id());
+                    }
+                });
+            }
+            assertEquals(List.of("order-1"), jdbc.queryForList("TABLE bills", String.class));
+        }
+    }
 
     private record Request(byte[] body, Map<String, List<String>> headers) {}
 

@@ -121,7 +121,7 @@ class PackagingTest {
         String tests = sources.toString().replaceAll("\\s+", " ");
         List<String> examples = Pattern.compile("```java\n(.*?)\n```", Pattern.DOTALL)
                 .matcher(Files.readString(Path.of("../docs/guides/java.md"))).results().map(m -> m.group(1)).toList();
-        assertEquals(7, examples.size());
+        assertEquals(8, examples.size());
         for (String example : examples) {
             assertTrue(example.lines().count() <= 10 && tests.contains(example.replaceAll("\\s+", " ")), example);
         }

@@ -11,7 +11,7 @@ BEGIN
            scope = CASE WHEN record_key IS NULL THEN convert_to(partition || '/' || -came, 'UTF8') ELSE scope END
      WHERE (h.consumer_id, h.effect_generation, h.topic, h.partition, h.record_offset)
          = (new.consumer_id, new.effect_generation, new.topic, new.partition, new.record_offset)
-       AND h.envelope_sha256 <> new.envelope_sha256;
+       AND (h.envelope_sha256, h.event_id) <> (new.envelope_sha256, new.event_id);
     RETURN new;
 END $$;
 CREATE OR REPLACE TRIGGER free_reused_offset BEFORE INSERT ON inbox_hold FOR EACH ROW EXECUTE FUNCTION free_reused_offset();

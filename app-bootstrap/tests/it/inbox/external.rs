@@ -240,6 +240,27 @@ async fn a_subscription_without_contracts_owes_all_events_from_its_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn records_with_equal_values_are_delivered_and_skipped_separately() {
+    let reader = Reader::new("id = 'offset'").await;
+    let scene = &reader.scene;
+    reader.billing.respond(|body| {
+        if body["aggregate"]["sequence"] == 0 {
+            422
+        } else {
+            200
+        }
+    });
+    for key in (b'a'..=b'z').cycle().take(78) {
+        reader.send(&[key], Some(b"{}"), &[]).await;
+    }
+    let _serving = scene.serve();
+    rows(scene, "inbox_hold", 3).await;
+    resolve(scene, "skip", "HANDLER_FAILED").await;
+    rows(scene, "inbox_consumption", 78).await;
+    assert_eq!(reader.billing.ids().len(), 77);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rust_handler_takes_any_record() {
     let reader = Reader::new("").await;
     reader.send(b"k", Some(br#"{"specversion": "1.0", "id": "1", "source": "/c", "type": "Paid", "data": {"n": 1}}"#), &[]).await;

@@ -9,6 +9,7 @@ use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::inbox::ports::{ApplyError, Endpoint, FailedAttempt, Received};
 use application_core::store::StoreError;
+use domain_core::identity::{EventId, TenantId};
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
 use sqlx::postgres::PgArguments;
 use sqlx::query::Query;
@@ -20,12 +21,15 @@ use tokio::sync::{mpsc, oneshot};
 /// The most requests that share a transaction.
 const GROUP: usize = 256;
 
+/// The hash alone is not enough: outside an envelope, different events can have equal values.
+type Identity = (Option<TenantId>, EventId, [u8; 32]);
+
 pub(super) struct Forwarder {
     pub(super) endpoint: Arc<dyn Endpoint>,
     /// Feeds the task that runs the transactions. The task ends when this is dropped.
     queue: OnceLock<mpsc::UnboundedSender<Request>>,
-    /// Hashes of accepted events that could not be recorded yet. Their next attempt does not send them again.
-    unrecorded: Mutex<BTreeSet<[u8; 32]>>,
+    /// Accepted events that could not be recorded yet. Their next attempt does not send them again.
+    unrecorded: Mutex<BTreeSet<Identity>>,
 }
 
 struct Request {
@@ -67,7 +71,12 @@ impl Forwarder {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
         };
-        if !unrecorded().contains(&event.envelope_sha256) {
+        let identity = (
+            event.tenant_id.clone(),
+            event.event_id.clone(),
+            event.envelope_sha256,
+        );
+        if !unrecorded().contains(&identity) {
             match self.submit(inbox, event, Step::Screen).await? {
                 Screening::Deliverable => self.endpoint.send(event).await?,
                 Screening::Answered(answer) => return Ok(answer),
@@ -76,10 +85,10 @@ impl Forwarder {
                     return Err(ApplyError::Failed(Trouble::new(class, reason)).into());
                 }
             }
-            unrecorded().insert(event.envelope_sha256);
+            unrecorded().insert(identity.clone());
         }
         self.submit(inbox, event, Step::Record).await?;
-        unrecorded().remove(&event.envelope_sha256);
+        unrecorded().remove(&identity);
         Ok(Answer::Applied)
     }
 

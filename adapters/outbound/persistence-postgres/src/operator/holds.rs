@@ -64,7 +64,7 @@ impl InboxTransaction for Tx {
                 let skip = "WITH gone AS ( \
                                 DELETE FROM countersign.inbox_hold \
                                  WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 \
-                                   AND scope = $5 AND envelope_sha256 = $6 \
+                                   AND scope = $5 AND envelope_sha256 = $6 AND event_id IS NOT DISTINCT FROM $7 \
                              RETURNING tenant_scope, event_id \
                             ) \
                             INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, \
@@ -72,7 +72,11 @@ impl InboxTransaction for Tx {
                             SELECT DISTINCT $1, $2, tenant_scope, event_id, $6 FROM gone WHERE event_id IS NOT NULL \
                                 ON CONFLICT DO NOTHING";
                 let scope: &[u8] = held.try_get("scope")?;
-                named(skip, &request.record).bind(scope).bind(sha256)
+                let event: Option<&str> = held.try_get("event_id")?;
+                named(skip, &request.record)
+                    .bind(scope)
+                    .bind(sha256)
+                    .bind(event)
             }
         };
         self.change(change).await?;

@@ -2,6 +2,7 @@
 
 mod consuming;
 mod publishing;
+mod release_tier;
 
 use crate::scene::{LIMIT, Scene, consumer};
 use rdkafka::Message as _;

@@ -112,7 +112,7 @@ async fn traces_follow_exporter_and_service_name_variables() {
 }
 
 impl Proxy {
-    #[allow(
+    #[expect(
         deprecated,
         reason = "the alternative would link a third cryptography library"
     )]

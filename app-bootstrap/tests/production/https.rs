@@ -35,7 +35,7 @@ pub(crate) struct State {
 }
 
 impl Https {
-    #[allow(
+    #[expect(
         deprecated,
         reason = "the alternative would link a third cryptography library"
     )]

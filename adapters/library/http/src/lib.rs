@@ -209,7 +209,7 @@ impl Drop for Outcome<'_> {
     }
 }
 
-#[allow(
+#[expect(
     deprecated,
     reason = "the alternative would link a third cryptography library"
 )]

@@ -10,7 +10,7 @@ use std::thread::JoinHandle;
 
 const CREDENTIALS: &str = "authorization: basic ywrhomh1bnrlcji=";
 
-#[allow(
+#[expect(
     deprecated,
     reason = "the alternative would link a third cryptography library"
 )]

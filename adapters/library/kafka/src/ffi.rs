@@ -49,7 +49,7 @@ pub fn message_status(message: &BorrowedMessage<'_>) -> MessageStatus {
 
 /// Always `None`: the broker's message about a rejected record cannot be read safely.
 ///
-/// `rd_kafka_message_produce_errstr` points into the produce result, which librdkafka 2.12 frees on the broker thread
+/// `rd_kafka_message_produce_errstr` points into the produce result, which librdkafka 2.16 frees on the broker thread
 /// as soon as it has queued the delivery report.
 pub fn broker_words(_: &BorrowedMessage<'_>) -> Option<String> {
     None

@@ -1,6 +1,6 @@
 //! Error codes that come from a broker.
 //!
-//! librdkafka passes them on unchanged, and Kafka has codes that the bindings' `rd_kafka_resp_err_t` lacks. Such a
+//! librdkafka passes them on unchanged, and a newer Kafka has codes that the bindings' `rd_kafka_resp_err_t` lacks. Such a
 //! value is undefined behaviour in a Rust enum, so these functions are declared again with an integer result.
 
 use rdkafka::bindings::{

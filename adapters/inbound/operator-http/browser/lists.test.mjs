@@ -1,4 +1,5 @@
 // The event list with 100 failures: its density, state counts and multi-select.
+/* global refresh -- defined by the page's script */
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { checkBothWidths, launch, signIn, submit } from "./browser.mjs";

@@ -34,6 +34,9 @@ impl Schema {
             .find(|(_, one)| is_only || [one.name(), one.full_name()].contains(&wanted));
         let event = event.ok_or_else(|| {
             let names: Vec<_> = file.messages().map(|one| one.name().to_owned()).collect();
+            if names.is_empty() {
+                return "the file defines no message; pass the one with the event".to_owned();
+            }
             format!(
                 "choose one of the file's top-level messages with --message: {}",
                 names.join(", ")

@@ -116,7 +116,10 @@ CREATE OR REPLACE FUNCTION oldest_due() RETURNS TABLE (due_at timestamptz, failu
     SET search_path FROM CURRENT SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
 AS $$
     SELECT due_at, failure FROM outbox_scheduled
-     WHERE due_at <= statement_timestamp() AND isfinite(attempt_at) AND (SELECT admission = 'OPEN' FROM outbox_gate) ORDER BY due_at, number LIMIT 1
+     WHERE due_at <= statement_timestamp() AND isfinite(attempt_at) AND (SELECT admission = 'OPEN' FROM outbox_gate)
+       -- No due row waits longer for its next attempt. This saves an idle copy from scanning its suspended rows.
+       AND (SELECT min(attempt_at) FROM outbox_scheduled) <= statement_timestamp() + interval '2 minutes'
+     ORDER BY due_at, number LIMIT 1
 $$;
 
 -- Why scheduled events are stalled, or null.

@@ -200,5 +200,5 @@ func TestDeduplicatesAValueThatTheApplicationDecodes(t *testing.T) {
 	for range 2 {
 		check(handle(d.DB, &kgo.Record{Value: []byte{0, 0, 0, 0, 1, 255}}))
 	}
-	equal(t, d.column("TABLE bills"), "order-255")
+	equal(t, d.column("TABLE bills"), "{order-255}")
 }

@@ -28,6 +28,6 @@ func TestSchedulesAndCancelsWithAndWithoutADatabase(t *testing.T) {
 		equal(t, errors.As(err, new(*countersign.Refused)), "true")
 		check(tx.Rollback())
 	}
-	equal(t, d.column("SELECT aggregate_id FROM countersign.outbox_scheduled WHERE due_at = '2100-01-01 07:00Z'"), "kept")
+	equal(t, d.column("SELECT aggregate_id FROM countersign.outbox_scheduled WHERE due_at = '2100-01-01 07:00Z'"), "{kept}")
 	equal(t, len(recording.Events()) == 1 && recording.Events()[0].Options["deliver_at"] == due, "true")
 }

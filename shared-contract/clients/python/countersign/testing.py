@@ -89,8 +89,9 @@ class RecordingOutbox(Outbox):
     def cancel_scheduled(self, connection: object, event_id: Id, *, tenant_id: Id | None = None) -> bool:
         """Removes a scheduled event from `events`, and returns whether it was there."""
         self._check_handle(connection)
+        wanted = str(event_id), _text(tenant_id)
         for event in self.events:
-            if event.deliver_at and (event.id, _text(event.options.get("tenant_id"))) == (str(event_id), _text(tenant_id)):
+            if event.deliver_at and (event.id, _text(event.options.get("tenant_id"))) == wanted:
                 self.events.remove(event)
                 return True
         return False

@@ -25,7 +25,7 @@ for (const [name, connect] of Object.entries(FRAMEWORKS)) {
   test(`${name}: schedules and cancels`, async (t) => {
     const [framework, outbox] = [connect(url), new Outbox(CONTRACTS)];
     t.after(framework.close);
-    const schedule = (due: Date): Promise<unknown> => framework.transaction(async ({ handle }) => {
+    const schedule = async (due: Date): Promise<unknown> => framework.transaction(async ({ handle }) => {
       assert.equal(await outbox.schedule(handle, due, ...EVENT), "e-1");
     });
     await framework.transaction(({ handle }) => prepareDatabase(handle, CONTRACTS));

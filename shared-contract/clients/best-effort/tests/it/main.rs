@@ -66,8 +66,12 @@ async fn start(destination: &Destination) -> BestEffort {
 
 /// Creates the topic and waits until the publisher sees it.
 async fn create(destination: &Destination, publisher: &BestEffort) {
+    create_with(destination, publisher, 1).await;
+}
+
+async fn create_with(destination: &Destination, publisher: &BestEffort, partitions: i32) {
     let admin: AdminClient<_> = client().create().unwrap();
-    let topic = NewTopic::new(&destination.topic, 1, TopicReplication::Fixed(1));
+    let topic = NewTopic::new(&destination.topic, partitions, TopicReplication::Fixed(1));
     let created = admin.create_topics([&topic], &AdminOptions::new()).await;
     created.unwrap().remove(0).unwrap();
     let deadline = Instant::now() + PATIENCE;
@@ -247,5 +251,20 @@ async fn normalizes_request_ids_as_an_append_does() {
             [&sent["correlationId"], &sent["causationId"]],
             [&case["stored"]; 2]
         );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follows_the_partitioner() {
+    let mut destination = destination();
+    destination.key = KeySource::AggregateId;
+    destination.partitioner = countersign_best_effort::Partitioner::Crc32;
+    let publisher = start(&destination).await;
+    create_with(&destination, &publisher, 7).await;
+    let mut first_partition = records(&destination.topic);
+    // Each key's CRC-32 is a multiple of 7.
+    for key in ["v-0", "v-15", "v-17", "v-27"] {
+        publisher.publish(key, &viewed("/")).await.unwrap();
+        assert_eq!(first_partition.next().unwrap().key(), Some(key.as_bytes()));
     }
 }

@@ -57,7 +57,13 @@ pub(crate) async fn measure(scene: &Scene, events: u32) -> [f64; 2] {
     [0.5, 0.99].map(rank)
 }
 
-fn watch(broker: &str, topic: &str, ends: &[i64], wanted: usize) -> Vec<(String, Instant)> {
+/// The ids of the next records after `ends`, and when each arrived.
+pub(crate) fn watch(
+    broker: &str,
+    topic: &str,
+    ends: &[i64],
+    wanted: usize,
+) -> Vec<(String, Instant)> {
     let mut settings = ClientConfig::new();
     settings
         .set("bootstrap.servers", broker)

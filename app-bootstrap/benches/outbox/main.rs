@@ -9,11 +9,13 @@
 mod append;
 mod debezium;
 mod drain;
+mod formats;
 mod latency;
 mod live;
 mod network;
 mod place;
 mod producer;
+mod scheduled;
 
 use debezium::Worker;
 use live::Length;
@@ -37,6 +39,8 @@ struct Sizes {
     worker: Option<Worker>,
     /// Measure only the cost of running without `TRUNCATE`.
     truncation: bool,
+    /// Measure only this part: `--formats`, `--scheduled` or `--appends`.
+    part: Option<String>,
     /// Measure only live load.
     live: bool,
     /// Measure only this live rate, with this topology and so many relay processes.
@@ -59,6 +63,7 @@ impl Sizes {
             turn: Duration::from_millis(500),
             worker: None,
             truncation: false,
+            part: None,
             live: false,
             rate: None,
             topology: Topology::LOCAL,
@@ -74,6 +79,7 @@ impl Sizes {
                 value.unwrap_or_else(|| panic!("{argument} needs a number"))
             };
             match argument.as_str() {
+                "--formats" | "--scheduled" | "--appends" => sizes.part = Some(argument),
                 "--live" => sizes.live = true,
                 "--rate" => sizes.rate = Some(number()),
                 "--partitions" => sizes.topology.partitions = number().cast_signed(),
@@ -122,6 +128,12 @@ async fn main() {
     let sizes = Sizes::from_arguments();
     let mut report = Report::default();
     place::describe(&mut report).await;
+    match sizes.part.as_deref() {
+        Some("--formats") => return formats::measure(sizes.events, &mut report).await,
+        Some("--scheduled") => return scheduled::measure(&mut report).await,
+        Some(_) => return appends(&sizes, 16, &mut report).await,
+        None => {}
+    }
     if let Some(rate) = sizes.rate {
         let (topology, relays) = (sizes.topology, sizes.relays as usize);
         let stored = sizes.stored;

@@ -288,6 +288,13 @@ impl Scene {
     }
 
     pub(crate) async fn with_topology(topology: Topology) -> Self {
+        let scene = Self::unpublished(topology).await;
+        scene.run("contracts publish");
+        scene
+    }
+
+    /// A migrated outbox, whose profile ends in its destination's table.
+    pub(crate) async fn unpublished(topology: Topology) -> Self {
         let database = Database::create().await;
         let topic = Topic::with_partitions(topology.partitions).await;
         let folder = tempfile::tempdir().expect("a folder");
@@ -323,13 +330,11 @@ impl Scene {
             topic,
             folder,
         };
-        for command in ["migrate", "contracts lock", "contracts publish"] {
-            scene.run(command);
-        }
+        scene.run("migrate");
         scene
     }
 
-    fn run(&self, command: &str) {
+    pub(crate) fn run(&self, command: &str) {
         let arguments: Vec<_> = command.split(' ').collect();
         let done = self.command(&arguments).status().expect("started");
         assert!(done.success(), "countersign {command}");

@@ -19,8 +19,12 @@ const IDLE: (&str, Rate) = ("idle", Rate::Idle);
 const LIGHT: (&str, Rate) = ("100", Rate::PerSecond(100.0));
 const STEADY: (&str, Rate) = ("400", Rate::PerSecond(400.0));
 const SATURATED: (&str, Rate) = ("saturated", Rate::Saturated);
+/// The steady rate again, without a lead-in.
+const RECOVERY: (&str, Rate) = ("recovery", STEADY.1);
 const TPC_B: (&str, Rate) = ("tpcb", Rate::TpcB);
-const COMPARED: [&str; 9] = [
+const COMPARED: [&str; 11] = [
+    "recovery_p99_ms",
+    "saturated_p99_ms",
     "100_p99_ms",
     "400_p99_ms",
     "saturated_delivered_per_s",
@@ -68,11 +72,19 @@ pub(crate) async fn measure(length: Length, worker: Option<&Worker>, report: &mu
     };
     // Saturated rounds come last, because they leave work for autovacuum.
     comparison
-        .run("", Topology::LOCAL, &[unsaturated, &[SATURATED, TPC_B]])
+        .run(
+            "",
+            Topology::LOCAL,
+            &[unsaturated, &[TPC_B, SATURATED, RECOVERY]],
+        )
         .await;
     comparison.run("distant_", distant, &[&[LIGHT]]).await;
     comparison
-        .run("partitions_240_", wide, &[&[STEADY], &[SATURATED]])
+        .run(
+            "partitions_240_",
+            wide,
+            &[&[STEADY], &[SATURATED, RECOVERY]],
+        )
         .await;
 }
 
@@ -82,7 +94,7 @@ impl Comparison<'_> {
         let (second, turns) = match self.length {
             Length::Quick => (SECOND / 100, 1),
             Length::Short => (SECOND * 2 / 3, 1),
-            Length::Full => (SECOND, 3),
+            Length::Full => (SECOND, 5),
         };
         let (baseline, connect) = (prefix.is_empty(), self.worker.map(|worker| worker.pid));
         let thorough = baseline && self.length != Length::Short;
@@ -132,7 +144,7 @@ impl Comparison<'_> {
             show(
                 self.report,
                 "countersign",
-                &subjects[0].saturation(turns).await,
+                &subjects[0].saturation(turns.min(3)).await,
             );
             show(self.report, "countersign", &subjects[0].retention().await);
         }
@@ -189,22 +201,25 @@ async fn warm_up(subject: &mut Subject<'_>, cold: bool, idle: bool) -> Figures {
     prefixed("idle", figures)
 }
 
-/// Each subject's figures at these rates, as medians of its turns.
+/// Each subject's figures at these rates, as medians of its turns. Compared figures also have their range.
 async fn take_turns(
     subjects: &mut [Subject<'_>],
     rates: &[(&str, Rate)],
     turns: u32,
 ) -> Vec<Figures> {
     let mut samples = vec![Vec::new(); subjects.len()];
-    for _ in 0..turns {
+    for turn in 0..turns {
         for (subject, samples) in subjects.iter_mut().zip(&mut samples) {
             subject.start().await;
             settle();
             for (name, rate) in rates {
                 let (lead_in, seconds) = match rate {
+                    // Idle turns are long, and vary little.
+                    Rate::Idle if turn >= 3 => continue,
                     // An idle backend may report its last transactions ten seconds late, and some jobs run only that often.
                     Rate::Idle => (12, 10),
-                    _ => (3, 8),
+                    _ if *name == RECOVERY.0 => (0, 4),
+                    _ => (2, 8),
                 };
                 samples.extend(prefixed(name, subject.phase(*rate, lead_in, seconds).await));
             }
@@ -214,9 +229,18 @@ async fn take_turns(
     let medians = |mut samples: Vec<(String, f64)>| {
         samples.sort_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
         let by_name = samples.chunk_by(|a, b| a.0 == b.0);
-        by_name
-            .map(|values| values[values.len() / 2].clone())
-            .collect()
+        let mut figures = Figures::new();
+        for values in by_name {
+            let (name, median) = &values[values.len() / 2];
+            figures.insert(name.clone(), *median);
+            if COMPARED.contains(&name.as_str()) {
+                figures.extend([
+                    (format!("{name}_min"), values[0].1),
+                    (format!("{name}_max"), values[values.len() - 1].1),
+                ]);
+            }
+        }
+        figures
     };
     samples.into_iter().map(medians).collect()
 }

@@ -181,6 +181,7 @@ impl<'s> Subject<'s> {
                 ("p50_ms", rank(0.5)),
                 ("p99_ms", rank(0.99)),
             ]);
+            figures.extend(tail(&ledger, |committed| period.contains(committed)));
         }
         let groups = GROUPS.map(|group| (format!("cores_{group}"), cores(group)));
         let figures = figures
@@ -280,13 +281,38 @@ impl<'s> Subject<'s> {
     }
 }
 
-/// Milliseconds from commit to arrival of the selected events, in ascending order.
+/// Milliseconds from insert to arrival of the selected events, in ascending order.
 fn latencies(ledger: &Ledger, selected: impl Fn(&Instant) -> bool) -> Vec<f64> {
     let committed = ledger.committed.iter().filter(|(_, at)| selected(at));
     let mut latencies: Vec<_> = committed
-        .map(|(serial, at)| ledger.arrived[serial].saturating_duration_since(*at))
+        .map(|(serial, _)| ledger.arrived[serial] - ledger.inserted[serial])
         .map(|latency| latency.as_secs_f64() * 1_000.0)
         .collect();
     latencies.sort_by(f64::total_cmp);
     latencies
+}
+
+/// What the slowest 1% of the selected events waited for, on average.
+fn tail(ledger: &Ledger, selected: impl Fn(&Instant) -> bool) -> [(&'static str, f64); 3] {
+    let mut slowest: Vec<_> = ledger
+        .committed
+        .iter()
+        .filter(|(_, at)| selected(at))
+        .map(|(serial, _)| serial)
+        .collect();
+    slowest
+        .sort_by_key(|serial| std::cmp::Reverse(ledger.arrived[serial] - ledger.inserted[serial]));
+    slowest.truncate(slowest.len().div_ceil(100));
+    let stages = [
+        ("tail_commit_ms", &ledger.inserted, &ledger.committed),
+        ("tail_publisher_ms", &ledger.committed, &ledger.sent),
+        ("tail_kafka_ms", &ledger.sent, &ledger.arrived),
+    ];
+    stages.map(|(name, from, to)| {
+        let total: Duration = slowest
+            .iter()
+            .map(|serial| to[serial].saturating_duration_since(from[serial]))
+            .sum();
+        (name, total.as_secs_f64() * 1_000.0 / slowest.len() as f64)
+    })
 }

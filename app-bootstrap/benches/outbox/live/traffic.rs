@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::task::JoinSet;
 use uuid::Uuid;
 
@@ -50,9 +50,12 @@ pub(super) enum Rate {
     TpcB,
 }
 
-/// When each event was committed, and when it first reached the consumer.
+/// When each event was inserted, committed and handed to the Kafka client, and when it first reached the consumer.
 #[derive(Default)]
 pub(super) struct Ledger {
+    pub(super) inserted: HashMap<u64, Instant>,
+    /// From the record's timestamp, which has this meaning only for appended events.
+    pub(super) sent: HashMap<u64, Instant>,
     pub(super) committed: HashMap<u64, Instant>,
     pub(super) arrived: HashMap<u64, Instant>,
 }
@@ -189,9 +192,12 @@ async fn write(
         .bind(&id)
         .bind(format!("order-{}", serial % AGGREGATES))
         .bind(PAYLOAD.replace(SERIAL_FIELD, &format!("#{serial:019}")));
+    let inserted = Instant::now();
     event.execute(&mut *tx).await.expect("an event");
     tx.commit().await.expect("a commit");
-    shared.ledger().committed.insert(serial, Instant::now());
+    let mut ledger = shared.ledger();
+    ledger.inserted.insert(serial, inserted);
+    ledger.committed.insert(serial, Instant::now());
 }
 
 fn assign(topic: &Topic) -> BaseConsumer {
@@ -219,6 +225,19 @@ fn consume(consumer: &BaseConsumer, shared: &Shared) {
         let value = String::from_utf8_lossy(record.payload().expect("a value"));
         let (_, serial) = value.rsplit_once('#').expect("a serial number");
         let serial = serial[..19].parse().expect("a serial number");
-        shared.ledger().arrived.entry(serial).or_insert(at);
+        let timestamp = UNIX_EPOCH
+            + Duration::from_millis(
+                record
+                    .timestamp()
+                    .to_millis()
+                    .expect("a timestamp")
+                    .unsigned_abs(),
+            );
+        let mut ledger = shared.ledger();
+        ledger.sent.entry(serial).or_insert(
+            at.checked_sub(timestamp.elapsed().unwrap_or_default())
+                .unwrap_or(at),
+        );
+        ledger.arrived.entry(serial).or_insert(at);
     }
 }

@@ -1,0 +1,55 @@
+//! Drains the same backlog as JSON payloads and as Avro, in alternating turns.
+
+use crate::drain::{self, Drained};
+use crate::place::{Load, Scene, Topology};
+use crate::report::Report;
+use testkit::server::Server;
+
+const SCHEMA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/outbox/order.avsc");
+const TURNS: usize = 3;
+
+pub(crate) async fn measure(events: u32, report: &mut Report) {
+    let mut registry = Server::start("registry", &[]);
+    let (url, load) = (
+        registry.url().await,
+        Load {
+            events,
+            scopes: 4_000,
+        },
+    );
+    let mut turns = [("payload", Vec::new()), ("avro", Vec::new())];
+    for _ in 0..TURNS {
+        for (format, results) in &mut turns {
+            let scene = Scene::unpublished(Topology::LOCAL).await;
+            scene.configure(&format!("format = '{format}'\n[registry]\nurl = '{url}'\n"));
+            let added = scene
+                .command(&[
+                    "contracts",
+                    "add",
+                    "--name",
+                    "bench.order.placed",
+                    "--avro",
+                    SCHEMA,
+                ])
+                .output();
+            assert!(added.expect("started").status.success());
+            scene.run("contracts publish --register");
+            scene.fill(load).await;
+            results.push(drain::measure(&scene, load).await);
+            scene.remove().await;
+        }
+    }
+    let mut compare = |name: &str, unit, figure: fn(&Drained) -> f64| {
+        let [payload, avro] = turns.each_ref().map(|(format, results)| {
+            let mut values: Vec<_> = results.iter().map(figure).collect();
+            values.sort_by(f64::total_cmp);
+            for (suffix, place) in [("", TURNS / 2), ("_min", 0), ("_max", TURNS - 1)] {
+                report.value(&format!("{format}_{name}{suffix}"), values[place], unit);
+            }
+            values[TURNS / 2]
+        });
+        report.ratio(&format!("avro_{name}_vs_payload"), avro / payload);
+    };
+    compare("drain", "events/s", |turn| turn.rate);
+    compare("memory", "MiB", |turn| turn.resident_mib);
+}

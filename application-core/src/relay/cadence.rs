@@ -49,7 +49,13 @@ impl Cadence {
         self.samples.push_front(took);
         let mut sorted = Vec::from(self.samples.clone());
         sorted.sort_unstable();
-        let typical = sorted[(sorted.len() - 1) / 2];
+        // The median alone would keep the long tick for two seconds after the load has ended.
+        let latest = self
+            .samples
+            .iter()
+            .take(2)
+            .fold(took, |slowest, one| slowest.max(*one));
+        let typical = sorted[(sorted.len() - 1) / 2].min(latest);
         // Network jitter grows with distance.
         let margin = SLOW_MARGIN.max(sorted[0] * 3 / 4);
         self.extra = typical.saturating_sub(sorted[0] + margin) * SLOW_FACTOR;
@@ -57,6 +63,11 @@ impl Cadence {
 
     /// When the next cycle is due, given this one's start and whether it left or did any work.
     pub(super) fn next(&mut self, started: MonotonicInstant, worked: bool) -> MonotonicInstant {
+        // A long tick without any event means that the burst is over.
+        if !worked && !self.extra.is_zero() {
+            self.samples.clear();
+            self.extra = Duration::ZERO;
+        }
         let last_work = self.last_work.filter(|_| !worked).unwrap_or(started);
         self.last_work = Some(last_work);
         if last_work.until(started) >= QUIET_AFTER {
@@ -111,6 +122,17 @@ mod tests {
         let cadence = &mut Cadence::default();
         assert_eq!(tick_after(cadence, &[18, 20, 25], 100), TICK);
         assert_eq!(tick_after(cadence, &[50, 52, 57], SAMPLES), TICK);
+    }
+
+    #[test]
+    fn recovers_from_a_burst_after_two_fast_cycles_or_an_empty_one() {
+        let cadence = &mut Cadence::default();
+        assert_eq!(tick_after(cadence, &[20, 300, 500], 99), QUIET_TICK);
+        assert_eq!(tick_after(cadence, &[6], 1), QUIET_TICK);
+        assert_eq!(tick_after(cadence, &[6], 1), TICK);
+        assert_eq!(tick_after(cadence, &[20, 300, 500], 99), QUIET_TICK);
+        cadence.next(MonotonicInstant::since_origin(Duration::ZERO), false);
+        assert_eq!(tick_after(cadence, &[6], 1), TICK);
     }
 
     #[test]

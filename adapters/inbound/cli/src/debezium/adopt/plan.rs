@@ -145,7 +145,11 @@ impl AdoptPlan {
                 None => None,
             };
             plan.table = adopted_as.unwrap_or_else(|| plan.table.clone());
-            written = files.write(plan, &NewProfile { database, brokers })?;
+            written = files.write_files(
+                plan,
+                &NewProfile { database, brokers },
+                self.partitioner.as_deref(),
+            )?;
             written.extend(
                 lists
                     .map(|lists| files.write_lists(&plan.table, &lists))

@@ -152,8 +152,9 @@ mod tests {
         {
             let dropped = versioned.contains(&format!("DROP FUNCTION {name};"));
             let definitions = current.iter().filter(|other| *other == name).count();
-            // `append` is overloaded for text and jsonb payloads.
-            let expected = usize::from(!dropped) + usize::from(*name == "append");
+            // These are overloaded for text and jsonb payloads.
+            let expected =
+                usize::from(!dropped) + usize::from(["append", "schedule"].contains(name));
             assert_eq!(definitions, expected, "{name}");
         }
     }

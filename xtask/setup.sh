@@ -105,7 +105,7 @@ need_go_tool() {
     has "$1" || install_tool "$1" "$2=$4" go install "$3/cmd/$1@v$4"
 }
 
-for program in eatmydata git make mount npm openssl patch perl pgbouncer prometheus strace unzip; do
+for program in curl eatmydata git make mount npm openssl patch perl pgbouncer prometheus strace unzip; do
     need "$program" has "$program"
 done
 need build-essential has c++
@@ -127,7 +127,6 @@ for extra in "$@"; do
     case $extra in
         console)
             need chromium has chromium
-            need curl has curl
             need jq has jq
             ;;
         auditable | deny) ;; # Installed below, once there is a compiler.

@@ -103,6 +103,11 @@ download_debezium() {
     rm connect-api-* kafka-clients-* slf4j-api-*
 }
 
+download_registry() {
+    mvn -q -B org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy -DoutputDirectory=. \
+        -Dartifact=io.apicurio:apicurio-registry-app:2.3.1.Final:tar.gz:all
+}
+
 # Copies what Maven resolves group:artifact:version… to.
 jars() {
     local group artifact version

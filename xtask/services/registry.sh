@@ -6,10 +6,6 @@ set -euo pipefail
 source "$(dirname "$0")/fetch.sh"
 folder=$(realpath "$1") port=$2
 
-download_registry() {
-    mvn -q -B org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy -DoutputDirectory=. \
-        -Dartifact=io.apicurio:apicurio-registry-app:2.3.1.Final:tar.gz:all
-}
 archive=$(fetch registry)
 cd "$folder"
 tar -xzf "$archive"/*.tar.gz

@@ -77,7 +77,11 @@ impl Services {
 
     /// Downloads the servers that tests start, so that no test waits for a download.
     pub(crate) fn download() -> Result<()> {
-        fetch("kafka_home; fetch debezium; postgres_home", &[]).map(drop)
+        fetch(
+            "kafka_home; fetch debezium; fetch registry; postgres_home",
+            &[],
+        )
+        .map(drop)
     }
 
     fn start() -> Result<Self> {

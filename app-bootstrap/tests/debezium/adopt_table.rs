@@ -377,3 +377,27 @@ async fn plan_reads_files_saved_on_windows_and_locates_syntax_errors() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn its_contract_cannot_be_retired() {
+    let table = Adopted::new(OUTBOX).await;
+    let contract: String =
+        sqlx::query_scalar("SELECT contract_id || '.v1' FROM countersign.outbox_contract")
+            .fetch_one(&mut table.scene.connect().await)
+            .await
+            .unwrap();
+    let output = table.scene.output(&[
+        "contracts",
+        "retire",
+        &contract,
+        "--force",
+        "--reference",
+        "CHG-1",
+        "--reason",
+        "unused",
+    ]);
+    assert!(
+        !output.status.success() && format!("{output:?}").contains("An adopted table uses"),
+        "{output:?}"
+    );
+}

@@ -18,6 +18,8 @@ mod cdc_active;
 mod cdc_faults;
 mod cdc_gaps;
 mod cdc_ports;
+mod cdc_retired;
+mod cdc_scheduled;
 mod cdc_shadow;
 mod cutover;
 mod cutover_acls;

@@ -72,9 +72,18 @@ BEGIN
         LOCK TABLE outbox_route IN SHARE ROW EXCLUSIVE MODE;
         UPDATE outbox_route SET retired_reason = reason, open = reason IS NULL AND (SELECT admission = 'OPEN' FROM outbox_gate)
          WHERE (contract_id, payload_version) = (contract, version);
+        SELECT 'The active connector cannot publish this version: ' || string_agg(blocker, '. ') || '.' INTO refusal
+          FROM outbox_cdc_connector c JOIN outbox_gate USING (epoch), cdc_catalog_blockers(c.id, c.allow_ordered) AS blocker
+         WHERE set_retirement.reason IS NULL;
+        IF refusal IS NOT NULL THEN
+            RAISE object_not_in_prerequisite_state;
+        END IF;
         details := json_build_object('destination', route.destination, 'lastAppended', shown, 'forced', force);
     END IF;
-EXCEPTION WHEN SQLSTATE 'CS003' THEN
+EXCEPTION WHEN object_not_in_prerequisite_state THEN
+    -- The update is rolled back, and the variables are kept.
+    refusal := coalesce(refusal, SQLERRM);
+WHEN SQLSTATE 'CS003' THEN
     GET STACKED DIAGNOSTICS refusal = PG_EXCEPTION_DETAIL;
     refusal := format('Transactions that have appended events are still open: %s. Try again when they have ended.', refusal);
 END $$;

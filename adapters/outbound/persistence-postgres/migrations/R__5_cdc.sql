@@ -53,7 +53,7 @@ BEGIN
     RETURN QUERY
     SELECT DISTINCT format('contract %s: CDC publishes only the envelope format with the hashed key, and no tombstones or declared headers; '
                            'keep this outbox on polling', r.contract_id)
-      FROM outbox_route r WHERE r.wire_format IS NOT NULL
+      FROM outbox_route r WHERE r.wire_format IS NOT NULL AND r.retired_reason IS NULL
     UNION ALL
     SELECT format('ordered contracts (%s): CDC publishes in commit order, which can differ from the aggregate sequence; '
                   'if all writers lock the aggregate before they append, set cdc.ordered-contracts = "allow"',
@@ -63,7 +63,7 @@ BEGIN
     SELECT format('destination %s: the connector has no route to topic %s, and its routes are fixed when it is created; '
                   'change destinations under polling, after `countersign cdc remove`', d.destination, d.topic)
       FROM outbox_destination d
-     WHERE cdc_catalog_blockers.connector IS NOT NULL AND NOT EXISTS (
+     WHERE cdc_catalog_blockers.connector IS NOT NULL AND NOT is_retired(d.destination) AND NOT EXISTS (
             SELECT FROM outbox_cdc_topic t
              WHERE t.connector = cdc_catalog_blockers.connector AND t.destination = d.destination AND t.topic = d.topic);
 END $$;
@@ -92,6 +92,10 @@ AS $$
                   'them; use a client library, or set cdc.unvalidated-payloads = "allow"', string_agg(DISTINCT contract_id, ', '))
       FROM (SELECT contract_id, vouched FROM outbox_event ORDER BY position DESC LIMIT 10000) AS recent
      WHERE NOT (vouched OR allow_unvalidated) HAVING count(*) > 0
+    UNION ALL
+    SELECT format('scheduled events of %s have no schema_sha256, so CDC would reject them when they are due; schedule them again '
+                  'with a client library, or set cdc.unvalidated-payloads = "allow"', string_agg(DISTINCT contract_id, ', '))
+      FROM outbox_scheduled WHERE NOT allow_unvalidated AND schema_sha256 IS NULL AND attempt_at IS NOT NULL HAVING count(*) > 0
     UNION ALL
     SELECT CASE WHEN c.epoch IS NOT NULL AND c.gap_cause IS NOT NULL AND c.gap_resolved_at IS NULL
                 THEN format('connector %s has a suspected data gap; under polling, run `countersign cdc backfill`', c.name)

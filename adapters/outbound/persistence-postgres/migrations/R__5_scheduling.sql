@@ -64,7 +64,8 @@ AS $$
                                 correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256)
 $$;
 
--- Returns true if this database will not send the event, once the caller commits.
+-- Returns true if this database will not send the event, once the caller commits. The `|| ''` keeps the planner from
+-- scanning the index by aggregate for the tenant.
 CREATE OR REPLACE FUNCTION cancel_scheduled(event_id text, tenant_id text DEFAULT NULL) RETURNS boolean
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off
 AS $$

@@ -1,12 +1,19 @@
 -- What a new connector of role $2 with the name prefix $1 would find, under the policies $3 and $4.
+WITH routed AS (
+    -- A live connector's routes are fixed, so it keeps those of destinations that have retired since.
+    SELECT destination, topic FROM countersign.outbox_destination d
+     WHERE NOT countersign.is_retired(destination) OR EXISTS (
+            SELECT FROM countersign.outbox_cdc_topic t JOIN countersign.outbox_cdc_connector c ON c.id = t.connector
+             WHERE c.retired_at IS NULL AND t.destination = d.destination)
+)
 SELECT name, countersign.cdc_publication(name, $2) AS publication,
        current_setting('wal_level') = 'logical' AS logical,
        current_setting('max_slot_wal_keep_size') <> '-1' AS wal_bounded,
        ARRAY(SELECT slot_name::text FROM pg_replication_slots
               WHERE database = current_database() AND slot_name NOT IN (SELECT c.name FROM countersign.outbox_cdc_connector c)
               ORDER BY 1) AS other_slots,
-       ARRAY(SELECT destination FROM countersign.outbox_destination ORDER BY destination) AS destinations,
-       ARRAY(SELECT topic FROM countersign.outbox_destination ORDER BY destination) AS topics,
+       ARRAY(SELECT destination FROM routed ORDER BY destination) AS destinations,
+       ARRAY(SELECT topic FROM routed ORDER BY destination) AS topics,
        ARRAY(SELECT countersign.cdc_blockers($3, $4)) AS blockers
   FROM (SELECT coalesce((SELECT c.name FROM countersign.outbox_cdc_connector c WHERE c.role = $2 AND c.retired_at IS NULL),
                         concat_ws('_', $1::text, $2::text, left(gen_random_uuid()::text, 8))) AS name OFFSET 0) AS chosen

@@ -1,0 +1,69 @@
+//! Retired destinations under CDC.
+
+use crate::cdc_fixture::{ALLOW, CdcOutbox};
+use application_core::debezium::cutover::publisher::SwitchStore as _;
+use domain_core::cdc::ConnectorRole::Production;
+use outbound_persistence_postgres::PostgresStore;
+use rdkafka::admin::AdminOptions;
+
+const RETIRE: &str = "contracts retire shop.old.v1 --force --reference CHG-1 --reason unused";
+const APPEND: &str = "SELECT countersign.append('shop.old', 'a', '{}')";
+
+/// Publishes a second destination, and returns the name of its topic.
+async fn publish_old(outbox: &CdcOutbox, format: &str) -> String {
+    let topic = format!("{}.old", outbox.scene.topic);
+    outbox.sql(&format!(
+        "SELECT countersign.publish_binding('old', '{topic}', 1, 1000000, 'optional', '{format}', 'hash');
+         SELECT countersign.publish_contract('shop.old', 1, 'old', 'order', true, '1 day', 'internal', '{{}}')"
+    )).await;
+    topic
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_destination_does_not_block_cdc_and_cannot_return_under_it() {
+    let outbox = CdcOutbox::new(ALLOW).await;
+    publish_old(&outbox, "payload").await;
+    outbox.expect(7, "cdc verify");
+    outbox.expect(0, RETIRE);
+    outbox.expect(0, "cdc verify");
+    let store = PostgresStore::at(&outbox.scene.url, false, 1).unwrap();
+    assert_eq!(
+        store.outbox_facts().await.unwrap().topics,
+        [outbox.scene.topic.as_str()]
+    );
+
+    outbox.activate().await;
+    let unretire = "contracts unretire shop.old.v1 --reference CHG-2 --reason needed";
+    let output = outbox
+        .scene
+        .output(&unretire.split(' ').collect::<Vec<_>>());
+    assert!(
+        format!("{output:?}").contains("no route to topic"),
+        "{output:?}"
+    );
+    assert!(format!("{:?}", outbox.try_sql(APPEND).await).contains("retired by an operator"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_are_confirmed_after_a_retired_topic_is_deleted() {
+    let outbox = CdcOutbox::new(ALLOW).await;
+    let topic = publish_old(&outbox, "envelope").await;
+    outbox.scene.create_topic(&topic, 1).await;
+    outbox.activate().await;
+    outbox.sql(APPEND).await;
+    outbox.stream().await;
+    outbox.cdc.confirm(Production).await.unwrap();
+    outbox.expect(0, RETIRE);
+    outbox
+        .scene
+        .admin()
+        .delete_topics(&[&topic], &AdminOptions::new())
+        .await
+        .unwrap();
+
+    outbox.append(&["later"]).await;
+    // This also checks that the connector's expected routes are unchanged.
+    outbox.stream().await;
+    assert_eq!(outbox.cdc.confirm(Production).await.unwrap().missing, 0);
+    assert_eq!(outbox.json(0, "cdc verify")["events"]["matched"], 2);
+}

@@ -9,10 +9,33 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
+/// One test per language, which runs a release's client suite with a function of `clients`.
+macro_rules! client_suites {
+    ($commit:expr) => {
+        client_suites!($commit, current_libraries, run_suite);
+        client_suites!($commit, unchanged_libraries, run_unchanged_suite);
+    };
+    ($commit:expr, $module:ident, $run:ident) => {
+        mod $module {
+            client_suites!($commit, $run; python_client_passes = "python", typescript_client_passes = "typescript",
+                           java_client_passes = "java", go_client_passes = "go");
+        }
+    };
+    ($commit:expr, $run:ident; $($name:ident = $language:literal),+) => {
+        $(#[test]
+        fn $name() {
+            crate::clients::$run($commit, $language);
+        })+
+    };
+}
+
 macro_rules! older_releases {
     ($($module:ident = $commit:literal),+) => {
         const OLDER: &[&str] = &[$($commit),+];
-        $(mod $module { crate::programs::tests!($commit); })+
+        $(mod $module {
+            crate::programs::tests!($commit);
+            client_suites!($commit);
+        })+
     };
 }
 
@@ -21,27 +44,7 @@ older_releases!(
     release_b0d819f4 = "b0d819f4",
     release_f728c0b8 = "f728c0b8"
 );
-
-/// One test per language, which runs every release's client suite with a function of `clients`.
-macro_rules! client_suites {
-    ($module:ident, $run:ident) => {
-        mod $module {
-            client_suites!($run; python_client_passes = "python", typescript_client_passes = "typescript",
-                           java_client_passes = "java", go_client_passes = "go");
-        }
-    };
-    ($run:ident; $($name:ident = $language:literal),+) => {
-        $(#[test]
-        fn $name() {
-            for release in crate::release::releases() {
-                crate::clients::$run(&release.commit, $language);
-            }
-        })+
-    };
-}
-
-client_suites!(current_libraries, run_suite);
-client_suites!(unchanged_libraries, run_unchanged_suite);
+client_suites!(crate::programs::NEWEST);
 
 const AGGREGATES: u64 = 60;
 /// A line of a new profile that 0.1.3 does not know.

@@ -53,10 +53,11 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     let mut scene = scene_on(&mut old).await;
     scene.prepare();
     let (source, target) = (scene.url.clone(), new.url().await);
-    // As if retention had freed the first positions.
+    // As after long use. The new server's relay advances its clock every second, and would close a gap of a few ticks.
     execute(
         &source,
-        "SELECT setval('countersign.outbox_position', 70000)",
+        "SELECT setval('countersign.outbox_position', 70000), \
+                setval('countersign.logical_clock', nextval('countersign.logical_clock') + 70000)",
     )
     .await;
     dump_and_restore(&source, &target, &["--schema-only", "--no-acl"]);

@@ -34,13 +34,8 @@ async fn a_removed_destination_does_not_block_cdc_and_cannot_return_under_it() {
 
     outbox.activate().await;
     let unretire = "contracts unretire shop.old.v1 --reference CHG-2 --reason needed";
-    let output = outbox
-        .scene
-        .output(&unretire.split(' ').collect::<Vec<_>>());
-    assert!(
-        format!("{output:?}").contains("no route to topic"),
-        "{output:?}"
-    );
+    let output = outbox.expect(10, unretire);
+    assert!(output.contains("no route to topic"), "{output}");
     assert!(format!("{:?}", outbox.try_sql(APPEND).await).contains("retired by an operator"));
 }
 

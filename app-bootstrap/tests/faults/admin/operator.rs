@@ -17,6 +17,8 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(15);
 
 /// What the product says about itself.
 pub(super) struct Status {
+    /// Whether the topic is still being verified, so that a loss may not be listed yet.
+    is_verifying: bool,
     /// Each process's readiness; null if it does not answer.
     processes: Vec<Value>,
     subscriptions: Vec<Value>,
@@ -28,6 +30,12 @@ pub(super) struct Status {
 
 impl Status {
     pub(super) fn read(world: &World) -> Self {
+        // Read first, so that the lists below include the results of a finished verification.
+        let deployment = world.query("status").pop().expect("`status` answers");
+        let mut problems = deployment["problems"].as_array().unwrap().iter();
+        let is_verifying = problems.any(|problem| {
+            problem["code"] == "VERIFICATION_PENDING" && problem["about"] == "shop-events"
+        });
         let processes = world.processes.iter();
         let processes = processes.map(|process| world.readiness(process).unwrap_or_default());
         let status = world.query("reconciliation status").pop();
@@ -42,6 +50,7 @@ impl Status {
             }
         };
         Self {
+            is_verifying,
             processes: processes.collect(),
             subscriptions: world.query("subscriptions list"),
             discrepancies: list(
@@ -59,6 +68,9 @@ impl Status {
     /// Everything that would make an operator look. With `is_idle`, that includes lag and unchecked events.
     pub(super) fn alarms(&self, is_idle: bool) -> Vec<String> {
         let mut alarms = Vec::new();
+        if self.is_verifying {
+            alarms.push("the topic is being verified".to_owned());
+        }
         for process in &self.processes {
             if process["ready"] != true {
                 alarms.push("a process is not ready".to_owned());

@@ -28,6 +28,7 @@ mod survives {
         a_restored_dump_of_unread_events: "fail_receiver, back_up:1, scale, restore:0";
         a_promoted_standby: "promote_standby";
         a_read_only_server_and_short_retention: "make_read_only, shorten_retention";
+        a_recreated_topic_and_short_retention: "recreate_topic, shorten_retention";
         routine_administration_without_a_page: "dump_in_parallel, shorten_retention, add_subscription";
         a_clone: "start_clone, detach_clone";
         a_relay_on_another_cluster: "serve_on_other_cluster";

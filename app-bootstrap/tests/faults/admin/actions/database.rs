@@ -3,7 +3,9 @@
 use crate::admin::database::Sql;
 use crate::admin::oracle::{assert_no_page, settle};
 use crate::admin::world::World;
+use crate::pass;
 use crate::scene::eventually;
+use std::time::Duration;
 
 /// Takes a base backup, or a parallel dump if `pick` is odd.
 pub(super) async fn back_up(world: &mut World, pick: usize) {
@@ -78,5 +80,14 @@ pub(super) async fn promote_standby(world: &mut World, _: usize) {
 /// Sets the database's clock ten minutes ahead, or corrects it.
 pub(super) async fn step_clock(world: &mut World, _: usize) {
     let offset = 600 - world.database.clock_offset;
-    world.database.set_clock(offset).await;
+    // Unlike a real clock, libfaketime's stays cached in each backend for up to two seconds. Lease renewals wait for that,
+    // or a backend could store a deadline by the old clock after a relay has corrected them all.
+    let mut transaction = world.sql.0.begin().await.unwrap();
+    let lock = sqlx::raw_sql("LOCK countersign.outbox_worker IN EXCLUSIVE MODE");
+    lock.execute(&mut *transaction).await.unwrap();
+    tokio::join!(
+        world.database.set_clock(offset),
+        pass(Duration::from_millis(2100))
+    );
+    transaction.commit().await.unwrap();
 }

@@ -96,13 +96,7 @@ impl Site {
              groups.day.peers = ['ada', 'bob', 'cyd']\n{more}",
             self.nats.url()
         );
-        let folder = self.plant.folder();
-        std::fs::write(folder.with_file_name("new.toml"), text).unwrap();
-        std::fs::rename(
-            folder.with_file_name("new.toml"),
-            folder.with_file_name("countersign.toml"),
-        )
-        .unwrap();
+        testkit::replace_file(self.plant.folder().with_file_name("countersign.toml"), text);
     }
 
     fn command(&self, arguments: &[&str]) -> Command {

@@ -65,7 +65,7 @@ impl Deployment {
 
     /// Writes a secret file and returns its reference.
     pub(crate) fn secret(&self, name: &str, text: &str) -> String {
-        fs::write(self.path(name), text).unwrap();
+        testkit::replace_file(self.path(name), text);
         format!("secret://file{}", self.path(name).display())
     }
 
@@ -87,14 +87,14 @@ impl Deployment {
              [subscriptions.billing]\ndestination = 'shop-events'\ncontracts = ['shop.order.placed']\n\
              url = '{url}/events'\nsecret = '{signing}'\n{more}\n"
         );
-        fs::write(self.path("countersign.toml"), profile).unwrap();
+        testkit::replace_file(self.path("countersign.toml"), profile);
     }
 
     pub(crate) fn edit_profile(&self, from: &str, to: &str) {
         let file = self.path("countersign.toml");
         let text = fs::read_to_string(&file).unwrap();
         assert!(text.contains(from), "{from}");
-        fs::write(file, text.replace(from, to)).unwrap();
+        testkit::replace_file(file, text.replace(from, to));
     }
 
     /// The keys that reach and verify one of the broker's listeners.

@@ -63,6 +63,13 @@ pub fn unique_name(prefix: &str) -> String {
     format!("{prefix}_{process}_{seconds:x}_{number}")
 }
 
+/// Writes a file atomically. `fs::write` truncates first, so a process that is starting or reloading can read it empty.
+pub fn replace_file(path: impl AsRef<Path>, contents: impl AsRef<[u8]>) {
+    let draft = path.as_ref().with_file_name(unique_name(".draft"));
+    std::fs::write(&draft, contents).unwrap();
+    std::fs::rename(draft, path).unwrap();
+}
+
 /// Excludes other threads and processes that lock the same file, until the result is dropped.
 pub fn lock(path: &Path) -> File {
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();

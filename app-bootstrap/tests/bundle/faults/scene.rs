@@ -193,15 +193,14 @@ impl Scene {
             "environment = \"development\"\n[nats]\nbundle = \"plant\"\nservers = {servers:?}\n{database}\n\
              [nats.groups.day]\npeers = {PEERS:?}\n"
         );
-        std::fs::write(self.path(&format!("{name}.toml")), text).unwrap();
+        testkit::replace_file(self.path(&format!("{name}.toml")), text);
     }
 
     pub(super) fn edit_profile(&self, name: &str, from: &str, to: &str) {
-        let (file, draft) = (self.path(&format!("{name}.toml")), self.path("draft"));
+        let file = self.path(&format!("{name}.toml"));
         let text = std::fs::read_to_string(&file).unwrap();
         assert!(text.contains(from), "{text}");
-        std::fs::write(&draft, text.replace(from, to)).unwrap();
-        std::fs::rename(draft, file).unwrap();
+        testkit::replace_file(file, text.replace(from, to));
     }
 
     /// Writes the profile `next`, whose bundle has another version of the planner.

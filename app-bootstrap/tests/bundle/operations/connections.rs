@@ -11,7 +11,7 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
     site.provision();
     let write = |name: &str, text: &str| {
         let file = site.plant.folder().with_file_name(name);
-        std::fs::write(&file, text).unwrap();
+        testkit::replace_file(&file, text);
         file.display().to_string()
     };
     let (runtime, name) = (

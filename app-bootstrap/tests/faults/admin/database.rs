@@ -209,10 +209,7 @@ async fn start_server(folder: PathBuf, clock_offset: u32) -> Server {
 }
 
 fn write_clock(folder: &Path, offset: u32) {
-    // The server must never read half of the file.
-    let draft = folder.join("clock.partial");
-    std::fs::write(&draft, format!("+{offset}\n")).unwrap();
-    std::fs::rename(draft, folder.join("clock")).unwrap();
+    testkit::replace_file(folder.join("clock"), format!("+{offset}\n"));
 }
 
 fn succeed(command: &mut Command) {

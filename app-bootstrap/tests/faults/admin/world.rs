@@ -217,7 +217,7 @@ consumer-groups = ["{}.{LEDGER}"]
             let receiver = site.receiver.unwrap_or(&webhook.receiver);
             text += &webhook.table(self.scene.path(), receiver);
         }
-        std::fs::write(self.scene.path().join(file), text).unwrap();
+        testkit::replace_file(self.scene.path().join(file), text);
     }
 
     pub(super) fn write_profiles(&self) {

@@ -29,8 +29,8 @@ async fn nothing_is_sent_unless_the_clusters_owner_vouches_for_what_is_there() {
         });
         let evidence = evidence.to_string();
         let signature = owner.sign(evidence.as_bytes());
-        std::fs::write(scene.path().join("kafka.json.sig"), signature).unwrap();
-        std::fs::write(scene.path().join("kafka.json"), evidence).unwrap();
+        testkit::replace_file(scene.path().join("kafka.json.sig"), signature);
+        testkit::replace_file(scene.path().join("kafka.json"), evidence);
     };
     let named = format!("[kafka]\nevidence = \"kafka.json\"\nevidence-keys = [\"{key}\"]");
     scene.edit("[kafka]", &named);

@@ -158,11 +158,10 @@ async fn a_relay_needs_its_role_alone_and_takes_up_a_changed_password() {
         let change = AssertSqlSafe(format!("{change} ROLE {user} LOGIN PASSWORD '{password}'"));
         sqlx::raw_sql(change).execute(owner).await.unwrap();
         let (_, place) = scene.url.split_once('@').unwrap();
-        std::fs::write(
+        testkit::replace_file(
             scene.path().join("url"),
             format!("postgres://{user}:{password}@{place}\n"),
-        )
-        .unwrap();
+        );
     };
     become_known(&mut owner, "CREATE", "first").await;
     let grant = AssertSqlSafe(format!("GRANT countersign_relay TO {user}"));
@@ -175,11 +174,10 @@ async fn a_relay_needs_its_role_alone_and_takes_up_a_changed_password() {
 
     // One that nobody is let in with leaves the old one at work.
     let right = std::fs::read_to_string(scene.path().join("url")).unwrap();
-    std::fs::write(
+    testkit::replace_file(
         scene.path().join("url"),
         right.replace(":first@", ":wrong@"),
-    )
-    .unwrap();
+    );
     relay.logged("SECRETS_REFUSED").await;
     assert!(!relay.log().contains("secrets reloaded"));
     assert!(!relay.log().contains(":wrong@"));

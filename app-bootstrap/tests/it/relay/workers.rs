@@ -78,7 +78,7 @@ pub(super) fn copy_with(scene: &Scene, from: &str, to: &str, replacements: &[(&s
         assert!(text.contains(old), "{old}\n{text}");
         text = text.replace(old, new);
     }
-    std::fs::write(scene.path().join(to), text).unwrap();
+    testkit::replace_file(scene.path().join(to), text);
 }
 
 /// Waits until `describe` shows a profile's relay with this readiness and exactly these codes, and returns the reasons.

@@ -10,7 +10,7 @@ use url::Url;
 /// Writes a secret file and returns its reference.
 pub(super) fn secret(scene: &Scene, name: &str, value: &str) -> String {
     let file = scene.path().join(name);
-    std::fs::write(&file, value).unwrap();
+    testkit::replace_file(&file, value);
     format!("secret://file{}", file.display())
 }
 

@@ -146,7 +146,7 @@ impl Scene {
         let file = self.path().join("countersign.toml");
         let text = std::fs::read_to_string(&file).unwrap();
         assert!(text.contains(from), "{from}\n{text}");
-        std::fs::write(&file, text.replace(from, to)).unwrap();
+        crate::replace_file(file, text.replace(from, to));
     }
 
     pub fn command(&self, arguments: &[&str]) -> Command {

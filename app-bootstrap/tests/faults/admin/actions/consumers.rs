@@ -119,9 +119,7 @@ fn has_open_filter(world: &World, contracts: usize) -> String {
 /// Replaces the credentials that webhook requests carry, without a restart.
 pub(super) async fn rotate_secret(world: &mut World, _: usize) {
     let header = format!("x-token: {}\r\n", world.unique_name("token"));
-    let draft = world.scene.path().join("draft");
-    std::fs::write(&draft, &header).unwrap();
-    std::fs::rename(draft, world.scene.path().join(SECRET_FILE)).unwrap();
+    testkit::replace_file(world.scene.path().join(SECRET_FILE), &header);
     eventually("a request has the new secret", async || {
         let requests = world.webhooks[0].receiver.requests();
         requests.last()?.head.contains(&header).then_some(())

@@ -3,6 +3,7 @@
 use crate::release::{Release, copy_directory, read, releases};
 use crate::scene::{LIMIT, Scene, eventually};
 use crate::service::{Receiver, WEBHOOK_URL, act, parse, query};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use outbound_persistence_postgres::PostgresStore;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
@@ -166,18 +167,34 @@ pub(crate) async fn produce(scene: &Scene, topic: &str, records: &[Value]) {
         .create()
         .unwrap();
     for line in records {
-        let headers = line["headers"].as_object().unwrap().iter();
-        let record = FutureRecord::to(topic)
+        // Verification compares the headers' order, which only the list of pairs keeps.
+        let headers: Vec<(String, Value)> = match line["headers"].clone() {
+            Value::Object(headers) => headers.into_iter().collect(),
+            pairs => serde_json::from_value(pairs).unwrap(),
+        };
+        let (key, value) = (bytes(&line["key"]), bytes(&line["value"]));
+        let mut record = FutureRecord::to(topic)
             .partition(line["partition"].as_i64().unwrap().try_into().unwrap())
-            .key(line["key"].as_str().unwrap())
-            .payload(line["value"].as_str().unwrap())
-            .headers(headers.fold(OwnedHeaders::new(), |all, (key, value)| {
-                all.insert(Header {
-                    key,
-                    value: value.as_str(),
-                })
-            }));
+            .headers(
+                headers
+                    .iter()
+                    .fold(OwnedHeaders::new(), |all, (key, value)| {
+                        all.insert(Header {
+                            key,
+                            value: value.as_str(),
+                        })
+                    }),
+            );
+        (record.key, record.payload) = (key.as_ref(), value.as_ref());
         producer.send(record, LIMIT).await.unwrap();
+    }
+}
+
+/// A recorded key or value: null, text or `{"base64": …}`.
+fn bytes(field: &Value) -> Option<Vec<u8>> {
+    match field["base64"].as_str() {
+        Some(encoded) => Some(STANDARD.decode(encoded).unwrap()),
+        None => field.as_str().map(Vec::from),
     }
 }
 

@@ -3,7 +3,8 @@
 SET session_replication_role = replica;
 DO $$
 DECLARE
-    age interval := coalesce(now() - (SELECT max(created_at) FROM countersign.outbox_event), '0');
+    age interval := coalesce(now() - (SELECT max(created_at) FROM countersign.outbox_event),
+                             now() - (SELECT max(acted_at) FROM countersign.outbox_audit), '0');
     c record;
 BEGIN
     SET LOCAL timezone = 'UTC';

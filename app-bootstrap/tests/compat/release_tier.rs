@@ -42,7 +42,8 @@ macro_rules! older_releases {
 older_releases!(
     release_acd9e2c = "acd9e2c",
     release_b0d819f4 = "b0d819f4",
-    release_f728c0b8 = "f728c0b8"
+    release_f728c0b8 = "f728c0b8",
+    release_ce1b2f37 = "ce1b2f37"
 );
 client_suites!(crate::programs::NEWEST);
 
@@ -73,7 +74,6 @@ fn every_release_has_program_tests() {
 #[tokio::test(flavor = "multi_thread")]
 async fn released_binary_relays_beside_the_current_one() {
     let (binary, scene) = (released_binary(NEWEST, "binary"), Scene::new().await);
-    scene.edit(REQUEST_IDS, "");
     run(released(&binary, &scene).arg("migrate"));
     run(released(&binary, &scene).args(["contracts", "publish"]));
     let serve = || ReleasedRelay(released(&binary, &scene).arg("serve").spawn().unwrap());

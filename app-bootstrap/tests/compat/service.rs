@@ -26,7 +26,12 @@ secret = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 /// A webhook receiver that lists the IDs of the events it accepts.
 pub(crate) struct Receiver {
     pub(crate) url: String,
-    accepted: Arc<Mutex<Vec<String>>>,
+    accepted: Arc<Mutex<Vec<Accepted>>>,
+}
+
+struct Accepted {
+    id: String,
+    body: Vec<u8>,
 }
 
 impl Receiver {
@@ -42,13 +47,14 @@ impl Receiver {
         let shared = Arc::clone(&accepted);
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
-                let Some((head, _)) = read_request(&mut stream) else {
+                let Some((head, body)) = read_request(&mut stream) else {
                     continue;
                 };
                 let id = header(&head, "webhook-id").unwrap_or_default();
                 let status = status(id);
                 if status == 200 {
-                    shared.lock().unwrap().push(id.to_owned());
+                    let id = id.to_owned();
+                    shared.lock().unwrap().push(Accepted { id, body });
                 }
                 respond(stream, status, "");
             }
@@ -59,12 +65,21 @@ impl Receiver {
     /// Waits for all of `ids`; returns every accepted ID in arrival order.
     pub(crate) async fn wait_for(&self, ids: &[&str]) -> Vec<String> {
         eventually(&format!("the webhook accepts {ids:?}"), async || {
-            let accepted = self.accepted.lock().unwrap().clone();
+            let accepted = self.accepted.lock().unwrap();
+            let accepted: Vec<_> = accepted.iter().map(|it| it.id.clone()).collect();
             ids.iter()
                 .all(|id| accepted.iter().any(|one| one == id))
                 .then_some(accepted)
         })
         .await
+    }
+
+    /// The envelope of an accepted event.
+    pub(crate) async fn envelope(&self, id: &str) -> Value {
+        self.wait_for(&[id]).await;
+        let accepted = self.accepted.lock().unwrap();
+        let event = accepted.iter().find(|it| it.id == id).unwrap();
+        serde_json::from_slice(&event.body).unwrap()
     }
 }
 

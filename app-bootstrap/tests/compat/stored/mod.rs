@@ -6,10 +6,13 @@ mod adoption;
 mod cdc;
 mod consumers;
 mod erasure;
+mod external;
+mod formats;
 mod identities;
 mod missed_rows;
 mod nats;
 mod reconciliation;
+mod scheduling;
 mod snapshot;
 
 use crate::interface::Interface;

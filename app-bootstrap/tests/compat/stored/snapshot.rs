@@ -7,6 +7,7 @@ use crate::postgres::{column, load, migrate_whole, produce};
 use crate::release::{copy_directory, read, run};
 use crate::scene::{LIMIT, PARTITIONS, Scene, eventually};
 use application_core::history::ports::topic_reader::{ReadFrom, TopicReader as _, TopicRecord};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use domain_core::topic::TopicIdentity;
 use outbound_messaging_kafka::{Connection, KafkaTopicReader};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
@@ -61,14 +62,6 @@ pub(super) async fn save(scene: &Scene, suffixes: &[&str], output: &Path) {
 
     let mut topics = Vec::new();
     for suffix in [""].iter().chain(suffixes) {
-        let text = |bytes: &Option<Vec<u8>>| bytes.clone().map(|it| String::from_utf8(it).unwrap());
-        let document = |record: &TopicRecord| {
-            let headers = record.headers.iter();
-            let headers: Value = headers.map(|(name, it)| (name, text(it))).collect();
-            json!({
-                "partition": record.partition, "key": text(&record.key), "headers": headers, "value": text(&record.value),
-            })
-        };
         topics.push(Topic {
             suffix: (*suffix).to_owned(),
             id: identity(scene, suffix).await.topic_id.unwrap(),
@@ -83,6 +76,22 @@ pub(super) async fn save(scene: &Scene, suffixes: &[&str], output: &Path) {
     };
     let kafka = serde_json::to_string_pretty(&kafka).unwrap();
     fs::write(output.join("kafka.json"), kafka + "\n").unwrap();
+}
+
+/// A record as [`produce`] reads it. Bytes that are not text are written as `{"base64": …}`.
+fn document(record: &TopicRecord) -> Value {
+    let field = |bytes: &Option<Vec<u8>>| match bytes.as_deref() {
+        None => Value::Null,
+        Some(bytes) => match str::from_utf8(bytes) {
+            Ok(text) if !text.contains('\0') => json!(text),
+            _ => json!({ "base64": STANDARD.encode(bytes) }),
+        },
+    };
+    let headers = record.headers.iter();
+    let headers: Value = headers.map(|(name, it)| json!([name, field(it)])).collect();
+    json!({
+        "partition": record.partition, "key": field(&record.key), "headers": headers, "value": field(&record.value),
+    })
 }
 
 /// Reduces the dump that [`save`] wrote to its differences from the release's.

@@ -1,0 +1,128 @@
+//! A subscription to another team's topic, with a start, an `id` rule and held records.
+//!
+//! `early-1` precedes the start. `applied-1` and a CloudEvent were delivered. The receiver rejected `rejected-1`, which has a
+//! binary key, so `rejected-2` and a tombstone wait behind it. One more record is held because it has no id.
+
+use super::snapshot::{committed, restore, save};
+use super::{assert_fields_remain, reports, save_fields, scenario};
+use crate::postgres::{column, execute, produce, until};
+use crate::scene::{Scene, eventually};
+use crate::service::{Receiver, WEBHOOK_URL, act, query};
+use rdkafka::admin::AdminOptions;
+use serde_json::{Value, json};
+use std::fs;
+use std::path::Path;
+
+const HELD: &str = "SELECT concat(string_agg(coalesce(trouble, 'waiting'), ' ' ORDER BY trouble)) FROM countersign.inbox_hold";
+const REPORTS: [&str; 2] = ["subscriptions list", "inbox list"];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_subscription_keeps_its_start_ids_and_held_records() {
+    scenario("external", record, resume).await;
+}
+
+async fn record(output: &Path) {
+    let scene = Scene::migrated().await;
+    let receiver = Receiver::start(Some("rejected-1"));
+    let profile = format!(
+        r#"environment = "development"
+database = "secret://env/DATABASE_URL"
+
+[kafka]
+brokers = ["{}"]
+
+[subscriptions.billing]
+topic = "{}"
+start = "latest"
+id = "json:/messageId"
+url = "{}"
+secret = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
+retry-schedule = ["10ms"]
+"#,
+        scene.brokers, scene.topic, receiver.url
+    );
+    fs::write(scene.path().join("countersign.toml"), profile).unwrap();
+    fs::remove_dir_all(scene.path().join("messaging")).unwrap();
+    produce(&scene, &scene.topic, &[message("early", "early-1")]).await;
+    let serving = scene.serve();
+    let started = "SELECT count(start_offsets)::text FROM countersign.inbox_subscription";
+    until(&scene, started, "1").await;
+
+    let binary = json!({ "base64": "AAD/Bw==" });
+    let records = [
+        message("applied", "applied-1"),
+        cloud_event(),
+        message(binary.clone(), "rejected-1"),
+        message(binary.clone(), "rejected-2"),
+        json!({ "partition": 0, "key": binary, "headers": {}, "value": null }),
+        json!({ "partition": 0, "key": "unidentified", "headers": {}, "value": "{}" }),
+    ];
+    produce(&scene, &scene.topic, &records).await;
+    until(&scene, HELD, "HANDLER_FAILED UNREADABLE waiting waiting").await;
+    await_commits(&scene, 7).await;
+    assert_eq!(serving.stop().await, Some(0));
+    scene.edit(&receiver.url, WEBHOOK_URL);
+    save_fields(&reports(&scene, &REPORTS), output);
+    save(&scene, &[], output).await;
+}
+
+async fn resume(fixture: &Path) {
+    let scene = restore(fixture).await;
+    assert_fields_remain(&reports(&scene, &REPORTS), fixture);
+    // Everything is read again from the stored start, so each record must get the id that the release gave it.
+    let group = "SELECT group_id FROM countersign.inbox_subscription";
+    let group = column(&scene, group).await.remove(0);
+    let (admin, options) = (scene.admin(), AdminOptions::new());
+    let deleted = admin.delete_groups(&[&group], &options).await;
+    deleted.unwrap().remove(0).unwrap();
+    let rewind = "UPDATE countersign.inbox_partition SET next_offset = start_offsets[partition + 1]
+                    FROM countersign.inbox_subscription";
+    execute(&scene, rewind).await;
+
+    let receiver = Receiver::start(None);
+    scene.edit(WEBHOOK_URL, &receiver.url);
+    let records = [
+        message("applied", "applied-1"),
+        cloud_event(),
+        message("applied", "applied-2"),
+    ];
+    produce(&scene, &scene.topic, &records).await;
+    let serving = scene.serve();
+    await_commits(&scene, 10).await;
+    assert_eq!(receiver.wait_for(&["applied-2"]).await, ["applied-2"]);
+
+    let held = query(&scene, "inbox list");
+    let rejected = held.iter().find(|it| it["eventId"] == "rejected-1");
+    let rejected = rejected.unwrap()["record"].as_str().unwrap();
+    act(&scene, &format!("inbox retry {rejected}"));
+    until(&scene, HELD, "UNREADABLE").await;
+    let accepted = receiver.wait_for(&["rejected-2"]).await;
+    assert_eq!(accepted[..3], ["applied-2", "rejected-1", "rejected-2"]);
+    let envelope = receiver.envelope("rejected-1").await;
+    assert_eq!(envelope["payload"], json!({ "messageId": "rejected-1" }));
+    let tombstone = receiver.envelope(&accepted[3]).await;
+    assert_eq!(tombstone["contractId"], "external.tombstone");
+    assert_eq!(tombstone["aggregate"]["id"], envelope["aggregate"]["id"]);
+    assert_eq!(serving.stop().await, Some(0));
+
+    scene.edit("json:/messageId", "offset");
+    scene.serve().logged("`id` cannot change from").await;
+}
+
+fn message(key: impl Into<Value>, id: &str) -> Value {
+    let value = json!({ "messageId": id }).to_string();
+    json!({ "partition": 0, "key": key.into(), "headers": {}, "value": value })
+}
+
+fn cloud_event() -> Value {
+    let headers =
+        json!({ "ce_specversion": "1.0", "ce_id": "1", "ce_source": "/pay", "ce_type": "Paid" });
+    json!({ "partition": 0, "key": "cloud", "headers": headers, "value": r#"{"paid": true}"# })
+}
+
+async fn await_commits(scene: &Scene, records: i64) {
+    eventually("the subscription commits every record", async || {
+        (committed(scene).await == records).then_some(())
+    })
+    .await;
+}

@@ -1,0 +1,82 @@
+//! Scheduled events, and a retired contract version.
+//!
+//! `fired-1` has been sent. `due-1`, `due-2` and `cancelled-1` are due in a day, in that order, and `later-1` in a year.
+
+use super::adoption::DELIVERED;
+use super::snapshot::{records, restore, save};
+use super::{assert_fields_remain, reports, save_fields, scenario};
+use crate::postgres::{column, execute, until};
+use crate::scene::Scene;
+use crate::service::{act, words};
+use serde_json::Value;
+use sqlx::Executor as _;
+use std::path::Path;
+
+const APPEND_RETIRED: &str =
+    r#"SELECT countersign.append('shop.order.noted', 'a', '{"note": "x"}')"#;
+const REPORTS: [&str; 2] = ["scheduled count", "scheduled list"];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scheduled_events_fire_and_a_retired_version_stays_retired() {
+    scenario("scheduling", record, resume).await;
+}
+
+async fn record(output: &Path) {
+    let scene = Scene::migrated().await;
+    std::fs::write(scene.path().join("note.json"), r#"{"note": "x"}"#).unwrap();
+    let add = "contracts add --name shop.order.noted --to shop-events --aggregate order";
+    words(&scene, &format!("{add} --sample note.json"));
+    words(&scene, "contracts lock");
+    words(&scene, "contracts publish");
+    act(&scene, "contracts retire shop.order.noted.v1");
+    for (id, delay) in [
+        ("fired-1", "0"),
+        ("due-2", "25 hours"),
+        ("due-1", "24 hours"),
+        ("cancelled-1", "26 hours"),
+        ("later-1", "1 year"),
+    ] {
+        let schedule = format!(
+            r#"SELECT countersign.schedule(now() + interval '{delay}', 'shop.order.placed', 'a',
+                   '{{"customer": "김하늘", "total": "19.90", "lines": []}}', event_id => '{id}')"#
+        );
+        execute(&scene, &schedule).await;
+    }
+    let relay = scene.serve();
+    until(&scene, DELIVERED, "1").await;
+    assert_eq!(relay.stop().await, Some(0));
+    save_fields(&reports(&scene, &REPORTS), output);
+    save(&scene, &[], output).await;
+}
+
+async fn resume(fixture: &Path) {
+    let scene = restore(fixture).await;
+    assert_fields_remain(&reports(&scene, &REPORTS), fixture);
+    words(&scene, "contracts publish");
+    let refusal = scene.connect().await.execute(APPEND_RETIRED).await;
+    let refusal = format!("{:?}", refusal.unwrap_err());
+    assert!(refusal.contains("retired by an operator"), "{refusal}");
+
+    let cancel = "SELECT countersign.cancel_scheduled(id)::text FROM unnest('{cancelled-1, fired-1}'::text[]) id";
+    assert_eq!(column(&scene, cancel).await, ["true", "false"]);
+    let stored = "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_scheduled
+                   WHERE event_id LIKE 'due-%' ORDER BY event_id";
+    let stored = column(&scene, stored).await;
+    let two_days_pass = "UPDATE countersign.outbox_scheduled
+                            SET due_at = due_at - interval '2 days', attempt_at = attempt_at - interval '2 days'";
+    execute(&scene, two_days_pass).await;
+    let relay = scene.serve();
+    until(&scene, DELIVERED, "3").await;
+    assert_eq!(relay.stop().await, Some(0));
+    let sent = records(&scene, "").await.into_iter();
+    let sent: Vec<_> = sent
+        .map(|record| String::from_utf8(record.value.unwrap()).unwrap())
+        .collect();
+    assert_eq!(sent[0].parse::<Value>().unwrap()["eventId"], "fired-1");
+    assert_eq!(sent[1..], stored);
+    let pending = "SELECT event_id FROM countersign.outbox_scheduled";
+    assert_eq!(column(&scene, pending).await, ["later-1"]);
+
+    act(&scene, "contracts unretire shop.order.noted.v1");
+    execute(&scene, APPEND_RETIRED).await;
+}

@@ -1,10 +1,12 @@
 //! Server and topic settings that are wrong for a while.
 
+use crate::admin::application::LEDGER;
 use crate::admin::kafka::positions;
 use crate::admin::oracle::{assert_no_page, settle};
 use crate::admin::world::World;
 use crate::scene::eventually;
 use rdkafka::admin::{AdminOptions, AlterConfig, ResourceSpecifier};
+use std::ops::Range;
 
 /// Makes the server read-only by default, as a provider does when the disk fills up, and writable again.
 pub(super) async fn make_read_only(world: &mut World, _: usize) {
@@ -19,9 +21,10 @@ pub(super) async fn make_read_only(world: &mut World, _: usize) {
 /// Lowers the retention to a minute, expires the consumed records, and raises it again. None of that may page.
 pub(super) async fn shorten_retention(world: &mut World, _: usize) {
     settle(world).await;
-    let consumed = world.kafka.offsets(&world.scene.topic).await;
-    let consumed = positions(&world.scene.topic, consumed.iter().map(|range| range.end));
+    let logs = world.kafka.offsets(&world.scene.topic).await;
     settle(world).await;
+    await_checkpoints(world, &logs).await;
+    let consumed = positions(&world.scene.topic, logs.iter().map(|log| log.end));
     // After the database's clock was set back, earlier events look too young to have expired.
     let can_expire = "(SELECT max(written_at) FROM countersign.outbox_window) <= clock_timestamp()";
     let can_expire = world.sql.is_true(can_expire).await;
@@ -68,6 +71,22 @@ pub(super) async fn shorten_retention(world: &mut World, _: usize) {
     world.books.topic_has_changed = true;
     // Consumers that a restore rewinds would find their records gone.
     world.backup = None;
+}
+
+/// Waits until every consumer has saved offsets past these records. One that has all its events may still have
+/// duplicates or other contracts' records to read, and deleting those is a truncation.
+async fn await_checkpoints(world: &World, logs: &[Range<i64>]) {
+    let webhooks = world.webhooks.iter().map(|webhook| webhook.name.as_str());
+    for consumer in webhooks.chain([LEDGER]) {
+        for (partition, log) in logs.iter().enumerate().filter(|(_, log)| !log.is_empty()) {
+            let is_saved = format!(
+                "EXISTS (SELECT FROM countersign.inbox_partition
+                          WHERE (consumer_id, topic, partition) = ('{consumer}', '{}', {partition}) AND next_offset >= {})",
+                world.scene.topic, log.end
+            );
+            world.sql.wait_until(&is_saved).await;
+        }
+    }
 }
 
 /// Waits until every process reports a finding, or none does.

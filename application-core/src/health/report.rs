@@ -60,7 +60,7 @@ pub struct LaneReport {
 /// The severity of a log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Level {
-    /// A finding has cleared.
+    /// A finding has cleared, or is part of a normal start.
     Info,
     /// A finding has started.
     Warn,

@@ -3,7 +3,7 @@
 //! Invariant: every stall has a finding, which is logged once when it starts and once when it clears. A database
 //! outage is also logged when it shows a new cause.
 
-use super::finding::TROUBLE;
+use super::finding::{RELAY_STARTING, TROUBLE};
 use super::progress::{LaneHead, Progress};
 use super::readiness::{Debounce, Readiness};
 use super::{About, Finding, LaneReport, Level, Line, Reason, Report, Role};
@@ -19,6 +19,8 @@ use std::time::Duration;
 
 /// Findings that clear sooner than this are not logged.
 const LOG_DELAY: Duration = Duration::from_secs(1);
+/// A start that takes longer than this is logged as a warning.
+const SLOW_START: Duration = Duration::from_secs(30);
 /// How long a relay with lanes may go without polling or recording a delivery.
 const SILENCE: Duration = Duration::from_secs(10);
 /// The source of throttling findings, which explain a silence.
@@ -52,6 +54,8 @@ pub struct HealthState {
     failed_since: Option<MonotonicInstant>,
     /// Findings whose start was logged and whose end was not.
     logged: BTreeMap<(&'static str, About), MonotonicInstant>,
+    /// Whether the relay's start was logged at the info level.
+    is_start_logged: bool,
     readiness: BTreeMap<Role, Readiness>,
     pub(super) broker: BrokerKind,
     pub(super) debounce: Debounce,
@@ -371,15 +375,22 @@ impl HealthState {
             if started && since.until(now) < LOG_DELAY {
                 continue;
             }
+            let line = |level| Line {
+                level,
+                code: finding.code,
+                text: format!("{}: {}", finding.about, finding.text),
+            };
+            if finding.code == RELAY_STARTING && since.until(now) < SLOW_START {
+                if !std::mem::replace(&mut self.is_start_logged, true) {
+                    lines.push(line(Level::Info));
+                }
+                continue;
+            }
             let new_cause = finding.code == STORE_AWAY
                 && self.logged_causes.len() < LOGGED_CAUSES
                 && self.logged_causes.insert(finding.text.clone());
             if started || new_cause {
-                lines.push(Line {
-                    level: Level::Warn,
-                    code: finding.code,
-                    text: format!("{}: {}", finding.about, finding.text),
-                });
+                lines.push(line(Level::Warn));
             }
             self.logged.insert(key, since);
         }

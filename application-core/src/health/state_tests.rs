@@ -71,6 +71,26 @@ fn logs_an_outage_of_all_partitions_once_and_its_recovery_once() {
 }
 
 #[test]
+fn a_start_is_a_warning_only_if_it_is_slow() {
+    let starting = || {
+        let mut state = HealthState::default();
+        state.set_findings(at(0), "copies", vec![Finding::relay_starting()]);
+        assert_eq!(logged(&mut state, 2), [(Level::Info, "RELAY_STARTING")]);
+        assert_eq!(logged(&mut state, 29), []);
+        state
+    };
+    let mut normal = starting();
+    normal.set_findings(at(29), "copies", Vec::new());
+    assert_eq!(logged(&mut normal, 30), []);
+
+    let mut slow = starting();
+    assert_eq!(logged(&mut slow, 30), [(Level::Warn, "RELAY_STARTING")]);
+    assert_eq!(logged(&mut slow, 31), []);
+    slow.set_findings(at(32), "copies", Vec::new());
+    assert_eq!(logged(&mut slow, 32), [(Level::Info, "RELAY_STARTING")]);
+}
+
+#[test]
 fn logs_a_broker_outage_once_across_lane_changes() {
     let mut state = with_lanes(2);
     let away = || {

@@ -97,6 +97,24 @@ impl Libraries {
         libraries
     }
 
+    /// Adds `#[derive(FromRow)]` to sqlx. Some releases use it, and the test build does not have sqlx's macros.
+    pub(crate) fn with_sqlx_derive(mut self, output: &Path) -> Self {
+        let sources = root().join("app-bootstrap/tests/compat/sqlx_derive");
+        for (name, kind) in [("derive", "proc-macro"), ("facade", "lib")] {
+            run(self
+                .tool("rustc")
+                .arg(sources.join(name).with_extension("rs"))
+                .args(["--crate-type", kind, "--extern=derive", "-L."])
+                .args(self.link("sqlx"))
+                .current_dir(output));
+        }
+        let search_path = format!("-Ldependency={}", output.display());
+        self.search_paths.push(search_path);
+        let facade = output.join("libfacade.rlib");
+        self.files.insert("sqlx".to_owned(), facade);
+        self
+    }
+
     /// The `--extern` option for a crate.
     pub(crate) fn link(&self, name: &str) -> Option<String> {
         let file = self.files.get(name)?;

@@ -199,7 +199,8 @@ fn released_binary(commit: &str, test: &str) -> PathBuf {
             .unwrap()
             + 1,
     );
-    let libraries = Libraries::current().with_released(&packages, "link");
+    let libraries = Libraries::current().with_sqlx_derive(&tree);
+    let libraries = libraries.with_released(&packages, "link");
     let binary = tree.join("countersign");
     run(libraries
         .rustc(packages.last().unwrap(), "src/main.rs")

@@ -39,3 +39,20 @@ impl Rows {
         Ok(self.iter().map(f).collect::<Decoded<_>>()?)
     }
 }
+
+/// Implements `FromRow` for a struct whose fields are named after columns. A field after `;` is another such struct.
+///
+/// sqlx's derive macro would compile sqlx, tokio and SQLite a second time, for the host.
+macro_rules! from_row {
+    ($row:ty: $($column:ident),+ $(; $nested:ident)?) => {
+        impl<'r> sqlx::FromRow<'r, sqlx::postgres::PgRow> for $row {
+            fn from_row(row: &'r sqlx::postgres::PgRow) -> sqlx::Result<Self> {
+                Ok(Self {
+                    $($column: sqlx::Row::try_get(row, stringify!($column))?,)+
+                    $($nested: sqlx::FromRow::from_row(row)?,)?
+                })
+            }
+        }
+    };
+}
+pub(crate) use from_row;

@@ -4,7 +4,7 @@
 //! Invariant: payloads and published schemas never change, so an event that was validated at the preview stays valid.
 
 use super::{audit, bulk};
-use crate::columns::Columns;
+use crate::columns::{from_row, Columns};
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::actions::{Invocation, Rejection};
@@ -17,7 +17,7 @@ use domain_core::trouble::Disposition;
 use serde_json::{Value, json};
 use shared_contract::json;
 use shared_contract::schema::Schema;
-use sqlx::{FromRow, Row as _};
+use sqlx::{FromRow as _, Row as _};
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
@@ -36,7 +36,6 @@ const OTHER_ROUTE: &str =
     "the new version has another destination, aggregate type or tombstone setting";
 
 /// A published version of a contract.
-#[derive(FromRow)]
 struct Version {
     payload_version: i32,
     destination: String,
@@ -44,12 +43,12 @@ struct Version {
     tombstone: bool,
     schema: String,
 }
+from_row!(Version: payload_version, destination, aggregate_type, tombstone, schema);
 
 /// All versions of a contract, with their compiled schemas.
 struct Versions(BTreeMap<i32, (Version, Result<Schema, String>)>);
 
 /// A row of `compensation_candidates`.
-#[derive(FromRow)]
 struct Candidate {
     event_position: i64,
     failed: bool,
@@ -58,15 +57,16 @@ struct Candidate {
     delivery_generation: i64,
     row_version: i64,
 }
+from_row!(Candidate: event_position, failed, maybe_sent, bytes, delivery_generation, row_version);
 
 /// A row of `envelopes_to_validate`.
-#[derive(FromRow)]
 struct Stored {
     event_position: i64,
     payload_version: i32,
     prevalidated: bool,
     envelope: Option<Vec<u8>>,
 }
+from_row!(Stored: event_position, payload_version, prevalidated, envelope);
 
 /// The result of validating candidates.
 #[derive(Default)]

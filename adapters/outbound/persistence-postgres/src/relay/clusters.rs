@@ -1,16 +1,17 @@
 //! The cluster that each destination is served on, as operators see and change it.
 
+use crate::columns::from_row;
 use crate::PostgresStore;
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::actions::{Invocation, Rejection};
 use application_core::store::StoreError;
 use serde_json::{Value, json};
-use sqlx::{FromRow, Row as _};
+use sqlx::Row as _;
 
 /// A row of `outbox_cluster`.
 #[doc(hidden)]
-#[derive(Debug, FromRow)]
+#[derive(Debug)]
 #[non_exhaustive]
 pub struct DestinationCluster {
     /// The destination.
@@ -22,6 +23,7 @@ pub struct DestinationCluster {
     /// The cluster before a change that no operator has accepted.
     previous_cluster_id: Option<String>,
 }
+from_row!(DestinationCluster: destination, cluster_id, refused_cluster_ids, previous_cluster_id);
 
 impl PostgresStore {
     /// The cluster of each destination that a relay has served.

@@ -3,6 +3,7 @@
 //! Invariant: a write that has already committed is done, whichever worker owns the lane now. Any other write needs the
 //! lease and, if it is based on a fetch, that fetch's revision (L2, L6, L8).
 
+use crate::columns::from_row;
 use super::literal::bytea_text;
 use application_core::relay::ports::{LaneWrite, Revision, WriteOutcome};
 use domain_core::lane::encode_positions;
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use std::collections::{HashMap, HashSet};
 
 /// A row of `lock_lanes()`.
-#[derive(Debug, Clone, Copy, sqlx::FromRow)]
+#[derive(Debug, Clone, Copy)]
 pub(super) struct Locked {
     pub(super) lane: i32,
     pub(super) revision: i64,
@@ -18,6 +19,7 @@ pub(super) struct Locked {
     /// Whether a failover or restore has lost an event that was fetched from the lane.
     pub(super) forgot: bool,
 }
+from_row!(Locked: lane, revision, held, forgot);
 
 /// The kind of a batch's row in `outbox_window`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -2,18 +2,18 @@
 //!
 //! Invariant: a layout's name is a hash of its content, so a cached layout is valid in every database and after a restore.
 
+use crate::columns::from_row;
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::wire::{
     ContractFormat, DestinationFormat, Encoders, EventFormat, Format, HeaderSet, KeySource, Layout,
 };
 use sqlx::postgres::PgRow;
-use sqlx::{FromRow, Row as _};
+use sqlx::Row as _;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The format columns of `read_events.sql` and `delivered.sql`.
-#[derive(FromRow)]
 pub(crate) struct FormatRow<'r> {
     /// Null for a plain envelope. The remaining columns apply only to other formats.
     wire_format: Option<&'r str>,
@@ -21,6 +21,7 @@ pub(crate) struct FormatRow<'r> {
     event_type: Option<&'r str>,
     tombstone: bool,
 }
+from_row!(FormatRow<'r>: wire_format, has_own_key, event_type, tombstone);
 
 /// The layouts by name. They are never freed; there is one for each published revision that an event has used.
 fn layouts() -> MutexGuard<'static, BTreeMap<String, &'static Layout>> {

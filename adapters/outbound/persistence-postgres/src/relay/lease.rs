@@ -1,5 +1,6 @@
 //! Renews a worker's lease and rebalances the lanes. `migrations/R__3_leases.sql` decides which destinations it serves.
 
+use crate::columns::from_row;
 use crate::PostgresStore;
 use crate::errors::Fault;
 use crate::store::Tx;
@@ -7,26 +8,26 @@ use application_core::relay::ports::{LeaseRequest, RouteProblem, RouteProblemKin
 use application_core::store::StoreError;
 use domain_core::identity::LogicalDestinationId;
 use domain_core::lane::Lane;
-use sqlx::FromRow;
+use sqlx::FromRow as _;
 use sqlx::postgres::PgRow;
 use std::time::Duration;
 
 /// A row of `share_lanes.sql`.
-#[derive(FromRow)]
 struct LaneRow {
     lane: i32,
     destination: String,
     partition: i32,
 }
+from_row!(LaneRow: lane, destination, partition);
 
 /// A row of `renew_worker`.
-#[derive(FromRow)]
 struct ProblemRow {
     kind: String,
     destination: String,
     active_cluster_id: Option<String>,
     other_cluster_id: Option<String>,
 }
+from_row!(ProblemRow: kind, destination, active_cluster_id, other_cluster_id);
 
 /// Without `routes`, the worker serves every destination.
 pub(super) async fn renew(

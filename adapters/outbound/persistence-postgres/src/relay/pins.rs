@@ -2,21 +2,22 @@
 //!
 //! Invariant: a pin never changes, so the first of two concurrent publications decides.
 
+use crate::columns::from_row;
 use crate::PostgresStore;
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::store::StoreError;
 use application_core::wire::{CAPABILITY_LEVEL, Encoders, SchemaPin};
-use sqlx::FromRow;
+use sqlx::FromRow as _;
 use sqlx::postgres::PgRow;
 
-#[derive(FromRow)]
 struct PinRow<'r> {
     contract_id: String,
     payload_version: i32,
     schema_id: i32,
     definition: &'r str,
 }
+from_row!(PinRow<'r>: contract_id, payload_version, schema_id, definition);
 
 impl PostgresStore {
     /// Lets the relay and verification render the schema registry formats. Without this, the relay leaves their

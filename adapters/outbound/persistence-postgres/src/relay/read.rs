@@ -9,6 +9,7 @@
 //! which is safe: envelopes are immutable, and any action that requeues or pauses events in between changes the lane's
 //! [`Revision`], so that the write that precedes sending the batch is rejected as stale.
 
+use crate::columns::from_row;
 use super::formats::{FormatRow, load_layouts};
 use super::literal::integers;
 use crate::PostgresStore;
@@ -20,7 +21,7 @@ use application_core::relay::ports::{
 use application_core::store::StoreError;
 use application_core::wire::{Encoders, EventFormats};
 use domain_core::instant::DatabaseInstant;
-use sqlx::FromRow;
+use sqlx::FromRow as _;
 use sqlx::postgres::PgRow;
 use std::time::Duration;
 
@@ -42,7 +43,6 @@ struct LaneHead<'a> {
 }
 
 /// A row of `read_lanes()`. The three arrays have one element for each pending event.
-#[derive(FromRow)]
 struct LaneRow {
     lane: i32,
     revision: i64,
@@ -52,9 +52,9 @@ struct LaneRow {
     last_position: i64,
     last_digest: i64,
 }
+from_row!(LaneRow: lane, revision, positions, bytes, since_micros, last_position, last_digest);
 
 /// A row of `read_events.sql`.
-#[derive(FromRow)]
 struct EventRow<'r> {
     position: i64,
     event_id: &'r str,
@@ -67,9 +67,13 @@ struct EventRow<'r> {
     created_micros: i64,
     now_micros: i64,
     blocked: bool,
-    #[sqlx(flatten)]
     format: FormatRow<'r>,
 }
+from_row!(
+    EventRow<'r>:
+    position, event_id, ordering_key, envelope_bytes, envelope_sha256, traceparent, tracestate,
+    prevalidated, created_micros, now_micros, blocked; format
+);
 
 pub(super) async fn fetch(
     store: &PostgresStore,

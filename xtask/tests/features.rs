@@ -1,0 +1,56 @@
+//! The README's demo and its test command share their compiled dependencies.
+#![forbid(unsafe_code)]
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
+
+const DEMO: &str = "--edges normal,build";
+const TESTS: &str = "--edges normal,build,dev --workspace --exclude xtask --all-features";
+
+/// The packages of a build, each as `NAME VERSION [(PATH)] [FEATURES]`.
+fn packages(selection: &str) -> BTreeSet<String> {
+    let output = Command::new("cargo")
+        .args(["tree", "--prefix", "none", "--format", "{p} [{f}]"])
+        .args(selection.split(' '))
+        .current_dir(root())
+        .output()
+        .unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{errors}");
+    let tree = String::from_utf8(output.stdout).unwrap();
+    tree.lines()
+        .map(|line| line.trim_end_matches(" (*)").to_owned())
+        .collect()
+}
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+#[test]
+fn the_tests_add_no_feature_to_the_demos_dependencies() {
+    let (mut demo, tests) = (packages(DEMO), packages(TESTS));
+    demo.retain(|package| !package.contains(root().to_str().unwrap()));
+    assert!(demo.iter().any(|package| package.starts_with("sqlx v")));
+    let recompiled: Vec<_> = demo.difference(&tests).collect();
+    assert!(
+        recompiled.is_empty(),
+        "the tests would compile these again with other features; enable those in examples/portfolio: {recompiled:#?}"
+    );
+}
+
+#[test]
+fn sqlx_is_not_compiled_for_the_host() {
+    let mut macros = packages(TESTS);
+    macros.retain(|package| package.starts_with("sqlx-macros"));
+    assert!(macros.is_empty(), "use `from_row!` instead: {macros:?}");
+}
+
+#[test]
+fn the_demo_has_no_qualification_feature() {
+    let is_qualification = |package: &String| package.contains("qualification");
+    assert!(packages(TESTS).iter().any(is_qualification));
+    assert!(!packages(DEMO).iter().any(is_qualification));
+}

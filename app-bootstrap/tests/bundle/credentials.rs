@@ -14,7 +14,7 @@ const ENCODED: &str = "hunter2%3A%40%2F";
 /// Writes a file beside the bundle and returns its path.
 fn file(plant: &Plant, name: &str, text: &str) -> String {
     let path = plant.folder().with_file_name(name);
-    std::fs::write(&path, text).unwrap();
+    testkit::replace_file(&path, text);
     path.display().to_string()
 }
 

@@ -4,6 +4,8 @@ use crate::adopt_fixture::{
     Adopted, OUTBOX, audited, count, create_user, execute, exits, status_with,
 };
 use crate::scene::eventually;
+use outbound_persistence_postgres::PostgresStore;
+use testkit::service::billing::texts;
 
 const RUNBOOK: &str = include_str!("../../../runbooks/adoption.md");
 
@@ -234,14 +236,23 @@ async fn repairs_the_rows_of_a_rename_that_was_rolled_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_generated_trigger_function_is_no_drift_in_either_capture_mode() {
     let table = Adopted::new(OUTBOX).await;
-    assert!(!table.scene.run(&["preflight"]).contains("differ"));
-    assert!(!table.scene.run(&["migrate"]).contains("installed"));
+    let store = PostgresStore::at(&table.scene.url, false, 1).unwrap();
+    assert!(!store.has_drifted().await.unwrap());
+    let installed = "SELECT xmin::text FROM countersign.installation";
+    let before = texts(&table.scene, installed).await;
+    table.scene.run(&["migrate"]);
+    assert_eq!(texts(&table.scene, installed).await, before);
     table
         .repair(&["capture-mode", "outbox", "inline"], "captureMode")
         .await;
     let inline = "pg_trigger WHERE tgfoid = 'countersign.capture_insert'::regproc";
     assert_eq!(count(&mut table.scene.connect().await, inline).await, 1);
-    assert!(!table.scene.run(&["preflight"]).contains("differ"));
+    assert!(!store.has_drifted().await.unwrap());
+
+    // The same check notices a real change.
+    let grant = "GRANT DELETE ON countersign.outbox_event TO countersign_reader";
+    table.alter(grant).await;
+    assert!(store.has_drifted().await.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -101,15 +101,8 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
 
     let offsets = format!("connect-{}-offsets", worker.address().port());
     let limit_offset_size = async |bytes: &str| {
-        let config = AlterConfig::new(ResourceSpecifier::Topic(&offsets));
-        let config = config
-            .set("cleanup.policy", "compact")
-            .set("max.message.bytes", bytes);
-        let altered = scene
-            .admin()
-            .alter_configs([&config], &AdminOptions::new())
-            .await;
-        assert!(altered.unwrap()[0].is_ok());
+        let settings = [("cleanup.policy", "compact"), ("max.message.bytes", bytes)];
+        scene.topic_named(&offsets).configure(&settings).await;
     };
     limit_offset_size("64").await;
     within(CONNECT_LIMIT, "an offset commit fails", async || {

@@ -49,12 +49,7 @@ async fn events_are_confirmed_after_a_retired_topic_is_deleted() {
     outbox.stream().await;
     outbox.cdc.confirm(Production).await.unwrap();
     outbox.expect(0, RETIRE);
-    outbox
-        .scene
-        .admin()
-        .delete_topics(&[&topic], &AdminOptions::new())
-        .await
-        .unwrap();
+    outbox.scene.topic_named(&topic).delete().await;
 
     outbox.append(&["later"]).await;
     // This also checks that the connector's expected routes are unchanged.

@@ -4,7 +4,7 @@
 //! in the database. Only `outbox_window` grows, since it is kept: the record of who was told what.
 
 use crate::evidence::number;
-use crate::scene::{Scene, leaders, within};
+use crate::scene::{Scene, leaders, within, seen_by};
 use crate::server::Server;
 use crate::writers::{Writers, prepare};
 use crate::{Bounds, Choices, pass};
@@ -57,13 +57,7 @@ async fn a_relay_takes_no_more_late_than_early() {
             number(&scene, REMOVE).await;
             samples.push(Sample::of(&scene, relay.id()).await);
         }
-        let renewals = || relay.log().matches("secrets reloaded").count();
-        let before = renewals();
-        relay.signal("-HUP");
-        within(PATIENCE, "secrets reloaded", async || {
-            (renewals() > before).then_some(())
-        })
-        .await;
+        seen_by([&relay], "secrets reloaded", || relay.signal("-HUP")).await;
         others.rotate_left(1);
         let (id, broker) = &mut others[0];
         let led = |leaders: Vec<i32>| leaders.iter().filter(|leader| *leader == id).count();

@@ -105,7 +105,7 @@ async fn preflight_tells_everything_that_serve_would_meet() {
         .path()
         .join("messaging/contracts/shop.order.placed.v1.schema.json");
     let published = std::fs::read_to_string(&schema).unwrap();
-    std::fs::write(&schema, format!("{published}\n")).unwrap();
+    testkit::replace_file(&schema, format!("{published}\n"));
     let misspelt = "[subscriptions.mail]\ndestination = \"shop-events\"\ncontracts = [\"shop.order.plced\"]\n\
                     url = \"http://localhost/events\"\nsecret = \"MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw\"\n\n[kafka]";
     scene.edit("[kafka]", misspelt);
@@ -116,7 +116,7 @@ async fn preflight_tells_everything_that_serve_would_meet() {
     ] {
         assert!(said.contains(part), "{part}\n{said}");
     }
-    std::fs::write(&schema, published).unwrap();
+    testkit::replace_file(&schema, published);
     scene.edit(misspelt, "[kafka]");
 
     // Whether events name their tenants is for the database to know.

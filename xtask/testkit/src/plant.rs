@@ -68,13 +68,13 @@ impl Plant {
         match edit {
             [_, text] => {
                 std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-                std::fs::write(path, word(text)).unwrap();
+                crate::replace_file(path, word(text));
             }
             [_, "->", target] => std::os::unix::fs::symlink(target, path).unwrap(),
             [_, old, new] => {
                 let text = std::fs::read_to_string(&path).unwrap();
                 assert!(text.contains(old), "{}: no {old}", path.display());
-                std::fs::write(path, text.replacen(old, &word(new), 1)).unwrap();
+                crate::replace_file(path, text.replacen(old, &word(new), 1));
             }
             other => panic!("{other:?} is no edit"),
         }
@@ -97,7 +97,7 @@ impl Plant {
                     text.replace_range(digest..digest + 64, &sha256(&bytes));
                 }
             }
-            std::fs::write(self.path(name), text).unwrap();
+            crate::replace_file(self.path(name), text);
         }
     }
 
@@ -125,7 +125,7 @@ impl Plant {
             })
             .collect();
         let lock = serde_json::json!({"version": "0.2.0-draft", "entries": entries});
-        std::fs::write(self.path("bundle.lock.json"), lock.to_string()).unwrap();
+        crate::replace_file(self.path("bundle.lock.json"), lock.to_string());
     }
 }
 

@@ -69,7 +69,7 @@ impl Shared {
     pub fn write(&self, name: &str, value: &str) {
         let path = self.path(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, value).unwrap();
+        crate::replace_file(path, value);
     }
 
     pub fn read(&self, name: &str) -> String {

@@ -86,14 +86,8 @@ pub(super) fn positions(topic: &str, offsets: impl Iterator<Item = i64>) -> Topi
 
 /// Deletes topics, so that many seeds do not slow the shared broker down.
 pub(super) async fn delete_topics(scene: &Scene, topics: &[String]) {
-    let admin = scene.admin();
     for topic in topics {
-        let deleted = admin.delete_topics(&[topic], &AdminOptions::new()).await;
-        deleted.unwrap().remove(0).unwrap();
-        eventually("the topic is gone", async || {
-            leaders(&admin, topic)?.is_empty().then_some(())
-        })
-        .await;
+        scene.topic_named(topic).delete().await;
     }
 }
 

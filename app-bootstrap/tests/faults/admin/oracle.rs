@@ -44,7 +44,7 @@ pub(super) async fn settle(world: &mut World) {
         world.start_all(processes, true);
     }
     if world.needs_repair() {
-        await_topic_check(world).await;
+        world.scene.await_topic_check("shop-events").await;
     }
     // In this order, a record without an event can only belong to a lost commit.
     let records = Ids::from_iter(world.kafka.event_ids(&world.scene.topic).await);
@@ -86,13 +86,6 @@ pub(super) async fn settle(world: &mut World) {
     .await;
     world.losses.repaired = world.losses.caused;
     check_receptions(world, &due).await;
-}
-
-/// Waits for a relay's next check of the topic, which is when it notices that the topic was replaced.
-async fn await_topic_check(world: &World) {
-    let latest = "(SELECT coalesce(max(last_seen_tick), 0) FROM countersign.outbox_topic WHERE destination = 'shop-events')";
-    let (before,) = world.sql.rows::<(i64,)>(latest).await[0];
-    world.sql.wait_until(&format!("{latest} > {before}")).await;
 }
 
 /// Waits until reconciliation lists every event that is missing, with no operator's help. There must be one.

@@ -75,18 +75,6 @@ fn verify(scene: &Scene, environment: &[(String, String)], more: &[&str]) -> (Va
     )
 }
 
-async fn set_topic(scene: &Scene, settings: &[(&str, &str)]) {
-    let change = AlterConfig::new(ResourceSpecifier::Topic(&scene.topic));
-    let change = settings
-        .iter()
-        .fold(change, |change, (name, value)| change.set(name, value));
-    let changed = scene
-        .admin()
-        .alter_configs([&change], &AdminOptions::new())
-        .await;
-    changed.unwrap().remove(0).unwrap();
-}
-
 async fn verifies_as(scene: &Scene, expected: Value) {
     eventually(&expected.to_string(), async || {
         (verify(scene, &[], &[]).0 == expected).then_some(())
@@ -121,15 +109,7 @@ async fn tells_retention_from_deleted_records_and_deleted_topics() {
     assert!(resumed.contains(" 4500  found"), "{resumed}");
 
     // The records are younger than the topic's retention, so their deletion is a loss.
-    let mut first_ten = TopicPartitionList::new();
-    first_ten
-        .add_partition_offset(&scene.topic, 0, Offset::Offset(10))
-        .unwrap();
-    scene
-        .admin()
-        .delete_records(&first_ten, &AdminOptions::new())
-        .await
-        .unwrap();
+    scene.kafka().delete_before(0, 10).await;
     let (counts, items) = verify(&scene, &[], &[]);
     assert_eq!(counts, json!({ "found": 4490, "missing": 10 }));
     let offsets: Vec<_> = items
@@ -137,18 +117,10 @@ async fn tells_retention_from_deleted_records_and_deleted_topics() {
         .map(|item| item["offset"].as_i64().unwrap())
         .collect();
     assert_eq!(offsets, (0..10).collect::<Vec<_>>());
-    set_topic(&scene, &[("retention.bytes", "1000000000")]).await;
+    scene.kafka().configure(&[("retention.bytes", "1000000000")]).await;
     verifies_as(&scene, json!({ "found": 4490, "expired": 10 })).await;
 
-    let admin = scene.admin();
-    admin
-        .delete_topics(&[&scene.topic], &AdminOptions::new())
-        .await
-        .unwrap();
-    eventually("the topic is gone", async || {
-        leaders(&admin, &scene.topic)?.is_empty().then_some(())
-    })
-    .await;
+    scene.kafka().delete().await;
     let (counts, items) = verify(&scene, &[], &["--limit", "5000"]);
     assert_eq!(counts, json!({ "missing": 4500 }));
     let named = items
@@ -158,15 +130,12 @@ async fn tells_retention_from_deleted_records_and_deleted_topics() {
 
     // Even a new topic whose log starts behind the acknowledged offsets explains nothing.
     scene.create_topic(&scene.topic, PARTITIONS).await;
-    set_topic(&scene, &[("retention.bytes", "1000000000")]).await;
+    scene.kafka().configure(&[("retention.bytes", "1000000000")]).await;
     for _ in 0..10 {
         produce(&scene, "other", "{}").await;
     }
     produce(&scene, "e-7", "changed").await;
-    admin
-        .delete_records(&first_ten, &AdminOptions::new())
-        .await
-        .unwrap();
+    scene.kafka().delete_before(0, 10).await;
     let (counts, items) = verify(&scene, &[], &[]);
     assert_eq!(counts, json!({ "missing": 4499, "different": 1 }));
     assert_eq!(
@@ -264,15 +233,7 @@ async fn verifies_every_wire_format() {
         verify(&scene, &[], &[]).0,
         json!({ "found": 3, "otherTopic": 8 })
     );
-    let mut first = TopicPartitionList::new();
-    first
-        .add_partition_offset(&scene.topic, 0, Offset::Offset(1))
-        .unwrap();
-    scene
-        .admin()
-        .delete_records(&first, &AdminOptions::new())
-        .await
-        .unwrap();
+    scene.kafka().delete_before(0, 1).await;
     assert_eq!(
         verify(&scene, &[], &[]).0,
         json!({ "found": 2, "missing": 1, "otherTopic": 8 })
@@ -294,7 +255,7 @@ async fn allows_for_compaction() {
         ("segment.ms", "1"),
         ("min.cleanable.dirty.ratio", "0"),
     ];
-    set_topic(&scene, &compact).await;
+    scene.kafka().configure(&compact).await;
     scene.prepare();
     let _relay = scene.serve();
     // Each event starts a segment. The cleaner ignores the active one, so it keeps e-4 as the key's latest record.

@@ -75,8 +75,7 @@ async fn transfers_the_records_of_a_renamed_subscription_in_order() {
     let mut all = TopicPartitionList::new();
     all.add_partition_range(&scene.topic, 0, crate::scene::PARTITIONS - 1);
     all.set_all_offsets(Offset::End).unwrap();
-    let (admin, options) = (scene.admin(), AdminOptions::new());
-    admin.delete_records(&all, &options).await.unwrap();
+    scene.kafka().delete_records(&all).await;
     let transfer = format!("{RETIRE} --transfer-to invoicing");
     assert!(rejected(&scene, &transfer).contains("No subscription named invoicing"));
 

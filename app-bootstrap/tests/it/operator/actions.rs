@@ -49,17 +49,8 @@ fn ask(scene: &Scene, door: &[(String, String)], arguments: &[&str]) -> String {
 }
 
 async fn limit(scene: &Scene, bytes: u32) {
-    let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", &scene.brokers);
-    let admin: AdminClient<DefaultClientContext> = config.create().unwrap();
-    let bytes = bytes.to_string();
-    let change =
-        AlterConfig::new(ResourceSpecifier::Topic(&scene.topic)).set("max.message.bytes", &bytes);
-    let changed = admin
-        .alter_configs([&change], &AdminOptions::new())
-        .await
-        .unwrap();
-    assert!(changed[0].is_ok(), "{changed:?}");
+    let limit = ("max.message.bytes", &*bytes.to_string());
+    scene.kafka().configure(&[limit]).await;
 }
 
 /// Appends to one aggregate; a long one is larger than the topic takes.

@@ -154,14 +154,8 @@ async fn a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing() {
 
     // This broker creates topics on request, and neither the relay nor a command asks it to.
     let admin = scene.admin();
-    let deleted = admin
-        .delete_topics(&[&scene.topic], &AdminOptions::new())
-        .await;
-    assert!(deleted.unwrap()[0].is_ok());
-    eventually("publishing fails without the topic", async || {
-        (!scene.output(&["contracts", "publish"]).status.success()).then_some(())
-    })
-    .await;
+    scene.kafka().delete().await;
+    assert!(!scene.output(&["contracts", "publish"]).status.success());
     scene.append(60..70).await;
     relay.logged("DESTINATION_MISSING").await;
     // A request for all topics creates none.
@@ -180,29 +174,17 @@ async fn a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing() {
 async fn a_topic_that_is_no_longer_what_it_was_is_said_and_waited_for() {
     let scene = Scene::ready().await;
     let relay = scene.serve_fast();
-    let (admin, options) = (scene.admin(), AdminOptions::new());
+    let topic = scene.kafka();
     scene.append(0..20).await;
     scene.records(20).await;
 
-    // A change is answered before the broker has it.
-    let in_force = async |what: &str| {
-        eventually(what, async || {
-            let published = scene.output(&["contracts", "publish"]);
-            (!published.status.success()).then_some(())
-        })
-        .await;
-    };
-    let topic = ResourceSpecifier::Topic(&scene.topic);
-    let less = AlterConfig::new(topic).set("max.message.bytes", "300");
-    let altered = admin.alter_configs([&less], &options).await.unwrap();
-    assert!(altered[0].is_ok(), "{altered:?}");
-    in_force("the limit is lower").await;
+    let publishes = || scene.output(&["contracts", "publish"]).status.success();
+    topic.configure(&[("max.message.bytes", "300")]).await;
+    assert!(!publishes());
     scene.append(20..60).await;
     let described = state(&scene, "ACTIVE_NOT_READY").await;
     assert_eq!(described["reasons"][0]["code"], "DESTINATION_CHANGED");
-    let usual = AlterConfig::new(topic);
-    let altered = admin.alter_configs([&usual], &options).await.unwrap();
-    assert!(altered[0].is_ok(), "{altered:?}");
+    topic.configure(&[]).await;
     let mended = Instant::now();
     assert!(scene.records(60).await.len() >= 60);
     state(&scene, "ACTIVE_READY").await;
@@ -210,9 +192,8 @@ async fn a_topic_that_is_no_longer_what_it_was_is_said_and_waited_for() {
     let noticed = mended.elapsed();
     assert!(noticed < Duration::from_secs(30), "only after {noticed:?}");
 
-    let deleted = admin.delete_topics(&[&scene.topic], &options).await;
-    assert!(deleted.unwrap()[0].is_ok());
-    in_force("the topic is gone").await;
+    topic.delete().await;
+    assert!(!publishes());
     scene.append(60..80).await;
     // The producer waits for the topic about as long as the relay may be silent, so SILENT can come first.
     let described = eventually("a cause other than silence", async || {
@@ -238,15 +219,8 @@ async fn a_topic_that_is_no_longer_what_it_was_is_said_and_waited_for() {
 async fn no_rule_of_a_topic_about_time_costs_an_event() {
     let scene = Scene::ready().await;
     // Whatever this topic takes is younger than its retention.
-    let rules = AlterConfig::new(ResourceSpecifier::Topic(&scene.topic))
-        .set("retention.ms", "86400000")
-        .set("message.timestamp.before.max.ms", "600000")
-        .set("message.timestamp.after.max.ms", "600000");
-    let altered = scene
-        .admin()
-        .alter_configs([&rules], &AdminOptions::new())
-        .await;
-    assert!(altered.unwrap()[0].is_ok());
+    let rules = [("retention.ms", "86400000"), ("message.timestamp.before.max.ms", "600000"), ("message.timestamp.after.max.ms", "600000")];
+    scene.kafka().configure(&rules).await;
     let dated = r#"SELECT countersign.append('shop.order.placed', 'order-' || n,
                           '{"customer": "Ada", "total": "1", "lines": []}',
                           occurred_at => now() + (n % 3 - 1) * interval '20 years')

@@ -167,11 +167,7 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
     )
     .await;
     operate(&scene, "subscriptions retire billing --approval CHG-1");
-    scene
-        .admin()
-        .delete_topics(&[&scene.topic], &rdkafka::admin::AdminOptions::new())
-        .await
-        .unwrap();
+    scene.kafka().delete().await;
     let _serving = scene.serve_fast();
     let healthy = shows(&scene, &[]).await;
     assert!(

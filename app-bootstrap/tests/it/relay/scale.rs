@@ -139,16 +139,9 @@ async fn a_topic_grows_under_load() {
         }
     });
     scene.records(300).await;
-    let (admin, more) = (scene.admin(), NewPartitions::new(&scene.topic, 9));
-    let grown = admin.create_partitions([&more], &AdminOptions::new()).await;
-    grown.unwrap().remove(0).unwrap();
-    eventually("the brokers know", async || {
-        let known = scene.output(&["contracts", "publish"]);
-        String::from_utf8_lossy(&known.stdout)
-            .contains("with 9 partitions")
-            .then_some(())
-    })
-    .await;
+    scene.kafka().grow(9).await;
+    let published = scene.run(&["contracts", "publish"]);
+    assert!(published.contains("with 9 partitions"), "{published}");
     assert!(!writing.is_finished(), "too few events");
     writing.await.unwrap();
 

@@ -4,7 +4,7 @@ use super::reload::secret;
 use crate::line::Line;
 use crate::receiver::Receiver;
 use crate::runtime::dev::execute;
-use crate::scene::{PARTITIONS, Scene, environment, eventually};
+use crate::scene::{PARTITIONS, Scene, environment, eventually, seen_by};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use testkit::server::Server;
@@ -61,13 +61,7 @@ async fn follows_the_brokers_to_a_new_address_but_not_to_another_cluster() {
     relay.logged("outbox accept-cluster shop-events").await;
     old.cut().await;
     relay.logged("BROKER_UNAVAILABLE").await;
-    let refusals = || relay.log().matches("outbox accept-cluster").count();
-    let before = refusals();
-    relay.signal("-HUP");
-    eventually("another refusal", async || {
-        (refusals() > before).then_some(())
-    })
-    .await;
+    seen_by([&relay], "outbox accept-cluster", || relay.signal("-HUP")).await;
     scene.append(10..15).await;
 
     scene.edit(&other_cluster, &new_address);
@@ -79,14 +73,12 @@ async fn follows_the_brokers_to_a_new_address_but_not_to_another_cluster() {
     let refused = audited(&scene, "refuse_cluster").await;
     assert_eq!(refused.len(), 1);
     let cluster = refused[0]["clusterId"].as_str().unwrap();
-    let reloads = || relay.log().matches("secrets reloaded").count();
-    let before = reloads();
-    scene.edit(&new_address, &other_cluster);
-    operate(
-        &scene,
-        &format!("outbox accept-cluster shop-events --cluster-id={cluster}"),
-    );
-    eventually("the move", async || (reloads() > before).then_some(())).await;
+    let accept = format!("outbox accept-cluster shop-events --cluster-id={cluster}");
+    seen_by([&relay], "secrets reloaded", || {
+        scene.edit(&new_address, &other_cluster);
+        operate(&scene, &accept);
+    })
+    .await;
     scene.append(15..20).await;
     scene.brokers = other_cluster;
     assert_eq!(scene.records(5).await.len(), 5);

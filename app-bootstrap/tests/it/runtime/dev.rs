@@ -130,8 +130,7 @@ fn edit_schema(scene: &Scene, edit: impl FnOnce(&mut Value)) {
     let file = scene.path().join(SCHEMA);
     let mut schema = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
     edit(&mut schema);
-    fs::write(scene.path().join("draft"), schema.to_string()).unwrap();
-    fs::rename(scene.path().join("draft"), file).unwrap();
+    testkit::replace_file(file, schema.to_string());
 }
 
 pub(crate) async fn execute(scene: &Scene, sql: &str) -> sqlx::Result<()> {
@@ -237,11 +236,11 @@ async fn reloads_an_edited_version_and_locks_nothing() {
         .await
         .unwrap();
 
-    fs::write(scene.path().join(SCHEMA), "{").unwrap();
+    testkit::replace_file(scene.path().join(SCHEMA), "{");
     dev.logs("cannot load the contracts", 1).await;
     append(&scene, "meanwhile", r#"{"note": ""}"#).await;
     dev.prints("v1 meanwhile").await;
-    fs::write(scene.path().join(SCHEMA), schema).unwrap();
+    testkit::replace_file(scene.path().join(SCHEMA), schema);
     scene.edit(
         "[kafka]",
         "[destinations.billing]\ntopic = \"billing\"\n[kafka]",
@@ -379,7 +378,7 @@ async fn events_appended_after_an_offline_publish_reach_their_kafka_partitions()
     receiver::append(&scene, "order", 60, 20).await;
     assert!(kafka.accept().is_err());
 
-    fs::write(scene.path().join("countersign.toml"), profile).unwrap();
+    testkit::replace_file(scene.path().join("countersign.toml"), profile);
     for command in [&offline[..2], &offline] {
         assert!(
             scene

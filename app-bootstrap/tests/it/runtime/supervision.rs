@@ -39,7 +39,7 @@ impl Process {
 
     /// Injects the fault, asserts that the process exits with 1 and names the task and cause, and returns its log.
     async fn dies(mut self, fault: &str, task: &str, cause: &str) -> String {
-        fs::write(&self.fault, fault).unwrap();
+        testkit::replace_file(&self.fault, fault);
         assert_eq!(self.exit_code().await, Some(1));
         let log = self.log();
         let fields = format!("code=\"TASK_FAILED\" task=\"{task}\" cause=\"{cause}");

@@ -149,9 +149,7 @@ async fn a_deleted_topic_is_restored_with_the_printed_commands() {
     listed(&scene, json!({"state": "ACTIVE", "lag": 0})).await;
     rows(&scene, "outbox_account WHERE incarnation = 1", 1).await;
 
-    let (admin, options) = (scene.admin(), AdminOptions::new());
-    let deleted = admin.delete_topics(&[&scene.topic], &options).await;
-    deleted.unwrap().remove(0).unwrap();
+    scene.kafka().delete().await;
     append_all(&scene, 4..=6).await;
     let broken = shows(&scene, &["DESTINATION_MISSING", "CONSUMER_WAITS"]).await;
     assert_eq!(broken["destinations"][0]["state"], "STALLED");

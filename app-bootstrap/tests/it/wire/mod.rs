@@ -111,25 +111,7 @@ pub(crate) fn add_contract(scene: &Scene, name: &str, terms: &str) {
 
 /// Replaces the topic's own settings, and waits until the broker reports them.
 pub(crate) async fn alter_topic(scene: &Scene, settings: &[(&str, &str)]) {
-    let (admin, options) = (scene.admin(), AdminOptions::new());
-    let topic = ResourceSpecifier::Topic(&scene.topic);
-    let mut change = AlterConfig::new(topic);
-    change.entries.extend(settings.iter().copied());
-    let altered = admin.alter_configs([&change], &options).await.unwrap();
-    assert!(altered[0].is_ok(), "{altered:?}");
-    eventually("the topic has its new settings", async || {
-        let described = admin
-            .describe_configs([&topic], &options)
-            .await
-            .ok()?
-            .pop()?
-            .ok()?;
-        let is_set = |(name, value): &(&str, &str)| {
-            described.get(name).and_then(|entry| entry.value.as_deref()) == Some(*value)
-        };
-        settings.iter().all(is_set).then_some(())
-    })
-    .await;
+    scene.kafka().configure(settings).await;
 }
 
 pub(crate) async fn sql(scene: &Scene, statements: &str) {

@@ -164,15 +164,8 @@ async fn compacted_topics_and_tombstones_need_the_opt_in() {
     let publish = ["contracts", "publish"];
     let scene = Scene::migrated().await;
     let topic = format!("{}_compacted", scene.topic);
-    let compacted =
-        NewTopic::new(&topic, 1, TopicReplication::Fixed(1)).set("cleanup.policy", "compact");
-    scene
-        .admin()
-        .create_topics([&compacted], &AdminOptions::new())
-        .await
-        .unwrap()
-        .remove(0)
-        .unwrap();
+    let compacted = [("cleanup.policy", "compact")];
+    scene.topic_named(&topic).create(1, &compacted).await;
     scene.edit(&scene.topic, &topic);
     scene.run(&["migrate"]);
     assert_fails(&scene, &publish, "cleanup.policy is compact");

@@ -4,3 +4,4 @@ pub mod brokers;
 pub mod kafka_process;
 pub mod rights;
 mod severing;
+pub mod topic;

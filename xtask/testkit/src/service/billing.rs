@@ -1,7 +1,6 @@
 //! A webhook subscription named `billing`, its receiver, and changes to its topic.
 
-use crate::service::scene::{Scene, eventually, leaders};
-use rdkafka::admin::{AdminOptions, NewPartitions};
+use crate::service::scene::{Scene, eventually};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -122,32 +121,13 @@ impl Billing {
 }
 
 pub async fn recreate(scene: &Scene, partitions: i32) {
-    let deleted = scene
-        .admin()
-        .delete_topics(&[&scene.topic], &AdminOptions::new())
-        .await;
-    deleted.unwrap().remove(0).unwrap();
-    let admin = scene.admin();
-    eventually("the topic is gone", async || {
-        leaders(&admin, &scene.topic)?.is_empty().then_some(())
-    })
-    .await;
+    scene.kafka().delete().await;
     scene.create_topic(&scene.topic, partitions).await;
 }
 
 /// Adds partitions and publishes, as the manual says.
 pub async fn grow(scene: &Scene, partitions: usize) {
-    let (admin, more) = (scene.admin(), NewPartitions::new(&scene.topic, partitions));
-    admin
-        .create_partitions([&more], &AdminOptions::new())
-        .await
-        .unwrap()
-        .remove(0)
-        .unwrap();
-    eventually("the new partitions", async || {
-        (leaders(&admin, &scene.topic)?.len() == partitions).then_some(())
-    })
-    .await;
+    scene.kafka().grow(partitions).await;
     scene.run(&["contracts", "publish"]);
 }
 

@@ -1,17 +1,18 @@
 //! A service of a test's own: a folder from `countersign init`, a database and a topic.
 
 pub use crate::environment;
+pub use crate::kafka::topic::leaders;
 pub use crate::server::signal;
 pub use crate::wait::{LIMIT, eventually, within};
 
 use super::cleanup::Cleanup;
+use crate::kafka::topic::Topic;
 use crate::postgres;
 use rdkafka::ClientConfig;
-use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
+use rdkafka::admin::AdminClient;
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::message::Message as _;
-use rdkafka::types::RDKafkaErrorCode;
 use rdkafka::{Offset, TopicPartitionList};
 use serde_json::Value;
 use sqlx::{Connection as _, PgConnection};
@@ -108,26 +109,30 @@ impl Scene {
     }
 
     pub async fn create_topic(&self, name: &str, partitions: i32) {
-        let admin = self.admin();
         self.cleanup.add_topic(&self.brokers, name);
-        // On every broker.
-        let copies = i32::try_from(self.brokers.split(',').count()).unwrap();
-        let topic = NewTopic::new(name, partitions, TopicReplication::Fixed(copies));
-        let made = admin
-            .create_topics([&topic], &AdminOptions::new())
-            .await
-            .unwrap();
-        assert!(
-            matches!(
-                made[0],
-                Ok(_) | Err((_, RDKafkaErrorCode::TopicAlreadyExists))
-            ),
-            "{made:?}"
-        );
-        // The broker that answers may not know it yet.
-        eventually("every partition is led", async || {
-            let leaders = leaders(&admin, name)?;
-            (leaders.len() == usize::try_from(partitions).unwrap()).then_some(())
+        self.topic_named(name).create(partitions, &[]).await;
+    }
+
+    /// Changes the scene's topic.
+    pub fn kafka(&self) -> Topic {
+        self.topic_named(&self.topic)
+    }
+
+    pub fn topic_named(&self, name: &str) -> Topic {
+        Topic::new(&self.brokers, name)
+    }
+
+    /// Waits for a relay's next check of a destination's topic, which is when it notices a change.
+    pub async fn await_topic_check(&self, destination: &str) {
+        let latest = "SELECT coalesce(max(last_seen_tick), 0) FROM countersign.outbox_topic WHERE destination = $1";
+        let mut database = self.connect().await;
+        let mut tick = async || -> i64 {
+            let latest = sqlx::query_scalar(latest).bind(destination);
+            latest.fetch_one(&mut database).await.unwrap()
+        };
+        let before = tick().await;
+        eventually("a relay checks the topic", async || {
+            (tick().await > before).then_some(())
         })
         .await;
     }
@@ -322,6 +327,22 @@ impl Serving {
     }
 }
 
+/// Makes a change, and waits until each process has responded to it by logging `text` once more.
+pub async fn seen_by<'a>(
+    processes: impl IntoIterator<Item = &'a Serving>,
+    text: &str,
+    change: impl FnOnce(),
+) {
+    let count = |process: &Serving| process.log().matches(text).count();
+    let before = Vec::from_iter(processes.into_iter().map(|it| (it, count(it))));
+    change();
+    eventually(&format!("every process logs `{text}` again"), async || {
+        let has_seen = |(process, before): &(&Serving, usize)| count(process) > *before;
+        before.iter().all(has_seen).then_some(())
+    })
+    .await;
+}
+
 impl Drop for Serving {
     fn drop(&mut self) {
         // One that has ended already needs neither.
@@ -341,13 +362,4 @@ pub fn get(address: &str, page: &str) -> Option<String> {
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
     Some(answer)
-}
-
-/// The brokers that lead the partitions of a topic, without those that nobody leads.
-pub fn leaders(admin: &Admin, topic: &str) -> Option<Vec<i32>> {
-    let ask = || admin.inner().fetch_metadata(Some(topic), LIMIT);
-    let known = tokio::task::block_in_place(ask).ok()?;
-    let leaders = known.topics().first()?.partitions().iter();
-    let leaders = leaders.map(|partition| partition.leader());
-    Some(leaders.filter(|leader| *leader >= 0).collect())
 }

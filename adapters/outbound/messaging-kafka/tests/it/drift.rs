@@ -19,15 +19,15 @@ async fn follows_added_partitions_and_stops_the_lanes_of_removed_ones() {
     await_partitions(&kafka, 2).await;
     assert!(kafka.ready(&lane(2)).is_err());
 
-    topic.grow(3).await;
+    topic.kafka.grow(3).await;
     await_partitions(&kafka, 3).await;
     let published = kafka.publish(batch(2, vec![event(1, 10)])).await;
     assert_eq!(published.end, BatchOutcome::Complete);
     assert_eq!(topic.event_ids(2), ["e-1"]);
 
-    topic.delete().await;
+    topic.kafka.delete().await;
     probe_until(&kafka, Some(FailureClass::DestinationMissing)).await;
-    topic.create(1, &[]).await;
+    topic.kafka.create(1, &[]).await;
     await_partitions(&kafka, 1).await;
     assert_eq!(kafka.ready(&lane(0)), Ok(()));
     let TopicCheck::Changed(failure) = kafka.check_topic(&lane(2)).await else {
@@ -50,7 +50,7 @@ async fn stops_lanes_while_a_topic_setting_is_unsafe() {
         ("max.message.bytes", "1000"),
         ("unclean.leader.election.enable", "true"),
     ] {
-        topic.configure(&[(name, value)]).await;
+        topic.kafka.configure(&[(name, value)]).await;
         let failure = probe_until(&kafka, Some(FailureClass::DestinationChanged)).await;
         let reason = failure.expect("a failure").reason;
         assert!(reason.contains(&format!("{name} is {value},")), "{reason}");
@@ -58,7 +58,7 @@ async fn stops_lanes_while_a_topic_setting_is_unsafe() {
             kafka.check_topic(&lane(0)).await,
             TopicCheck::Changed(_)
         ));
-        topic.configure(&[]).await;
+        topic.kafka.configure(&[]).await;
         probe_until(&kafka, None).await;
     }
 }

@@ -9,12 +9,7 @@ use domain_core::hashing::envelope_sha256;
 use domain_core::lane::Lane;
 use library_kafka::read_back_topic;
 use outbound_messaging_kafka::{Connection, Kafka, Security, TopicBinding};
-use rdkafka::ClientConfig;
-use rdkafka::admin::{
-    AdminClient, AdminOptions, AlterConfig, NewPartitions, NewTopic, ResourceSpecifier,
-    TopicReplication,
-};
-use rdkafka::client::DefaultClientContext;
+use testkit::kafka::topic::Topic;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,19 +19,15 @@ pub(crate) const LOW_LIMIT: u32 = 50_000;
 
 pub(crate) struct SharedTopic {
     name: String,
-    admin: AdminClient<DefaultClientContext>,
+    pub(crate) kafka: Topic,
 }
 
 impl SharedTopic {
     pub(crate) async fn new(partitions: i32, settings: &[(&str, &str)]) -> Self {
-        let mut config = ClientConfig::new();
-        config.set("bootstrap.servers", bootstrap());
-        let topic = Self {
-            name: format!("adapter.{:016x}", RandomState::new().hash_one(())),
-            admin: config.create().expect("admin client"),
-        };
-        topic.create(partitions, settings).await;
-        topic
+        let name = format!("adapter.{:016x}", RandomState::new().hash_one(()));
+        let kafka = Topic::new(&bootstrap(), &name);
+        kafka.create(partitions, settings).await;
+        Self { name, kafka }
     }
 
     /// A topic of two partitions and an adapter whose client-side limit is higher, so that the broker rejects a record
@@ -55,33 +46,6 @@ impl SharedTopic {
     /// An adapter that binds this topic to the destination of [`lane`].
     pub(crate) fn adapter(&self) -> Kafka {
         start(&[("shop-events", &self.name, TopicBinding::MESSAGE_BYTES)])
-    }
-
-    pub(crate) async fn create(&self, partitions: i32, settings: &[(&str, &str)]) {
-        let mut topic = NewTopic::new(&self.name, partitions, TopicReplication::Fixed(1));
-        topic.config = settings.to_vec();
-        let created = self.admin.create_topics([&topic], &options()).await;
-        assert_eq!(created.expect("response"), [Ok(self.name.clone())]);
-    }
-
-    pub(crate) async fn delete(&self) {
-        let deleted = self.admin.delete_topics(&[&self.name], &options()).await;
-        assert_eq!(deleted.expect("response"), [Ok(self.name.clone())]);
-    }
-
-    pub(crate) async fn grow(&self, partitions: usize) {
-        let change = NewPartitions::new(&self.name, partitions);
-        let grown = self.admin.create_partitions([&change], &options()).await;
-        assert_eq!(grown.expect("response"), [Ok(self.name.clone())]);
-    }
-
-    /// Replaces all of the topic's own settings.
-    pub(crate) async fn configure(&self, settings: &[(&str, &str)]) {
-        let mut change = AlterConfig::new(ResourceSpecifier::Topic(&self.name));
-        change.entries.extend(settings.iter().copied());
-        let altered = self.admin.alter_configs([&change], &options()).await;
-        let altered = altered.expect("response");
-        assert!(altered.iter().all(Result::is_ok), "{altered:?}");
     }
 
     /// A partition's records in offset order.
@@ -147,10 +111,4 @@ fn start(topics: &[(&str, &str, u32)]) -> Kafka {
 fn bootstrap() -> String {
     std::env::var("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")
         .expect("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP; `cargo xtask test` sets it")
-}
-
-fn options() -> AdminOptions {
-    AdminOptions::new()
-        .request_timeout(Some(SOON))
-        .operation_timeout(Some(SOON))
 }

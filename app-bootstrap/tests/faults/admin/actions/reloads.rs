@@ -4,7 +4,7 @@
 
 use crate::admin::world::World;
 use crate::line::Line;
-use crate::scene::eventually;
+use crate::scene::{eventually, seen_by};
 use std::time::Duration;
 use testkit::service::receiver::Receiver;
 
@@ -53,18 +53,7 @@ pub(super) async fn replace_receiver(world: &mut World, pick: usize) {
 
 /// Edits the profile, and waits until every process has reloaded it and events arrive.
 async fn reload(world: &mut World, from: &str, to: &str) {
-    let reloads = |world: &World| -> Vec<usize> {
-        let logs = world.processes.iter().map(|process| process.log());
-        logs.map(|log| log.matches("secrets reloaded").count())
-            .collect()
-    };
     world.await_startup().await;
-    let before = reloads(world);
-    world.scene.edit(from, to);
-    eventually("every process has reloaded", async || {
-        let mut counts = reloads(world).into_iter().zip(&before);
-        counts.all(|(now, before)| now > *before).then_some(())
-    })
-    .await;
+    seen_by(&world.processes, "secrets reloaded", || world.scene.edit(from, to)).await;
     world.await_delivery().await;
 }

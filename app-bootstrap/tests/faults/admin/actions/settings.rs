@@ -29,23 +29,10 @@ pub(super) async fn shorten_retention(world: &mut World, _: usize) {
     let can_expire = "(SELECT max(written_at) FROM countersign.outbox_window) <= clock_timestamp()";
     let can_expire = world.sql.is_true(can_expire).await;
     let short = if can_expire { "60000" } else { "7200000" };
-    let (admin, options) = (world.scene.admin(), AdminOptions::new());
-    let topic = ResourceSpecifier::Topic(&world.scene.topic);
+    let topic = world.scene.kafka();
     world.await_startup().await;
     for (millis, is_reported) in [(short, true), ("604800000", false)] {
-        let change = AlterConfig::new(topic).set("retention.ms", millis);
-        let altered = admin.alter_configs([&change], &options).await.unwrap();
-        assert!(altered[0].is_ok(), "{altered:?}");
-        eventually("the topic has its new retention", async || {
-            let described = admin
-                .describe_configs([&topic], &options)
-                .await
-                .ok()?
-                .pop()?
-                .ok()?;
-            (described.get("retention.ms")?.value.as_deref() == Some(millis)).then_some(())
-        })
-        .await;
+        topic.configure(&[("retention.ms", millis)]).await;
         // A reload checks the topics at once, instead of within a minute.
         for process in &world.processes {
             process.signal("-HUP");
@@ -55,7 +42,7 @@ pub(super) async fn shorten_retention(world: &mut World, _: usize) {
             // Kafka itself looks for expired records only every five minutes.
             let is_seen = "EXISTS (SELECT FROM countersign.outbox_cleanup_rule WHERE setting = 60000 AND in_force)";
             world.sql.wait_until(is_seen).await;
-            admin.delete_records(&consumed, &options).await.unwrap();
+            topic.delete_records(&consumed).await;
         }
         assert_no_page(world);
     }

@@ -19,16 +19,7 @@ pub(super) async fn truncate_topic(world: &mut World, _: usize) {
     let topic = &world.scene.topic;
     let before = world.kafka.offsets(topic).await;
     let ends = positions(topic, before.iter().map(|range| range.end));
-    let (admin, options) = (world.scene.admin(), AdminOptions::new());
-    eventually("the records are deleted", async || {
-        admin.delete_records(&ends, &options).await.ok()?;
-        let after = world.kafka.offsets(topic).await;
-        let mut partitions = before.iter().zip(after);
-        partitions
-            .all(|(before, after)| after.start == before.end)
-            .then_some(())
-    })
-    .await;
+    world.scene.kafka().delete_records(&ends).await;
     world.expect_loss().await;
 }
 

@@ -48,11 +48,7 @@ pub(super) async fn fall_behind(scene: &Scene) -> Billing {
 async fn lists_and_resends_records_that_were_deleted_unread() {
     let scene = scene().await;
     let billing = fall_behind(&scene).await;
-    let deleted = scene
-        .admin()
-        .delete_records(&offset(&scene, 8), &AdminOptions::new())
-        .await;
-    deleted.unwrap();
+    scene.kafka().delete_before(0, 8).await;
     let _serving = scene.serve_fast();
     listed(&scene, json!({"state": "LOG_TRUNCATED"})).await;
     operate(&scene, "subscriptions reset billing");
@@ -86,10 +82,7 @@ async fn lists_records_that_were_deleted_before_the_subscription_followed_a_move
     let relay = scene.serve_profile(RELAY_ONLY);
     rows(&scene, "outbox_waiting", 0).await;
     assert_eq!(relay.stop().await, Some(0));
-    let mut first_two = TopicPartitionList::new();
-    (first_two.add_partition_offset(&topic, 0, Offset::Offset(2))).unwrap();
-    let (admin, options) = (scene.admin(), AdminOptions::new());
-    admin.delete_records(&first_two, &options).await.unwrap();
+    scene.topic_named(&topic).delete_before(0, 2).await;
 
     let _serving = scene.serve_fast();
     lists(&scene, "NOT_CONSUMED", &ids(11..=12)).await;

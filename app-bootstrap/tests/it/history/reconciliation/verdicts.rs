@@ -53,15 +53,7 @@ async fn move_to_mirror(scene: &mut Scene, count: usize, keeps: impl Fn(u32) -> 
 }
 
 pub(super) async fn delete_before(scene: &Scene, offset: i64) {
-    let mut before = TopicPartitionList::new();
-    before
-        .add_partition_offset(&scene.topic, 0, Offset::Offset(offset))
-        .unwrap();
-    scene
-        .admin()
-        .delete_records(&before, &AdminOptions::new())
-        .await
-        .unwrap();
+    scene.kafka().delete_before(0, offset).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

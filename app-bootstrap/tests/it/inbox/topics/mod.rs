@@ -222,11 +222,8 @@ async fn stops_at_a_truncated_log_until_reset_even_if_the_commit_expired() {
         Some(10),
         "nothing is stopped yet"
     );
+    scene.kafka().delete_before(0, 12).await;
     let (admin, options) = (scene.admin(), AdminOptions::new());
-    admin
-        .delete_records(&offset(&scene, 12), &options)
-        .await
-        .unwrap();
     eventually("the group is deleted", async || {
         admin
             .delete_groups(&[&group], &options)

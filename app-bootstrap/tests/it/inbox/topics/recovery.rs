@@ -161,11 +161,7 @@ async fn stops_until_reset_when_the_previous_topic_was_deleted() {
     rows(&scene, "outbox_topic", 1).await;
     serving.stop().await;
     let topic = move_destination(&scene, 1).await;
-    let (admin, options) = (scene.admin(), AdminOptions::new());
-    admin
-        .delete_topics(&[&scene.topic], &options)
-        .await
-        .unwrap();
+    scene.kafka().delete().await;
 
     scene.append(1..2).await;
     let serving = scene.serve();

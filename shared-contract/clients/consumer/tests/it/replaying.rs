@@ -378,14 +378,7 @@ async fn lost_offsets_end_a_replay() {
         .unwrap();
     let counted = Asked::new(&scene, "r-0", &scene.topic, ReplayScope::default(), false).await;
     assert_eq!(counted.counted().await.0, 5);
-    let mut gone = TopicPartitionList::new();
-    gone.add_partition_offset(&scene.topic, partition, Offset::Offset(end - 2))
-        .unwrap();
-    let deleted = scene
-        .admin()
-        .delete_records(&gone, &AdminOptions::new())
-        .await;
-    deleted.unwrap();
+    scene.kafka().delete_before(partition, end - 2).await;
     let part = OffsetRange {
         partition,
         begin: 0,

@@ -116,11 +116,7 @@ async fn stops_when_retention_has_passed_the_restored_checkpoint() {
     let scene = Scene::new().await;
     restore_with_unread_events(&scene).await;
     let gone = offset_list(&scene, 15, "").await;
-    let deleted = scene
-        .admin()
-        .delete_records(&gone, &AdminOptions::new())
-        .await;
-    deleted.unwrap();
+    scene.kafka().delete_records(&gone).await;
     let consumer = scene.consume(scene.configuration());
     consumer
         .says("the log no longer contains the next offset")

@@ -28,6 +28,7 @@ use sqlx::{ConnectOptions as _, Executor as _};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use testkit::kafka::topic::Topic;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -90,13 +91,13 @@ impl Scene {
     }
 
     pub(crate) async fn create_topic(&self, name: &str, partitions: i32) {
-        let topic = NewTopic::new(name, partitions, TopicReplication::Fixed(1))
-            .set("min.insync.replicas", "1");
-        let made = self
-            .admin()
-            .create_topics([&topic], &AdminOptions::new())
-            .await;
-        assert!(made.unwrap()[0].is_ok());
+        let topic = Topic::new(&self.brokers, name);
+        topic.create(partitions, &[("min.insync.replicas", "1")]).await;
+    }
+
+    /// Changes the scene's topic.
+    pub(crate) fn kafka(&self) -> Topic {
+        Topic::new(&self.brokers, &self.topic)
     }
 
     /// Sends any bytes.

@@ -199,14 +199,7 @@ async fn lost_offsets_are_an_incident() {
     scene.flush();
     let lag = scene.lag().await;
     let (partition, (_, end)) = lag.into_iter().find(|(_, (next, end))| next < end).unwrap();
-    let mut gone = TopicPartitionList::new();
-    gone.add_partition_offset(&scene.topic, partition, Offset::Offset(end - 2))
-        .unwrap();
-    let deleted = scene
-        .admin()
-        .delete_records(&gone, &AdminOptions::new())
-        .await;
-    deleted.unwrap();
+    scene.kafka().delete_before(partition, end - 2).await;
     let second = scene.consume(scene.configuration());
     second.says("stands still").await;
     let reason = second.standing.stall_reasons().remove(0);

@@ -4,8 +4,21 @@ on:
     tags: ["v0.1.*"]
 permissions:
   contents: read
+concurrency:
+  group: release-${{ github.ref }}
 jobs:
+  tag:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Compare the tag with the version
+        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+
   ci:
+    needs: tag
     uses: ./.github/workflows/ci.yml
 
   packages:
@@ -22,9 +35,8 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
-      - name: Compare the tag with the version
-        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - run: cargo xtask test --release-tier
+      - run: mkdir -p target && cargo xtask test --release-tier 2>&1 | tee target/tests.log
+        shell: bash
       - uses: actions/download-artifact@v4
         with:
           name: evidence
@@ -34,6 +46,14 @@ jobs:
         with:
           name: dist
           path: target/dist
+      # The output includes the log of each process that a failed test started.
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: release-tier-logs
+          path: |
+            target/tests.log
+            target/services/*.log
 
   draft:
     needs: packages

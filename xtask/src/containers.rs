@@ -9,19 +9,19 @@ use testcontainers::{Container, ContainerRequest, GenericImage, ImageExt as _};
 
 use crate::services::TOPIC;
 
+/// The settings are those of `services/postgres.sh`.
+const POSTGRES_COMMAND: &str = "postgres -c wal_level=logical -c max_connections=300 -c max_replication_slots=40 \
+    -c max_wal_senders=40 -c statement_timeout=5min";
+/// How long a started container may take to answer.
+const START_SECONDS: &str = "180";
+
 type Running = Container<GenericImage>;
 
 /// Starts PostgreSQL; tells its URL too.
 pub(crate) fn postgres(port: u16) -> Result<(Running, String)> {
     let image = GenericImage::new("postgres", "16")
         .with_env_var("POSTGRES_PASSWORD", "postgres")
-        .with_cmd([
-            "postgres",
-            "-c",
-            "wal_level=logical",
-            "-c",
-            "max_connections=300",
-        ]);
+        .with_cmd(POSTGRES_COMMAND.split(' '));
     let container = start(image, port, 5432)?;
     // The image first runs a server without TCP to initialize.
     until(&container, "pg_isready -h 127.0.0.1")?;
@@ -84,13 +84,12 @@ fn start(image: ContainerRequest<GenericImage>, port: u16, inner: u16) -> Result
     image.start().context("start a container")
 }
 
-/// Runs a command in a container until it succeeds.
+/// Runs a command in a container until it succeeds, for at most [`START_SECONDS`].
 fn until(container: &Running, command: &str) -> Result<()> {
     let script = format!("until {command}; do sleep 0.2; done");
-    let command = ExecCommand::new(["sh", "-c", &script]);
-    let succeeds = CmdWaitFor::exit_code(0);
+    let wait = ExecCommand::new(["timeout", START_SECONDS, "sh", "-c", &script]);
     container
-        .exec(command.with_cmd_ready_condition(succeeds))
-        .context("wait for a container")?;
+        .exec(wait.with_cmd_ready_condition(CmdWaitFor::exit_code(0)))
+        .with_context(|| format!("wait {START_SECONDS} s for `{command}` to succeed"))?;
     Ok(())
 }

@@ -12,6 +12,8 @@ pub(crate) fn checkout_with_current_schema(commit: &str, test: &str) -> PathBuf 
     let tree = checkout(commit, test);
     fs::remove_dir_all(tree.join(MIGRATIONS)).unwrap();
     copy_directory(&root().join(MIGRATIONS), &tree.join(MIGRATIONS));
+    // Released tests execute every file of this folder as SQL.
+    fs::remove_file(tree.join(MIGRATIONS).join("README.md")).unwrap();
     tree
 }
 

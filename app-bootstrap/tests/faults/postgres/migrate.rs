@@ -37,6 +37,7 @@ pub(super) async fn apply_files(url: &str, count: usize) {
         .unwrap()
         .map(|file| file.unwrap().path())
         .collect();
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "sql"));
     files.sort();
     for file in files.iter().take(count) {
         execute(url, &std::fs::read_to_string(file).unwrap()).await;

@@ -36,7 +36,7 @@ const pool = new Pool({ connectionString: url.href });
 before(async () => {
   await admin.connect();
   await admin.query(`CREATE DATABASE ${NAME} TEMPLATE template0 ENCODING 'UTF8'`);
-  for (const file of readdirSync(MIGRATIONS).sort()) {
+  for (const file of readdirSync(MIGRATIONS).filter((name) => name.endsWith(".sql")).sort()) {
     await pool.query(`BEGIN; ${readFileSync(join(MIGRATIONS, file), "utf8")}; COMMIT`);
   }
   for (const [destination, partitions] of Object.entries(destinations)) {

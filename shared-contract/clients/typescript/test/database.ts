@@ -42,7 +42,7 @@ export async function emptyDatabase(): Promise<Database> {
 export async function shopDatabase(): Promise<Database> {
   const database = await emptyDatabase();
   const migrations = join(ROOT, "adapters/outbound/persistence-postgres/migrations");
-  for (const file of readdirSync(migrations).sort()) {
+  for (const file of readdirSync(migrations).filter((name) => name.endsWith(".sql")).sort()) {
     await database.column(`BEGIN; ${readFileSync(join(migrations, file), "utf8")}; COMMIT`);
   }
   const schema = readFileSync(join(CONTRACTS, "shop.order.placed.v2.schema.json"), "utf8");

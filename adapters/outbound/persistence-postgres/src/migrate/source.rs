@@ -108,6 +108,7 @@ mod tests {
     fn includes_every_file_in_name_order() {
         let folder = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/migrations")).unwrap();
         let mut files: Vec<_> = folder.map(|file| file.unwrap().path()).collect();
+        files.retain(|file| file.extension().is_some_and(|extension| extension == "sql"));
         files.sort();
         let on_disk: String = files
             .iter()

@@ -57,6 +57,7 @@ async fn execute(connection: &mut PgConnection, sql: String) {
 async fn migrate(pool: &PgPool) {
     let files = std::fs::read_dir(MIGRATIONS).expect("migrations");
     let mut files: Vec<_> = files.map(|one| one.expect("a file").path()).collect();
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "sql"));
     files.sort();
     for file in files {
         let mut tx = pool.begin().await.expect("begun");

@@ -88,7 +88,7 @@ class OutboxTest {
         execute(admin, "CREATE DATABASE " + NAME + " TEMPLATE template0 ENCODING 'UTF8'");
         try (var fresh = connect(NAME, Map.of()); var files = Files.list(MIGRATIONS)) {
             fresh.setAutoCommit(false);
-            for (Path file : new TreeSet<>(files.toList())) {
+            for (Path file : new TreeSet<>(files.filter(path -> path.toString().endsWith(".sql")).toList())) {
                 try (var statement = fresh.createStatement()) {
                     statement.execute(Files.readString(file));
                 }

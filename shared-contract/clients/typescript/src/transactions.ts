@@ -4,7 +4,7 @@ import { randomUUID } from "node:crypto";
 import { type DrizzleInternals, requireOpen } from "./drizzle.js";
 
 /** An open transaction of pg, postgres.js, Prisma, Drizzle, Knex, Kysely, TypeORM, Sequelize or MikroORM. */
-export type Handle = PgClient | PostgresJs | Prisma | Drizzle | Knex | Kysely | TypeOrm | Sequelize | MikroOrm;
+export type Handle = PgClient | PostgresJs | Prisma | Prisma8 | Drizzle | Knex | Kysely | TypeOrm | Sequelize | MikroOrm;
 
 interface PgClient {
   query(text: string, values?: unknown[]): Promise<{ rows: unknown[] }>;
@@ -23,6 +23,15 @@ interface PostgresJs {
 interface Prisma {
   $queryRawUnsafe(text: string, ...values: unknown[]): PromiseLike<unknown>;
 }
+
+interface Prisma8 {
+  raw: { sql: unknown };
+  query(plan: never): PromiseLike<unknown>;
+  /** Only a transaction has this. */
+  invalidated: boolean;
+}
+
+type Prisma8Tag = (fragments: string[], ...values: unknown[]) => { returnsRow(codecs: object): { build(): never } };
 
 interface Drizzle {
   execute(query: never): unknown;
@@ -79,6 +88,7 @@ export const REFUSE = "SELECT countersign.refuse($1::text)";
 const PROBE = "SAVEPOINT countersign_probe; RELEASE countersign_probe; SET LOCAL countersign.probed = on";
 const IF_PROBED = " WHERE current_setting('countersign.probed', true) = 'on'";
 const NO_TRANSACTION = "append and receive must run inside your business transaction; send BEGIN first";
+const UNRECOGNIZED = "expected a transaction of pg, postgres.js, Prisma, Drizzle, Knex, Kysely, TypeORM, Sequelize or MikroORM";
 
 /** Throws if the handle is a pool, is known to have no open transaction, or is not a handle. */
 export function transactionOf(handle: Handle): Transaction {
@@ -86,6 +96,10 @@ export function transactionOf(handle: Handle): Transaction {
     rejectPool(has(handle, "$connect"), "the argument of prisma.$transaction(async (tx) => …)");
     const prisma = handle as Prisma;
     return { query: (text, values) => prisma.$queryRawUnsafe(text, ...values), ignoresRollback: true };
+  }
+  if (has(handle, "query") && has((handle as Prisma8).raw, "sql")) {
+    rejectPool(!("invalidated" in handle), "the argument of db.transaction(async (tx) => …)");
+    return { query: (text, values) => queryPrisma8(handle as Prisma8, text, values), ignoresRollback: true };
   }
   if (has(handle, "executeQuery")) {
     rejectPool(!(handle as Kysely).isTransaction, "the argument of db.transaction().execute(async (trx) => …)");
@@ -141,13 +155,25 @@ export function transactionOf(handle: Handle): Transaction {
       throw new Error(NO_TRANSACTION);
     }
     const query = async (text: string, values: unknown[]): Promise<unknown> => {
-      const result = await client.query(text, values);
-      return Array.isArray(result) ? result : result.rows; // a wrapper may return only the rows
+      try {
+        const result = await client.query(text, values);
+        return Array.isArray(result) ? result : result.rows; // a wrapper may return only the rows
+      } catch (error) {
+        // Only a call tells a wrapper of pg from another library's `query`, which has other parameters or results.
+        const isOtherLibrary = (error as Error | undefined)?.name === "TypeError" && !has(client, "setTypeParser");
+        throw isOtherLibrary ? new TypeError(UNRECOGNIZED, { cause: error }) : error;
+      }
     };
     return { query, probe: !status };
   }
-  throw new TypeError(
-    "expected a transaction of pg, postgres.js, Prisma, Drizzle, Knex, Kysely, TypeORM, Sequelize or MikroORM");
+  throw new TypeError(UNRECOGNIZED);
+}
+
+/** Prisma 8 takes SQL only as a tagged template, which cannot bind null. `text` must use each parameter once, in order. */
+async function queryPrisma8(tx: Prisma8, text: string, values: unknown[]): Promise<unknown> {
+  const fragments = text.replaceAll(/\$(\d+)/g, (marker, number) => (values[number - 1] === null ? "NULL" : marker)).split(/\$\d+/);
+  const statement = (tx.raw.sql as Prisma8Tag)(fragments, ...values.filter((value) => value !== null));
+  return tx.query(statement.returnsRow({ id: "pg/text@1" }).build());
 }
 
 /** Bypasses a framework whose errors and logs would quote the payload. */
@@ -224,6 +250,9 @@ export async function evaluate(transaction: Transaction, expression: string, val
   const answers = await Promise.all(results).catch((error: unknown) => {
     throw sqlstate(error) === "25P01" ? new Error(NO_TRANSACTION, { cause: error }) : error;
   });
+  if (!answers.at(-1)) {
+    throw new TypeError(UNRECOGNIZED);
+  }
   const [row] = answers.at(-1) as { id: string }[];
   if (!row) {
     throw new Error(NO_TRANSACTION);
@@ -255,7 +284,7 @@ interface DatabaseError {
 
 export function diagnostics(error: unknown): { code?: string; message?: string; detail: string } {
   const outer = error as DatabaseError | undefined;
-  for (const inner of [outer, outer?.cause, outer?.original, outer?.meta?.driverAdapterError?.cause, outer?.meta]) {
+  for (const inner of [outer, outer?.cause, outer?.cause?.cause, outer?.original, outer?.meta?.driverAdapterError?.cause, outer?.meta]) {
     const code = inner?.originalCode ?? inner?.code;
     // Prisma's P2010 and Node's EPIPE also have five characters.
     if (typeof code === "string" && /^(\d\w|CS|F0|HV|P0|XX)\w{3}$/.test(code)) {

@@ -42,7 +42,7 @@ export const FRAMEWORKS: Record<string, (url: string) => Framework> = {
   "pg 8.16": (url) => usePg(new oldPg.Pool({ connectionString: url })),
   "postgres.js": (url) => usePostgresJs(postgres(url)),
   "postgres.js 3": (url) => usePostgresJs(oldPostgres(url)),
-  "Prisma": usePrisma,
+  "Prisma 7": usePrisma,
   "Drizzle on pg": (url) => {
     const pool = new pg.Pool({ connectionString: url });
     return useDrizzle(drizzlePg(pool), () => pool.end());
@@ -55,7 +55,7 @@ export const FRAMEWORKS: Record<string, (url: string) => Framework> = {
   "Kysely": useKysely,
   "TypeORM": useTypeOrm,
   "Sequelize": useSequelize,
-  "MikroORM": useMikroOrm,
+  "MikroORM 6": useMikroOrm,
 };
 
 /** For handles without savepoints of their own. */

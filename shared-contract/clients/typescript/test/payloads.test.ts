@@ -134,11 +134,11 @@ test("the recording outbox keeps only valid events", async () => {
 
 test("each snippet in the guide has at most ten lines and comes from a test", () => {
   const unindented = (text: string): string => text.replaceAll(/^ +/gm, "");
-  const files = readdirSync(join(CLIENT, "test")).filter((name) => name.endsWith(".ts"));
-  const tests = unindented(files.map((name) => readFileSync(join(CLIENT, "test", name), "utf8")).join("\n"));
+  const files = ["test", "test-node22"].flatMap((folder) => readdirSync(join(CLIENT, folder)).map((name) => join(CLIENT, folder, name)));
+  const tests = unindented(files.filter((file) => file.endsWith(".ts")).map((file) => readFileSync(file, "utf8")).join("\n"));
   // The first block only sets up.
   const [, ...snippets] = readFileSync(join(ROOT, "docs/guides/nodejs.md"), "utf8").match(/(?<=```typescript\n)[^]*?(?=\n```)/g)!;
-  assert.equal(snippets.length, 14);
+  assert.equal(snippets.length, 17);
   for (const snippet of snippets) {
     assert.ok(snippet.split("\n").length <= 10 && tests.includes(unindented(snippet)), snippet);
   }

@@ -7,7 +7,6 @@ use crate::cutover_acls::{broker, rights};
 use crate::scene::{Scene, within};
 use application_core::history::ports::topic_reader::ReadFrom;
 use domain_core::cdc::ConnectorRole::Production;
-use rdkafka::admin::{AdminOptions, AlterConfig, ResourceSpecifier};
 use std::path::Path;
 
 /// The broker's only SASL user. The relay uses the plaintext listener here, so that this user is the connector's.

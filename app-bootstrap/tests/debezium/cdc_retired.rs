@@ -4,7 +4,6 @@ use crate::cdc_fixture::{ALLOW, CdcOutbox};
 use application_core::debezium::cutover::publisher::SwitchStore as _;
 use domain_core::cdc::ConnectorRole::Production;
 use outbound_persistence_postgres::PostgresStore;
-use rdkafka::admin::AdminOptions;
 
 const RETIRE: &str = "contracts retire shop.old.v1 --force --reference CHG-1 --reason unused";
 const APPEND: &str = "SELECT countersign.append('shop.old', 'a', '{}')";

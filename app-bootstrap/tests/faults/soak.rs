@@ -4,7 +4,7 @@
 //! in the database. Only `outbox_window` grows, since it is kept: the record of who was told what.
 
 use crate::evidence::number;
-use crate::scene::{Scene, leaders, within, seen_by};
+use crate::scene::{Scene, leaders, seen_by, within};
 use crate::server::Server;
 use crate::writers::{Writers, prepare};
 use crate::{Bounds, Choices, pass};

@@ -1,7 +1,6 @@
 //! Reads and changes topics and groups as an administrator's tools do.
 
-use crate::scene::{LIMIT, Scene, eventually, leaders};
-use rdkafka::admin::AdminOptions;
+use crate::scene::{LIMIT, Scene, eventually};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::message::Message as _;
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};

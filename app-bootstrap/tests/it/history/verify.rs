@@ -2,15 +2,14 @@
 
 use crate::inbox::topics::fixture::{audited, recreate, texts};
 use crate::operator::actions::door;
-use crate::scene::{PARTITIONS, Scene, eventually, leaders};
+use crate::scene::{PARTITIONS, Scene, eventually};
 use crate::wire::{
     add_contract, append, append_full, configure, read, sql, switch_format, wait_for,
     wait_until_delivered,
 };
-use rdkafka::admin::{AdminOptions, AlterConfig, ResourceSpecifier};
+use rdkafka::ClientConfig;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
-use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -117,7 +116,10 @@ async fn tells_retention_from_deleted_records_and_deleted_topics() {
         .map(|item| item["offset"].as_i64().unwrap())
         .collect();
     assert_eq!(offsets, (0..10).collect::<Vec<_>>());
-    scene.kafka().configure(&[("retention.bytes", "1000000000")]).await;
+    scene
+        .kafka()
+        .configure(&[("retention.bytes", "1000000000")])
+        .await;
     verifies_as(&scene, json!({ "found": 4490, "expired": 10 })).await;
 
     scene.kafka().delete().await;
@@ -130,7 +132,10 @@ async fn tells_retention_from_deleted_records_and_deleted_topics() {
 
     // Even a new topic whose log starts behind the acknowledged offsets explains nothing.
     scene.create_topic(&scene.topic, PARTITIONS).await;
-    scene.kafka().configure(&[("retention.bytes", "1000000000")]).await;
+    scene
+        .kafka()
+        .configure(&[("retention.bytes", "1000000000")])
+        .await;
     for _ in 0..10 {
         produce(&scene, "other", "{}").await;
     }

@@ -6,7 +6,6 @@ use crate::history::erasure::dump_contains;
 use crate::history::verify::use_least_privilege;
 use crate::scene::{Scene, eventually};
 use crate::wire::sql;
-use rdkafka::admin::AdminOptions;
 use rdkafka::{Offset, TopicPartitionList};
 use serde_json::json;
 use std::iter::repeat_n;

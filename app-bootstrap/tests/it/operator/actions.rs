@@ -2,9 +2,6 @@
 //! goes on, and the same act on every way.
 
 use crate::scene::{PARTITIONS, Scene, Serving, eventually};
-use rdkafka::ClientConfig;
-use rdkafka::admin::{AdminClient, AdminOptions, AlterConfig, ResourceSpecifier};
-use rdkafka::client::DefaultClientContext;
 use serde_json::{Value, json};
 use sqlx::Row as _;
 use std::io::{Read as _, Write as _};

@@ -2,7 +2,6 @@
 
 use crate::line::Line;
 use crate::scene::{LIMIT, PARTITIONS, Scene, Serving, eventually};
-use rdkafka::admin::{AdminOptions, AlterConfig, ResourceSpecifier};
 use std::collections::HashSet;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -219,7 +218,11 @@ async fn a_topic_that_is_no_longer_what_it_was_is_said_and_waited_for() {
 async fn no_rule_of_a_topic_about_time_costs_an_event() {
     let scene = Scene::ready().await;
     // Whatever this topic takes is younger than its retention.
-    let rules = [("retention.ms", "86400000"), ("message.timestamp.before.max.ms", "600000"), ("message.timestamp.after.max.ms", "600000")];
+    let rules = [
+        ("retention.ms", "86400000"),
+        ("message.timestamp.before.max.ms", "600000"),
+        ("message.timestamp.after.max.ms", "600000"),
+    ];
     scene.kafka().configure(&rules).await;
     let dated = r#"SELECT countersign.append('shop.order.placed', 'order-' || n,
                           '{"customer": "Ada", "total": "1", "lines": []}',

@@ -3,7 +3,6 @@
 use crate::operator::actions::{door, scene};
 use crate::scene::{LIMIT, PARTITIONS, Scene, consumer, eventually, within};
 use rdkafka::Message as _;
-use rdkafka::admin::{AdminOptions, NewPartitions};
 use sqlx::{AssertSqlSafe, Executor as _, Row as _};
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};

@@ -5,7 +5,6 @@ use crate::history::verify::use_least_privilege;
 use crate::inbox::topics::fixture::{Billing, listed, recreate, rows};
 use crate::scene::{Scene, Serving, eventually};
 use crate::wire::append;
-use rdkafka::admin::AdminOptions;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;

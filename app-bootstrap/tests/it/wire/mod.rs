@@ -12,7 +12,6 @@ mod settings;
 
 use crate::scene::{LIMIT, Scene, consumer, eventually, leaders};
 use domain_core::lane::partition_of;
-use rdkafka::admin::{AdminOptions, AlterConfig, ResourceSpecifier};
 use rdkafka::message::{Headers as _, Message as _};
 use sqlx::{AssertSqlSafe, Executor as _};
 use std::time::{Duration, Instant};

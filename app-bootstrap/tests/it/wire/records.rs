@@ -5,7 +5,6 @@ use super::{
     read, resend, sql, switch_format, wait_for, wait_for_state,
 };
 use crate::scene::{PARTITIONS, Scene};
-use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
 use serde_json::{Value, json};
 use sqlx::Executor as _;
 

@@ -9,10 +9,10 @@ use domain_core::hashing::envelope_sha256;
 use domain_core::lane::Lane;
 use library_kafka::read_back_topic;
 use outbound_messaging_kafka::{Connection, Kafka, Security, TopicBinding};
-use testkit::kafka::topic::Topic;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use testkit::kafka::topic::Topic;
 
 /// The `max.message.bytes` of [`SharedTopic::with_low_limit`].
 pub(crate) const LOW_LIMIT: u32 = 50_000;

@@ -4,7 +4,7 @@
 //! Invariant: payloads and published schemas never change, so an event that was validated at the preview stays valid.
 
 use super::{audit, bulk};
-use crate::columns::{from_row, Columns};
+use crate::columns::{Columns, from_row};
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::actions::{Invocation, Rejection};

@@ -1,13 +1,13 @@
 //! The cluster that each destination is served on, as operators see and change it.
 
-use crate::columns::from_row;
 use crate::PostgresStore;
+use crate::columns::from_row;
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::actions::{Invocation, Rejection};
 use application_core::store::StoreError;
 use serde_json::{Value, json};
-use sqlx::Row as _;
+use sqlx::{FromRow as _, Row as _};
 
 /// A row of `outbox_cluster`.
 #[doc(hidden)]

@@ -8,8 +8,8 @@ use crate::store::Tx;
 use application_core::wire::{
     ContractFormat, DestinationFormat, Encoders, EventFormat, Format, HeaderSet, KeySource, Layout,
 };
-use sqlx::postgres::PgRow;
 use sqlx::Row as _;
+use sqlx::postgres::PgRow;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

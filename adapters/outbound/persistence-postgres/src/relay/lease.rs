@@ -1,7 +1,7 @@
 //! Renews a worker's lease and rebalances the lanes. `migrations/R__3_leases.sql` decides which destinations it serves.
 
-use crate::columns::from_row;
 use crate::PostgresStore;
+use crate::columns::from_row;
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::relay::ports::{LeaseRequest, RouteProblem, RouteProblemKind, Routes};

@@ -2,8 +2,8 @@
 //!
 //! Invariant: a pin never changes, so the first of two concurrent publications decides.
 
-use crate::columns::from_row;
 use crate::PostgresStore;
+use crate::columns::from_row;
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::store::StoreError;

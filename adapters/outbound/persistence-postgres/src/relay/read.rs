@@ -9,10 +9,10 @@
 //! which is safe: envelopes are immutable, and any action that requeues or pauses events in between changes the lane's
 //! [`Revision`], so that the write that precedes sending the batch is rejected as stale.
 
-use crate::columns::from_row;
 use super::formats::{FormatRow, load_layouts};
 use super::literal::integers;
 use crate::PostgresStore;
+use crate::columns::from_row;
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::relay::ports::{

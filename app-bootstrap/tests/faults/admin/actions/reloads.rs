@@ -54,6 +54,9 @@ pub(super) async fn replace_receiver(world: &mut World, pick: usize) {
 /// Edits the profile, and waits until every process has reloaded it and events arrive.
 async fn reload(world: &mut World, from: &str, to: &str) {
     world.await_startup().await;
-    seen_by(&world.processes, "secrets reloaded", || world.scene.edit(from, to)).await;
+    seen_by(&world.processes, "secrets reloaded", || {
+        world.scene.edit(from, to)
+    })
+    .await;
     world.await_delivery().await;
 }

@@ -5,7 +5,6 @@ use crate::admin::kafka::positions;
 use crate::admin::oracle::{assert_no_page, settle};
 use crate::admin::world::World;
 use crate::scene::eventually;
-use rdkafka::admin::{AdminOptions, AlterConfig, ResourceSpecifier};
 use std::ops::Range;
 
 /// Makes the server read-only by default, as a provider does when the disk fills up, and writable again.

@@ -4,7 +4,6 @@ use super::{balances, describes, events, ids, list, lists, move_topic, scene};
 use crate::inbox::topics::fixture::{Billing, RELAY_ONLY, listed, operate, rows, texts};
 use crate::scene::{Scene, eventually};
 use crate::wire::sql;
-use rdkafka::admin::AdminOptions;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use serde_json::json;

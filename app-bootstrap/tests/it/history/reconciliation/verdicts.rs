@@ -5,9 +5,8 @@ use crate::inbox::topics::fixture::{operate, recreate, rows, texts};
 use crate::scene::{LIMIT, Scene};
 use crate::status::shows;
 use crate::wire::{alter_topic, configure, read, sql, wait_for};
-use rdkafka::admin::AdminOptions;
+use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
-use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
 pub(super) const VERIFY: [&str; 4] = ["outbox", "verify", "--destination", "shop-events"];
 const VERIFIED: &str = "outbox_account WHERE topic_checked_at IS NOT NULL AND report_id IS NULL";

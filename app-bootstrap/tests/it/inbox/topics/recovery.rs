@@ -4,7 +4,6 @@ use super::fixture::{Billing, RELAY_ONLY, audited, listed, operate, rows};
 use super::{client, scene};
 use crate::scene::{LIMIT, Scene};
 use countersign_consumer::{Configuration, Connection, Consumer, Received};
-use rdkafka::admin::AdminOptions;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use serde_json::json;
 use std::sync::Arc;

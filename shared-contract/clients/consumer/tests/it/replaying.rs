@@ -15,8 +15,6 @@ use domain_core::identity::{
 use domain_core::inbox::Resume;
 use domain_core::instant::DatabaseInstant;
 use domain_core::permission::Permission;
-use rdkafka::admin::AdminOptions;
-use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use std::sync::Arc;
 use testkit::snapshot::Snapshot;
 

@@ -4,7 +4,6 @@ use crate::scene::{OrderPlaced, PARTITIONS, Running, Scene, eventually, note};
 use countersign_consumer::{Consumer, Policy, Received};
 use domain_core::inbox::Resume;
 use domain_core::topic::OffsetStamp;
-use rdkafka::admin::AdminOptions;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};

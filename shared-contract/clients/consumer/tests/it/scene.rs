@@ -14,7 +14,7 @@ use countersign_consumer::{
 use domain_core::identity::{ActReference, CommandId, OperatorId, ReasonCode, ReasonText};
 use domain_core::inbox::{Resume, Tries};
 use outbound_persistence_postgres::PostgresStore;
-use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
+use rdkafka::admin::AdminClient;
 use rdkafka::client::DefaultClientContext;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -92,7 +92,9 @@ impl Scene {
 
     pub(crate) async fn create_topic(&self, name: &str, partitions: i32) {
         let topic = Topic::new(&self.brokers, name);
-        topic.create(partitions, &[("min.insync.replicas", "1")]).await;
+        topic
+            .create(partitions, &[("min.insync.replicas", "1")])
+            .await;
     }
 
     /// Changes the scene's topic.

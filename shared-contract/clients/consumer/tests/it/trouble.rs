@@ -3,7 +3,6 @@
 use crate::scene::{LIMIT, Scene, document, eventually};
 use application_core::operator::ports::{Hold, OperatorAction, Refusal, ResumeRequest};
 use domain_core::inbox::{Resume, TroubleClass};
-use rdkafka::admin::AdminOptions;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::message::{Headers as _, Message as _};

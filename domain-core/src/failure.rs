@@ -148,6 +148,14 @@ impl Failure {
         Self::new(self.certainty, FailureClass::BrokerUnavailable, reason)
     }
 
+    /// Kafka's `POLICY_VIOLATION`, with which Azure Event Hubs ends a request that it has throttled for too long.
+    #[doc(hidden)]
+    pub fn policy_violation(certainty: Certainty) -> Self {
+        let reason =
+            format!("{QUOTA_REASON}, or another broker policy rejects them (POLICY_VIOLATION)");
+        Self::new(certainty, FailureClass::BrokerUnavailable, reason)
+    }
+
     /// Whether a broker quota caused it.
     pub fn is_throttled(&self) -> bool {
         self.class == FailureClass::BrokerUnavailable && self.reason.starts_with(QUOTA_REASON)

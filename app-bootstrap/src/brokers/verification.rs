@@ -20,7 +20,7 @@ pub(crate) fn open(profile: &Profile, store: Arc<PostgresStore>) -> anyhow::Resu
         Arc::new(StreamReader::new(profile.nats_connection()?))
     } else {
         let connection = login::connection(profile, &profile.relay_login())?;
-        Arc::new(KafkaTopicReader::new(connection))
+        Arc::new(KafkaTopicReader::new(connection).with_options(profile.kafka_options()))
     };
     Ok(Verifier {
         queue: store,

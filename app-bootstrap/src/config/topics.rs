@@ -58,6 +58,7 @@ impl Profile {
     pub(crate) fn kafka_options(&self) -> Options {
         let mut options = Options::default();
         options.compression = self.compression();
+        options.session_timeout = Some(self.get(keys::KAFKA_SESSION_TIMEOUT));
         options.declared_settings = self.declared_settings();
         let compactable = self
             .destinations

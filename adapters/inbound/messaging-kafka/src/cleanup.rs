@@ -7,7 +7,7 @@ use crate::member::Member;
 use crate::membership::Client;
 use application_core::inbox::consume::chain;
 use application_core::relay::ports::LONGEST_HORIZON;
-use library_kafka::{Options, inspect};
+use library_kafka::Options;
 use rdkafka::consumer::Consumer as _;
 use std::convert::Infallible;
 use std::sync::{Arc, Weak};
@@ -87,12 +87,11 @@ fn retention(
     options: &Options,
     within: Duration,
 ) -> Result<Option<Duration>, String> {
-    let found = inspect(client.client(), topics, within).map_err(|failure| failure.to_string())?;
     let mut longest = Duration::ZERO;
-    for (name, topic) in found {
-        let mut topic = topic.map_err(|failure| failure.to_string())?;
-        options.fill_unreported(&name, &mut topic);
-        // Without `delete`, a compacted topic keeps each key's last record regardless of `retention.ms`.
+    for name in topics {
+        let topic = options.inspect_settings(client.client(), name, within);
+        let topic = topic.map_err(|failure| failure.to_string())?;
+        // Without `delete`, `retention.ms` does not apply.
         if topic
             .settings
             .get("cleanup.policy")

@@ -6,7 +6,7 @@ use domain_core::identity::ConsumerId;
 use domain_core::inbox::Tries;
 use library_kafka::{Compression, Connection};
 use rdkafka::config::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::consumer::{BaseConsumer, Consumer as _, DefaultConsumerContext};
 use rdkafka::error::KafkaResult;
 use std::sync::Arc;
 
@@ -102,7 +102,7 @@ impl Configuration {
             // Finds added partitions. The cache's lifetime would otherwise shrink to three intervals.
             .set("topic.metadata.refresh.interval.ms", "3000")
             .set("metadata.max.age.ms", "900000")
-            // A crashed member's partitions are reassigned after this time.
+            // A crashed member's partitions are reassigned after this time, unless the options set another.
             .set("session.timeout.ms", "10000")
             .set("heartbeat.interval.ms", "2000")
             // The polling thread runs no handlers, so exceeding this means that it has hung.
@@ -118,11 +118,12 @@ impl Configuration {
 
     /// Creates a client that reads records or offsets without joining the group.
     pub(crate) fn reader(&self, config: &ClientConfig) -> KafkaResult<Arc<BaseConsumer>> {
-        let reader: Arc<BaseConsumer> = Arc::new(config.create()?);
-        self.connection
-            .security
-            .supply_tokens(&reader, |reader| reader.client())?;
-        Ok(reader)
+        self.connection.create(
+            config,
+            Some(&self.topic),
+            DefaultConsumerContext,
+            BaseConsumer::client,
+        )
     }
 
     pub(crate) fn producer(

@@ -76,7 +76,7 @@ impl KafkaConsumer {
         self
     }
 
-    /// Sets the compression of dead letters, and the `retention.ms` to assume for topics that report none.
+    /// Sets the compression of dead letters, the session timeout, and the `retention.ms` to assume for topics that report none.
     #[must_use]
     pub fn with_options(mut self, options: Options) -> Self {
         self.member.options = options;

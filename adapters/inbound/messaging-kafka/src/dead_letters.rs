@@ -44,11 +44,12 @@ impl DeadLetterTopic {
             .configuration
             .producer(&connection, owner.options.compression);
         let diagnostics = Diagnostics::new(Arc::clone(&owner.status.throttle));
-        let producer: Arc<FutureProducer<_>> =
-            Arc::new(config.create_with_context(diagnostics.clone())?);
-        connection
-            .security
-            .supply_tokens(&producer, |producer| producer.client())?;
+        let producer = connection.create(
+            &config,
+            Some(topic),
+            diagnostics.clone(),
+            FutureProducer::client,
+        )?;
         Ok(Self {
             producer,
             failing: Mutex::default(),

@@ -46,20 +46,20 @@ impl Inspector {
     /// The client or its threads could not be created.
     pub fn new(connection: &Connection, topic: &str, group: &str) -> Result<Self, String> {
         let explain = |error: KafkaError| creation_failure(&error).reason;
-        let client = connection
-            .client_config()
+        let mut config = connection.client_config();
+        config
             .set("group.id", group)
             .set("enable.auto.commit", "false")
             // Another producer's open transaction must not hide the records behind it.
-            .set("isolation.level", "read_uncommitted")
-            .create_with_context(Diagnostics::default());
-        let client: Arc<BaseConsumer<_>> = Arc::new(client.map_err(explain)?);
-        connection
-            .security
-            .supply_tokens(&client, |client| client.client())
-            .map_err(explain)?;
+            .set("isolation.level", "read_uncommitted");
+        let client = connection.create(
+            &config,
+            Some(topic),
+            Diagnostics::default(),
+            BaseConsumer::client,
+        );
         let blocking = Arc::new(Blocking {
-            client,
+            client: client.map_err(explain)?,
             connection: connection.clone(),
             topic: topic.to_owned(),
             connected: AtomicBool::new(false),

@@ -106,17 +106,23 @@ impl Member {
         if let Some(client_id) = &self.client_id {
             config.set("client.id", client_id);
         }
-        let client = config
-            // Statistics show refused commits and quota delays.
-            .set("statistics.interval.ms", "5000")
-            .create_with_context(membership);
-        let client: Arc<Client> = Arc::new(client.map_err(client_error)?);
+        if let Some(timeout) = self.options.session_timeout {
+            config.set("session.timeout.ms", timeout.as_millis().to_string());
+        }
+        // Statistics show refused commits and quota delays.
+        config.set("statistics.interval.ms", "5000");
+        let connection = &self.configuration.connection;
+        let client = connection
+            .create(
+                &config,
+                Some(&self.configuration.topic),
+                membership,
+                Client::client,
+            )
+            .map_err(client_error)?;
         let known = client.context().client.set(Arc::downgrade(&client));
         debug_assert!(known.is_ok(), "it is set once");
-        let security = self.configuration.connection.security.clone();
-        security
-            .supply_tokens(&client, |client| client.client())
-            .map_err(client_error)?;
+        let security = connection.security.clone();
 
         let stopping = StopOnDrop::default();
         let flag = stopping.flag();
@@ -198,7 +204,7 @@ fn keep_membership(
     }
     membership.end(&client, None, false);
     debug_assert!(lock(&membership.workers).is_empty());
-    // The cleanup borrows the client briefly.
+    // The cleanup and the recovery check borrow the client briefly.
     let until = Instant::now() + CLOSE_TIMEOUT;
     while Arc::strong_count(&client) > 1 && Instant::now() < until {
         std::thread::park_timeout(Duration::from_millis(10));

@@ -7,9 +7,8 @@ use crate::connection::{Connection, creation_failure};
 use crate::ffi::{WriteAcl, describe_acls, is_authorized};
 use crate::metadata::Access;
 use crate::probe::Diagnostics;
-use rdkafka::producer::{FutureProducer, Producer as _};
+use rdkafka::producer::Producer as _;
 use rdkafka::types::RDKafkaErrorCode as Code;
-use std::sync::Arc;
 
 /// Why write access could not be determined.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,16 +29,9 @@ impl Connection {
         principal: Option<&str>,
         topics: &[String],
     ) -> Result<Vec<String>, AclError> {
-        let create = || {
-            let mut config = self.client_config();
-            let config = config.set("allow.auto.create.topics", "false");
-            let producer: Arc<FutureProducer<_>> =
-                Arc::new(config.create_with_context(Diagnostics::default())?);
-            self.security
-                .supply_tokens(&producer, |producer| producer.client())?;
-            Ok(producer)
-        };
-        let producer = create().map_err(|error| permanent(creation_failure(&error).reason))?;
+        let producer = self
+            .admin(topics.first().map(String::as_str), Diagnostics::default())
+            .map_err(|error| permanent(creation_failure(&error).reason))?;
         let (client, mut writable) = (producer.client(), Vec::new());
         for topic in topics {
             let explain = |code| explain(topic, code);

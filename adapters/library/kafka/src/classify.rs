@@ -24,6 +24,9 @@ pub fn failure(code: Code, phase: Phase, said: Option<&str>) -> Failure {
     } else {
         Certainty::Indeterminate
     };
+    if code == Code::PolicyViolation {
+        return Failure::policy_violation(certainty);
+    }
     let reason = match said.or_else(|| explanation(code)) {
         Some(said) => format!("{code}: {said}"),
         None => code.to_string(),
@@ -139,10 +142,9 @@ pub(crate) fn class(code: Code) -> FailureClass {
         | Code::UnknownTopic
         | Code::UnknownPartition
         | Code::UnknownTopicId => FailureClass::DestinationMissing,
-        Code::PolicyViolation
-        | Code::InvalidTopic
-        | Code::InvalidTimestamp
-        | Code::UnsupportedForMessageFormat => FailureClass::DestinationChanged,
+        Code::InvalidTopic | Code::InvalidTimestamp | Code::UnsupportedForMessageFormat => {
+            FailureClass::DestinationChanged
+        }
         Code::MessageTimedOut
         | Code::RequestTimedOut
         | Code::OperationTimedOut
@@ -158,6 +160,7 @@ pub(crate) fn class(code: Code) -> FailureClass {
         | Code::InvalidProducerEpoch
         | Code::UnknownProducerId => FailureClass::ClientClosed,
         Code::QueueFull
+        | Code::PolicyViolation
         | Code::ThrottlingQuotaExceeded
         | Code::BrokerTransportFailure
         | Code::NetworkException

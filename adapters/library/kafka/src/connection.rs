@@ -70,7 +70,7 @@ impl Connection {
             .set("socket.keepalive.enable", "true")
             .set("socket.nagle.disable", "true")
             .set("reconnect.backoff.ms", "100")
-            .set("reconnect.backoff.max.ms", "1000")
+            .set("reconnect.backoff.max.ms", "2000")
             .set("allow.auto.create.topics", "false")
             .set("enable.metrics.push", "false");
         self.security.configure(&mut config);

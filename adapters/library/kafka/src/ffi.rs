@@ -87,6 +87,14 @@ pub fn cluster_id<C: ClientContext>(client: &Client<C>, within: Duration) -> Opt
     }
 }
 
+/// Adds bootstrap brokers that the client does not have yet. It drops them again once it has received metadata.
+pub(crate) fn add_brokers<C: ClientContext>(client: &Client<C>, addresses: &[String]) {
+    if let Ok(list) = CString::new(addresses.join(",")) {
+        // SAFETY: the client is alive, and copies the list, which ends with a zero.
+        unsafe { rd_kafka_brokers_add(client.native_ptr(), list.as_ptr()) };
+    }
+}
+
 const OK: rd_kafka_resp_err_t = rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR;
 
 /// For codes that librdkafka itself sets. A broker's code goes through [`code`].
@@ -193,7 +201,7 @@ impl Question {
     }
 }
 
-/// What the brokers say of topics: partitions, and what the client's own principal may do.
+/// What the brokers say of topics: partitions and, with `operations`, what the client's own principal may do.
 ///
 /// # Errors
 /// The client's code; inside, the topic's own.
@@ -201,8 +209,9 @@ pub(crate) fn describe_topics<C: ClientContext>(
     client: &Client<C>,
     names: &[&str],
     within: Duration,
+    operations: bool,
 ) -> Result<BTreeMap<String, Result<Described, Code>>, Code> {
-    describe_with(client, names, within, true, topic_of)
+    describe_with(client, names, within, operations, topic_of)
 }
 
 /// Describes topics, optionally with the principal's permitted operations, and passes each live description to `read`.
@@ -295,7 +304,7 @@ pub(crate) fn is_authorized<C: ClientContext>(
     access: Access,
     within: Duration,
 ) -> Result<bool, Code> {
-    let described = describe_topics(client, &[name], within)?.remove(name);
+    let described = describe_topics(client, &[name], within, true)?.remove(name);
     let (topic, may_read) = described.ok_or(Code::UnknownTopicOrPartition)??;
     Ok(match access {
         Access::Read => may_read,

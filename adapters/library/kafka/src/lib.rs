@@ -20,6 +20,7 @@ mod metadata;
 mod options;
 mod probe;
 mod read_back;
+mod recovery;
 mod security;
 mod throttle;
 mod tls;

@@ -6,6 +6,7 @@ use crate::durability::Durability;
 use crate::metadata::Topic;
 use domain_core::lane::Partitioner;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// Compression and declared topic settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -19,6 +20,8 @@ pub struct Options {
     pub compactable_topics: BTreeSet<String>,
     /// Whether topics pass their check without the Write ACL, because another principal publishes to them.
     pub write_optional: bool,
+    /// A consumer's `session.timeout.ms`: 10 seconds if unset, and at most two minutes. The brokers set their own limits.
+    pub session_timeout: Option<Duration>,
     /// The minimum retention and replication factor, by topic.
     #[doc(hidden)]
     pub durability: BTreeMap<String, Durability>,

@@ -12,7 +12,7 @@ use domain_core::failure::Failure;
 use rdkafka::Statistics;
 use rdkafka::client::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
-use rdkafka::error::KafkaError;
+use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::producer::{FutureProducer, Producer as _};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -76,22 +76,29 @@ impl ClientContext for Diagnostics {
 }
 
 impl Connection {
+    /// A client for metadata and admin requests, whose errors reach `diagnostics` without polling.
+    pub(crate) fn admin(
+        &self,
+        topic: Option<&str>,
+        diagnostics: Diagnostics,
+    ) -> KafkaResult<Arc<FutureProducer<Diagnostics>>> {
+        self.create(
+            &self.client_config(),
+            topic,
+            diagnostics,
+            FutureProducer::client,
+        )
+    }
+
     /// Logs in and checks that the principal has `access` to `topic`. Blocks for up to about twice the timeout.
     ///
     /// # Errors
     /// The rejected login, the missing topic or ACL, or `BROKER_UNAVAILABLE`.
     pub fn probe(&self, topic: &str, access: Access) -> Result<(), Failure> {
         let (start, diagnostics) = (Instant::now(), Diagnostics::default());
-        let create = || {
-            let producer: Arc<FutureProducer<_>> = Arc::new(
-                self.client_config()
-                    .create_with_context(diagnostics.clone())?,
-            );
-            self.security
-                .supply_tokens(&producer, |producer| producer.client())?;
-            Ok(producer)
-        };
-        let producer = create().map_err(|error| creation_failure(&error))?;
+        let producer = self
+            .admin(Some(topic), diagnostics.clone())
+            .map_err(|error| creation_failure(&error))?;
         while let Err(error) = producer.client().fetch_metadata(Some(topic), ATTEMPT) {
             if let Some(rejection) = diagnostics.rejection(start) {
                 return Err(rejection);

@@ -6,6 +6,7 @@
 use crate::classify::class;
 use crate::ffi::{describe_settings, describe_topics};
 use crate::metadata::Topic;
+use crate::options::Options;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::types::RDKafkaErrorCode as Code;
@@ -40,12 +41,41 @@ pub fn inspect<C: ClientContext>(
     topics: &[&str],
     within: Duration,
 ) -> Result<BTreeMap<String, Result<Topic, Failure>>, Failure> {
+    describe(client, topics, within, true)
+}
+
+impl Options {
+    /// Like [`inspect`], and adds the declared settings. It does not ask for the principal's permissions, because Amazon MSK
+    /// logs each missing one as a denial, so `may_write` is always true.
+    ///
+    /// # Errors
+    /// Those of [`inspect`].
+    #[doc(hidden)]
+    pub fn inspect_settings<C: ClientContext>(
+        &self,
+        client: &Client<C>,
+        name: &str,
+        within: Duration,
+    ) -> Result<Topic, Failure> {
+        let found = describe(client, &[name], within, false)?.remove(name);
+        let mut topic = found.expect("each topic has an entry")?;
+        self.fill_unreported(name, &mut topic);
+        Ok(topic)
+    }
+}
+
+fn describe<C: ClientContext>(
+    client: &Client<C>,
+    topics: &[&str],
+    within: Duration,
+    with_permissions: bool,
+) -> Result<BTreeMap<String, Result<Topic, Failure>>, Failure> {
     let asked = |code: Code| refused(code, format!("no Kafka broker answered: {code}"));
     // Connect with a metadata request, which backs off. A pending admin request reconnects without backoff, and uses a
     // whole core if connections are refused immediately.
     let answered = client.fetch_metadata(topics.first().copied(), within);
     answered.map_err(|error| asked(error.rdkafka_error_code().unwrap_or(Code::Fail)))?;
-    let mut found = describe_topics(client, topics, within).map_err(asked)?;
+    let mut found = describe_topics(client, topics, within, with_permissions).map_err(asked)?;
     let there: Vec<_> = topics
         .iter()
         .copied()
@@ -96,14 +126,14 @@ impl TopicBinding {
     /// # Errors
     /// The missing ACL, or all unsuitable settings under their Kafka names.
     pub fn check(&self, topic: &Topic) -> Result<(), Failure> {
-        self.check_with(topic, &crate::Options::default())
+        self.check_with(topic, &Options::default())
     }
 
     /// Like [`Self::check`], but accepts compaction or a missing Write ACL if the options allow it.
     ///
     /// # Errors
     /// Those of [`Self::check`].
-    pub fn check_with(&self, topic: &Topic, options: &crate::Options) -> Result<(), Failure> {
+    pub fn check_with(&self, topic: &Topic, options: &Options) -> Result<(), Failure> {
         let name = &self.topic;
         if !topic.may_write && !options.write_optional {
             let reason = format!("topic {name}: the principal lacks the Write ACL");
@@ -125,6 +155,8 @@ impl TopicBinding {
             let value = value(name)?;
             (value != needed).then(|| format!("{name} is {value}, but must be {needed} ({why})"))
         };
+        // Since Kafka 4.2, an empty policy means infinite retention.
+        let keeps_everything = value("cleanup.policy").is_some_and(String::is_empty);
         let mut unreported = REQUIRED_SETTINGS.to_vec();
         unreported.retain(|name| value(name).is_none());
         let findings = [
@@ -136,7 +168,7 @@ impl TopicBinding {
                 "delete",
                 "compaction deletes an aggregate's earlier events; a destination accepts that with compaction = \"allowed\"",
             )
-            .filter(|_| !options.compactable_topics.contains(name)),
+            .filter(|_| !options.compactable_topics.contains(name) && !keeps_everything),
             exactly(
                 "unclean.leader.election.enable",
                 "false",
@@ -250,7 +282,7 @@ mod tests {
 
     #[test]
     fn a_declaration_covers_an_unreported_setting_but_not_an_unsafe_one() {
-        let mut options = crate::Options::default();
+        let mut options = Options::default();
         options
             .declared_settings
             .insert("t".to_owned(), topic(&[]).settings);

@@ -4,7 +4,7 @@
 
 use application_core::operator::ports::reconciliation::LogBounds;
 use domain_core::verification::Cleanup;
-use library_kafka::{Connection, Diagnostics, identify, inspect};
+use library_kafka::{Connection, Diagnostics, Options, identify};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
 use std::sync::Arc;
@@ -19,14 +19,17 @@ pub struct LogWatch {
 impl LogWatch {
     /// `None` if the settings are unusable, which the producer reports.
     pub fn new(connection: &Connection) -> Option<Self> {
+        Self::open(connection, None)
+    }
+
+    /// Like [`Self::new`]. Given one of the topics, the client also connects if the listed brokers have gone.
+    #[doc(hidden)]
+    pub fn open(connection: &Connection, topic: Option<&str>) -> Option<Self> {
+        let mut config = connection.client_config();
+        // Otherwise another producer's open transaction would look like a lost end.
+        config.set("isolation.level", "read_uncommitted");
         let consumer = connection
-            .client_config()
-            // Otherwise another producer's open transaction would look like a lost end.
-            .set("isolation.level", "read_uncommitted")
-            .create_with_context(Diagnostics::default());
-        let consumer: Arc<BaseConsumer<_>> = Arc::new(consumer.ok()?);
-        (connection.security)
-            .supply_tokens(&consumer, |consumer| consumer.client())
+            .create(&config, topic, Diagnostics::default(), BaseConsumer::client)
             .ok()?;
         let timeout = connection.timeout;
         Some(Self { consumer, timeout })
@@ -34,13 +37,16 @@ impl LogWatch {
 
     /// Blocks for a few requests. `None` if the topic or one of its leaders is unavailable.
     pub fn bounds(&self, name: &str) -> Option<LogBounds> {
+        self.bounds_with(name, &Options::default())
+    }
+
+    /// Like [`Self::bounds`], and assumes the declared settings where the brokers report none.
+    #[doc(hidden)]
+    pub fn bounds_with(&self, name: &str, options: &Options) -> Option<LogBounds> {
         let (read_at, client) = (Instant::now(), self.consumer.client());
         // The client queues its connection errors until it is polled.
         while self.consumer.poll(Duration::ZERO).is_some() {}
-        let topic = inspect(client, &[name], self.timeout)
-            .ok()?
-            .remove(name)?
-            .ok()?;
+        let topic = options.inspect_settings(client, name, self.timeout).ok()?;
         if topic.partitions.values().any(|one| !one.has_leader) {
             return None;
         }

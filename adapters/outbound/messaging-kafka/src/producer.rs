@@ -12,7 +12,6 @@ use domain_core::envelope::Envelope;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use library_kafka::{Phase, creation_failure, failure};
 use rdkafka::client::Client;
-use rdkafka::config::FromClientConfigAndContext as _;
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _, PurgeConfig};
@@ -34,7 +33,7 @@ pub(crate) struct Producer {
     /// Counts the producers of this process, from 1.
     pub(crate) number: u64,
     deadline: Duration,
-    /// Shared only with the polling thread.
+    /// Shared only with its background threads.
     client: Arc<BaseProducer<Reports>>,
 }
 
@@ -70,23 +69,20 @@ impl Producer {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let config = configuration.client_config(role, options.compression);
         let reports = Reports::new(Arc::clone(cluster));
-        let client = BaseProducer::from_config_and_context(&config, reports);
-        let client = Arc::new(client.map_err(|error| creation_failure(&error))?);
+        let connection = &configuration.connection;
+        let topic = configuration.destinations.values().next();
+        let topic = topic.map(|binding| binding.topic.as_str());
+        let client = connection.create(&config, topic, reports, BaseProducer::client);
+        let client = client.map_err(|error| creation_failure(&error))?;
         poll_in_background(Arc::clone(&client)).map_err(|error| creation_failure(&error))?;
         let seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let producer = Arc::new(Self {
+        Ok(Arc::new(Self {
             name: format!("kafka-{seconds}-{number}").into(),
             number,
             deadline: configuration.deadline(),
             client,
-        });
-        let supplied = configuration
-            .connection
-            .security
-            .supply_tokens(&producer, Self::client);
-        supplied.map_err(|error| creation_failure(&error))?;
-        Ok(producer)
+        }))
     }
 
     pub(crate) fn client(&self) -> &Client<Reports> {

@@ -9,7 +9,7 @@ use application_core::history::ports::topic_reader::{
 use async_trait::async_trait;
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::verification::{Cleanup, TopicFacts};
-use library_kafka::{Connection, Diagnostics, all_headers, creation_failure, identify, inspect};
+use library_kafka::{Connection, Diagnostics, Options, all_headers, creation_failure, identify};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::message::{BorrowedMessage, Message as _};
@@ -32,6 +32,7 @@ type Batch = Result<Option<Vec<TopicRecord>>, TopicReadError>;
 #[derive(Debug, Clone)]
 pub struct KafkaTopicReader {
     connection: Connection,
+    options: Options,
 }
 
 struct Cursor {
@@ -50,7 +51,18 @@ struct Client {
 impl KafkaTopicReader {
     /// Creates a reader. It connects at each read.
     pub fn new(connection: Connection) -> Self {
-        Self { connection }
+        let options = Options::default();
+        Self {
+            connection,
+            options,
+        }
+    }
+
+    /// Assumes the declared topic settings where the brokers report none.
+    #[must_use]
+    pub fn with_options(mut self, options: Options) -> Self {
+        self.options = options;
+        self
     }
 
     /// Returns the end offsets and, unless `from` is `None`, the records up to them.
@@ -98,9 +110,9 @@ impl TopicReader for KafkaTopicReader {
 #[async_trait]
 impl TopicDescriber for KafkaTopicReader {
     async fn describe(&self, topic: &str) -> Result<TopicFacts, TopicReadError> {
-        let (connection, name) = (self.connection.clone(), topic.to_owned());
+        let (reader, name) = (self.clone(), topic.to_owned());
         let facts = tokio::task::spawn_blocking(move || {
-            Client::new(&connection, &name, COMMITTED)?.describe()
+            Client::new(&reader.connection, &name, COMMITTED)?.describe(&reader.options)
         });
         facts.await.map_err(|_| interrupted(topic))?
     }
@@ -136,8 +148,8 @@ impl TopicCursor for Cursor {
 impl Client {
     fn new(connection: &Connection, topic: &str, isolation: &str) -> Result<Self, TopicReadError> {
         let explain = |error| unavailable(topic, creation_failure(&error).reason);
-        let consumer = connection
-            .client_config()
+        let mut config = connection.client_config();
+        config
             // librdkafka requires a group id even for a manual assignment.
             .set("group.id", "countersign-topic-reader")
             .set("enable.auto.commit", "false")
@@ -148,19 +160,21 @@ impl Client {
             .set("enable.partition.eof", "true")
             .set("queued.max.messages.kbytes", "8192")
             .set("fetch.queue.backoff.ms", "20")
-            .set("fetch.wait.max.ms", "100")
-            .create_with_context(Diagnostics::default());
-        let consumer: Arc<BaseConsumer<_>> = Arc::new(consumer.map_err(explain)?);
-        let security = &connection.security;
-        (security.supply_tokens(&consumer, |consumer| consumer.client())).map_err(explain)?;
+            .set("fetch.wait.max.ms", "100");
+        let consumer = connection.create(
+            &config,
+            Some(topic),
+            Diagnostics::default(),
+            BaseConsumer::client,
+        );
         Ok(Self {
-            consumer,
+            consumer: consumer.map_err(explain)?,
             topic: topic.to_owned(),
             timeout: connection.timeout,
         })
     }
 
-    fn describe(&self) -> Result<TopicFacts, TopicReadError> {
+    fn describe(&self, options: &Options) -> Result<TopicFacts, TopicReadError> {
         let starts = (self.partitions()).and_then(|all| self.look_up(&all, Offset::Beginning));
         let start_offsets = starts.map_err(|error| self.explain(&error))?;
         let (client, name) = (self.consumer.client(), self.topic.as_str());
@@ -169,8 +183,7 @@ impl Client {
             _ => unavailable(name, failure.reason),
         };
         let (identity, _) = identify(client, name, self.timeout).map_err(explain)?;
-        let mut topics = inspect(client, &[name], self.timeout).map_err(explain)?;
-        let topic = topics.remove(name).ok_or_else(|| interrupted(name))?;
+        let topic = options.inspect_settings(client, name, self.timeout);
         Ok(TopicFacts {
             identity,
             cleanup: Cleanup::from_settings(&topic.map_err(explain)?.settings),

@@ -135,9 +135,12 @@ impl TopicInspector for KafkaInspector {
         let read = tokio::task::spawn_blocking(move || {
             let watch = match open {
                 Some((known, watch)) if known == generation => watch,
-                _ => LogWatch::new(&connection(&profile, &profile.relay_login()).ok()?)?,
+                _ => LogWatch::open(
+                    &connection(&profile, &profile.relay_login()).ok()?,
+                    Some(&topic),
+                )?,
             };
-            Some((watch.bounds(&topic)?, watch))
+            Some((watch.bounds_with(&topic, &profile.kafka_options())?, watch))
         });
         let (bounds, watch) = read.await.ok()??;
         *slot = Some((generation, watch));

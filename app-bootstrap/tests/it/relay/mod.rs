@@ -3,6 +3,7 @@
 pub(crate) mod append_rules;
 mod attested;
 mod bounds;
+mod brokers;
 mod clock;
 mod clusters;
 mod jetstream;

@@ -126,14 +126,17 @@ impl Blocking {
     }
 
     fn connect(&self) -> KafkaResult<Arc<Client>> {
-        let client = (self.connection.client_config())
+        let mut config = self.connection.client_config();
+        config
             .set("group.id", &self.group)
             .set("enable.auto.commit", "false")
-            .set("isolation.level", "read_uncommitted")
-            .create_with_context(Diagnostics::default());
-        let client: Arc<Client> = Arc::new(client?);
-        (self.connection.security).supply_tokens(&client, |client| client.client())?;
-        Ok(client)
+            .set("isolation.level", "read_uncommitted");
+        self.connection.create(
+            &config,
+            Some(&self.topic),
+            Diagnostics::default(),
+            Client::client,
+        )
     }
 
     fn view(&mut self, client: &Client) -> Result<View, ProbeError> {

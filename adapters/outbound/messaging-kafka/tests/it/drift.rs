@@ -2,15 +2,18 @@
 
 use crate::brokers::SOON;
 use crate::sending::event;
+use crate::shared_topic::bootstrap;
 use crate::shared_topic::{SharedTopic, batch, lane, probe_until};
 use crate::world::configuration;
 use application_core::relay::ports::{BatchOutcome, Broker as _, TopicCheck};
 use domain_core::failure::FailureClass;
+use outbound_messaging_kafka::{Connection, LogWatch};
 use outbound_messaging_kafka::{Kafka, Security, TopicBinding};
 use rdkafka::ClientConfig;
 use rdkafka::mocking::MockCluster;
 use rdkafka::producer::{BaseProducer, Producer as _};
 use std::time::{Duration, Instant};
+use testkit::kafka::gateway::{Gateway, METADATA, find};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follows_added_partitions_and_stops_the_lanes_of_removed_ones() {
@@ -94,5 +97,27 @@ async fn await_partitions(kafka: &Kafka, count: i32) {
     while kafka.look().await.is_err() || !kafka.topics().into_values().eq([count]) {
         assert!(Instant::now() < deadline, "never {count} partitions");
         tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_log_watch_does_not_ask_for_authorized_operations() {
+    let topic = SharedTopic::new(1, &[]).await;
+    let gateway = Gateway::to(&bootstrap()).await;
+    let (name, (sender, responses)) = (topic.name.clone(), std::sync::mpsc::channel());
+    gateway.edit(move |key, response| {
+        if key == METADATA && find(response, name.as_bytes()).is_some() {
+            sender.send(response.clone()).unwrap();
+        }
+    });
+    let connection = Connection::plaintext(&[&gateway.address.to_string()]);
+    let watch = LogWatch::new(&connection).unwrap();
+    assert_eq!(watch.bounds(&topic.name).unwrap().ends, [0]);
+    let responses: Vec<_> = responses.try_iter().collect();
+    assert!(!responses.is_empty());
+    // The operations are a topic's last field, and have this value unless they were requested.
+    for response in responses {
+        let end = &response[response.len() - 10..];
+        assert!(find(end, &i32::MIN.to_be_bytes()).is_some(), "{end:?}");
     }
 }

@@ -18,7 +18,7 @@ use testkit::kafka::topic::Topic;
 pub(crate) const LOW_LIMIT: u32 = 50_000;
 
 pub(crate) struct SharedTopic {
-    name: String,
+    pub(crate) name: String,
     pub(crate) kafka: Topic,
 }
 
@@ -108,7 +108,7 @@ fn start(topics: &[(&str, &str, u32)]) -> Kafka {
     Kafka::start(configuration).expect("a valid configuration")
 }
 
-fn bootstrap() -> String {
+pub(crate) fn bootstrap() -> String {
     std::env::var("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")
         .expect("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP; `cargo xtask test` sets it")
 }

@@ -6,13 +6,14 @@
 //! Invariant: a `sslrootcert` file is the only source of trust. Files are read for each connection.
 
 use application_core::Cause;
+use openssl::error::ErrorStack;
 use openssl::nid::Nid;
 use openssl::pkey::PKey;
 use openssl::ssl::{
     Ssl, SslContext, SslContextBuilder, SslFiletype, SslMethod, SslMode, SslVerifyMode, SslVersion,
 };
 use openssl::x509::store::X509Lookup;
-use openssl::x509::verify::{X509CheckFlags, X509VerifyFlags};
+use openssl::x509::verify::X509VerifyFlags;
 use openssl::x509::{X509, X509VerifyResult};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use std::net::IpAddr;
@@ -100,14 +101,10 @@ impl Tls {
         }
         let checks_name = matches!(self.mode, PgSslMode::VerifyFull) || self.system_roots;
         let ip = host.parse::<IpAddr>().ok();
-        let mut ssl = Ssl::new(&context)?;
+        let mut ssl = Ssl::new(&context).map_err(failed("create a connection"))?;
         if ip.is_none() {
-            ssl.set_hostname(host)?;
-            if checks_name {
-                ssl.param_mut()
-                    .set_hostflags(X509CheckFlags::NO_PARTIAL_WILDCARDS);
-                ssl.param_mut().set_host(host.trim_end_matches('.'))?;
-            }
+            ssl.set_hostname(host)
+                .map_err(failed("send the host name, which may have up to 255 bytes"))?;
         }
         let rejected = |reason: &str| {
             let roots = if self.root.is_some() {
@@ -119,7 +116,7 @@ impl Tls {
                 "the server's certificate failed verification against {roots}: {reason}; check the host name and sslrootcert"
             )
         };
-        let mut stream = SslStream::new(ssl, socket)?;
+        let mut stream = SslStream::new(ssl, socket).map_err(failed("create a connection"))?;
         if let Err(error) = Pin::new(&mut stream).connect().await {
             let result = stream.ssl().verify_result();
             return Err(if result != X509VerifyResult::OK && self.verifies() {
@@ -128,22 +125,24 @@ impl Tls {
                 format!("TLS handshake failed: {error}").into()
             });
         }
-        if checks_name
-            && let Some(ip) = ip
-            && !stream
-                .ssl()
-                .peer_certificate()
-                .is_some_and(|peer| names_address(&peer, ip, host))
-        {
-            return Err(rejected("IP address mismatch").into());
+        let peer = stream.ssl().peer_certificate();
+        if checks_name && !peer.is_some_and(|peer| names_host(&peer, host, ip)) {
+            let kind = if ip.is_some() {
+                "IP address"
+            } else {
+                "hostname"
+            };
+            return Err(rejected(&format!("{kind} mismatch")).into());
         }
         Ok(stream)
     }
 
     /// Not built with `SslConnector`, which loads OpenSSL's default CAs.
     fn context(&self) -> Result<SslContext, Cause> {
-        let mut context = SslContext::builder(SslMethod::tls_client())?;
-        context.set_min_proto_version(Some(SslVersion::TLS1_2))?;
+        let mut context = SslContext::builder(SslMethod::tls_client()).map_err(failed("start"))?;
+        context
+            .set_min_proto_version(Some(SslVersion::TLS1_2))
+            .map_err(failed("require TLS 1.2"))?;
         context.set_mode(SslMode::ACCEPT_MOVING_WRITE_BUFFER | SslMode::ENABLE_PARTIAL_WRITE);
         context.set_read_ahead(true);
         if self.verifies() {
@@ -154,9 +153,13 @@ impl Tls {
             (None, None) => {}
             (Some(certificate), Some(key)) => {
                 let mut chain = certificate.certificates("sslcert")?;
-                context.set_certificate(&chain.remove(0))?;
+                context
+                    .set_certificate(&chain.remove(0))
+                    .map_err(failed("use sslcert"))?;
                 for intermediate in chain {
-                    context.add_extra_chain_cert(intermediate)?;
+                    context
+                        .add_extra_chain_cert(intermediate)
+                        .map_err(failed("use the chain in sslcert"))?;
                 }
                 // Without a passphrase, OpenSSL would prompt for one on the terminal.
                 let key = PKey::private_key_from_pem_passphrase(&key.read("sslkey")?, b"")
@@ -184,17 +187,22 @@ impl Tls {
         };
         let store = context.cert_store_mut();
         for root in roots {
-            store.add_cert(root)?;
+            store
+                .add_cert(root)
+                .map_err(failed("trust a root certificate"))?;
         }
         if let Some(file) = self.crl.as_ref().filter(|file| file.exists()) {
             library_input::REVOCATION_LIST
                 .check(file)
                 .map_err(|error| format!("the sslcrl file {error}"))?;
             store
-                .add_lookup(X509Lookup::file())?
+                .add_lookup(X509Lookup::file())
+                .map_err(failed("load sslcrl"))?
                 .load_crl_file(file, SslFiletype::PEM)
                 .map_err(|_| "sslcrl is not a readable PEM certificate revocation list")?;
-            store.set_flags(X509VerifyFlags::CRL_CHECK | X509VerifyFlags::CRL_CHECK_ALL)?;
+            store
+                .set_flags(X509VerifyFlags::CRL_CHECK | X509VerifyFlags::CRL_CHECK_ALL)
+                .map_err(failed("use sslcrl"))?;
         }
         Ok(())
     }
@@ -220,25 +228,51 @@ impl Pem {
     }
 }
 
-/// Unlike OpenSSL, libpq also accepts an IP address written as a DNS name, or as the common name of a certificate that
-/// lists no IP addresses.
-fn names_address(certificate: &X509, ip: IpAddr, host: &str) -> bool {
-    let octets = match ip {
+/// Names the step that failed, because OpenSSL's own error can be empty.
+#[derive(Debug, thiserror::Error)]
+#[error("TLS setup failed: OpenSSL could not {step} ({cause})")]
+struct SetupError {
+    step: &'static str,
+    cause: ErrorStack,
+}
+
+fn failed(step: &'static str) -> impl FnOnce(ErrorStack) -> SetupError {
+    move |cause| SetupError { step, cause }
+}
+
+/// libpq's rule: any alternative name may match, and the common name counts only if there is none of the host's own type.
+/// OpenSSL's check refuses names that libpq accepts, such as Cloud SQL's `PROJECT:INSTANCE` or an IP address as a DNS name.
+fn names_host(certificate: &X509, host: &str, ip: Option<IpAddr>) -> bool {
+    let octets = ip.map(|ip| match ip {
         IpAddr::V4(ip) => ip.octets().to_vec(),
         IpAddr::V6(ip) => ip.octets().to_vec(),
-    };
-    let names: Vec<_> = certificate
-        .subject_alt_names()
-        .into_iter()
-        .flatten()
-        .collect();
-    let common_name = certificate
-        .subject_name()
-        .entries_by_nid(Nid::COMMONNAME)
-        .next();
-    names
-        .iter()
-        .any(|name| name.ipaddress() == Some(&octets) || name.dnsname() == Some(host))
-        || (names.iter().all(|name| name.ipaddress().is_none())
-            && common_name.is_some_and(|name| name.data().as_slice() == host.as_bytes()))
+    });
+    let mut has_own_type = false;
+    for name in certificate.subject_alt_names().into_iter().flatten() {
+        if let Some(pattern) = name.dnsname() {
+            has_own_type |= ip.is_none();
+            if matches_name(pattern.as_bytes(), host) {
+                return true;
+            }
+        } else if let (Some(address), Some(octets)) = (name.ipaddress(), &octets) {
+            has_own_type = true;
+            if address == octets {
+                return true;
+            }
+        }
+    }
+    let mut common_names = certificate.subject_name().entries_by_nid(Nid::COMMONNAME);
+    let common_name = common_names.next().filter(|_| !has_own_type);
+    common_name.is_some_and(|name| matches_name(name.data().as_slice(), host))
+}
+
+/// A leading `*.` stands for exactly one label.
+fn matches_name(pattern: &[u8], host: &str) -> bool {
+    let host = host.trim_end_matches('.');
+    match (pattern.strip_prefix(b"*."), host.split_once('.')) {
+        (Some(domain), Some((label, rest))) => {
+            !label.is_empty() && domain.eq_ignore_ascii_case(rest.as_bytes())
+        }
+        _ => pattern.eq_ignore_ascii_case(host.as_bytes()),
+    }
 }

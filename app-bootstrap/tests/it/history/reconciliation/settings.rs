@@ -6,6 +6,7 @@ use crate::inbox::topics::fixture::{recreate, texts};
 use crate::scene::Scene;
 use crate::wire::{alter_topic, configure, sql};
 use serde_json::json;
+use testkit::kafka::gateway::{DESCRIBE_CONFIGS, Gateway, replace};
 use testkit::service::jetstream::StreamScene;
 
 const MONTH: [(&str, &str); 1] = [("retention.ms", "2592000000")];
@@ -53,6 +54,50 @@ async fn a_longer_retention_applies_only_to_later_deletions() {
         &scene,
         &[" 7  missing", " 25  deleted by the topic's retention"],
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_declared_retention_explains_expired_records_and_no_others() {
+    let scene = scene().await;
+    let gateway = Gateway::to(&scene.brokers).await;
+    gateway.edit(|key, response| {
+        if key == DESCRIBE_CONFIGS {
+            replace(response, b"retention.ms", b"retention.xx");
+        }
+    });
+    scene.edit(&scene.brokers, &gateway.address.to_string());
+    configure(&scene, "declared.retention.ms = 604800000");
+    deliver(&scene, &events(1, 10)).await;
+    age(&scene, "8 days").await;
+    delete_before(&scene, 10).await;
+    deliver(&scene, &events(11, 15)).await;
+    assert_no_verification(&scene).await;
+    assert_verifies(
+        &scene,
+        &[" 5  found", " 10  deleted by the topic's retention"],
+    );
+
+    delete_before(&scene, 12).await;
+    let _serving = scene.serve_fast();
+    lists(&scene, "NOT_IN_TOPIC", &ids(11..=12)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_cleanup_policy_is_accepted_and_explains_no_deletion() {
+    let scene = scene().await;
+    alter_topic(&scene, &[("cleanup.policy", ""), ("retention.ms", "1000")]).await;
+    let preflight = scene.run(&["preflight"]);
+    assert!(!preflight.contains("retention.ms"), "{preflight}");
+    sql(&scene, &events(1, 5)).await;
+    let serving = scene.serve_fast();
+    super::balances(&scene, 1).await;
+    drop(serving);
+    age(&scene, "8 days").await;
+    // Kafka deletes records on request only under a policy with `delete`.
+    alter_topic(&scene, &[]).await;
+    delete_before(&scene, 2).await;
+    alter_topic(&scene, &[("cleanup.policy", ""), ("retention.ms", "1000")]).await;
+    assert_verifies(&scene, &[" 3  found", " 2  missing"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

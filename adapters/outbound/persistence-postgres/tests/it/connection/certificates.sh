@@ -24,6 +24,8 @@ echo "not a certificate" > garbage.crt
 
 issue public server public-ca subjectAltName=DNS:localhost
 issue common-name 127.0.0.1 private-ca
+issue instance shop:orders private-ca
+issue both shop:orders private-ca subjectAltName=DNS:my_db.test
 issue client certified private-ca extendedKeyUsage=clientAuth
 issue intermediate intermediate private-ca basicConstraints=critical,CA:TRUE
 issue chained localhost intermediate 'subjectAltName=DNS:*.db.test,IP:127.0.0.1'

@@ -53,7 +53,19 @@ const CASES: &[(&str, &[Case])] = &[
         ("127.0.0.1", "verify-full&sslrootcert=private-ca.crt", Ok(())),
         ("localhost", "verify-full&sslrootcert=private-ca.crt", Err("hostname mismatch")),
     ]),
+    // Cloud SQL names an instance like this.
+    ("instance", &[
+        ("", "verify-full&sslrootcert=private-ca.crt&host=shop:orders&hostaddr=127.0.0.1", Ok(())),
+        ("", "verify-full&sslrootcert=private-ca.crt&host=Shop:Orders&hostaddr=127.0.0.1", Ok(())),
+        ("", "verify-full&sslrootcert=private-ca.crt&host=shop:other&hostaddr=127.0.0.1", Err("hostname mismatch")),
+        ("", "verify-full&sslrootcert=public-ca.crt&host=shop:orders&hostaddr=127.0.0.1", UNTRUSTED),
+    ]),
+    ("both", &[
+        ("my_db.test", "verify-full&sslrootcert=private-ca.crt&hostaddr=127.0.0.1", Ok(())),
+        ("", "verify-full&sslrootcert=private-ca.crt&host=shop:orders&hostaddr=127.0.0.1", Err("hostname mismatch")),
+    ]),
     ("chained", &[
+        ("db.test", "verify-full&sslrootcert=private-ca.crt&hostaddr=127.0.0.1", Err("hostname mismatch")),
         ("127.0.0.1", "verify-full&sslrootcert=private-ca.crt", Ok(())),
         ("127.0.0.1", "verify-ca&sslrootcert=intermediate.crt", UNTRUSTED),
         ("localhost", "verify-full&sslrootcert=private-ca.crt", Err("hostname mismatch")),

@@ -1,0 +1,178 @@
+//! Brokers that disappear, move or answer as other services do. A relay and a subscription recover without a person.
+
+use crate::line::Line;
+use crate::receiver::Receiver;
+use crate::scene::{Scene, Serving, eventually, seen_by};
+use crate::status::shows;
+use crate::wire::alter_topic;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+use testkit::kafka::gateway::{Gateway, METADATA, PRODUCE, find, remove_broker};
+use testkit::wait::pass;
+use tokio::net::TcpListener;
+
+/// A profile that lists one broker, whose metadata names another address as the leader.
+struct Cluster {
+    scene: Scene,
+    gateway: Arc<Gateway>,
+    listed: Line,
+    leader: Line,
+    receiver: Arc<Receiver>,
+    delivered: u32,
+}
+
+impl Cluster {
+    /// Returns once an event has arrived.
+    async fn serve() -> (Self, Serving) {
+        let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
+        receiver.subscribe(&scene, "billing", "");
+        let gateway = Gateway::to(&scene.brokers).await;
+        let (listed, leader) = (
+            Line::to(gateway.address).await,
+            Line::to(gateway.address).await,
+        );
+        gateway.advertise(leader.address);
+        scene.edit(&scene.brokers, &listed.address.to_string());
+        let serving = scene.serve_fast();
+        let mut cluster = Self {
+            scene,
+            gateway,
+            listed,
+            leader,
+            receiver,
+            delivered: 0,
+        };
+        cluster.delivers().await;
+        (cluster, serving)
+    }
+
+    async fn delivers(&mut self) {
+        self.scene.append(self.delivered..=self.delivered).await;
+        self.delivered += 1;
+        self.receiver.accepts(self.delivered as usize).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resumes_after_a_network_outage_although_the_listed_broker_is_gone() {
+    let (mut cluster, serving) = Cluster::serve().await;
+    cluster.listed.cut().await;
+    cluster.delivers().await;
+    cluster.leader.cut().await;
+    serving.logged("BROKER_UNAVAILABLE").await;
+    cluster.leader.mend().await;
+    cluster.delivers().await;
+    shows(&cluster.scene, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_clients_connect_although_the_listed_broker_is_gone() {
+    let (mut cluster, serving) = Cluster::serve().await;
+    cluster.listed.cut().await;
+    // A reload replaces every client.
+    seen_by([&serving], "secrets reloaded", || serving.signal("-HUP")).await;
+    cluster.delivers().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follows_the_listed_address_once_every_broker_is_replaced() {
+    let (mut cluster, _serving) = Cluster::serve().await;
+    let replacement = Line::to(cluster.gateway.address).await;
+    cluster.gateway.advertise(replacement.address);
+    // Before a client can learn of the replacement from the old broker.
+    cluster.leader.cut().await;
+    cluster.delivers().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resumes_after_metadata_without_brokers() {
+    let (mut cluster, _serving) = Cluster::serve().await;
+    cluster.gateway.edit(|key, response| {
+        if key == METADATA {
+            remove_broker(response);
+        }
+    });
+    // Every client refreshes its metadata in this time.
+    pass(Duration::from_secs(4)).await;
+    cluster.gateway.edit(|_, _| {});
+    cluster.delivers().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backs_off_from_brokers_that_close_every_connection() {
+    let (mut cluster, serving) = Cluster::serve().await;
+    let (closer, connections) = closer().await;
+    for line in [&mut cluster.listed, &mut cluster.leader] {
+        line.cut().await;
+        line.lead_to(closer).await;
+    }
+    serving.logged("BROKER_UNAVAILABLE").await;
+    pass(Duration::from_secs(2)).await;
+    let (before, start) = (connections.load(Ordering::Relaxed), Instant::now());
+    pass(Duration::from_secs(4)).await;
+    let attempts = connections.load(Ordering::Relaxed) - before;
+    let rate = attempts as f64 / start.elapsed().as_secs_f64();
+    // librdkafka names each client's main thread.
+    let threads = std::fs::read_dir(format!("/proc/{}/task", serving.id())).unwrap();
+    let names = threads.filter_map(|it| std::fs::read(it.ok()?.path().join("comm")).ok());
+    let clients = names.filter(|name| name == b"rdk:main\n").count();
+    println!("{rate:.1} connections a second from {clients} clients");
+    // A client has two addresses, and makes its first few attempts at each in quick succession. Without backoff, it makes 20.
+    assert!(
+        rate > 0.0 && rate < 6.0 * clients as f64,
+        "{rate}, {clients}"
+    );
+
+    for line in [&cluster.listed, &cluster.leader] {
+        line.redirect(cluster.gateway.address);
+    }
+    cluster.delivers().await;
+}
+
+/// A server that closes each connection at once, and the number of those.
+async fn closer() -> (SocketAddr, Arc<AtomicUsize>) {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let (address, count) = (
+        listener.local_addr().unwrap(),
+        Arc::<AtomicUsize>::default(),
+    );
+    let counted = Arc::clone(&count);
+    tokio::spawn(async move {
+        while listener.accept().await.is_ok() {
+            counted.fetch_add(1, Ordering::Relaxed);
+        }
+    });
+    (address, count)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_policy_violation_blames_the_topic_only_if_it_differs() {
+    const POLICY_VIOLATION: i16 = 44;
+    let (mut cluster, serving) = Cluster::serve().await;
+    let topic = cluster.scene.topic.clone();
+    cluster.gateway.edit(move |key, response| {
+        if key == PRODUCE {
+            // The number of partitions and the first one's index follow the name.
+            let error = find(response, topic.as_bytes()).unwrap() + topic.len() + 5;
+            response[error..][..2].copy_from_slice(&POLICY_VIOLATION.to_be_bytes());
+        }
+    });
+    cluster.scene.append(100..101).await;
+    cluster.delivered += 1;
+    let complaints = eventually("the relay reports the rejection", async || {
+        Some(serving.complaints()).filter(|text| !text.is_empty())
+    })
+    .await;
+    for part in ["THROTTLED", "POLICY_VIOLATION", "quota"] {
+        assert!(complaints.contains(part), "{complaints}");
+    }
+    assert!(!serving.log().contains("DESTINATION_CHANGED"));
+
+    alter_topic(&cluster.scene, &[("max.message.bytes", "300")]).await;
+    serving.logged("max.message.bytes is 300").await;
+    alter_topic(&cluster.scene, &[]).await;
+    cluster.gateway.edit(|_, _| {});
+    cluster.delivers().await;
+}

@@ -42,13 +42,20 @@ postgres_home() {
         16) release=16.14 ;;
         17) release=17.10 ;;
         18) release=18.6 ;;
+        19) ;; # Only a local installation.
         *)
-            echo "COUNTERSIGN_TEST_POSTGRES_VERSION is '$major'; use 15, 16, 17 or 18" >&2
+            echo "COUNTERSIGN_TEST_POSTGRES_VERSION is '$major'; use 15, 16, 17, 18 or 19" >&2
             return 1
             ;;
     esac
     folder=/usr/lib/postgresql/$major
-    if [ ! -x "$folder/bin/initdb" ]; then
+    if [ "$major" = 19 ]; then
+        folder=${COUNTERSIGN_TEST_POSTGRES_19:-$folder}
+        if [[ $("$folder/bin/postgres" --version 2> /dev/null) != *") 19"* ]]; then
+            echo "$folder has no PostgreSQL 19; install postgresql-19, or set COUNTERSIGN_TEST_POSTGRES_19 to its prefix" >&2
+            return 1
+        fi
+    elif [ ! -x "$folder/bin/initdb" ]; then
         # Root hands the server to another user, who must be able to read it; it cannot be moved later.
         folder=/var/tmp/countersign-postgres-$release-$(id -u)
         exec {lock}> "$folder.lock"
@@ -73,8 +80,9 @@ kafka_home() {
     case ${COUNTERSIGN_TEST_KAFKA_VERSION:-4} in
         3.9) fetch kafka_3_9 ;;
         4) fetch kafka ;;
+        4.4) fetch kafka_4_4 ;;
         *)
-            echo "COUNTERSIGN_TEST_KAFKA_VERSION is '$COUNTERSIGN_TEST_KAFKA_VERSION'; use 3.9 or 4" >&2
+            echo "COUNTERSIGN_TEST_KAFKA_VERSION is '$COUNTERSIGN_TEST_KAFKA_VERSION'; use 3.9, 4 or 4.4" >&2
             return 1
             ;;
     esac
@@ -87,6 +95,11 @@ as_pinned() {
 
 download_kafka() {
     jars org.apache.kafka:kafka_2.13:4.3.1 org.apache.kafka:kafka-tools:4.3.1 \
+        org.apache.logging.log4j:log4j-slf4j-impl:2.25.4
+}
+
+download_kafka_4_4() {
+    jars org.apache.kafka:kafka_2.13:4.4.0 org.apache.kafka:kafka-tools:4.4.0 \
         org.apache.logging.log4j:log4j-slf4j-impl:2.25.4
 }
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs a Kafka broker in the foreground: kafka.sh FOLDER PORT [TOPIC [NODE CONTROLLER [CLUSTER_ID]]]
-# COUNTERSIGN_TEST_KAFKA_VERSION selects 3.9 or 4 (default).
+# COUNTERSIGN_TEST_KAFKA_VERSION selects 3.9, 4 (the default, which is 4.3) or 4.4.
 #
 # With NODE, a number from 2 on, it joins the first one, whose port is CONTROLLER less one.
 #

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs PostgreSQL in the foreground: postgres.sh FOLDER PORT [-c SETTING=VALUE]…
-# COUNTERSIGN_TEST_POSTGRES_VERSION selects 15, 16 (default), 17 or 18.
+# COUNTERSIGN_TEST_POSTGRES_VERSION selects 15, 16 (default), 17, 18 or 19.
 #
 # FOLDER/url appears when it takes connections. It ends with its standard input, or by a signal to this very
 # process. Started again on the same folder (remove the old url first), it has its data. PostgreSQL refuses root:

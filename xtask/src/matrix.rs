@@ -3,6 +3,7 @@
 //! Invariant: each leg starts its own servers, so it never reports on a version that it did not run.
 
 use anyhow::Result;
+use clap::builder::PossibleValuesParser;
 
 use crate::run::Report;
 use crate::services::Services;
@@ -11,7 +12,9 @@ use crate::{nextest, setup};
 
 // The first version in each list is the default, which runs beside the other service's versions.
 const POSTGRES: [&str; 3] = ["16", "17", "18"];
-const KAFKA: [&str; 2] = ["4", "3.9"];
+const KAFKA: [&str; 3] = ["4", "3.9", "4.4"];
+/// It is not downloaded, so it runs only when it is named.
+const LOCAL_POSTGRES: &str = "19";
 
 /// The store, the inbox, a relay's crash, restores, standbys and logical replication.
 const STORE_TESTS: &str = "(package(=outbound-persistence-postgres) or package(=countersign)) and kind(test) \
@@ -23,8 +26,8 @@ const BROKER_TESTS: &str =
 /// The legs to run; all of them when no version is given.
 #[derive(clap::Args, Default)]
 pub(crate) struct Matrix {
-    /// Run the store suites on these PostgreSQL versions.
-    #[arg(long, value_delimiter = ',', value_parser = POSTGRES)]
+    /// Run the store suites on these PostgreSQL versions. 19 must be installed already.
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(POSTGRES.iter().chain([&LOCAL_POSTGRES])))]
     postgres: Vec<String>,
     /// Run the broker and consumer suites on these Kafka versions.
     #[arg(long, value_delimiter = ',', value_parser = KAFKA)]
@@ -40,7 +43,8 @@ impl Matrix {
             self.postgres = POSTGRES.map(str::to_owned).into();
             self.kafka = KAFKA.map(str::to_owned).into();
         }
-        setup::install(self.postgres.iter().map(String::as_str))?;
+        let versions = self.postgres.iter().map(String::as_str);
+        setup::install(versions.filter(|version| *version != LOCAL_POSTGRES))?;
         let stores = self.postgres.iter().map(|version| {
             (
                 format!("PostgreSQL {version}"),

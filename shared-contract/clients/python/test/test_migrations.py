@@ -18,6 +18,14 @@ STATE = """SELECT ARRAY(SELECT (version, description, checksum)::text FROM count
 RELEASE = MIGRATIONS.parents[3] / "app-bootstrap/tests/compat/fixtures/b0d819f4/postgres/dump.sql"
 
 
+def use_unreleased_copy(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Gives the package a copy of its SQL in which the current version has no released script."""
+    for folder in ("migrations", "src/migrate", "packaged"):
+        shutil.copytree(MIGRATIONS.parent / folder, directory / folder)
+    (directory / f"packaged/{VERSION:04}.sql").unlink(missing_ok=True)
+    monkeypatch.setattr(migrations, "_SQL", directory)
+
+
 def test_a_version_keeps_its_meaning_after_a_package_upgrade(
     empty_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -28,13 +36,10 @@ def test_a_version_keeps_its_meaning_after_a_package_upgrade(
         connection.rollback()
 
         # The next release records this one's script, and adds a table and a function.
-        for folder in ("migrations", "src/migrate", "packaged"):
-            shutil.copytree(MIGRATIONS.parent / folder, tmp_path / folder)
-        monkeypatch.setattr(migrations, "_SQL", tmp_path)
+        use_unreleased_copy(tmp_path, monkeypatch)
         (tmp_path / f"migrations/{VERSION + 1:04}_next.sql").write_text("CREATE TABLE countersign.next ();")
         (tmp_path / "migrations/R__7_next.sql").write_text(
             "CREATE OR REPLACE FUNCTION countersign.next() RETURNS boolean RETURN EXISTS (TABLE countersign.next);")
-        (tmp_path / f"packaged/{VERSION:04}.sql").unlink(missing_ok=True)
         with pytest.raises(LookupError, match=f"never released, so change it to {VERSION + 1}"):
             script(VERSION)
         with pytest.raises(LookupError, match="upgrade the package"):
@@ -51,7 +56,7 @@ def test_a_version_keeps_its_meaning_after_a_package_upgrade(
         assert connection.execute(STATE).fetchone() == after != before
 
 
-def test_upgrades_the_database_of_a_release(empty_url: str) -> None:
+def test_upgrades_the_database_of_a_release(empty_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with psycopg.connect(empty_url, autocommit=True) as connection:
         connection.execute(script(VERSION))  # also creates the roles that the dump needs
         installed = connection.execute(STATE).fetchone()
@@ -63,6 +68,8 @@ def test_upgrades_the_database_of_a_release(empty_url: str) -> None:
         assert connection.execute(STATE).fetchone() == installed
         assert stored and connection.execute(events).fetchone() == (stored,)
 
+        # Unlike a released script, the template cannot rebuild a lost history.
+        use_unreleased_copy(tmp_path, monkeypatch)
         connection.execute("DELETE FROM countersign.migration")
         with pytest.raises(psycopg.Error, match="does not match its migration history"):
             connection.execute(script(VERSION))

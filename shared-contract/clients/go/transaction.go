@@ -17,9 +17,9 @@ type SQLTx interface {
 	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
 }
 
-// ErrNoTransaction is the error for a handle on which the event would commit by itself, such as a *sql.DB.
-var ErrNoTransaction = errors.New(
-	"not a transaction: pass the *sql.Tx, or with GORM countersign.GORM(tx) inside db.Transaction")
+// ErrNoTransaction is the error for a nil handle, or one on which the event would commit by itself, such as a *sql.DB.
+var ErrNoTransaction = errors.New("not a transaction: pass a pgx.Tx, or call the SQL variant of the method with a *sql.Tx" +
+	" or with countersign.GORM(tx) inside db.Transaction")
 
 type serverError interface {
 	error
@@ -75,16 +75,23 @@ func abort(ctx context.Context, tx transaction) {
 type pgxTransaction struct{ tx pgx.Tx }
 
 func (t pgxTransaction) query(ctx context.Context, statement string, arguments ...any) (value string, err error) {
+	if t.tx == nil {
+		return "", fmt.Errorf("nil is %w", ErrNoTransaction)
+	}
 	err = t.tx.QueryRow(ctx, statement, arguments...).Scan(&value)
 	return value, err
 }
 
-func (t pgxTransaction) rollback(ctx context.Context) { _ = t.tx.Rollback(ctx) }
+func (t pgxTransaction) rollback(ctx context.Context) {
+	if t.tx != nil {
+		_ = t.tx.Rollback(ctx)
+	}
+}
 
 type sqlTransaction struct{ tx SQLTx }
 
 func (t sqlTransaction) query(ctx context.Context, statement string, arguments ...any) (value string, err error) {
-	if _, ok := t.tx.(driver.Tx); !ok {
+	if _, ok := t.driverTx(); !ok {
 		return "", fmt.Errorf("%T is %w", t.tx, ErrNoTransaction)
 	}
 	// A wrapper that can also begin a transaction may stand for a pool. Only the server knows.
@@ -116,7 +123,12 @@ func (t sqlTransaction) value(ctx context.Context, statement string, arguments .
 }
 
 func (t sqlTransaction) rollback(context.Context) {
-	if tx, ok := t.tx.(driver.Tx); ok {
+	if tx, ok := t.driverTx(); ok {
 		_ = tx.Rollback()
 	}
+}
+
+func (t sqlTransaction) driverTx() (driver.Tx, bool) {
+	tx, ok := t.tx.(driver.Tx)
+	return tx, ok && t.tx != (*sql.Tx)(nil)
 }

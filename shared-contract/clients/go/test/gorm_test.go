@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"database/sql"
 	"errors"
+	"fmt"
 	"log/slog"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -75,4 +77,19 @@ func TestAWrapperThatCanBeginIsProbed(t *testing.T) {
 	must(outbox.AppendSQL(ctx, wrappedTx{tx}, "shop.order.placed", "a", 1, Placed{2}))
 	check(tx.Commit())
 	equal(t, d.committed(), "{} {2}")
+}
+
+func TestAnUnrecognizedHandleGivesTheSupportedOnes(t *testing.T) {
+	d, outbox := withContract(t)
+	_, withoutPgx := outbox.Append(ctx, nil, "shop.order.placed", "a", 1, Placed{1})
+	_, withoutInbox := countersign.Inbox{Consumer: "billing"}.Receive(ctx, nil, countersign.Event{ID: "e-1"})
+	failures := []error{withoutPgx, withoutInbox}
+	for _, handle := range []countersign.SQLTx{nil, (*sql.Tx)(nil), d.DB, countersign.GORM("other")} {
+		_, err := outbox.AppendSQL(ctx, handle, "shop.order.placed", "a", 1, Placed{1})
+		failures = append(failures, err)
+	}
+	for _, err := range failures {
+		equal(t, errors.Is(err, countersign.ErrNoTransaction), "true")
+		equal(t, regexp.MustCompile(`pgx\.Tx.*\*sql\.Tx.*GORM`).MatchString(fmt.Sprint(err)), "true")
+	}
 }

@@ -114,7 +114,7 @@ def _adapt(handle: Any, appends: bool) -> _Transaction:
         return _psycopg2(handle)
     raise TypeError(
         f"{type(handle).__name__} is not a synchronous transaction handle: pass Django's connection, a SQLAlchemy"
-        " Session or Connection, or a psycopg connection, not a pool, engine or cursor."
+        " Session or Connection, or a psycopg 3 or psycopg2 connection, not a pool, engine or cursor."
         " Asynchronous handles need append_async or receive_async")
 
 
@@ -125,7 +125,7 @@ def _adapt_async(handle: Any) -> Callable[[str, list[Any]], Awaitable[Any]]:
         return _psycopg_async(handle)
     raise TypeError(
         f"{type(handle).__name__} is not an asynchronous transaction handle: pass a SQLAlchemy AsyncSession or"
-        " AsyncConnection, or an asyncpg or psycopg connection, not a pool, engine or cursor."
+        " AsyncConnection, or an asyncpg or psycopg 3 connection, not a pool, engine or cursor."
         " Synchronous handles need append or receive")
 
 

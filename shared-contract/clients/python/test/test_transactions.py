@@ -2,11 +2,12 @@
 
 import asyncio
 import os
+import sqlite3
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from datetime import datetime, timedelta, timezone
 from typing import Any
@@ -153,6 +154,15 @@ def test_wrong_handle(framework: Any, query: Query) -> None:
         framework.wait(wrong_method(handle, "shop.order.placed", "a", None, {"total": 1}, version=2))
     assert committed(query) == ([], [])
     assert query("SELECT event_id FROM countersign.inbox_receipt") == []
+
+
+def test_an_unrecognized_handle_gives_the_supported_ones() -> None:
+    with closing(sqlite3.connect(":memory:")) as connection:
+        for handle in (connection, connection.cursor(), None, "postgres://"):
+            with pytest.raises(TypeError, match="Django's connection, a SQLAlchemy .* psycopg 3 or psycopg2"):
+                outbox.append(handle, "shop.order.placed", "a", None, {"total": 1}, version=2)
+            with pytest.raises(TypeError, match="a SQLAlchemy AsyncSession .* asyncpg or psycopg 3"):
+                asyncio.run(outbox.append_async(handle, "shop.order.placed", "a", None, {"total": 1}, version=2))
 
 
 def test_savepoint(framework: Any, query: Query) -> None:

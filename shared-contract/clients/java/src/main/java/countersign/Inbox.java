@@ -28,7 +28,7 @@ public final class Inbox {
 
     /** {@link #receive(Connection, Event)} in the current Spring transaction, with Spring's unchecked exceptions. */
     public boolean receive(DataSource dataSource, Event event) {
-        return Spring.withConnection(dataSource, connection -> receive(connection, event));
+        return Transactions.runInSpring(dataSource, connection -> receive(connection, event));
     }
 
     /**

@@ -191,7 +191,7 @@ public final class Outbox {
 
     private String append(DataSource dataSource, String contract, String aggregateId, Long sequence, Object payload) {
         Transactions.Work<String> work = connection -> append(connection, contract, aggregateId, sequence, payload);
-        return recorded == null ? Spring.withConnection(dataSource, work) : Spring.unchecked(null, work);
+        return recorded == null ? Transactions.runInSpring(dataSource, work) : Spring.unchecked(null, work);
     }
 
     private String append(Connection connection, String contract, String aggregateId, Long sequence, Object payload)
@@ -241,7 +241,7 @@ public final class Outbox {
     /** Cancels a scheduled event in the current Spring transaction, with Spring's unchecked exceptions. */
     public boolean cancelScheduled(DataSource dataSource, String eventId) {
         Transactions.Work<Boolean> work = connection -> cancelScheduled(connection, eventId);
-        return recorded == null ? Spring.withConnection(dataSource, work) : Spring.unchecked(null, work);
+        return recorded == null ? Transactions.runInSpring(dataSource, work) : Spring.unchecked(null, work);
     }
 
     /** Turns an append into a schedule, if there is a delivery time. */
@@ -301,7 +301,7 @@ public final class Outbox {
     /** {@link #appendMany(Connection, List)} in the current Spring transaction, with Spring's unchecked exceptions. */
     public List<String> appendMany(DataSource dataSource, List<NewEvent> events) {
         Transactions.Work<List<String>> work = connection -> appendMany(connection, events);
-        return recorded == null ? Spring.withConnection(dataSource, work) : Spring.unchecked(null, work);
+        return recorded == null ? Transactions.runInSpring(dataSource, work) : Spring.unchecked(null, work);
     }
 
     private static List<Call> judgeAll(List<NewEvent> events) throws Refused {

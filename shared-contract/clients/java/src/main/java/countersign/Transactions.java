@@ -2,6 +2,8 @@ package countersign;
 
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.util.Objects;
+import javax.sql.DataSource;
 import org.postgresql.PGConnection;
 import org.postgresql.core.BaseConnection;
 import org.postgresql.core.TransactionState;
@@ -10,6 +12,8 @@ import org.postgresql.jdbc.AutoSave;
 /** Runs a statement in the caller's transaction, which cannot commit if the statement fails. */
 final class Transactions {
     private static final boolean SPRING = isPresent("org.springframework.jdbc.datasource.ConnectionHolder");
+    private static final String SUPPORTED = "pass a Connection of PostgreSQL's JDBC driver with auto-commit off,"
+            + " or the DataSource of the current Spring transaction";
 
     interface Work<T> {
         T run(Connection connection) throws SQLException;
@@ -18,6 +22,7 @@ final class Transactions {
     private Transactions() {}
 
     static <T> T run(Connection connection, String operation, Work<T> work) throws SQLException {
+        Objects.requireNonNull(connection, "the Connection is null; " + SUPPORTED);
         if (SPRING && Spring.inTransaction()) {
             return Spring.run(connection, operation, work);
         }
@@ -28,10 +33,17 @@ final class Transactions {
         return abortOnFailure(connection, work);
     }
 
+    static <T> T runInSpring(DataSource dataSource, Work<T> work) {
+        if (!SPRING) {
+            throw new IllegalArgumentException("a DataSource needs spring-jdbc on the class path; " + SUPPORTED);
+        }
+        return Spring.withConnection(dataSource, work);
+    }
+
     static void requireTransaction(Connection connection, String operation) throws SQLException {
         if (!connection.isWrapperFor(PGConnection.class)) {
             throw new SQLException(operation + " needs a connection of PostgreSQL's JDBC driver, but this one is to "
-                    + connection.getMetaData().getDatabaseProductName()
+                    + connection.getMetaData().getDatabaseProductName() + "; " + SUPPORTED
                     + "; in tests on another database, use new RecordingOutbox(contracts).outbox()");
         }
         if (connection.getAutoCommit()) {

@@ -7,8 +7,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -22,7 +27,10 @@ import (
 )
 
 func apply(db *sql.DB, event countersign.Event) error {
-	tx := must(db.BeginTx(ctx, nil))
+	tx, err := db.BeginTx(ctx, nil)
+	if err != nil {
+		return err
+	}
 	defer tx.Rollback()
 	isNew, err := countersign.Inbox{Consumer: "billing"}.ReceiveSQL(ctx, tx, event)
 	if err != nil || !isNew {
@@ -46,23 +54,83 @@ func handleWebhook(db *sql.DB, body []byte, headers http.Header) error {
 	return apply(db, event)
 }
 
-func handleRecord(db *sql.DB, client *kgo.Client, record *kgo.Record) error {
-	event, err := countersign.EventFromKafka(record.Value, record.Headers, record.Timestamp)
+// consume is the franz-go recipe. It returns when ctx is cancelled.
+func consume(ctx context.Context, db *sql.DB, group string, topics []string, deadLetterTopic string) error {
+	client, err := kgo.NewClient(
+		kgo.SeedBrokers(broker), kgo.ConsumerGroup(group), kgo.ConsumeTopics(topics...), kgo.DisableAutoCommit())
 	if err != nil {
 		return err
 	}
-	if err := apply(db, event); err != nil {
-		return err
+	defer client.Close()
+
+	handle := func(record *kgo.Record, source string) error {
+		event, err := countersign.EventFromKafka(record.Value, record.Headers, record.Timestamp)
+		if err == nil {
+			err = apply(db, event)
+		}
+		reason := countersign.SQLState(err)
+		if errors.Is(err, countersign.ErrInbox) {
+			reason = err.Error()
+		} else if !strings.HasPrefix(reason, "22") && !strings.HasPrefix(reason, "23") {
+			return err // nil, or a temporary failure
+		}
+		headers := slices.Concat(record.Headers, []kgo.RecordHeader{
+			{Key: "dead-letter-source", Value: []byte(source)}, {Key: "dead-letter-reason", Value: []byte(reason)}})
+		letter := &kgo.Record{Topic: deadLetterTopic, Key: record.Key, Value: record.Value, Headers: headers}
+		return client.ProduceSync(ctx, letter).FirstErr()
 	}
-	return client.CommitRecords(ctx, record)
+
+	for {
+		fetches := client.PollRecords(ctx, 100)
+		if ctx.Err() != nil {
+			return nil
+		}
+		fetches.EachError(func(topic string, _ int32, err error) { slog.Warn("cannot fetch", "topic", topic, "error", err) })
+		for record := range fetches.RecordsAll() {
+			source := fmt.Sprintf("%s/%d/%d", record.Topic, record.Partition, record.Offset)
+			for err := handle(record, source); err != nil; err = handle(record, source) {
+				slog.Warn("will retry", "record", source, "error", err)
+				select {
+				case <-ctx.Done():
+					return nil
+				case <-time.After(time.Second):
+				}
+			}
+			if err := client.CommitRecords(ctx, record); err != nil {
+				slog.Warn("cannot commit the offset", "record", source, "error", err) // the inbox ignores a redelivery
+			}
+		}
+	}
 }
 
-func createTopics(t *testing.T, names []string, partitions int32) {
+// consumeUntil runs the recipe until the condition holds.
+func consumeUntil(t *testing.T, db *sql.DB, group string, topics []string, deadLetterTopic string, condition func() bool) {
+	running, cancel := context.WithCancel(ctx)
+	stopped := make(chan error)
+	go func() { stopped <- consume(running, db, group, topics, deadLetterTopic) }()
+	defer func() { cancel(); check(<-stopped) }()
+	waitUntil(t, condition)
+}
+
+func read(topics []string, count int) (records []*kgo.Record) {
+	limited, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	defer cancel()
+	client := must(kgo.NewClient(kgo.SeedBrokers(broker), kgo.ConsumeTopics(topics...)))
+	defer client.Close()
+	for len(records) < count {
+		check(limited.Err())
+		records = append(records, client.PollFetches(limited).Records()...)
+	}
+	return records
+}
+
+func createTopics(t *testing.T, names []string, partitions int32, configs ...kmsg.CreateTopicsRequestTopicConfig) {
 	admin := must(kgo.NewClient(kgo.SeedBrokers(broker)))
 	create, remove := kmsg.NewPtrCreateTopicsRequest(), kmsg.NewPtrDeleteTopicsRequest()
 	metadata := kmsg.NewPtrMetadataRequest()
 	for _, name := range names {
-		create.Topics = append(create.Topics, kmsg.CreateTopicsRequestTopic{Topic: name, NumPartitions: partitions, ReplicationFactor: 1})
+		create.Topics = append(create.Topics, kmsg.CreateTopicsRequestTopic{
+			Topic: name, NumPartitions: partitions, ReplicationFactor: 1, Configs: configs})
 		remove.Topics = append(remove.Topics, kmsg.DeleteTopicsRequestTopic{Topic: &name})
 		metadata.Topics = append(metadata.Topics, kmsg.MetadataRequestTopic{Topic: &name})
 	}
@@ -129,21 +197,14 @@ func TestRelayedEventsAreAppliedOnce(t *testing.T) {
 
 	limited, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
-	client := must(kgo.NewClient(
-		kgo.SeedBrokers(broker), kgo.ConsumeTopics(topics...), kgo.ConsumerGroup(prefix), kgo.DisableAutoCommit()))
-	defer client.Close()
 	seen := map[string]string{}
-	for len(seen) < len(expected) {
-		check(limited.Err())
-		client.PollFetches(limited).EachRecord(func(record *kgo.Record) {
-			e := must(countersign.EventFromKafka(record.Value, record.Headers, record.Timestamp))
-			seen[e.ID] = fmt.Sprintf("%s %d %s %s %s", e.Contract, e.Version, e.AggregateID, e.TenantID, string(e.Payload))
-			equal(t, e.WrittenAt.Equal(record.Timestamp), "true")
-			check(handleRecord(d.DB, client, record))
-			check(handleRecord(d.DB, client, record))
-		})
+	for _, record := range read(topics, len(expected)) {
+		e := must(countersign.EventFromKafka(record.Value, record.Headers, record.Timestamp))
+		seen[e.ID] = fmt.Sprintf("%s %d %s %s %s", e.Contract, e.Version, e.AggregateID, e.TenantID, string(e.Payload))
+		equal(t, e.WrittenAt.Equal(record.Timestamp), "true")
 	}
 	equal(t, seen, fmt.Sprint(expected))
+	consumeUntil(t, d.DB, prefix, topics, prefix+"unused", func() bool { return d.column("SELECT count(*) FROM bills") == "{5}" })
 
 	reader := kafka.NewReader(kafka.ReaderConfig{Brokers: []string{broker}, Topic: topics[0], MaxWait: 100 * time.Millisecond})
 	defer reader.Close()
@@ -158,6 +219,54 @@ func TestRelayedEventsAreAppliedOnce(t *testing.T) {
 	check(handleWebhook(d.DB, webhook.body, webhook.headers))
 	check(handleWebhook(d.DB, webhook.body, webhook.headers))
 	equal(t, d.column("SELECT id FROM bills"), "{payload}")
+}
+
+func TestRecipeDeadLettersPoisonMessagesAndRetriesTemporaryFailures(t *testing.T) {
+	d := newDatabase(t, "destinations.shop.topic = 'shop'")
+	// The first attempt to insert "b" loses its connection.
+	must(d.Exec(`CREATE SEQUENCE attempts;
+		CREATE TABLE bills (id text CHECK (id <> 'hunter2'), position serial, CHECK (CASE WHEN id <> 'b' THEN true
+			WHEN nextval('attempts') > 1 THEN true ELSE pg_terminate_backend(pg_backend_pid()) AND pg_sleep(60) IS NULL END))`))
+	topic := "client-go-" + strings.ToLower(rand.Text())
+	rejecting, deadLetters := topic+"-rejecting", topic+"-dead-letters"
+	createTopics(t, []string{topic, deadLetters}, 1)
+	createTopics(t, []string{rejecting}, 1, kmsg.CreateTopicsRequestTopicConfig{Name: "max.message.bytes", Value: kmsg.StringPtr("1")})
+	envelope := func(id, aggregate string) string {
+		return fmt.Sprintf(`{"eventId":"%s","aggregate":{"id":"%s"},"payload":{}}`, id, aggregate)
+	}
+	poison := []string{envelope("e-2", "hunter2"), "hunter2", envelope("e-1", "other"), envelope("e-3", `\u0000`)}
+	values := slices.Concat([]string{envelope("e-1", "a")}, poison, []string{envelope("e-5", "b"), envelope("e-1", "a"), envelope("e-6", "c")})
+	client := must(kgo.NewClient(kgo.SeedBrokers(broker)))
+	defer client.Close()
+	for _, value := range values {
+		headers := []kgo.RecordHeader{{Key: "origin", Value: []byte("test")}}
+		check(client.ProduceSync(ctx, &kgo.Record{Topic: topic, Key: []byte("key"), Value: []byte(value), Headers: headers}).FirstErr())
+	}
+	offset := func() int64 {
+		request := kmsg.NewPtrOffsetFetchRequest()
+		request.Group, request.Topics = topic, []kmsg.OffsetFetchRequestTopic{{Topic: topic, Partitions: []int32{0}}}
+		return must(request.RequestWith(ctx, client)).Topics[0].Partitions[0].Offset
+	}
+	file := must(os.Create(filepath.Join(t.TempDir(), "log")))
+	defer file.Close()
+	defer slog.SetDefault(slog.Default())
+	defer log.SetOutput(log.Writer())
+	slog.SetDefault(slog.New(slog.NewTextHandler(file, nil)))
+	logged := func(text string) int { return strings.Count(string(must(os.ReadFile(file.Name()))), text) }
+
+	consumeUntil(t, d.DB, topic, []string{topic}, rejecting, func() bool { return logged(topic+"/0/1 ") >= 2 })
+	equal(t, []any{offset(), d.column("SELECT id FROM bills")}, "[1 {a}]")
+
+	consumeUntil(t, d.DB, topic, []string{topic}, deadLetters, func() bool { return offset() == int64(len(values)) })
+	equal(t, d.column("SELECT id FROM bills ORDER BY position"), "{a,b,c}")
+	equal(t, d.column("SELECT last_value FROM attempts"), "{2}")
+	reasons := []string{"23514", "malformed", "different content", "22021"}
+	for i, letter := range read([]string{deadLetters}, len(poison)) {
+		equal(t, fmt.Sprintf("%s %s %s %s", letter.Key, letter.Value, letter.Headers[0].Value, letter.Headers[1].Value),
+			fmt.Sprintf("key %s test %s/0/%d", poison[i], topic, i+1))
+		equal(t, strings.Contains(string(letter.Headers[2].Value), reasons[i]), "true")
+	}
+	equal(t, logged("hunter2"), "0")
 }
 
 func TestRecordsOfOtherProducers(t *testing.T) {

@@ -1,6 +1,7 @@
 """Deduplicates received events in the consumer's own transaction."""
 
 import json
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -109,8 +110,8 @@ class Inbox:
         return bool(await run_async(connection, lambda: self._statement(event), lambda error: _translate(error, event)))
 
     def _statement(self, event: Event) -> tuple[str, list[Any]]:
-        if "\0" in event.id + (event.tenant_id or ""):
-            raise MalformedEvent("the event id or tenant id contains a NUL character")
+        if re.search(r"[\0\ud800-\udfff]", event.id + (event.tenant_id or "")):
+            raise MalformedEvent("the event id or tenant id contains a NUL character or an unpaired surrogate")
         return (
             "SELECT countersign.receive(%s::text, %s::text, %s::bytea, %s::text, %s::timestamptz, %s::interval)",
             [self._consumer, event.id, event.content, event.tenant_id, event.written_at, self._retention],
@@ -160,6 +161,8 @@ def _from_fields(
     event_id, tenant_id, contract, version, aggregate_id = map(fields.get, names)
     if not isinstance(event_id, str) or not isinstance(tenant_id, str | None):
         raise TypeError("ids must be strings")
+    if isinstance(contract, dict | list) or isinstance(aggregate_id, dict | list):
+        raise TypeError("the contract and the aggregate id must be scalars")
     version = None if version is None else int(version)
     return Event(event_id, content, tenant_id, written_at, contract, version, aggregate_id, payload)
 

@@ -3,14 +3,16 @@
 import asyncio
 import base64
 import json
+import logging
 import os
 import subprocess
+import threading
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
 from datetime import datetime, timedelta, timezone
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from threading import Thread
 from typing import Any
 from uuid import uuid4
 
@@ -18,17 +20,19 @@ import aiokafka
 import kafka
 import psycopg
 import pytest
-from confluent_kafka import Consumer, Message, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from psycopg_pool import ConnectionPool
 from standardwebhooks import Webhook
 
-from countersign import Event, Inbox, MalformedEvent, Outbox
+from countersign import Event, Inbox, InboxError, MalformedEvent, Outbox
 
 from frameworks import wait_until
 
 BROKERS = {"bootstrap.servers": os.environ["COUNTERSIGN_TEST_KAFKA_BOOTSTRAP"]}
 FORMATS = ["envelope", "payload", "cloudevents", "cloudevents-structured"]
 SECRET = "whsec_" + base64.b64encode(os.urandom(32)).decode()
+log = logging.getLogger(__name__)
 
 
 def handle_webhook(url: str, body: bytes, headers: dict[str, str]) -> None:
@@ -41,24 +45,69 @@ def handle_webhook(url: str, body: bytes, headers: dict[str, str]) -> None:
             connection.execute("INSERT INTO bills VALUES (%s, %s)", [event.aggregate_id, event.payload["total"]])
 
 
-def handle_record(url: str, consumer: Consumer, message: Message) -> None:
+def consume(pool: ConnectionPool, group: str, topics: list[str], dead_letter_topic: str, stop: threading.Event) -> None:
+    """The confluent-kafka recipe."""
     inbox = Inbox("shipping")
-    with psycopg.connect(url, autocommit=True) as connection:
-        event = Event.from_kafka(message)
-        with connection.transaction():
-            if inbox.receive(connection, event):
-                connection.execute("INSERT INTO shipments VALUES (%s)", [event.aggregate_id])
-        consumer.commit(message, asynchronous=False)
+
+    def handle(message: Message, source: str) -> None:
+        try:
+            event = Event.from_kafka(message)
+            with pool.connection() as connection:  # one transaction
+                if inbox.receive(connection, event):
+                    connection.execute("INSERT INTO shipments VALUES (%s)", [event.aggregate_id])
+            return
+        except (InboxError, UnicodeError, psycopg.DataError, psycopg.IntegrityError) as error:
+            added = [("dead-letter-source", source), ("dead-letter-reason", type(error).__name__)]
+        reports = []
+        producer.produce(
+            dead_letter_topic, message.value(), message.key(), headers=[*(message.headers() or []), *added],
+            on_delivery=lambda failure, _: reports.append(failure))
+        producer.flush()  # does not raise if the delivery fails
+        if reports[0] is not None:
+            raise KafkaException(reports[0])
+
+    producer = Producer({**BROKERS, "message.timeout.ms": 30_000})
+    consumer = Consumer({**BROKERS, "group.id": group, "enable.auto.commit": False, "auto.offset.reset": "earliest"})
+    with closing(consumer):
+        consumer.subscribe(topics)
+        while not stop.is_set():
+            if (message := consumer.poll(1)) is None:
+                continue
+            if error := message.error():
+                if error.fatal():
+                    raise KafkaException(error)
+                log.warning("cannot fetch: %s", error)
+                continue
+            source = f"{message.topic()}/{message.partition()}/{message.offset()}"
+            try:
+                handle(message, source)
+                consumer.commit(message, asynchronous=False)
+            except Exception as error:
+                log.warning("will retry %s: %r", source, error)
+                consumer.seek(TopicPartition(message.topic(), message.partition(), message.offset()))
+                stop.wait(1)
+
+
+@contextmanager
+def consuming(url: str, group: str, topics: list[str], dead_letter_topic: str) -> Iterator[None]:
+    stop = threading.Event()
+    with ConnectionPool(url, min_size=1, open=True) as pool, ThreadPoolExecutor() as executor:
+        stopped = executor.submit(consume, pool, group, topics, dead_letter_topic, stop)
+        try:
+            yield
+        finally:
+            stop.set()
+            stopped.result()
 
 
 @pytest.fixture
-def topic() -> Iterator[Callable[[], str]]:
+def topic() -> Iterator[Callable[..., str]]:
     """Creates topics."""
     admin, names = AdminClient(BROKERS), []
 
-    def create() -> str:
+    def create(config: dict[str, str] | None = None) -> str:
         names.append(f"client-python-{uuid4().hex}")
-        admin.create_topics([NewTopic(names[-1], 1, 1)])[names[-1]].result()
+        admin.create_topics([NewTopic(names[-1], 1, 1, config=config or {})])[names[-1]].result()
         wait_until(lambda: names[-1] in admin.list_topics(timeout=60).topics)
         return names[-1]
 
@@ -136,7 +185,7 @@ def test_relayed_events_are_applied_once(empty_url: str, topic: Callable[[], str
 
     with ExitStack() as stack:
         server = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Receiver))
-        Thread(target=server.serve_forever, daemon=True).start()
+        threading.Thread(target=server.serve_forever, daemon=True).start()
         stack.callback(server.shutdown)
         topics = {name: topic() for name in FORMATS}
         write_project(tmp_path, topics, server.server_port)
@@ -157,21 +206,68 @@ def test_relayed_events_are_applied_once(empty_url: str, topic: Callable[[], str
         relay = stack.enter_context(subprocess.Popen(["countersign", "serve"], **process))
         stack.callback(relay.kill)
 
-        consumer, messages = read(stack, list(topics.values()), len(expected))
+        _, messages = read(stack, list(topics.values()), len(expected))
         events = [Event.from_kafka(message) for message in messages]
         assert {e.id: (e.contract, e.version, e.aggregate_id, e.tenant_id, e.payload) for e in events} == expected
         assert all(abs(datetime.now(timezone.utc) - event.written_at) < timedelta(hours=1) for event in events)
         for read_records in (read_with_kafka_python, read_with_aiokafka):
             records = read_records(list(topics.values()), len(expected))
             assert {e.id: e for e in map(Event.from_kafka, records)} == {e.id: e for e in events}
-        for message in messages * 2:
-            handle_record(url, consumer, message)
+        with consuming(url, uuid4().hex, list(topics.values()), topic()):
+            wait_until(lambda: database.execute("SELECT * FROM shipments").rowcount >= len(expected))
         assert sorted(row[0] for row in database.execute("SELECT * FROM shipments")) == sorted([*FORMATS, "erased"])
 
         wait_until(lambda: requests)
         handle_webhook(url, *requests[0])
         assert database.execute("SELECT * FROM bills").fetchall() == [("payload", 42)]
         assert Event.from_webhook(requests[0][0]).id == requests[0][1]["webhook-id"]
+
+
+def test_the_recipe_dead_letters_poison_messages_and_retries_temporary_failures(
+    url: str, query: Callable[..., list[Any]], topic: Callable[..., str], caplog: pytest.LogCaptureFixture,
+) -> None:
+    def envelope(event_id: str, aggregate_id: object) -> str:
+        return json.dumps({"eventId": event_id, "aggregate": {"id": aggregate_id}, "payload": {}})
+
+    poison = {
+        envelope("e-2", "hunter2"): "CheckViolation", "hunter2": "MalformedEvent",
+        envelope("e-1", "other"): "IdentityCollision", envelope("e-3", "\0"): "DataError",
+        envelope("e-4", None): "NotNullViolation", envelope("e-7", "\ud800"): "UnicodeEncodeError",
+        envelope("\ud800", "d"): "MalformedEvent", envelope("e-8", {"id": 1}): "MalformedEvent",
+    }
+    values = [envelope("e-1", "a"), *poison, envelope("e-5", "b"), envelope("e-1", "a"), envelope("e-6", "c")]
+    name, rejecting, dead_letters = topic(), topic({"max.message.bytes": "1"}), topic()
+    producer = Producer({**BROKERS, "enable.idempotence": True})  # keeps the order if the new topic needs retries
+    for value in values:
+        producer.produce(name, value, "key", headers={"origin": "test"})
+    assert producer.flush(90) == 0
+
+    with ExitStack() as stack:
+        database = stack.enter_context(psycopg.connect(url, autocommit=True))
+        # The first attempt to insert "b" loses its connection.
+        database.execute("""CREATE SEQUENCE attempts;
+            CREATE TABLE shipments (id text NOT NULL CHECK (id <> 'hunter2'), position serial, CHECK (CASE
+                WHEN id <> 'b' THEN true WHEN nextval('attempts') > 1 THEN true
+                ELSE pg_terminate_backend(pg_backend_pid()) AND pg_sleep(60) IS NULL END))""")
+        stack.callback(database.execute, "DROP TABLE shipments; DROP SEQUENCE attempts")
+        observer = stack.enter_context(closing(Consumer({**BROKERS, "group.id": name, "enable.auto.commit": False})))
+
+        def offset() -> int:
+            return observer.committed([TopicPartition(name, 0)], 60)[0].offset
+
+        with consuming(url, name, [name], rejecting):
+            wait_until(lambda: caplog.text.count(f"will retry {name}/0/1:") >= 2)
+        assert (offset(), query("SELECT id FROM shipments")) == (1, ["a"])
+
+        with consuming(url, name, [name], dead_letters):
+            wait_until(lambda: offset() == len(values))
+        assert query("SELECT id FROM shipments ORDER BY position") == ["a", "b", "c"]
+        assert query("SELECT last_value FROM attempts") == [2]
+        _, letters = read(stack, [dead_letters], len(poison))
+        assert [[part.decode() for part in (m.key(), m.value(), *dict(m.headers()).values())] for m in letters] == [
+            ["key", value, "test", f"{name}/0/{at}", reason] for at, (value, reason) in enumerate(poison.items(), 1)]
+    assert "MSG_SIZE_TOO_LARGE" in caplog.text
+    assert "hunter2" not in caplog.text
 
 
 def test_records_of_other_producers(topic: Callable[[], str]) -> None:

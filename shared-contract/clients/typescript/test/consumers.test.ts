@@ -9,17 +9,19 @@ import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { join } from "node:path";
 import { buffer } from "node:stream/consumers";
-import { test } from "node:test";
+import { test, type TestContext } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { inspect } from "node:util";
-import kafkajs from "kafkajs";
+import kafkajs, { type KafkaMessage } from "kafkajs";
 import postgres from "postgres";
 import { Webhook } from "standardwebhooks";
-import { fromKafka, fromWebhook, Inbox, type KafkaMessage, MalformedEvent, Outbox } from "../src/countersign.js";
-import { emptyDatabase, temporaryDirectory, waitUntil } from "./database.js";
+import { fromKafka, fromWebhook, Inbox, InboxError, MalformedEvent, Outbox, sqlstate } from "../src/countersign.js";
+import { emptyDatabase, shopDatabase, temporaryDirectory, waitUntil } from "./database.js";
 
 const BROKER = process.env["COUNTERSIGN_TEST_KAFKA_BOOTSTRAP"]!;
 const FORMATS = ["cloudevents", "cloudevents-structured", "envelope", "payload"];
 const SECRET = `whsec_${randomBytes(32).toString("base64")}`;
+const kafka = new kafkajs.Kafka({ brokers: [BROKER], logLevel: kafkajs.logLevel.NOTHING, connectionTimeout: 30_000 });
 const contractOf = (format: string): string => `shop.${format.split("-").at(-1)}.placed`;
 
 async function handleWebhook(sql: postgres.Sql, body: Buffer, headers: Record<string, string>): Promise<void> {
@@ -34,18 +36,84 @@ async function handleWebhook(sql: postgres.Sql, body: Buffer, headers: Record<st
   });
 }
 
-async function consume(sql: postgres.Sql, consumer: Pick<kafkajs.Consumer, "run">): Promise<void> {
+/** The KafkaJS recipe. It resolves once the consumer runs, and returns a function that stops it. */
+async function consume(sql: postgres.Sql, groupId: string, topics: string[], deadLetterTopic: string): Promise<() => Promise<void>> {
   const inbox = new Inbox("shipping");
-  await consumer.run({
-    eachMessage: async ({ message }) => {
+
+  async function handle(message: KafkaMessage, source: string): Promise<void> {
+    try {
       const event = fromKafka(message);
       await sql.begin(async (tx) => {
         if (await inbox.receive(tx, event)) {
-          await tx`INSERT INTO shipments VALUES (${event.aggregateId!})`;
+          await tx`INSERT INTO shipments VALUES (${event.aggregateId ?? null})`;
         }
       });
+    } catch (error) {
+      const reason = error instanceof InboxError ? error.name : sqlstate(error)?.match(/^2[23].../)?.[0];
+      if (!reason) {
+        throw error;
+      }
+      const headers = { ...message.headers, "dead-letter-source": source, "dead-letter-reason": reason };
+      await producer.send({ topic: deadLetterTopic, messages: [{ key: message.key, value: message.value, headers }] });
+    }
+  }
+
+  const producer = kafka.producer();
+  const consumer = kafka.consumer({ groupId, maxWaitTimeInMs: 500 });
+  await producer.connect();
+  await consumer.subscribe({ topics, fromBeginning: true });
+  await consumer.run({
+    eachBatchAutoResolve: false, // KafkaJS commits only the resolved offsets, and fetches the rest again
+    eachBatch: async (delivery) => {
+      const { topic, partition, messages } = delivery.batch;
+      for (const message of messages) {
+        if (!delivery.isRunning() || delivery.isStale()) {
+          return;
+        }
+        const source = `${topic}/${partition}/${message.offset}`;
+        try {
+          await handle(message, source);
+        } catch (error) {
+          console.warn(`will retry ${source}: ${String(error)}`);
+          return setTimeout(1000);
+        }
+        delivery.resolveOffset(message.offset);
+        await delivery.heartbeat();
+      }
     },
   });
+  return () => consumer.disconnect().finally(() => producer.disconnect());
+}
+
+/** Returns a list of functions that run after the test, last first. */
+function cleanupsOf(t: TestContext): (() => unknown)[] {
+  const cleanups: (() => unknown)[] = [];
+  t.after(async () => {
+    for (const cleanup of cleanups.reverse()) {
+      await cleanup();
+    }
+  });
+  return cleanups;
+}
+
+async function createTopics(cleanups: (() => unknown)[], configs: kafkajs.ITopicConfig[]): Promise<kafkajs.Admin> {
+  const [admin, topics] = [kafka.admin(), configs.map(({ topic }) => topic)];
+  cleanups.push(() => admin.deleteTopics({ topics }).finally(() => admin.disconnect()));
+  await admin.createTopics({ topics: configs.map((config) => ({ ...config, numPartitions: 1 })), waitForLeaders: false, timeout: 60_000 });
+  await waitUntil(async () => (await admin.listTopics()).filter((topic) => topics.includes(topic)).length === topics.length);
+  return admin;
+}
+
+async function read(topics: string[], count: number): Promise<KafkaMessage[]> {
+  const [consumer, messages] = [kafka.consumer({ groupId: randomUUID(), maxWaitTimeInMs: 200 }), [] as KafkaMessage[]];
+  try {
+    await consumer.subscribe({ topics, fromBeginning: true });
+    await consumer.run({ eachMessage: ({ message }) => Promise.resolve(void messages.push(message)) });
+    await waitUntil(() => messages.length >= count);
+    return messages;
+  } finally {
+    await consumer.disconnect();
+  }
 }
 
 /** A destination and a contract for each format and for tombstones, and a webhook subscription. */
@@ -74,12 +142,7 @@ function writeProject(directory: string, prefix: string, port: number): void {
 }
 
 test("relayed events are applied once", async (t) => {
-  const cleanups: (() => unknown)[] = [];
-  t.after(async () => {
-    for (const cleanup of cleanups.reverse()) {
-      await cleanup();
-    }
-  });
+  const cleanups = cleanupsOf(t);
   const { url, column, drop } = await emptyDatabase();
   const sql = postgres(url);
   cleanups.push(drop, () => sql.end());
@@ -96,12 +159,9 @@ test("relayed events are applied once", async (t) => {
   cleanups.push(() => server.close());
   await once(server, "listening");
 
-  const kafka = new kafkajs.Kafka({ brokers: [BROKER], logLevel: kafkajs.logLevel.NOTHING, connectionTimeout: 30_000 });
-  const [admin, prefix] = [kafka.admin(), `client-typescript-${randomUUID()}-`];
+  const prefix = `client-typescript-${randomUUID()}-`;
   const topics = FORMATS.map((name) => prefix + name);
-  cleanups.push(() => admin.deleteTopics({ topics }).finally(() => admin.disconnect()));
-  await admin.createTopics({ topics: topics.map((topic) => ({ topic, numPartitions: 1 })), waitForLeaders: false, timeout: 60_000 });
-  await waitUntil(async () => (await admin.listTopics()).filter((topic) => topic.startsWith(prefix)).length === topics.length);
+  await createTopics(cleanups, topics.map((topic) => ({ topic })));
 
   const options = { cwd: temporaryDirectory(t), env: { ...process.env, DATABASE_URL: url, BILLING_SECRET: SECRET } };
   writeProject(options.cwd, prefix, (server.address() as AddressInfo).port);
@@ -122,20 +182,9 @@ test("relayed events are applied once", async (t) => {
   const exited = once(relay, "exit");
   cleanups.push(() => (relay.kill("SIGKILL"), exited));
 
-  const consumer = kafka.consumer({ groupId: prefix, maxWaitTimeInMs: 200 });
-  cleanups.push(() => consumer.disconnect());
-  await consumer.subscribe({ topics, fromBeginning: true });
-  const messages: KafkaMessage[] = [];
-  await consume(sql, {
-    run: (config) => consumer.run({
-      eachMessage: async (delivery) => {
-        await config!.eachMessage!(delivery);
-        await config!.eachMessage!(delivery); // a redelivery
-        messages.push(delivery.message);
-      },
-    }),
-  });
-  await waitUntil(() => messages.length >= Object.keys(expected).length && requests.length > 0);
+  const messages = await read(topics, Object.keys(expected).length);
+  cleanups.push(await consume(sql, prefix, topics, `${prefix}unused`));
+  await waitUntil(async () => (await column("SELECT id FROM shipments")).length >= messages.length && requests.length > 0);
 
   const events = messages.map(fromKafka);
   assert.deepEqual(Object.fromEntries(events.map((e) => [e.id, [e.contract, e.version, e.aggregateId, e.tenantId, e.payload]])), expected);
@@ -146,6 +195,46 @@ test("relayed events are applied once", async (t) => {
   await handleWebhook(sql, body, headers);
   assert.deepEqual(await column("SELECT id FROM bills"), ["payload"]);
   assert.equal(fromWebhook(body.toString()).id, headers["webhook-id"]);
+});
+
+test("the KafkaJS recipe dead-letters poison messages and retries temporary failures", async (t) => {
+  const cleanups = cleanupsOf(t);
+  const { url, column, drop } = await shopDatabase();
+  const sql = postgres(url);
+  cleanups.push(drop, () => sql.end({ timeout: 1 }));
+  // The first attempt to insert "b" loses its connection.
+  await column(`CREATE SEQUENCE attempts;
+    CREATE TABLE shipments (id text NOT NULL CHECK (id <> 'hunter2'), position serial, CHECK (CASE WHEN id <> 'b' OR id IS NULL THEN true
+      WHEN nextval('attempts') > 1 THEN true ELSE pg_terminate_backend(pg_backend_pid()) AND pg_sleep(60) IS NULL END))`);
+  const topic = `client-typescript-${randomUUID()}`;
+  const [rejecting, deadLetters] = [`${topic}-rejecting`, `${topic}-dead-letters`];
+  const admin = await createTopics(cleanups,
+    [{ topic }, { topic: deadLetters }, { topic: rejecting, configEntries: [{ name: "max.message.bytes", value: "1" }] }]);
+  const envelope = (eventId: string, id: string): string => JSON.stringify({ eventId, aggregate: { id }, payload: {} });
+  const poison = [envelope("e-2", "hunter2"), "hunter2", envelope("e-1", "other"), envelope("e-3", "\0"), '{"eventId":"e-4","aggregate":{},"payload":{}}'];
+  const values = [envelope("e-1", "a"), ...poison, envelope("e-5", "b"), envelope("e-1", "a"), envelope("e-6", "c")];
+  const producer = kafka.producer();
+  await producer.connect();
+  await producer.send({ topic, messages: values.map((value) => ({ key: "key", value, headers: { origin: "test" } })) })
+    .finally(() => producer.disconnect());
+  const warn = t.mock.method(console, "warn", () => undefined);
+  const warnings = (): string[] => warn.mock.calls.map((call) => String(call.arguments[0]));
+  const offset = async (): Promise<string> => (await admin.fetchOffsets({ groupId: topic, topics: [topic] }))[0]!.partitions[0]!.offset;
+  const shipments = (): Promise<unknown[]> => column("SELECT id FROM shipments ORDER BY position");
+
+  const stop = await consume(sql, topic, [topic], rejecting);
+  await waitUntil(() => warnings().filter((line) => line.includes(`${topic}/0/1:`)).length >= 2).finally(stop);
+  assert.deepEqual([await offset(), await shipments()], ["1", ["a"]]);
+
+  cleanups.push(await consume(sql, topic, [topic], deadLetters));
+  await waitUntil(async () => (await offset()) === String(values.length));
+  assert.deepEqual(await shipments(), ["a", "b", "c"]);
+  assert.deepEqual(await column("SELECT last_value FROM attempts"), ["2"]);
+  const reasons = ["23514", "MalformedEvent", "IdentityCollision", "22021", "23502"];
+  assert.deepEqual(
+    (await read([deadLetters], poison.length)).map(({ key, value, headers }) => [key, value, ...Object.values(headers!)].map(String)),
+    poison.map((value, index) => ["key", value, "test", `${topic}/0/${index + 1}`, reasons[index]]));
+  assert.doesNotMatch(warnings().join(), /hunter2/);
 });
 
 test("reads a record from Debezium's outbox router", () => {

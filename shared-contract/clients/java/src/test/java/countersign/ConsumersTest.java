@@ -16,19 +16,32 @@ import java.util.Base64;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Predicate;
+import java.util.function.ToLongFunction;
+import java.util.logging.Logger;
+import java.util.stream.IntStream;
 import javax.sql.DataSource;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.NewTopic;
+import org.apache.kafka.clients.consumer.CommitFailedException;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.producer.KafkaProducer;
+import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.errors.RebalanceInProgressException;
+import org.apache.kafka.common.errors.RetriableException;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
+import org.apache.kafka.common.serialization.ByteArraySerializer;
 import org.apache.kafka.common.serialization.Deserializer;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.springframework.dao.DataIntegrityViolationException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.transaction.support.TransactionTemplate;
@@ -41,9 +54,12 @@ class ConsumersTest {
             UUID.randomUUID().toString().getBytes(UTF_8));
 
     private final Inbox inbox = new Inbox("billing");
+    private final Logger log = Logger.getAnonymousLogger();
     private DataSource dataSource;
     private JdbcTemplate jdbc;
     private TransactionTemplate transactions;
+    private KafkaProducer<byte[], byte[]> producer;
+    private String deadLetterTopic;
 
     @Test
     void deduplicatesAValueThatTheApplicationDecodes(@TempDir Path directory) throws Exception {
@@ -79,16 +95,133 @@ class ConsumersTest {
         });
     }
 
-    private void handleRecords(KafkaConsumer<byte[], byte[]> consumer) {
-        for (var record : consumer.poll(Duration.ofSeconds(1))) {
+    private void handle(ConsumerRecord<byte[], byte[]> record, String source) throws ExecutionException, InterruptedException {
+        try {
             Event event = KafkaEvents.from(record);
             transactions.executeWithoutResult(status -> {
                 if (inbox.receive(dataSource, event)) {
                     jdbc.update("INSERT INTO shipments VALUES (?)", event.aggregateId());
                 }
             });
+        } catch (InboxException | DataIntegrityViolationException error) {
+            var letter = new ProducerRecord<>(deadLetterTopic, null, record.key(), record.value(), List.of(record.headers().toArray()));
+            letter.headers().add("dead-letter-source", source.getBytes(UTF_8))
+                    .add("dead-letter-reason", error.getClass().getSimpleName().getBytes(UTF_8));
+            producer.send(letter).get();
         }
-        consumer.commitSync();
+    }
+
+    private void poll(KafkaConsumer<byte[], byte[]> consumer) throws InterruptedException {
+        var records = consumer.poll(Duration.ofSeconds(1));
+        for (var partition : records.partitions()) {
+            for (var record : records.records(partition)) {
+                String source = record.topic() + "/" + record.partition() + "/" + record.offset();
+                try {
+                    handle(record, source);
+                } catch (RuntimeException | ExecutionException error) {
+                    log.warning("will retry " + source + ": " + error);
+                    consumer.seek(partition, record.offset()); // the commit below then stops before this record
+                    Thread.sleep(1000);
+                    break;
+                }
+            }
+        }
+        try {
+            consumer.commitSync();
+        } catch (CommitFailedException | RebalanceInProgressException | RetriableException error) {
+            log.warning("cannot commit offsets: " + error); // the inbox ignores a redelivery
+        }
+    }
+
+    private static KafkaConsumer<byte[], byte[]> consumer(String group) {
+        return new KafkaConsumer<>(Map.of("bootstrap.servers", BROKERS, "group.id", group, "enable.auto.commit", false,
+                "auto.offset.reset", "earliest"), new ByteArrayDeserializer(), new ByteArrayDeserializer());
+    }
+
+    private void consumeUntil(String topic, Predicate<KafkaConsumer<?, ?>> condition) throws Exception {
+        try (var consumer = consumer(topic)) {
+            consumer.subscribe(List.of(topic));
+            Database.waitUntil(() -> {
+                poll(consumer);
+                return condition.test(consumer);
+            });
+        }
+    }
+
+    private static String envelope(String id, String aggregate) {
+        return "{\"eventId\":\"%s\",\"aggregate\":{\"id\":\"%s\"},\"payload\":{}}".formatted(id, aggregate);
+    }
+
+    @Test
+    void theRecipeDeadLettersPoisonMessagesAndRetriesTemporaryFailures(@TempDir Path directory) throws Exception {
+        String topic = "client-java-" + UUID.randomUUID();
+        List<String> topics = List.of(topic, topic + "-rejecting", topic + "-dead-letters");
+        var bytes = new ByteArraySerializer();
+        try (var admin = Admin.create(Map.of("bootstrap.servers", BROKERS));
+                var opened = new KafkaProducer<>(Map.of("bootstrap.servers", BROKERS), bytes, bytes);
+                var database = Database.withContract(directory)) {
+            admin.createTopics(topics.stream().map(name -> new NewTopic(name, 1, (short) 1).configs(
+                    name.endsWith("rejecting") ? Map.of("max.message.bytes", "1") : Map.of())).toList()).all().get();
+            try {
+                Database.waitUntil(() -> admin.listTopics().names().get().containsAll(topics));
+                producer = opened;
+                dataSource = database.pool;
+                jdbc = database.jdbc;
+                transactions = new TransactionTemplate(new DataSourceTransactionManager(dataSource));
+                consumePoisonMessages(topic);
+            } finally {
+                admin.deleteTopics(topics).all().get();
+            }
+        }
+    }
+
+    private void consumePoisonMessages(String topic) throws Exception {
+        // The first attempt to insert "b" loses its connection.
+        jdbc.execute("""
+                CREATE SEQUENCE attempts;
+                CREATE TABLE shipments (id text CHECK (id <> 'hunter2'), position serial, CHECK (CASE
+                    WHEN id <> 'b' THEN true WHEN nextval('attempts') > 1 THEN true
+                    ELSE pg_terminate_backend(pg_backend_pid()) AND pg_sleep(60) IS NULL END))""");
+        var values = List.of(envelope("e-1", "a"), envelope("e-2", "hunter2"), "hunter2", envelope("e-1", "other"),
+                envelope("e-3", "\\u0000"), envelope("e-5", "b"), envelope("e-1", "a"), envelope("e-6", "c"));
+        for (String value : values) {
+            var record = new ProducerRecord<>(topic, "key".getBytes(UTF_8), value.getBytes(UTF_8));
+            record.headers().add("origin", "test".getBytes(UTF_8));
+            producer.send(record).get();
+        }
+        List<String> warnings = new ArrayList<>();
+        log.setFilter(entry -> !warnings.add(entry.getMessage()));
+        var partition = new TopicPartition(topic, 0);
+        ToLongFunction<KafkaConsumer<?, ?>> offset = consumer -> consumer.committed(Set.of(partition)).get(partition).offset();
+
+        deadLetterTopic = topic + "-rejecting";
+        consumeUntil(topic, consumer -> warnings.stream().filter(line -> line.contains(topic + "/0/1:")).count() >= 2);
+        try (var observer = consumer(topic)) {
+            assertEquals(1, offset.applyAsLong(observer));
+        }
+        assertEquals(List.of("a"), jdbc.queryForList("SELECT id FROM shipments", String.class));
+
+        deadLetterTopic = topic + "-dead-letters";
+        consumeUntil(topic, consumer -> offset.applyAsLong(consumer) == values.size());
+        assertEquals(List.of("a", "b", "c"), jdbc.queryForList("SELECT id FROM shipments ORDER BY position", String.class));
+        assertEquals(2, jdbc.queryForObject("SELECT last_value FROM attempts", Long.class));
+        var reasons = List.of(
+                "DataIntegrityViolationException", "MalformedEvent", "IdentityCollision", "DataIntegrityViolationException");
+        List<String> letters = new ArrayList<>();
+        try (var consumer = consumer(deadLetterTopic)) {
+            consumer.assign(List.of(new TopicPartition(deadLetterTopic, 0)));
+            Database.waitUntil(() -> {
+                for (var letter : consumer.poll(Duration.ofMillis(100))) {
+                    var parts = new ArrayList<>(List.of(letter.key(), letter.value()));
+                    letter.headers().forEach(header -> parts.add(header.value()));
+                    letters.add(String.join(" ", parts.stream().map(part -> new String(part, UTF_8)).toList()));
+                }
+                return letters.size() >= reasons.size();
+            });
+        }
+        assertEquals(IntStream.rangeClosed(1, reasons.size())
+                .mapToObj(at -> "key %s test %s/0/%d %s".formatted(values.get(at), topic, at, reasons.get(at - 1))).toList(), letters);
+        assertFalse(warnings.toString().contains("hunter2"), warnings.toString());
     }
 
     @Test
@@ -157,9 +290,7 @@ class ConsumersTest {
         });
         Process relay = withSecret(database.command("serve")).redirectErrorStream(true)
                 .redirectOutput(database.directory.resolve("relay.log").toFile()).start();
-        var bytes = new ByteArrayDeserializer();
-        try (var consumer = new KafkaConsumer<>(Map.of("bootstrap.servers", BROKERS, "group.id", topics.get(0),
-                "enable.auto.commit", false, "auto.offset.reset", "earliest"), bytes, bytes)) {
+        try (var consumer = consumer(topics.get(0))) {
             var partitions = topics.stream().map(topic -> new TopicPartition(topic, 0)).toList();
             consumer.assign(partitions);
             Map<String, String> seen = new HashMap<>();
@@ -178,7 +309,7 @@ class ConsumersTest {
             for (int delivery = 0; delivery < 2; delivery++) {
                 consumer.seekToBeginning(partitions);
                 Database.waitUntil(() -> {
-                    handleRecords(consumer);
+                    poll(consumer);
                     return partitions.stream().allMatch(one -> consumer.position(one) >= ends.get(one));
                 });
             }

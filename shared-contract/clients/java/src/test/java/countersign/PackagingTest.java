@@ -10,6 +10,7 @@ import java.io.File;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.sql.Connection;
+import java.sql.SQLException;
 import java.util.List;
 import java.util.Map;
 import java.util.regex.Pattern;
@@ -44,6 +45,12 @@ class PackagingTest {
                                     .append(connection, "shop.order.placed", "a", java.util.Map.of("total", 7));
                         }
                         connection.commit();
+                        try {
+                            new Inbox("billing").receive(new org.postgresql.ds.PGSimpleDataSource(), null);
+                        } catch (IllegalArgumentException error) {
+                            System.exit(error.getMessage().contains("Connection of PostgreSQL's JDBC driver") ? 0 : 1);
+                        }
+                        System.exit(1);
                     }
                 }
                 """);
@@ -113,6 +120,18 @@ class PackagingTest {
     }
 
     @Test
+    void anUnrecognizedHandleGivesTheSupportedOnes() throws Exception {
+        var outbox = new Outbox(Path.of("messaging/contracts")).version(2);
+        try (Connection h2 = new DriverManagerDataSource("jdbc:h2:mem:").getConnection()) {
+            for (Exception error : List.of(
+                    assertThrows(SQLException.class, () -> outbox.append(h2, "shop.order.placed", "a", new Placed(1))),
+                    assertThrows(NullPointerException.class, () -> outbox.appendMany((Connection) null, List.of())))) {
+                assertTrue(error.getMessage().matches(".*Connection of PostgreSQL.*DataSource.*"), error.getMessage());
+            }
+        }
+    }
+
+    @Test
     void guideExamplesAreShortAndComeFromTheTests() throws Exception {
         var sources = new StringBuilder();
         for (String name : List.of("Shop", "ConsumersTest", "PackagingTest")) {
@@ -121,9 +140,10 @@ class PackagingTest {
         String tests = sources.toString().replaceAll("\\s+", " ");
         List<String> examples = Pattern.compile("```java\n(.*?)\n```", Pattern.DOTALL)
                 .matcher(Files.readString(Path.of("../docs/guides/java.md"))).results().map(m -> m.group(1)).toList();
-        assertEquals(8, examples.size());
+        assertEquals(9, examples.size());
         for (String example : examples) {
-            assertTrue(example.lines().count() <= 10 && tests.contains(example.replaceAll("\\s+", " ")), example);
+            int limit = example.contains("handle(") ? 25 : 10; // the Kafka recipe is longer
+            assertTrue(example.lines().count() <= limit && tests.contains(example.replaceAll("\\s+", " ")), example);
         }
     }
 }

@@ -67,6 +67,7 @@ pub const SEVERITIES: &[(&str, Severity)] = &[
     ("NOTHING_PUBLISHED", Page),
     ("NO_SOCKET", Ticket),
     ("NO_TOKEN", Ticket),
+    ("OPEN_TRANSACTION", Ticket),
     ("RECONCILIATION_STALLED", Page),
     ("RECORDS_HELD", Ticket),
     ("RECORD_INTEGRITY", Page),

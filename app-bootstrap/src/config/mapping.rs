@@ -21,6 +21,9 @@ impl Profile {
         if let Some(rule) = values.find(keys::SUBSCRIPTION_ID.of(name)) {
             mapping = mapping.id(rule);
         }
+        if ignores_id_header(values, name) {
+            mapping = mapping.ignore_id_header();
+        }
         mapping
     }
 }
@@ -46,6 +49,8 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         let id = keys::SUBSCRIPTION_ID.of(name);
         if let Some(rule) = values.find(id) {
             check(id.to_string(), Mapping::default().id(rule));
+        } else if ignores_id_header(values, name) {
+            check(id.to_string(), Mapping::default().ignore_id_header());
         }
         let default = keys::SUBSCRIPTION_DEFAULT_CONTRACT.of(name);
         if let Some(contract) = values.find(default) {
@@ -62,6 +67,10 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             );
         }
     }
+}
+
+fn ignores_id_header(values: Values<'_>, subscription: &str) -> bool {
+    values.find(keys::SUBSCRIPTION_ID_HEADER.of(subscription)) == Some("ignore")
 }
 
 fn event_types(values: Values<'_>, subscription: &str) -> Mapping {

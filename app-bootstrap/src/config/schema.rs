@@ -201,6 +201,13 @@ impl Key {
                 .map(Value::Texts)
                 .ok_or_else(|| self.allowed());
         }
+        if self.name == "subscriptions.*.start" {
+            let time = value.as_datetime().map(ToString::to_string);
+            if let Some(text) = time.as_deref().or(value.as_str()) {
+                let text = inbound_messaging_kafka::Start::normalize(text);
+                return self.kind.read(&DeValue::String(text.into()));
+            }
+        }
         let value = self.kind.read(value).map_err(|error| {
             if self.is_schedule() {
                 self.allowed()

@@ -17,6 +17,7 @@ mod full;
 mod postgres;
 mod released;
 mod soak;
+mod subscription;
 mod topics;
 mod writers;
 

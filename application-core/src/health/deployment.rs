@@ -80,7 +80,9 @@ impl Finding {
             code: "SUBSCRIPTION_UNSERVED",
             about: About::Subscription(name.to_owned()),
             stops: &[],
-            text: format!("no process reads its topic, so it receives no events{reason}"),
+            text: format!(
+                "no process reads its topic, so it receives no events and its lag is unknown{reason}"
+            ),
         }
     }
 

@@ -109,8 +109,22 @@ impl Finding {
     #[doc(hidden)]
     pub fn subscription_without_progress(name: &str, reason: String) -> Self {
         Self {
+            code: Self::stall_code(&reason),
             stops: &[],
             ..Self::subscription_stalled(name, &[reason])
+        }
+    }
+
+    /// Begins the reason of a partition that has read everything before another producer's open transaction.
+    #[doc(hidden)]
+    pub const OPEN_TRANSACTION: &'static str = "another producer has an open Kafka transaction";
+
+    /// The code for the reasons that a subscription's members stored. Any cause but an open transaction pages.
+    pub(crate) fn stall_code(reasons: &str) -> &'static str {
+        let mut reasons = reasons.split("; ");
+        match reasons.all(|reason| reason.starts_with(Self::OPEN_TRANSACTION)) {
+            true => "OPEN_TRANSACTION",
+            false => "CONSUMER_WAITS",
         }
     }
 

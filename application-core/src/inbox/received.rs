@@ -1,9 +1,10 @@
 //! Accessors that hide whether a consumed record is a plain envelope or a [`Captured`] one.
 
 use crate::inbox::ports::{Received, Record};
-use crate::wire::{Captured, Content};
+use crate::wire::{Captured, Content, ORIGIN_HEADER, metadata};
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{Sha256Digest, envelope_sha256};
+use domain_core::inbox::{Trouble, TroubleClass};
 use std::borrow::Cow;
 
 impl Record {
@@ -27,6 +28,33 @@ impl Received {
                 Content::Foreign(payload) => payload.is_empty(),
                 _ => captured.value.is_none(),
             })
+    }
+
+    /// Whether the event's id stands for its position in this topic, so that no record at another offset has it.
+    #[doc(hidden)]
+    pub fn has_offset_id(&self) -> bool {
+        let (record, id) = (&self.record, self.event_id.as_str());
+        let position = format!("/{}/{}", record.partition, record.offset);
+        let origin = record.captured().and_then(|one| one.header(ORIGIN_HEADER));
+        origin.is_some_and(|origin| {
+            origin.ends_with(position.as_bytes())
+                && (id.as_bytes() == origin || id == Sha256Digest::of(origin).to_hex())
+        })
+    }
+
+    /// Why the event is held when its id belongs to an event with other content.
+    #[doc(hidden)]
+    pub fn collision(&self) -> Trouble {
+        let mut reason =
+            "an event with the same id but different content was already applied".to_owned();
+        if self.record.captured().is_some_and(|captured| {
+            matches!(captured.content, Content::Foreign(_))
+                && captured.header(metadata::ID.header).is_some()
+        }) {
+            reason += ". If the `id` header names an entity and not an event, set the subscription's `id` and \
+                       `id-header = \"ignore\"`, and retry the record";
+        }
+        Trouble::new(TroubleClass::IdentityCollision, reason)
     }
 
     /// The event's envelope, whatever its wire format. `destination` is used only if the record names none.

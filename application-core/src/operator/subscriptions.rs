@@ -27,6 +27,22 @@ impl Operators {
         }
     }
 
+    /// How many records each subscription has filtered out, by its name and topic.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    #[doc(hidden)]
+    pub async fn filtered_counts(
+        &self,
+        who: &Principal,
+    ) -> Result<BTreeMap<(String, String), u64>, Denial> {
+        authorize(who, !who.is_limited(), &[Permission::Read])?;
+        match self.store.subscription_admin() {
+            Some(admin) => Ok(admin.filtered_counts().await?),
+            None => Ok(BTreeMap::new()),
+        }
+    }
+
     /// Lists up to `limit` records in backoff.
     ///
     /// # Errors

@@ -89,6 +89,7 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         "RECONCILIATION_STALLED" => format!("New events of {subject} are not reconciled."),
         "JOB_STALLED" => format!("A background job is stalled: {}.", finding.about),
         "CONSUMER_WAITS" | "DELIVERY_STALLED" => format!("Delivery to {subject} is stalled."),
+        "OPEN_TRANSACTION" => format!("An open Kafka transaction blocks {subject}."),
         "RECORDS_HELD" => format!("Held records of {subject} need an operator."),
         "SUBSCRIPTION_UNSERVED" => format!("No process serves {subject}."),
         "LOG_TRUNCATED" => format!("Kafka deleted records before {subject} read them."),

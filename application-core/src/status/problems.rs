@@ -205,7 +205,7 @@ fn of_subscription(subscription: &SubscriptionStatus) -> Option<Finding> {
         "INACTIVE" => return Some(Finding::subscription_inactive(name, reason)),
         "LOG_TRUNCATED" => "LOG_TRUNCATED",
         "CLUSTER_CHANGED" => "CLUSTER_CHANGED",
-        _ => "CONSUMER_WAITS",
+        _ => Finding::stall_code(reason.unwrap_or_default()),
     };
     let reason = reason.unwrap_or("it has stopped until an operator resets it");
     Some(Finding {
@@ -238,9 +238,13 @@ fn is_harmless(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
     match finding.code.as_str() {
         // It is shown for an hour, and reconciliation reports the events that were lost.
         "TOPIC_RECREATED" => accounts.any(|account| account.not_checked.is_none()),
-        // A stopped consumer matters once an event waits for it.
+        // A stopped consumer matters once an event waits for it. Its own last lag is out of date, so only
+        // reconciliation can show that none does.
         "SUBSCRIPTION_UNSERVED" => {
             subscriptions.all(|one| one.unread + one.stored == 0 && one.reason.is_none())
+                && accounts
+                    .clone()
+                    .any(|account| account.not_checked.is_none())
                 && accounts.all(|account| account.in_transit == 0)
         }
         _ => false,

@@ -13,6 +13,10 @@ const MAGIC: &[u8] = b"\0countersign.captured.v1\0";
 /// The length that stands for a null.
 const NULL: u32 = u32::MAX;
 
+/// The header that a consumer adds to another producer's record: `TOPIC_ID/PARTITION/OFFSET`. It stays with a dead letter.
+#[doc(hidden)]
+pub const ORIGIN_HEADER: &str = "dead-letter-origin";
+
 /// A header's name and value. The value may be null.
 pub type RawHeader<'a> = (&'a [u8], Option<&'a [u8]>);
 

@@ -13,6 +13,8 @@ mod pointer;
 pub(crate) mod record;
 mod registry;
 
+#[doc(hidden)]
+pub use captured::ORIGIN_HEADER;
 pub use captured::{Captured, Content, RawHeader};
 pub(crate) use encoding::quote;
 #[doc(hidden)]

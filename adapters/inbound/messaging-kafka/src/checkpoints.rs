@@ -12,7 +12,7 @@ use application_core::store::StoreError;
 use domain_core::inbox::{Grant, Ownership};
 use domain_core::topic::OffsetStamp;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 /// The start of a stamp, and of one whose offset was saved as a checkpoint first. Every release parses the sign as part
@@ -88,17 +88,23 @@ impl Checkpoints {
         updates.iter().any(|(_, one)| one.finished > one.previous)
     }
 
-    /// Saves the finished offsets. Without any, it still verifies the checkpoints.
-    pub(crate) async fn save(&self, finished: &Mutex<Ownership>) -> Result<(), CheckpointError> {
+    /// Saves the finished offsets and the count of filtered records. Without any, it still verifies the checkpoints.
+    pub(crate) async fn save(
+        &self,
+        finished: &Mutex<Ownership>,
+        filtered: &AtomicU64,
+    ) -> Result<(), CheckpointError> {
         let guard = self.epoch.lock().await;
         let (grants, updates): (Vec<_>, Vec<_>) = self.updates(finished).into_iter().unzip();
         let Some(epoch) = guard.as_ref().filter(|_| !updates.is_empty()) else {
             return Ok(());
         };
         let store = self.store()?;
-        if store.save(&self.owner, epoch, &updates).await? == SaveOutcome::Conflict {
+        let count = filtered.load(Ordering::Relaxed);
+        if store.save(&self.owner, epoch, &updates, count).await? == SaveOutcome::Conflict {
             return Err(self.record_conflict());
         }
+        filtered.fetch_sub(count, Ordering::Relaxed);
         for (grant, update) in grants.into_iter().zip(updates) {
             if let Some(offset) = update.finished {
                 lock(&self.saved).pass(grant, offset);

@@ -9,12 +9,11 @@
 //! another member accepts.
 
 use crate::record::copy;
-use crate::shared::Shared;
+use crate::shared::{Shared, Wait};
 use crate::sync::lock;
 use crate::time::Sleep;
 use application_core::clock::Timer as _;
 use application_core::inbox::ports::Record;
-use application_core::wire::DecodeError;
 use domain_core::inbox::Grant;
 use rdkafka::Offset;
 use rdkafka::consumer::base_consumer::{BaseConsumer, PartitionQueue};
@@ -32,8 +31,8 @@ const BATCH_RECORDS: usize = 2_000;
 const BATCH_BYTES: usize = 4 << 20;
 /// How often an idle partition checks for trailing transaction markers.
 const MARKER_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a partition checks whether a schema has arrived.
-const SCHEMA_POLL: Duration = Duration::from_millis(20);
+/// How often a partition checks whether a short wait is over.
+const SHORT_WAIT_POLL: Duration = Duration::from_millis(20);
 
 pub(crate) struct Feed<C: ConsumerContext> {
     grant: Grant,
@@ -108,17 +107,17 @@ impl<C: ConsumerContext> Feed<C> {
         if self.unverified.is_none() && !self.shared.status.is_truncated(self.grant.partition) {
             self.unverified = self.fetch();
         }
-        let most = self.decode(most);
-        let mut next = self.verified.iter().take(most);
-        if let Some(count) = next.position(|record| self.shared.is_for_peer(record)) {
-            lock(&self.shared.session.waiting_for_peer).insert(self.grant.partition);
-            return self.verified.drain(..count).collect();
-        }
-        lock(&self.shared.session.waiting_for_peer).remove(&self.grant.partition);
-        let count = most.min(self.verified.len());
+        let (count, wait) = self.admit(most);
+        let mut waiting_for_peer = lock(&self.shared.session.waiting_for_peer);
+        match wait {
+            Some(Wait::Peer) => waiting_for_peer.insert(self.grant.partition),
+            _ => waiting_for_peer.remove(&self.grant.partition),
+        };
+        drop(waiting_for_peer);
         let records = self.verified.drain(..count).collect();
         // The caller may take a short answer to mean that nothing else is ready.
         if count < most
+            && wait.is_none()
             && self
                 .unverified
                 .as_ref()
@@ -129,22 +128,22 @@ impl<C: ConsumerContext> Feed<C> {
         records
     }
 
-    /// Decodes the next records. Returns `most`, or the number before the first one that waits for its schema.
-    fn decode(&mut self, most: usize) -> usize {
+    /// Prepares up to `most` records. Returns how many are ready, and what the next one waits for.
+    fn admit(&mut self, most: usize) -> (usize, Option<Wait>) {
         let mut next = self.verified.iter_mut().take(most).enumerate();
-        let Some((count, wait)) =
-            next.find_map(|(place, record)| Some((place, self.shared.schema_wait(record)?)))
-        else {
-            return most;
+        let waiting =
+            next.find_map(|(count, record)| Some((count, self.shared.admit(record).err()?)));
+        let Some((count, wait)) = waiting else {
+            return (most.min(self.verified.len()), None);
         };
-        if wait == DecodeError::Loading {
+        if wait == Wait::Short {
             let ready = Arc::clone(&self.ready);
             tokio::spawn(async move {
-                Sleep.sleep(SCHEMA_POLL).await;
+                Sleep.sleep(SHORT_WAIT_POLL).await;
                 ready.notify_one();
             });
         }
-        count
+        (count, Some(wait))
     }
 
     fn fetch(&mut self) -> Option<Batch> {
@@ -152,7 +151,7 @@ impl<C: ConsumerContext> Feed<C> {
         while error.is_none() && records.len() < self.batch_records && bytes < BATCH_BYTES {
             match self.queue.poll(Duration::ZERO) {
                 Some(Ok(message)) => {
-                    let record = copy(&message, &self.shared.origin);
+                    let record = copy(&message, &self.shared.origin, &self.shared.subscription);
                     bytes += record.value.len();
                     self.fetched_to = Some(record.offset + 1);
                     records.push_back(record);

@@ -243,9 +243,15 @@ impl ClientContext for Membership {
             self.shared
                 .committable()
                 .committed(partition.partition, partition.committed_offset);
+            let status = &self.shared.status;
+            status.watermarks(
+                partition.partition,
+                partition.ls_offset,
+                partition.hi_offset,
+            );
             // A rejected fetch carries no high watermark.
             if partition.hi_offset >= 0 {
-                self.shared.status.reads(partition.partition);
+                status.reads(partition.partition);
             }
         }
     }

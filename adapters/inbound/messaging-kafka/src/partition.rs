@@ -124,6 +124,10 @@ impl<C: ConsumerContext> Source for Partition<C> {
     fn more(&self) -> Vec<Record> {
         self.receive(LOOKAHEAD)
     }
+
+    fn admit(&self, record: &mut Record) -> bool {
+        self.shared.admit(record).is_ok()
+    }
 }
 
 impl<C: ConsumerContext> Partition<C> {
@@ -161,11 +165,11 @@ impl<C: ConsumerContext> Partition<C> {
                 && polled_at.is_none_or(|polled_at: Instant| polled_at.elapsed() >= pause)
             {
                 let begun = Instant::now();
-                let released = self
-                    .shared
-                    .consume
-                    .released(&self.shared.topic, self.grant.partition);
-                if self.has_released_schemas().await && released.await? {
+                let Shared { consume, topic, .. } = &*self.shared;
+                if consume
+                    .retry_released(topic, self.grant.partition, self)
+                    .await?
+                {
                     idle = false;
                 } else {
                     polled_at = Some(Instant::now());
@@ -183,28 +187,6 @@ impl<C: ConsumerContext> Partition<C> {
             }
         }
         Ok(())
-    }
-
-    /// Whether the released records can be read without waiting for a schema registry.
-    async fn has_released_schemas(&self) -> bool {
-        if !self.shared.subscription.has_decoder() {
-            return true;
-        }
-        let released = self
-            .shared
-            .consume
-            .inbox
-            .released(&self.shared.topic, self.grant.partition)
-            .await;
-        // Retrying them reports a store error. With none, a record that is released meanwhile must wait for the next poll.
-        released.map_or(true, |mut records| {
-            !records.is_empty()
-                && records
-                    .iter_mut()
-                    .filter_map(|record| self.shared.schema_wait(record))
-                    .count()
-                    == 0
-        })
     }
 
     /// Up to `most` records that are ready.
@@ -235,10 +217,7 @@ impl<C: ConsumerContext> consume::Feed for KeyedFeed<'_, C> {
         self.partition.passed(offset);
     }
 
-    fn is_for_peer(&self, record: &Record) -> bool {
-        // A stored record waits for its schema in the same way.
-        let shared = &self.partition.shared;
-        shared.subscription.has_decoder() && shared.schema_wait(&mut record.clone()).is_some()
-            || shared.is_for_peer(record)
+    fn admit(&self, record: &mut Record) -> bool {
+        self.partition.admit(record)
     }
 }

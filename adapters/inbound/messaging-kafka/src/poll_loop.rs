@@ -12,7 +12,7 @@ use crate::shared::Shared;
 use crate::status::ConsumerStatus;
 use crate::sync::{StopOnDrop, lock};
 use crate::time::Sleep;
-use application_core::inbox::consume::{Consume, DeadLetters};
+use application_core::inbox::consume::{Consume, DeadLetters, Reading};
 use application_core::inbox::ports::CheckpointOwner;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use library_kafka::{Security, creation_failure};
@@ -42,10 +42,18 @@ impl Member {
             }
             None => None,
         };
-        let subscription = Arc::clone(&self.subscription);
+        let (subscription, session) = (Arc::clone(&self.subscription), Arc::clone(session));
+        let is_replay = self.replay.is_some();
+        let reader = move |record| {
+            let reading = subscription.read(record);
+            if matches!(reading, Reading::NotSubscribed(_)) && !is_replay {
+                session.filtered.fetch_add(1, Ordering::Relaxed);
+            }
+            reading
+        };
         Ok(Consume {
             inbox: Arc::clone(&self.inbox),
-            reader: Arc::new(move |record| subscription.read(record)),
+            reader: Arc::new(reader),
             dead_letters,
             tries: self.configuration.tries,
             timer: Arc::new(Sleep),

@@ -1,8 +1,8 @@
 //! Copies a Kafka message into the inbox's record.
 
 use application_core::inbox::ports::{Headers, Record};
-use application_core::wire::{Captured, metadata};
-use contracts::ORIGIN_HEADER;
+use application_core::wire::{Captured, ORIGIN_HEADER, metadata};
+use contracts::Subscription;
 use domain_core::identity::ConsumerId;
 use library_kafka::{all_headers, last_header};
 use rdkafka::message::{BorrowedMessage, Message as _};
@@ -19,7 +19,11 @@ pub(crate) struct Origin {
     pub(crate) consumer: ConsumerId,
 }
 
-pub(crate) fn copy(message: &BorrowedMessage<'_>, origin: &Origin) -> Record {
+pub(crate) fn copy(
+    message: &BorrowedMessage<'_>,
+    origin: &Origin,
+    subscription: &Subscription,
+) -> Record {
     // Invalid UTF-8 and NUL become U+FFFD, so a malformed header can be stored and matches no event.
     let text = |name| {
         let value = last_header(message, name)?;
@@ -60,5 +64,5 @@ pub(crate) fn copy(message: &BorrowedMessage<'_>, origin: &Origin) -> Record {
     let headers = headers
         .iter()
         .map(|(name, value)| (name.as_bytes(), value.as_deref()));
-    contracts::capture(record, headers.collect(), message.payload().is_none())
+    subscription.capture(record, headers.collect(), message.payload().is_none())
 }

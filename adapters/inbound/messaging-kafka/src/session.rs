@@ -7,7 +7,7 @@ use crate::sync::lock;
 use application_core::inbox::ports::{PeerContracts, TopicState};
 use domain_core::topic::{Commit, OffsetStamp};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
@@ -23,6 +23,11 @@ pub(crate) struct Session {
     pub(crate) reading_peers: tokio::sync::Mutex<()>,
     /// The partitions whose next record has such a contract.
     pub(crate) waiting_for_peer: Mutex<BTreeSet<i32>>,
+    /// The records that were filtered out since the last checkpoint.
+    pub(crate) filtered: AtomicU64,
+    /// Whether the id rule has identified a record, and whether the store knows that.
+    id_rule_used: AtomicBool,
+    id_rule_saved: AtomicBool,
     checks: Mutex<Checks>,
     resumed: Mutex<BTreeMap<i32, bool>>,
     ended: AtomicBool,
@@ -47,6 +52,9 @@ impl Session {
             peers: Mutex::default(),
             reading_peers: tokio::sync::Mutex::default(),
             waiting_for_peer: Mutex::default(),
+            filtered: AtomicU64::new(0),
+            id_rule_used: AtomicBool::new(false),
+            id_rule_saved: AtomicBool::new(false),
             checks: Mutex::default(),
             resumed: Mutex::default(),
             ended: AtomicBool::new(false),
@@ -116,6 +124,21 @@ impl Session {
         {
             ready.notify_one();
         }
+    }
+
+    /// Asks the next check to make the id rule permanent. No record may be applied until it has.
+    pub(crate) fn use_id_rule(&self) {
+        if !self.id_rule_used.swap(true, Ordering::AcqRel) {
+            self.attention.notify_one();
+        }
+    }
+
+    pub(crate) fn is_id_rule_unsaved(&self) -> bool {
+        self.id_rule_used.load(Ordering::Acquire) && !self.id_rule_saved.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn id_rule_saved(&self) {
+        self.id_rule_saved.store(true, Ordering::Release);
     }
 
     pub(crate) fn end(&self) {

@@ -13,8 +13,7 @@ use application_core::inbox::consume::{Consume, Reading, chain};
 use application_core::inbox::ports::Record;
 use application_core::inbox::replay::Plan;
 use application_core::store::StoreError;
-use application_core::wire::DecodeError;
-use contracts::Subscription;
+use contracts::{Preparation, Subscription};
 use domain_core::inbox::Ownership;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -25,6 +24,17 @@ use tokio::sync::mpsc;
 const SAVE_INTERVAL: Duration = Duration::from_millis(250);
 /// How often an idle member verifies that the database still has its checkpoints.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// What a record waits for before it can be read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wait {
+    /// A request that is in progress.
+    Short,
+    /// The end of a schema registry's outage.
+    Registry,
+    /// Another member, which alone accepts it.
+    Peer,
+}
 
 pub(crate) struct Shared {
     pub(crate) topic: Arc<str>,
@@ -60,7 +70,7 @@ impl Shared {
 
     /// Whether this member would filter out a record that another one accepts. That is assumed of a record without a
     /// contract header, because the other member's `types` are unknown here.
-    pub(crate) fn is_for_peer(&self, record: &Record) -> bool {
+    fn is_for_peer(&self, record: &Record) -> bool {
         if !self.may_filter(record) {
             return false;
         }
@@ -80,17 +90,24 @@ impl Shared {
             )
     }
 
-    /// Decodes a record, or returns why it must wait for its schema. An unreadable record does not wait.
-    pub(crate) fn schema_wait(&self, record: &mut Record) -> Option<DecodeError> {
-        let error = self
-            .subscription
-            .has_decoder()
-            .then(|| self.subscription.decode(record))?
-            .err()?;
-        if let DecodeError::Unavailable(reason) = &error {
-            self.status.registry_unavailable(reason);
+    /// Prepares a fetched or stored record, so that reading it has a final result.
+    pub(crate) fn admit(&self, record: &mut Record) -> Result<(), Wait> {
+        match self.subscription.prepare(record) {
+            Preparation::Ready => {}
+            Preparation::IdentifiedByRule => self.session.use_id_rule(),
+            Preparation::Loading => return Err(Wait::Short),
+            Preparation::Unavailable(reason) => {
+                self.status.registry_unavailable(&reason);
+                return Err(Wait::Registry);
+            }
         }
-        Some(error).filter(|error| !matches!(error, DecodeError::Unreadable(_)))
+        if self.session.is_id_rule_unsaved() {
+            Err(Wait::Short)
+        } else if self.is_for_peer(record) {
+            Err(Wait::Peer)
+        } else {
+            Ok(())
+        }
     }
 
     /// The offsets that may be committed to Kafka.
@@ -119,7 +136,9 @@ impl Shared {
 
     pub(crate) async fn save_checkpoints(&self) {
         if let Some(checkpoints) = &self.checkpoints
-            && let Err(error) = checkpoints.save(&self.ownership).await
+            && let Err(error) = checkpoints
+                .save(&self.ownership, &self.session.filtered)
+                .await
         {
             self.checkpoint_failed(error);
         }

@@ -6,11 +6,11 @@
 use crate::checkpoints::{checkpointed_stamp, store_of};
 use crate::configuration::{Configuration, ConfigurationError};
 use crate::error::AttachError;
-use crate::inspector::commit_of;
+use crate::inspector::{Inspector, commit_of};
 use crate::member::Member;
 use ::time::OffsetDateTime;
 use ::time::format_description::well_known::Rfc3339;
-use application_core::inbox::ports::CheckpointStore;
+use application_core::inbox::ports::{CheckpointStore, IGNORES_ID_HEADER, StartState};
 use application_core::store::StoreError;
 use domain_core::identity::ConsumerId;
 use domain_core::topic::{Commit, OffsetStamp, TopicIdentity};
@@ -22,6 +22,9 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+const ID_HEADER_CHANGED: &str = "the subscription's `id-header` cannot change back from \"ignore\", because records would \
+                                 get the ids of earlier ones; restore it, or use a new subscription name";
+
 /// Where a new subscription begins. Added partitions, and recreated or moved topics, are read from their first record.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -29,7 +32,8 @@ pub enum Start {
     /// The oldest record.
     #[default]
     Earliest,
-    /// After the records that are committed when the subscription first runs.
+    /// After the records that are committed when the subscription first runs. A topic that is missing then is read from
+    /// its first record.
     Latest,
     /// Each partition's first record at or after this time, or else its end.
     Time(SystemTime),
@@ -62,17 +66,32 @@ enum Unresolved {
     Forgotten(String),
 }
 
+impl Start {
+    /// Rewrites a time as psql prints it, such as `2026-03-04 05:06:07+00`, in RFC 3339. Other text is unchanged.
+    #[doc(hidden)]
+    pub fn normalize(text: &str) -> String {
+        let is_time = text.starts_with(|first: char| first.is_ascii_digit());
+        let Some((date, time)) = text.split_once([' ', 'T']).filter(|_| is_time) else {
+            return text.to_owned();
+        };
+        match time.rsplit_once(['+', '-']) {
+            Some((_, hours)) if hours.len() == 2 => format!("{date}T{time}:00"),
+            _ => format!("{date}T{time}"),
+        }
+    }
+}
+
 impl FromStr for Start {
     type Err = ConfigurationError;
 
-    /// Parses `earliest`, `latest`, an RFC 3339 time or `group:NAME`.
+    /// Parses `earliest`, `latest`, `group:NAME`, or a time with a zone in RFC 3339 or as psql prints it.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const RULE: &str = r#"must be "earliest", "latest", "group:NAME" or a time with a zone, such as "2026-12-01T00:00:00Z""#;
         match (text, text.strip_prefix("group:")) {
             ("earliest", _) => Ok(Self::Earliest),
             ("latest", _) => Ok(Self::Latest),
             (_, Some(name)) if !name.is_empty() => Ok(Self::Group(name.to_owned())),
-            _ => OffsetDateTime::parse(text, &Rfc3339)
+            _ => OffsetDateTime::parse(&Self::normalize(text), &Rfc3339)
                 .map(|time| Self::Time(time.into()))
                 .map_err(|_| ConfigurationError(vec![RULE.to_owned()])),
         }
@@ -87,7 +106,11 @@ impl Member {
         partitions: i32,
     ) -> Result<(), AttachError> {
         let topic = &self.configuration.topic;
-        if self.start == Start::Earliest || !self.settings_store()?.is_new(topic).await? {
+        let state = match self.start {
+            Start::Earliest => StartState::Started,
+            _ => self.settings_store()?.start_state(topic).await?,
+        };
+        if state == StartState::Started {
             return Ok(());
         }
         let offsets = Offsets {
@@ -97,7 +120,10 @@ impl Member {
             partitions,
         };
         let (resolver, start) = (offsets.clone(), self.start.clone());
-        let first = blocking(move || resolver.resolve(&start)).await?;
+        let first = match (state, &start) {
+            (StartState::TopicWasMissing, Start::Latest) => (0..partitions).map(|_| 0).collect(),
+            _ => blocking(move || resolver.resolve(&start)).await?,
+        };
         if self
             .settings_store()?
             .start_at(topic, self.group(), identity, &first)
@@ -113,16 +139,34 @@ impl Member {
         Ok(())
     }
 
-    /// Refuses an id rule under which applied records would get new ids.
-    pub(crate) async fn pin_id_rule(&self) -> Result<(), StoreError> {
+    /// Makes `latest` include the first records of a topic that does not exist yet.
+    pub(crate) async fn record_missing_topic(
+        &self,
+        inspector: &Inspector,
+    ) -> Result<(), StoreError> {
+        if self.start != Start::Latest || self.replay.is_some() {
+            return Ok(());
+        }
+        let (store, topic) = (self.settings_store()?, &self.configuration.topic);
+        if store.start_state(topic).await? == StartState::New && inspector.is_missing().await {
+            store.record_missing_topic(topic).await?;
+        }
+        Ok(())
+    }
+
+    /// Refuses an id rule under which applied records would get new ids. A rule that `is_used` becomes permanent.
+    pub(crate) async fn pin_id_rule(&self, is_used: bool) -> Result<(), StoreError> {
         let Some(rule) = self.subscription.id_rule() else {
             return Ok(());
         };
         match self
             .settings_store()?
-            .pin_id_rule(&self.configuration.topic, &rule)
+            .pin_id_rule(&self.configuration.topic, &rule, is_used)
             .await?
         {
+            Some(stored) if stored.strip_suffix(IGNORES_ID_HEADER) == Some(&rule) => {
+                Err(refused(ID_HEADER_CHANGED.to_owned()))
+            }
             Some(stored) if stored != rule => Err(refused(format!(
                 "the subscription's `id` cannot change from \"{stored}\" to \"{rule}\", because applied records would be applied again; restore it, or use a new subscription name"
             ))),

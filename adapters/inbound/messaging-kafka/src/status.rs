@@ -4,6 +4,7 @@
 
 use crate::log::{Log, report};
 use crate::topic_status::TopicStatus;
+use application_core::health::Finding;
 use application_core::inbox::consume::{Observation, Observer};
 use domain_core::inbox::Answer;
 use library_kafka::Throttle;
@@ -46,6 +47,8 @@ struct State {
     behind: BTreeMap<i32, u64>,
     /// The next offset of each partition with unread records, and since when it has finished none.
     waiting: BTreeMap<i32, (i64, Instant)>,
+    /// The first offset of the oldest open transaction, in each partition that has one.
+    open_transactions: BTreeMap<i32, i64>,
     /// The current broker, ACL or topic error.
     client: Option<String>,
     needs_probe: bool,
@@ -149,12 +152,33 @@ impl ConsumerStatus {
     #[doc(hidden)]
     pub fn without_progress(&self, limit: Duration) -> Option<String> {
         let state = self.state();
-        let mut waiting = state.waiting.iter();
-        let (partition, (offset, _)) = waiting.find(|(_, (_, since))| since.elapsed() > limit)?;
-        Some(format!(
-            "partition {partition} has unread records from offset {offset}, and has finished none for over {limit:?}. \
-             Look for a handler that hangs, or another producer's open Kafka transaction"
-        ))
+        let waiting = state.waiting.iter();
+        let overdue = waiting.filter(|(_, (_, since))| since.elapsed() > limit);
+        let causes = overdue.map(|(partition, (next, _))| {
+            let open = state.open_transactions.get(partition);
+            (open.filter(|first| *first <= next), partition, next)
+        });
+        // A partition that no transaction blocks sorts first, because it pages.
+        Some(match causes.min()? {
+            (None, partition, next) => format!(
+                "partition {partition} has unread records from offset {next}, and has finished none for over {limit:?}. \
+                 Look for a handler that hangs"
+            ),
+            (Some(first), partition, _) => format!(
+                "{} at offset {first} of partition {partition}, which has blocked the later records for over {limit:?}. \
+                 Consumption resumes when it commits or aborts",
+                Finding::OPEN_TRANSACTION
+            ),
+        })
+    }
+
+    /// Records a partition's last stable offset and high watermark. They differ while a transaction is open.
+    pub(crate) fn watermarks(&self, partition: i32, stable: i64, high: i64) {
+        let open = &mut self.state().open_transactions;
+        match (0..high).contains(&stable) {
+            true => open.insert(partition, stable),
+            false => open.remove(&partition),
+        };
     }
 
     /// The partitions that it owns now.

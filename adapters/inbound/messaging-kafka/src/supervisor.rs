@@ -97,7 +97,13 @@ impl Member {
 
     async fn try_attach(&self, inspector: &Inspector) -> Result<TopicState, AttachError> {
         let topic = &self.configuration.topic;
-        let (observed, partitions) = inspector.identify().await.map_err(AttachError::Transient)?;
+        let (observed, partitions) = match inspector.identify().await {
+            Ok(found) => found,
+            Err(reason) => {
+                self.record_missing_topic(inspector).await?;
+                return Err(AttachError::Transient(reason));
+            }
+        };
         if let Some(replay) = &self.replay {
             pin_topic(&*self.inbox, replay.id(), &observed, Stage::Running)
                 .await
@@ -112,7 +118,7 @@ impl Member {
             .await?
         {
             AttachOutcome::Ready(state) => {
-                self.pin_id_rule().await?;
+                self.pin_id_rule(false).await?;
                 self.record_filter(store, inspector, &state).await?;
                 self.adopt_moved_offsets(store, inspector, state).await
             }
@@ -190,7 +196,16 @@ impl Member {
         let mut failing_since = None;
         while !session.is_ended() {
             let (check, start) = (session.start_check(), Instant::now());
-            let read_peers = async {
+            let consult_store = async {
+                if session.is_id_rule_unsaved() {
+                    self.pin_id_rule(true).await.map_err(|error| {
+                        format!(
+                            "consumption is stalled until `id` is saved: {}",
+                            chain(&error)
+                        )
+                    })?;
+                    session.id_rule_saved();
+                }
                 if !session.needs_peers() {
                     return Ok(());
                 }
@@ -199,7 +214,7 @@ impl Member {
                     format!("consumption is stalled until the other replicas' contracts can be read: {cause}")
                 })
             };
-            match tokio::join!(inspector.identify(), read_peers) {
+            match tokio::join!(inspector.identify(), consult_store) {
                 (Ok((observed, _)), _) if is_outdated(session, &observed) => return,
                 (Ok(_), Ok(())) => {
                     session.pass_check(check);

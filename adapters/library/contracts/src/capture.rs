@@ -3,11 +3,11 @@
 //! Invariant: the result depends only on the record, and its hash on nothing that differs between two deliveries of
 //! one event, such as the offset, the timestamp or the trace context.
 
-use crate::external::{NOT_JSON, ORIGIN_HEADER, UNREAD, header_id, unwrap_payload};
+use crate::external::{NOT_JSON, header_id, unwrap_payload};
 use crate::foreign::{TYPE_HEADERS, key_text};
 use application_core::inbox::ports::Record;
 use application_core::wire::metadata::{self, ATTRIBUTE_PREFIX, CONTENT_TYPE, Field, STRUCTURED};
-use application_core::wire::{Captured, Content, RawHeader, SchemaId};
+use application_core::wire::{Captured, Content, ORIGIN_HEADER, RawHeader, SchemaId};
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{CanonicalHasher, Sha256Digest, envelope_sha256};
 use domain_core::identity::{ContractId, EventId};
@@ -20,15 +20,29 @@ type Members<'a> = BTreeMap<String, &'a RawValue>;
 /// Stands for an encoded payload, so that erasure can read the envelope of a record that was never decoded.
 pub(crate) const ENCODED_PAYLOAD: &[u8] = br#""encoded""#;
 
+/// The stored content of another producer's record that has not been read. Releases up to 0.1.3 hold it with this reason.
+const NOT_READ: &str = "the record was not written by an outbox; upgrade the consumer to read it";
+
 /// Completes a record that was copied from the broker with its original `headers`. An envelope is returned unchanged.
-pub fn capture(mut record: Record, headers: Vec<RawHeader<'_>>, is_null: bool) -> Record {
+pub fn capture(record: Record, headers: Vec<RawHeader<'_>>, is_null: bool) -> Record {
+    pack(record, headers, is_null, false)
+}
+
+/// The origin header is dropped from a record that has its own id. `ignores_id_header` says that an `id` header is none.
+pub(crate) fn pack(
+    mut record: Record,
+    headers: Vec<RawHeader<'_>>,
+    is_null: bool,
+    ignores_id_header: bool,
+) -> Record {
+    let mut keeps_origin = false;
     let mut captured = Captured {
         sha256: Sha256Digest::OF_NOTHING,
         offset: record.offset,
         timestamp: record.timestamp.unwrap_or_default(),
         headers,
         value: (!is_null).then_some(&record.value),
-        content: Content::Malformed(UNREAD),
+        content: Content::Malformed(NOT_READ),
     };
     let (rebuilt, payload);
     let is_encoded = SchemaId::split(&captured).is_some();
@@ -77,10 +91,12 @@ pub fn capture(mut record: Record, headers: Vec<RawHeader<'_>>, is_null: bool) -
             .finish();
         captured.content = Content::Foreign(payload.as_bytes());
         record.headers.id = Some(id);
+        keeps_origin = ignores_id_header;
     } else {
+        keeps_origin = true;
         captured.sha256 = envelope_sha256(&record.value);
     }
-    if captured.content != Content::Malformed(UNREAD) {
+    if !keeps_origin {
         captured
             .headers
             .pop_if(|(name, _)| *name == ORIGIN_HEADER.as_bytes());
@@ -105,7 +121,7 @@ pub(crate) fn rebuild(
     let text = |name: &str| Some(String::from_utf8_lossy(record.header(name)?).into_owned());
     let attribute = |field: Field| text(&format!("{ATTRIBUTE_PREFIX}{}", field.attribute));
     let header = |field: Field| text(field.header);
-    if attribute(metadata::CONTRACT_ID).is_some() {
+    if is_outbox_event(|field| attribute(field).is_some()) {
         return Some(envelope(attribute, |field| field.attribute, value));
     }
     // An adopted table may have headers of its own with some of these names.
@@ -117,10 +133,19 @@ pub(crate) fn rebuild(
     }
     text(CONTENT_TYPE).filter(|kind| kind.starts_with(STRUCTURED))?;
     let members: Members<'_> = serde_json::from_slice(value?).ok()?;
-    let member = |field: Field| serde_json::from_str(members.get(field.attribute)?.get()).ok();
-    member(metadata::CONTRACT_ID)?;
+    let member = |field: Field| -> Option<String> {
+        serde_json::from_str(members.get(field.attribute)?.get()).ok()
+    };
+    if !is_outbox_event(|field| member(field).is_some()) {
+        return None;
+    }
     let data = members.get("data").map(|data| data.get().as_bytes());
     Some(envelope(member, |field| field.attribute, data))
+}
+
+/// Another producer's `CloudEvent` may have a `contractid` attribute of its own, so one more of ours is required.
+fn is_outbox_event(has: impl Fn(Field) -> bool) -> bool {
+    has(metadata::CONTRACT_ID) && (has(metadata::PAYLOAD_VERSION) || has(metadata::EVENT_INDEX))
 }
 
 /// Writes the envelope. Its fields are validated later, when it is decoded.

@@ -1,21 +1,17 @@
 //! Finds the payload and the id of a record that no outbox wrote, such as plain JSON or a standard `CloudEvent`.
 //!
 //! Invariant: an id that a record carries itself takes precedence over a subscription's rule, so adding a rule changes
-//! no identity.
+//! no identity. Only an explicit setting lets the rule outrank an `id` header.
 
 use crate::foreign::{key_text, unwrap_converter};
-use application_core::wire::{Captured, Pointer, metadata};
+use application_core::inbox::ports::Record;
+use application_core::wire::{Captured, ORIGIN_HEADER, Pointer, metadata};
 use domain_core::hashing::{CanonicalHasher, Sha256Digest};
 use domain_core::identity::EventId;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::fmt;
 
-/// The header that a consumer adds to such a record: `TOPIC_ID/PARTITION/OFFSET`. It stays with a dead letter.
-pub const ORIGIN_HEADER: &str = "dead-letter-origin";
-/// The stored content of such a record until a subscription has read it. Earlier releases hold it with this reason.
-pub(crate) const UNREAD: &str =
-    "the record was not written by an outbox; upgrade the consumer to read it";
 pub(crate) const NOT_JSON: &str = "the record's value is not JSON";
 const RULES: &str = r#""json:/POINTER", "header:NAME" or "offset""#;
 
@@ -51,11 +47,24 @@ impl IdRule {
         rule.ok_or_else(|| format!("the id rule must be {RULES}"))
     }
 
-    pub(crate) fn id_of(&self, record: &Captured<'_>, payload: &str) -> Option<String> {
+    pub(crate) fn id_of(
+        &self,
+        record: &Record,
+        captured: &Captured<'_>,
+        payload: &str,
+    ) -> Option<String> {
         match self {
             Self::Json(pointer) => event_id(pointer.scalar_in(payload).ok()??.as_bytes()),
-            Self::Header(name) => event_id(&key_text(record.header(name)?)),
-            Self::Offset => event_id(record.header(ORIGIN_HEADER)?),
+            Self::Header(name) => event_id(&key_text(captured.header(name)?)),
+            Self::Offset => match captured.header(ORIGIN_HEADER) {
+                Some(origin) => event_id(origin),
+                // A record that was held while its `id` header still counted has no origin.
+                None => {
+                    let (offset, time) = (captured.offset, captured.timestamp);
+                    let origin = format!("{}/{}/{offset}/{time}", record.topic, record.partition);
+                    header_id(captured).and(event_id(origin.as_bytes()))
+                }
+            },
         }
     }
 }
@@ -73,6 +82,10 @@ impl fmt::Display for IdRule {
 impl<'a> CloudEvent<'a> {
     pub(crate) fn of(record: &Captured<'a>) -> Option<Self> {
         Self::binary(record).or_else(|| Self::structured(record.value?))
+    }
+
+    pub(crate) fn is_structured(record: &Captured<'a>) -> bool {
+        Self::binary(record).is_none() && Self::of(record).is_some()
     }
 
     fn binary(record: &Captured<'_>) -> Option<Self> {

@@ -4,9 +4,10 @@
 
 use crate::contract::parse_stem;
 use crate::external::{CloudEvent, IdRule, cloud_event_id, header_id, missing_id};
+use crate::reading::{Preparation, unreadable};
 use crate::{Event, Findings};
 use application_core::inbox::ports::Record;
-use application_core::wire::Captured;
+use application_core::wire::{Captured, SchemaId};
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{
     AggregateId, AggregateIdentity, AggregateOrder, AggregateSequence, AggregateType, ContractId,
@@ -37,6 +38,7 @@ pub struct Mapping {
     default: Option<Target>,
     aggregates: BTreeMap<String, AggregateType>,
     pub(crate) id_rule: Option<IdRule>,
+    pub(crate) ignores_id_header: bool,
     findings: Vec<String>,
 }
 
@@ -85,6 +87,14 @@ impl Mapping {
         self
     }
 
+    /// Lets the [`id`](Self::id) rule identify other producers' records even if they have an `id` header. The inbox
+    /// stores this, and refuses to go back.
+    #[must_use]
+    pub fn ignore_id_header(mut self) -> Self {
+        self.ignores_id_header = true;
+        self
+    }
+
     /// Sets the aggregate type of a contract's events, which is otherwise `external`.
     #[must_use]
     pub fn aggregate_type(mut self, contract_id: &str, aggregate_type: &str) -> Self {
@@ -116,7 +126,10 @@ impl Mapping {
         let missing = missing.map(|(id, version)| {
             format!("{id} version {version} is mapped, but the consumer does not subscribe to it")
         });
-        Findings(self.findings.iter().cloned().chain(missing).collect()).or(())
+        let no_rule = (self.ignores_id_header && self.id_rule.is_none())
+            .then(|| "ignoring the `id` header needs an `id` rule; set one".to_owned());
+        let findings = self.findings.iter().cloned().chain(missing).chain(no_rule);
+        Findings(findings.collect()).or(())
     }
 
     fn target(&mut self, contract: &str) -> Option<Target> {
@@ -126,26 +139,69 @@ impl Mapping {
             .ok()
     }
 
-    /// Gives the remaining records the contracts of a subscription that accepts everything.
-    pub(crate) fn or_external(mut self) -> Self {
-        if self.default.is_none() {
-            self.default = self.target("external.record");
-            self.tombstones = self
-                .tombstones
-                .take()
-                .or_else(|| self.target("external.tombstone"));
+    /// Gives the remaining records the contracts `external.record` and `external.tombstone`, if either is accepted.
+    pub(crate) fn or_external(mut self, accepts: impl Fn(&str) -> bool) -> Self {
+        let (record, tombstone) = ("external.record", "external.tombstone");
+        if self.default.is_none() && (accepts(record) || accepts(tombstone)) {
+            self.default = self.target(record);
+            self.tombstones = self.tombstones.take().or_else(|| self.target(tombstone));
         }
         self
     }
 
     /// The event id of a record. An empty `payload` is a tombstone, which can lack an id because it has no value.
-    pub(crate) fn id_of(&self, captured: &Captured<'_>, payload: &str) -> Option<String> {
+    pub(crate) fn identify(
+        &self,
+        record: &Record,
+        captured: &Captured<'_>,
+        payload: &str,
+    ) -> (Option<String>, Preparation) {
+        let header = header_id(captured).filter(|_| !self.ignores_id_header);
+        if let Some(id) = header.or_else(|| cloud_event_id(captured)) {
+            return (Some(id), Preparation::Ready);
+        }
+        let apply = |rule: &IdRule| rule.id_of(record, captured, payload);
+        if let Some(id) = self.id_rule.as_ref().and_then(apply) {
+            return (Some(id), Preparation::IdentifiedByRule);
+        }
         let may_use_offset =
             payload.is_empty() && (self.id_rule.is_some() || self.tombstones.is_some());
-        header_id(captured)
-            .or_else(|| cloud_event_id(captured))
-            .or_else(|| self.id_rule.as_ref()?.id_of(captured, payload))
-            .or_else(|| may_use_offset.then(|| IdRule::Offset.id_of(captured, payload))?)
+        let id = may_use_offset.then(|| apply(&IdRule::Offset));
+        (id.flatten(), Preparation::Ready)
+    }
+
+    /// Whether a structured `CloudEvent` with an `id` header has its `data` as the payload. It does if the subscription
+    /// reads its type or its id from its attributes, and is otherwise delivered whole, like a row of an outbox table.
+    pub(crate) fn unwraps_data(&self, captured: &Captured<'_>) -> bool {
+        let is_typed_by_attribute = || {
+            self.header_type(captured).is_none()
+                && self.mapped(self.type_of(captured).as_deref()).is_some()
+        };
+        (self.ignores_id_header || is_typed_by_attribute())
+            && SchemaId::split(captured).is_none()
+            && CloudEvent::is_structured(captured)
+    }
+
+    fn mapped(&self, event_type: Option<&[u8]>) -> Option<&Target> {
+        self.types.get(std::str::from_utf8(event_type?).ok()?)
+    }
+
+    /// The configured type header, or else a usual one whose value is mapped.
+    fn header_type<'a>(&self, captured: &Captured<'a>) -> Option<Cow<'a, [u8]>> {
+        match &self.type_header {
+            Some(name) => captured.header(name).map(key_text),
+            None => usual_types(captured).find(|kind| self.mapped(Some(kind)).is_some()),
+        }
+    }
+
+    /// A record's event type, if any type is mapped.
+    fn type_of<'a>(&self, captured: &Captured<'a>) -> Option<Cow<'a, [u8]>> {
+        if self.types.is_empty() {
+            return None;
+        }
+        self.header_type(captured)
+            .or_else(|| Some(CloudEvent::of(captured)?.kind.into_bytes().into()))
+            .or_else(|| usual_types(captured).find(|_| self.type_header.is_none()))
     }
 
     /// The contract of a record, or `None` if its type is not mapped.
@@ -154,25 +210,8 @@ impl Mapping {
         captured: &Captured<'_>,
         is_tombstone: bool,
     ) -> Result<Option<&Target>, Trouble> {
-        let kind = match &self.type_header {
-            Some(name) => captured.header(name),
-            None => TYPE_HEADERS.iter().find_map(|name| captured.header(name)),
-        };
-        let kind = kind.map(key_text).or_else(|| {
-            let is_wanted = !self.types.is_empty()
-                && self.type_header.is_none()
-                && header_id(captured).is_none();
-            Some(
-                is_wanted
-                    .then(|| CloudEvent::of(captured))??
-                    .kind
-                    .into_bytes()
-                    .into(),
-            )
-        });
-        let by_type = kind
-            .as_ref()
-            .and_then(|kind| self.types.get(std::str::from_utf8(kind).ok()?));
+        let kind = self.type_of(captured);
+        let by_type = self.mapped(kind.as_deref());
         let tombstone = self.tombstones.as_ref().filter(|_| is_tombstone);
         let Some(target) = tombstone.or(by_type).or(self.default.as_ref()) else {
             let reason = match (self.types.is_empty(), kind) {
@@ -189,17 +228,14 @@ impl Mapping {
         Ok(Some(target))
     }
 
-    /// The event in a record, or `None` if its type is not mapped. An empty `payload` is a tombstone.
+    /// The event in a record. An empty `payload` is a tombstone. A missing id is reported before a missing `target`.
     pub(crate) fn event<'a>(
         &self,
         record: &Record,
         captured: &Captured<'_>,
+        target: Result<&Target, Trouble>,
         payload: &'a str,
-    ) -> Result<Option<Event<'a>>, Trouble> {
-        let Some(target) = self.contract_of(captured, payload.is_empty()).transpose() else {
-            return Ok(None);
-        };
-        let unreadable = |error: String| Trouble::new(TroubleClass::Unreadable, error);
+    ) -> Result<Event<'a>, Trouble> {
         let id = record
             .headers
             .id
@@ -208,7 +244,7 @@ impl Mapping {
         let target = target?;
         let occurred_at =
             OccurredAt::from_epoch_millis(captured.timestamp.clamp(0, LATEST_TIMESTAMP))
-                .map_err(|error| unreadable(error.to_string()))?;
+                .map_err(unreadable)?;
         let event = || {
             let key = record.key.as_deref().map_or(id.as_bytes().into(), key_text);
             let aggregate_id = match std::str::from_utf8(&key).map(AggregateId::parse) {
@@ -235,10 +271,13 @@ impl Mapping {
                 payload,
             })
         };
-        event()
-            .map(Some)
-            .map_err(|error| unreadable(error.to_string()))
+        event().map_err(unreadable)
     }
+}
+
+fn usual_types<'a>(captured: &Captured<'a>) -> impl Iterator<Item = Cow<'a, [u8]>> {
+    let headers = TYPE_HEADERS.iter().filter_map(|name| captured.header(name));
+    headers.map(key_text)
 }
 
 /// The `payload` of a document that Kafka Connect's `JsonConverter` wrote with `schemas.enable=true`; any other

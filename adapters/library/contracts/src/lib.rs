@@ -16,7 +16,7 @@ mod folder;
 mod foreign;
 mod lock;
 mod published;
-mod registry;
+mod reading;
 mod retention;
 mod review;
 mod subscription;
@@ -27,13 +27,13 @@ pub use contract::{Contract, Sensitivity};
 pub use encoding::to_utf8;
 pub use envelope::{Event, decode};
 #[doc(hidden)]
-pub use external::ORIGIN_HEADER;
-#[doc(hidden)]
 pub use folder::registry_schema;
 pub use folder::{formats, load};
 pub use foreign::Mapping;
 pub use lock::locked;
 pub use published::{Published, Source};
+#[doc(hidden)]
+pub use reading::Preparation;
 #[doc(hidden)]
 pub use retention::required_sequences;
 pub use retention::retention_periods;

@@ -48,6 +48,10 @@ pub struct SubscriptionLine {
     /// The age of the oldest of them. Only the deployment's status has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_retry_seconds: Option<u64>,
+    /// Records that it read and filtered out, because it does not subscribe to their contract or type. The deployment's
+    /// status does not have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filtered: Option<u64>,
     /// The time of the latest report.
     pub reported_at: Option<String>,
     /// What may have been lost when the topic was last replaced.
@@ -71,6 +75,7 @@ impl From<SubscriptionStatus> for SubscriptionLine {
             retrying: status.retrying,
             oldest_retries: status.oldest_retries.into_iter().map(Into::into).collect(),
             oldest_retry_seconds: None,
+            filtered: None,
             reported_at: status.reported_at.map(timestamp::format),
             possible_loss: status.loss,
         }

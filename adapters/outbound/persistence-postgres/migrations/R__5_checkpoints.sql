@@ -51,6 +51,16 @@ BEGIN
     END IF;
 END $$;
 
+-- Remembers how far a partition had been read when its checkpoint moves back or is discarded.
+CREATE OR REPLACE FUNCTION track_rewind() RETURNS trigger LANGUAGE plpgsql
+AS $$
+BEGIN
+    new.rewound_from := greatest(old.rewound_from, old.next_offset);
+    RETURN new;
+END $$;
+CREATE OR REPLACE TRIGGER track_rewind BEFORE UPDATE ON inbox_partition
+   FOR EACH ROW WHEN (coalesce(new.next_offset, -1) < old.next_offset) EXECUTE FUNCTION track_rewind();
+
 -- Returns the offset at which a newly assigned partition resumes, or null for the start of its log, and makes it the
 -- checkpoint. `commit_offset` is the group's offset, if it has a valid one. `origin` says who committed it: CHECKPOINT,
 -- EARLIER_RELEASE or OTHER_CLIENT. The caller holds the subscription's row lock.
@@ -61,6 +71,7 @@ AS $$
 DECLARE
     incarnation text := (SELECT topic_id FROM inbox_subscription WHERE (consumer_id, topic) = (consumer, topic_name));
     has_start   boolean := (SELECT start_topic_id = topic_id FROM inbox_subscription WHERE (consumer_id, topic) = (consumer, topic_name));
+    is_added    boolean := (SELECT part >= initial_partitions FROM inbox_subscription WHERE (consumer_id, topic) = (consumer, topic_name));
     saved       inbox_partition;
     checkpoint  bigint;
     resumed     bigint := commit_offset;
@@ -77,7 +88,14 @@ BEGIN
           FROM inbox_partition p JOIN inbox_subscription s USING (consumer_id, topic)
          WHERE (p.topic, p.partition, p.group_id) = (topic_name, part, group_name) AND s.topic_id IS NOT DISTINCT FROM incarnation;
     END IF;
-    IF commit_offset IS NULL THEN
+    -- Every record of an added partition is owed, so the deletion of its first ones is a truncation.
+    is_added := is_added AND saved.partition IS NULL AND checkpoint IS NULL;
+    IF is_added THEN
+        checkpoint := 0;
+    END IF;
+    IF commit_offset IS NULL AND is_added THEN
+        resumed := 0;
+    ELSIF commit_offset IS NULL THEN
         -- Without a topic id, a missing commit may mean a recreated topic. A renamed group reads the log again, unless
         -- that would deliver the records before the subscription's start.
         resumed := CASE WHEN (saved.group_id = group_name OR has_start) AND incarnation IS NOT NULL THEN saved.next_offset END;

@@ -81,8 +81,28 @@ BEGIN
     RETURN is_erased_record(h);
 END $$;
 
+-- A record key without the quotes and schema that Kafka Connect's `JsonConverter` adds. It must agree with `key_text` in
+-- the consumer, which derives the aggregate id of another producer's record from the result.
+CREATE OR REPLACE FUNCTION record_key_text(key bytea) RETURNS bytea LANGUAGE plpgsql IMMUTABLE STRICT
+AS $$
+DECLARE
+    document json;
+BEGIN
+    document := btrim(convert_from(key, 'UTF8'), E' \t\r\n');
+    IF json_typeof(document) = 'object' THEN
+        IF ARRAY(SELECT json_object_keys(document) ORDER BY 1) = '{payload,schema}'
+           AND (json_typeof(document -> 'schema') = 'null' OR json_typeof(document #> '{schema,type}') = 'string'
+                                                              AND json_typeof(document #> '{schema,optional}') = 'boolean') THEN
+            document := document -> 'payload';
+        END IF;
+    END IF;
+    RETURN convert_to(CASE WHEN json_typeof(document) = 'string' THEN document #>> '{}' ELSE document::text END, 'UTF8');
+EXCEPTION WHEN data_exception OR program_limit_exceeded THEN
+    RETURN key;
+END $$;
+
 -- The stored records that a job erases. One without an envelope is identified by its event in this outbox or, if it
--- comes from another producer, by its key. Copies of an event under a legal hold are kept.
+-- comes from another producer, by the aggregate that a receiver sees. Copies of an event under a legal hold are kept.
 CREATE OR REPLACE FUNCTION erasure_records(job outbox_erasure) RETURNS SETOF inbox_hold LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
     SELECT h.* FROM inbox_hold h
@@ -91,9 +111,12 @@ AS $$
      WHERE NOT EXISTS (SELECT FROM outbox_legal_hold kept WHERE kept.position = e.position)
        AND CASE WHEN header IS NOT NULL THEN erasure_covers(job, header)
                 ELSE job.state = 'RUNNING' AND is_erased_record(h)
-                  OR job.aggregate_type IS NULL AND coalesce(h.tenant_scope = job.tenant_scope, true)
-                     AND (job.aggregate_sha256 IS NULL
-                          OR h.record_key IN (convert_to(job.aggregate_id, 'UTF8'), convert_to(to_json(job.aggregate_id)::text, 'UTF8'))) END
+                  OR coalesce(h.tenant_scope = job.tenant_scope, true)
+                     AND coalesce(job.aggregate_type = coalesce((SELECT min(aggregate_type) FROM outbox_contract
+                                                                  WHERE contract_id = h.contract_id COLLATE "C"), 'external'), true)
+                     AND (job.aggregate_sha256 IS NULL OR EXISTS (
+                          SELECT FROM coalesce(record_key_text(h.record_key), convert_to(h.event_id, 'UTF8')) AS key
+                           WHERE convert_to(job.aggregate_id, 'UTF8') IN (h.record_key, key) OR job.aggregate_id = encode(sha256(key), 'hex'))) END
 $$;
 
 -- Deletes a stored record as an operator's skip does: its event counts as applied, so that no replay applies it.

@@ -11,7 +11,9 @@ BEGIN
            scope = CASE WHEN record_key IS NULL THEN convert_to(partition || '/' || -came, 'UTF8') ELSE scope END
      WHERE (h.consumer_id, h.effect_generation, h.topic, h.partition, h.record_offset)
          = (new.consumer_id, new.effect_generation, new.topic, new.partition, new.record_offset)
-       AND (h.envelope_sha256, h.event_id) <> (new.envelope_sha256, new.event_id);
+       AND (h.envelope_sha256, h.event_id) <> (new.envelope_sha256, new.event_id)
+       -- A stored record gets another id when its subscription begins to ignore `id` headers.
+       AND h.record_value <> new.record_value;
     RETURN new;
 END $$;
 CREATE OR REPLACE TRIGGER free_reused_offset BEFORE INSERT ON inbox_hold FOR EACH ROW EXECUTE FUNCTION free_reused_offset();
@@ -65,15 +67,18 @@ BEGIN
     IF NOT FOUND THEN
         RETURN false;
     END IF;
+    DELETE FROM inbox_awaited_topic WHERE (consumer_id, topic) = (consumer, topic_name);
     INSERT INTO inbox_partition (consumer_id, topic, partition, group_id, next_offset, truncated, checkpointed)
     SELECT consumer, topic_name, place - 1, group_name, first, false, true FROM unnest(offsets) WITH ORDINALITY AS given (first, place);
     PERFORM audit_offset_change('subscription_started', consumer, json_build_object('topic', topic_name, 'topicId', id, 'offsets', offsets));
     RETURN true;
 END $$;
 
--- Stores a subscription's id rule and returns the one in force. A rule can be corrected until a record has received an id.
+-- Stores a subscription's id rule and returns the one in force. Release 0.1.4 calls it, and does not record when it uses
+-- the rule. Later releases run `pin_id_rule.sql`.
 CREATE OR REPLACE FUNCTION pin_id_rule(consumer text, topic_name text, rule text) RETURNS text LANGUAGE sql SET search_path FROM CURRENT
 AS $$
+    UPDATE inbox_subscription SET id_rule_used = NULL WHERE (consumer_id, topic) = (consumer, topic_name) AND NOT id_rule_used;
     UPDATE inbox_subscription SET id_rule = rule
      WHERE (consumer_id, topic) = (consumer, topic_name)
        AND (id_rule IS NULL OR id_rule <> rule AND NOT EXISTS (SELECT FROM inbox_consumption WHERE consumer_id = consumer)

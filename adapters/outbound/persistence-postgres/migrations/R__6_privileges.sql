@@ -142,6 +142,7 @@ GRANT SELECT, INSERT, UPDATE ON outbox_topic TO countersign_relay;
 GRANT SELECT, UPDATE (cluster_id, topic_id, end_offsets), DELETE ON outbox_handover TO countersign_relay;
 GRANT SELECT, INSERT, UPDATE ON inbox_subscription TO countersign_consumer;
 GRANT SELECT, INSERT, UPDATE, DELETE ON inbox_partition TO countersign_consumer;
+GRANT SELECT, INSERT, DELETE ON inbox_awaited_topic TO countersign_consumer;
 GRANT UPDATE (cluster_id, topic_id) ON inbox_replay TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION audit_offset_change, start_subscription, pin_id_rule TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION inbox_epoch, inbox_lost_progress, require_inbox_epoch, track_skipped_range, resume_partition,

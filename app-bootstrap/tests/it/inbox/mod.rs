@@ -5,6 +5,8 @@ mod copies;
 mod deploys;
 mod erased;
 pub(crate) mod external;
+mod external_records;
+mod external_topics;
 mod retirement;
 mod retry_now;
 pub(crate) mod rust_consumer;

@@ -218,7 +218,13 @@ async fn names_a_subscription_behind_an_open_kafka_transaction() {
     producer.flush(LIMIT).unwrap();
     scene.append(0..3).await;
     let _serving = serve(&scene, "300", "2000");
-    names(&scene, "CONSUMER_WAITS", &["billing", "has finished none"]).await;
+    names(
+        &scene,
+        "OPEN_TRANSACTION",
+        &["billing", "ticket", "offset 0"],
+    )
+    .await;
+    assert!(!status(&scene).to_string().contains("CONSUMER_WAITS"));
     eventually("the process is ready", async || {
         (scene.described().first()?["ready"] == true).then_some(())
     })
@@ -231,6 +237,17 @@ async fn names_a_subscription_behind_an_open_kafka_transaction() {
     )
     .await;
     shows(&scene, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_for_a_subscription_whose_receiver_hangs() {
+    let scene = Scene::ready().await;
+    let receiver = crate::receiver::Receiver::start(std::time::Duration::ZERO);
+    receiver.subscribe(&scene, "billing", "timeout = '60s'");
+    receiver.stalled.send_replace(true);
+    scene.append(0..1).await;
+    let _serving = serve(&scene, "300", "2000");
+    names(&scene, "CONSUMER_WAITS", &["page", "has finished none"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -59,6 +59,20 @@ impl Consume {
     /// # Errors
     /// As [`Self::take`].
     pub async fn released(&self, topic: &str, partition: i32) -> Result<bool, StoreError> {
+        self.retry_released(topic, partition, &|_| ()).await
+    }
+
+    /// Like [`Self::released`], for those records that `source` admits.
+    ///
+    /// # Errors
+    /// As [`Self::take`].
+    #[doc(hidden)]
+    pub async fn retry_released(
+        &self,
+        topic: &str,
+        partition: i32,
+        source: &dyn Source,
+    ) -> Result<bool, StoreError> {
         let released = match self.inbox.released(topic, partition).await {
             Ok(released) => released,
             Err(error @ StoreError::Refused { .. }) => return Err(error),
@@ -66,13 +80,13 @@ impl Consume {
             Err(_) => return Ok(false),
         };
         let (mut any_finished, mut blocked_keys) = (false, HashSet::new());
-        for record in released {
+        for mut record in released {
             let key = record.scope();
             // A record behind an unfinished one would only be stored again.
             if blocked_keys.contains(&key) {
                 continue;
             }
-            if self.retry(record).await? {
+            if source.admit(&mut record) && self.retry(record, source).await? {
                 any_finished = true;
             } else {
                 blocked_keys.insert(key);
@@ -82,22 +96,22 @@ impl Consume {
     }
 
     /// Frees storage by processing released records, which need no further space.
-    async fn free_storage(&self, record: &Record) -> Result<(), StoreError> {
-        Box::pin(self.released(&record.topic, record.partition))
+    async fn free_storage(&self, record: &Record, source: &dyn Source) -> Result<(), StoreError> {
+        Box::pin(self.retry_released(&record.topic, record.partition, source))
             .await
             .map(|_| ())
     }
 
     /// Retries a released record and returns whether it is finished. One that fails is held again.
-    async fn retry(&self, record: Record) -> Result<bool, StoreError> {
+    async fn retry(&self, record: Record, source: &dyn Source) -> Result<bool, StoreError> {
         match (self.reader)(record) {
             Reading::NotSubscribed(record) => {
-                self.give_up(&record, &unsubscribed(), None).await?;
+                self.give_up(&record, &unsubscribed(), None, source).await?;
                 Ok(true)
             }
             reading => {
                 let mut backlog = Backlog::of(reading);
-                self.drain(&mut backlog, State::Released, &|_| ()).await?;
+                self.drain(&mut backlog, State::Released, source).await?;
                 Ok(backlog.front().is_none())
             }
         }
@@ -112,17 +126,22 @@ impl Consume {
     ) -> Result<(), StoreError> {
         let dead_letters = self.dead_letters.as_deref();
         let dead_letters = dead_letters.filter(|_| state != State::Released);
+        // A released record is not part of the fetched range, so it must not move the offset.
+        let offsets: &dyn Source = match state {
+            State::Released => &|_| (),
+            _ => source,
+        };
         let (mut failures, mut backoffs) = (0, 0);
         while let Some(first) = backlog.front() {
             let first = match first {
                 Reading::Event(first) => Arc::clone(first),
                 Reading::Unreadable(record, trouble) => {
-                    self.give_up(record, trouble, dead_letters).await?;
-                    backlog.advance(1, source);
+                    self.give_up(record, trouble, dead_letters, source).await?;
+                    backlog.advance(1, offsets);
                     continue;
                 }
                 Reading::NotSubscribed(_) => {
-                    backlog.advance(1, source);
+                    backlog.advance(1, offsets);
                     continue;
                 }
             };
@@ -148,7 +167,8 @@ impl Consume {
                         self.timer.sleep(delay).await;
                         continue;
                     }
-                    self.give_up(&first.record, &trouble, dead_letters).await?;
+                    self.give_up(&first.record, &trouble, dead_letters, source)
+                        .await?;
                     1
                 }
                 Action::Probe(later) => {
@@ -159,7 +179,8 @@ impl Consume {
                         continue;
                     }
                     let trouble = Trouble::new(TroubleClass::HandlerFailed, later.to_string());
-                    self.give_up(&first.record, &trouble, dead_letters).await?;
+                    self.give_up(&first.record, &trouble, dead_letters, source)
+                        .await?;
                     1
                 }
                 Action::LeaveStored => {
@@ -172,14 +193,14 @@ impl Consume {
                 Action::BackOff(error) => {
                     self.wait(partition, &chain(&error), &mut backoffs).await;
                     if matches!(error, ApplyError::Full) {
-                        self.free_storage(&first.record).await?;
+                        self.free_storage(&first.record, source).await?;
                     }
                     continue;
                 }
                 Action::Abort(error) => return Err(error),
             };
             (failures, backoffs) = (0, 0);
-            backlog.advance(finished, source);
+            backlog.advance(finished, offsets);
         }
         Ok(())
     }
@@ -219,6 +240,7 @@ impl Consume {
         record: &Record,
         trouble: &Trouble,
         dead_letters: Option<&dyn DeadLetters>,
+        source: &dyn Source,
     ) -> Result<(), StoreError> {
         if let Some(topic) = dead_letters
             && self
@@ -237,7 +259,7 @@ impl Consume {
                 Ok(HoldOutcome::Full) => {
                     let reason = ApplyError::Full.to_string();
                     self.wait(record.partition, &reason, &mut waited).await;
-                    self.free_storage(record).await?;
+                    self.free_storage(record, source).await?;
                 }
                 Err(error @ StoreError::Refused { .. }) => return Err(error),
                 Err(error) => {

@@ -54,6 +54,12 @@ pub trait Source: Send + Sync {
     fn more(&self) -> Vec<Record> {
         Vec::new()
     }
+
+    /// Prepares a stored record for reading. Returns `false` if it has to stay stored for now.
+    #[doc(hidden)]
+    fn admit(&self, _record: &mut Record) -> bool {
+        true
+    }
 }
 
 /// A closure is a source that receives offsets and has no further records.

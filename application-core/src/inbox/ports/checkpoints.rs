@@ -10,6 +10,22 @@ use domain_core::identity::CommandId;
 use domain_core::topic::TopicIdentity;
 use std::collections::BTreeMap;
 
+/// Ends the stored id rule of a subscription that ignores `id` headers. It can be added to a rule, but not removed.
+#[doc(hidden)]
+pub const IGNORES_ID_HEADER: &str = " (ignores the id header)";
+
+/// Whether a subscription still has to resolve its `start`.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StartState {
+    /// It has begun to read this topic, or one that this topic replaces.
+    Started,
+    /// It has not.
+    New,
+    /// It has not, because the topic did not exist when it first ran.
+    TopicWasMissing,
+}
+
 /// The consumer group whose checkpoints a member reads and writes.
 #[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,8 +106,11 @@ pub enum SaveOutcome {
 #[doc(hidden)]
 #[async_trait::async_trait]
 pub trait CheckpointStore: Send + Sync {
-    /// Whether the consumer has yet to begin reading this topic, or one that it replaces.
-    async fn is_new(&self, topic: &str) -> Result<bool, StoreError>;
+    /// Whether the consumer has begun to read this topic.
+    async fn start_state(&self, topic: &str) -> Result<StartState, StoreError>;
+
+    /// Records that a new subscription found its topic missing.
+    async fn record_missing_topic(&self, topic: &str) -> Result<(), StoreError>;
 
     /// Creates the subscription with these first offsets, by partition, and audits them. Returns `false`, and changes
     /// nothing, if it exists.
@@ -104,7 +123,13 @@ pub trait CheckpointStore: Send + Sync {
     ) -> Result<bool, StoreError>;
 
     /// Stores the rule that identifies other producers' records, unless another one has been used. Returns the stored rule.
-    async fn pin_id_rule(&self, topic: &str, rule: &str) -> Result<Option<String>, StoreError>;
+    /// `is_used` says that the rule has given a record its id.
+    async fn pin_id_rule(
+        &self,
+        topic: &str,
+        rule: &str,
+        is_used: bool,
+    ) -> Result<Option<String>, StoreError>;
 
     /// Chooses where partitions resume, and saves those offsets as their checkpoints.
     ///
@@ -120,12 +145,14 @@ pub trait CheckpointStore: Send + Sync {
         partitions: &[AssignedPartition],
     ) -> Result<Option<ResumePoints>, StoreError>;
 
-    /// Advances checkpoints, if the epoch is unchanged and none is behind its previous value (compare-and-set).
+    /// Advances checkpoints, if the epoch is unchanged and none is behind its previous value (compare-and-set). Adds
+    /// `filtered` to the subscription's count of records that it filtered out.
     async fn save(
         &self,
         owner: &CheckpointOwner,
         epoch: &DatabaseEpoch,
         updates: &[CheckpointUpdate],
+        filtered: u64,
     ) -> Result<SaveOutcome, StoreError>;
 
     /// Saves a member's status and returns the current state. The report's offsets are the bounds of each log; the

@@ -30,6 +30,19 @@ pub(super) struct Selector {
     pub(super) reader: Arc<Reader>,
 }
 
+/// Withholds [`Source::more`], whose records would bypass the selection.
+struct WithoutLookahead<'a>(&'a dyn Source);
+
+impl Source for WithoutLookahead<'_> {
+    fn passed(&self, next: i64) {
+        self.0.passed(next);
+    }
+
+    fn admit(&self, record: &mut Record) -> bool {
+        self.0.admit(record)
+    }
+}
+
 impl Plan {
     pub(super) fn new(
         replay: &Replay,
@@ -82,8 +95,7 @@ impl Plan {
         }
         let mut erased = consume.erased(&records).await?.into_iter();
         records.retain(|_| erased.next() != Some(true));
-        // `Source::more` is withheld, because its records would bypass the selection.
-        consume.take(records, &|next| source.passed(next)).await?;
+        consume.take(records, &WithoutLookahead(source)).await?;
         source.passed(next);
         Ok(next >= end)
     }

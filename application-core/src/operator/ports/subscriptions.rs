@@ -124,6 +124,11 @@ pub trait SubscriptionAdmin: Send + Sync {
     /// Every subscription that has run against this database, by name.
     async fn statuses(&self) -> Result<Vec<SubscriptionStatus>, StoreError>;
 
+    /// How many records each subscription has filtered out, by its name and topic.
+    async fn filtered_counts(&self) -> Result<BTreeMap<(String, String), u64>, StoreError> {
+        Ok(BTreeMap::new())
+    }
+
     /// Up to `limit` records in backoff, oldest first.
     async fn pending_retries(&self, limit: u32) -> Result<Vec<PendingRetry>, StoreError>;
 

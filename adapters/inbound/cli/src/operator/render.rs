@@ -484,6 +484,8 @@ pub(crate) fn subscription(one: &SubscriptionLine) -> String {
         one.reported_at.as_deref().unwrap_or("never")
     )];
     lines.extend(one.reason.clone());
+    let filtered = one.filtered.filter(|count| *count > 0);
+    lines.extend(filtered.map(|count| format!("records filtered out: {count}")));
     lines.extend(one.oldest_retries.iter().map(|retry| {
         let latest = retry.details.as_ref().and_then(|one| one.failures.last());
         let cause = latest.map(|failure| format!(" ({})", failure.reason.escape_debug()));

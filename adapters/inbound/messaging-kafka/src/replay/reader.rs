@@ -7,8 +7,7 @@ use crate::configuration::Configuration;
 use crate::record::{Origin, copy};
 use application_core::inbox::ports::{CommitOrigin, OffsetRange, Record, ReplayScope};
 use application_core::inbox::replay::{Bounds, Tally};
-use application_core::wire::DecodeError;
-use contracts::Subscription;
+use contracts::{Preparation, Subscription};
 use domain_core::identity::ConsumerId;
 use domain_core::instant::DatabaseInstant;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -107,7 +106,7 @@ impl Reader {
                 Some(Err(KafkaError::PartitionEOF(partition))) => partition,
                 Some(Err(error)) => return Err(error),
                 Some(Ok(message)) => {
-                    let record = copy(&message, &origin);
+                    let record = copy(&message, &origin, subscription);
                     let (partition, offset) = (record.partition, record.offset);
                     let end = ends.get(&partition).copied().unwrap_or(0);
                     if offset < end {
@@ -170,10 +169,10 @@ impl Reader {
 /// Waits for a record's schema. A registry outage fails the scan, which is then repeated.
 fn decoded(subscription: &Subscription, mut record: Record) -> KafkaResult<Record> {
     loop {
-        match subscription.decode(&mut record) {
-            Err(DecodeError::Loading) => std::thread::park_timeout(POLL),
-            Err(DecodeError::Unavailable(reason)) => return Err(KafkaError::Subscription(reason)),
-            _ => return Ok(record),
+        match subscription.prepare(&mut record) {
+            Preparation::Loading => std::thread::park_timeout(POLL),
+            Preparation::Unavailable(reason) => return Err(KafkaError::Subscription(reason)),
+            Preparation::Ready | Preparation::IdentifiedByRule => return Ok(record),
         }
     }
 }

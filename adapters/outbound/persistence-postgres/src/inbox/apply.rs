@@ -1,5 +1,6 @@
 //! Applies a batch of events in one transaction.
 
+use super::forgotten;
 use super::handle::PostgresInbox;
 use crate::errors::{Fault, describe};
 use crate::store;
@@ -204,25 +205,20 @@ async fn handle_all<'e>(
     // concurrent cleanup deleted its inbox row.
     let forgotten = "SELECT (extract(epoch FROM before) * 1000)::bigint FROM countersign.inbox_forgotten \
                       WHERE consumer_id = $1 AND effect_generation = $2";
-    let forgotten: Option<i64> = sqlx::query_scalar(forgotten)
+    let forgotten_before: Option<i64> = sqlx::query_scalar(forgotten)
         .bind(inbox.consumer.id.as_str())
         .bind(inbox.consumer.effect_generation)
         .fetch_optional(&mut *tx)
         .await
         .map_err(|error| BatchError::Handler(error.into()))?;
-    let unsure = |(event, answer): (&Arc<Received>, &Answer)| {
-        *answer == Answer::Applied
-            && event
-                .record
-                .timestamp
-                .is_some_and(|at| Some(at) <= forgotten)
-    };
-    if events.iter().zip(&answers).any(unsure) {
-        let reason = "the record is older than the inbox's retention, so it may have been applied";
-        return Err(BatchError::Event(Trouble::new(
-            TroubleClass::Forgotten,
-            reason,
-        )));
+    for (event, answer) in events.iter().zip(&answers) {
+        if *answer == Answer::Applied && forgotten::is_old(event, forgotten_before) {
+            match forgotten::never_read(inbox, event) {
+                Some(proof) => proof.fetch_optional(&mut *tx).await?,
+                None => None,
+            }
+            .ok_or_else(|| BatchError::Event(forgotten::trouble()))?;
+        }
     }
     Ok((tx, answers))
 }
@@ -337,11 +333,7 @@ async fn settle(
     };
     let answer = match status.try_get::<Option<&[u8]>, _>("applied")? {
         Some(applied) if applied == event.envelope_sha256 => Answer::Duplicate,
-        Some(_) => {
-            let reason = "an event with the same id but different content was already applied";
-            let trouble = Trouble::new(TroubleClass::IdentityCollision, reason);
-            return Err(BatchError::Event(trouble));
-        }
+        Some(_) => return Err(BatchError::Event(event.collision())),
         None => {
             let take = "INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, \
                         envelope_sha256) VALUES ($1, $2, $3, $4, $5) ON CONFLICT DO NOTHING";

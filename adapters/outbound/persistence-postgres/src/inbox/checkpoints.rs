@@ -5,8 +5,8 @@ use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::inbox::ports::{
     AssignedPartition, CheckpointOwner, CheckpointStore, CheckpointUpdate, CommitOrigin,
-    DatabaseEpoch, MemberReport, PreviousTopic, ResumePoints, SaveOutcome, TopicMoveStore,
-    TopicState,
+    DatabaseEpoch, IGNORES_ID_HEADER, MemberReport, PreviousTopic, ResumePoints, SaveOutcome,
+    StartState, TopicMoveStore, TopicState,
 };
 use application_core::store::StoreError;
 use domain_core::identity::CommandId;
@@ -21,16 +21,36 @@ const MOVE_DEADLINE: Duration = Duration::from_secs(60);
 
 #[async_trait::async_trait]
 impl CheckpointStore for PostgresInbox {
-    async fn is_new(&self, topic: &str) -> Result<bool, StoreError> {
+    async fn start_state(&self, topic: &str) -> Result<StartState, StoreError> {
         // A webhook subscription has exactly one topic, so any other is a predecessor.
-        let find = "SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1 AND (topic = $2 OR $3)";
+        let find = "SELECT EXISTS (SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1 AND (topic = $2 OR $3)), \
+                           EXISTS (SELECT FROM countersign.inbox_awaited_topic WHERE consumer_id = $1 AND topic = $2)";
         self.store
-            .run(async |tx| {
+            .run(async |mut tx| {
                 let find = sqlx::query(find)
                     .bind(self.consumer.id.as_str())
                     .bind(topic)
                     .bind(self.forwarder.is_some());
-                Ok(tx.fetch_and_commit(find).await?.0.is_empty())
+                let row = tx.one(find).await?;
+                tx.commit().await?;
+                Ok(match (row.try_get(0)?, row.try_get(1)?) {
+                    (true, _) => StartState::Started,
+                    (false, true) => StartState::TopicWasMissing,
+                    (false, false) => StartState::New,
+                })
+            })
+            .await
+    }
+
+    async fn record_missing_topic(&self, topic: &str) -> Result<(), StoreError> {
+        let insert =
+            "INSERT INTO countersign.inbox_awaited_topic VALUES ($1, $2) ON CONFLICT DO NOTHING";
+        self.store
+            .run(async |tx| {
+                let insert = sqlx::query(insert)
+                    .bind(self.consumer.id.as_str())
+                    .bind(topic);
+                tx.fetch_and_commit(insert).await.map(drop)
             })
             .await
     }
@@ -57,14 +77,20 @@ impl CheckpointStore for PostgresInbox {
             .await
     }
 
-    async fn pin_id_rule(&self, topic: &str, rule: &str) -> Result<Option<String>, StoreError> {
+    async fn pin_id_rule(
+        &self,
+        topic: &str,
+        rule: &str,
+        is_used: bool,
+    ) -> Result<Option<String>, StoreError> {
+        let query = |sql| sqlx::query(sql).bind(self.consumer.id.as_str()).bind(topic);
+        let read = "SELECT min(id_rule) FROM countersign.inbox_subscription WHERE (consumer_id, topic) = ($1, $2)";
         self.store
             .run(async |mut tx| {
-                let pin = sqlx::query("SELECT countersign.pin_id_rule($1, $2, $3)")
-                    .bind(self.consumer.id.as_str())
-                    .bind(topic)
-                    .bind(rule);
-                let stored = tx.one(pin).await?.try_get(0)?;
+                let pin = query(include_str!("sql/pin_id_rule.sql"));
+                tx.change(pin.bind(rule).bind(is_used).bind(IGNORES_ID_HEADER))
+                    .await?;
+                let stored = tx.one(query(read)).await?.try_get(0)?;
                 tx.commit().await?;
                 Ok(stored)
             })
@@ -90,10 +116,13 @@ impl CheckpointStore for PostgresInbox {
         owner: &CheckpointOwner,
         epoch: &DatabaseEpoch,
         updates: &[CheckpointUpdate],
+        filtered: u64,
     ) -> Result<SaveOutcome, StoreError> {
         let partitions: Vec<_> = updates.iter().map(|update| update.partition).collect();
         let previous: Vec<_> = updates.iter().map(|update| update.previous).collect();
         let finished: Vec<_> = updates.iter().map(|update| update.finished).collect();
+        let count = "UPDATE countersign.inbox_subscription SET filtered = filtered + $3 \
+                      WHERE (consumer_id, topic) = ($1, $2)";
         self.store
             .run(async |mut tx| {
                 let save = "SELECT countersign.save_checkpoints($1, $2, $3, $4, $5, $6, $7, $8)";
@@ -107,6 +136,11 @@ impl CheckpointStore for PostgresInbox {
                     .bind(&previous)
                     .bind(&finished);
                 let saved: bool = tx.one(save).await?.try_get(0)?;
+                if saved && filtered > 0 {
+                    let count = sqlx::query(count).bind(self.consumer.id.as_str());
+                    tx.change(count.bind(&owner.topic).bind(filtered.cast_signed()))
+                        .await?;
+                }
                 tx.commit().await?;
                 Ok(match saved {
                     true => SaveOutcome::Saved,

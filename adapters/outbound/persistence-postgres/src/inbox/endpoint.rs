@@ -1,22 +1,22 @@
 //! Delivery to an endpoint outside the database: screen the event, send it, then record it.
 //!
 //! Invariant: no connection is held while the endpoint works. Concurrent deliveries share their transactions (group
-//! commit), so one connection serves any concurrency.
+//! commit), so one connection serves any concurrency. A process has at most one attempt in flight for each event id.
 
 use super::handle::PostgresInbox;
-use super::holds;
+use super::{forgotten, holds};
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::inbox::ports::{ApplyError, Endpoint, FailedAttempt, Received};
 use application_core::store::StoreError;
 use domain_core::identity::{EventId, TenantId};
-use domain_core::inbox::{Answer, Trouble, TroubleClass};
+use domain_core::inbox::{Answer, Trouble};
 use sqlx::postgres::PgArguments;
 use sqlx::query::Query;
 use sqlx::{Postgres, Row as _};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use tokio::sync::{mpsc, oneshot};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 /// The most requests that share a transaction.
 const GROUP: usize = 256;
@@ -30,6 +30,25 @@ pub(super) struct Forwarder {
     queue: OnceLock<mpsc::UnboundedSender<Request>>,
     /// Accepted events that could not be recorded yet. Their next attempt does not send them again.
     unrecorded: Mutex<BTreeSet<Identity>>,
+    in_flight: Mutex<BTreeSet<(Option<TenantId>, EventId)>>,
+    attempt_ended: Notify,
+}
+
+/// Makes other attempts with the same event id wait, so that they are screened after this one is recorded.
+struct Reservation<'a> {
+    forwarder: &'a Forwarder,
+    id: (Option<TenantId>, EventId),
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        lock(&self.forwarder.in_flight).remove(&self.id);
+        self.forwarder.attempt_ended.notify_waiters();
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct Request {
@@ -44,12 +63,12 @@ enum Step {
     Record,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 enum Screening {
     Deliverable,
     Answered(Answer),
     Full,
-    Rejected(TroubleClass, &'static str),
+    Rejected(Trouble),
 }
 
 impl Forwarder {
@@ -58,6 +77,8 @@ impl Forwarder {
             endpoint,
             queue: OnceLock::new(),
             unrecorded: Mutex::default(),
+            in_flight: Mutex::default(),
+            attempt_ended: Notify::new(),
         })
     }
 
@@ -66,30 +87,42 @@ impl Forwarder {
         inbox: &PostgresInbox,
         event: &Arc<Received>,
     ) -> Result<Answer, FailedAttempt> {
-        let unrecorded = || {
-            self.unrecorded
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-        };
+        let _reservation = self.reserve(event).await;
         let identity = (
             event.tenant_id.clone(),
             event.event_id.clone(),
             event.envelope_sha256,
         );
-        if !unrecorded().contains(&identity) {
+        if !lock(&self.unrecorded).contains(&identity) {
             match self.submit(inbox, event, Step::Screen).await? {
                 Screening::Deliverable => self.endpoint.send(event).await?,
                 Screening::Answered(answer) => return Ok(answer),
                 Screening::Full => return Err(ApplyError::Full.into()),
-                Screening::Rejected(class, reason) => {
-                    return Err(ApplyError::Failed(Trouble::new(class, reason)).into());
-                }
+                Screening::Rejected(trouble) => return Err(ApplyError::Failed(trouble).into()),
             }
-            unrecorded().insert(identity.clone());
+            lock(&self.unrecorded).insert(identity.clone());
         }
-        self.submit(inbox, event, Step::Record).await?;
-        unrecorded().remove(&identity);
-        Ok(Answer::Applied)
+        let recorded = self.submit(inbox, event, Step::Record).await?;
+        lock(&self.unrecorded).remove(&identity);
+        match recorded {
+            // Another process delivered other content under this id meanwhile, so the receiver may have dropped this one.
+            Screening::Rejected(trouble) => Err(ApplyError::Failed(trouble).into()),
+            _ => Ok(Answer::Applied),
+        }
+    }
+
+    async fn reserve(&self, event: &Received) -> Reservation<'_> {
+        let id = (event.tenant_id.clone(), event.event_id.clone());
+        loop {
+            let ended = self.attempt_ended.notified();
+            if lock(&self.in_flight).insert(id.clone()) {
+                return Reservation {
+                    forwarder: self,
+                    id,
+                };
+            }
+            ended.await;
+        }
     }
 
     async fn submit(
@@ -130,7 +163,7 @@ async fn serve(inbox: PostgresInbox, mut requests: mpsc::UnboundedReceiver<Reque
         let result = inbox.store.run(|tx| transact(tx, &inbox, &group)).await;
         for (index, request) in group.drain(..).enumerate() {
             drop(request.reply.send(match &result {
-                Ok(screenings) => Ok(screenings[index]),
+                Ok(screenings) => Ok(screenings[index].clone()),
                 Err(StoreError::Refused { what, unready }) => Err(StoreError::Refused {
                     what: what.clone(),
                     unready: *unready,
@@ -168,40 +201,45 @@ async fn transact(
             )
             .await?;
         for (index, row) in screened.into_iter().zip(rows) {
-            let record = &group[index].event.record;
+            let event = &*group[index].event;
             let (same_document, is_next): (Option<bool>, Option<bool>) =
                 (row.try_get(0)?, row.try_get(1)?);
-            let forgotten_before: Option<i64> = row.try_get(2)?;
+            let mut is_forgotten =
+                same_document.is_none() && forgotten::is_old(event, row.try_get(2)?);
+            if is_forgotten && let Some(proof) = forgotten::never_read(inbox, event) {
+                is_forgotten = tx.all(proof).await?.is_empty();
+            }
             results[index] = match (same_document, is_next) {
                 (Some(true), _) => {
                     delivered.extend(is_next.and(Some(index)));
                     Screening::Answered(Answer::Duplicate)
                 }
-                (Some(false), _) => Screening::Rejected(
-                    TroubleClass::IdentityCollision,
-                    "an event with the same id but different content was already applied",
-                ),
-                _ if record.timestamp.is_some() && record.timestamp <= forgotten_before => {
-                    Screening::Rejected(
-                        TroubleClass::Forgotten,
-                        "the record is older than the inbox's retention, so it may have been applied",
-                    )
+                (Some(false), _) => Screening::Rejected(event.collision()),
+                _ if is_forgotten => Screening::Rejected(forgotten::trouble()),
+                (None, Some(false)) => {
+                    match tx.change(holds::store(inbox, &event.record, None)).await? {
+                        0 => Screening::Full,
+                        _ => Screening::Answered(Answer::Stored),
+                    }
                 }
-                (None, Some(false)) => match tx.change(holds::store(inbox, record, None)).await? {
-                    0 => Screening::Full,
-                    _ => Screening::Answered(Answer::Stored),
-                },
                 (None, _) => Screening::Deliverable,
             };
         }
     }
-    if !delivered.is_empty() {
-        tx.change(with_events(
-            inbox.query(include_str!("sql/delivered.sql")),
-            group,
-            &delivered,
-        ))
-        .await?;
+    // The second statement sees the rows of the concurrent transactions that the first one waited for.
+    for _ in 0..2 {
+        if !delivered.is_empty() {
+            let record = inbox.query(include_str!("sql/delivered.sql"));
+            let mut contested = Vec::new();
+            for row in tx.all(with_events(record, group, &delivered)).await? {
+                let place = usize::try_from(row.try_get::<i64, _>(0)? - 1).ok();
+                contested.extend(place.and_then(|place| delivered.get(place)));
+            }
+            delivered = contested;
+        }
+    }
+    for index in delivered {
+        results[index] = Screening::Rejected(group[index].event.collision());
     }
     tx.commit().await?;
     Ok(results)

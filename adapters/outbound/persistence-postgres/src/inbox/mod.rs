@@ -7,6 +7,7 @@ mod apply;
 mod checkpoints;
 mod endpoint;
 mod erased;
+mod forgotten;
 mod groups;
 mod handle;
 mod holds;

@@ -275,12 +275,15 @@ impl Subscription<'_> {
             .await?;
         }
         let learn = "UPDATE countersign.inbox_subscription \
-                        SET cluster_id = coalesce(cluster_id, $3), topic_id = coalesce(topic_id, $4), found_cluster_id = NULL \
+                        SET cluster_id = coalesce(cluster_id, $3), topic_id = coalesce(topic_id, $4), found_cluster_id = NULL, \
+                            initial_partitions = coalesce(initial_partitions, (SELECT max(partition) + 1 \
+                                FROM countersign.inbox_partition WHERE consumer_id = $1 AND topic = $2), $5) \
                       WHERE consumer_id = $1 AND topic = $2";
         tx.change(
             self.query(learn)
                 .bind(&observed.cluster_id)
-                .bind(&observed.topic_id),
+                .bind(&observed.topic_id)
+                .bind(partitions),
         )
         .await?;
         Ok(AttachOutcome::Ready(self.state(tx, group).await?))

@@ -47,6 +47,19 @@ impl SubscriptionAdmin for PostgresStore {
         .await
     }
 
+    async fn filtered_counts(&self) -> Result<BTreeMap<(String, String), u64>, StoreError> {
+        let read = "SELECT consumer_id, topic, filtered FROM countersign.inbox_subscription";
+        self.run(async |tx| {
+            let rows = tx.fetch_and_commit(sqlx::query(read)).await?.0;
+            let count = |row| {
+                let (consumer, topic, filtered): (_, _, i64) = sqlx::FromRow::from_row(row)?;
+                Ok(((consumer, topic), filtered.unsigned_abs()))
+            };
+            rows.iter().map(count).collect()
+        })
+        .await
+    }
+
     async fn pending_retries(&self, limit: u32) -> Result<Vec<PendingRetry>, StoreError> {
         self.run(async |mut tx| {
             let retries = retries(&mut tx, limit, limit).await?;

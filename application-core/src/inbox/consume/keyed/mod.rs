@@ -34,10 +34,10 @@ pub trait Feed: Send + Sync {
     /// Everything before this offset is finished.
     fn finished(&self, offset: i64);
 
-    /// Whether only another replica accepts a stored record, which then stays stored.
+    /// Prepares a stored record for reading. Returns `false` if it has to stay stored for now.
     #[doc(hidden)]
-    fn is_for_peer(&self, _record: &Record) -> bool {
-        false
+    fn admit(&self, _record: &mut Record) -> bool {
+        true
     }
 }
 
@@ -280,9 +280,9 @@ impl Run<'_> {
         match loaded {
             Ok(records) => {
                 let mut waiting_keys = BTreeSet::new();
-                for due in records {
+                for mut due in records {
                     let key = due.record.scope();
-                    if waiting_keys.contains(&key) || self.feed.is_for_peer(&due.record) {
+                    if waiting_keys.contains(&key) || !self.feed.admit(&mut due.record) {
                         waiting_keys.insert(key);
                     } else {
                         self.push(Origin::Stored, due);

@@ -19,8 +19,11 @@ pub(crate) async fn subscriptions(
     let retries = statuses.iter().flat_map(|one| &one.oldest_retries);
     let records: Vec<_> = retries.map(|retry| retry.record.clone()).collect();
     let mut details = api.retry_details(&who, &records).await?;
+    let mut filtered = api.filtered_counts(&who).await?;
     let mut list = SubscriptionList::from(statuses);
     for subscription in &mut list.subscriptions {
+        let key = (subscription.name.clone(), subscription.topic.clone());
+        subscription.filtered = filtered.remove(&key);
         for retry in &mut subscription.oldest_retries {
             retry.details = details.remove(&retry.record).map(Into::into);
         }

@@ -20,7 +20,7 @@ WITH previous AS MATERIALIZED (
        SET cluster_id = coalesce($3, s.cluster_id), topic_id = $4, revision = s.revision + 1, reset_revision = s.revision + 1,
            replaced_topic_ids = CASE WHEN $5 = 'topic_recreated' THEN s.replaced_topic_ids || s.topic_id ELSE '{}' END,
            recreated_at = CASE WHEN $5 = 'topic_recreated' THEN clock_timestamp() END,
-           accepted_cluster_id = NULL,
+           accepted_cluster_id = NULL, initial_partitions = NULL,
            loss = coalesce('events written to the old topic after ' || loss.measured_at || ' may be lost, in addition to '
                                || loss.unread || ' records that were unread then; see `countersign reconciliation list`',
                            'the position in the old topic is unknown; any of its records may be lost')

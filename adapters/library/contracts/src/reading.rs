@@ -1,0 +1,260 @@
+//! Reads a record in one pass: classify it, decode it, identify it, and route it to a contract.
+//!
+//! Invariant: the record's original bytes and its hash never change, and a prepared record needs no registry again.
+
+use crate::capture::{ENCODED_PAYLOAD, capture, is_envelope, rebuild};
+use crate::envelope::decode_with_payload;
+use crate::{Event, Subscription, external};
+use application_core::inbox::consume::Reading;
+use application_core::inbox::ports::{Headers, Received, Record};
+use application_core::wire::{Captured, Content, DecodeError, SchemaId};
+use domain_core::inbox::{Trouble, TroubleClass};
+use serde_json::Value;
+use shared_contract::json::{self, MAXIMUM_DEPTH};
+use std::sync::Arc;
+
+/// Whether a record can be read now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Preparation {
+    /// [`Subscription::read`] has its final result.
+    Ready,
+    /// The record is ready, and the subscription's id rule has just given it its id.
+    IdentifiedByRule,
+    /// Its schema is being fetched.
+    Loading,
+    /// Its schema is needed, and the registry is unavailable for this reason.
+    Unavailable(String),
+}
+
+impl Subscription {
+    /// Decodes and identifies a record in place, unless it has to wait for its schema.
+    #[doc(hidden)]
+    pub fn prepare(&self, record: &mut Record) -> Preparation {
+        match self.resolve(record) {
+            Ok(preparation) => preparation,
+            Err(DecodeError::Loading) => Preparation::Loading,
+            Err(DecodeError::Unavailable(reason)) => Preparation::Unavailable(reason),
+            Err(_) => Preparation::Ready,
+        }
+    }
+
+    /// Reads a record. It does not wait for a schema registry.
+    pub fn read(&self, mut record: Record) -> Reading {
+        let resolved = self.resolve(&mut record).map_err(unreadable);
+        match resolved.and_then(|_| self.route(&mut record)) {
+            Ok(None) => Reading::NotSubscribed(record),
+            Ok(Some(event)) => Reading::Event(Arc::new(event(record))),
+            Err(trouble) => Reading::Unreadable(record, trouble),
+        }
+    }
+
+    /// Gives a record its final content and id. Repeating it changes nothing.
+    fn resolve(&self, record: &mut Record) -> Result<Preparation, DecodeError> {
+        self.check_size(record)?;
+        // Releases up to 0.1.3 held other producers' records without packing them.
+        if !Captured::is_packed(&record.value) && !is_envelope(record) && !record.value.is_empty() {
+            *record = capture(record.clone(), Vec::new(), false);
+        }
+        let Some(mut captured) = Captured::unpack(&record.value) else {
+            return Ok(Preparation::Ready);
+        };
+        let malformed = |reason: &str| DecodeError::Unreadable(reason.to_owned());
+        let (stored, text) = (captured.content, self.decode(&captured, &record.headers)?);
+        let (envelope, payload);
+        captured.content = match (&text, stored) {
+            (Some(json), _) => match rebuild(&captured, Some(json.as_bytes())) {
+                Some(rebuilt) => {
+                    envelope = rebuilt.map_err(DecodeError::Unreadable)?;
+                    Content::Envelope(envelope.as_bytes())
+                }
+                None => Content::Foreign(json.as_bytes()),
+            },
+            (None, Content::Malformed(reason)) if rebuild(&captured, captured.value).is_some() => {
+                return Err(malformed(reason));
+            }
+            (None, Content::Envelope(_)) => stored,
+            (None, Content::Foreign(_)) if !self.mapping.unwraps_data(&captured) => stored,
+            (None, _) => {
+                payload = external::payload(&captured).map_err(malformed)?;
+                Content::Foreign(payload.as_bytes())
+            }
+        };
+        let (is_changed, mut preparation) = (captured.content != stored, Preparation::Ready);
+        if let Content::Foreign(payload) = captured.content
+            && (is_changed || record.headers.id.is_none() || self.mapping.ignores_id_header)
+        {
+            let payload = String::from_utf8_lossy(payload);
+            (record.headers.id, preparation) = self.mapping.identify(record, &captured, &payload);
+        }
+        if is_changed {
+            record.value = captured.pack();
+        }
+        Ok(preparation)
+    }
+
+    fn check_size(&self, record: &Record) -> Result<(), DecodeError> {
+        let bytes = record.captured().map_or(record.value.len(), |captured| {
+            captured.value.map_or(0, <[u8]>::len)
+        });
+        match bytes > self.most_bytes {
+            true => Err(DecodeError::Unreadable(format!(
+                "the record has {bytes} bytes, which exceeds the consumer's limit of {}",
+                self.most_bytes
+            ))),
+            false => Ok(()),
+        }
+    }
+
+    /// The JSON of a record that is still in a schema registry's framing. Events of other contracts stay encoded.
+    fn decode(
+        &self,
+        captured: &Captured<'_>,
+        headers: &Headers,
+    ) -> Result<Option<String>, DecodeError> {
+        let contract = headers.contract_id.as_deref();
+        let is_unwanted = matches!(captured.content, Content::Envelope(_))
+            && contract.is_some_and(|contract| !self.accepts(contract));
+        let Some((id, body)) = encoded_body(captured).filter(|_| !is_unwanted) else {
+            return Ok(None);
+        };
+        let malformed = |reason: &str| DecodeError::Unreadable(reason.to_owned());
+        let decoder = self.decoder.as_ref().ok_or_else(|| {
+            malformed("the record has a schema id; set registry.url, and retry it")
+        })?;
+        let json = decoder.decode(id, &body.concat())?;
+        match json.trim_start().starts_with('{') {
+            true => Ok(Some(json)),
+            false => Err(malformed("the record's decoded value is not an object")),
+        }
+    }
+
+    /// Finds a resolved record's contract and validates it. Returns `None` if the subscription filters it out, and
+    /// otherwise a function that combines the event with its record.
+    fn route(
+        &self,
+        record: &mut Record,
+    ) -> Result<Option<impl FnOnce(Record) -> Received + use<>>, Trouble> {
+        let envelope = |bytes| {
+            let (event, payload) = decode_with_payload(bytes).map_err(unreadable)?;
+            Ok::<_, Trouble>((event, Some(payload)))
+        };
+        let (event, payload) = match Captured::unpack(&record.value) {
+            None => envelope(&record.value)?,
+            Some(captured) if encoded_body(&captured).is_some() => return Ok(None),
+            Some(captured) => match captured.content {
+                Content::Envelope(bytes) => envelope(bytes)?,
+                Content::Malformed(reason) => return Err(unreadable(reason)),
+                Content::Foreign(payload) => {
+                    let target = self.mapping.contract_of(&captured, payload.is_empty());
+                    // Operators select held records by these headers. A held record's earlier mapping is replaced.
+                    let known = target.as_ref().ok().copied().flatten();
+                    record.headers.contract_id = known.map(|(id, _)| id.to_string());
+                    record.headers.payload_version = known.map(|(_, version)| version.to_string());
+                    let Some(target) = target.transpose() else {
+                        return Ok(None);
+                    };
+                    let payload = std::str::from_utf8(payload).map_err(unreadable)?;
+                    (
+                        self.mapping.event(record, &captured, target, payload)?,
+                        None,
+                    )
+                }
+            },
+        };
+        check_headers(&record.headers, &event)?;
+        if !self.accepts(event.contract_id.as_str()) {
+            return Ok(None);
+        }
+        self.validate(&event, payload)?;
+
+        let start = event.payload.as_ptr().addr() - record.value.as_ptr().addr();
+        let payload = start..start + event.payload.len();
+        let sha256 = *Record::sha256_of(&record.value).as_bytes();
+        let Event {
+            event_id,
+            contract_id,
+            payload_version,
+            aggregate,
+            order,
+            occurred_at,
+            correlation_id,
+            causation_id,
+            tenant_id,
+            ..
+        } = event;
+        Ok(Some(move |record| Received {
+            record,
+            envelope_sha256: sha256,
+            event_id,
+            contract_id,
+            payload_version,
+            aggregate,
+            order,
+            occurred_at,
+            correlation_id,
+            causation_id,
+            tenant_id,
+            payload,
+        }))
+    }
+
+    /// Checks a payload against its schema. Another producer's payload must be strict JSON only if it has a schema.
+    fn validate(&self, event: &Event<'_>, parsed: Option<Value>) -> Result<(), Trouble> {
+        let (contract, version) = (event.contract_id.as_str(), event.payload_version.value());
+        let Some(versions) = self.versions(contract).filter(|all| !all.is_empty()) else {
+            return Ok(());
+        };
+        let Some(check) = versions.get(&version) else {
+            let known: Vec<_> = versions.keys().map(ToString::to_string).collect();
+            let known = known.join(", ");
+            let reason = format!(
+                "the consumer has no handler for {contract} version {version}; it supports these versions: {known}"
+            );
+            return Err(Trouble::new(TroubleClass::UnknownContract, reason));
+        };
+        let payload = match (parsed, event.payload) {
+            (Some(payload), _) => payload,
+            (None, "") => Value::Object(serde_json::Map::new()),
+            (None, text) => json::read(text.as_bytes(), MAXIMUM_DEPTH)
+                .map_err(|error| unreadable(format!("the payload is not strict JSON: {error}")))?,
+        };
+        check(&payload)
+            .map_err(|findings| Trouble::new(TroubleClass::InvalidPayload, findings.to_string()))
+    }
+}
+
+/// The schema id and body of a record whose content still lacks its payload.
+fn encoded_body<'a>(captured: &Captured<'a>) -> Option<(SchemaId, [&'a [u8]; 2])> {
+    let lacks_payload = match captured.content {
+        Content::Envelope(envelope) => envelope
+            .strip_suffix(b"}")
+            .is_some_and(|rest| rest.ends_with(ENCODED_PAYLOAD)),
+        Content::Malformed(_) => true,
+        Content::Foreign(_) => false,
+    };
+    lacks_payload.then(|| SchemaId::split(captured))?
+}
+
+/// The envelope is the authority, so a header that contradicts it makes the record unreadable.
+fn check_headers(headers: &Headers, event: &Event<'_>) -> Result<(), Trouble> {
+    let version = event.payload_version.to_string();
+    for (name, header, expected) in [
+        ("id", &headers.id, event.event_id.as_str()),
+        (
+            "contract-id",
+            &headers.contract_id,
+            event.contract_id.as_str(),
+        ),
+        ("payload-version", &headers.payload_version, &version),
+    ] {
+        if header.as_deref().is_some_and(|header| header != expected) {
+            let reason = format!("the record's `{name}` header does not match its envelope");
+            return Err(unreadable(reason));
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn unreadable(reason: impl std::fmt::Display) -> Trouble {
+    Trouble::new(TroubleClass::Unreadable, reason.to_string())
+}

@@ -1,0 +1,219 @@
+//! The types, ids and keys of other teams' records.
+
+use super::external::Reader;
+use crate::history::erasure::{dump_contains, erase};
+use crate::inbox::topics::fixture::{listed, rows};
+use crate::wire::consumers::{accept, resolve, wait_for_offset};
+use serde_json::{Value, json};
+use std::sync::{Arc, Mutex};
+
+const PAID: &str = "contracts = ['payment.paid', 'payment.refunded']
+types = ['Paid=payment.paid', 'Refunded=payment.refunded']";
+
+fn cloud_event<'a>(id: &'a str, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
+    let attributes = [
+        ("ce_specversion", "1.0"),
+        ("ce_source", "/pay"),
+        ("ce_type", "Paid"),
+        ("ce_id", id),
+    ];
+    [&attributes, more].concat()
+}
+
+fn fields(bodies: &Mutex<Vec<Value>>, name: &str) -> Value {
+    let bodies = bodies.lock().unwrap();
+    bodies.iter().map(|body| body[name].clone()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cloud_events_type_decides_unless_a_header_is_mapped() {
+    let reader = Reader::new(PAID).await;
+    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
+    for (id, header) in [
+        ("1", ("type", "json")),
+        ("2", ("eventType", "v2")),
+        ("3", ("id", "e-3")),
+        ("4", ("eventType", "Refunded")),
+        ("5", ("ce_type", "Unmapped")),
+    ] {
+        let value = format!(r#"{{"n": {id}}}"#);
+        reader
+            .send(b"k", Some(value.as_bytes()), &cloud_event(id, &[header]))
+            .await;
+    }
+    let structured = json!({ "specversion": "1.0", "id": "6", "source": "/pay", "type": "Paid", "data": { "n": 6 } });
+    reader
+        .send(
+            b"k",
+            Some(structured.to_string().as_bytes()),
+            &[("id", "e-6")],
+        )
+        .await;
+    let _serving = scene.serve();
+    wait_for_offset(scene, 6).await;
+    let (paid, refunded) = ("payment.paid", "payment.refunded");
+    assert_eq!(
+        fields(&bodies, "contractId"),
+        json!([paid, paid, paid, refunded, paid])
+    );
+    assert_eq!(
+        fields(&bodies, "payload"),
+        json!([1, 2, 3, 4, 6].map(|n| json!({ "n": n })))
+    );
+    listed(scene, json!({ "filtered": 1, "stored": 0 })).await;
+    assert!(
+        scene
+            .run(&["subscriptions", "list"])
+            .contains("filtered out: 1")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holds_the_second_of_two_records_that_arrive_together_with_one_id() {
+    let reader = Reader::new("id = 'json:/id'").await;
+    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
+    for pair in 0..10 {
+        for key in ["a", "b"] {
+            let value = json!({ "id": pair, "key": key }).to_string();
+            reader
+                .send(
+                    format!("{key}{pair}").as_bytes(),
+                    Some(value.as_bytes()),
+                    &[],
+                )
+                .await;
+        }
+    }
+    let _serving = scene.serve();
+    wait_for_offset(scene, 20).await;
+    assert_eq!(bodies.lock().unwrap().len(), 10);
+    rows(scene, "inbox_hold WHERE trouble = 'IDENTITY_COLLISION'", 10).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn erases_held_records_by_the_aggregate_that_the_webhook_showed() {
+    let reader = Reader::new("id = 'offset'\nretry-schedule = ['10ms']").await;
+    let (scene, shown) = (&reader.scene, Arc::new(Mutex::new(Vec::new())));
+    let noted = Arc::clone(&shown);
+    reader.billing.respond(move |body| {
+        noted.lock().unwrap().push(body.clone());
+        400
+    });
+    let keys: [&[u8]; 4] = [
+        b"\0\xff\x07",
+        br#"{"schema": {"type": "string", "optional": false}, "payload": "wrapped"}"#,
+        br#"{"schema": null, "payload": {"id":  7}}"#,
+        b"text",
+    ];
+    for (number, key) in keys.into_iter().enumerate() {
+        let value = json!({ "secret": format!("private-{number}") }).to_string();
+        reader.send(key, Some(value.as_bytes()), &[]).await;
+    }
+    let _serving = scene.serve();
+    rows(scene, "inbox_hold WHERE trouble IS NOT NULL", 4).await;
+    let other_type = erase(scene, "--aggregate text --aggregate-type order").await;
+    assert_eq!(other_type["erased"]["heldRecords"], 0);
+    for (number, option) in [(0, ""), (1, ""), (2, ""), (3, " --aggregate-type external")] {
+        let (secret, shown) = (format!("private-{number}"), shown.lock().unwrap().clone());
+        let body = shown
+            .iter()
+            .find(|body| body["payload"]["secret"] == secret);
+        let aggregate = body.unwrap()["aggregate"]["id"].as_str().unwrap();
+        let result = erase(scene, &format!("--aggregate {aggregate}{option}")).await;
+        assert_eq!(result["erased"]["heldRecords"], 1, "{aggregate}");
+        assert!(!dump_contains(scene, &secret));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_id_rule_outranks_an_id_header_only_after_an_opt_in_that_is_kept() {
+    let reader = Reader::new("id = 'json:/n'").await;
+    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
+    let update =
+        async |value: Option<&[u8]>| reader.send(b"k", value, &[("id", "customer-7")]).await;
+    update(Some(br#"{"n": 1}"#)).await;
+    update(Some(br#"{"n": 2}"#)).await;
+    let serving = scene.serve();
+    rows(scene, "inbox_hold WHERE reason LIKE '%id-header%'", 1).await;
+    assert_eq!(serving.stop().await, Some(0));
+
+    scene.edit("id = 'json:/n'", "id = 'json:/n'\nid-header = 'ignore'");
+    let serving = scene.serve();
+    resolve(scene, "retry", "IDENTITY_COLLISION").await;
+    for value in [None, Some(&br#"{"n": 3}"#[..]), None] {
+        update(value).await;
+    }
+    reader.billing.receives(5).await;
+    let ids = fields(&bodies, "eventId");
+    assert_eq!([&ids[0], &ids[1], &ids[3]], ["customer-7", "2", "3"]);
+    rows(scene, "inbox_hold", 0).await;
+    assert_eq!(serving.stop().await, Some(0));
+
+    scene.edit("id-header = 'ignore'", "");
+    scene.serve().logged("`id-header` cannot change").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delivers_a_nul_and_a_cloud_event_with_its_own_contract_id() {
+    let reader = Reader::new("id = 'offset'\ncontracts = ['external.record']").await;
+    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
+    reader
+        .send(b"k", Some(br#"{"text": "a\u0000b"}"#), &[])
+        .await;
+    let binary = cloud_event("1", &[("ce_contractid", "C-7")]);
+    reader.send(b"k", Some(br#"{"n": 1}"#), &binary).await;
+    let structured = json!({ "specversion": "1.0", "id": "2", "source": "/pay", "type": "Paid", "contractid": "C-7", "data": { "n": 2 } });
+    let content_type = [("content-type", "application/cloudevents+json")];
+    reader
+        .send(b"k", Some(structured.to_string().as_bytes()), &content_type)
+        .await;
+    // The subscription does not list `external.tombstone`.
+    reader.send(b"k", None, &[]).await;
+    let _serving = scene.serve();
+    wait_for_offset(scene, 4).await;
+    assert_eq!(
+        fields(&bodies, "payload"),
+        json!([{ "text": "a\0b" }, { "n": 1 }, { "n": 2 }])
+    );
+    rows(scene, "inbox_hold", 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_misspelled_rule_can_be_corrected_after_records_that_did_not_need_it() {
+    let reader = Reader::new("id = 'json:/typo'").await;
+    let scene = &reader.scene;
+    reader.send(b"a", None, &[]).await;
+    reader.send(b"b", Some(b"{}"), &[("id", "e-1")]).await;
+    reader.send_number(0, 7).await;
+    let serving = scene.serve();
+    wait_for_offset(scene, 3).await;
+    assert_eq!(serving.stop().await, Some(0));
+    scene.edit("json:/typo", "json:/n");
+    let _serving = scene.serve();
+    resolve(scene, "retry", "UNREADABLE").await;
+    reader.billing.receives(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn start_takes_a_toml_time_and_a_time_as_psql_prints_it() {
+    let reader = Reader::new("start = 'earliest'").await;
+    let (scene, mut previous) = (&reader.scene, "'earliest'");
+    for (written, shown) in [
+        ("2026-03-04T05:06:07Z", "2026-03-04T05:06:07Z"),
+        ("2026-03-04 05:06:07+01:00", "2026-03-04T05:06:07+01:00"),
+        ("'2026-03-04 05:06:07+00'", "2026-03-04T05:06:07+00:00"),
+        (
+            "'2026-03-04 05:06:07.123456-03:30'",
+            "2026-03-04T05:06:07.123456-03:30",
+        ),
+    ] {
+        scene.edit(previous, written);
+        assert!(scene.run(&["config", "show"]).contains(shown), "{written}");
+        previous = written;
+    }
+    for local in ["2026-03-04T05:06:07", "'2026-03-04 05:06:07'"] {
+        scene.edit(previous, local);
+        crate::wire::assert_fails(scene, &["config", "check"], "a time with a zone");
+        previous = local;
+    }
+}

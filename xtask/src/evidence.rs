@@ -117,7 +117,8 @@ pub(crate) fn stamp(checkout: &Path, file: &Path) -> Result<String> {
     };
     stamp().with_context(|| {
         format!(
-            "{} is not a test result for commit {commit} (run `cargo xtask test --all`, or pass the file from CI)",
+            "{} is not a test result for commit {commit} (run `cargo xtask test --all`, \
+             or pass the file from CI)",
             file.display()
         )
     })

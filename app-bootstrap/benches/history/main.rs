@@ -76,7 +76,8 @@ async fn build(database: &mut PgConnection, events: i64, report: &mut Report) {
         let before = Instant::now();
         database.execute(APPEND).await.unwrap();
         slowest = slowest.max(before.elapsed());
-        let done = "SELECT EXISTS (SELECT FROM countersign.outbox_history_progress WHERE indexed_below > $1 - 960)";
+        let done = "SELECT EXISTS (SELECT FROM countersign.outbox_history_progress \
+                    WHERE indexed_below > $1 - 960)";
         let done = sqlx::query_scalar::<_, bool>(done).bind(events);
         done.fetch_one(&mut *database).await.unwrap().then_some(())
     })

@@ -117,8 +117,13 @@ async fn measure(scene: &Scene, arguments: &str, insert: Option<&str>, rows: u32
         cost.command_memory = cost.command_memory.max(peak);
         // Autovacuum workers are left out: ANALYZE and VACUUM take memory by the server's settings, whatever wrote the rows.
         let backends = "SELECT pid FROM pg_stat_activity \
-                         WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()";
-        for pid in sqlx::query_scalar(backends).fetch_all(&mut database).await.unwrap() {
+                         WHERE datname = current_database() \
+                         AND backend_type = 'client backend' AND pid <> pg_backend_pid()";
+        for pid in sqlx::query_scalar(backends)
+            .fetch_all(&mut database)
+            .await
+            .unwrap()
+        {
             cost.backend_memory = cost.backend_memory.max(memory(pid, "postgres", "RssAnon:"));
         }
         if let Some(insert) = insert {

@@ -35,7 +35,8 @@ pub(crate) async fn measure(scene: &Scene, writers: usize, turn: Duration) -> Ap
         .run(
             "CREATE TABLE work (id uuid PRIMARY KEY, note text NOT NULL); \
              CREATE TABLE outbox (id uuid PRIMARY KEY, aggregatetype varchar(255) NOT NULL, \
-                    aggregateid varchar(255) NOT NULL, type varchar(255) NOT NULL, payload jsonb NOT NULL)"
+                    aggregateid varchar(255) NOT NULL, type varchar(255) NOT NULL, \
+                    payload jsonb NOT NULL)"
                 .to_owned(),
         )
         .await;

@@ -406,7 +406,8 @@ impl Scene {
                  DELETE FROM countersign.outbox_event \
                   WHERE position = (SELECT position FROM countersign.outbox_waiting); \
                  DELETE FROM countersign.outbox_waiting; \
-                 UPDATE countersign.outbox_reconciliation SET start_position = currval('countersign.outbox_position') + 1"
+                 UPDATE countersign.outbox_reconciliation \
+                 SET start_position = currval('countersign.outbox_position') + 1"
             ))
             .await;
         // Not among other statements: those are one transaction.

@@ -184,7 +184,8 @@ async fn plan(
         )
     };
     let store = store.with_privilege_advice(
-        "GRANT SELECT on the table or view, and USAGE on its schema, to the database user, or select another user \
+        "GRANT SELECT on the table or view, and USAGE on its schema, to the database user, \
+         or select another user \
          with --database",
     );
     let exit = arguments
@@ -343,9 +344,18 @@ impl Adoption {
         }
         let missed = match status.trigger_enabled {
             true => None,
-            false => Some(self.store.count_uncaptured_rows(table, reused_ids).await.with_context(|| {
-                format!("restored the trigger of {table}, but cannot count the rows that it missed; see the runbook ADOPTION_TRIGGER")
-            })?),
+            false => Some(
+                self.store
+                    .count_uncaptured_rows(table, reused_ids)
+                    .await
+                    .with_context(|| {
+                        format!(
+                            "restored the trigger of {table}, \
+                         but cannot count the rows that it missed; \
+                         see the runbook ADOPTION_TRIGGER"
+                        )
+                    })?,
+            ),
         };
         match (self.json, missed) {
             (true, _) => say(

@@ -68,7 +68,11 @@ async fn grant_roles(profile: &Profile, owner: &PostgresStore) -> anyhow::Result
             .filter(|role| !granted.iter().any(|one| one == role))
         {
             let user = owner.grant_role(role, &grantee).await.with_context(|| {
-                format!("nothing was published, because {role} cannot be granted to the user of `{key}`; have an administrator grant it")
+                format!(
+                    "nothing was published, \
+                         because {role} cannot be granted to the user of `{key}`; \
+                         have an administrator grant it"
+                )
             })?;
             complain(format!("granted {role} to {user}"));
         }

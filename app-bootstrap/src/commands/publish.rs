@@ -193,10 +193,14 @@ pub(crate) async fn unpublished_formats(
 ) -> Result<Vec<String>, StoreError> {
     let published = store.destination_formats().await?;
     let differences = profile.destinations.iter().filter_map(|one| {
-        let (wanted, published) = (profile.destination_format(one.id.as_str()), published.get(one.id.as_str())?);
+        let (wanted, published) = (
+            profile.destination_format(one.id.as_str()),
+            published.get(one.id.as_str())?,
+        );
         (wanted != *published).then(|| {
             format!(
-                "{} has format {} and key {} in the profile, but is published with {} and {}; run `countersign \
+                "{} has format {} and key {} in the profile, \
+                 but is published with {} and {}; run `countersign \
                  contracts publish`",
                 one.id,
                 wanted.format.as_str(),

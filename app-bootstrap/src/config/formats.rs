@@ -85,7 +85,8 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         if is_record(name) {
             validation.reject(
                 keys::DESTINATION_KEY.of(name),
-                "not allowed with format = \"record\", which takes the key from the payload; remove it",
+                "not allowed with format = \"record\", \
+                 which takes the key from the payload; remove it",
             );
         }
     }

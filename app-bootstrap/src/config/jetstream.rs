@@ -151,7 +151,8 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             validation.reject(
                 keys::DESTINATION_TOPIC.of(name),
                 format!(
-                    "a relay connects to one broker, and destination {first} is a JetStream stream; move one of them \
+                    "a relay connects to one broker, \
+                     and destination {first} is a JetStream stream; move one of them \
                      to a second profile with the same database"
                 ),
             );
@@ -162,7 +163,8 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             validation.reject(
                 keys::SUBSCRIPTION_DESTINATION.of(name),
                 format!(
-                    "subscriptions need a Kafka topic, but destination {destination} is a JetStream stream; read it \
+                    "subscriptions need a Kafka topic, \
+                     but destination {destination} is a JetStream stream; read it \
                      with a NATS consumer"
                 ),
             );
@@ -178,7 +180,10 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         if let Some((_, setting)) = values.written_in(table).next() {
             validation.reject(
                 &setting.name,
-                format!("{reason}, because destination {first} is a JetStream stream; remove the [{table}] table"),
+                format!(
+                    "{reason}, because destination {first} is a JetStream stream; \
+                         remove the [{table}] table"
+                ),
             );
         }
     }
@@ -206,7 +211,8 @@ fn check_destination(validation: &mut Validation<'_>, name: &str) {
         validation.reject(
             subject,
             format!(
-                "must be 1 to {MOST_TOKENS} dot-separated tokens of ASCII letters, digits, underscores and hyphens, \
+                "must be 1 to {MOST_TOKENS} dot-separated tokens of ASCII letters, digits, \
+                 underscores and hyphens, \
                  without wildcards, such as shop.events"
             ),
         );

@@ -252,7 +252,10 @@ fn check_table(validation: &mut Validation<'_>, table: &str, kind: LoginKind, re
         if kind.ignores(key) {
             validation.reject(
                 &setting.name,
-                format!("unused, because the login of [kafka] is {login}; remove it or set kafka.mechanism"),
+                format!(
+                    "unused, because the login of [kafka] is {login}; \
+                         remove it or set kafka.mechanism"
+                ),
             );
             continue;
         }

@@ -36,7 +36,8 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         if values.list(types).iter().any(|entry| !entry.contains('=')) {
             validation.reject(
                 types,
-                "each entry must have the form TYPE=CONTRACT, such as \"OrderPlaced=shop.order.placed.v1\"",
+                "each entry must have the form TYPE=CONTRACT, \
+                 such as \"OrderPlaced=shop.order.placed.v1\"",
             );
         }
         let listed = values.list(keys::SUBSCRIPTION_CONTRACTS.of(name));

@@ -56,14 +56,16 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         if !are_set.contains(&true) {
             validation.reject(
                 keys::OPERATORS_ISSUER,
-                "missing; in production, operators.listen requires a token issuer: set operators.issuer and \
+                "missing; in production, operators.listen requires a token issuer: \
+                 set operators.issuer and \
                  operators.keys",
             );
         }
         if !listen.ip().is_loopback() {
             validation.reject(
                 keys::OPERATORS_LISTEN,
-                "must be a loopback address in production, because the endpoint has no TLS; put a TLS proxy in front \
+                "must be a loopback address in production, \
+                 because the endpoint has no TLS; put a TLS proxy in front \
                  of it",
             );
         }
@@ -171,7 +173,8 @@ fn check_sso(validation: &mut Validation<'_>) {
     {
         validation.reject(
             keys::OPERATORS_SSO_REDIRECT_URL,
-            "must have the form \"https://HOST/console/callback\" (in development, also http on localhost)",
+            "must have the form \"https://HOST/console/callback\" (in development, \
+             also http on localhost)",
         );
     }
 }

@@ -140,7 +140,9 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
         problems.push(Problem {
             line: None,
             key: "destinations".to_owned(),
-            what: "missing; add a [destinations.NAME] table with a topic for each destination that the contracts use".to_owned(),
+            what: "missing; add a [destinations.NAME] table with a topic for each \
+                   destination that the contracts use"
+                .to_owned(),
         });
     }
     let names = settings.iter().map(|setting| setting.name.as_str());

@@ -67,8 +67,10 @@ pub fn reference() -> String {
         let _ = writeln!(text, "{}", row(current_name(key.name), key, key.about));
     }
     text.push_str(
-        "\n## Former names\n\nThese names are still accepted. Setting a key under both of its names is an error.\n\
-         `config show --json` reports the former name as `key` and the current one as `name`.\n\n\
+        "\n## Former names\n\nThese names are still accepted. \
+         Setting a key under both of its names is an error.\n\
+         `config show --json` reports the former name as `key` and the current one as \
+         `name`.\n\n\
          | Former name | Value | Default | Current name |\n|---|---|---|---|\n",
     );
     for (former, current) in RENAMED {

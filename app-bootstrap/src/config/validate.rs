@@ -47,7 +47,10 @@ fn check_destinations(validation: &mut Validation<'_>) {
         if !used.insert((kind, target)) {
             validation.reject(
                 &key,
-                format!("another destination already uses this {kind}; give each destination its own {kind}"),
+                format!(
+                    "another destination already uses this {kind}; \
+                         give each destination its own {kind}"
+                ),
             );
         }
     }

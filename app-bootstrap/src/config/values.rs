@@ -138,7 +138,8 @@ impl<'s> Validation<'s> {
             {
                 self.reject(
                     &setting.name,
-                    "literal secrets are not allowed in production; use \"secret://file/PATH\" or \"secret://env/NAME\"",
+                    "literal secrets are not allowed in production; \
+                     use \"secret://file/PATH\" or \"secret://env/NAME\"",
                 );
             }
         }

@@ -157,9 +157,14 @@ pub(crate) fn check_topics(profile: &Profile, published: &[Destination]) -> anyh
     let errors = profile.destinations.iter().filter_map(|one| {
         let topic = &find(one.id.as_str())?.topic;
         (*topic != one.topic).then(|| {
-            let key = if profile.uses_jetstream() { "stream/subject" } else { "topic" };
+            let key = if profile.uses_jetstream() {
+                "stream/subject"
+            } else {
+                "topic"
+            };
             format!(
-                "destinations.{}.{key} is {}, but the database binds this destination to {topic}; correct the \
+                "destinations.{}.{key} is {}, \
+                 but the database binds this destination to {topic}; correct the \
                  profile, or run `countersign contracts publish` to switch topics",
                 one.id, one.topic
             )

@@ -86,7 +86,10 @@ pub(crate) async fn command(
         }
     };
     exit.unwrap_or_else(|| {
-        complain("the operation is not cancelled; repeat the command with the same key to get its outcome");
+        complain(
+            "the operation is not cancelled; \
+                  repeat the command with the same key to get its outcome",
+        );
         Ok(Exit::OutcomeUnknown)
     })
 }

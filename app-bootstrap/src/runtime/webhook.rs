@@ -82,7 +82,8 @@ pub(crate) fn unknown(
         .collect();
     (!known.is_empty() && !unknown.is_empty()).then(|| {
         format!(
-            "contracts not published for {}: {}. Correct subscriptions.{}.contracts; if another service produces \
+            "contracts not published for {}: {}. Correct subscriptions.{}.contracts; \
+             if another service produces \
              them, publish its contracts in this database too",
             subscription.destination,
             unknown.join(", "),

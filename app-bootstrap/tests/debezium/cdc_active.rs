@@ -346,7 +346,8 @@ async fn reports_drift_and_stops_instead_of_skipping_a_record() {
     outbox
         .sql(&format!(
             "ALTER PUBLICATION {name} SET (publish = 'insert, update'); \
-             ALTER TABLE countersign.outbox_event REPLICA IDENTITY FULL, DISABLE TRIGGER cdc_production_guard"
+             ALTER TABLE countersign.outbox_event REPLICA IDENTITY FULL, \
+             DISABLE TRIGGER cdc_production_guard"
         ))
         .await;
     outbox

@@ -38,9 +38,12 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     // Incompressible text, so that the envelope is stored out of line.
     outbox
         .sql(
-            "SELECT countersign.append('shop.order.placed', 'Zoë \"東京\"', json_build_object('total', '1', 'lines', '[]'::json, \
-                 'customer', (SELECT 'é😀' || string_agg(md5(n::text), '') FROM generate_series(1, 10000) n))::text, \
-                 traceparent => '00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01', tracestate => 'a=\"1\",b=2', \
+            "SELECT countersign.append('shop.order.placed', 'Zoë \"東京\"', \
+             json_build_object('total', '1', 'lines', '[]'::json, \
+                 'customer', (SELECT 'é😀' || string_agg(md5(n::text), '') \
+                 FROM generate_series(1, 10000) n))::text, \
+                 traceparent => '00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01', \
+                 tracestate => 'a=\"1\",b=2', \
                  event_id => '007', occurred_at => '2999-01-01Z')",
         )
         .await;
@@ -147,7 +150,8 @@ async fn compare_succeeds_only_without_unconfirmed_events_and_counts_later_ones_
     outbox
         .sql(&format!(
             "CREATE FUNCTION append_next() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
-                 PERFORM countersign.append('shop.order.placed', 'next', '{PAYLOAD}'); RETURN NULL; END $$; \
+                 PERFORM countersign.append('shop.order.placed', 'next', '{PAYLOAD}'); \
+                 RETURN NULL; END $$; \
              CREATE TRIGGER append_next AFTER DELETE ON countersign.outbox_cdc_pending \
                  FOR EACH ROW EXECUTE FUNCTION public.append_next()"
         ))
@@ -164,10 +168,14 @@ async fn maps_a_partitioned_table_through_its_root() {
     let outbox = CdcOutbox::new("").await;
     outbox
         .sql(
-            "SET search_path = countersign; ALTER TABLE outbox_event RENAME TO unpartitioned; \
-             CREATE TABLE outbox_event (LIKE unpartitioned INCLUDING DEFAULTS, PRIMARY KEY (position)) PARTITION BY HASH (position); \
-             CREATE TABLE even PARTITION OF outbox_event FOR VALUES WITH (MODULUS 2, REMAINDER 0); \
-             CREATE TABLE odd PARTITION OF outbox_event FOR VALUES WITH (MODULUS 2, REMAINDER 1); \
+            "SET search_path = countersign; \
+             ALTER TABLE outbox_event RENAME TO unpartitioned; \
+             CREATE TABLE outbox_event (LIKE unpartitioned INCLUDING DEFAULTS, \
+             PRIMARY KEY (position)) PARTITION BY HASH (position); \
+             CREATE TABLE even PARTITION OF outbox_event FOR \
+             VALUES WITH (MODULUS 2, REMAINDER 0); \
+             CREATE TABLE odd PARTITION OF outbox_event FOR \
+             VALUES WITH (MODULUS 2, REMAINDER 1); \
              GRANT SELECT (position, created_at) ON outbox_event TO countersign_operator",
         )
         .await;

@@ -55,7 +55,10 @@ async fn stop_connector(outbox: &Outbox) -> String {
     })
     .await;
     outbox
-        .until("NOT EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database() AND active)")
+        .until(
+            "NOT EXISTS (SELECT FROM pg_replication_slots \
+                WHERE database = current_database() AND active)",
+        )
         .await;
     name
 }

@@ -93,7 +93,8 @@ impl Finding {
             code: "DATA_GAP_SUSPECTED",
             about: About::Whole("outbox"),
             stops: &[],
-            text: "the CDC connector may have missed events, which are not counted below; run `countersign cdc verify`"
+            text: "the CDC connector may have missed events, which are not counted below; \
+                   run `countersign cdc verify`"
                 .to_owned(),
         }
     }

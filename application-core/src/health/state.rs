@@ -461,7 +461,8 @@ fn failure_lines(
     }
     let lines = first.iter().map(|(event, reason)| {
         line(format!(
-            "{destination}: event {event} failed ({state}) and blocks later events of its aggregate: {reason}. {advice} \
+            "{destination}: event {event} failed ({state}) and blocks later events of its \
+             aggregate: {reason}. {advice} \
              Details: `countersign events show {event}`"
         ))
     });

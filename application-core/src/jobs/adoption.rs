@@ -73,7 +73,8 @@ fn unadopted(tables: &[String]) -> Option<Finding> {
         about: About::UNADOPTED_TABLES,
         stops: &[],
         text: format!(
-            "{}: the former connector's table list matches, but the table is not adopted, so its rows are not published. \
+            "{}: the former connector's table list matches, but the table is not adopted, \
+             so its rows are not published. \
              Adopt it, or exclude it as the runbook shows",
             tables.join(", ")
         ),
@@ -86,7 +87,8 @@ fn missed_rows(tables: &[String]) -> Option<Finding> {
         about: About::MISSED_ROWS,
         stops: &[],
         text: format!(
-            "{}: the trigger works now, but rows that were inserted without it are not published. Insert them again \
+            "{}: the trigger works now, \
+             but rows that were inserted without it are not published. Insert them again \
              as the runbook shows, then run `countersign adopt acknowledge TABLE`",
             tables.join(", ")
         ),
@@ -116,7 +118,8 @@ pub fn adoption_findings(statuses: &[Status]) -> Vec<Finding> {
 
 fn trigger(status: &Status) -> Option<String> {
     (status.state == State::Active && !status.trigger_enabled).then(|| {
-        "the trigger is missing or disabled, or the table was replaced, so new rows are not published. \
+        "the trigger is missing or disabled, or the table was replaced, \
+         so new rows are not published. \
          Run `countersign adopt apply` to restore it"
             .to_owned()
     })
@@ -130,7 +133,8 @@ fn quarantine(status: &Status) -> Option<String> {
     } = status;
     (*quarantined > 0).then(|| {
         format!(
-            "{quarantined} rows are quarantined and block {blocked} later rows with the same keys. List them with \
+            "{quarantined} rows are quarantined and block {blocked} later rows with the \
+             same keys. List them with \
              `countersign adopt status`"
         )
     })
@@ -138,17 +142,21 @@ fn quarantine(status: &Status) -> Option<String> {
 
 fn stalled(status: &Status) -> Option<String> {
     match status.state {
-        State::Holding | State::Returning => {
-            Some("a handover is in progress, and new rows are not published until it ends. See `countersign cutover status`".to_owned())
-        }
+        State::Holding | State::Returning => Some(
+            "a handover is in progress, and new rows are not published until it ends. \
+                  See `countersign cutover status`"
+                .to_owned(),
+        ),
         State::Active if status.slot_exists => Some(
-            "the former connector's replication slot exists, so it retains WAL and the connector could publish rows twice. \
+            "the former connector's replication slot exists, \
+             so it retains WAL and the connector could publish rows twice. \
              Stop the connector and drop the slot"
                 .to_owned(),
         ),
         State::Active => (status.waiting_seconds > STALLED_SECONDS).then(|| {
             format!(
-                "{} rows are queued, the next for {} s. They are released automatically unless appends are frozen",
+                "{} rows are queued, the next for {} s. \
+                 They are released automatically unless appends are frozen",
                 status.waiting, status.waiting_seconds
             )
         }),

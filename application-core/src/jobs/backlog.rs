@@ -115,8 +115,10 @@ pub(crate) fn unverified(depth: &Depth) -> Option<Finding> {
         about: About::Whole("outbox"),
         stops: &[],
         text: format!(
-            "{events} or more events were appended under another publication authority and have no proof of \
-             publication; list them with `countersign events list --state {state}`, then requeue or accept them"
+            "{events} or more events were appended under another publication authority and \
+             have no proof of \
+             publication; list them with `countersign events list --state {state}`, \
+             then requeue or accept them"
         ),
     })
 }

@@ -29,15 +29,18 @@ pub(crate) async fn findings(view: &dyn OperatorView) -> Result<Vec<Finding>, St
             .or_default()
             .push(text);
     }
-    let findings = destinations.into_iter().map(|(destination, contracts)| Finding {
-        code: "CONTRACT_FAILING",
-        about: About::Destination(destination),
-        stops: &[],
-        text: format!(
-            "{}. They are kept, and block their aggregates. Stop any deploy that caused this, then run \
+    let findings = destinations
+        .into_iter()
+        .map(|(destination, contracts)| Finding {
+            code: "CONTRACT_FAILING",
+            about: About::Destination(destination),
+            stops: &[],
+            text: format!(
+                "{}. They are kept, and block their aggregates. \
+             Stop any deploy that caused this, then run \
              `countersign events causes`",
-            contracts.join("; ")
-        ),
-    });
+                contracts.join("; ")
+            ),
+        });
     Ok(findings.collect())
 }

@@ -114,16 +114,23 @@ pub(crate) fn findings(account: &Account) -> Vec<Finding> {
         "the events of the last {minutes} minutes are not checked, so a loss would go unnoticed"
     );
     let stalled = account.stall.as_ref().map(|stall| match stall {
-        Stall::Full => "too many events are pending, failed or unread, so newer ones are not checked and a loss would go \
+        Stall::Full => "too many events are pending, failed or unread, \
+                        so newer ones are not checked and a loss would go \
              unnoticed. Resolve the backlog; see `countersign reconciliation status`"
             .to_owned(),
-        Stall::OldTopic => "its destination has moved, but it does not read the new topic, so it receives no new events. \
+        Stall::OldTopic => "its destination has moved, but it does not read the new topic, \
+                            so it receives no new events. \
              Deploy the consumer with the new topic"
             .to_owned(),
         Stall::Behind(Some(writers)) => {
-            format!("{behind}. A transaction that has appended is still open. Commit or roll back {writers}")
+            format!(
+                "{behind}. A transaction that has appended is still open. \
+                     Commit or roll back {writers}"
+            )
         }
-        Stall::Behind(None) => format!("{behind}. Check the relays' logs for failures of the reconciliation job"),
+        Stall::Behind(None) => {
+            format!("{behind}. Check the relays' logs for failures of the reconciliation job")
+        }
     });
     [
         (account.missing, "EVENTS_MISSING", missing),

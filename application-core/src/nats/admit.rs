@@ -357,7 +357,10 @@ impl Executor {
             }
             if let Either::Right(_) = select(changed, &mut timeout).await {
                 return Err(Error::Unavailable(
-                    "the executor is not subscribed to the results; check the NATS connection, and that the executor is running in this process".into(),
+                    "the executor is not subscribed to the results; \
+                     check the NATS connection, \
+                     and that the executor is running in this process"
+                        .into(),
                 ));
             }
         }

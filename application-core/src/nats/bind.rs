@@ -28,12 +28,17 @@ impl Sources<'_> {
             tokens.push(match token {
                 Token::Literal(text) => text.clone(),
                 Token::Parameter(name, domain) => {
-                    match bindings.subject.get(name).and_then(|binding| self.value(binding)) {
+                    match bindings
+                        .subject
+                        .get(name)
+                        .and_then(|binding| self.value(binding))
+                    {
                         Some(Value::String(value)) if domain.contains(&value) => value,
                         Some(_) => {
                             let example = domain.example();
                             return Err(format!(
-                                "subject parameter `{name}` does not match its token type; a valid value is `{example}`"
+                                "subject parameter `{name}` does not match its token type; \
+                                 a valid value is `{example}`"
                             ));
                         }
                         None => return Err(format!("subject parameter `{name}` has no value")),

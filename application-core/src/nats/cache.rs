@@ -120,10 +120,15 @@ impl Executor {
             lock(&slot.confirmations).clear();
             loaded = store.load(id, 0).await?;
         }
-        record.replay(loaded.revision, &loaded.entries).ok_or_else(|| StoreError::Refused {
-            what: format!("operation {id} has an unreadable entry; it was edited, or written by a later release"),
-            unready: false,
-        })?;
+        record
+            .replay(loaded.revision, &loaded.entries)
+            .ok_or_else(|| StoreError::Refused {
+                what: format!(
+                    "operation {id} has an unreadable entry; \
+                           it was edited, or written by a later release"
+                ),
+                unready: false,
+            })?;
         Ok(Transaction {
             key: key.clone(),
             now_ms: loaded.now_ms,

@@ -128,8 +128,13 @@ impl Source {
             .map(Self::Metadata)
             .or_else(|| Pointer::parse(inner).map(Self::Payload));
         source.ok_or_else(|| {
-            let fields = metadata::ALL.map(|field| format!("{{{}}}", field.header)).join(", ");
-            format!("the value must be a constant with any braces doubled, one JSON pointer such as {{/shipping/region}}, or one of {fields}")
+            let fields = metadata::ALL
+                .map(|field| format!("{{{}}}", field.header))
+                .join(", ");
+            format!(
+                "the value must be a constant with any braces doubled, \
+                     one JSON pointer such as {{/shipping/region}}, or one of {fields}"
+            )
         })
     }
 }

@@ -25,7 +25,8 @@ pub(crate) fn parse(payload: &str) -> Result<WireRecord, String> {
     let encoding: Option<Value> = take(&mut members, "encoding", "an object")?;
     if !members.is_empty() {
         return Err(
-            "the payload of a `record` event may have only the members key, value, headers, timestamp and encoding"
+            "the payload of a `record` event may have only the members key, value, \
+             headers, timestamp and encoding"
                 .to_owned(),
         );
     }

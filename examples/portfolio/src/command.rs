@@ -61,7 +61,11 @@ impl Command {
             let parsed = OffsetDateTime::parse(&at, &Rfc3339);
             parsed
                 .map_err(|_| {
-                    found.push("/occurredAt: must be an RFC 3339 timestamp, such as 2026-07-28T05:10:30.123Z".to_owned())
+                    found.push(
+                        "/occurredAt: must be an RFC 3339 timestamp, \
+                                such as 2026-07-28T05:10:30.123Z"
+                            .to_owned(),
+                    )
                 })
                 .ok()
         });

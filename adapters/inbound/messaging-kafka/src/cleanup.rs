@@ -102,7 +102,12 @@ fn retention(
         let millis = topic.settings.get("retention.ms");
         let millis: i64 = millis
             .and_then(|millis| millis.parse().ok())
-            .ok_or_else(|| format!("topic {name} does not report retention.ms; declare its value in the configuration"))?;
+            .ok_or_else(|| {
+                format!(
+                    "topic {name} does not report retention.ms; \
+                 declare its value in the configuration"
+                )
+            })?;
         let Ok(millis) = u64::try_from(millis) else {
             return Ok(None);
         };

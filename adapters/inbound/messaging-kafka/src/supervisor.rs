@@ -211,7 +211,10 @@ impl Member {
                 }
                 self.read_peers(session).await.map_err(|error| {
                     let cause = chain(&error);
-                    format!("consumption is stalled until the other replicas' contracts can be read: {cause}")
+                    format!(
+                        "consumption is stalled until the other replicas' contracts \
+                             can be read: {cause}"
+                    )
                 })
             };
             match tokio::join!(inspector.identify(), consult_store) {

@@ -158,8 +158,10 @@ pub(crate) fn parse_stem(stem: &str) -> Result<(ContractId, PayloadVersion), Str
     }
     let id = ContractId::parse(name).map_err(|error| {
         format!(
-            "{error}. Use lower-case words joined by dots, such as `clinic.appointment.booked`. If consumers expect \
-             this name as the event's type, set `event-type = {name:?}` in the contract's .toml file"
+            "{error}. Use lower-case words joined by dots, \
+             such as `clinic.appointment.booked`. If consumers expect \
+             this name as the event's type, \
+             set `event-type = {name:?}` in the contract's .toml file"
         )
     })?;
     let version = PayloadVersion::new(number).map_err(|error| error.to_string())?;
@@ -308,7 +310,8 @@ impl Terms {
     fn findings(self) -> impl Iterator<Item = String> {
         let unknown = self.table.into_iter().flatten().map(|(key, _)| {
             format!(
-                "unknown key `{key}`; valid keys are destination, aggregate, ordering, requeue-horizon, \
+                "unknown key `{key}`; valid keys are destination, aggregate, ordering, \
+                 requeue-horizon, \
                  retention, sequence, sensitivity, event-type and tombstone"
             )
         });

@@ -96,11 +96,15 @@ impl Lock {
                     );
                 };
                 let note = match name {
-                    TEXT_HASH if !entry.contains_key(JSON_HASH) => " (if the file was only reformatted, delete this version's entry and run `countersign contracts lock`)",
+                    TEXT_HASH if !entry.contains_key(JSON_HASH) => {
+                        " (if the file was only reformatted, \
+                         delete this version's entry and run `countersign contracts lock`)"
+                    }
                     _ => "",
                 };
                 format!(
-                    "{stem}: {name} changed from {was} to {now}{note}, but this version is locked; \
+                    "{stem}: {name} changed from {was} to {now}{note}, \
+                     but this version is locked; \
                      revert the change or add it as version {next}"
                 )
             })

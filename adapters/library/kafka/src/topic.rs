@@ -100,7 +100,12 @@ fn describe<C: ClientContext>(
             .map_err(|code| refused(code, format!("topic {name}: {code}")))
             .and_then(|(mut topic, _)| {
                 let settings = settings.remove(*name).unwrap_or(Err(Code::Fail));
-                let unread = |code| format!("topic {name}: cannot read its configuration, which requires the DescribeConfigs ACL: {code}");
+                let unread = |code| {
+                    format!(
+                        "topic {name}: cannot read its configuration, \
+                     which requires the DescribeConfigs ACL: {code}"
+                    )
+                };
                 topic.settings = settings.map_err(|code| refused(code, unread(code)))?;
                 Ok(topic)
             });
@@ -166,7 +171,8 @@ impl TopicBinding {
             exactly(
                 "cleanup.policy",
                 "delete",
-                "compaction deletes an aggregate's earlier events; a destination accepts that with compaction = \"allowed\"",
+                "compaction deletes an aggregate's earlier events; \
+                 a destination accepts that with compaction = \"allowed\"",
             )
             .filter(|_| !options.compactable_topics.contains(name) && !keeps_everything),
             exactly(
@@ -176,8 +182,10 @@ impl TopicBinding {
             ),
             (!unreported.is_empty()).then(|| {
                 format!(
-                    "the brokers do not report {}; confirm each with the provider and set it under \
-                     [destinations.NAME.declared] or [subscriptions.NAME.dead-letter-declared]",
+                    "the brokers do not report {}; \
+                     confirm each with the provider and set it under \
+                     [destinations.NAME.declared] or \
+                     [subscriptions.NAME.dead-letter-declared]",
                     unreported.join(", ")
                 )
             }),

@@ -70,8 +70,10 @@ impl PostgresStore {
     /// [`StoreError`].
     pub async fn journal_offset_base(&self, journal_is_empty: bool) -> Result<i64, StoreError> {
         self.run(async |mut tx| {
-            let base = "UPDATE countersign.outbox_development SET offset_base = greatest(offset_base, \
-                        (SELECT max(record_offset) FROM countersign.inbox_hold WHERE $1)) RETURNING offset_base";
+            let base = "UPDATE countersign.outbox_development \
+                        SET offset_base = greatest(offset_base, \
+                        (SELECT max(record_offset) FROM countersign.inbox_hold WHERE $1)) \
+                        RETURNING offset_base";
             let row = tx.one(sqlx::query(base).bind(journal_is_empty)).await?;
             tx.commit().await?;
             Ok(row.try_get(0)?)
@@ -106,17 +108,23 @@ impl PostgresStore {
         self.run(async |mut tx| {
             if !has_row(&mut tx, MARK, "true").await? {
                 return Err(Fault::Refused(
-                    "the database is no longer marked as a development database; restart `countersign dev`".to_owned(),
+                    "the database is no longer marked as a development database; \
+                     restart `countersign dev`"
+                        .to_owned(),
                 ));
             }
             tx.simple("ALTER TABLE countersign.outbox_contract DISABLE TRIGGER only_grows")
                 .await?;
             for one in contracts {
-                let changed = "DELETE FROM countersign.outbox_contract WHERE contract_id = $1 AND payload_version = $2 \
-                    AND (destination, aggregate_type, ordered, requeue_horizon, sensitivity, schema, event_type, tombstone) \
-                        IS DISTINCT FROM ($3, $4, $5, $6 * interval '1 second', $7, $8, $9, $10)";
+                let changed = "DELETE FROM countersign.outbox_contract \
+                               WHERE contract_id = $1 AND payload_version = $2 \
+                    AND (destination, aggregate_type, ordered, requeue_horizon, \
+                    sensitivity, schema, event_type, tombstone) \
+                        IS DISTINCT FROM ($3, $4, $5, $6 * interval '1 second', $7, $8, \
+                        $9, $10)";
                 tx.all(with_contract(changed, one, formats)).await?;
-                tx.all(with_contract(PUBLISH_CONTRACT, one, formats)).await?;
+                tx.all(with_contract(PUBLISH_CONTRACT, one, formats))
+                    .await?;
             }
             tx.simple("ALTER TABLE countersign.outbox_contract ENABLE TRIGGER only_grows")
                 .await?;

@@ -98,13 +98,15 @@ fn production(profile: &Profile, findings: &mut Findings) {
     if profile.operators.is_none() {
         findings.warn(
             "operators.listen",
-            "not set, so failed events can be resolved only with database credentials; see docs/guides/operators.md",
+            "not set, so failed events can be resolved only with database credentials; \
+             see docs/guides/operators.md",
         );
     }
     if profile.kafka.evidence.is_none() && !profile.uses_jetstream() {
         findings.warn(
             "kafka.evidence",
-            "not set, so the cluster's identity and ACLs are not attested; see docs/guides/provisioning-evidence.md",
+            "not set, so the cluster's identity and ACLs are not attested; \
+             see docs/guides/provisioning-evidence.md",
         );
     }
 }
@@ -180,9 +182,11 @@ async fn reach(
         findings.warn(
             "postgres.max-connections",
             format!(
-                "{} per process is more than half of the {} connections that this user may open; lower it or raise \
+                "{} per process is more than half of the {} connections that this user may \
+                 open; lower it or raise \
                  the limit, so that applications and a second relay can connect",
-                profile.max_connections(), platform.connection_limit
+                profile.max_connections(),
+                platform.connection_limit
             ),
         );
     }
@@ -223,7 +227,10 @@ fn unfit(fitness: &Fitness, roles: &[&str], now: DatabaseInstant) -> Vec<String>
             true => ", or set operators.database to a user who has it",
             false => "",
         };
-        format!("the database user lacks a role: run `countersign migrate`, then GRANT {role} to the user{alternative}")
+        format!(
+            "the database user lacks a role: run `countersign migrate`, then \
+                 GRANT {role} to the user{alternative}"
+        )
     });
     wrong.chain(missing).collect()
 }
@@ -284,7 +291,8 @@ async fn published(
         findings.warn(
             "retention.period",
             format!(
-                "{} is shorter than the {} requeue horizon of {}, so delivered events are deleted while they could \
+                "{} is shorter than the {} requeue horizon of {}, \
+                 so delivered events are deleted while they could \
                  still be resent; raise it to the horizon",
                 Value::Span(profile.keep),
                 Value::Span(contract.requeue_horizon),
@@ -338,7 +346,8 @@ async fn published(
     for contract in changed {
         findings.wrong(
             contract.stem(),
-            "the schema file differs from the published schema, which is immutable; revert the file and put the \
+            "the schema file differs from the published schema, which is immutable; \
+             revert the file and put the \
              change in a new contract version",
         );
     }

@@ -513,7 +513,9 @@ async fn forwards_the_golden_envelopes_byte_for_byte() {
             append(&event)
         ))
         .await;
-        let stored = "SELECT convert_from(envelope_bytes, 'UTF8') || partition_key_text FROM countersign.outbox_event";
+        let stored = "SELECT convert_from(envelope_bytes, \
+                      'UTF8') || partition_key_text \
+                      FROM countersign.outbox_event";
         assert_eq!(
             old.column(stored).await,
             [format!("{envelope}{}", event.key())]

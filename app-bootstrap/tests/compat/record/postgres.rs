@@ -78,10 +78,15 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> Scene {
     let relay = scene.serve();
     eventually("every event reaches its state", async || {
         let counts = "SELECT (SELECT count(*) FROM countersign.outbox_waiting), \
-                      (SELECT count(*) FROM countersign.inbox_hold), (SELECT count(*) FROM countersign.inbox_consumption)";
-        let counts: (i64, i64, i64) = sqlx::query_as(counts).fetch_one(&mut database).await.unwrap();
+                      (SELECT count(*) FROM countersign.inbox_hold), (SELECT count(*) \
+                      FROM countersign.inbox_consumption)";
+        let counts: (i64, i64, i64) = sqlx::query_as(counts)
+            .fetch_one(&mut database)
+            .await
+            .unwrap();
         (counts == (0, 2, 1)).then_some(())
-    }).await;
+    })
+    .await;
     action("events skip", "skipped-1 --approval CHG-1");
     action("events requeue --all", "--state EXHAUSTED --dry-run");
     act(

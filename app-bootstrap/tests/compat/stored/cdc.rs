@@ -123,7 +123,8 @@ async fn resume(fixture: &Path) {
 async fn cut_over(scene: &Scene, flags: &str) {
     until(
         scene,
-        "SELECT (count(*) > 0)::text FROM countersign.outbox_worker WHERE lease_until > now() AND NOT leaving",
+        "SELECT (count(*) > 0)::text FROM countersign.outbox_worker \
+         WHERE lease_until > now() AND NOT leaving",
         "true",
     )
     .await;

@@ -188,9 +188,11 @@ async fn insert_continually(mut connection: PgConnection, role: String, running:
 #[tokio::test(flavor = "multi_thread")]
 async fn adopts_under_load_despite_sigkill_and_hands_back() {
     let mut polled = Polled::new(
-        "SELECT 'key-' || n % 7, 'old ' || n, CASE WHEN n <= 1500 THEN 'SENT' WHEN n % 10 = 0 THEN 'RETRY' ELSE 'NEW' END
+        "SELECT 'key-' || n % 7, 'old ' || n, \
+         CASE WHEN n <= 1500 THEN 'SENT' WHEN n % 10 = 0 THEN 'RETRY' ELSE 'NEW' END
            FROM generate_series(1, 3000) n
-          UNION ALL VALUES ('dead', '1', 'DEAD'), ('dead', '2', 'NEW'), ('stuck', '1', 'SENDING'), ('stuck', '2', 'NEW')",
+          UNION ALL VALUES ('dead', '1', 'DEAD'), ('dead', '2', 'NEW'), ('stuck', '1', \
+          'SENDING'), ('stuck', '2', 'NEW')",
     )
     .await;
     let running = Arc::new(AtomicBool::new(true));

@@ -6,7 +6,8 @@ use sqlx::{AssertSqlSafe, PgConnection};
 /// What a later release may bring, each in a transaction of its own.
 const LATER: [&str; 4] = [
     "DO $$ DECLARE one regclass; BEGIN
-        FOR one IN SELECT oid FROM pg_class WHERE relnamespace = 'countersign'::regnamespace AND relkind IN ('r', 'p')
+        FOR one IN SELECT oid FROM pg_class \
+        WHERE relnamespace = 'countersign'::regnamespace AND relkind IN ('r', 'p')
                AND NOT relispartition LOOP
             EXECUTE format('ALTER TABLE %s ADD COLUMN added_later text', one);
             COMMIT;
@@ -14,7 +15,8 @@ const LATER: [&str; 4] = [
     END $$",
     "CREATE TABLE countersign.later (id bigint PRIMARY KEY)",
     "CREATE FUNCTION countersign.later() RETURNS integer LANGUAGE sql AS 'SELECT 1'",
-    "INSERT INTO countersign.migration (version, description, success, checksum, execution_time)
+    "INSERT INTO countersign.migration (version, description, success, checksum, \
+     execution_time)
      VALUES (1000, 'later', true, '', 0)",
 ];
 

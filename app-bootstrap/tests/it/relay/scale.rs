@@ -115,7 +115,8 @@ async fn one_relay_carries_six_hundred_partitions() {
     let mut connection = scene.connect().await;
     eventually("everything is recorded, in every lane", async || {
         let recorded = "
-            SELECT count(*), count(DISTINCT lane) FROM countersign.outbox_status WHERE state = 'DELIVERY_RECORDED'";
+            SELECT count(*), count(DISTINCT lane) FROM countersign.outbox_status \
+            WHERE state = 'DELIVERY_RECORDED'";
         let recorded = connection.fetch_one(recorded).await.unwrap();
         let (events, lanes): (i64, i64) = (recorded.get(0), recorded.get(1));
         (events == 3_000 && lanes > 550).then_some(())

@@ -219,7 +219,8 @@ async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract(
     // The held record still has its type header.
     scene.edit(
         "[subscriptions.billing]",
-        "[subscriptions.billing]\ntype-header = \"kind\"\ntypes = [\"Booked=clinic.booked.v3\"]\ntombstone-contract = \"clinic.erased\"",
+        "[subscriptions.billing]\ntype-header = \"kind\"\ntypes = \
+         [\"Booked=clinic.booked.v3\"]\ntombstone-contract = \"clinic.erased\"",
     );
     let _serving = scene.serve();
     resolve(&scene, "retry", "UNKNOWN_CONTRACT").await;

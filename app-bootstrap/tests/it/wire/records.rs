@@ -224,7 +224,8 @@ async fn the_operator_and_relay_roles_suffice() {
     operate(&["contracts", "publish"]);
     sql(
         &scene,
-        "SET ROLE countersign_business; SELECT countersign.append('shop.order.placed', '7', '{}', event_id => 'bad'), \
+        "SET ROLE countersign_business; \
+         SELECT countersign.append('shop.order.placed', '7', '{}', event_id => 'bad'), \
          countersign.append('clinic.booked', '7', '{}')",
     )
     .await;

@@ -111,7 +111,8 @@ impl Planner<'_> {
                     translation.remarks.push(Remark {
                         setting: "connector.class".to_owned(),
                         blocking: true,
-                        text: "the earlier plan has a connector's settings, which would be lost; pass --connector again"
+                        text: "the earlier plan has a connector's settings, \
+                               which would be lost; pass --connector again"
                             .to_owned(),
                     });
                 }

@@ -232,11 +232,14 @@ impl Procedure for Revert {
             ("create-slot", Some(source)) => {
                 let stopped = self.ports.stop_connector(&self.handover, source).await?;
                 if stopped == Outcome::Done && slots.slot(&source.slot).await? == Slot::Missing {
-                    let failover = self.ports.lacks_failover(&self.handover, &source.slot).await?;
-match slots.replication().filter(|_| failover) {
-Some(replication) => replication.create_failover_slot(&source.slot).await?,
-None => slots.create_slot(&source.slot).await?,
-}
+                    let failover = self
+                        .ports
+                        .lacks_failover(&self.handover, &source.slot)
+                        .await?;
+                    match slots.replication().filter(|_| failover) {
+                        Some(replication) => replication.create_failover_slot(&source.slot).await?,
+                        None => slots.create_slot(&source.slot).await?,
+                    }
                 }
                 Ok(stopped)
             }
@@ -244,7 +247,8 @@ None => slots.create_slot(&source.slot).await?,
             ("drain", _) => Ok(match capture.undelivered(&plan.table).await? {
                 Undelivered { failed: true, .. } => Outcome::Waiting(FAILED_EVENTS.to_owned()),
                 Undelivered { pending: true, .. } => Outcome::Waiting(
-                    "earlier rows are not delivered yet; if this lasts, run `countersign outbox status` and \
+                    "earlier rows are not delivered yet; \
+                     if this lasts, run `countersign outbox status` and \
                      `countersign adopt status`"
                         .to_owned(),
                 ),

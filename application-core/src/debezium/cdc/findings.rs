@@ -75,7 +75,8 @@ pub(crate) fn unmonitored() -> Finding {
         code: DRIFT,
         about: About::Whole("cdc"),
         stops: &[Role::Relay],
-        text: "CDC is the publication authority, but this process started without a [cdc] section and cannot monitor \
+        text: "CDC is the publication authority, \
+               but this process started without a [cdc] section and cannot monitor \
                the connector; add the section and restart"
             .to_owned(),
     }
@@ -121,10 +122,10 @@ fn outage(status: &CdcStatus) -> Option<String> {
     Some(match (&status.task, status.failure()) {
         _ if status.is_streaming() => return None,
         (Err(error), _) => error.to_string(),
-        (Ok(None), _) => {
-            "it does not exist in Kafka Connect; unless it is being created, run `countersign cdc update` (for a shadow, with `--shadow`)"
-                .to_owned()
-        }
+        (Ok(None), _) => "it does not exist in Kafka Connect; \
+             unless it is being created, run `countersign cdc update` (for a shadow, \
+             with `--shadow`)"
+            .to_owned(),
         (_, Some(failure)) => {
             format!("its task failed with {failure}; see the Connect worker's log")
         }

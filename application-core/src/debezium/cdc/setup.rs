@@ -312,7 +312,8 @@ pub(super) fn version_problem(versions: &ConnectVersions) -> Option<String> {
             .all(|version| version.starts_with(DEBEZIUM_SERIES));
     (!supported).then(|| {
         format!(
-            "Kafka Connect must have only version {DEBEZIUM_SERIES}x of Debezium's PostgreSQL connector, but has [{}]",
+            "Kafka Connect must have only version {DEBEZIUM_SERIES}x of Debezium's \
+             PostgreSQL connector, but has [{}]",
             installed.join(", ")
         )
     })

@@ -25,7 +25,8 @@ impl Finding {
             about: About::Whole("outbox"),
             stops: &[],
             text: format!(
-                "cutover {id} ({kind}) stopped at step {step} and no process is running it; {appends}. {remedy}"
+                "cutover {id} ({kind}) stopped at step {step} and no process is running \
+                 it; {appends}. {remedy}"
             ),
         })
     }

@@ -236,9 +236,12 @@ fn next(cutover: &Cutover, transition: Transition) -> Result<CutoverState, Error
             (Transition::Run, CutoverState::Planned) => {
                 format!("cutover {id} is not approved; approve it first")
             }
-            (_, CutoverState::Aborting) => format!("cutover {id} is being aborted; finish the abort"),
+            (_, CutoverState::Aborting) => {
+                format!("cutover {id} is being aborted; finish the abort")
+            }
             (Transition::Abort, _) => format!(
-                "cutover {id} has passed its point of no return and cannot be aborted; run it to its end"
+                "cutover {id} has passed its point of no return and cannot be aborted; \
+                 run it to its end"
             ),
             _ => format!("cutover {id} is already {state}"),
         })

@@ -117,8 +117,13 @@ impl Sample {
             .map(|other| format!("{:?}", other.as_str()))
             .collect();
         let remedy = match names.is_empty() {
-            true => "no other partitioner fits, so check for a custom partitioner, several kinds of producer or recently added partitions".to_owned(),
-            false => format!("set {table}.partitioner = {} before the first append", names.join(" or ")),
+            true => "no other partitioner fits, so check for a custom partitioner, \
+                     several kinds of producer or recently added partitions"
+                .to_owned(),
+            false => format!(
+                "set {table}.partitioner = {} before the first append",
+                names.join(" or ")
+            ),
         };
         Some(format!(
             "{} would move {moving} of {keys} sampled keys to another partition, which breaks their order; {remedy}",

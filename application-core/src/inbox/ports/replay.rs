@@ -133,7 +133,8 @@ impl ReplayStatus {
         let (consumer, topic) = (&self.consumer.id, &self.topic);
         Some(match self.state {
             BulkState::Previewed if self.counted.is_none() => format!(
-                "a running consumer named {consumer} to count the events; {topic} must be its topic or dead-letter topic"
+                "a running consumer named {consumer} to count the events; \
+                 {topic} must be its topic or dead-letter topic"
             ),
             BulkState::Previewed if self.is_anew() && self.approver.is_none() => {
                 format!("approval by an operator other than {}", self.asked_by)
@@ -143,11 +144,13 @@ impl ReplayStatus {
             }
             BulkState::Running if self.left.is_none() => {
                 format!(
-                    "consumer {consumer}, which must be running and processes one replay at a time"
+                    "consumer {consumer}, which must be running and processes one replay \
+                     at a time"
                 )
             }
             BulkState::Running if self.left == Some(0) => {
-                "an operator to retry or skip what it holds; `countersign inbox list` shows the held records"
+                "an operator to retry or skip what it holds; \
+                 `countersign inbox list` shows the held records"
                     .to_owned()
             }
             BulkState::Paused => "an operator to resume it".to_owned(),

@@ -105,7 +105,10 @@ mod tests {
         let schema = r#"{"properties":{"total":{},"lines":{"items":{"properties":{"sku":{}}}},"balances":{}}}"#;
         let coupon = "/coupon: unexpected property at the top: not declared in the schema";
         let reasons = [
-            &*format!("{coupon}; /lines/0/sku: value is not of type \"string\"; /lines/1/sku: value is too long"),
+            &*format!(
+                "{coupon}; /lines/0/sku: value is not of type \"string\"; \
+                       /lines/1/sku: value is too long"
+            ),
             &*format!("{coupon}; /lines/7/sku: value is too long; /tot"),
             &*format!("{coupon}; /total: \"total\" is a required property"),
             "/balances/alice: value is not of type \"integer\"",

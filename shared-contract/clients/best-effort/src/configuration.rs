@@ -102,16 +102,21 @@ impl Configuration {
                 .iter()
                 .find(|one| one.name == contract.destination.as_str());
             let route = match destination {
-                _ if contract.ordered || format.tombstone => Err(
-                    "it is ordered or a tombstone, so a lost event would corrupt its consumers' state; append it to the outbox".to_owned(),
-                ),
+                _ if contract.ordered || format.tombstone => Err("it is ordered or a tombstone, \
+                     so a lost event would corrupt its consumers' state; \
+                     append it to the outbox"
+                    .to_owned()),
                 None => Err(format!(
-                    "best-effort publishing is disabled for its destination {}; add it to `destinations`",
+                    "best-effort publishing is disabled for its destination {}; \
+                     add it to `destinations`",
                     contract.destination
                 )),
                 Some(destination) => Ok(Route {
                     format: EventFormat {
-                        destination: DestinationFormat { format: destination.format, key: destination.key },
+                        destination: DestinationFormat {
+                            format: destination.format,
+                            key: destination.key,
+                        },
                         contract: format,
                     },
                     tenants: destination.tenants,

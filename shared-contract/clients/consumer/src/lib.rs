@@ -173,7 +173,8 @@ impl Consumer {
             let payload = serde_json::from_str(event.payload()).map_err(|error| {
                 let column = error.column();
                 format!(
-                    "the payload matches its schema but cannot be deserialized into the handler's type (at byte {column})"
+                    "the payload matches its schema but cannot be deserialized into the \
+                     handler's type (at byte {column})"
                 )
             });
             match payload {

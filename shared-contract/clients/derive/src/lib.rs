@@ -45,7 +45,8 @@ fn body(input: &DeriveInput, source: &str) -> syn::Result<TokenStream> {
     let stem = declared.stem();
     let (schema, terms) = find(&stem).ok_or_else(|| {
         wrong(format!(
-            "cannot find messaging/contracts/{stem}.schema.json and its .toml file; generate both with\n \
+            "cannot find messaging/contracts/{stem}.schema.json and its .toml file; \
+             generate both with\n \
              countersign contracts add {source} {name}"
         ))
     })?;

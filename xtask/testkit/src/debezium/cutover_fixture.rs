@@ -37,7 +37,10 @@ impl Outbox {
         scene.create_topic(&topic, 1).await;
         scene.edit(
             "[destinations.shop-events]",
-            &format!("[destinations.countersign-cutover]\ntopic = \"{topic}\"\n\n[destinations.shop-events]"),
+            &format!(
+                "[destinations.countersign-cutover]\ntopic = \
+                      \"{topic}\"\n\n[destinations.shop-events]"
+            ),
         );
         configure(scene, connect, "ordered-contracts = 'allow'").await;
     }
@@ -152,7 +155,8 @@ impl Outbox {
     pub async fn replication_objects(&self) -> String {
         self.value(
             "SELECT string_agg(name, ' ') FROM (SELECT slot_name FROM pg_replication_slots \
-             WHERE database = current_database() UNION SELECT pubname FROM pg_publication) AS found (name)",
+             WHERE database = current_database() UNION SELECT pubname FROM pg_publication) \
+             AS found (name)",
         )
         .await
     }

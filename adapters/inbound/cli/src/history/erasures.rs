@@ -228,12 +228,16 @@ fn details(erasure: &Erasure) -> String {
     lines.extend(erasure.remaining.iter().map(|note| format!("! {note}")));
     lines.extend(match state {
         "PREVIEWED" => Some(format!(
-            "Nothing was deleted. A second operator must approve: countersign erasures approve {id} {AUDIT_FLAGS}"
+            "Nothing was deleted. A second operator must approve: \
+             countersign erasures approve {id} {AUDIT_FLAGS}"
         )),
         "APPROVED" => Some(format!(
-            "To delete, an operator other than the approver runs: countersign erasures apply {id} {AUDIT_FLAGS}"
+            "To delete, an operator other than the approver runs: \
+             countersign erasures apply {id} {AUDIT_FLAGS}"
         )),
-        "DONE" if erasure.offsets > 0 => Some(format!("To list the records in Kafka: countersign erasures offsets {id}{SERVER}")),
+        "DONE" if erasure.offsets > 0 => Some(format!(
+            "To list the records in Kafka: countersign erasures offsets {id}{SERVER}"
+        )),
         _ => None,
     });
     lines.join("\n")

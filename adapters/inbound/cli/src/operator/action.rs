@@ -93,7 +93,8 @@ pub(crate) async fn suggest_approval(
 pub(crate) fn after_acceptance(status: anyhow::Result<Exit>, command: &str, id: &str) -> Exit {
     status.unwrap_or_else(|error| {
         complain(format_args!(
-            "the action was accepted, but its progress is unknown: {error:#}; check it with `countersign {command} {id}{SERVER}`"
+            "the action was accepted, but its progress is unknown: {error:#}; \
+             check it with `countersign {command} {id}{SERVER}`"
         ));
         Exit::OutcomeUnknown
     })

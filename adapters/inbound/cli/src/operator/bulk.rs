@@ -105,8 +105,10 @@ pub(crate) async fn create_and_apply(
         && problem.code == "NOT_FOUND"
         && create_path != republish::PATH
     {
-        problem.detail = "Nothing that needs this action matches the filters, so nothing was changed. Records already \
-                          queued for retry do not match. Check the filters with the `list` command."
+        problem.detail = "Nothing that needs this action matches the filters, \
+                          so nothing was changed. Records already \
+                          queued for retry do not match. \
+                          Check the filters with the `list` command."
             .to_owned();
     }
     with_retry_hint(created, None, &id)?;

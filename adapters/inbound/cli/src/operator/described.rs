@@ -56,9 +56,14 @@ pub(super) fn subcommand(descriptor: &'static Descriptor) -> Command {
         .args(options);
     let command = Justification::augment_args(command).about(descriptor.summary);
     // `mut_arg` would reorder the flags in the help.
-    command.mut_args(|argument| match descriptor.needs_approval && argument.get_id() == "approval" {
-        true => argument.help("Ticket in which another person approved the action, audited as unverified; required"),
-        false => argument,
+    command.mut_args(|argument| {
+        match descriptor.needs_approval && argument.get_id() == "approval" {
+            true => argument.help(
+                "Ticket in which another person approved the action, \
+                               audited as unverified; required",
+            ),
+            false => argument,
+        }
     })
 }
 

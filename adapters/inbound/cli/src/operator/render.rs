@@ -196,27 +196,39 @@ fn next_steps(event: &EventDetails, no_requeue: Option<&str>) -> Option<String> 
     let approval = " --approval CHANGE";
     match State::from_name(&event.state) {
         Some(State::Exhausted | State::Hold) => {
-            let class = event.failure.as_deref().and_then(|failure| failure.split(':').next());
-            let permanent = class.and_then(FailureClass::from_name).is_some_and(FailureClass::is_permanent);
+            let class = event
+                .failure
+                .as_deref()
+                .and_then(|failure| failure.split(':').next());
+            let permanent = class
+                .and_then(FailureClass::from_name)
+                .is_some_and(FailureClass::is_permanent);
             let remedy = match permanent || no_requeue.is_some() {
                 true => command("compensate", &format!(" --with ID{approval}")),
                 false => command("requeue", ""),
             };
             // The advice for any other class suggests a requeue.
             let advice = match no_requeue {
-                Some(reason) if !permanent => format!("Requeue is unavailable: {reason}. Run one of:"),
+                Some(reason) if !permanent => {
+                    format!("Requeue is unavailable: {reason}. Run one of:")
+                }
                 _ => event.advice.as_deref().unwrap_or("Run one of:").to_owned(),
             };
             Some(format!("{advice}{remedy}{}", command("skip", approval)))
         }
         Some(State::LegacyRecordedUnverified) => Some(format!(
-            "No acknowledgement is recorded. Requeue the event if it is missing from the topic, otherwise accept it.{}{}",
-            no_requeue.map_or_else(|| command("requeue", ""), |reason| format!("{INDENT}({reason})")),
+            "No acknowledgement is recorded. \
+             Requeue the event if it is missing from the topic, otherwise accept it.{}{}",
+            no_requeue.map_or_else(
+                || command("requeue", ""),
+                |reason| format!("{INDENT}({reason})")
+            ),
             command("accept", approval)
         )),
         _ => event.waits_for.as_ref().map(|failed| {
             format!(
-                "This event is parked behind a failed event of its aggregate. Resolve that event first:\n  \
+                "This event is parked behind a failed event of its aggregate. \
+                 Resolve that event first:\n  \
                  countersign events show {failed}{SERVER}"
             )
         }),

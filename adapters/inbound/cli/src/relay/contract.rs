@@ -263,7 +263,8 @@ impl Project<'_> {
             .filter(|contract| !defined.contains(contract.destination.as_str()))
             .map(|contract| {
                 format!(
-                    "{}: contract {} uses the undefined destination {name}; add [destinations.{name}] with its topic",
+                    "{}: contract {} uses the undefined destination {name}; \
+                     add [destinations.{name}] with its topic",
                     self.profile.display(),
                     contract.stem(),
                     name = contract.destination

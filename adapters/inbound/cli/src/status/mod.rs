@@ -85,12 +85,15 @@ async fn read(session: &Session) -> anyhow::Result<Value> {
     session.get("status").await.map_err(|error| {
         let context = match &error {
             CallError::Refused(problem) if problem.status == 404 => {
-                "this server is of an earlier release; upgrade it, or use `countersign outbox status`"
+                "this server is of an earlier release; \
+                 upgrade it, or use `countersign outbox status`"
             }
             CallError::Refused(problem) if problem.code == "STORE_AWAY" => {
                 "the database is unavailable (runbook: runbooks/STORE_AWAY.md)"
             }
-            CallError::Away { .. } => "cannot read the status; omit --server to read it from the database",
+            CallError::Away { .. } => {
+                "cannot read the status; omit --server to read it from the database"
+            }
             _ => "cannot read the status",
         };
         anyhow::Error::new(error).context(context)

@@ -195,22 +195,41 @@ impl From<Refusal> for ApiError {
 /// A message that is more specific than the code's default.
 fn detail(refusal: &Refusal) -> Option<String> {
     Some(match refusal {
-        Refusal::NoDestination => "The destination does not exist. Check its name, and that `countersign contracts publish` has run.".to_owned(),
+        Refusal::NoDestination => "The destination does not exist. \
+             Check its name, and that `countersign contracts publish` has run."
+            .to_owned(),
         Refusal::Changed(_) => changed("event"),
         Refusal::HeldAnew(_) => changed("held record"),
         Refusal::Epoch(_) => changed("epoch"),
-        Refusal::State(State::LegacyRecordedUnverified) => "The action is not allowed for an event in LEGACY_RECORDED_UNVERIFIED; \
-             accept it, or requeue it once the publication authority is POLLING_V2.".to_owned(),
+        Refusal::State(State::LegacyRecordedUnverified) => {
+            "The action is not allowed for an event in LEGACY_RECORDED_UNVERIFIED; \
+             accept it, or requeue it once the publication authority is POLLING_V2."
+                .to_owned()
+        }
         Refusal::State(state) => {
-            let allowed = Disposition::ALL.iter().filter(|action| state.after(**action).is_some());
-            format!("The action is not allowed for an event in {state}. {}", alternatives(allowed))
+            let allowed = Disposition::ALL
+                .iter()
+                .filter(|action| state.after(**action).is_some());
+            format!(
+                "The action is not allowed for an event in {state}. {}",
+                alternatives(allowed)
+            )
         }
         Refusal::Bulk(Some(state)) => {
-            let allowed = BulkStep::ALL.iter().filter(|step| state.after(**step).is_some());
-            format!("The step is not allowed for a bulk action or replay that is {state}. {}", alternatives(allowed))
+            let allowed = BulkStep::ALL
+                .iter()
+                .filter(|step| state.after(**step).is_some());
+            format!(
+                "The step is not allowed for a bulk action or replay that is {state}. {}",
+                alternatives(allowed)
+            )
         }
-        Refusal::Bulk(None) => "No bulk action or replay has this id. Find it with `countersign bulk list` or `countersign replay list`.".to_owned(),
-        Refusal::Uncounted => "The consumer has not counted the replay's records yet. Check that it is running, then retry.".to_owned(),
+        Refusal::Bulk(None) => "No bulk action or replay has this id. \
+             Find it with `countersign bulk list` or `countersign replay list`."
+            .to_owned(),
+        Refusal::Uncounted => "The consumer has not counted the replay's records yet. \
+                               Check that it is running, then retry."
+            .to_owned(),
         _ => return None,
     })
 }

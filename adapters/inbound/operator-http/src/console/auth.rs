@@ -29,7 +29,11 @@ const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; i
 pub(crate) async fn frame(request: Request, next: Next) -> Response {
     let mut answer = match request.method() == Method::GET || is_same_origin(request.headers()) {
         true => next.run(request).await,
-        false => ErrorPage::new(403, "The form was submitted from another site, so it was rejected. Nothing was changed; open the form in the console and submit it there.")
+        false => ErrorPage::new(
+            403,
+            "The form was submitted from another site, so it was rejected. \
+             Nothing was changed; open the form in the console and submit it there.",
+        )
         .into_response(),
     };
     for (name, value) in [

@@ -96,7 +96,10 @@ impl Keys {
     /// Loads the keys, and requires one that can verify a token.
     pub(super) async fn check(&self) -> Result<(), String> {
         let set = self.load().await.map_err(|error| {
-            format!("cannot load the keys: {error}; set it to a JWKS file or the issuer's https `jwks_uri`")
+            format!(
+                "cannot load the keys: {error}; \
+                     set it to a JWKS file or the issuer's https `jwks_uri`"
+            )
         })?;
         let usable = |key: &Jwk| {
             key.common.key_id.is_some()
@@ -105,7 +108,9 @@ impl Keys {
         };
         match set.keys.iter().any(usable) {
             true => Ok(()),
-            false => Err("no signing key has a `kid` and is for RS256, PS256, ES256 or EdDSA, so every token would be rejected".to_owned()),
+            false => Err("no signing key has a `kid` and is for RS256, PS256, \
+                          ES256 or EdDSA, so every token would be rejected"
+                .to_owned()),
         }
     }
 

@@ -204,10 +204,17 @@ impl Sso {
             .await;
         let response = response.map_err(|error| match error {
             RequestTokenError::ServerResponse(error) => format!(
-                "the token endpoint answered {}; check the client ID, secret and redirect URL in operators.sso",
-                describe_error(error.error().as_ref(), error.error_description().map(String::as_str), &secrets)
+                "the token endpoint answered {}; \
+                 check the client ID, secret and redirect URL in operators.sso",
+                describe_error(
+                    error.error().as_ref(),
+                    error.error_description().map(String::as_str),
+                    &secrets
+                )
             ),
-            RequestTokenError::Request(error) => format!("cannot reach the token endpoint: {}", chain(&error)),
+            RequestTokenError::Request(error) => {
+                format!("cannot reach the token endpoint: {}", chain(&error))
+            }
             _ => "the token endpoint's response is not an OAuth response".to_owned(),
         })?;
         let token = response.extra_fields().id_token.clone();

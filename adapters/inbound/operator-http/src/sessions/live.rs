@@ -52,7 +52,10 @@ pub(super) async fn follow(
         Some(id) => {
             let id = id.to_str().ok().and_then(|id| id.parse().ok());
             id.filter(|id| *id >= 0).ok_or_else(|| {
-                ApiError::invalid("Last-Event-ID: must be the id of the last update received, an integer of at least 0")
+                ApiError::invalid(
+                    "Last-Event-ID: must be the id of the last update \
+                                   received, an integer of at least 0",
+                )
             })?
         }
     };

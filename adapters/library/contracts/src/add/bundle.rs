@@ -149,7 +149,8 @@ impl Bundle {
             .and_then(|(base, _)| location.strip_prefix(base)?.strip_prefix('/'));
         let relative = decoded(beside.unwrap_or(location));
         if relative.starts_with('/') || relative.contains(':') {
-            return Err("URLs and absolute paths are not read; save that schema beside this one, and refer to it by a \
+            return Err("URLs and absolute paths are not read; \
+                        save that schema beside this one, and refer to it by a \
                         relative path"
                 .to_owned());
         }

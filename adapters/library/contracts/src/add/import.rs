@@ -366,11 +366,21 @@ impl Import {
             let composed = ["allOf", "if", "dependentSchemas"].into_iter().any(has);
             let open = self.open || composed || parts.contains(at) || !has("properties");
             schema["additionalProperties"] = open.into();
-            self.note(at, match open {
-                true => "added `\"additionalProperties\": true`; the object accepts undeclared fields",
-                false => "added `\"additionalProperties\": false`; a field that the schema omits will be rejected, so \
-                    export the schema of what is serialized, with aliases and computed fields, or pass --open",
-            });
+            self.note(
+                at,
+                match open {
+                    true => {
+                        "added `\"additionalProperties\": true`; \
+                         the object accepts undeclared fields"
+                    }
+                    false => {
+                        "added `\"additionalProperties\": false`; \
+                          a field that the schema omits will be rejected, so \
+                    export the schema of what is serialized, \
+                    with aliases and computed fields, or pass --open"
+                    }
+                },
+            );
         }
         for (_, below, child) in children(schema, at) {
             self.close(child, &below, parts);

@@ -61,7 +61,10 @@ impl MskIam {
             .credential(context)
             .await
             .map_err(|error| format!("cannot load AWS credentials: {}", with_causes(&error)))?
-            .ok_or("found no AWS credentials in the environment, shared profile, web identity, container or instance")?;
+            .ok_or(
+                "found no AWS credentials in the environment, shared profile, \
+                    web identity, container or instance",
+            )?;
         let remaining = credential.expires_in.map_or(Ok(LIFETIME), |expiry| {
             expiry.as_system_time().duration_since(now)
         });

@@ -95,7 +95,8 @@ fn mode(parts: &Parts<'_, '_>, completion: &Completion) -> Option<String> {
         Some(format!("Mode {mode} does not allow {foreign}; remove it."))
     } else if gathers != parts.result.is_some() {
         Some(
-            "Every completion mode except none requires a resultOperation, and none does not allow one."
+            "Every completion mode except none requires a resultOperation, \
+             and none does not allow one."
                 .to_owned(),
         )
     } else if one && completion.unit.as_deref() == Some("distinct-peers") {
@@ -131,13 +132,15 @@ fn cancellation(
     let mut found = Vec::new();
     if !carries(&completion.cancel_operation, true, "CancelRequest") {
         found.push(
-            "cancelOperation must send CancelRequest from profile/cancellation.schema.json to a subject whose only \
+            "cancelOperation must send CancelRequest from profile/cancellation.schema.json \
+             to a subject whose only \
              parameter is the peer.",
         );
     }
     if !carries(&completion.cancel_result_operation, false, "CancelResult") {
         found.push(
-            "cancelResultOperation must receive CancelResult from profile/cancellation.schema.json on a subject \
+            "cancelResultOperation must receive CancelResult from \
+             profile/cancellation.schema.json on a subject \
              whose only parameter is the peer.",
         );
     }

@@ -183,7 +183,8 @@ fn inputs(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)> {
     wrong
         .map(|(name, _)| {
             let reason = format!(
-                "`{name}` cannot be generated: only operationId can, and its token type must be `op` followed by 64 \
+                "`{name}` cannot be generated: \
+                 only operationId can, and its token type must be `op` followed by 64 \
                  hex digits."
             );
             ("/inputs", reason)

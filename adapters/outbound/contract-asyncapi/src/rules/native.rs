@@ -238,9 +238,13 @@ fn durable_name(contract: &Contract<'_>, consumer: &str, config: &Value) -> Opti
         };
         longest = longest + domain.longest() - placeholder.len() - 2;
     }
-    (longest > LONGEST_NAME)
-        .then(|| format!("The name can be {longest} bytes long, but the server's limit is {LONGEST_NAME}; shorten \
-            it."))
+    (longest > LONGEST_NAME).then(|| {
+        format!(
+            "The name can be {longest} bytes long, \
+                          but the server's limit is {LONGEST_NAME}; shorten \
+            it."
+        )
+    })
 }
 
 /// NATIVE_AUTHORITY: one owner and one description for each name of a binding.

@@ -189,7 +189,9 @@ impl ports::Evidence for WithoutEvidence {
     fn request_reply(&self, _: &str, _: u64) -> Result<(), String> {
         match self {
             Self::Accept => Ok(()),
-            Self::Refuse => Err("there is no evidence of the NATS account's permissions; set nats.evidence and nats.evidence-keys".to_owned()),
+            Self::Refuse => Err("there is no evidence of the NATS account's permissions; \
+                                 set nats.evidence and nats.evidence-keys"
+                .to_owned()),
         }
     }
 }

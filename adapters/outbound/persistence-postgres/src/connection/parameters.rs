@@ -124,13 +124,20 @@ impl Parameters {
             if satisfied.is_some_and(|(_, value)| value.eq_ignore_ascii_case(&one.value)) {
                 continue;
             }
-            match UNSUPPORTED.iter().find(|(names, _)| names.contains(&one.name.as_str())) {
+            match UNSUPPORTED
+                .iter()
+                .find(|(names, _)| names.contains(&one.name.as_str()))
+            {
                 Some((_, advice)) => self.warn(&one.name, &format!("is ignored: {advice}")),
                 None if one.may_be_secret && satisfied.is_none() => self.warn(
                     &format!("number {}", one.position),
-                    "is ignored: it is not supported; if it is part of a password, percent-encode the password",
+                    "is ignored: it is not supported; \
+                     if it is part of a password, percent-encode the password",
                 ),
-                None => self.warn(&one.name, "is ignored: it is not supported; check its spelling or remove it"),
+                None => self.warn(
+                    &one.name,
+                    "is ignored: it is not supported; check its spelling or remove it",
+                ),
             }
         }
         self.warnings

@@ -159,10 +159,13 @@ pub(crate) async fn repair(
         return Ok(Err(match (past_horizon, unexplained) {
             (0, 0) => Rejection::Unchanged(NO_MATCH.to_owned()),
             (0, _) => Rejection::Unchanged(
-                "Unexplained records have no event to resend. Follow runbooks/UNEXPLAINED_RECORDS.md.".to_owned(),
+                "Unexplained records have no event to resend. \
+                 Follow runbooks/UNEXPLAINED_RECORDS.md."
+                    .to_owned(),
             ),
             _ => Rejection::NotAllowed(
-                "The missing events are past their requeue horizon, so inboxes may not recognize a duplicate. \
+                "The missing events are past their requeue horizon, \
+                 so inboxes may not recognize a duplicate. \
                  Repeat the request with an approval reference."
                     .to_owned(),
             ),

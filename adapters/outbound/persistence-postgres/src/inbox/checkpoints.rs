@@ -166,7 +166,8 @@ impl CheckpointStore for PostgresInbox {
         self.store
             .run(async |mut tx| {
                 let read = "SELECT key::integer AS partition, value::bigint AS next_offset \
-                              FROM countersign.inbox_replay, jsonb_each_text(checkpoints) WHERE replay_id = $1";
+                              FROM countersign.inbox_replay, jsonb_each_text(checkpoints) \
+                              WHERE replay_id = $1";
                 let rows = tx.all(sqlx::query(read).bind(replay.as_str())).await?;
                 tx.commit().await?;
                 let entry = |row: &PgRow| -> Result<_, Fault> {

@@ -94,13 +94,17 @@ impl RetryStore for PostgresInbox {
     }
 
     async fn discard(&self, record: &Record) -> Result<(), StoreError> {
-        self.store.run(async |mut tx| {
-            let delete = "DELETE FROM countersign.inbox_hold WHERE consumer_id = $1 AND effect_generation = $2 \
-                             AND topic = $3 AND partition = $4 AND record_offset = $5 AND record_value = $6";
-            tx.change(self.record_query(delete, record).bind(&record.value)).await?;
-            tx.commit().await
-        })
-        .await
+        self.store
+            .run(async |mut tx| {
+                let delete = "DELETE FROM countersign.inbox_hold WHERE consumer_id = $1 \
+                          AND effect_generation = $2 \
+                             AND topic = $3 AND partition = $4 AND record_offset = $5 \
+                             AND record_value = $6";
+                tx.change(self.record_query(delete, record).bind(&record.value))
+                    .await?;
+                tx.commit().await
+            })
+            .await
     }
 
     async fn reopen(&self, topic: &str, outage: Duration) -> Result<(), StoreError> {

@@ -105,15 +105,22 @@ impl TopicStore for PostgresInbox {
         }
         self.store
             .run(async |tx| {
-                let read = sqlx::query("SELECT contracts, is_overdue FROM countersign.peer_contracts($1, $2, $3, $4, $5)")
-                    .bind(self.consumer.id.as_str())
-                    .bind(topic)
-                    .bind(&identity.cluster_id)
-                    .bind(&identity.topic_id)
-                    .bind(accepted);
+                let read = sqlx::query(
+                    "SELECT contracts, is_overdue \
+                     FROM countersign.peer_contracts($1, $2, $3, $4, $5)",
+                )
+                .bind(self.consumer.id.as_str())
+                .bind(topic)
+                .bind(&identity.cluster_id)
+                .bind(&identity.topic_id)
+                .bind(accepted);
                 let rows = tx.fetch_and_commit(read).await?.0;
-                let (contracts, is_overdue) = sqlx::FromRow::from_row(rows.first().ok_or(sqlx::Error::RowNotFound)?)?;
-                Ok(PeerContracts { contracts, is_overdue })
+                let (contracts, is_overdue) =
+                    sqlx::FromRow::from_row(rows.first().ok_or(sqlx::Error::RowNotFound)?)?;
+                Ok(PeerContracts {
+                    contracts,
+                    is_overdue,
+                })
             })
             .await
     }
@@ -123,38 +130,49 @@ impl TopicStore for PostgresInbox {
         replay: &CommandId,
         observed: &TopicIdentity,
     ) -> Result<TopicIdentity, StoreError> {
-        self.store.run(async |mut tx| {
-            let pin = "UPDATE countersign.inbox_replay \
-                          SET cluster_id = coalesce(cluster_id, $2), topic_id = coalesce(topic_id, $3) \
+        self.store
+            .run(async |mut tx| {
+                let pin = "UPDATE countersign.inbox_replay \
+                          SET cluster_id = coalesce(cluster_id, $2), \
+                          topic_id = coalesce(topic_id, $3) \
                         WHERE replay_id = $1 RETURNING cluster_id, topic_id";
-            let pin = sqlx::query(pin).bind(replay.as_str()).bind(&observed.cluster_id).bind(&observed.topic_id);
-            let row = one(&mut tx, pin).await?;
-            tx.commit().await?;
-            Ok(identity(&row)?)
-        })
-        .await
+                let pin = sqlx::query(pin)
+                    .bind(replay.as_str())
+                    .bind(&observed.cluster_id)
+                    .bind(&observed.topic_id);
+                let row = one(&mut tx, pin).await?;
+                tx.commit().await?;
+                Ok(identity(&row)?)
+            })
+            .await
     }
 
     async fn replay_filter(
         &self,
         replay: &CommandId,
     ) -> Result<Option<ContractFilter>, StoreError> {
-        self.store.run(async |mut tx| {
-            let filter = "SELECT scope::jsonb->>'contract', (scope::jsonb->>'payloadVersion')::bigint \
+        self.store
+            .run(async |mut tx| {
+                let filter = "SELECT scope::jsonb->>'contract', \
+                          (scope::jsonb->>'payloadVersion')::bigint \
                             FROM countersign.inbox_replay WHERE replay_id = $1";
-            let row = one(&mut tx, sqlx::query(filter).bind(replay.as_str())).await?;
-            tx.commit().await?;
-            let Some(contract) = row.try_get::<Option<String>, _>(0)? else {
-                return Ok(None);
-            };
-            let invalid = || Fault::Refused(format!("replay {replay} has an invalid contract filter"));
-            let version = row.try_get::<Option<i64>, _>(1)?.map(u32::try_from).transpose();
-            Ok(Some(ContractFilter {
-                contract: ContractId::parse(contract).map_err(|_| invalid())?,
-                version: version.map_err(|_| invalid())?,
-            }))
-        })
-        .await
+                let row = one(&mut tx, sqlx::query(filter).bind(replay.as_str())).await?;
+                tx.commit().await?;
+                let Some(contract) = row.try_get::<Option<String>, _>(0)? else {
+                    return Ok(None);
+                };
+                let invalid =
+                    || Fault::Refused(format!("replay {replay} has an invalid contract filter"));
+                let version = row
+                    .try_get::<Option<i64>, _>(1)?
+                    .map(u32::try_from)
+                    .transpose();
+                Ok(Some(ContractFilter {
+                    contract: ContractId::parse(contract).map_err(|_| invalid())?,
+                    version: version.map_err(|_| invalid())?,
+                }))
+            })
+            .await
     }
 
     fn checkpoints(&self) -> Option<&dyn CheckpointStore> {

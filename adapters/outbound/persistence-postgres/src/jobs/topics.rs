@@ -56,10 +56,15 @@ impl HandoverStore for PostgresStore {
     async fn save_handover(&self, handover: &Handover) -> Result<(), StoreError> {
         self.run(async |mut tx| {
             require_active_cluster(&mut tx, handover).await?;
-            let save = "UPDATE countersign.outbox_handover SET cluster_id = $3, topic_id = $4, end_offsets = $5 \
+            let save = "UPDATE countersign.outbox_handover \
+                        SET cluster_id = $3, topic_id = $4, end_offsets = $5 \
                          WHERE destination = $1 AND binding_revision = $2";
-            let save = sqlx::query(save).bind(&handover.destination).bind(handover.binding_revision)
-                .bind(&handover.identity.cluster_id).bind(&handover.identity.topic_id).bind(&handover.end_offsets);
+            let save = sqlx::query(save)
+                .bind(&handover.destination)
+                .bind(handover.binding_revision)
+                .bind(&handover.identity.cluster_id)
+                .bind(&handover.identity.topic_id)
+                .bind(&handover.end_offsets);
             tx.change(save).await?;
             tx.commit().await
         })
@@ -69,8 +74,14 @@ impl HandoverStore for PostgresStore {
     async fn complete_handover(&self, handover: &Handover) -> Result<(), StoreError> {
         self.run(async |mut tx| {
             require_active_cluster(&mut tx, handover).await?;
-            let complete = "DELETE FROM countersign.outbox_handover WHERE destination = $1 AND binding_revision = $2";
-            tx.change(sqlx::query(complete).bind(&handover.destination).bind(handover.binding_revision)).await?;
+            let complete = "DELETE FROM countersign.outbox_handover WHERE destination = $1 \
+                            AND binding_revision = $2";
+            tx.change(
+                sqlx::query(complete)
+                    .bind(&handover.destination)
+                    .bind(handover.binding_revision),
+            )
+            .await?;
             tx.commit().await
         })
         .await

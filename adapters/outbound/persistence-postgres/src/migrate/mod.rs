@@ -153,8 +153,10 @@ async fn step(
         "SELECT WHERE to_regclass('countersign.outbox_delivery_attempt_observation') IS NOT NULL";
     if !run(connection, occupied).await?.is_empty() {
         return Ok(Step::Rejected(
-            "schema countersign holds a layout 1 outbox, whose table names this release needs; stop the programs \
-             that use it, run ALTER SCHEMA countersign RENAME TO countersign_layout1, and run `countersign migrate` again"
+            "schema countersign holds a layout 1 outbox, \
+             whose table names this release needs; stop the programs \
+             that use it, run ALTER SCHEMA countersign RENAME TO countersign_layout1, \
+             and run `countersign migrate` again"
                 .to_owned(),
         ));
     }

@@ -36,7 +36,8 @@ impl PostgresStore {
     #[doc(hidden)]
     pub async fn is_same_database(&self, other: &Self) -> Result<bool, StoreError> {
         self.run(async |mut tx| {
-            let lock = "SELECT key, pg_advisory_xact_lock(key) FROM hashtextextended(gen_random_uuid()::text, 0) AS key";
+            let lock = "SELECT key, pg_advisory_xact_lock(key) \
+                        FROM hashtextextended(gen_random_uuid()::text, 0) AS key";
             let key: i64 = tx.one(sqlx::query(lock)).await?.try_get(0)?;
             let is_locked = other.run(async |tx| {
                 let probe = sqlx::query("SELECT WHERE NOT pg_try_advisory_xact_lock($1)");

@@ -36,17 +36,24 @@ impl InteractionStore for PostgresStore {
     async fn load(&self, id: &str, after: u64) -> Result<Loaded, StoreError> {
         self.run(async |mut tx| {
             let load = sqlx::query(concat!(
-                "SELECT ", now_ms!(), ", coalesce(o.revision, 0), e.entry
+                "SELECT ",
+                now_ms!(),
+                ", coalesce(o.revision, 0), e.entry
                    FROM (SELECT) one
                    LEFT JOIN countersign.interaction_operation o ON o.operation_id = $1
-                   LEFT JOIN countersign.interaction_entry e ON e.operation_id = $1 AND e.revision > $2
+                   LEFT JOIN countersign.interaction_entry e ON e.operation_id = $1 \
+                   AND e.revision > $2
                   ORDER BY e.revision"
             ));
             let rows = tx.all(load.bind(id).bind(signed(after))).await?;
             tx.rollback().await?;
             let first = rows.first().ok_or(sqlx::Error::RowNotFound)?;
             let entries = rows.iter().filter_map(|row| row.try_get(2).transpose());
-            Ok(Loaded { now_ms: unsigned(first, 0)?, revision: unsigned(first, 1)?, entries: entries.collect::<Result<_, _>>()? })
+            Ok(Loaded {
+                now_ms: unsigned(first, 0)?,
+                revision: unsigned(first, 1)?,
+                entries: entries.collect::<Result<_, _>>()?,
+            })
         })
         .await
     }
@@ -68,11 +75,17 @@ impl InteractionStore for PostgresStore {
                 return tx.rollback().await.map(|()| Committed::Conflict);
             }
             if commit.snapshot && commit.expected > 0 {
-                let delete = sqlx::query("DELETE FROM countersign.interaction_entry WHERE operation_id = $1");
+                let delete = sqlx::query(
+                    "DELETE FROM countersign.interaction_entry WHERE operation_id = $1",
+                );
                 tx.change(delete.bind(&row.id)).await?;
             }
-            let append = sqlx::query("INSERT INTO countersign.interaction_entry (operation_id, revision, entry) VALUES ($1, $2, $3)");
-            tx.change(append.bind(&row.id).bind(revision).bind(&commit.entry)).await?;
+            let append = sqlx::query(
+                "INSERT INTO countersign.interaction_entry (operation_id, revision, entry) \
+                 VALUES ($1, $2, $3)",
+            );
+            tx.change(append.bind(&row.id).bind(revision).bind(&commit.entry))
+                .await?;
             tx.commit().await.map(|()| Committed::Saved)
         })
         .await

@@ -165,7 +165,9 @@ async fn select_expired(
     add_counts(tx, id, &mut outcome).await?;
     if outcome["matched"] == 0 {
         return Ok(Err(Rejection::NotAllowed(match excluded {
-            None => "No event of this contract has failed with TOO_OLD. Check `countersign events causes`.".to_owned(),
+            None => "No event of this contract has failed with TOO_OLD. \
+                     Check `countersign events causes`."
+                .to_owned(),
             Some(excluded) => format!("No event can be re-appended: {excluded}."),
         })));
     }

@@ -31,9 +31,13 @@ pub(super) async fn retry_now(
     Ok(match records {
         0 if record.is_some() => Err(no_record()),
         0 if is_known => Err(Rejection::Unchanged(
-            "No record of this subscription is in backoff. Retry held ones with `countersign inbox retry --all`.".to_owned(),
+            "No record of this subscription is in backoff. \
+             Retry held ones with `countersign inbox retry --all`."
+                .to_owned(),
         )),
-        0 => Err(Rejection::NotFound("No subscription has this name. Check `countersign subscriptions list`.".to_owned())),
+        0 => Err(Rejection::NotFound(
+            "No subscription has this name. Check `countersign subscriptions list`.".to_owned(),
+        )),
         _ => Ok(json!({ "records": records, "record": action.option("record") })),
     })
 }

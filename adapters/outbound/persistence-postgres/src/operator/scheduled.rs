@@ -59,10 +59,14 @@ impl Schedule for PostgresStore {
 pub(super) async fn cancel(tx: &mut Tx, event: &str) -> Result<Result<Value, Rejection>> {
     let delete = "DELETE FROM countersign.outbox_scheduled WHERE event_id = $1 \
                   RETURNING json_build_object('contract', contract_id || '.v' || payload_version, 'dueAt', due_at)::text";
-    Ok(match tx.all(sqlx::query(delete).bind(event)).await?.first() {
-        None => Err(Rejection::NotFound(
-            "No scheduled event has this ID. If it has entered the outbox, `countersign events show` finds it.".to_owned(),
-        )),
-        row => Ok(json_of(row)?),
-    })
+    Ok(
+        match tx.all(sqlx::query(delete).bind(event)).await?.first() {
+            None => Err(Rejection::NotFound(
+                "No scheduled event has this ID. \
+             If it has entered the outbox, `countersign events show` finds it."
+                    .to_owned(),
+            )),
+            row => Ok(json_of(row)?),
+        },
+    )
 }

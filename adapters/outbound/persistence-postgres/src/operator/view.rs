@@ -173,8 +173,10 @@ impl OperatorView for PostgresStore {
             let bulk = "SELECT * FROM countersign.outbox_bulk WHERE bulk_id = $1";
             let bulk = tx.fetch(sqlx::query(bulk).bind(id.as_str())).await?;
             let refusals = "SELECT e.event_id, i.refusal \
-                              FROM countersign.outbox_bulk_item i JOIN countersign.outbox_event e USING (position) \
-                             WHERE i.bulk_id = $1 AND i.refusal IS NOT NULL ORDER BY i.position LIMIT 100";
+                              FROM countersign.outbox_bulk_item i \
+                              JOIN countersign.outbox_event e USING (position) \
+                             WHERE i.bulk_id = $1 AND i.refusal IS NOT NULL \
+                             ORDER BY i.position LIMIT 100";
             let refusals = sqlx::query(refusals).bind(id.as_str());
             let refusals = tx.fetch_and_commit(refusals).await?;
             bulk.first(|row| rows::bulk_status(row, refusals.iter()))

@@ -24,15 +24,22 @@ impl PostgresStore {
     pub async fn append_rules(&self) -> Result<AppendRules, StoreError> {
         self.run(async |mut tx| {
             let mut rules = AppendRules::default();
-            let contracts = "SELECT contract_id, payload_version, requires_sequence FROM countersign.outbox_route";
+            let contracts = "SELECT contract_id, payload_version, requires_sequence \
+                             FROM countersign.outbox_route";
             for row in tx.all(sqlx::query(contracts)).await? {
                 let version = row.try_get::<i32, _>("payload_version")?.unsigned_abs();
                 let contract = (row.try_get("contract_id")?, version);
-                rules.requires_sequence.insert(contract, row.try_get("requires_sequence")?);
+                rules
+                    .requires_sequence
+                    .insert(contract, row.try_get("requires_sequence")?);
             }
-            let destinations = "SELECT destination, requires_validation FROM countersign.outbox_destination";
+            let destinations = "SELECT destination, requires_validation \
+                                FROM countersign.outbox_destination";
             for row in tx.all(sqlx::query(destinations)).await? {
-                rules.requires_validation.insert(row.try_get("destination")?, row.try_get("requires_validation")?);
+                rules.requires_validation.insert(
+                    row.try_get("destination")?,
+                    row.try_get("requires_validation")?,
+                );
             }
             tx.commit().await?;
             Ok(rules)

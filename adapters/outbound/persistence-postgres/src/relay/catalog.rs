@@ -89,21 +89,34 @@ impl PostgresStore {
         } = publication;
         self.run_for(*wait, async |mut tx| {
             for one in destinations {
-                let before = "SELECT topic, partitions FROM countersign.outbox_destination WHERE destination = $1";
+                let before = "SELECT topic, partitions FROM countersign.outbox_destination \
+                              WHERE destination = $1";
                 let before = tx.all(sqlx::query(before).bind(&one.name)).await?.pop();
                 let format = formats.destinations.get(&one.name);
-                let publish = sqlx::query("SELECT countersign.publish_binding($1, $2, $3, $4, $5, $6, $7, $8::text::jsonb, $9)")
-                    .bind(&one.name)
-                    .bind(&one.topic)
-                    .bind(one.partitions)
-                    .bind(one.maximum_payload_bytes)
-                    .bind(one.tenants.as_str())
-                    .bind(format.map(|one| one.format.as_str()))
-                    .bind(format.map(|one| one.key.as_str()))
-                    .bind(options.get(&one.name).map_or(json!({}), options_json).to_string())
-                    .bind(self.capability_level());
+                let publish = sqlx::query(
+                    "SELECT countersign.publish_binding($1, $2, $3, $4, $5, $6, $7, \
+                     $8::text::jsonb, $9)",
+                )
+                .bind(&one.name)
+                .bind(&one.topic)
+                .bind(one.partitions)
+                .bind(one.maximum_payload_bytes)
+                .bind(one.tenants.as_str())
+                .bind(format.map(|one| one.format.as_str()))
+                .bind(format.map(|one| one.key.as_str()))
+                .bind(
+                    options
+                        .get(&one.name)
+                        .map_or(json!({}), options_json)
+                        .to_string(),
+                )
+                .bind(self.capability_level());
                 tx.all(publish).await?;
-                for pin in options.get(&one.name).into_iter().flat_map(|options| &options.new_pins) {
+                for pin in options
+                    .get(&one.name)
+                    .into_iter()
+                    .flat_map(|options| &options.new_pins)
+                {
                     super::pins::insert(&mut tx, &one.name, pin).await?;
                 }
                 if let Some(before) = before {
@@ -116,7 +129,8 @@ impl PostgresStore {
                 }
             }
             for one in contracts {
-                tx.all(with_contract(PUBLISH_CONTRACT, one, formats)).await?;
+                tx.all(with_contract(PUBLISH_CONTRACT, one, formats))
+                    .await?;
             }
             tx.commit().await
         })
@@ -151,7 +165,8 @@ impl PostgresStore {
         self.run(async |mut tx| {
             let contracts = sqlx::query(
                 "SELECT contract_id, payload_version, destination, aggregate_type, ordered, \
-                        extract(epoch FROM requeue_horizon)::float8 AS requeue_horizon, sensitivity, schema \
+                        extract(epoch FROM requeue_horizon)::float8 \
+                        AS requeue_horizon, sensitivity, schema \
                    FROM countersign.outbox_contract",
             );
             let rows = tx.all(contracts).await?;
@@ -231,8 +246,10 @@ impl PostgresStore {
         &self,
     ) -> Result<BTreeMap<String, DestinationOptions>, StoreError> {
         self.run(async |tx| {
-            let query = "SELECT destination, partitioner, coalesce(headers, '{}')::text, normalizes_request_ids \
-                           FROM countersign.outbox_destination LEFT JOIN countersign.outbox_header_set ON revision = header_revision";
+            let query = "SELECT destination, partitioner, coalesce(headers, '{}')::text, \
+                         normalizes_request_ids \
+                           FROM countersign.outbox_destination LEFT \
+                           JOIN countersign.outbox_header_set ON revision = header_revision";
             let rows = tx.fetch_and_commit(sqlx::query(query)).await?.0;
             let entry = |row: &PgRow| {
                 let (name, partitioner, headers, normalizes) = sqlx::FromRow::from_row(row)?;
@@ -254,9 +271,12 @@ impl PostgresStore {
     #[doc(hidden)]
     pub async fn written_topics(&self) -> Result<BTreeMap<String, String>, StoreError> {
         self.run(async |tx| {
-            let query = "SELECT destination, topic FROM countersign.outbox_destination WHERE countersign.has_batches(destination, binding_revision)";
+            let query = "SELECT destination, topic FROM countersign.outbox_destination \
+                         WHERE countersign.has_batches(destination, binding_revision)";
             let rows = tx.fetch_and_commit(sqlx::query(query)).await?.0;
-            rows.iter().map(|row| Ok(sqlx::FromRow::from_row(row)?)).collect()
+            rows.iter()
+                .map(|row| Ok(sqlx::FromRow::from_row(row)?))
+                .collect()
         })
         .await
     }

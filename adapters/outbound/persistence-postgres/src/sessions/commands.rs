@@ -39,7 +39,8 @@ impl CommandStore for PostgresStore {
 
     async fn open(&self, session: &Session) -> Result<Option<i64>, StoreError> {
         self.run(async |mut tx| {
-            let open = "INSERT INTO countersign.command_session (session, actor, profile, capacity) \
+            let open = "INSERT INTO countersign.command_session (session, actor, profile, \
+                        capacity) \
                         VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING";
             let open = sqlx::query(open)
                 .bind(session.id.as_str())
@@ -65,7 +66,8 @@ impl CommandStore for PostgresStore {
             let Receipt::Accepted(sequence) = receipt else {
                 return tx.rollback().await.map(|()| receipt);
             };
-            let pending = "INSERT INTO countersign.command_pending (session, sequence, command_id) VALUES ($1, $2, $3)";
+            let pending = "INSERT INTO countersign.command_pending (session, sequence, \
+                           command_id) VALUES ($1, $2, $3)";
             let pending = sqlx::query(pending)
                 .bind(command.session.as_str())
                 .bind(sequence)
@@ -152,7 +154,8 @@ impl CommandStore for PostgresStore {
             };
             let head: i64 = head.try_get("head")?;
             let updates = format!(
-                "{UPDATE} WHERE session = $1 AND sequence > $2 AND sequence <= $3 ORDER BY sequence LIMIT $4"
+                "{UPDATE} WHERE session = $1 AND sequence > $2 AND sequence <= $3 \
+                 ORDER BY sequence LIMIT $4"
             );
             let updates = sqlx::query(sqlx::AssertSqlSafe(updates))
                 .bind(session.as_str())

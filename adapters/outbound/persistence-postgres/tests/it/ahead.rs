@@ -114,8 +114,10 @@ fn prefetched_events_load_without_scanning_the_queue() {
 fn prefetched_events_are_stale_after_an_action_or_restore() {
     for change in [
         "UPDATE countersign.outbox_lane SET revision = revision + 1",
-        "DELETE FROM countersign.outbox_waiting WHERE position = 3; DELETE FROM countersign.outbox_event WHERE position = 3;
-         SELECT setval('countersign.outbox_position', 2); SELECT countersign.append('shop.order.placed', 'b', '{}')",
+        "DELETE FROM countersign.outbox_waiting WHERE position = 3; DELETE \
+         FROM countersign.outbox_event WHERE position = 3;
+         SELECT setval('countersign.outbox_position', 2); \
+         SELECT countersign.append('shop.order.placed', 'b', '{}')",
     ] {
         run(async |place| {
             let mut owner = place.session(Login::Owner).await;
@@ -124,7 +126,10 @@ fn prefetched_events_are_stale_after_an_action_or_restore() {
             owner.execute(change).await.expect("changed");
             let read = next(&worker, &read).await;
             let [open, _] = worker.window(&read);
-            assert_eq!(worker.write(&[open]).await.expect("an answer"), [WriteOutcome::Stale]);
+            assert_eq!(
+                worker.write(&[open]).await.expect("an answer"),
+                [WriteOutcome::Stale]
+            );
         });
     }
 }

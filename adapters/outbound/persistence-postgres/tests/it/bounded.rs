@@ -8,15 +8,20 @@ use sqlx::{AssertSqlSafe, Executor as _};
 /// behind the first; aggregates that are kept back.
 const MORE: [&str; 6] = [
     "INSERT INTO countersign.inbox_consumption SELECT 'a', 0, 'system', n, '' FROM ",
-    "INSERT INTO countersign.inbox_hold (consumer_id, effect_generation, topic, partition, record_offset, scope,
-                                         record_value, envelope_sha256, tenant_scope, trouble, reason)
-     SELECT 'a', 0, 't', 0, n, CASE WHEN n % 2 = 0 THEN '' ELSE n::text::bytea END, '', '', 'system',
+    "INSERT INTO countersign.inbox_hold (consumer_id, effect_generation, topic, partition, \
+     record_offset, scope,
+                                         record_value, envelope_sha256, tenant_scope, \
+                                         trouble, reason)
+     SELECT 'a', 0, 't', 0, n, CASE WHEN n % 2 = 0 THEN '' ELSE n::text::bytea END, '', \
+     '', 'system',
             CASE WHEN n = 2 OR n % 2 = 1 THEN 'HANDLER_FAILED' END, '' FROM ",
-    "INSERT INTO countersign.outbox_delivery (position, state, contract_id, destination, tenant_scope, aggregate_id)
+    "INSERT INTO countersign.outbox_delivery (position, state, contract_id, destination, \
+     tenant_scope, aggregate_id)
      SELECT n, 'EXHAUSTED', 'c', 'shop-events', 'system', n FROM ",
     "INSERT INTO countersign.outbox_parked SELECT n, n, true FROM ",
     "INSERT INTO countersign.outbox_fence SELECT 'SCOPE', n FROM ",
-    "INSERT INTO countersign.outbox_parked SELECT partition_key_text, n, true FROM countersign.outbox_event, ",
+    "INSERT INTO countersign.outbox_parked SELECT partition_key_text, n, true \
+     FROM countersign.outbox_event, ",
 ];
 
 #[test]

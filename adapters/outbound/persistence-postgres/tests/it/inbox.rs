@@ -286,7 +286,8 @@ fn each_handler_gets_its_whole_timeout() {
 
         let checks_limits = subject.with(Arc::new(|mut tx, _| {
             Box::pin(async {
-                let limits = "SELECT current_setting('statement_timeout')::interval BETWEEN '30s' AND '4min' \
+                let limits = "SELECT current_setting('statement_timeout')::interval \
+                              BETWEEN '30s' AND '4min' \
                               AND current_setting('idle_in_transaction_session_timeout')::interval > '30s'";
                 let are_enough: bool = sqlx::query_scalar(limits).fetch_one(&mut *tx).await?;
                 are_enough.then_some(tx).ok_or_else(|| "the server would end a handler early".into())

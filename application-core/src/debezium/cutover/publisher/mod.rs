@@ -245,8 +245,10 @@ fn first_sentinel(cx: &Context<'_>) -> String {
 fn sentinel_topic(facts: &OutboxFacts) -> Result<&str, StepError> {
     facts.sentinel_topic.as_deref().ok_or_else(|| {
         StepError::Failed(format!(
-            "the destination {SENTINEL_DESTINATION} is not published. Create a topic for sentinels, name it under \
-             [destinations.{SENTINEL_DESTINATION}] in the profile, run `countersign contracts publish` and restart the relays"
+            "the destination {SENTINEL_DESTINATION} is not published. \
+             Create a topic for sentinels, name it under \
+             [destinations.{SENTINEL_DESTINATION}] in the profile, \
+             run `countersign contracts publish` and restart the relays"
         ))
     })
 }

@@ -345,8 +345,16 @@ impl Drop for Run<'_> {
 
 fn explain(pause: Pause, last_failure: &str) -> String {
     match pause {
-        Pause::Throttled => format!("the receiver asked for a pause ({last_failure}); delivery resumes automatically"),
-        Pause::CircuitOpen => format!("the circuit breaker is open ({last_failure}); fix the receiver and delivery resumes automatically"),
-        Pause::StorageFull => "the limit of stored records is reached; fix the receiver or resolve held records (`countersign inbox list`)".to_owned(),
+        Pause::Throttled => format!(
+            "the receiver asked for a pause ({last_failure}); delivery resumes automatically"
+        ),
+        Pause::CircuitOpen => format!(
+            "the circuit breaker is open ({last_failure}); \
+             fix the receiver and delivery resumes automatically"
+        ),
+        Pause::StorageFull => "the limit of stored records is reached; \
+                               fix the receiver or resolve held records \
+                               (`countersign inbox list`)"
+            .to_owned(),
     }
 }

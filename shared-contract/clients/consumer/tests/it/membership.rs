@@ -133,7 +133,8 @@ async fn forgetting_holds_up_no_stop() {
     let consumer = scene.consume(scene.configuration());
     eventually("somebody forgets", async || {
         let waits = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
-                        AND wait_event_type = 'Lock' AND query LIKE '%DELETE FROM countersign.inbox_consumption%'";
+                        AND wait_event_type = 'Lock' AND query LIKE '%DELETE \
+                        FROM countersign.inbox_consumption%'";
         let waits: i64 = sqlx::query_scalar(waits)
             .fetch_one(&scene.pool)
             .await

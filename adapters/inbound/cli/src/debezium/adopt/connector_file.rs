@@ -27,8 +27,14 @@ fn parse(name: &str, text: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {
     let is_resource = text.lines().any(|line| line.starts_with("kind:"));
     let mut settings = if name.ends_with(".yaml") || name.ends_with(".yml") || is_resource {
         select(serde_saphyr::from_multiple(text).map_err(|error| {
-            let place = error.location().map(|at| format!(" at line {} column {}", at.line(), at.column()));
-            anyhow!("invalid YAML{}; check the indentation, quotes and duplicate keys, and render a template first", place.unwrap_or_default())
+            let place = error
+                .location()
+                .map(|at| format!(" at line {} column {}", at.line(), at.column()));
+            anyhow!(
+                "invalid YAML{}; check the indentation, quotes and duplicate keys, \
+                     and render a template first",
+                place.unwrap_or_default()
+            )
         })?)?
     } else if name.ends_with(".json") || text.trim_start().starts_with(['{', '[']) {
         select(vec![serde_json::from_str(text).context("invalid JSON")?])?

@@ -132,7 +132,8 @@ impl Action {
             fields.push(field(
                 "approval",
                 "Approval",
-                "The ticket in which another person approved this action, such as CHG-12. The audit log marks it as unverified.",
+                "The ticket in which another person approved this action, such as CHG-12. \
+                 The audit log marks it as unverified.",
                 "--approval",
             ));
         }

@@ -19,8 +19,10 @@ pub(crate) fn about_new_erasure(who: &Principal) -> Action {
     Action {
         word: "preview",
         name: "Preview an erasure",
-        effect: "Counts the events and held records of an aggregate or a tenant. Nothing is deleted until a second operator \
-                 approves. The audit log is permanent, so keep personal data out of the reason."
+        effect: "Counts the events and held records of an aggregate or a tenant. \
+                 Nothing is deleted until a second operator \
+                 approves. The audit log is permanent, \
+                 so keep personal data out of the reason."
             .to_owned(),
         unavailable: missing(who, NEEDED),
         destructive: true,
@@ -29,9 +31,24 @@ pub(crate) fn about_new_erasure(who: &Principal) -> Action {
         path: "/erasures".to_owned(),
         body: json!({}),
         fields: vec![
-            optional("aggregate", "Aggregate id", "Leave blank to erase a whole tenant.", "--aggregate"),
-            optional("aggregateType", "Aggregate type", "Optional. Needed if several types use the same id.", "--aggregate-type"),
-            optional("tenant", "Tenant", "With an aggregate id, only that tenant's aggregate.", "--tenant"),
+            optional(
+                "aggregate",
+                "Aggregate id",
+                "Leave blank to erase a whole tenant.",
+                "--aggregate",
+            ),
+            optional(
+                "aggregateType",
+                "Aggregate type",
+                "Optional. Needed if several types use the same id.",
+                "--aggregate-type",
+            ),
+            optional(
+                "tenant",
+                "Tenant",
+                "With an aggregate id, only that tenant's aggregate.",
+                "--tenant",
+            ),
         ],
         command: "countersign events erase".to_owned(),
     }

@@ -16,7 +16,8 @@ pub(crate) fn about_verification(who: &Principal) -> Action {
     Action {
         word: "verify",
         name: "Verify a topic",
-        effect: "Reads a destination's topic and reports delivered events that are missing from it or differ."
+        effect: "Reads a destination's topic and reports delivered events that are missing \
+                 from it or differ."
             .to_owned(),
         unavailable: missing(who, &[Permission::Dispose]),
         destructive: false,
@@ -25,8 +26,16 @@ pub(crate) fn about_verification(who: &Principal) -> Action {
         path: "/verifications".to_owned(),
         body: json!({}),
         fields: vec![
-            field("destination", "Destination", "Its name in the profile and the contracts.", "--destination"),
-            Field { optional: true, ..since },
+            field(
+                "destination",
+                "Destination",
+                "Its name in the profile and the contracts.",
+                "--destination",
+            ),
+            Field {
+                optional: true,
+                ..since
+            },
         ],
         command: "countersign outbox verify".to_owned(),
     }
@@ -60,7 +69,8 @@ pub(crate) fn about_republish(who: &Principal) -> Action {
     Action {
         word: "republish",
         name: "Preview a republish",
-        effect: "Sends delivered events again with the same ids and bytes, for each aggregate from its first matching event \
+        effect: "Sends delivered events again with the same ids and bytes, \
+                 for each aggregate from its first matching event \
                  through its latest. You see a preview before anything is sent."
             .to_owned(),
         unavailable: missing(who, &[Permission::Dispose]),

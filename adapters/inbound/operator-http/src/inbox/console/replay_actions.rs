@@ -38,7 +38,8 @@ pub(crate) fn about_topic(who: &Principal, params: &Params) -> Action {
     Action {
         word: "count",
         name: "Preview a replay",
-        effect: "The consumer counts the matching events without applying them. You can then start or cancel the replay."
+        effect: "The consumer counts the matching events without applying them. \
+                 You can then start or cancel the replay."
             .to_owned(),
         unavailable: missing(who, needed(reprocess)),
         destructive: false,
@@ -48,17 +49,57 @@ pub(crate) fn about_topic(who: &Principal, params: &Params) -> Action {
         body: json!({}),
         fields: vec![
             field("consumer", "Consumer", "Its name in the profile.", ""),
-            field("topic", "Topic", "The topic that it consumes, or its dead-letter topic.", "--topic"),
-            optional(field("since", "Written at or after", "Optional. A timestamp such as 2026-01-31T03:00:00Z.", "--since")),
+            field(
+                "topic",
+                "Topic",
+                "The topic that it consumes, or its dead-letter topic.",
+                "--topic",
+            ),
+            optional(field(
+                "since",
+                "Written at or after",
+                "Optional. A timestamp such as 2026-01-31T03:00:00Z.",
+                "--since",
+            )),
             optional(field("until", "Written before", "Optional.", "--until")),
-            optional(field("contract", "Contract", "Leave blank for all contracts.", "--contract")),
-            number("payloadVersion", "Payload version", "Optional. Requires a contract.", "--payload-version"),
-            number("partition", "Partition", "Leave blank for all partitions.", "--partition"),
-            number("begin", "Start offset", "Optional and inclusive. Requires a partition.", "--from"),
-            number("end", "End offset", "Optional and exclusive. Requires a partition.", "--to"),
+            optional(field(
+                "contract",
+                "Contract",
+                "Leave blank for all contracts.",
+                "--contract",
+            )),
+            number(
+                "payloadVersion",
+                "Payload version",
+                "Optional. Requires a contract.",
+                "--payload-version",
+            ),
+            number(
+                "partition",
+                "Partition",
+                "Leave blank for all partitions.",
+                "--partition",
+            ),
+            number(
+                "begin",
+                "Start offset",
+                "Optional and inclusive. Requires a partition.",
+                "--from",
+            ),
+            number(
+                "end",
+                "End offset",
+                "Optional and exclusive. Requires a partition.",
+                "--to",
+            ),
             Field {
                 read: |ids| ids.split_whitespace().collect::<Vec<_>>().into(),
-                ..optional(field("events", "Event ids", "Optional. Up to 100, separated by spaces.", ""))
+                ..optional(field(
+                    "events",
+                    "Event ids",
+                    "Optional. Up to 100, separated by spaces.",
+                    "",
+                ))
             },
             Field {
                 choices: vec![
@@ -68,7 +109,12 @@ pub(crate) fn about_topic(who: &Principal, params: &Params) -> Action {
                 read: |_| Value::Bool(true),
                 ..optional(field("anew", "Events that were already applied", "", ""))
             },
-            number("rate", "Rate limit", "Maximum records per second for each process. Leave blank for no limit.", "--rate"),
+            number(
+                "rate",
+                "Rate limit",
+                "Maximum records per second for each process. Leave blank for no limit.",
+                "--rate",
+            ),
         ],
         command,
     }

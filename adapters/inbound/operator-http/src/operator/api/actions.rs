@@ -199,7 +199,8 @@ pub(crate) async fn perform_step(
         if error.problem.code != Code::NO_APPROVAL.as_str() {
             return error;
         }
-        let detail = "This needs two people: one operator approves it, and a different one starts it. \
+        let detail = "This needs two people: \
+                      one operator approves it, and a different one starts it. \
                       An approval reference does not count.";
         ApiError::detailed(Code::NO_APPROVAL, detail.to_owned())
     })

@@ -32,7 +32,9 @@ pub(crate) async fn export_bulk(
     if page.events.is_empty() && after.is_none() {
         return Err(ApiError::detailed(
             Code::NO_SUCH_STEP,
-            "This bulk action has no failed events to export: it is a republish, applies to held records, or its events are gone.".to_owned(),
+            "This bulk action has no failed events to export: \
+             it is a republish, applies to held records, or its events are gone."
+                .to_owned(),
         ));
     }
     let events = page.events.iter().map(|(id, envelope)| ExportedEvent {

@@ -519,11 +519,14 @@ fn the_page_lists_the_codes_as_they_are() {
         "/../../../docs/reference/operator-codes.md"
     );
     let mut now = "# Operator error codes\n\n\
-        The operator API, the CLI and the console report these codes. A code never changes its meaning, but the message\n\
-        (`detail`) can be more specific than the one below. Over HTTP, an error is an RFC 9457 `application/problem+json`\n\
+        The operator API, the CLI and the console report these codes. \
+        A code never changes its meaning, but the message\n\
+        (`detail`) can be more specific than the one below. \
+        Over HTTP, an error is an RFC 9457 `application/problem+json`\n\
         document, with these members where they apply:\n\n\
         | Member | Content |\n|---|---|\n\
-        | `errors` | Validation errors, each starting with the offending field, query parameter or header |\n\
+        | `errors` | Validation errors, each starting with the offending field, \
+        query parameter or header |\n\
         | `permission` | The missing permission |\n\
         | `current` | The object's current state and version |\n\
         | `request_id` | The request's id in the server's log |\n\n\

@@ -216,15 +216,28 @@ async fn a_local_user_on_two_hosts_cannot_approve_and_apply_a_bulk_skip() {
 async fn the_api_and_the_database_refuse_a_self_approved_erasure() {
     with_database(async |database| {
         database.fail_event("e-1").await;
-        let (ada, subject) = (database.operator("local:ada@one"), json!({ "aggregate": "e-1" }));
+        let (ada, subject) = (
+            database.operator("local:ada@one"),
+            json!({ "aggregate": "e-1" }),
+        );
         assert_eq!(code(&ada, "/erasures", "x", &subject).await, "OK");
-        assert_eq!(step(database, "local:ada@two", "/erasures/x", "APPROVE").await, "NO_APPROVAL");
+        assert_eq!(
+            step(database, "local:ada@two", "/erasures/x", "APPROVE").await,
+            "NO_APPROVAL"
+        );
         let denial = self_approval("local:ada@two", "x", "approve_erasure", "local:ada@one");
         assert_eq!(database.audited("denied").await, [denial]);
-        database.execute("UPDATE countersign.outbox_erasure SET state = 'PREVIEWED'").await.unwrap();
+        database
+            .execute("UPDATE countersign.outbox_erasure SET state = 'PREVIEWED'")
+            .await
+            .unwrap();
         for (operator, offered) in [("Ada@example.com", false), ("bob", true)] {
             let page = see(&database.operator(operator), "/console/erasures/x").await;
-            assert_eq!(page.contains("/console/erasures/x/approve"), offered, "{operator}");
+            assert_eq!(
+                page.contains("/console/erasures/x/approve"),
+                offered,
+                "{operator}"
+            );
         }
 
         for (approver, starter, allowed) in [
@@ -235,10 +248,13 @@ async fn the_api_and_the_database_refuse_a_self_approved_erasure() {
             ("local:bob@one", "local:ada@one", true),
         ] {
             let start = format!(
-                "UPDATE countersign.outbox_erasure SET state = 'RUNNING', approved_by = '{approver}', applied_by = '{starter}'"
+                "UPDATE countersign.outbox_erasure \
+                 SET state = 'RUNNING', approved_by = '{approver}', applied_by = '{starter}'"
             );
             let error = database.execute(&start).await.err();
-            let violated = error.as_ref().and_then(|error| error.as_database_error()?.constraint());
+            let violated = error
+                .as_ref()
+                .and_then(|error| error.as_database_error()?.constraint());
             let expected = (!allowed).then_some("erasure_needs_two_users");
             assert_eq!((error.is_none(), violated), (allowed, expected), "{start}");
         }

@@ -95,7 +95,10 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
             ("late-failure", COUPON, "4"),
             ("pending", COUPON, "5"),
         ] {
-            let more = format!(", tenant_id => 'acme', causation_id => NULL, correlation_id => 'c', sequence => {place}");
+            let more = format!(
+                ", tenant_id => 'acme', causation_id => NULL, \
+                                correlation_id => 'c', sequence => {place}"
+            );
             append(database, id, r#"a"\é"#, payload, &more).await;
         }
         append(database, "b-failed", "b", r#"{"coupon": 7}"#, "").await;
@@ -103,11 +106,21 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
         append(database, "corrupt-failed", "c", COUPON, "").await;
         append(database, "resent-failed", "d", COUPON, "").await;
         park(database, "^(a|b|corrupt|resent)-", "-failed$").await;
-        let changes = "UPDATE countersign.outbox_event SET envelope_sha256 = sha256('') WHERE event_id = 'corrupt-failed';
-                       UPDATE countersign.outbox_delivery SET resent_at = now() WHERE aggregate_id = 'd'";
+        let changes = "UPDATE countersign.outbox_event SET envelope_sha256 = sha256('') \
+                       WHERE event_id = 'corrupt-failed';
+                       UPDATE countersign.outbox_delivery SET resent_at = now() \
+                       WHERE aggregate_id = 'd'";
         database.execute(changes).await.unwrap();
-        act(database, "ada", "/outbox/a-failed/legal-hold", "hold", json!({ "held": true })).await;
-        let envelope = "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event WHERE event_id = 'a-failed'";
+        act(
+            database,
+            "ada",
+            "/outbox/a-failed/legal-hold",
+            "hold",
+            json!({ "held": true }),
+        )
+        .await;
+        let envelope = "SELECT convert_from(envelope_bytes, 'UTF8') \
+                        FROM countersign.outbox_event WHERE event_id = 'a-failed'";
         let original = database.texts(envelope).await;
 
         for (version, expected) in [
@@ -116,13 +129,24 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
             ("3", "another destination, aggregate type"),
             ("two", "/toVersion: must be a whole number"),
         ] {
-            let problem = act(database, "ada", PREVIEW, "k", json!({ "toVersion": version })).await;
+            let problem = act(
+                database,
+                "ada",
+                PREVIEW,
+                "k",
+                json!({ "toVersion": version }),
+            )
+            .await;
             assert!(problem.to_string().contains(expected), "{problem}");
         }
         let skip = json!({ "disposition": "SKIP_WITH_GAP", "events": { "tenants": ["acme"] } });
         act(database, "ada", "/bulk", "skip", skip).await;
         let preview = act(database, "ada", PREVIEW, "fix", json!({ "toVersion": "2" })).await;
-        assert_eq!((&preview["matched"], &preview["more"]), (&json!(4), &json!(false)), "{preview}");
+        assert_eq!(
+            (&preview["matched"], &preview["more"]),
+            (&json!(4), &json!(false)),
+            "{preview}"
+        );
         assert_eq!(
             preview["excluded"],
             json!([
@@ -131,21 +155,47 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
                 "1 of the events, because their stored envelopes are corrupt",
             ])
         );
-        let alone = act(database, "ada", "/bulk/fix/steps", "k", json!({ "step": "APPLY" })).await;
+        let alone = act(
+            database,
+            "ada",
+            "/bulk/fix/steps",
+            "k",
+            json!({ "step": "APPLY" }),
+        )
+        .await;
         assert_eq!(alone["code"], "NO_APPROVAL");
         let page = see(&database.operator("bob"), "/console/bulk/fix").await;
-        assert!(page.contains("re-appended as version 2") && page.contains("Approves replacing"), "{page}");
+        assert!(
+            page.contains("re-appended as version 2") && page.contains("Approves replacing"),
+            "{page}"
+        );
 
         park(database, "^late-", "^late-").await;
         start(database, "fix").await;
-        let released = "SELECT bulk_id FROM countersign.outbox_bulk WHERE state = 'RUNNING' AND NOT filter::jsonb ? 'republish'";
-        assert_eq!(database.texts(released).await, [""; 0], "release b0d819f4 would process it");
+        let released = "SELECT bulk_id FROM countersign.outbox_bulk \
+                        WHERE state = 'RUNNING' AND NOT filter::jsonb ? 'republish'";
+        assert_eq!(
+            database.texts(released).await,
+            [""; 0],
+            "release b0d819f4 would process it"
+        );
         database.finish_bulk_actions().await;
         let bulk = database.read("/bulk/fix").await;
-        assert_eq!((&bulk["state"], &bulk["applied"]), (&json!("DONE"), &json!(4)), "{bulk}");
+        assert_eq!(
+            (&bulk["state"], &bulk["applied"]),
+            (&json!("DONE"), &json!(4)),
+            "{bulk}"
+        );
         assert_eq!(
             queue(database).await,
-            ["a-failed>2:1.2", "a-valid", "a-parked>2:2.1", "a-later", "late-failure>2:4.1", "pending>2:5.1"]
+            [
+                "a-failed>2:1.2",
+                "a-valid",
+                "a-parked>2:2.1",
+                "a-later",
+                "late-failure>2:4.1",
+                "pending>2:5.1"
+            ]
         );
 
         // The failed event keeps its bytes, and the replacement differs only in its id, version, index and cause.
@@ -159,20 +209,36 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
             .replace(r#""eventIndex":0"#, r#""eventIndex":2"#)
             .replace(r#""tenantId""#, r#""causationId":"a-failed","tenantId""#);
         let stored = format!(
-            "SELECT unnest(ARRAY[convert_from(envelope_bytes, 'UTF8'), encode(envelope_sha256, 'hex')]) FROM countersign.outbox_event WHERE event_id = '{id}'"
+            "SELECT unnest(ARRAY[convert_from(envelope_bytes, 'UTF8'), \
+             encode(envelope_sha256, 'hex')]) FROM countersign.outbox_event \
+             WHERE event_id = '{id}'"
         );
         let hash = envelope_sha256(expected.as_bytes()).to_hex();
         assert_eq!(database.texts(&stored).await, [expected, hash]);
-        let held = "SELECT event_id FROM countersign.outbox_legal_hold JOIN countersign.outbox_event USING (position) ORDER BY position";
+        let held = "SELECT event_id FROM countersign.outbox_legal_hold \
+                    JOIN countersign.outbox_event USING (position) ORDER BY position";
         assert_eq!(database.texts(held).await, [id, "a-failed"]);
         assert_eq!(database.audited("compensate").await.len(), 4);
 
         // The earlier skip selected version 1.1 of the failed event. The replacement now has that version too.
         let hold = json!({ "disposition": "HOLD", "deliveryGeneration": 1, "rowVersion": 0 });
-        act(database, "ada", &format!("/outbox/{id}/dispositions"), "hold-new", hold).await;
+        act(
+            database,
+            "ada",
+            &format!("/outbox/{id}/dispositions"),
+            "hold-new",
+            hold,
+        )
+        .await;
         let skip = run(database, "skip").await;
-        assert_eq!((&skip["applied"], &skip["refusals"][0]["eventId"]), (&json!(0), &json!("a-failed")), "{skip}");
-        let audit = database.texts("SELECT details FROM countersign.outbox_audit").await;
+        assert_eq!(
+            (&skip["applied"], &skip["refusals"][0]["eventId"]),
+            (&json!(0), &json!("a-failed")),
+            "{skip}"
+        );
+        let audit = database
+            .texts("SELECT details FROM countersign.outbox_audit")
+            .await;
         assert!(!audit.concat().contains("SECRET"));
     })
     .await;
@@ -189,24 +255,47 @@ async fn leaves_erased_events_out_and_repeats_its_ids_after_a_restore() {
         act(database, "ada", PREVIEW, "fix", json!({ "toVersion": "2" })).await;
         let changes = "
             DELETE FROM countersign.outbox_event WHERE event_id = 'gone';
-            INSERT INTO countersign.outbox_erasure (erasure_id, state, aggregate_id, aggregate_sha256, requested_by, reference, approved_by, applied_by)
-            VALUES ('e', 'RUNNING', 'erasing', sha256('erasing'), 'ada', 'INC-1', 'bob', 'ada');
-            CREATE TABLE backup AS SELECT * FROM countersign.outbox_event WHERE event_id = 'kept'";
+            INSERT INTO countersign.outbox_erasure (erasure_id, state, aggregate_id, \
+            aggregate_sha256, requested_by, reference, approved_by, applied_by)
+            VALUES ('e', 'RUNNING', 'erasing', sha256('erasing'), 'ada', 'INC-1', 'bob', \
+            'ada');
+            CREATE TABLE backup AS SELECT * FROM countersign.outbox_event \
+            WHERE event_id = 'kept'";
         database.execute(changes).await.unwrap();
         let bulk = run(database, "fix").await;
-        assert_eq!(["applied", "conflicted", "failed"].map(|count| &bulk[count]), [1, 1, 1], "{bulk}");
-        assert!(bulk["refusals"][0]["why"].as_str().unwrap().contains("erasure"), "{bulk}");
+        assert_eq!(
+            ["applied", "conflicted", "failed"].map(|count| &bulk[count]),
+            [1, 1, 1],
+            "{bulk}"
+        );
+        assert!(
+            bulk["refusals"][0]["why"]
+                .as_str()
+                .unwrap()
+                .contains("erasure"),
+            "{bulk}"
+        );
         assert_eq!(database.read("/outbox/erasing").await["state"], "HOLD");
 
-        let replacement = "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event WHERE payload_version = 2";
+        let replacement = "SELECT convert_from(envelope_bytes, 'UTF8') \
+                           FROM countersign.outbox_event WHERE payload_version = 2";
         let first = database.texts(replacement).await;
         let restore = "
-            DELETE FROM countersign.outbox_event WHERE partition_key_text = (SELECT partition_key_text FROM backup);
+            DELETE FROM countersign.outbox_event \
+            WHERE partition_key_text = (SELECT partition_key_text FROM backup);
             INSERT INTO countersign.outbox_event TABLE backup;
-            INSERT INTO countersign.outbox_waiting SELECT position >> 16 & 7, lane, 1, position FROM backup";
+            INSERT INTO countersign.outbox_waiting \
+            SELECT position >> 16 & 7, lane, 1, position FROM backup";
         database.execute(restore).await.unwrap();
         assert_eq!(database.texts(replacement).await, [""; 0]);
-        act(database, "ada", PREVIEW, "again", json!({ "toVersion": "2" })).await;
+        act(
+            database,
+            "ada",
+            PREVIEW,
+            "again",
+            json!({ "toVersion": "2" }),
+        )
+        .await;
         run(database, "again").await;
         assert_eq!((first.len(), database.texts(replacement).await), (1, first));
     })
@@ -250,7 +339,9 @@ async fn rejects_a_futile_requeue_and_an_invalid_or_foreign_compensation() {
         assert_eq!(database.audited("compensate").await, [""; 0]);
         assert_eq!(compensate("valid").await["state"], "COMPENSATED");
         // That audit row belongs to another transaction.
-        let unaudited = "SELECT 'shown' FROM countersign.envelopes_to_validate(ARRAY(SELECT position FROM countersign.outbox_event))";
+        let unaudited = "SELECT 'shown' FROM \
+                         countersign.envelopes_to_validate(ARRAY(SELECT position \
+                         FROM countersign.outbox_event))";
         assert_eq!(database.texts(unaudited).await, [""; 0]);
     })
     .await;
@@ -261,32 +352,56 @@ async fn exports_every_selected_event_with_an_audit_row() {
     with_database(async |database| {
         publish(database).await;
         let many = format!(
-            "SELECT countersign.append('shop.order.noted', 'a', '{COUPON}'::text, event_id => 'e-' || n) FROM generate_series(1, 201) AS n"
+            "SELECT countersign.append('shop.order.noted', 'a', '{COUPON}'::text, \
+             event_id => 'e-' || n) FROM generate_series(1, 201) AS n"
         );
         database.execute(&many).await.unwrap();
         park(database, "", "").await;
-        act(database, "ada", "/bulk", "skip", json!({ "disposition": "SKIP_WITH_GAP", "events": {} })).await;
+        act(
+            database,
+            "ada",
+            "/bulk",
+            "skip",
+            json!({ "disposition": "SKIP_WITH_GAP", "events": {} }),
+        )
+        .await;
 
         let mut reader = Principal::owner("eve".parse().unwrap());
         reader.permissions.remove(&Permission::Payload);
         let request = post(&format!("{BASE}/bulk/skip/export"), "k", &order(&json!({})));
-        assert_eq!(ask(&database.principal(reader), request).await.1["code"], "MISSING_PERMISSION");
+        assert_eq!(
+            ask(&database.principal(reader), request).await.1["code"],
+            "MISSING_PERMISSION"
+        );
         assert_eq!(database.audited("denied").await.len(), 1);
 
         let console = database.operator("ada");
         let url = "/console/bulk/skip/export";
         assert!(see(&console, "/console/bulk/skip").await.contains(url));
-        assert!(see(&console, url).await.contains("countersign bulk export skip"));
-        let file = answer(&console, signed_in(Request::post(url)), "key=k&reference=INC-1&reason=copy").await;
+        assert!(
+            see(&console, url)
+                .await
+                .contains("countersign bulk export skip")
+        );
+        let file = answer(
+            &console,
+            signed_in(Request::post(url)),
+            "key=k&reference=INC-1&reason=copy",
+        )
+        .await;
         assert_eq!(file.headers()["cache-control"], "no-store");
         let envelopes = file.body().lines().map(|line| {
             let line: Value = serde_json::from_str(line).unwrap();
             line["envelope"].as_str().unwrap().to_owned()
         });
-        let stored = "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event ORDER BY position";
+        let stored = "SELECT convert_from(envelope_bytes, 'UTF8') \
+                      FROM countersign.outbox_event ORDER BY position";
         assert_eq!(envelopes.collect::<Vec<_>>(), database.texts(stored).await);
         let audited = database.audited("export_payload").await;
-        assert_eq!((audited.len(), &*audited[200]), (201, r#"ada e-201 {"bulkId":"skip"}"#));
+        assert_eq!(
+            (audited.len(), &*audited[200]),
+            (201, r#"ada e-201 {"bulkId":"skip"}"#)
+        );
     })
     .await;
 }
@@ -297,7 +412,8 @@ async fn reports_a_contract_only_when_a_large_share_of_its_events_fails() {
         publish(database).await;
         let append = async |name: &str, events: u32| {
             let append = format!(
-                "SELECT countersign.append('shop.order.noted', 'a' || n, '{{}}'::text, event_id => '{name}-' || n),
+                "SELECT countersign.append('shop.order.noted', 'a' || n, '{{}}'::text, \
+                 event_id => '{name}-' || n),
                         countersign.append('shop.order.placed', 'other', '{{}}'::text)
                    FROM generate_series(1, {events}) AS n"
             );
@@ -305,7 +421,10 @@ async fn reports_a_contract_only_when_a_large_share_of_its_events_fails() {
         };
         let shares = async || {
             let failing = database.store.failing_contracts().await.unwrap();
-            failing.iter().map(|one| (one.failed, one.events)).collect::<Vec<_>>()
+            failing
+                .iter()
+                .map(|one| (one.failed, one.events))
+                .collect::<Vec<_>>()
         };
         append("sparse", 200).await;
         park(database, "^sparse-.*0$", "").await;
@@ -333,8 +452,10 @@ async fn a_compensated_event_stays_in_the_time_range_of_its_append() {
         append(database, "failed", "a", COUPON, "").await;
         park(database, "", "").await;
         // The failed event moves to another range of the history index.
-        let skip = "SELECT setval('countersign.outbox_position', nextval('countersign.outbox_position') + 2000)";
-        let earlier = format!("UPDATE countersign.outbox_event SET created_at = '2020-01-01 12:00Z'; {skip}");
+        let skip = "SELECT setval('countersign.outbox_position', \
+                    nextval('countersign.outbox_position') + 2000)";
+        let earlier = format!("UPDATE countersign.outbox_event \
+                               SET created_at = '2020-01-01 12:00Z'; {skip}");
         database.execute(&earlier).await.unwrap();
         let appended = database.read("/outbox/failed").await["appendedAt"].take();
         act(database, "ada", PREVIEW, "fix", json!({ "toVersion": "2" })).await;
@@ -343,7 +464,9 @@ async fn a_compensated_event_stays_in_the_time_range_of_its_append() {
         append(database, "later", "b", "{}", "").await;
 
         let upgrade = concat!(
-            "UPDATE countersign.outbox_delivery SET appended_at = NULL; UPDATE countersign.outbox_history_index SET earliest = latest;",
+            "UPDATE countersign.outbox_delivery \
+             SET appended_at = NULL; UPDATE countersign.outbox_history_index \
+             SET earliest = latest;",
             include_str!("../../../../../outbound/persistence-postgres/migrations/0045_append_times.sql")
         );
         for change in ["SELECT", "SELECT countersign.index_history(10)", upgrade] {
@@ -367,8 +490,11 @@ async fn replaces_expired_events_one_by_one_without_releasing_an_old_id() {
             append(database, id, "a", "{}", &format!(", sequence => {sequence}")).await;
         }
         park(database, "", "old-1").await;
-        let expire = "UPDATE countersign.outbox_event SET created_at = now() - interval '9 days' WHERE event_id ~ 'old';
-                      UPDATE countersign.outbox_delivery SET state = 'EXHAUSTED', failure_class = 'TOO_OLD'";
+        let expire = "UPDATE countersign.outbox_event \
+                      SET created_at = now() - interval '9 days' \
+                      WHERE event_id ~ 'old';
+                      UPDATE countersign.outbox_delivery \
+                      SET state = 'EXHAUSTED', failure_class = 'TOO_OLD'";
         database.execute(expire).await.unwrap();
         for wrong in [json!({}), json!({ "failure": "RECORD_REFUSED" }), json!({ "failure": "TOO_OLD", "toVersion": "2" })] {
             let problem = act(database, "ada", PREVIEW, "k", wrong).await;
@@ -390,7 +516,8 @@ async fn replaces_expired_events_one_by_one_without_releasing_an_old_id() {
             let outcome = act(database, "ada", &path, state, request).await;
             assert_eq!(outcome["state"], state, "{outcome}");
         }
-        let fresh = "SELECT count(*)::text FROM countersign.outbox_waiting WHERE since > now() - interval '1 hour'";
+        let fresh = "SELECT count(*)::text FROM countersign.outbox_waiting \
+                     WHERE since > now() - interval '1 hour'";
         assert_eq!(database.texts(fresh).await, ["4"]);
     })
     .await;

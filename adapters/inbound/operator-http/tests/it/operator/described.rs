@@ -54,7 +54,13 @@ async fn checks_the_descriptors_permission_and_the_subjects_destination() {
 #[tokio::test]
 async fn a_key_from_the_released_call_deduplicates_the_described_action() {
     with_database(async |database| {
-        database.execute("INSERT INTO countersign.outbox_handover VALUES ('shop-events', 1, 'shop.events', 6, '{billing}')").await.unwrap();
+        database
+            .execute(
+                "INSERT INTO countersign.outbox_handover \
+                          VALUES ('shop-events', 1, 'shop.events', 6, '{billing}')",
+            )
+            .await
+            .unwrap();
         let operators = Operators {
             store: database.store.clone(),
             view: database.store.clone(),

@@ -52,7 +52,8 @@ impl Capture for PostgresStore {
     async fn install(&self, plan: &Plan, ticket: Ticket) -> Result<Lock, StoreError> {
         self.run(async |mut tx| {
             cutover::enter(&mut tx, ticket).await?;
-            let reported = sqlx::query("SELECT FROM countersign.unadopted_tables() AS name WHERE name = $1");
+            let reported =
+                sqlx::query("SELECT FROM countersign.unadopted_tables() AS name WHERE name = $1");
             let was_reported = !tx.all(reported.bind(&plan.table)).await?.is_empty();
             let Some(barrier) = with_lock(&mut tx, install(plan)).await? else {
                 return busy(tx).await;
@@ -62,9 +63,11 @@ impl Capture for PostgresStore {
                 .await?;
             let adopt = sqlx::query(
                 "INSERT INTO countersign.outbox_adoption \
-                 VALUES ($1, CASE WHEN $3::jsonb IS NULL THEN 'ACTIVE' ELSE 'HOLDING' END, $2::jsonb, $3::jsonb, $4::pg_lsn) \
+                 VALUES ($1, CASE WHEN $3::jsonb IS NULL THEN 'ACTIVE' ELSE 'HOLDING' END, \
+                 $2::jsonb, $3::jsonb, $4::pg_lsn) \
                  ON CONFLICT (name) DO UPDATE SET (state, mapping, source, barrier) \
-                                                = (excluded.state, excluded.mapping, excluded.source, excluded.barrier)",
+                                                = (excluded.state, excluded.mapping, \
+                                                excluded.source, excluded.barrier)",
             )
             .bind(&plan.table)
             .bind(json!(plan.mapping).to_string())
@@ -73,8 +76,10 @@ impl Capture for PostgresStore {
             tx.change(adopt).await?;
             if plan.source.is_none() {
                 // Its earlier rows are still unpublished.
-                let missed = "UPDATE countersign.outbox_adoption SET missed_rows = true WHERE name = $1 AND $2";
-                tx.change(sqlx::query(missed).bind(&plan.table).bind(was_reported)).await?;
+                let missed = "UPDATE countersign.outbox_adoption SET missed_rows = true \
+                              WHERE name = $1 AND $2";
+                tx.change(sqlx::query(missed).bind(&plan.table).bind(was_reported))
+                    .await?;
                 cutover::commit(&mut tx, ticket).await?;
             }
             tx.commit().await.map(|()| Lock::Acquired)
@@ -84,13 +89,15 @@ impl Capture for PostgresStore {
 
     async fn uninstall(&self, table: &str) -> Result<Lock, StoreError> {
         self.run(async |mut tx| {
-            let held = "SELECT FROM countersign.outbox_adoption WHERE name = $1 AND state = 'HOLDING' FOR UPDATE";
+            let held = "SELECT FROM countersign.outbox_adoption WHERE name = $1 \
+                        AND state = 'HOLDING' FOR UPDATE";
             if !tx.all(sqlx::query(held).bind(table)).await?.is_empty() {
                 if with_lock(&mut tx, remove(table)).await?.is_none() {
                     return busy(tx).await;
                 }
                 // Rows that the slot has lost stay queued, for the relay to publish.
-                let returning = "UPDATE countersign.outbox_adoption SET state = 'RETURNING' WHERE name = $1";
+                let returning = "UPDATE countersign.outbox_adoption \
+                                 SET state = 'RETURNING' WHERE name = $1";
                 for change in [DISCARD_HELD, DELETE_IF_EMPTY, returning] {
                     tx.change(sqlx::query(change).bind(table)).await?;
                 }
@@ -109,12 +116,14 @@ impl Capture for PostgresStore {
         let lsn = |lsn: Option<u64>| lsn.map(|lsn| lsn.to_string());
         self.run_for(DECODE_DEADLINE, async |mut tx| {
             // Decoding reads only flushed WAL, and the barrier's commit may have been asynchronous.
-            let flushed = "SELECT FROM countersign.outbox_adoption WHERE name = $1 AND barrier > pg_current_wal_flush_lsn()";
+            let flushed = "SELECT FROM countersign.outbox_adoption WHERE name = $1 \
+                           AND barrier > pg_current_wal_flush_lsn()";
             if !tx.all(sqlx::query(flushed).bind(table)).await?.is_empty() {
                 return Err(Fault::Unavailable("the WAL is not flushed yet".to_owned()));
             }
             let queue = sqlx::query(
-                "SELECT countersign.queue_unpublished_rows($1, '0/0'::pg_lsn + $2::numeric, $3, '0/0'::pg_lsn + $4::numeric, $5)",
+                "SELECT countersign.queue_unpublished_rows($1, \
+                 '0/0'::pg_lsn + $2::numeric, $3, '0/0'::pg_lsn + $4::numeric, $5)",
             )
             .bind(table)
             .bind(lsn(published.commit_lsn))
@@ -122,7 +131,8 @@ impl Capture for PostgresStore {
             .bind(lsn(published.lsn))
             .bind(published.rows_at_lsn);
             let queued: i64 = tx.one(queue).await?.try_get(0)?;
-            let activate = "UPDATE countersign.outbox_adoption SET state = 'ACTIVE' WHERE name = $1";
+            let activate = "UPDATE countersign.outbox_adoption SET state = 'ACTIVE' \
+                            WHERE name = $1";
             tx.change(sqlx::query(activate).bind(table)).await?;
             cutover::commit(&mut tx, ticket).await?;
             tx.commit().await.map(|()| queued.unsigned_abs())
@@ -139,9 +149,11 @@ impl Capture for PostgresStore {
             let Some(barrier) = with_lock(&mut tx, remove(table)).await? else {
                 return busy(tx).await;
             };
-            let retire = "UPDATE countersign.outbox_adoption SET state = 'RETURNING', barrier = $2::pg_lsn \
+            let retire = "UPDATE countersign.outbox_adoption \
+                          SET state = 'RETURNING', barrier = $2::pg_lsn \
                            WHERE name = $1 AND state = 'ACTIVE'";
-            tx.change(sqlx::query(retire).bind(table).bind(barrier)).await?;
+            tx.change(sqlx::query(retire).bind(table).bind(barrier))
+                .await?;
             cutover::commit(&mut tx, ticket).await?;
             tx.commit().await.map(|()| Lock::Acquired)
         })
@@ -215,11 +227,15 @@ impl Slots for PostgresStore {
         self.run_for(DECODE_DEADLINE, async |mut tx| {
             let advance = sqlx::query(
                 "SELECT (barrier - '0/0')::bigint, \
-                        (pg_replication_slot_advance(slot_name, greatest(barrier, confirmed_flush_lsn))).end_lsn >= barrier \
-                   FROM countersign.outbox_adoption, pg_replication_slots WHERE name = $2 AND slot_name = $1",
+                        (pg_replication_slot_advance(slot_name, greatest(barrier, \
+                        confirmed_flush_lsn))).end_lsn >= barrier \
+                   FROM countersign.outbox_adoption, pg_replication_slots WHERE name = $2 \
+                   AND slot_name = $1",
             );
             let Some(row) = tx.all(advance.bind(name).bind(table)).await?.pop() else {
-                return Err(Fault::Refused(format!("replication slot {name} was dropped")));
+                return Err(Fault::Refused(format!(
+                    "replication slot {name} was dropped"
+                )));
             };
             tx.commit().await?;
             match row.try_get(1)? {

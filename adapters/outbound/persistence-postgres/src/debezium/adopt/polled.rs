@@ -46,8 +46,10 @@ impl PolledRows for PostgresStore {
         self.run(async |mut tx| {
             let activity = sqlx::query(
                 "SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint, \
-                        sum(pg_stat_get_tuples_updated(relid) + pg_stat_get_tuples_deleted(relid))::bigint \
-                   FROM (SELECT $1::regclass UNION SELECT relid FROM pg_partition_tree($1::regclass)) AS part (relid)",
+                        sum(pg_stat_get_tuples_updated(relid) + \
+                        pg_stat_get_tuples_deleted(relid))::bigint \
+                   FROM (SELECT $1::regclass UNION SELECT relid \
+                   FROM pg_partition_tree($1::regclass)) AS part (relid)",
             );
             let row = tx.one(activity.bind(table)).await?;
             tx.commit().await?;
@@ -99,22 +101,35 @@ impl PolledRows for PostgresStore {
     ) -> Result<Lock, StoreError> {
         self.run_for(SCAN_DEADLINE, async |mut tx| {
             enter(&mut tx, ticket).await?;
-            let held = "SELECT FROM countersign.outbox_adoption WHERE name = $1 AND state = 'HOLDING'";
-            let held = !tx.all(sqlx::query(held).bind(&plan.table)).await?.is_empty();
+            let held = "SELECT FROM countersign.outbox_adoption WHERE name = $1 \
+                        AND state = 'HOLDING'";
+            let held = !tx
+                .all(sqlx::query(held).bind(&plan.table))
+                .await?
+                .is_empty();
             if held != raised {
                 let change = match raised {
                     true => install(plan),
-                    false => sqlx::query("SELECT countersign.remove_polled_capture($1, false)::text").bind(&plan.table),
+                    false => {
+                        sqlx::query("SELECT countersign.remove_polled_capture($1, false)::text")
+                            .bind(&plan.table)
+                    }
                 };
                 if with_lock(&mut tx, change).await?.is_none() {
                     return busy(tx).await;
                 }
                 // The queued rows are still in the table, pending, where the poller finds them.
                 let record = match raised {
-                    true => "INSERT INTO countersign.outbox_adoption (name, state, mapping) \
-                             VALUES ($1::jsonb ->> 'table', 'HOLDING', $1::jsonb -> 'mapping')",
-                    false => "WITH queued AS (DELETE FROM countersign.outbox_adopted_row WHERE adoption = $1::jsonb ->> 'table') \
-                              DELETE FROM countersign.outbox_adoption WHERE name = $1::jsonb ->> 'table'",
+                    true => {
+                        "INSERT INTO countersign.outbox_adoption (name, state, mapping) \
+                             VALUES ($1::jsonb ->> 'table', 'HOLDING', $1::jsonb -> 'mapping')"
+                    }
+                    false => {
+                        "WITH queued AS (DELETE FROM countersign.outbox_adopted_row \
+                              WHERE adoption = $1::jsonb ->> 'table') \
+                              DELETE FROM countersign.outbox_adoption \
+                              WHERE name = $1::jsonb ->> 'table'"
+                    }
                 };
                 tx.change(of_plan(record, plan)).await?;
             }
@@ -148,10 +163,12 @@ impl PolledRows for PostgresStore {
             enter(&mut tx, ticket).await?;
             tx.simple("SET LOCAL enable_seqscan = off").await?;
             let some = "SELECT countersign.drop_polled_rows(ARRAY( \
-                            SELECT row_id FROM countersign.outbox_polled_row ORDER BY row_id LIMIT 10000))";
+                            SELECT row_id FROM countersign.outbox_polled_row \
+                            ORDER BY row_id LIMIT 10000))";
             let dropped = count(&tx.one(sqlx::query(some)).await?, 0)?;
             if dropped == 0 {
-                tx.simple("DELETE FROM countersign.outbox_polled_plan").await?;
+                tx.simple("DELETE FROM countersign.outbox_polled_plan")
+                    .await?;
             }
             tx.commit().await.map(|()| dropped)
         })

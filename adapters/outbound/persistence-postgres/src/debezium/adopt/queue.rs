@@ -74,10 +74,13 @@ impl Quarantine for PostgresStore {
         self.run(async |mut tx| {
             let list = sqlx::query(
                 "SELECT q.adoption, q.row_id, q.reason, \
-                        to_char(q.queued_at AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"'), \
+                        to_char(q.queued_at AT TIME ZONE 'UTC', \
+                        'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"'), \
                         (SELECT count(*) FROM countersign.outbox_adopted_row b \
-                          WHERE (b.adoption, b.key_hash, b.state) = (q.adoption, q.key_hash, 'BLOCKED') AND q.topic IN (b.topic, '')) \
-                   FROM countersign.outbox_adoption a JOIN countersign.outbox_adopted_row q ON q.adoption = a.name \
+                          WHERE (b.adoption, b.key_hash, b.state) = (q.adoption, \
+                          q.key_hash, 'BLOCKED') AND q.topic IN (b.topic, '')) \
+                   FROM countersign.outbox_adoption a \
+                   JOIN countersign.outbox_adopted_row q ON q.adoption = a.name \
                   WHERE q.state = 'QUARANTINED' ORDER BY q.adoption, q.number LIMIT $1",
             );
             let rows = tx.all(list.bind(i64::from(limit))).await?;
@@ -116,9 +119,11 @@ impl Quarantine for PostgresStore {
             tx.simple("SELECT countersign.lock_adopted_rows()").await?;
             let discard = sqlx::query(
                 "WITH discarded AS (DELETE FROM countersign.outbox_adopted_row \
-                                     WHERE adoption = $1 AND state = 'QUARANTINED' AND row_id = ANY ($2) \
+                                     WHERE adoption = $1 AND state = 'QUARANTINED' \
+                                     AND row_id = ANY ($2) \
                                     RETURNING row_id, key_hash), \
-                      unblocked AS (UPDATE countersign.outbox_adopted_row SET state = 'WAITING' \
+                      unblocked AS (UPDATE countersign.outbox_adopted_row \
+                      SET state = 'WAITING' \
                                      WHERE adoption = $1 AND state = 'BLOCKED' \
                                        AND key_hash IN (SELECT key_hash FROM discarded)) \
                  SELECT row_id FROM discarded",

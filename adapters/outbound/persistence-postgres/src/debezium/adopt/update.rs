@@ -66,20 +66,24 @@ impl PostgresStore {
                 .map_err(|reason| {
                     Fault::Refused(format!("adopted table {}: {reason}", plan.table))
                 })?;
-            let enabled = "SELECT FROM countersign.adoption_triggers($1) HAVING bool_and(enabled)";
+            let enabled = "SELECT FROM countersign.adoption_triggers($1) \
+                           HAVING bool_and(enabled)";
             let repaired = tx
                 .all(sqlx::query(enabled).bind(&plan.table))
                 .await?
                 .is_empty();
-            tx.all(sqlx::query(NOTE_MISSED_ROWS).bind(&plan.table)).await?;
+            tx.all(sqlx::query(NOTE_MISSED_ROWS).bind(&plan.table))
+                .await?;
             let changed = old.key.column != plan.mapping.key.column
                 || old.view.as_ref().map(View::source)
                     != plan.mapping.view.as_ref().map(View::source);
             if (repaired || changed) && with_lock(&mut tx, install(plan)).await?.is_none() {
                 return busy(tx).await.map(|_| None);
             }
-            let columns = "SELECT countersign.define_queue_function(name, countersign.adopted_table(name)) IS NULL \
-                             FROM countersign.outbox_adoption WHERE name = $1 AND capture_mode = 'queue' AND NOT mapping ? 'view'";
+            let columns = "SELECT countersign.define_queue_function(name, \
+                           countersign.adopted_table(name)) IS NULL \
+                             FROM countersign.outbox_adoption WHERE name = $1 \
+                             AND capture_mode = 'queue' AND NOT mapping ? 'view'";
             tx.all(sqlx::query(columns).bind(&plan.table)).await?;
             tx.commit().await.map(|()| Some(repaired))
         });

@@ -58,7 +58,8 @@ impl CutoverStore for PostgresStore {
     async fn claim(&self) -> Result<Option<Cutover>, StoreError> {
         self.run(async |mut tx| {
             let claim = "UPDATE countersign.cutover SET run = run + 1 \
-                          WHERE state IN ('PLANNED', 'APPROVED', 'RUNNING', 'ABORTING') RETURNING id";
+                          WHERE state IN ('PLANNED', 'APPROVED', 'RUNNING', 'ABORTING') \
+                          RETURNING id";
             let cutover = match tx.all(sqlx::query(claim)).await?.pop() {
                 Some(row) => read(&mut tx, Some(row.try_get("id")?)).await?,
                 None => None,
@@ -80,7 +81,8 @@ impl CutoverStore for PostgresStore {
                 let end = "UPDATE countersign.cutover SET state = 'SUPERSEDED' WHERE id = $1";
                 tx.change(sqlx::query(end).bind(ticket.id)).await?;
             }
-            let insert = "INSERT INTO countersign.cutover (id, kind, parameters, steps, planned_by, frozen_at) \
+            let insert = "INSERT INTO countersign.cutover (id, kind, parameters, steps, \
+                          planned_by, frozen_at) \
                           VALUES ($1, $2, $3::text::jsonb, $4::text::jsonb, $5, \
                                   (SELECT frozen_at FROM countersign.cutover WHERE id = $6))";
             let insert = sqlx::query(insert)

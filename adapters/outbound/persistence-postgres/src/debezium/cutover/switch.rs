@@ -41,8 +41,10 @@ impl SwitchStore for PostgresStore {
 
     async fn publish_sentinel_contract(&self) -> Result<(), StoreError> {
         self.run(async |mut tx| {
-            let publish = "SELECT countersign.publish_contract($1, 1, $2, 'cutover', false, '7 days', 'internal', $3) \
-                            WHERE NOT EXISTS (SELECT FROM countersign.outbox_contract WHERE contract_id = $1)";
+            let publish = "SELECT countersign.publish_contract($1, 1, $2, 'cutover', \
+                           false, '7 days', 'internal', $3) \
+                            WHERE NOT EXISTS (SELECT FROM countersign.outbox_contract \
+                            WHERE contract_id = $1)";
             let publish = sqlx::query(publish)
                 .bind(SENTINEL_CONTRACT)
                 .bind(SENTINEL_DESTINATION)

@@ -8,6 +8,7 @@ use application_core::inbox::ports::Record;
 use application_core::wire::{Captured, ORIGIN_HEADER, Pointer, metadata};
 use domain_core::hashing::{CanonicalHasher, Sha256Digest};
 use domain_core::identity::EventId;
+use domain_core::inbox::{Trouble, TroubleClass};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::fmt;
@@ -152,6 +153,10 @@ pub(crate) fn cloud_event_id(record: &Captured<'_>) -> Option<String> {
             .finish()
             .to_hex(),
     )
+}
+
+pub(crate) fn unreadable(reason: impl fmt::Display) -> Trouble {
+    Trouble::new(TroubleClass::Unreadable, reason.to_string())
 }
 
 /// Why a record without an id is held.

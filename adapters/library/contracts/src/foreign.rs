@@ -3,8 +3,7 @@
 //! Invariant: such a record is skipped only if its type is known and not mapped. Otherwise it is applied or held.
 
 use crate::contract::parse_stem;
-use crate::external::{CloudEvent, IdRule, cloud_event_id, header_id, missing_id};
-use crate::reading::{Preparation, unreadable};
+use crate::external::{CloudEvent, IdRule, cloud_event_id, header_id, missing_id, unreadable};
 use crate::{Event, Findings};
 use application_core::inbox::ports::Record;
 use application_core::wire::{Captured, SchemaId};
@@ -149,25 +148,26 @@ impl Mapping {
         self
     }
 
-    /// The event id of a record. An empty `payload` is a tombstone, which can lack an id because it has no value.
+    /// The event id of a record, and whether the id rule gave it. An empty `payload` is a tombstone, which can lack an id
+    /// because it has no value.
     pub(crate) fn identify(
         &self,
         record: &Record,
         captured: &Captured<'_>,
         payload: &str,
-    ) -> (Option<String>, Preparation) {
+    ) -> (Option<String>, bool) {
         let header = header_id(captured).filter(|_| !self.ignores_id_header);
         if let Some(id) = header.or_else(|| cloud_event_id(captured)) {
-            return (Some(id), Preparation::Ready);
+            return (Some(id), false);
         }
         let apply = |rule: &IdRule| rule.id_of(record, captured, payload);
         if let Some(id) = self.id_rule.as_ref().and_then(apply) {
-            return (Some(id), Preparation::IdentifiedByRule);
+            return (Some(id), true);
         }
         let may_use_offset =
             payload.is_empty() && (self.id_rule.is_some() || self.tombstones.is_some());
         let id = may_use_offset.then(|| apply(&IdRule::Offset));
-        (id.flatten(), Preparation::Ready)
+        (id.flatten(), false)
     }
 
     /// Whether a structured `CloudEvent` with an `id` header has its `data` as the payload. It does if the subscription

@@ -4,7 +4,8 @@
 
 use crate::capture::{ENCODED_PAYLOAD, capture, is_envelope, rebuild};
 use crate::envelope::decode_with_payload;
-use crate::{Event, Subscription, external};
+use crate::external::{self, unreadable};
+use crate::{Event, Subscription};
 use application_core::inbox::consume::Reading;
 use application_core::inbox::ports::{Headers, Received, Record};
 use application_core::wire::{Captured, Content, DecodeError, SchemaId};
@@ -79,17 +80,20 @@ impl Subscription {
                 Content::Foreign(payload.as_bytes())
             }
         };
-        let (is_changed, mut preparation) = (captured.content != stored, Preparation::Ready);
+        let (is_changed, mut is_by_rule) = (captured.content != stored, false);
         if let Content::Foreign(payload) = captured.content
             && (is_changed || record.headers.id.is_none() || self.mapping.ignores_id_header)
         {
             let payload = String::from_utf8_lossy(payload);
-            (record.headers.id, preparation) = self.mapping.identify(record, &captured, &payload);
+            (record.headers.id, is_by_rule) = self.mapping.identify(record, &captured, &payload);
         }
         if is_changed {
             record.value = captured.pack();
         }
-        Ok(preparation)
+        Ok(match is_by_rule {
+            true => Preparation::IdentifiedByRule,
+            false => Preparation::Ready,
+        })
     }
 
     fn check_size(&self, record: &Record) -> Result<(), DecodeError> {
@@ -253,8 +257,4 @@ fn check_headers(headers: &Headers, event: &Event<'_>) -> Result<(), Trouble> {
         }
     }
     Ok(())
-}
-
-pub(crate) fn unreadable(reason: impl std::fmt::Display) -> Trouble {
-    Trouble::new(TroubleClass::Unreadable, reason.to_string())
 }

@@ -213,7 +213,7 @@ async fn handle_all<'e>(
         .map_err(|error| BatchError::Handler(error.into()))?;
     for (event, answer) in events.iter().zip(&answers) {
         if *answer == Answer::Applied && forgotten::is_old(event, forgotten_before) {
-            match forgotten::never_read(inbox, event) {
+            match forgotten::never_read(&inbox.consumer, event) {
                 Some(proof) => proof.fetch_optional(&mut *tx).await?,
                 None => None,
             }

@@ -206,7 +206,7 @@ async fn transact(
                 (row.try_get(0)?, row.try_get(1)?);
             let mut is_forgotten =
                 same_document.is_none() && forgotten::is_old(event, row.try_get(2)?);
-            if is_forgotten && let Some(proof) = forgotten::never_read(inbox, event) {
+            if is_forgotten && let Some(proof) = forgotten::never_read(&inbox.consumer, event) {
                 is_forgotten = tx.all(proof).await?.is_empty();
             }
             results[index] = match (same_document, is_next) {

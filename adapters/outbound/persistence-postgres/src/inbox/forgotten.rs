@@ -1,7 +1,6 @@
 //! Decides whether an event that the inbox does not know may have been applied before a cleanup deleted its row.
 
-use super::handle::PostgresInbox;
-use application_core::inbox::ports::Received;
+use application_core::inbox::ports::{Consumer, Received};
 use domain_core::inbox::{Trouble, TroubleClass};
 use sqlx::Postgres;
 use sqlx::postgres::PgArguments;
@@ -16,14 +15,14 @@ pub(super) fn is_old(event: &Received, forgotten_before: Option<i64>) -> bool {
 /// A query that returns a row if the subscription has never passed the event's offset. That proves the event new only
 /// if its id is its offset, so there is no query otherwise.
 pub(super) fn never_read<'q>(
-    inbox: &'q PostgresInbox,
+    consumer: &'q Consumer,
     event: &'q Received,
 ) -> Option<Query<'q, Postgres, PgArguments>> {
     let sql = "SELECT FROM countersign.inbox_partition WHERE (consumer_id, topic, partition) = ($1, $2, $3) \
                   AND $4 >= greatest(next_offset, rewound_from, 0)";
-    (inbox.consumer.effect_generation == 0 && event.has_offset_id()).then(|| {
+    (consumer.effect_generation == 0 && event.has_offset_id()).then(|| {
         sqlx::query(sql)
-            .bind(inbox.consumer.id.as_str())
+            .bind(consumer.id.as_str())
             .bind(&*event.record.topic)
             .bind(event.record.partition)
             .bind(event.record.offset)

@@ -136,6 +136,41 @@ fn retry_store_conforms_with_a_handler_and_with_an_endpoint() {
     });
 }
 
+#[test]
+fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
+    /// Responds only when both requests have arrived.
+    struct Together(tokio::sync::Barrier);
+
+    #[async_trait::async_trait]
+    impl Endpoint for Together {
+        async fn send(&self, _: &Received) -> Result<(), FailedAttempt> {
+            self.0.wait().await;
+            Ok(())
+        }
+    }
+
+    crate::place::run(async |place| {
+        let store =
+            PostgresStore::with_deadline(place.options(Login::Consumer), 2, Duration::from_mins(1));
+        let endpoint = Arc::new(Together(tokio::sync::Barrier::new(2)));
+        let deliver = async |id, key| {
+            let process = store.forwarding_inbox(consumer("a"), endpoint.clone(), 3);
+            match process.attempt(&Arc::new(event(id, key, 0))).await {
+                Ok(_) => None,
+                Err(FailedAttempt {
+                    error: ApplyError::Failed(trouble),
+                    ..
+                }) => Some(trouble.class),
+                Err(failure) => panic!("{:?}", failure.error),
+            }
+        };
+        let (one, other) = tokio::join!(deliver("e-1", "a"), deliver("e-1", "b"));
+        assert_eq!(one.xor(other), Some(TroubleClass::IdentityCollision));
+        let duplicates = tokio::join!(deliver("e-2", "a"), deliver("e-2", "a"));
+        assert_eq!(duplicates, (None, None));
+    });
+}
+
 /// COMMIT of a transaction in which a statement failed is a silent ROLLBACK; a constraint may wait until then.
 #[test]
 fn whoever_ignores_an_error_commits_nothing() {

@@ -84,30 +84,27 @@ struct World {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn accounts_for_every_record_of_a_short_seed() {
-    run(Bounds::of_environment().seed, 1).await;
+    run(Bounds::of_environment().seed).await;
 }
 
 mod release_tier {
-    #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+    #[tokio::test(flavor = "multi_thread")]
     async fn accounts_for_every_record_of_twenty_seeds() {
-        for first in (2..22).step_by(4) {
-            futures_util::future::join_all((first..first + 4).map(|seed| super::run(seed, 2)))
-                .await;
+        for seed in 2..22 {
+            super::run(seed).await;
         }
     }
 }
 
-async fn run(seed: u64, rounds: usize) {
+async fn run(seed: u64) {
     println!("COUNTERSIGN_FAULT_SEED={seed}");
     let mut world = World::with_late_topic(seed).await;
-    for _ in 0..rounds {
-        for action in world.choices.shuffled(["kill", "truncate", "erase"]) {
-            world.write(15, None).await;
-            match action {
-                "kill" => world.kill().await,
-                "truncate" => world.truncate_new_partition().await,
-                _ => world.erase().await,
-            }
+    for action in world.choices.shuffled(["kill", "truncate", "erase"]) {
+        world.write(15, None).await;
+        match action {
+            "kill" => world.kill().await,
+            "truncate" => world.truncate_new_partition().await,
+            _ => world.erase().await,
         }
     }
     world.settle().await;

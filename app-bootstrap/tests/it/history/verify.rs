@@ -258,7 +258,7 @@ async fn allows_for_compaction() {
     let compact = [
         ("cleanup.policy", "compact"),
         ("segment.ms", "1"),
-        ("min.cleanable.dirty.ratio", "0"),
+        ("min.cleanable.dirty.ratio", "0.0"),
     ];
     scene.kafka().configure(&compact).await;
     scene.prepare();

@@ -279,7 +279,10 @@ async fn holds_malformed_records_with_a_reason_and_rejects_bad_mappings() {
         &scene,
         "1",
         Some("{}"),
-        &[("ce_contractid", "clinic.booked")],
+        &[
+            ("ce_contractid", "clinic.booked"),
+            ("ce_payloadversion", "1"),
+        ],
     )
     .await;
     produce(

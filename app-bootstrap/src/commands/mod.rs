@@ -132,9 +132,6 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     environment::check_files()?;
     let (named, json) = (cli.options.profile.as_deref(), cli.options.json);
     let profile = named.unwrap_or(Path::new(config::DEFAULT_FILE));
-    if cli.compatibility.registers() {
-        registry::register(&config::load(profile)?).await?;
-    }
     let connect = |endpoint| operator::connect(endpoint, profile, json);
     let command = match cli.command {
         WithContractActions::Action(action) => return Ok(action.run(connect).await?.into()),
@@ -152,7 +149,15 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             cli.compatibility.enforce(&profile.contracts)?;
             Ok(ExitCode::SUCCESS)
         }
-        RootCommand::Outbox(command) => dispatch(command, profile, json).await,
+        RootCommand::Outbox(command) => {
+            if let Command::Contracts(ContractsCommand::Publish { user, .. }) = &command
+                && cli.compatibility.registers()
+            {
+                let profile = config::load(profile)?;
+                registry::register(&profile, &operator::store(&profile, user)?).await?;
+            }
+            dispatch(command, profile, json).await
+        }
         RootCommand::Status(status) => {
             if status.uses_profile()
                 && let Some(nats) = config::Nats::load_alone(profile)?

@@ -1,6 +1,6 @@
 //! The schema registry's part in `contracts add`, `contracts publish` and `preflight`.
 //!
-//! Invariant: the registry is called before the publishing transaction, and a pinned version is not looked up again.
+//! Invariant: the registry is called before the publishing transaction, and only `--register` looks a pinned version up.
 
 use crate::config::{Environment, Profile, keys};
 use anyhow::{Context as _, Error, anyhow, bail, ensure};
@@ -11,7 +11,8 @@ use contracts::Contract;
 use inbound_cli::{AddContract, complain, say};
 use outbound_persistence_postgres::PostgresStore;
 use outbound_schema_registry::{
-    Registry, RegistryError, contract_of, encoder, read_avro, read_protobuf,
+    Registry, RegistryError, RuleSet, contract_of, encoder, ignored_logical_types, read_avro,
+    read_protobuf,
 };
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -28,10 +29,12 @@ pub(super) async fn add(profile: &Profile, add: AddContract) -> anyhow::Result<(
     let project = super::publish::project(profile);
     let mut schema = match (&add.proto, &add.subject) {
         (Some(file), _) => read_protobuf(file).map_err(Error::msg)?,
-        (_, Some(subject)) => client(profile)?
-            .latest(subject)
-            .await
-            .with_context(|| format!("subject {subject}"))?,
+        (_, Some(subject)) => {
+            let latest = client(profile)?.latest(subject).await;
+            let (schema, rules) = latest.with_context(|| format!("subject {subject}"))?;
+            refuse_rules(subject, &rules)?;
+            schema
+        }
         _ if !add.avro.is_empty() => {
             read_avro(&add.avro, add.message.as_deref()).map_err(Error::msg)?
         }
@@ -54,7 +57,21 @@ pub(super) async fn add(profile: &Profile, add: AddContract) -> anyhow::Result<(
             "note: events are sent under this schema only once destinations.{name}.format names its format"
         ));
     }
+    for warning in ignored_logical_types(&schema) {
+        complain(format_args!("warning: {warning}"));
+    }
     project.add_registered(add, &schema, derived)
+}
+
+/// The relay runs no rules, so it would send an encrypted field as clear text, for example.
+fn refuse_rules(subject: &str, rules: &RuleSet) -> anyhow::Result<()> {
+    match rules.for_writing() {
+        None => Ok(()),
+        Some(rules) => bail!(
+            "subject {subject} has {rules}, which the relay cannot run; \
+             use a subject without rules, or serialize the value in the application"
+        ),
+    }
 }
 
 /// The text of `--schema` for a `json-schema` destination, because importing changes its dialect. The import reports a bad file.
@@ -92,7 +109,7 @@ fn is_self_contained(schema: &Value) -> bool {
 }
 
 /// Registers the schemas that the registry lacks, each contract's oldest version first.
-pub(super) async fn register(profile: &Profile) -> anyhow::Result<()> {
+pub(super) async fn register(profile: &Profile, store: &PostgresStore) -> anyhow::Result<()> {
     contracts::command::check(&profile.contracts)?;
     let read = if profile.environment == Environment::Development {
         contracts::load
@@ -101,11 +118,23 @@ pub(super) async fn register(profile: &Profile) -> anyhow::Result<()> {
     };
     let mut contracts = read(&profile.contracts)?;
     contracts.sort_by_key(|one| one.version.value());
+    let pins = store.schema_pins().await?;
     for one in registrations(profile, &contracts)? {
-        let id = client(profile)?
+        let registry = client(profile)?;
+        let (mut id, _) = registry
             .id_of(&one.subject, &one.schema, true)
             .await
             .map_err(|error| one.failure(&error))?;
+        if let Some(pin) = one.pin_in(&pins).filter(|pin| pin.id != id) {
+            ensure!(
+                pinned_rules(&registry, pin).await?.is_some(),
+                "nothing was published. {} is sent with schema id {}, but this registry has its schema as id {id}. \
+                 Import the schema under its former id, or publish a new contract version and remove the files of this one",
+                one.contract.stem(),
+                pin.id
+            );
+            id = pin.id;
+        }
         say(format_args!(
             "{} has schema id {id} under subject {}",
             one.contract.stem(),
@@ -133,10 +162,11 @@ pub(super) async fn options(
                 one.contract.stem()
             );
         } else if !offline {
-            let id = client(profile)?
+            let (id, rules) = client(profile)?
                 .id_of(&one.subject, &one.schema, false)
                 .await
                 .map_err(|error| one.failure(&error))?;
+            refuse_rules(&one.subject, &rules).context("nothing was published")?;
             one.schema.subject = Some(one.subject);
             let destination = options
                 .entry(one.contract.destination.to_string())
@@ -149,32 +179,38 @@ pub(super) async fn options(
     Ok(options)
 }
 
-/// Whether a pinned id still names its schema. A registry may have reformatted the text, and then finds it under its subject.
-pub(super) async fn is_registered(
+/// The rules of a pinned schema, or `None` if its id no longer names it. A registry may have reformatted the text, and
+/// then finds it under its subject.
+pub(super) async fn pinned_rules(
     registry: &Registry,
     pin: &SchemaPin,
-) -> Result<bool, RegistryError> {
+) -> Result<Option<RuleSet>, RegistryError> {
     let check = async {
-        let is_same = is_same_text(
-            &registry.by_id(SchemaId::Number(pin.id)).await?,
-            &pin.schema,
-        );
-        match &pin.schema.subject {
-            Some(subject) if !is_same => {
-                Ok(registry.id_of(subject, &pin.schema, false).await? == pin.id)
-            }
-            _ => Ok(is_same),
-        }
+        let subject = pin.schema.subject.as_deref();
+        let (found, rules) = registry.by_id(SchemaId::Number(pin.id), subject).await?;
+        let is_same = match subject {
+            _ if is_same_text(&found, &pin.schema) => true,
+            Some(subject) => registry.id_of(subject, &pin.schema, false).await?.0 == pin.id,
+            None => false,
+        };
+        Ok(is_same.then_some(rules))
     };
     match check.await {
-        Err(RegistryError::NotFound) => Ok(false),
+        Err(RegistryError::NotFound) => Ok(None),
         result => result,
     }
 }
 
+/// Compares two schemas and their references, regardless of the references' versions.
 fn is_same_text(one: &RegistrySchema, other: &RegistrySchema) -> bool {
     let parse = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| Value::from(text));
-    parse(&one.schema) == parse(&other.schema)
+    let texts = |schema: &RegistrySchema| {
+        let references = schema.references.iter();
+        let references =
+            references.map(|reference| (reference.name.clone(), parse(&reference.schema)));
+        (parse(&schema.schema), BTreeMap::from_iter(references))
+    };
+    texts(one) == texts(other)
 }
 
 /// The contracts that need a schema id, each with its subject.

@@ -103,6 +103,15 @@ pub trait Decoder: Send + Sync {
     /// # Errors
     /// [`DecodeError`].
     fn decode(&self, id: SchemaId, body: &[u8]) -> Result<String, DecodeError>;
+
+    /// Like [`Self::decode`], for a record that was written to `topic`. A registry with several contexts needs the topic,
+    /// because each context has its own ids.
+    ///
+    /// # Errors
+    /// [`DecodeError`].
+    fn decode_from(&self, _topic: &str, id: SchemaId, body: &[u8]) -> Result<String, DecodeError> {
+        self.decode(id, body)
+    }
 }
 
 /// Why a record was not decoded.
@@ -164,11 +173,11 @@ impl SchemaId {
         let (prefix, rest) = record
             .header(SCHEMA_ID_HEADER)
             .map_or((value, None), |header| (header, Some(value)));
-        let (id, start) = match (prefix.split_first()?, rest) {
-            ((0, after), _) => after
+        let (id, start) = match prefix.split_first()? {
+            (0, after) => after
                 .split_first_chunk()
                 .map(|(id, start)| (Self::Number(u32::from_be_bytes(*id)), start))?,
-            ((1, after), Some(_)) => after
+            (1, after) => after
                 .split_first_chunk()
                 .map(|(id, start)| (Self::Guid(*id), start))?,
             _ => return None,

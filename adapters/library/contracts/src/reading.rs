@@ -11,6 +11,7 @@ use application_core::inbox::ports::{Headers, Received, Record};
 use application_core::wire::{Captured, Content, DecodeError, SchemaId};
 use domain_core::inbox::{Trouble, TroubleClass};
 use serde_json::Value;
+use shared_contract::header;
 use shared_contract::json::{self, MAXIMUM_DEPTH};
 use std::sync::Arc;
 
@@ -60,7 +61,7 @@ impl Subscription {
             return Ok(Preparation::Ready);
         };
         let malformed = |reason: &str| DecodeError::Unreadable(reason.to_owned());
-        let (stored, text) = (captured.content, self.decode(&captured, &record.headers)?);
+        let (stored, text) = (captured.content, self.decode(record, &captured)?);
         let (envelope, payload);
         captured.content = match (&text, stored) {
             (Some(json), _) => match rebuild(&captured, Some(json.as_bytes())) {
@@ -112,10 +113,10 @@ impl Subscription {
     /// The JSON of a record that is still in a schema registry's framing. Events of other contracts stay encoded.
     fn decode(
         &self,
+        record: &Record,
         captured: &Captured<'_>,
-        headers: &Headers,
     ) -> Result<Option<String>, DecodeError> {
-        let contract = headers.contract_id.as_deref();
+        let contract = record.headers.contract_id.as_deref();
         let is_unwanted = matches!(captured.content, Content::Envelope(_))
             && contract.is_some_and(|contract| !self.accepts(contract));
         let Some((id, body)) = encoded_body(captured).filter(|_| !is_unwanted) else {
@@ -125,7 +126,10 @@ impl Subscription {
         let decoder = self.decoder.as_ref().ok_or_else(|| {
             malformed("the record has a schema id; set registry.url, and retry it")
         })?;
-        let json = decoder.decode(id, &body.concat())?;
+        // A dead letter's id belongs to the topic that it came from.
+        let source = captured.header(header::DEAD_LETTER_SOURCE);
+        let source = source.and_then(|source| std::str::from_utf8(source).ok()?.split('/').next());
+        let json = decoder.decode_from(source.unwrap_or(&record.topic), id, &body.concat())?;
         match json.trim_start().starts_with('{') {
             true => Ok(Some(json)),
             false => Err(malformed("the record's decoded value is not an object")),

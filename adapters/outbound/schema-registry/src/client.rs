@@ -3,6 +3,7 @@
 //! Invariant: only a registry's own answer means that a schema is absent. A 404 from a wrong URL is an outage.
 
 use crate::codec::{MAX_SCHEMA_BYTES, admit};
+use crate::rules::RuleSet;
 use application_core::inbox::consume::chain;
 use application_core::wire::{Reference, RegistrySchema, SchemaId, SchemaType};
 use base64::Engine as _;
@@ -65,9 +66,11 @@ struct Registered {
     schema: String,
     schema_type: Option<SchemaType>,
     references: Option<Vec<Link>>,
+    subject: Option<String>,
+    rule_set: Option<RuleSet>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Link {
     name: String,
     subject: String,
@@ -106,7 +109,7 @@ impl Registry {
         self
     }
 
-    /// The id of a schema under a subject. With `register`, an absent schema and its references are registered.
+    /// The id and rules of a schema under a subject. With `register`, an absent schema and its references are registered.
     ///
     /// # Errors
     /// [`RegistryError`].
@@ -116,73 +119,106 @@ impl Registry {
         subject: &str,
         schema: &RegistrySchema,
         register: bool,
-    ) -> Result<u32, RegistryError> {
-        let body = |text: &str, imports: &[String], links: &[Link]| {
-            let references = imports
-                .iter()
-                .filter_map(|name| links.iter().find(|link| link.name == *name));
-            json!({ "schemaType": schema.schema_type, "schema": text, "references": Vec::from_iter(references) })
+    ) -> Result<(u32, RuleSet), RegistryError> {
+        let body = |text: &str, links: &[Link]| json!({ "schemaType": schema.schema_type, "schema": text, "references": links });
+        let select = |links: &[Link], imports: &[String]| -> Vec<Link> {
+            let find = |name: &String| links.iter().find(|link| link.name == *name).cloned();
+            imports.iter().filter_map(find).collect()
         };
-        let mut links = Vec::new();
-        for one in &schema.references {
-            let (subject, version) = match one.registered.clone() {
-                Some(registered) => registered,
-                None => (
-                    one.name.clone(),
-                    self.look_up(
-                        &one.name,
-                        &body(&one.schema, &one.imports, &links),
-                        register,
-                    )
-                    .await?
-                    .version,
-                ),
+        let (mut links, mut pending) = (Vec::new(), Vec::from_iter(&schema.references));
+        while !pending.is_empty() {
+            let has_pending_import = |one: &&Reference| {
+                pending
+                    .iter()
+                    .any(|other| one.imports.contains(&other.name))
+            };
+            let next = pending.iter().position(|one| !has_pending_import(one));
+            let one = pending.remove(next.unwrap_or(0));
+            let imports = select(&links, &one.imports);
+            let own = one.registered.as_ref().map_or(&one.name, |(own, _)| own);
+            let qualified = in_context_of(subject, own);
+            let version = match &one.registered {
+                Some((_, version))
+                    if self.is_version(&qualified, *version, one, &imports).await? =>
+                {
+                    *version
+                }
+                _ => {
+                    self.look_up(&qualified, &body(&one.schema, &imports), register)
+                        .await?
+                        .version
+                }
             };
             links.push(Link {
                 name: one.name.clone(),
-                subject,
+                subject: own.clone(),
                 version,
             });
         }
-        let found = self
-            .look_up(
-                subject,
-                &body(&schema.schema, &schema.imports, &links),
-                register,
-            )
-            .await?;
-        found
+        let body = body(&schema.schema, &select(&links, &schema.imports));
+        let found = self.look_up(subject, &body, register).await?;
+        let id = found
             .id
-            .ok_or_else(|| RegistryError::Unavailable("its answer has no schema id".to_owned()))
+            .ok_or_else(|| RegistryError::Unavailable("its answer has no schema id".to_owned()))?;
+        Ok((id, found.rule_set.unwrap_or_default()))
     }
 
-    /// The latest version of a subject, with its references.
+    /// The latest version of a subject, with its references and rules.
     ///
     /// # Errors
     /// [`RegistryError`].
     #[doc(hidden)]
-    pub async fn latest(&self, subject: &str) -> Result<RegistrySchema, RegistryError> {
-        let mut schema = self
-            .fetch(&format!("{}/versions/latest", subject_path(subject)))
-            .await?;
+    pub async fn latest(&self, subject: &str) -> Result<(RegistrySchema, RuleSet), RegistryError> {
+        let path = format!("{}/versions/latest", subject_path(subject));
+        let (mut schema, rules) = self.fetch(&path).await?;
         schema.subject = Some(subject.to_owned());
-        Ok(schema)
+        Ok((schema, rules))
     }
 
-    /// The schema that an id names, with its references.
+    /// The schema that an id names, with its references and rules. A number is unique only within a context, which the
+    /// registry finds from `subject`.
     ///
     /// # Errors
     /// [`RegistryError`].
     #[doc(hidden)]
-    pub async fn by_id(&self, id: SchemaId) -> Result<RegistrySchema, RegistryError> {
-        match id {
-            SchemaId::Number(number) => self.fetch(&format!("/schemas/ids/{number}")).await,
-            SchemaId::Guid(guid) => {
-                self.fetch(&format!("/schemas/guids/{}", uuid::Uuid::from_bytes(guid)))
-                    .await
+    pub async fn by_id(
+        &self,
+        id: SchemaId,
+        subject: Option<&str>,
+    ) -> Result<(RegistrySchema, RuleSet), RegistryError> {
+        let path = match (id, subject) {
+            (SchemaId::Number(number), None) => format!("/schemas/ids/{number}"),
+            (SchemaId::Number(number), Some(subject)) => {
+                let subject = utf8_percent_encode(subject, ESCAPED);
+                format!("/schemas/ids/{number}?subject={subject}")
             }
-            _ => Err(RegistryError::NotFound),
+            (SchemaId::Guid(guid), _) => format!("/schemas/guids/{}", uuid::Uuid::from_bytes(guid)),
+            _ => return Err(RegistryError::NotFound),
+        };
+        self.fetch(&path).await
+    }
+
+    /// Whether a version is this reference. Its number may have come from another registry.
+    async fn is_version(
+        &self,
+        subject: &str,
+        version: u32,
+        reference: &Reference,
+        imports: &[Link],
+    ) -> Result<bool, RegistryError> {
+        match self.version(subject, version).await {
+            Ok(found) => {
+                Ok(found.schema == reference.schema
+                    && found.references.unwrap_or_default() == imports)
+            }
+            Err(RegistryError::NotFound) => Ok(false),
+            Err(error) => Err(error),
         }
+    }
+
+    async fn version(&self, subject: &str, version: u32) -> Result<Registered, RegistryError> {
+        let path = format!("{}/versions/{version}?deleted=true", subject_path(subject));
+        self.call(&path, None).await
     }
 
     async fn look_up(
@@ -201,7 +237,7 @@ impl Registry {
         }
     }
 
-    async fn fetch(&self, path: &str) -> Result<RegistrySchema, RegistryError> {
+    async fn fetch(&self, path: &str) -> Result<(RegistrySchema, RuleSet), RegistryError> {
         let names = |links: &[Link]| links.iter().map(|link| link.name.clone()).collect();
         let root = self.call(path, None).await?;
         let mut schema =
@@ -211,16 +247,9 @@ impl Registry {
         while let Some(link) = pending.pop() {
             admit(&schema).map_err(RegistryError::Rejected)?;
             if schema.references.iter().all(|one| one.name != link.name) {
-                let found = self
-                    .call(
-                        &format!(
-                            "{}/versions/{}?deleted=true",
-                            subject_path(&link.subject),
-                            link.version
-                        ),
-                        None,
-                    )
-                    .await?;
+                let parent = root.subject.as_deref().unwrap_or_default();
+                let subject = in_context_of(parent, &link.subject);
+                let found = self.version(&subject, link.version).await?;
                 let links = found.references.unwrap_or_default();
                 let mut reference = Reference::new(link.name, found.schema, names(&links));
                 reference.registered = Some((link.subject, link.version));
@@ -228,7 +257,7 @@ impl Registry {
                 pending.extend(links);
             }
         }
-        Ok(schema)
+        Ok((schema, root.rule_set.unwrap_or_default()))
     }
 
     async fn call(&self, path: &str, body: Option<&Value>) -> Result<Registered, RegistryError> {
@@ -324,4 +353,15 @@ impl RegistryLogin {
 
 fn subject_path(subject: &str) -> String {
     format!("/subjects/{}", utf8_percent_encode(subject, ESCAPED))
+}
+
+/// A reference's subject belongs to its parent's context, as in `:.payments:orders-value`, unless it names its own.
+fn in_context_of(parent: &str, subject: &str) -> String {
+    match parent
+        .strip_prefix(":.")
+        .and_then(|rest| rest.split_once(':'))
+    {
+        Some((context, _)) if !subject.starts_with(":.") => format!(":.{context}:{subject}"),
+        _ => subject.to_owned(),
+    }
 }

@@ -1,6 +1,6 @@
 //! Decodes records with their writers' schemas, which are fetched in the background.
 //!
-//! Invariant: decoding never blocks, and at most one request per schema id is in flight.
+//! Invariant: decoding never blocks, and at most one request per schema id and topic is in flight.
 
 use crate::codec::Codec;
 use crate::{Registry, RegistryError};
@@ -13,10 +13,16 @@ const MAX_SCHEMAS: usize = 256;
 /// How long an outage, or the absence of an id, is remembered.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(3);
 
+/// A lagging replica of the registry may not know a new id yet, so its first lookup is repeated after these delays.
+const NOT_FOUND_DELAYS: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1_500)];
+
+/// An id and its topic, which selects the registry's context.
+type Key = (SchemaId, Option<String>);
+
 #[derive(Clone)]
 struct Cache {
     registry: Registry,
-    entries: Arc<Mutex<BTreeMap<SchemaId, Entry>>>,
+    entries: Arc<Mutex<BTreeMap<Key, Entry>>>,
 }
 
 struct Entry {
@@ -39,32 +45,41 @@ impl Registry {
 
 impl Decoder for Cache {
     fn decode(&self, id: SchemaId, body: &[u8]) -> Result<String, DecodeError> {
-        let decoded = self.codec(id)?.decode(body);
-        decoded.map_err(|reason| {
-            DecodeError::Unreadable(format!("the record does not fit schema {id}: {reason}"))
-        })
+        self.decode_with((id, None), body)
+    }
+
+    fn decode_from(&self, topic: &str, id: SchemaId, body: &[u8]) -> Result<String, DecodeError> {
+        self.decode_with((id, Some(topic.to_owned())), body)
     }
 }
 
 impl Cache {
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<SchemaId, Entry>> {
+    fn decode_with(&self, key: Key, body: &[u8]) -> Result<String, DecodeError> {
+        let id = key.0;
+        self.codec(key)?.decode(body).map_err(|reason| {
+            DecodeError::Unreadable(format!("the record does not fit schema {id}: {reason}"))
+        })
+    }
+
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<Key, Entry>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn codec(&self, id: SchemaId) -> Result<Arc<Codec>, DecodeError> {
+    fn codec(&self, key: Key) -> Result<Arc<Codec>, DecodeError> {
         let (mut entries, now) = (self.entries(), Instant::now());
-        let is_new = !entries.contains_key(&id);
+        let is_new = !entries.contains_key(&key);
         if is_new && entries.len() >= MAX_SCHEMAS {
             let fetched = entries
                 .iter()
                 .filter(|(_, entry)| entry.fetched_at.is_some());
-            let oldest = *fetched
+            let oldest = fetched
                 .min_by_key(|(_, entry)| entry.used_at)
                 .ok_or(DecodeError::Loading)?
-                .0;
+                .0
+                .clone();
             entries.remove(&oldest);
         }
-        let entry = entries.entry(id).or_insert(Entry {
+        let entry = entries.entry(key.clone()).or_insert(Entry {
             codec: Err(DecodeError::Loading),
             fetched_at: None,
             used_at: now,
@@ -81,15 +96,30 @@ impl Cache {
             if matches!(entry.codec, Err(DecodeError::Unreadable(_))) {
                 entry.codec = Err(DecodeError::Loading);
             }
-            tokio::spawn(self.clone().fetch(id));
+            tokio::spawn(self.clone().fetch(key, is_new));
         }
         entry.codec.clone()
     }
 
-    async fn fetch(self, id: SchemaId) {
+    async fn fetch(self, key: Key, is_new: bool) {
+        let (id, subject) = (key.0, key.1.as_ref().map(|topic| format!("{topic}-value")));
+        let mut found = self.registry.by_id(id, subject.as_deref()).await;
+        for delay in NOT_FOUND_DELAYS {
+            if is_new && matches!(found, Err(RegistryError::NotFound)) {
+                #[expect(clippy::disallowed_methods, reason = "this adapter has no timer port")]
+                tokio::time::sleep(delay).await;
+                found = self.registry.by_id(id, subject.as_deref()).await;
+            }
+        }
         let unreadable = |reason: String| DecodeError::Unreadable(format!("schema {id}: {reason}"));
-        let codec = match self.registry.by_id(id).await {
-            Ok(schema) => Codec::compile(&schema).map(Arc::new).map_err(unreadable),
+        let codec = match found {
+            Ok((schema, rules)) => match rules.for_reading() {
+                None => Codec::compile(&schema).map(Arc::new).map_err(unreadable),
+                Some(rules) => Err(unreadable(format!(
+                    "its values are changed by {rules}, which Countersign cannot run; \
+                     read this topic with Confluent's deserializer"
+                ))),
+            },
             Err(error @ (RegistryError::NotFound | RegistryError::Rejected(_))) => {
                 Err(unreadable(error.to_string()))
             }
@@ -97,7 +127,7 @@ impl Cache {
                 "records wait for schema {id}: {error}"
             ))),
         };
-        if let Some(entry) = self.entries().get_mut(&id) {
+        if let Some(entry) = self.entries().get_mut(&key) {
             (entry.codec, entry.fetched_at) = (codec, Some(Instant::now()));
         }
     }

@@ -26,7 +26,7 @@ pub fn read_avro(files: &[PathBuf], message: Option<&str>) -> Result<RegistrySch
     let root = avro::inline(&choose_record(&documents, message)?.into(), &documents)?;
     // A registry may compare texts, so a self-contained file keeps its own.
     let text = match &documents[..] {
-        [Value::Object(_)] => texts[0].clone(),
+        [Value::Object(_)] => avro::without_comments(&texts[0]),
         _ => root.to_string(),
     };
     let schema = RegistrySchema::new(SchemaType::Avro, text);
@@ -110,6 +110,9 @@ fn add_import(
         .skip(1)
         .map(|directory| directory.join(&name))
         .find(|path| path.is_file());
+    if found.is_none() && protobuf::built_in(&name).is_some() {
+        return Ok(());
+    }
     let text = read(&found.ok_or_else(|| {
         format!("the import {name} is not in the file's directory or above it; copy it there")
     })?)?;
@@ -138,6 +141,22 @@ pub fn contract_of(schema: &mut RegistrySchema) -> Result<Option<(Value, Value)>
         .clone_into(&mut schema.message);
     let example = json_schema::example(&contract);
     Ok(Some((contract, example)))
+}
+
+/// One warning for each logical type of an Avro schema that is unknown or invalid, and is therefore ignored.
+#[doc(hidden)]
+pub fn ignored_logical_types(schema: &RegistrySchema) -> Vec<String> {
+    let Ok(Codec::Avro(avro)) = Codec::compile(schema) else {
+        return Vec::new();
+    };
+    let warning = |(field, name): &(String, String)| {
+        format!(
+            "{}: the logical type {name:?} is unknown or has invalid parameters, \
+             so the field has its underlying type",
+            field.escape_debug()
+        )
+    };
+    avro.ignored.iter().map(warning).collect()
 }
 
 /// A file's text, regardless of how it was checked out.

@@ -38,9 +38,31 @@ pub(crate) fn integer<T: Into<Value>>(minimum: T, maximum: T) -> Value {
     json!({ "type": "integer", "minimum": minimum.into(), "maximum": maximum.into() })
 }
 
-pub(crate) fn float() -> Value {
-    // The shortest decimal form of `f32::MAX`, which is slightly above it.
-    json!({ "type": "number", "minimum": -3.402_823_5e38, "maximum": 3.402_823_5e38 })
+pub(crate) fn float(maximum: f64) -> Value {
+    json!({ "type": "number", "minimum": -maximum, "maximum": maximum })
+}
+
+/// A pattern for the decimal integers from `minimum` to `maximum`. The range must include 0.
+pub(crate) fn integer_pattern(minimum: i64, maximum: u64) -> String {
+    let up_to = |limit: u64| {
+        let digits = limit.to_string();
+        let shorter = format!("[1-9][0-9]{{0,{}}}", digits.len() - 2);
+        // A smaller number of the same length has a smaller digit at its first difference.
+        let smaller = digits.bytes().enumerate().filter_map(|(place, digit)| {
+            let (low, high) = (u8::from(place == 0), (digit - b'0').checked_sub(1)?);
+            let (prefix, free) = (&digits[..place], digits.len() - place - 1);
+            (low <= high).then(|| format!("{prefix}[{low}-{high}][0-9]{{{free}}}"))
+        });
+        Vec::from_iter([shorter, digits.clone()].into_iter().chain(smaller)).join("|")
+    };
+    match minimum {
+        0 => format!("^(?:0|{})$", up_to(maximum)),
+        _ => format!(
+            "^(?:0|{}|-(?:{}))$",
+            up_to(maximum),
+            up_to(minimum.unsigned_abs())
+        ),
+    }
 }
 
 pub(crate) fn text(pattern: &str, example: &str) -> Value {

@@ -12,9 +12,14 @@ mod import;
 mod json_schema;
 mod output;
 mod protobuf;
+mod rules;
 #[cfg(test)]
 mod tests;
 
 pub use client::{Registry, RegistryError, RegistryLogin};
 pub use codec::encoder;
+#[doc(hidden)]
+pub use import::ignored_logical_types;
 pub use import::{contract_of, read_avro, read_protobuf};
+#[doc(hidden)]
+pub use rules::RuleSet;

@@ -1,5 +1,7 @@
 //! The codecs against golden bytes, `apache-avro`, their derived contracts and damaged input.
 
+mod confluent;
+
 use crate::codec::Codec;
 use crate::{contract_of, read_avro, read_protobuf};
 use apache_avro::reader::datum::GenericDatumReader;

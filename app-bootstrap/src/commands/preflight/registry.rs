@@ -1,7 +1,7 @@
 //! Checks that each pinned schema id still names its schema. Delivery does not need the registry, so an outage only warns.
 
 use super::Findings;
-use crate::commands::registry::{is_registered, registrations};
+use crate::commands::registry::{pinned_rules, registrations};
 use crate::config::Profile;
 use application_core::wire::SchemaId;
 use contracts::Contract;
@@ -56,16 +56,29 @@ async fn run(
     }
     // A profile that only reads has no pins, so any id tests its address and login.
     if pins.is_empty()
-        && let Err(error) = registry.by_id(SchemaId::Number(0)).await
+        && let Err(error) = registry.by_id(SchemaId::Number(0), None).await
         && !matches!(error, RegistryError::NotFound)
     {
         return Err(error.into());
     }
     let mut wrong = Vec::new();
     for pin in &pins {
-        if !is_registered(&registry, pin).await? {
-            let (name, version) = &pin.contract;
-            wrong.push(format!("id {} no longer names the schema of {name}.v{version}, so consumers cannot read its events; restore the schema under that id", pin.id));
+        let (name, version) = &pin.contract;
+        match pinned_rules(&registry, pin).await?.map(|rules| rules.for_writing()) {
+            None => wrong.push(format!(
+                "id {} no longer names the schema of {name}.v{version}, \
+                 so consumers cannot read its events; restore the schema under that id",
+                pin.id
+            )),
+            // A failure would keep the relay from starting, and existing pins must keep sending.
+            Some(Some(rules)) => findings.warn(
+                CHECK,
+                format!(
+                    "the schema of {name}.v{version} has {rules}, which the relay does not run, \
+                     so its events are sent unchanged and unchecked; serialize them in the application instead"
+                ),
+            ),
+            Some(None) => {}
         }
     }
     findings.judge(CHECK, &wrong);

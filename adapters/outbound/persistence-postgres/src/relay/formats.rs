@@ -6,7 +6,8 @@ use crate::columns::from_row;
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::wire::{
-    ContractFormat, DestinationFormat, Encoders, EventFormat, Format, HeaderSet, KeySource, Layout,
+    ContractFormat, DestinationFormat, Encoder, Encoders, EventFormat, Format, HeaderSet,
+    KeySource, Layout,
 };
 use sqlx::Row as _;
 use sqlx::postgres::PgRow;
@@ -22,6 +23,20 @@ pub(crate) struct FormatRow<'r> {
     tombstone: bool,
 }
 from_row!(FormatRow<'r>: wire_format, has_own_key, event_type, tombstone);
+
+/// Stands for a pinned schema that does not compile, so that only its own events fail.
+#[derive(Debug)]
+struct InvalidSchema(String);
+
+impl Encoder for InvalidSchema {
+    fn encode(&self, _payload: &str, _body: &mut Vec<u8>) -> Result<(), String> {
+        Err(format!(
+            "the registry schema of this contract version does not compile: {}. \
+             Publish a new version, and compensate the event",
+            self.0
+        ))
+    }
+}
 
 /// The layouts by name. They are never freed; there is one for each published revision that an event has used.
 fn layouts() -> MutexGuard<'static, BTreeMap<String, &'static Layout>> {
@@ -68,7 +83,8 @@ async fn load(tx: &mut Tx, encoders: Option<Encoders>, name: &str) -> Result<Lay
         let read =
             sqlx::query("SELECT * FROM countersign.outbox_schema_pin WHERE digest = $1 LIMIT 1");
         let pin = super::pins::decode(&tx.one(read.bind(digest)).await?)?;
-        schema = Some((pin.id, compile(&pin.schema).map_err(Fault::Refused)?));
+        let encoder = compile(&pin.schema).unwrap_or_else(|reason| Box::new(InvalidSchema(reason)));
+        schema = Some((pin.id, encoder));
     }
     Ok(Layout::new(
         format,

@@ -22,7 +22,7 @@ impl Schema {
 
     fn use_of(&self, index: usize) -> Value {
         let name = &self.types[index].name;
-        match self.named.contains_key(name) {
+        match self.named.get(name) == Some(&index) {
             true => reference(name),
             false => self.definition(index),
         }
@@ -31,7 +31,7 @@ impl Schema {
     fn definition(&self, index: usize) -> Value {
         let own = &self.types[index];
         if let Some(logical) = own.logical {
-            return logical.json_schema();
+            return logical.json_schema(&own.kind);
         }
         match &own.kind {
             Kind::Null | Kind::Boolean | Kind::Double | Kind::String => {
@@ -39,7 +39,8 @@ impl Schema {
             }
             Kind::Int => integer(i32::MIN, i32::MAX),
             Kind::Long => integer(i64::MIN, i64::MAX),
-            Kind::Float => float(),
+            // The shortest decimal form of `f32::MAX`, which is slightly above it.
+            Kind::Float => float(3.402_823_5e38),
             Kind::Bytes => base64(None),
             Kind::Fixed(size) => base64(Some(*size)),
             Kind::Enum(symbols) => json!({ "enum": symbols }),
@@ -54,7 +55,7 @@ impl Schema {
             Kind::Record(fields) => {
                 let required = fields
                     .iter()
-                    .filter(|field| field.default.is_none())
+                    .filter(|field| !self.has_usable_default(field))
                     .map(|field| field.name.as_str());
                 let property = |field: &Field| (field.name.clone(), self.use_of(field.index));
                 object(

@@ -44,6 +44,19 @@ impl Schema {
             }
         })
     }
+
+    /// A registry accepts a default that does not fit its field's type.
+    pub(super) fn has_usable_default(&self, field: &Field) -> bool {
+        let mut writer = Writer {
+            types: &self.types,
+            body: &mut Vec::new(),
+            in_default: true,
+            default_values: 0,
+            depth: 0,
+        };
+        let default = field.default.as_ref();
+        default.is_some_and(|default| writer.value(field.index, default).is_ok())
+    }
 }
 
 /// Writes a zigzag varint.

@@ -11,7 +11,15 @@ use time::format_description::well_known::Rfc3339;
 
 /// A decimal with more digits is treated as bytes. Go's patterns allow no longer repetition.
 const MAX_PRECISION: usize = 1_000;
-const DATE: &str = "[0-9]{4}-(?:0[1-9]|1[0-2])-(?:0[1-9]|[12][0-9]|3[01])";
+/// Any year, and those that are entirely within 64 bits of nanoseconds. Each comes with its leap years.
+const YEARS: [&str; 2] = [
+    "[0-9]{4}",
+    "[0-9]{2}(?:0[48]|[2468][048]|[13579][26])|(?:[02468][048]|[13579][26])00",
+];
+const NANOSECOND_YEARS: [&str; 2] = [
+    "167[89]|16[89][0-9]|(?:1[7-9]|2[01])[0-9]{2}|22[0-5][0-9]|226[01]",
+    "168[048]|169[26]|(?:1[7-9]|2[01])(?:0[48]|[2468][048]|[13579][26])|2000|22(?:0[48]|[24][048]|[135][26]|60)",
+];
 const EPOCH_DATE: &str = "1970-01-01T";
 const MIDNIGHT: &str = "T00:00:00Z";
 
@@ -30,19 +38,29 @@ pub(super) enum Logical {
 pub(super) struct Decimal {
     precision: usize,
     scale: usize,
+    /// The magnitude of a negative scale, which Kafka Connect writes. `scale` is then 0.
+    zeros: usize,
 }
 
 /// An RFC 3339 time with at most this many significant fractional digits.
-pub(crate) fn timestamp_schema(digits: u32) -> Value {
+pub(crate) fn timestamp_schema(digits: u32, counts_nanoseconds: bool) -> Value {
+    let (date, time) = (date_pattern(counts_nanoseconds), time_pattern(digits));
     let mut schema = text(
-        &format!(
-            "{DATE}T{}(?:Z|[+-][0-9]{{2}}:[0-9]{{2}})",
-            time_pattern(digits)
-        ),
+        &format!("{date}T{time}(?:Z|[+-](?:[01][0-9]|2[0-3]):[0-5][0-9])"),
         "2026-01-31T09:30:00Z",
     );
     schema["format"] = "date-time".into();
     schema
+}
+
+fn date_pattern(counts_nanoseconds: bool) -> String {
+    const DAYS: &str = "(?:0[1-9]|1[0-2])-(?:0[1-9]|1[0-9]|2[0-8])|(?:0[13-9]|1[0-2])-(?:29|30)|(?:0[13578]|1[02])-31";
+    let [years, leap_years] = if counts_nanoseconds {
+        NANOSECOND_YEARS
+    } else {
+        YEARS
+    };
+    format!("(?:(?:{years})-(?:{DAYS})|(?:{leap_years})-02-29)")
 }
 
 fn time_pattern(digits: u32) -> String {
@@ -52,14 +70,8 @@ fn time_pattern(digits: u32) -> String {
 impl Logical {
     /// `None` also for an unknown or invalid logical type, which Avro's specification says to ignore.
     pub(super) fn of(definition: &Value, kind: &Kind) -> Option<Self> {
-        let number = |name: &str| usize::try_from(definition[name].as_u64()?).ok();
         Some(match (definition["logicalType"].as_str()?, kind) {
-            ("decimal", Kind::Bytes | Kind::Fixed(_)) => {
-                let scale = number("scale").unwrap_or(0);
-                let precision = number("precision")
-                    .filter(|digits| (scale.max(1)..=MAX_PRECISION).contains(digits))?;
-                Self::Decimal(Decimal { precision, scale })
-            }
+            ("decimal", Kind::Bytes | Kind::Fixed(_)) => Self::Decimal(Decimal::of(definition)?),
             ("uuid", Kind::String) => Self::Uuid,
             ("date", Kind::Int) => Self::Date,
             ("time-millis", Kind::Int) => Self::Time(3),
@@ -74,35 +86,20 @@ impl Logical {
         })
     }
 
-    pub(super) fn json_schema(self) -> Value {
+    pub(super) fn json_schema(self, kind: &Kind) -> Value {
         match self {
-            Self::Decimal(Decimal { precision, scale }) => {
-                let whole = if precision == scale {
-                    "0".to_owned()
-                } else {
-                    format!("[0-9]{{1,{}}}", precision - scale)
-                };
-                let fraction = if scale == 0 {
-                    "0".to_owned()
-                } else {
-                    format!("[0-9]{{1,{scale}}}")
-                };
-                text(
-                    &format!(r"-?{whole}(?:\.{fraction}0*)?"),
-                    if scale == 0 { "1" } else { "0.5" },
-                )
-            }
+            Self::Decimal(decimal) => decimal.json_schema(kind),
             Self::Uuid => text(
                 "[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}",
                 "019f2d1c-7a6b-7c11-9d55-3f0e8a1b2c3d",
             ),
             Self::Date => {
-                serde_json::json!({ "type": "string", "format": "date", "pattern": format!("^{DATE}$"), "examples": ["2026-01-31"] })
+                serde_json::json!({ "type": "string", "format": "date", "pattern": format!("^{}$", date_pattern(false)), "examples": ["2026-01-31"] })
             }
             Self::Time(digits) => text(&time_pattern(digits), "09:30:00"),
-            Self::Timestamp(digits) => timestamp_schema(digits),
+            Self::Timestamp(digits) => timestamp_schema(digits, digits == 9),
             Self::LocalTimestamp(digits) => text(
-                &format!("{DATE}T{}", time_pattern(digits)),
+                &format!("{}T{}", date_pattern(digits == 9), time_pattern(digits)),
                 "2026-01-31T09:30:00",
             ),
         }
@@ -111,7 +108,18 @@ impl Logical {
     /// What a value must be, for an error message.
     pub(super) fn rule(self) -> String {
         match self {
-            Self::Decimal(Decimal { precision, scale }) => format!(
+            Self::Decimal(Decimal {
+                precision,
+                zeros: zeros @ 1..,
+                ..
+            }) => {
+                format!(
+                    "a decimal string with at most {precision} digits followed by {zeros} zeros"
+                )
+            }
+            Self::Decimal(Decimal {
+                precision, scale, ..
+            }) => format!(
                 "a decimal string with at most {} digits before the point and {scale} after it",
                 precision - scale
             ),
@@ -169,6 +177,46 @@ impl Logical {
 }
 
 impl Decimal {
+    fn of(definition: &Value) -> Option<Self> {
+        let scale: i32 = match &definition["scale"] {
+            Value::Null => 0,
+            Value::String(text) => text.parse().ok()?,
+            number => number.as_f64()?.to_string().parse().ok()?,
+        };
+        let digits = |count: i32| usize::try_from(count).unwrap_or(0);
+        let (scale, zeros) = (digits(scale), digits(scale.saturating_neg()));
+        let precision = usize::try_from(definition["precision"].as_u64()?).ok()?;
+        let is_valid =
+            (scale.max(1)..=MAX_PRECISION).contains(&precision) && zeros <= MAX_PRECISION;
+        is_valid.then_some(Self {
+            precision,
+            scale,
+            zeros,
+        })
+    }
+
+    fn json_schema(self, kind: &Kind) -> Value {
+        let Self {
+            mut precision,
+            scale,
+            zeros,
+        } = self;
+        // A registry accepts more digits than a fixed type can hold. One bit is the sign, and log10(2) > 0.3010299.
+        if let Kind::Fixed(size) = kind {
+            precision = precision.min((size * 8).saturating_sub(1) * 3_010_299 / 10_000_000);
+        }
+        let whole = match (precision.saturating_sub(scale), zeros) {
+            (0, _) => "0".to_owned(),
+            (digits, 0) => format!("[0-9]{{1,{digits}}}"),
+            (digits, _) => format!("(?:0|[0-9]{{1,{digits}}}0{{{zeros}}})"),
+        };
+        let (fraction, example) = match scale {
+            0 => ("0".to_owned(), format!("1{}", "0".repeat(zeros))),
+            _ => (format!("[0-9]{{1,{scale}}}"), "0.5".to_owned()),
+        };
+        text(&format!(r"-?{whole}(?:\.{fraction}0*)?"), &example)
+    }
+
     /// The unscaled value in two's complement, with at least `size` bytes.
     pub(super) fn parse(self, text: &str, size: usize) -> Option<Vec<u8>> {
         let (sign, digits) = text.split_at(text.starts_with('-').into());
@@ -180,6 +228,10 @@ impl Decimal {
             fraction.trim_end_matches('0'),
             self.scale,
         );
+        let short_whole = match short_whole {
+            "" => "",
+            _ => short_whole.strip_suffix(&"0".repeat(self.zeros))?,
+        };
         if !is_number(whole)
             || !is_number(fraction)
             || short_fraction.len() > scale
@@ -203,6 +255,7 @@ impl Decimal {
         // The conversion to digits takes quadratic time.
         let unscaled = Some(BigInt::from_signed_bytes_be(bytes))
             .filter(|number| number.bits() <= 4 * MAX_PRECISION as u64)?;
+        let unscaled = unscaled * BigInt::from(10).pow(u32::try_from(self.zeros).ok()?);
         let digits = format!(
             "{:0>width$}",
             unscaled.magnitude().to_string(),

@@ -7,15 +7,16 @@ mod decode;
 mod encode;
 mod logical;
 mod names;
+mod text;
 
 pub(crate) use decode::read_long;
 pub(crate) use encode::write_long;
 pub(crate) use logical::timestamp_schema;
 pub(crate) use names::{full_name, inline};
+pub(crate) use text::{read, without_comments};
 
 use logical::Logical;
 use serde_json::Value;
-use shared_contract::json::{self, MAXIMUM_DEPTH};
 use std::collections::BTreeMap;
 
 const MAX_FIXED_BYTES: u64 = 64 << 10;
@@ -25,6 +26,8 @@ const MAX_FIXED_BYTES: u64 = 64 << 10;
 pub(crate) struct Schema {
     types: Vec<Type>,
     named: BTreeMap<String, usize>,
+    /// The unknown and invalid logical types, each with the field that has it.
+    pub(crate) ignored: Vec<(String, String)>,
 }
 
 #[derive(Debug, Default)]
@@ -65,27 +68,23 @@ struct Field {
     default: Option<Value>,
 }
 
-/// Reads a schema's text, within the depth limit.
-pub(crate) fn read(text: &str) -> Result<Value, String> {
-    json::read(text.as_bytes(), MAXIMUM_DEPTH).map_err(|error| {
-        format!("the Avro schema is not JSON of at most {MAXIMUM_DEPTH} levels: {error}")
-    })
-}
-
 impl Schema {
     /// Compiles the result of [`inline`].
     pub(crate) fn parse(document: &Value) -> Result<Self, String> {
         let mut schema = Self::default();
-        schema.add(document)?;
+        schema.add(document, "")?;
         Ok(schema)
     }
 
-    fn add(&mut self, definition: &Value) -> Result<usize, String> {
+    /// `field` names the nearest field around the definition.
+    fn add(&mut self, definition: &Value, field: &str) -> Result<usize, String> {
         let keyword = definition
             .as_str()
             .or(definition["type"].as_str())
             .unwrap_or("union");
-        if let Some(index) = self.named.get(keyword) {
+        // A named type may be called `record` or `array`, and is referred to only by a string.
+        let is_reference = definition.is_string() && !names::PRIMITIVES.contains(&keyword);
+        if let Some(index) = self.named.get(keyword).filter(|_| is_reference) {
             return Ok(*index);
         }
         let (index, own_name) = (self.types.len(), full_name(definition, ""));
@@ -107,8 +106,8 @@ impl Schema {
             "double" => Kind::Double,
             "bytes" => Kind::Bytes,
             "string" => Kind::String,
-            "array" => Kind::Array(self.add(&definition["items"])?),
-            "map" => Kind::Map(self.add(&definition["values"])?),
+            "array" => Kind::Array(self.add(&definition["items"], field)?),
+            "map" => Kind::Map(self.add(&definition["values"], field)?),
             "enum" => Kind::Enum(
                 serde_json::from_value(definition["symbols"].clone())
                     .map_err(|_| invalid("symbols"))?,
@@ -125,13 +124,13 @@ impl Schema {
                     .ok_or_else(|| invalid("fields"))?
                     .iter()
                     .map(|field| {
-                        let name = field["name"]
+                        let own = field["name"]
                             .as_str()
                             .ok_or_else(|| invalid("field name"))?
                             .to_owned();
                         Ok(Field {
-                            name,
-                            index: self.add(&field["type"])?,
+                            index: self.add(&field["type"], &format!("{name}.{own}"))?,
+                            name: own,
                             default: field.get("default").cloned(),
                         })
                     });
@@ -142,20 +141,25 @@ impl Schema {
                     .as_array()
                     .filter(|all| !all.iter().any(Value::is_array))
                     .ok_or_else(|| invalid("branches"))?,
+                field,
             )?,
         };
+        let logical = Logical::of(definition, &kind);
+        if let (None, Some(ignored)) = (logical, definition["logicalType"].as_str()) {
+            self.ignored.push((field.to_owned(), ignored.to_owned()));
+        }
         self.types[index] = Type {
-            logical: Logical::of(definition, &kind),
+            logical,
             name,
             kind,
         };
         Ok(index)
     }
 
-    fn union(&mut self, definitions: &[Value]) -> Result<Kind, String> {
+    fn union(&mut self, definitions: &[Value], field: &str) -> Result<Kind, String> {
         let branches = definitions
             .iter()
-            .map(|one| self.add(one))
+            .map(|one| self.add(one, field))
             .collect::<Result<Vec<_>, _>>()?;
         let json_types: std::collections::BTreeSet<_> = branches
             .iter()

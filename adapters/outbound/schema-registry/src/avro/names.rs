@@ -4,7 +4,7 @@ use serde_json::Value;
 use shared_contract::json::MAXIMUM_DEPTH;
 use std::collections::{BTreeMap, BTreeSet};
 
-const PRIMITIVES: [&str; 8] = [
+pub(super) const PRIMITIVES: [&str; 8] = [
     "null", "boolean", "int", "long", "float", "double", "bytes", "string",
 ];
 

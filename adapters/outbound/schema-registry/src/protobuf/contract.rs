@@ -2,7 +2,9 @@
 
 use super::{Schema, reachable};
 use crate::avro::timestamp_schema;
-use crate::json_schema::{base64, document, float, integer, nullable, object, reference, text};
+use crate::json_schema::{
+    base64, document, float, integer, integer_pattern, nullable, object, reference, text,
+};
 use prost_reflect::{Cardinality, FieldDescriptor, Kind, MessageDescriptor};
 use serde_json::{Value, json};
 
@@ -51,7 +53,13 @@ fn property(field: &FieldDescriptor) -> Value {
             match entry.map_entry_key_field().kind() {
                 Kind::String => {}
                 Kind::Bool => schema["propertyNames"] = json!({ "enum": ["true", "false"] }),
-                _ => schema["propertyNames"] = json!({ "pattern": "^(?:0|-?[1-9][0-9]{0,19})$" }),
+                key => {
+                    let range = value(&key);
+                    let minimum = range["minimum"].as_i64().unwrap_or_default();
+                    let maximum = range["maximum"].as_u64().unwrap_or(u64::MAX);
+                    schema["propertyNames"] =
+                        json!({ "pattern": integer_pattern(minimum, maximum) });
+                }
             }
             schema
         }
@@ -64,20 +72,22 @@ fn property(field: &FieldDescriptor) -> Value {
 }
 
 fn value(kind: &Kind) -> Value {
-    let or_text = |mut schema: Value, pattern: &str| {
+    let or_text = |mut schema: Value, pattern: String| {
         schema["type"] = json!(["integer", "string"]);
         schema["pattern"] = pattern.into();
         schema
     };
     match kind {
         Kind::Double => json!({ "type": "number" }),
-        Kind::Float => float(),
+        // The library rejects a value above `f32::MAX`, even if it would round to that.
+        Kind::Float => float(3.402_823_4e38),
         Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => integer(i32::MIN, i32::MAX),
         Kind::Uint32 | Kind::Fixed32 => integer(0, u32::MAX),
-        Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => {
-            or_text(integer(i64::MIN, i64::MAX), "^-?[0-9]{1,19}$")
-        }
-        Kind::Uint64 | Kind::Fixed64 => or_text(integer(0, u64::MAX), "^[0-9]{1,20}$"),
+        Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => or_text(
+            integer(i64::MIN, i64::MAX),
+            integer_pattern(i64::MIN, i64::MAX.unsigned_abs()),
+        ),
+        Kind::Uint64 | Kind::Fixed64 => or_text(integer(0, u64::MAX), integer_pattern(0, u64::MAX)),
         Kind::Bool => json!({ "type": "boolean" }),
         Kind::String => json!({ "type": "string" }),
         Kind::Bytes => base64(None),
@@ -97,7 +107,7 @@ fn value(kind: &Kind) -> Value {
 fn well_known(message: &MessageDescriptor) -> Option<Value> {
     Some(
         match message.full_name().strip_prefix("google.protobuf.")? {
-            "Timestamp" => timestamp_schema(9),
+            "Timestamp" => timestamp_schema(9, false),
             "Duration" => text(r"-?[0-9]{1,12}(?:\.[0-9]{1,9})?s", "90s"),
             "FieldMask" => text("[A-Za-z0-9.,]*", "name"),
             "Struct" => json!({ "type": "object", "additionalProperties": true }),

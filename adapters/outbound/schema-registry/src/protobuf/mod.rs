@@ -2,9 +2,11 @@
 //!
 //! Invariant: fields are written by number, and map entries in the order of their bytes.
 
+mod built_in;
 mod contract;
 mod source;
 
+pub(crate) use built_in::built_in;
 pub(crate) use source::imports;
 
 use crate::avro::{read_long, write_long};
@@ -13,20 +15,22 @@ use application_core::wire::RegistrySchema;
 use prost_reflect::prost::Message as _;
 use prost_reflect::prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
 use prost_reflect::{DynamicMessage, FileDescriptor, Kind, MessageDescriptor, SerializeOptions};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const ANY: &str = "google.protobuf.Any";
 
 #[derive(Debug)]
 pub(crate) struct Schema {
     file: FileDescriptor,
+    /// The entry types of `map<>` fields, which message indexes do not count.
+    implied: BTreeSet<String>,
     /// The event's message and its index in the file, or why there is none. Decoding does not need it.
     event: Result<(usize, MessageDescriptor), String>,
 }
 
 impl Schema {
     pub(crate) fn compile(schema: &RegistrySchema) -> Result<Self, String> {
-        let (file, wanted) = (source::compile(schema)?, schema.message.as_str());
+        let ((file, implied), wanted) = (source::compile(schema)?, schema.message.as_str());
         let is_only = wanted.is_empty() && file.messages().len() == 1;
         let event = file
             .messages()
@@ -42,7 +46,11 @@ impl Schema {
                 names.join(", ")
             )
         });
-        Ok(Self { file, event })
+        Ok(Self {
+            file,
+            implied,
+            event,
+        })
     }
 
     pub(crate) fn encode(&self, payload: &str, body: &mut Vec<u8>) -> Result<(), String> {
@@ -81,18 +89,23 @@ impl Schema {
         }
         let message =
             DynamicMessage::decode(descriptor, body).map_err(|error| error.to_string())?;
-        let mut output = Output::for_body(body);
-        let options = SerializeOptions::new().skip_default_fields(false);
-        message
-            .serialize_with_options(&mut serde_json::Serializer::new(&mut output), &options)
+        let write = |skips_defaults| {
+            let mut output = Output::for_body(body);
+            let options = SerializeOptions::new().skip_default_fields(skips_defaults);
+            let written = message
+                .serialize_with_options(&mut serde_json::Serializer::new(&mut output), &options);
+            written.map(|()| output.finish())
+        };
+        // Filled-in defaults can be many times larger than the record, and the standard mapping lets us omit them.
+        write(false)
+            .or_else(|_| write(true))
             .map_err(|error| match error.is_io() {
                 true => error.to_string(),
                 false => {
                     "it has a value without a JSON form, such as a timestamp that is out of range"
                         .to_owned()
                 }
-            })?;
-        Ok(output.finish())
+            })
     }
 
     fn indexed_message(&self, body: &mut &[u8]) -> Option<MessageDescriptor> {
@@ -102,7 +115,12 @@ impl Schema {
             .file
             .messages()
             .nth(if length == 0 { 0 } else { next()? })?;
-        (1..length).try_fold(outermost, |outer, _| outer.child_messages().nth(next()?))
+        (1..length).try_fold(outermost, |outer, _| {
+            let nested = outer.child_messages();
+            nested
+                .filter(|one| !self.implied.contains(one.full_name()))
+                .nth(next()?)
+        })
     }
 }
 

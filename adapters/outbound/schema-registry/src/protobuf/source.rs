@@ -1,12 +1,14 @@
 //! Compiles `.proto` sources in memory.
 
+use super::built_in::built_in;
 use application_core::wire::RegistrySchema;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost_reflect::FileDescriptor;
+use prost_reflect::prost_types::DescriptorProto;
 use protox::file::{File, FileResolver, GoogleFileResolver};
 use shared_contract::json::MAXIMUM_DEPTH;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A registry does not keep the name of a schema's own file.
 const ROOT: &str = "(schema)";
@@ -18,10 +20,14 @@ impl FileResolver for Sources {
         GoogleFileResolver::new()
             .open_file(name)
             .or_else(|missing| self.0.get(name).cloned().ok_or(missing))
+            .or_else(|missing| File::from_source(name, &built_in(name).ok_or(missing)?))
     }
 }
 
-pub(super) fn compile(schema: &RegistrySchema) -> Result<FileDescriptor, String> {
+/// Returns the file, and the full names of the entry types that its `map<>` fields imply.
+pub(super) fn compile(
+    schema: &RegistrySchema,
+) -> Result<(FileDescriptor, BTreeSet<String>), String> {
     let references = schema
         .references
         .iter()
@@ -29,16 +35,35 @@ pub(super) fn compile(schema: &RegistrySchema) -> Result<FileDescriptor, String>
     let files = references
         .chain([(ROOT, &schema.schema)])
         .map(|(name, text)| Ok((name.to_owned(), parse(name, text)?)));
-    let mut compiler =
-        protox::Compiler::with_file_resolver(Sources(files.collect::<Result<_, String>>()?));
+    let files: BTreeMap<String, File> = files.collect::<Result<_, String>>()?;
+    let (root, mut implied) = (files[ROOT].file_descriptor_proto(), BTreeSet::new());
+    // A registry prints the entry types of a descriptor as declared messages.
+    if files[ROOT].source().is_some() {
+        implied_entries(root.package(), &root.message_type, &mut implied);
+    }
+    let mut compiler = protox::Compiler::with_file_resolver(Sources(files));
     // The debug form has the line and column.
     compiler
         .open_file(ROOT)
         .map_err(|error| format!("{error:?}"))?;
-    Ok(compiler
-        .descriptor_pool()
-        .get_file_by_name(ROOT)
-        .expect("it was just compiled"))
+    let file = compiler.descriptor_pool().get_file_by_name(ROOT);
+    Ok((file.expect("it was just compiled"), implied))
+}
+
+/// Before compilation, only an implied entry type has `map_entry` set. A declared one has an uninterpreted option.
+fn implied_entries(scope: &str, messages: &[DescriptorProto], found: &mut BTreeSet<String>) {
+    for message in messages {
+        let name = format!("{scope}.{}", message.name());
+        let name = name.trim_start_matches('.');
+        if message
+            .options
+            .as_ref()
+            .is_some_and(|options| options.map_entry())
+        {
+            found.insert(name.to_owned());
+        }
+        implied_entries(name, &message.nested_type, found);
+    }
 }
 
 /// A file's imports, except those that every registry has built in.

@@ -1,12 +1,14 @@
 //! Schema registry formats, and the fixtures that their tests share.
 
+mod confluent;
 mod consuming;
 mod publishing;
 mod release_tier;
 
 use crate::scene::{LIMIT, Scene, consumer};
 use rdkafka::Message as _;
-use serde_json::json;
+use serde_json::{Value, json};
+use std::sync::Arc;
 use testkit::line::Line;
 use testkit::service::registry::write_schema;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -73,11 +75,28 @@ fn values(scene: &Scene, topic: &str, count: usize) -> Vec<Vec<u8>> {
 async fn use_mock(scene: &Scene) -> Line {
     let schema =
         std::fs::read_to_string(scene.path().join(write_schema(scene, "avro", 1))).unwrap();
+    let recursive = r#"{"type": "record", "name": "Node", "fields": [{"name": "next", "type": ["null", "Node"]}]}"#;
+    use_mock_with(scene, move |target, _| match target.split('?').next()? {
+        "/schemas/ids/2" => Some(json!({ "schema": recursive })),
+        path if path == "/schemas/ids/1" || path.contains(".avro-value") => {
+            Some(json!({ "id": 1, "schema": schema }))
+        }
+        _ => None,
+    })
+    .await
+}
+
+/// Configures a mock registry that requires a login. `respond` gets a request's target and body, and `None` is a 404.
+async fn use_mock_with(
+    scene: &Scene,
+    respond: impl Fn(&str, &Value) -> Option<Value> + Send + Sync + 'static,
+) -> Line {
+    let respond = Arc::new(respond);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let line = Line::to(listener.local_addr().unwrap()).await;
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(answer(BufReader::new(stream), schema.clone()));
+            tokio::spawn(answer(BufReader::new(stream), Arc::clone(&respond)));
         }
     });
     use_registry(scene, &format!("http://{}", line.address));
@@ -85,7 +104,10 @@ async fn use_mock(scene: &Scene) -> Line {
     line
 }
 
-async fn answer(mut stream: BufReader<TcpStream>, schema: String) -> Option<()> {
+async fn answer(
+    mut stream: BufReader<TcpStream>,
+    respond: Arc<impl Fn(&str, &Value) -> Option<Value>>,
+) -> Option<()> {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         stream
@@ -97,18 +119,13 @@ async fn answer(mut stream: BufReader<TcpStream>, schema: String) -> Option<()> 
     let length = head
         .lines()
         .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-    stream
-        .read_exact(&mut vec![0; length.unwrap_or(0)])
-        .await
-        .ok()?;
-    let recursive = r#"{"type": "record", "name": "Node", "fields": [{"name": "next", "type": ["null", "Node"]}]}"#;
-    let (status, body) = match head.split(' ').nth(1)? {
+    let mut request = vec![0; length.unwrap_or(0)];
+    stream.read_exact(&mut request).await.ok()?;
+    let request = serde_json::from_slice(&request).unwrap_or_default();
+    let (status, body) = match respond(head.split(' ').nth(1)?, &request) {
         _ if !head.contains("authorization: Basic YWRhOnNlc2FtZQ==\r") => (401, json!({})),
-        "/schemas/ids/2" => (200, json!({ "schema": recursive })),
-        path if path == "/schemas/ids/1" || path.contains(".avro-value") => {
-            (200, json!({ "id": 1, "schema": schema }))
-        }
-        _ => (404, json!({ "error_code": 40403 })),
+        Some(body) => (200, body),
+        None => (404, json!({ "error_code": 40403 })),
     };
     let response = format!(
         "HTTP/1.1 {status} \r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",

@@ -1,0 +1,54 @@
+//! Reads the text of an Avro schema as Avro's Java parser does: comments and `\u0000` are allowed.
+
+use serde_json::Value;
+use shared_contract::json::MAXIMUM_DEPTH;
+
+/// Parses a schema's text, within the depth limit.
+pub(crate) fn read(text: &str) -> Result<Value, String> {
+    let invalid = |reason: String| {
+        format!("the Avro schema is not JSON of at most {MAXIMUM_DEPTH} levels: {reason}")
+    };
+    let schema = serde_json::from_str(&without_comments(text))
+        .map_err(|error| invalid(error.to_string()))?;
+    match depth(&schema) > MAXIMUM_DEPTH {
+        true => Err(invalid("nesting is too deep".to_owned())),
+        false => Ok(schema),
+    }
+}
+
+/// Replaces each comment with whitespace that has the same line breaks.
+pub(crate) fn without_comments(text: &str) -> String {
+    let (mut json, mut rest, mut in_string) = (String::new(), text, false);
+    while let Some(next) = rest.chars().next() {
+        let comment = match rest.as_bytes() {
+            [b'/', b'/', ..] if !in_string => Some(rest.find('\n').unwrap_or(rest.len())),
+            [b'/', b'*', ..] if !in_string => {
+                // An unterminated comment is left for the JSON parser to report.
+                let Some(end) = rest[2..].find("*/") else {
+                    return json + rest;
+                };
+                Some(end + 4)
+            }
+            _ => None,
+        };
+        let is_escape = in_string && (rest.starts_with(r#"\""#) || rest.starts_with(r"\\"));
+        let length = comment.unwrap_or(if is_escape { 2 } else { next.len_utf8() });
+        let token;
+        (token, rest) = rest.split_at(length);
+        match comment {
+            Some(_) => json.extend(token.matches('\n').chain([" "])),
+            None => json.push_str(token),
+        }
+        in_string ^= next == '"';
+    }
+    json
+}
+
+/// `serde_json`'s own limit bounds the recursion.
+fn depth(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
+        Value::Object(members) => 1 + members.values().map(depth).max().unwrap_or(0),
+        _ => 0,
+    }
+}

@@ -1,0 +1,50 @@
+//! The rules that a registry attaches to a schema, such as field encryption. None of them is executed here.
+//!
+//! Invariant: a rule of an unknown kind or mode counts as one that changes data.
+
+use serde::Deserialize;
+
+/// A schema's rules. Migration rules are left out, because they apply only between two versions.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RuleSet {
+    domain_rules: Option<Vec<Rule>>,
+    encoding_rules: Option<Vec<Rule>>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Rule {
+    name: Option<String>,
+    kind: Option<String>,
+    mode: Option<String>,
+    #[serde(rename = "type")]
+    executor: Option<String>,
+    disabled: Option<bool>,
+}
+
+impl RuleSet {
+    /// Names the rules that change or check data, which the relay's records would bypass.
+    pub fn for_writing(&self) -> Option<String> {
+        self.describe(|_| true)
+    }
+
+    /// Names the rules without which a reader gets other values than Confluent's deserializers.
+    pub(crate) fn for_reading(&self) -> Option<String> {
+        self.describe(|rule| {
+            rule.kind.as_deref() != Some("CONDITION") && rule.mode.as_deref() != Some("WRITE")
+        })
+    }
+
+    fn describe(&self, applies: impl Fn(&Rule) -> bool) -> Option<String> {
+        let rules = self
+            .domain_rules
+            .iter()
+            .chain(&self.encoding_rules)
+            .flatten();
+        let active = rules.filter(|rule| rule.disabled != Some(true) && applies(rule));
+        let text =
+            |part: &Option<String>| part.as_deref().unwrap_or("?").escape_debug().to_string();
+        let name = |rule: &Rule| format!("rule {} ({})", text(&rule.name), text(&rule.executor));
+        Some(Vec::from_iter(active.map(name)).join(", ")).filter(|names| !names.is_empty())
+    }
+}

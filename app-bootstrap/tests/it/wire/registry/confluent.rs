@@ -1,0 +1,217 @@
+//! Features of Confluent's registry that Apicurio lacks. The mocks follow `SubjectsResource.java`, `RuleSet.java` and
+//! `getSchemaKeyUsingContexts` in `AbstractSchemaRegistry.java`.
+
+use super::{PUBLISH, REGISTER, add_destination, add_version, run, use_mock, use_mock_with};
+use crate::inbox::external::Reader;
+use crate::inbox::topics::fixture::{rows, texts};
+use crate::scene::Scene;
+use crate::wire::consumers::{accept, wait_for_offset};
+use crate::wire::{append, assert_fails, sql, wait_for_state};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+const COPY: &str = "contracts add --name shop.avro --to avro --aggregate order --subject orders";
+
+fn record(field: &str, kind: &str) -> String {
+    json!({"type": "record", "name": "Order", "fields": [{"name": field, "type": kind}]})
+        .to_string()
+}
+
+/// A switch for a test, and its reader for a mock.
+fn switch() -> (impl Fn(bool), impl Fn() -> bool + Send + Sync) {
+    let set = Arc::new(AtomicBool::new(false));
+    let get = Arc::clone(&set);
+    (
+        move |on| set.store(on, Ordering::SeqCst),
+        move || get.load(Ordering::SeqCst),
+    )
+}
+
+fn preflight(scene: &Scene) -> String {
+    String::from_utf8_lossy(&scene.output(&["preflight"]).stdout).into_owned()
+}
+
+fn rules(kind: &str) -> Value {
+    json!({"domainRules": [
+        {"name": "off", "kind": "TRANSFORM", "mode": "WRITEREAD", "type": "ENCRYPT", "disabled": true},
+        {"name": "conceal", "kind": kind, "mode": "WRITEREAD", "type": "ENCRYPT"},
+    ]})
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn matches_a_reference_by_its_text_in_another_registry() {
+    let (scene, (set_production, is_production)) = (Scene::migrated().await, switch());
+    add_destination(&scene, "avro").await;
+    let currency = |symbols: &[&str]| {
+        json!({"type": "enum", "name": "Currency", "symbols": symbols}).to_string()
+    };
+    let (old, new) = (currency(&["EUR", "USD"]), currency(&["EUR", "GBP", "USD"]));
+    // The order's id is the version of its reference.
+    let order = |version: &Value| {
+        let link = json!({"name": "Currency", "subject": "currency", "version": version});
+        json!({"id": version, "schema": record("currency", "Currency"), "references": [link]})
+    };
+    let _registry = use_mock_with(&scene, move |target, body| {
+        let versions = if is_production() {
+            vec![&old, &new]
+        } else {
+            vec![&new]
+        };
+        let path: Vec<_> = target.split('?').next()?.split('/').skip(2).collect();
+        Some(match path[..] {
+            ["orders", "versions", "latest"] => order(&json!(1)),
+            ["orders"] => order(&body["references"][0]["version"]),
+            ["ids", id] => order(&id.parse().ok()?),
+            ["currency"] => {
+                let place = versions.iter().position(|text| body["schema"] == **text)?;
+                json!({"id": 9, "version": place + 1})
+            }
+            ["currency", "versions", number] => {
+                json!({"schema": versions.get(number.parse::<usize>().ok()? - 1)?})
+            }
+            _ => return None,
+        })
+    })
+    .await;
+    run(&scene, COPY);
+    set_production(true);
+    scene.run(&PUBLISH);
+    let id = "SELECT schema_id::text FROM countersign.outbox_schema_pin";
+    assert_eq!(texts(&scene, id).await, ["2"]);
+    assert!(!preflight(&scene).contains("no longer names"));
+
+    let wrong = "ALTER TABLE countersign.outbox_schema_pin DISABLE TRIGGER only_grows; \
+                 UPDATE countersign.outbox_schema_pin SET schema_id = 1";
+    sql(&scene, wrong).await;
+    assert!(preflight(&scene).contains("id 1 no longer names"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refuses_a_new_pin_with_a_rule_and_names_the_rule_of_an_old_one() {
+    let (scene, (set_rule, has_rule)) = (Scene::migrated().await, switch());
+    add_destination(&scene, "avro").await;
+    let _registry = use_mock_with(&scene, move |_, _| {
+        let rules = has_rule().then(|| rules("TRANSFORM"));
+        Some(json!({"id": 1, "schema": record("iban", "string"), "ruleSet": rules}))
+    })
+    .await;
+    set_rule(true);
+    assert_fails(
+        &scene,
+        &Vec::from_iter(COPY.split(' ')),
+        "rule conceal (ENCRYPT)",
+    );
+    set_rule(false);
+    run(&scene, COPY);
+    set_rule(true);
+    assert_fails(&scene, &PUBLISH, "rule conceal (ENCRYPT)");
+    set_rule(false);
+    scene.run(&PUBLISH);
+    set_rule(true);
+    scene.run(&PUBLISH);
+    assert!(preflight(&scene).contains("rule conceal (ENCRYPT)"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn registering_fails_if_the_pinned_id_names_another_schema() {
+    let (scene, (set_replaced, is_replaced)) = (Scene::migrated().await, switch());
+    add_destination(&scene, "avro").await;
+    let _registry = use_mock_with(&scene, move |target, _| {
+        match target.starts_with("/schemas/ids/1") {
+            true => Some(json!({"schema": record("other", "int")})),
+            false => Some(json!({"id": if is_replaced() { 2 } else { 1 }})),
+        }
+    })
+    .await;
+    add_version(&scene, "avro", 1);
+    scene.run(&REGISTER);
+    set_replaced(true);
+    assert_fails(&scene, &REGISTER, "is sent with schema id 1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_contexts_guids_and_late_schemas_and_holds_encrypted_records() {
+    let reader = Reader::new("id = 'offset'").await;
+    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
+    let (subject, is_known) = (
+        format!("subject={}-value", scene.topic),
+        AtomicBool::new(false),
+    );
+    let _registry = use_mock_with(scene, move |target, _| {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let (field, rules) = match path.rsplit('/').next()? {
+            "1" if query == subject => ("context", None),
+            "1" => ("default", None),
+            "2" => ("encrypted", Some(rules("TRANSFORM"))),
+            "3" => ("checked", Some(rules("CONDITION"))),
+            "4" if is_known.swap(true, Ordering::SeqCst) => ("late", None),
+            "07070707-0707-0707-0707-070707070707" => ("guid", None),
+            _ => return None,
+        };
+        Some(json!({"schema": record(field, "int"), "ruleSet": rules}))
+    })
+    .await;
+    for id in 1..=4 {
+        reader
+            .send(&[b'0' + id], Some(&[0, 0, 0, 0, id, 2]), &[])
+            .await;
+    }
+    reader
+        .send(b"g", Some(&[&[1][..], &[7; 16], &[2]].concat()), &[])
+        .await;
+    let _serving = scene.serve();
+    wait_for_offset(scene, 5).await;
+    let mut payloads = Vec::from_iter(
+        bodies
+            .lock()
+            .unwrap()
+            .iter()
+            .map(|body| body["payload"].clone()),
+    );
+    payloads.sort_by_key(Value::to_string);
+    assert_eq!(
+        payloads,
+        ["checked", "context", "guid", "late"].map(|name| json!({name: 1}))
+    );
+    rows(
+        scene,
+        "inbox_hold WHERE reason LIKE '%rule conceal (ENCRYPT)%'",
+        1,
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pin_that_does_not_compile_holds_only_its_own_events() {
+    let scene = Scene::ready().await;
+    let (_registry, _) = (
+        use_mock(&scene).await,
+        add_destination(&scene, "avro").await,
+    );
+    add_version(&scene, "avro", 1);
+    scene.run(&PUBLISH);
+    let damage = "ALTER TABLE countersign.outbox_schema_pin DISABLE TRIGGER only_grows; \
+                  UPDATE countersign.outbox_schema_pin SET definition = replace(definition, 'string', 'text')";
+    sql(&scene, damage).await;
+    append(&scene, "shop.avro", "e-1", "a", r#"{"item": "tea"}"#).await;
+    scene.append(0..1).await;
+    let _relay = scene.serve();
+    wait_for_state(&scene, "e-1", "HOLD").await;
+    rows(&scene, "outbox_status WHERE state = 'DELIVERY_RECORDED'", 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn warns_of_a_logical_type_that_it_ignores() {
+    let scene = Scene::migrated().await;
+    let decimal = json!({"type": "bytes", "logicalType": "decimal", "precision": "9"});
+    let schema = json!({"type": "record", "name": "Row", "fields": [{"name": "total", "type": ["null", decimal]}]});
+    std::fs::write(scene.path().join("row.avsc"), schema.to_string()).unwrap();
+    let add = "contracts add --name shop.row --to shop-events --aggregate order --avro row.avsc";
+    let output = scene.output(&Vec::from_iter(add.split(' ')));
+    let warnings = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        output.status.success() && warnings.contains("Row.total: the logical type \"decimal\""),
+        "{warnings}"
+    );
+}

@@ -135,10 +135,7 @@ group.initial.rebalance.delay.ms=0
              --add-config producer_byte_rate={bytes_per_second},consumer_byte_rate={bytes_per_second}",
             self.admin
         );
-        kafka_process::tool(
-            "kafka.admin.ConfigCommand",
-            &arguments.split(' ').collect::<Vec<_>>(),
-        );
+        kafka_process::configs(&arguments.split(' ').collect::<Vec<_>>());
     }
 }
 

@@ -316,7 +316,7 @@ impl Brokers {
                 &scram,
             ];
             let of = ["--entity-type", "users", "--entity-name", &user];
-            kafka_process::tool("kafka.admin.ConfigCommand", &[&to[..], &of[..]].concat())
+            kafka_process::configs(&[&to[..], &of[..]].concat())
         };
         tokio::task::spawn_blocking(change).await.expect("a change");
     }

@@ -28,6 +28,16 @@ pub fn tool(class: &str, arguments: &[&str]) -> String {
     stdout.into_owned()
 }
 
+/// Runs `kafka-configs.sh`, whose class moved in Kafka 4.4.
+pub fn configs(arguments: &[&str]) -> String {
+    let classpath = crate::environment("COUNTERSIGN_TEST_KAFKA_CLASSPATH");
+    let class = match classpath.contains("kafka_4_4") {
+        true => "org.apache.kafka.tools.ConfigCommand",
+        false => "kafka.admin.ConfigCommand",
+    };
+    tool(class, arguments)
+}
+
 /// Starts a broker in the subfolder `server`, which is also its working directory. It has answered once it listens
 /// on `port`. `scram_users` are credentials in the form that `kafka-storage.sh --add-scram` takes.
 pub fn start(shared: &Shared, server: &str, port: u16, properties: &str, scram_users: &[String]) {

@@ -30,7 +30,7 @@ pub(super) async fn add(profile: &Profile, add: AddContract) -> anyhow::Result<(
     let mut schema = match (&add.proto, &add.subject) {
         (Some(file), _) => read_protobuf(file).map_err(Error::msg)?,
         (_, Some(subject)) => {
-            let latest = client(profile)?.latest(subject).await;
+            let latest = client(profile)?.latest_with_rules(subject).await;
             let (schema, rules) = latest.with_context(|| format!("subject {subject}"))?;
             refuse_rules(subject, &rules)?;
             schema
@@ -121,7 +121,7 @@ pub(super) async fn register(profile: &Profile, store: &PostgresStore) -> anyhow
     let pins = store.schema_pins().await?;
     for one in registrations(profile, &contracts)? {
         let registry = client(profile)?;
-        let (mut id, _) = registry
+        let mut id = registry
             .id_of(&one.subject, &one.schema, true)
             .await
             .map_err(|error| one.failure(&error))?;
@@ -163,7 +163,7 @@ pub(super) async fn options(
             );
         } else if !offline {
             let (id, rules) = client(profile)?
-                .id_of(&one.subject, &one.schema, false)
+                .id_and_rules(&one.subject, &one.schema, false)
                 .await
                 .map_err(|error| one.failure(&error))?;
             refuse_rules(&one.subject, &rules).context("nothing was published")?;
@@ -187,10 +187,12 @@ pub(super) async fn pinned_rules(
 ) -> Result<Option<RuleSet>, RegistryError> {
     let check = async {
         let subject = pin.schema.subject.as_deref();
-        let (found, rules) = registry.by_id(SchemaId::Number(pin.id), subject).await?;
+        let (found, rules) = registry
+            .by_id_with_rules(SchemaId::Number(pin.id), subject)
+            .await?;
         let is_same = match subject {
             _ if is_same_text(&found, &pin.schema) => true,
-            Some(subject) => registry.id_of(subject, &pin.schema, false).await?.0 == pin.id,
+            Some(subject) => registry.id_of(subject, &pin.schema, false).await? == pin.id,
             None => false,
         };
         Ok(is_same.then_some(rules))

@@ -103,12 +103,12 @@ impl Cache {
 
     async fn fetch(self, key: Key, is_new: bool) {
         let (id, subject) = (key.0, key.1.as_ref().map(|topic| format!("{topic}-value")));
-        let mut found = self.registry.by_id(id, subject.as_deref()).await;
+        let mut found = self.registry.by_id_with_rules(id, subject.as_deref()).await;
         for delay in NOT_FOUND_DELAYS {
             if is_new && matches!(found, Err(RegistryError::NotFound)) {
                 #[expect(clippy::disallowed_methods, reason = "this adapter has no timer port")]
                 tokio::time::sleep(delay).await;
-                found = self.registry.by_id(id, subject.as_deref()).await;
+                found = self.registry.by_id_with_rules(id, subject.as_deref()).await;
             }
         }
         let unreadable = |reason: String| DecodeError::Unreadable(format!("schema {id}: {reason}"));

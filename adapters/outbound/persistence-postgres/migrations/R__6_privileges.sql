@@ -265,7 +265,8 @@ GRANT EXECUTE ON FUNCTION cancel_scheduled, try_schedule, try_cancel_scheduled,
     schedule(anycompatible, text, text, jsonb, integer, text, timestamptz, text, text, text, text, text, text)
    TO countersign_business;
 GRANT EXECUTE ON FUNCTION release_scheduled, schedule_stall TO countersign_relay;
-GRANT SELECT (number, due_at, attempt_at, payload_version, event_id, contract_id, destination, tenant_scope, aggregate_type, aggregate_id, failure)
+GRANT SELECT (number, due_at, attempt_at, payload_version, event_id, contract_id, destination, tenant_scope, aggregate_type, aggregate_id, failure,
+              schedule_key)
    ON outbox_scheduled TO countersign_reader, countersign_operator;
 GRANT DELETE ON outbox_scheduled TO countersign_operator;
 

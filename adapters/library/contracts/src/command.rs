@@ -246,7 +246,6 @@ fn write(
     let schema = folder.join(format!("{stem}{SCHEMA}"));
     let terms = folder.join(format!("{stem}{TERMS}"));
     admit(&draft.schema)?;
-    let before = library_input::SCHEMA.read_to_string(&schema).ok();
     let lock = Lock::read(folder)?;
     if lock.has(stem)
         && !(lock.has_schema(stem, &draft.schema) && lock.has_registry_schema(stem, registry))
@@ -297,30 +296,45 @@ fn write(
         fs::write(&terms, text).map_err(|error| about(&terms, error))?;
         said.push(format!("Wrote {}", terms.display()));
     }
-    fs::write(&schema, &draft.schema).map_err(|error| about(&schema, error))?;
-    said.push(match before {
-        None => format!("Wrote {}", schema.display()),
-        Some(before) if before == draft.schema => format!("{} is unchanged", schema.display()),
-        Some(_) => format!(
-            "Overwrote {}; any manual edits to it were lost",
-            schema.display()
-        ),
-    });
+    said.extend(replace(&schema, Some(&draft.schema))?);
+    let registry = registry.map(|registry| format!("{:#}\n", serde_json::json!(registry)));
     let file = folder.join(format!("{stem}{REGISTRY}"));
-    if let Some(registry) = registry {
-        fs::write(&file, format!("{:#}\n", serde_json::json!(registry)))
-            .map_err(|error| about(&file, error))?;
-        said.push(format!("Wrote {}", file.display()));
-    } else if file.exists() {
-        fs::remove_file(&file).map_err(|error| about(&file, error))?;
-        said.push(format!("Removed {}", file.display()));
-    }
+    said.extend(replace(&file, registry.as_deref())?);
     said.extend(draft.notes.iter().map(|note| format!("Review {note}")));
     let json = |schema: &str| serde_json::from_str(schema).unwrap_or_default();
     if let Some(earlier) = earlier_schema {
         newly_required(&json(&earlier), &json(&draft.schema), "", &mut said);
     }
     Ok(said.join("\n"))
+}
+
+/// Writes a file, or removes it if there is no `text`, and returns what to tell the user. Other contents may be manual
+/// edits, so they are kept in a copy that no later call replaces.
+fn replace(file: &Path, text: Option<&str>) -> Result<Option<String>, Findings> {
+    let name = file.display();
+    let write = || match text {
+        Some(text) => fs::write(file, text),
+        None => fs::remove_file(file),
+    };
+    let report = if !file.exists() {
+        match text {
+            Some(_) => format!("Wrote {name}"),
+            None => return Ok(None),
+        }
+    } else if text.is_some() && library_input::SCHEMA.read_to_string(file).ok().as_deref() == text {
+        return Ok(Some(format!("{name} is unchanged")));
+    } else {
+        let mut copies = (1_u64..).map(|number| file.with_added_extension(format!("{number}.bak")));
+        let copy = copies.find(|copy| !copy.exists()).unwrap_or_default();
+        fs::copy(file, &copy).map_err(|error| about(&copy, error))?;
+        let verb = text.map_or("Removed", |_| "Overwrote");
+        format!(
+            "{verb} {name}; its previous contents are in {}",
+            copy.display()
+        )
+    };
+    write().map_err(|error| about(file, error))?;
+    Ok(Some(report))
 }
 
 /// A sample that has an optional field does not tell that it is one, and once published that cannot be mended.

@@ -399,3 +399,23 @@ fn arguments_supply_what_the_attribute_omits() {
             .contains("→ sales")
     );
 }
+
+#[test]
+fn adding_a_contract_again_keeps_each_edited_file_in_a_copy() {
+    let folder = Folder::new();
+    let (source, contracts) = (folder.file("events.rs", SOURCE), folder.contracts());
+    let add = || add_type(&contracts, &source, "OrderPlaced").expect("written");
+    let schema = "shop.order.placed.v1.schema.json";
+    let read = |name: &str| fs::read_to_string(contracts.join(name)).expect("read");
+    add();
+    let generated = read(schema);
+    assert!(!add().contains(".bak"));
+    for (number, field) in [(1, "voucher"), (2, "discount")] {
+        folder.change(schema, "coupon", field);
+        let (edited, copy) = (read(schema), format!("{schema}.{number}.bak"));
+        assert!(add().contains(&copy));
+        assert_eq!((read(&copy), read(schema)), (edited, generated.clone()));
+    }
+    assert!(read(&format!("{schema}.1.bak")).contains("voucher"));
+    lock(&contracts).expect("the copies are not contracts");
+}

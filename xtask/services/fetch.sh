@@ -121,6 +121,10 @@ download_registry() {
         -Dartifact=io.apicurio:apicurio-registry-app:2.3.1.Final:tar.gz:all
 }
 
+download_avro() {
+    jars org.apache.avro:avro:1.12.2 org.slf4j:slf4j-nop:2.0.17
+}
+
 # Copies what Maven resolves group:artifact:version… to.
 jars() {
     local group artifact version

@@ -1,5 +1,6 @@
 //! A compiled schema of any of the three formats.
 
+use crate::integers::with_plain_integers;
 use crate::{avro, protobuf};
 use application_core::wire::{Encoder, RegistrySchema, SchemaType};
 
@@ -67,8 +68,8 @@ impl Codec {
 impl Encoder for Codec {
     fn encode(&self, payload: &str, body: &mut Vec<u8>) -> Result<(), String> {
         match self {
-            Self::Avro(schema) => schema.encode(payload, body),
-            Self::Protobuf(schema) => schema.encode(payload, body),
+            Self::Avro(schema) => schema.encode(&with_plain_integers(payload), body),
+            Self::Protobuf(schema) => schema.encode(&with_plain_integers(payload), body),
             Self::Json => {
                 body.extend_from_slice(payload.as_bytes());
                 Ok(())

@@ -9,6 +9,7 @@ mod client;
 mod codec;
 mod decoder;
 mod import;
+mod integers;
 mod json_schema;
 mod output;
 mod protobuf;

@@ -1,6 +1,8 @@
 //! The codecs against golden bytes, `apache-avro`, their derived contracts and damaged input.
 
+mod bounds;
 mod confluent;
+mod differential;
 
 use crate::codec::Codec;
 use crate::{contract_of, read_avro, read_protobuf};
@@ -223,6 +225,15 @@ fn refuses_schemas_that_are_unsupported_or_beyond_the_limits() {
             Avro,
             r#"{"type":"record","name":"R","fields":[7]}"#.to_owned(),
             "without a type",
+        ),
+        (
+            Avro,
+            json!({"type": "record", "name": "shop.A", "fields": [
+                {"name": "a", "type": {"type": "enum", "name": "A", "namespace": "", "symbols": ["X"]}},
+                {"name": "b", "type": ["null", "A"]},
+            ]})
+            .to_string(),
+            "A is ambiguous",
         ),
         (Protobuf, "message A { // }\n".repeat(10_000), "64 levels"),
         (

@@ -44,22 +44,9 @@ pub fn request(topic: &str, schema: &str, input: &Value) -> Value {
 
 /// Runs `registry/codec.py` in the scene's folder.
 pub fn convert(scene: &Scene, registry: &str, requests: &[Value]) -> Vec<Value> {
-    let (folder, venv) = (
-        crate::root().join("xtask/testkit/registry"),
-        crate::built("../tmp/registry-venv"),
-    );
-    let script = r#"cmp -s "$1/requirements.txt" "$0/requirements.txt" || {
-                        python3 -m venv "$0"
-                        "$0/bin/python" -m pip install --quiet --no-compile -r "$1/requirements.txt" >&2
-                        cp "$1/requirements.txt" "$0"
-                    }
-                    exec "$0/bin/python" "$1/codec.py" "$2" "$3""#;
-    let _installing = crate::lock(&venv.with_extension("lock"));
-    let mut command = Command::new("sh");
+    let mut command = Command::new(crate::root().join("xtask/testkit/registry/run.sh"));
     command
-        .args(["-ec", script])
-        .args([venv, folder])
-        .args([registry, &json!(requests).to_string()])
+        .args(["codec.py", registry, &json!(requests).to_string()])
         .current_dir(scene.path());
     let output = crate::wait::output(Duration::from_mins(5), &mut command);
     assert!(

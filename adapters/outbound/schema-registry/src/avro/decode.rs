@@ -23,7 +23,11 @@ impl Schema {
             rest: body,
             output: Output::for_body(body),
         };
-        reader.value(0, 0)?;
+        match &self.types[0] {
+            // Confluent's serializer writes such a value, which is usually a key, without its length.
+            root if matches!(root.kind, Kind::Bytes) => reader.binary(body.len(), root.logical)?,
+            _ => reader.value(0, 0)?,
+        }
         match reader.rest.len() {
             0 => Ok(reader.output.finish()),
             extra => Err(format!("it has {extra} bytes after its end")),

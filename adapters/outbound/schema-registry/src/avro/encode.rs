@@ -3,6 +3,7 @@
 //! Invariant: an array or map is one block, and a map's keys are sorted.
 
 use super::{Field, Kind, Logical, Schema, Type};
+use crate::integers::EXACT_INTEGERS;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
@@ -10,8 +11,6 @@ use shared_contract::json::MAXIMUM_DEPTH;
 
 /// Defaults can contain further defaults, so their work is not bounded by the payload's size.
 const MAX_DEFAULT_VALUES: usize = 1 << 22;
-/// From this magnitude on, a number with a fraction or exponent may have been rounded.
-const EXACT_INTEGERS: f64 = 9_007_199_254_740_992.0;
 
 struct Writer<'a> {
     types: &'a [Type],
@@ -29,14 +28,7 @@ impl Schema {
     pub(crate) fn encode(&self, payload: &str, body: &mut Vec<u8>) -> Written {
         let value = serde_json::from_str(payload)
             .map_err(|error| format!("the payload is not JSON: {error}"))?;
-        let mut writer = Writer {
-            types: &self.types,
-            body,
-            in_default: false,
-            default_values: 0,
-            depth: 0,
-        };
-        writer.value(0, &value).map_err(|error| {
+        self.writer(body, false).value(0, &value).map_err(|error| {
             if error.starts_with('/') {
                 error
             } else {
@@ -47,15 +39,22 @@ impl Schema {
 
     /// A registry accepts a default that does not fit its field's type.
     pub(super) fn has_usable_default(&self, field: &Field) -> bool {
-        let mut writer = Writer {
+        field.default.as_ref().is_some_and(|default| {
+            let written = self
+                .writer(&mut Vec::new(), true)
+                .value(field.index, default);
+            written.is_ok()
+        })
+    }
+
+    fn writer<'a>(&'a self, body: &'a mut Vec<u8>, in_default: bool) -> Writer<'a> {
+        Writer {
             types: &self.types,
-            body: &mut Vec::new(),
-            in_default: true,
+            body,
+            in_default,
             default_values: 0,
             depth: 0,
-        };
-        let default = field.default.as_ref();
-        default.is_some_and(|default| writer.value(field.index, default).is_ok())
+        }
     }
 }
 

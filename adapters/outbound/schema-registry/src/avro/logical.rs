@@ -212,7 +212,12 @@ impl Decimal {
         };
         let (fraction, example) = match scale {
             0 => ("0".to_owned(), format!("1{}", "0".repeat(zeros))),
-            _ => (format!("[0-9]{{1,{scale}}}"), "0.5".to_owned()),
+            _ if scale <= precision => (format!("[0-9]{{1,{scale}}}"), "0.5".to_owned()),
+            _ => {
+                let leading = scale - precision;
+                let fraction = format!("(?:0|0{{{leading}}}[0-9]{{0,{precision}}})");
+                (fraction, "0".to_owned())
+            }
         };
         text(&format!(r"-?{whole}(?:\.{fraction}0*)?"), &example)
     }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) const PRIMITIVES: [&str; 8] = [
     "null", "boolean", "int", "long", "float", "double", "bytes", "string",
 ];
+const COMPLEX: [&str; 6] = ["record", "error", "enum", "fixed", "array", "map"];
 
 #[derive(Default)]
 struct Names<'a> {
@@ -14,12 +15,36 @@ struct Names<'a> {
     written: BTreeSet<String>,
 }
 
+/// The names in one document, as a parser meets them.
+#[derive(Default)]
+struct Outline {
+    defined: BTreeSet<String>,
+    /// The full name that each short name would have, where the document has not completed that type before.
+    used_early: Vec<String>,
+}
+
 /// A self-contained copy of `root`, in which each named type of `documents` is defined at its first use. Every definition
 /// has its namespace, and every other use has the full name.
 pub(crate) fn inline(root: &Value, documents: &[Value]) -> Result<Value, String> {
     let mut names = Names::default();
-    for document in documents {
-        names.collect(document, "");
+    let mut outlines = Vec::from_iter(documents.iter().map(|_| Outline::default()));
+    for (document, outline) in documents.iter().zip(&mut outlines) {
+        names.collect(document, "", outline);
+    }
+    // The root is parsed after the documents that it refers to.
+    let last = documents.iter().position(|one| one == root);
+    for outline in &outlines {
+        for name in &outline.used_early {
+            let (is_in, short) = (|one: &Outline| one.defined.contains(name), split(name).1);
+            let comes_later = is_in(outline) || last.is_some_and(|last| is_in(&outlines[last]));
+            // Avro's Java parser takes the type without a namespace, and its specification the other.
+            if comes_later && names.definitions.contains_key(short) {
+                return Err(format!(
+                    "the Avro name {short} is ambiguous, because parsers read it as {name} or as the type without a \
+                     namespace; rename one of the two types"
+                ));
+            }
+        }
     }
     names.resolve(root, "", 0)
 }
@@ -49,7 +74,13 @@ fn split(full_name: &str) -> (&str, &str) {
 }
 
 impl<'a> Names<'a> {
-    fn collect(&mut self, schema: &'a Value, namespace: &str) {
+    fn collect(&mut self, schema: &'a Value, namespace: &str, outline: &mut Outline) {
+        if let Some(used) = schema.as_str() {
+            let qualified = qualify(used, namespace);
+            if qualified != used && !outline.defined.contains(&qualified) {
+                outline.used_early.push(qualified);
+            }
+        }
         let name = full_name(schema, namespace);
         let namespace = name.as_deref().map_or(namespace, |name| split(name).0);
         if let Some(name) = &name {
@@ -62,6 +93,7 @@ impl<'a> Names<'a> {
             .map(|field| &field["type"]);
         let members = ["type", "items", "values"]
             .into_iter()
+            .filter(|member| *member != "type" || !COMPLEX.iter().any(|one| schema["type"] == *one))
             .filter_map(|member| schema.get(member));
         for inner in schema
             .as_array()
@@ -70,8 +102,9 @@ impl<'a> Names<'a> {
             .chain(fields)
             .chain(members)
         {
-            self.collect(inner, namespace);
+            self.collect(inner, namespace, outline);
         }
+        outline.defined.extend(name);
     }
 
     fn resolve(&mut self, schema: &Value, namespace: &str, depth: usize) -> Result<Value, String> {

@@ -8,6 +8,9 @@ use crate::json_schema::{
 use prost_reflect::{Cardinality, FieldDescriptor, Kind, MessageDescriptor};
 use serde_json::{Value, json};
 
+/// About 10,000 years, as `duration.proto` specifies.
+const MAX_DURATION_SECONDS: u64 = 315_576_000_000;
+
 impl Schema {
     pub(crate) fn contract(&self) -> Result<Value, String> {
         let (_, event) = self.event.as_ref()?;
@@ -107,8 +110,18 @@ fn value(kind: &Kind) -> Value {
 fn well_known(message: &MessageDescriptor) -> Option<Value> {
     Some(
         match message.full_name().strip_prefix("google.protobuf.")? {
-            "Timestamp" => timestamp_schema(9, false),
-            "Duration" => text(r"-?[0-9]{1,12}(?:\.[0-9]{1,9})?s", "90s"),
+            "Timestamp" => {
+                // In UTC, it must be in the years 1 to 9999.
+                let outside = "^(?:0000|0001-01-01T.*[+].*[1-9]|9999-12-31T.*-.*[1-9])";
+                let mut schema = timestamp_schema(9, false);
+                schema["not"] = json!({ "type": "string", "pattern": outside });
+                schema
+            }
+            "Duration" => {
+                let seconds = integer_pattern(0, MAX_DURATION_SECONDS);
+                let seconds = seconds.trim_matches(['^', '$']);
+                text(&format!(r"-?{seconds}(?:\.[0-9]{{1,9}})?s"), "90s")
+            }
             "FieldMask" => text("[A-Za-z0-9.,]*", "name"),
             "Struct" => json!({ "type": "object", "additionalProperties": true }),
             "ListValue" => json!({ "type": "array" }),

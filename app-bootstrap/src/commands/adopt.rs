@@ -300,9 +300,14 @@ impl Adoption {
         let contracts = contracts::load(&self.profile.contracts);
         let mut contracts = contracts.map_err(|findings| anyhow::anyhow!(findings.0.join("\n")))?;
         contracts.retain(|contract| contract.id.as_str().starts_with(CONTRACT_PREFIX));
-        publish::publish(&self.profile, &self.store, &contracts, false)
-            .await
-            .map(drop)
+        publish::publish(
+            &self.profile,
+            &self.store,
+            &contracts,
+            publish::PublishMode::Online,
+        )
+        .await
+        .map(drop)
     }
 
     async fn update(

@@ -50,7 +50,7 @@ pub(super) async fn apply(
     if let Layout1Import::NeedsContracts(reason) = store.import_layout1(from, report).await? {
         let profile = &config::load(file).context(reason.clone())?;
         let save = async |contracts: &[contracts::Contract]| {
-            publish::publish(profile, store, contracts, false).await
+            publish::publish(profile, store, contracts, publish::PublishMode::Online).await
         };
         let published = publish::project(profile).publish(save).await;
         published.context(reason)?;

@@ -32,6 +32,7 @@ use inbound_cli::{
 };
 use inbound_operator_http::{fetch, sockets};
 use outbound_persistence_postgres::{SCHEMA_VERSION, migration_script};
+use registry::PublishMode::{self, Offline, Online, Register};
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
@@ -145,19 +146,15 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         }
         RootCommand::Outbox(Command::Contracts(ContractsCommand::Check)) => {
             let profile = config::load(profile)?;
-            contracts(ContractsCommand::Check, &profile).await?;
+            contracts(ContractsCommand::Check, &profile, Online).await?;
             cli.compatibility.enforce(&profile.contracts)?;
             Ok(ExitCode::SUCCESS)
         }
-        RootCommand::Outbox(command) => {
-            if let Command::Contracts(ContractsCommand::Publish { user, .. }) = &command
-                && cli.compatibility.registers()
-            {
-                let profile = config::load(profile)?;
-                registry::register(&profile, &operator::store(&profile, user)?).await?;
-            }
-            dispatch(command, profile, json).await
+        RootCommand::Outbox(Command::Contracts(command)) if cli.compatibility.registers() => {
+            contracts(command, &config::load(profile)?, Register).await?;
+            Ok(ExitCode::SUCCESS)
         }
+        RootCommand::Outbox(command) => dispatch(command, profile, json).await,
         RootCommand::Status(status) => {
             if status.uses_profile()
                 && let Some(nats) = config::Nats::load_alone(profile)?
@@ -218,12 +215,12 @@ async fn dispatch(
         Command::Config(ConfigCommand::Check) => {
             let profile = &load()?;
             profile.check_token_keys()?;
-            contracts(ContractsCommand::Check, profile).await?;
+            contracts(ContractsCommand::Check, profile, Online).await?;
         }
         Command::Config(ConfigCommand::Convert { file, to }) => {
             config::layout1::convert(&file)?.write(&to)?;
         }
-        Command::Contracts(command) => contracts(command, &load()?).await?,
+        Command::Contracts(command) => contracts(command, &load()?, Online).await?,
         Command::Describe => return Ok(describe(&load()?, json).await?.into()),
         Command::Operator(command) => {
             let connect = |endpoint| operator::connect(endpoint, profile, json);
@@ -236,7 +233,12 @@ async fn dispatch(
     Ok(ExitCode::SUCCESS)
 }
 
-async fn contracts(command: ContractsCommand<Secret>, profile: &Profile) -> anyhow::Result<()> {
+/// `mode` applies unless the command has `--offline`.
+async fn contracts(
+    command: ContractsCommand<Secret>,
+    profile: &Profile,
+    mode: PublishMode,
+) -> anyhow::Result<()> {
     let project = publish::project(profile);
     match command {
         ContractsCommand::Add(add) => registry::add(profile, add).await,
@@ -257,7 +259,7 @@ async fn contracts(command: ContractsCommand<Secret>, profile: &Profile) -> anyh
                     profile,
                     &operator::store(profile, &user)?,
                     contracts,
-                    offline,
+                    if offline { Offline } else { mode },
                 )
                 .await
             };

@@ -17,7 +17,11 @@ pub(super) async fn run(
     json: bool,
 ) -> anyhow::Result<ExitCode> {
     let owner = migrate::open_as_owner(profile, &user)?;
-    divert_prose(json, contracts(ContractsCommand::Check, profile)).await?;
+    divert_prose(
+        json,
+        contracts(ContractsCommand::Check, profile, super::Online),
+    )
+    .await?;
     if !preflight::passes(profile, Stage::BeforeMigration, json).await? {
         complain("nothing was changed");
         return Ok(Exit::NotReady.into());
@@ -55,7 +59,7 @@ pub(super) async fn run(
         offline: false,
         no_lock: false,
     };
-    divert_prose(json, contracts(publish, profile)).await?;
+    divert_prose(json, contracts(publish, profile, super::Online)).await?;
     preflight::preflight(profile, json).await
 }
 

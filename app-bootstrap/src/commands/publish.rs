@@ -1,5 +1,6 @@
 //! Wires `contracts publish`: checks the topics or streams, and stores the bindings and contracts in PostgreSQL.
 
+pub(crate) use super::registry::PublishMode;
 use crate::brokers::{jetstream, kafka};
 use crate::config::{self, Environment, Profile};
 use anyhow::Context as _;
@@ -32,15 +33,16 @@ pub(crate) async fn publish(
     profile: &Profile,
     store: &PostgresStore,
     contracts: &[Contract],
-    offline: bool,
+    mode: PublishMode,
 ) -> anyhow::Result<Vec<Binding>> {
     if let Some(reason) = crate::runtime::development_mark::rejection(profile, store).await? {
         anyhow::bail!(reason);
     }
+    let offline = mode == PublishMode::Offline;
     let (publication, formats) = prepare(profile, store, contracts, offline).await?;
     let retention = contracts::retention_periods(&profile.contracts, contracts)?;
     let rules = super::append_rules::configured(profile, contracts)?;
-    let options = super::registry::options(profile, store, contracts, offline).await?;
+    let options = super::registry::options(profile, store, contracts, mode).await?;
     let before = store.destinations().await?;
     store
         .publish_catalog(&publication, &formats, &options)

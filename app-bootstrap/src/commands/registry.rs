@@ -2,7 +2,7 @@
 //!
 //! Invariant: the registry is called before the publishing transaction, and only `--register` looks a pinned version up.
 
-use crate::config::{Environment, Profile, keys};
+use crate::config::{Profile, keys};
 use anyhow::{Context as _, Error, anyhow, bail, ensure};
 use application_core::wire::{
     DestinationOptions, Format, RegistrySchema, SchemaId, SchemaPin, SchemaType,
@@ -16,6 +16,17 @@ use outbound_schema_registry::{
 };
 use serde_json::Value;
 use std::collections::BTreeMap;
+
+/// Which other systems a publication uses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PublishMode {
+    /// Neither the brokers nor the registry.
+    Offline,
+    /// Both, and it only reads the registry.
+    Online,
+    /// Both, and it registers the schemas that the registry lacks.
+    Register,
+}
 
 /// A contract version that is sent in a registry format.
 pub(super) struct Registration<'c> {
@@ -108,72 +119,54 @@ fn is_self_contained(schema: &Value) -> bool {
         && inner.all(is_self_contained)
 }
 
-/// Registers the schemas that the registry lacks, each contract's oldest version first.
-pub(super) async fn register(profile: &Profile, store: &PostgresStore) -> anyhow::Result<()> {
-    contracts::command::check(&profile.contracts)?;
-    let read = if profile.environment == Environment::Development {
-        contracts::load
-    } else {
-        contracts::locked
-    };
-    let mut contracts = read(&profile.contracts)?;
-    contracts.sort_by_key(|one| one.version.value());
-    let pins = store.schema_pins().await?;
-    for one in registrations(profile, &contracts)? {
-        let registry = client(profile)?;
-        let mut id = registry
-            .id_of(&one.subject, &one.schema, true)
-            .await
-            .map_err(|error| one.failure(&error))?;
-        if let Some(pin) = one.pin_in(&pins).filter(|pin| pin.id != id) {
-            ensure!(
-                pinned_rules(&registry, pin).await?.is_some(),
-                "nothing was published. {} is sent with schema id {}, but this registry has its schema as id {id}. \
-                 Import the schema under its former id, or publish a new contract version and remove the files of this one",
-                one.contract.stem(),
-                pin.id
-            );
-            id = pin.id;
-        }
-        say(format_args!(
-            "{} has schema id {id} under subject {}",
-            one.contract.stem(),
-            one.subject
-        ))?;
-    }
-    Ok(())
-}
-
 /// The destinations' options, with the ids of the contract versions that are not pinned yet.
 pub(super) async fn options(
     profile: &Profile,
     store: &PostgresStore,
     contracts: &[Contract],
-    offline: bool,
+    mode: PublishMode,
 ) -> anyhow::Result<BTreeMap<String, DestinationOptions>> {
     let (mut options, pins) = (profile.destination_options(), store.schema_pins().await?);
-    for mut one in registrations(profile, contracts)? {
-        if let Some(pin) = one.pin_in(&pins) {
-            ensure!(
-                is_same_text(&pin.schema, &one.schema)
-                    && (&pin.schema.message, &pin.schema.references)
-                        == (&one.schema.message, &one.schema.references),
-                "{} is already published with another registry schema; publish the change as a new version",
-                one.contract.stem()
-            );
-        } else if !offline {
-            let (id, rules) = client(profile)?
-                .id_and_rules(&one.subject, &one.schema, false)
-                .await
-                .map_err(|error| one.failure(&error))?;
-            refuse_rules(&one.subject, &rules).context("nothing was published")?;
+    let mut registrations = registrations(profile, contracts)?;
+    // The registry checks each version against the earlier ones.
+    registrations.sort_by_key(|one| one.contract.version.value());
+    for mut one in registrations {
+        let (pin, registers) = (one.pin_in(&pins), mode == PublishMode::Register);
+        ensure!(
+            pin.is_none_or(|pin| is_same_text(&pin.schema, &one.schema)
+                && (&pin.schema.message, &pin.schema.references)
+                    == (&one.schema.message, &one.schema.references)),
+            "{} is already published with another registry schema; publish the change as a new version",
+            one.contract.stem()
+        );
+        if mode == PublishMode::Offline || pin.is_some() && !registers {
+            continue;
+        }
+        let registry = client(profile)?;
+        let found = registry.id_and_rules(&one.subject, &one.schema, registers);
+        let (id, rules) = found.await.map_err(|error| one.failure(&error))?;
+        match pin {
+            None => refuse_rules(&one.subject, &rules).context("nothing was published")?,
+            Some(pin) => ensure!(
+                pin.id == id || pinned_rules(&registry, pin).await?.is_some(),
+                "nothing was published. {} is sent with schema id {}, but this registry has its schema as id {id}. \
+                 Import the schema under its former id, or publish a new contract version and remove the files of this one",
+                one.contract.stem(),
+                pin.id
+            ),
+        }
+        if registers {
+            let (stem, id) = (one.contract.stem(), pin.map_or(id, |pin| pin.id));
+            say(format_args!(
+                "{stem} has schema id {id} under subject {}",
+                one.subject
+            ))?;
+        }
+        if pin.is_none() {
             one.schema.subject = Some(one.subject);
-            let destination = options
-                .entry(one.contract.destination.to_string())
-                .or_default();
-            destination
-                .new_pins
-                .push(SchemaPin::new(key(one.contract), id, one.schema));
+            let destination = options.entry(one.contract.destination.to_string());
+            let pin = SchemaPin::new(key(one.contract), id, one.schema);
+            destination.or_default().new_pins.push(pin);
         }
     }
     Ok(options)

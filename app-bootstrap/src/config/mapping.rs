@@ -24,6 +24,9 @@ impl Profile {
         if ignores_id_header(values, name) {
             mapping = mapping.ignore_id_header();
         }
+        if values.find(keys::SUBSCRIPTION_KEY_FORMAT.of(name)) == Some("registry") {
+            mapping = mapping.decode_keys();
+        }
         mapping
     }
 }

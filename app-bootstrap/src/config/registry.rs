@@ -18,6 +18,16 @@ impl Profile {
             .map(|ca| ca.read().context(keys::REGISTRY_CA.name))
             .transpose()?;
         let mut registry = Registry::new(url, ca.as_ref().map(|ca| ca.expose_secret()))?;
+        if let (Some(chain), Some(key)) = (
+            self.find(keys::REGISTRY_CERTIFICATE).cloned(),
+            self.find(keys::REGISTRY_KEY).cloned(),
+        ) {
+            registry = registry.with_client_certificate(move || {
+                let chain = chain.read().context(keys::REGISTRY_CERTIFICATE.name)?;
+                let key = key.read().context(keys::REGISTRY_KEY.name)?;
+                Ok((chain.expose_secret().to_owned(), key))
+            })?;
+        }
         let logins: [(_, fn(_) -> _); 2] = [
             (keys::REGISTRY_BASIC_AUTH, RegistryLogin::Basic),
             (keys::REGISTRY_BEARER_TOKEN, RegistryLogin::Bearer),
@@ -63,6 +73,22 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             keys::REGISTRY_BEARER_TOKEN,
             "not allowed with basic-auth; remove one of them",
         );
+    }
+    let (certificate, private_key) = (keys::REGISTRY_CERTIFICATE, keys::REGISTRY_KEY);
+    for (given, other) in [(certificate, private_key), (private_key, certificate)] {
+        if values.is_written(given) && !values.is_written(other) {
+            validation.reject(other, format!("missing; {given} needs it"));
+        }
+    }
+    let is_plain = |url: &str| url.starts_with("http://");
+    if values.is_written(certificate) && values.find(key).is_some_and(is_plain) {
+        validation.reject(certificate, "needs an https URL in registry.url");
+    }
+    for (name, _) in values.each(keys::SUBSCRIPTION_KEY_FORMAT) {
+        let format = keys::SUBSCRIPTION_KEY_FORMAT.of(name);
+        if values.find(format) == Some("registry") && !values.is_written(key) {
+            validation.reject(format, "needs registry.url");
+        }
     }
     for (name, _) in values.each(keys::DESTINATION_SUBJECTS) {
         let format = values

@@ -17,6 +17,10 @@ const NULL: u32 = u32::MAX;
 #[doc(hidden)]
 pub const ORIGIN_HEADER: &str = "dead-letter-origin";
 
+/// The last header of a stored record whose key was decoded. It holds the aggregate id, where erasure finds it.
+#[doc(hidden)]
+pub const DECODED_KEY_HEADER: &str = "countersign-decoded-key";
+
 /// A header's name and value. The value may be null.
 pub type RawHeader<'a> = (&'a [u8], Option<&'a [u8]>);
 

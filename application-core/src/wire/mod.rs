@@ -13,9 +13,9 @@ mod pointer;
 pub(crate) mod record;
 mod registry;
 
-#[doc(hidden)]
-pub use captured::ORIGIN_HEADER;
 pub use captured::{Captured, Content, RawHeader};
+#[doc(hidden)]
+pub use captured::{DECODED_KEY_HEADER, ORIGIN_HEADER};
 pub(crate) use encoding::quote;
 #[doc(hidden)]
 pub use {

@@ -9,6 +9,7 @@ use std::panic::RefUnwindSafe;
 
 /// The header that can carry a record's schema id in place of the value's first bytes.
 pub(super) const SCHEMA_ID_HEADER: &str = "__value_schema_id";
+const KEY_SCHEMA_ID_HEADER: &str = "__key_schema_id";
 
 /// A schema language, under its name in the registry's API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,6 +113,14 @@ pub trait Decoder: Send + Sync {
     fn decode_from(&self, _topic: &str, id: SchemaId, body: &[u8]) -> Result<String, DecodeError> {
         self.decode(id, body)
     }
+
+    /// Like [`Self::decode_from`], for a record's key.
+    ///
+    /// # Errors
+    /// [`DecodeError`].
+    fn decode_key(&self, _topic: &str, id: SchemaId, body: &[u8]) -> Result<String, DecodeError> {
+        self.decode(id, body)
+    }
 }
 
 /// Why a record was not decoded.
@@ -170,9 +179,17 @@ impl SchemaId {
     /// The schema id of a record in a registry's framing, and its body in two parts: a header also has Protobuf's message indexes.
     pub fn split<'a>(record: &Captured<'a>) -> Option<(Self, [&'a [u8]; 2])> {
         let value = record.value.filter(|value| !Captured::is_packed(value))?;
-        let (prefix, rest) = record
-            .header(SCHEMA_ID_HEADER)
-            .map_or((value, None), |header| (header, Some(value)));
+        Self::unframe(value, record.header(SCHEMA_ID_HEADER))
+    }
+
+    /// Like [`Self::split`], for the record's key.
+    #[doc(hidden)]
+    pub fn split_key<'a>(record: &Captured<'a>, key: &'a [u8]) -> Option<(Self, [&'a [u8]; 2])> {
+        Self::unframe(key, record.header(KEY_SCHEMA_ID_HEADER))
+    }
+
+    fn unframe<'a>(bytes: &'a [u8], header: Option<&'a [u8]>) -> Option<(Self, [&'a [u8]; 2])> {
+        let (prefix, rest) = header.map_or((bytes, None), |header| (header, Some(bytes)));
         let (id, start) = match prefix.split_first()? {
             (0, after) => after
                 .split_first_chunk()

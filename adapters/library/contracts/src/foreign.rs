@@ -6,7 +6,7 @@ use crate::contract::parse_stem;
 use crate::external::{CloudEvent, IdRule, cloud_event_id, header_id, missing_id, unreadable};
 use crate::{Event, Findings};
 use application_core::inbox::ports::Record;
-use application_core::wire::{Captured, SchemaId};
+use application_core::wire::{Captured, DECODED_KEY_HEADER, SchemaId};
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{
     AggregateId, AggregateIdentity, AggregateOrder, AggregateSequence, AggregateType, ContractId,
@@ -38,6 +38,7 @@ pub struct Mapping {
     aggregates: BTreeMap<String, AggregateType>,
     pub(crate) id_rule: Option<IdRule>,
     pub(crate) ignores_id_header: bool,
+    pub(crate) decodes_keys: bool,
     findings: Vec<String>,
 }
 
@@ -91,6 +92,14 @@ impl Mapping {
     #[must_use]
     pub fn ignore_id_header(mut self) -> Self {
         self.ignores_id_header = true;
+        self
+    }
+
+    /// Takes the aggregate id from the decoded key, if a schema registry's serializer wrote the key. Otherwise such a key
+    /// gives its hash. The consumer needs a registry.
+    #[must_use]
+    pub fn decode_keys(mut self) -> Self {
+        self.decodes_keys = true;
         self
     }
 
@@ -246,11 +255,11 @@ impl Mapping {
             OccurredAt::from_epoch_millis(captured.timestamp.clamp(0, LATEST_TIMESTAMP))
                 .map_err(unreadable)?;
         let event = || {
-            let key = record.key.as_deref().map_or(id.as_bytes().into(), key_text);
-            let aggregate_id = match std::str::from_utf8(&key).map(AggregateId::parse) {
-                Ok(Ok(id)) => id,
-                _ => AggregateId::parse(Sha256Digest::of(&key).to_hex())?,
-            };
+            let aggregate_id = match (decoded_key(captured), &record.key) {
+                (Some(decoded), _) if self.decodes_keys => aggregate_id(decoded),
+                (_, Some(key)) => aggregate_id(&key_text(key)),
+                (_, None) => aggregate_id(id.as_bytes()),
+            }?;
             let aggregate_type = self.aggregates.get(target.0.as_str()).cloned();
             let aggregate_type =
                 aggregate_type.map_or_else(|| AggregateType::parse(EXTERNAL), Ok)?;
@@ -273,6 +282,20 @@ impl Mapping {
         };
         event().map_err(unreadable)
     }
+}
+
+/// A key's text if it is a valid aggregate id, and otherwise its hash.
+pub(crate) fn aggregate_id(key: &[u8]) -> Result<AggregateId, IdentityError> {
+    match std::str::from_utf8(key).map(AggregateId::parse) {
+        Ok(Ok(id)) => Ok(id),
+        _ => AggregateId::parse(Sha256Digest::of(key).to_hex()),
+    }
+}
+
+/// The aggregate id that was stored when the record's key was decoded.
+pub(crate) fn decoded_key<'a>(captured: &Captured<'a>) -> Option<&'a [u8]> {
+    let (name, value) = captured.headers.last()?;
+    value.filter(|_| *name == DECODED_KEY_HEADER.as_bytes())
 }
 
 fn usual_types<'a>(captured: &Captured<'a>) -> impl Iterator<Item = Cow<'a, [u8]>> {

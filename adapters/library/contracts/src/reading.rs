@@ -5,10 +5,13 @@
 use crate::capture::{ENCODED_PAYLOAD, capture, is_envelope, rebuild};
 use crate::envelope::decode_with_payload;
 use crate::external::{self, unreadable};
+use crate::foreign::{aggregate_id, decoded_key, key_text};
 use crate::{Event, Subscription};
 use application_core::inbox::consume::Reading;
 use application_core::inbox::ports::{Headers, Received, Record};
-use application_core::wire::{Captured, Content, DecodeError, SchemaId};
+use application_core::wire::{
+    Captured, Content, DECODED_KEY_HEADER, DecodeError, Decoder, SchemaId,
+};
 use domain_core::inbox::{Trouble, TroubleClass};
 use serde_json::Value;
 use shared_contract::header;
@@ -52,10 +55,14 @@ impl Subscription {
 
     /// Gives a record its final content and id. Repeating it changes nothing.
     fn resolve(&self, record: &mut Record) -> Result<Preparation, DecodeError> {
+        // The key comes first, so that erasure also finds a record that is held for its value.
+        let key = self.decode_key(record);
         self.check_size(record)?;
+        key?;
         // Releases up to 0.1.3 held other producers' records without packing them.
         if !Captured::is_packed(&record.value) && !is_envelope(record) && !record.value.is_empty() {
             *record = capture(record.clone(), Vec::new(), false);
+            self.decode_key(record)?;
         }
         let Some(mut captured) = Captured::unpack(&record.value) else {
             return Ok(Preparation::Ready);
@@ -122,18 +129,47 @@ impl Subscription {
         let Some((id, body)) = encoded_body(captured).filter(|_| !is_unwanted) else {
             return Ok(None);
         };
-        let malformed = |reason: &str| DecodeError::Unreadable(reason.to_owned());
-        let decoder = self.decoder.as_ref().ok_or_else(|| {
-            malformed("the record has a schema id; set registry.url, and retry it")
-        })?;
-        // A dead letter's id belongs to the topic that it came from.
-        let source = captured.header(header::DEAD_LETTER_SOURCE);
-        let source = source.and_then(|source| std::str::from_utf8(source).ok()?.split('/').next());
-        let json = decoder.decode_from(source.unwrap_or(&record.topic), id, &body.concat())?;
+        let topic = source_topic(record, captured);
+        let json = self.decoder()?.decode_from(topic, id, &body.concat())?;
         match json.trim_start().starts_with('{') {
             true => Ok(Some(json)),
-            false => Err(malformed("the record's decoded value is not an object")),
+            false => Err(DecodeError::Unreadable(
+                "the record's decoded value is not an object".to_owned(),
+            )),
         }
+    }
+
+    /// Stores the aggregate id of another producer's record whose key is in a schema registry's framing.
+    fn decode_key(&self, record: &mut Record) -> Result<(), DecodeError> {
+        let Some(key) = record.key.as_deref().filter(|_| self.mapping.decodes_keys) else {
+            return Ok(());
+        };
+        let Some(mut captured) = record.captured().filter(|captured| {
+            !matches!(captured.content, Content::Envelope(_)) && decoded_key(captured).is_none()
+        }) else {
+            return Ok(());
+        };
+        let Some((id, body)) = SchemaId::split_key(&captured, key) else {
+            return Ok(());
+        };
+        let in_key = |reason| DecodeError::Unreadable(format!("cannot decode the key: {reason}"));
+        let topic = source_topic(record, &captured);
+        let json = match self.decoder()?.decode_key(topic, id, &body.concat()) {
+            Err(DecodeError::Unreadable(reason)) => Err(in_key(reason)),
+            other => other,
+        }?;
+        let id =
+            aggregate_id(&key_text(json.as_bytes())).map_err(|error| in_key(error.to_string()))?;
+        let header = (DECODED_KEY_HEADER.as_bytes(), Some(id.as_str().as_bytes()));
+        captured.headers.push(header);
+        record.value = captured.pack();
+        Ok(())
+    }
+
+    fn decoder(&self) -> Result<&dyn Decoder, DecodeError> {
+        let reason = "the record has a schema id; set registry.url, and retry it";
+        let decoder = self.decoder.as_deref();
+        decoder.ok_or_else(|| DecodeError::Unreadable(reason.to_owned()))
     }
 
     /// Finds a resolved record's contract and validates it. Returns `None` if the subscription filters it out, and
@@ -229,6 +265,13 @@ impl Subscription {
         check(&payload)
             .map_err(|findings| Trouble::new(TroubleClass::InvalidPayload, findings.to_string()))
     }
+}
+
+/// The topic that a record's schema ids belong to. For a dead letter, it is the topic that the record came from.
+fn source_topic<'a>(record: &'a Record, captured: &Captured<'a>) -> &'a str {
+    let source = captured.header(header::DEAD_LETTER_SOURCE);
+    let source = source.and_then(|source| std::str::from_utf8(source).ok()?.split('/').next());
+    source.unwrap_or(&record.topic)
 }
 
 /// The schema id and body of a record whose content still lacks its payload.

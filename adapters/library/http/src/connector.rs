@@ -23,6 +23,8 @@ use tower::{Service, ServiceExt as _};
 
 /// Time limit for connecting to a proxy and opening its tunnel.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// NAT gateways drop a connection that is silent for a few minutes, as one is while a slow receiver works.
+const KEEPALIVE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
 pub(crate) struct Connector {
@@ -64,6 +66,7 @@ struct ProxyError {
 fn tcp() -> HttpConnector {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
+    tcp.set_keepalive(Some(KEEPALIVE));
     tcp
 }
 

@@ -10,6 +10,7 @@ mod proxies;
 mod reuse_tests;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 pub use hyper::body::{Bytes, Incoming};
 pub use hyper::{Request, Response, StatusCode, Uri, header};
@@ -17,14 +18,13 @@ pub use proxies::is_loopback;
 
 use connector::Usage;
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_rustls::ConfigBuilderExt as _;
 use hyper_util::client::legacy;
 use pool::{LoadTls, Pool};
 use proxies::Proxies;
-use rustls::ClientConfig;
-use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tls::TlsSource;
 use tokio::time::timeout;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -51,6 +51,9 @@ pub enum Error {
     /// A private CA is not a PEM certificate.
     #[error("the CA must be one or more PEM certificates")]
     Certificates,
+    /// The client certificate or its key is unreadable or invalid.
+    #[error("cannot use the client certificate")]
+    ClientCertificate(#[source] BoxError),
 }
 
 /// A request extension: the server may safely receive this request twice, although its method does not say so.
@@ -71,7 +74,7 @@ impl Client {
     /// # Errors
     /// [`Error::Roots`].
     pub fn from_environment() -> Result<Self, Error> {
-        Self::new(system_tls, Proxies::read(|name| std::env::var(name).ok()))
+        Self::with_tls(|| Ok(tls::Roots::System.load()?.with_no_client_auth()))
     }
 
     /// Like [`Self::from_environment`], but trusts only the certificates in `pem`.
@@ -79,29 +82,33 @@ impl Client {
     /// # Errors
     /// [`Error::Certificates`].
     pub fn trusting(pem: &str) -> Result<Self, Error> {
-        let mut roots = rustls::RootCertStore::empty();
-        let (valid, _) = roots.add_parsable_certificates(
-            CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok),
-        );
-        if valid == 0 {
-            return Err(Error::Certificates);
-        }
-        let load = move || {
-            Ok(tls_builder()
-                .with_root_certificates(roots.clone())
-                .with_no_client_auth())
-        };
-        Self::new(load, Proxies::read(|name| std::env::var(name).ok()))
+        let roots = tls::Roots::parse(Some(pem))?;
+        Self::with_tls(move || Ok(roots.load()?.with_no_client_auth()))
     }
 
-    fn new(
-        load_tls: impl Fn() -> Result<ClientConfig, Error>
-        + Send
-        + Sync
-        + std::panic::RefUnwindSafe
-        + 'static,
-        proxies: Proxies,
+    /// Like [`Self::trusting`] or, without `ca`, [`Self::from_environment`], but presents a client certificate. `load`
+    /// returns the PEM chain and its PEM private key, and is called whenever the CAs are replaced.
+    ///
+    /// # Errors
+    /// Those of the two functions, and [`Error::ClientCertificate`].
+    #[doc(hidden)]
+    pub fn presenting(
+        ca: Option<&str>,
+        load: impl Fn() -> Result<(String, String), BoxError> + Send + Sync + RefUnwindSafe + 'static,
     ) -> Result<Self, Error> {
+        let roots = tls::Roots::parse(ca)?;
+        Self::with_tls(move || {
+            let builder = roots.load()?;
+            let config = load().and_then(|(chain, key)| tls::present(builder, &chain, &key));
+            config.map_err(Error::ClientCertificate)
+        })
+    }
+
+    fn with_tls(load_tls: impl TlsSource) -> Result<Self, Error> {
+        Self::new(load_tls, Proxies::read(|name| std::env::var(name).ok()))
+    }
+
+    fn new(load_tls: impl TlsSource, proxies: Proxies) -> Result<Self, Error> {
         let proxies = Arc::new(proxies);
         let pool = Arc::new(Pool::new(
             LoadTls(Box::new(load_tls)),
@@ -207,24 +214,6 @@ impl Drop for Outcome<'_> {
             self.pool.request_failed();
         }
     }
-}
-
-#[expect(
-    deprecated,
-    reason = "the alternative would link a third cryptography library"
-)]
-fn tls_builder() -> rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default TLS versions")
-}
-
-fn system_tls() -> Result<ClientConfig, Error> {
-    Ok(tls_builder()
-        .with_native_roots()
-        .map_err(|error| Error::Roots(error.into()))?
-        .with_no_client_auth())
 }
 
 /// Whether a request that began at `started` failed on a connection from the pool.

@@ -92,7 +92,7 @@ impl Pool {
         let reloads_tls = state.tls.has_expired();
         if reloads_tls {
             let tls = self.load_tls.0().map(Arc::new).unwrap_or_else(|error| {
-                tracing::warn!("{error}; the previous ones stay in use");
+                tracing::warn!("{error}; the previous certificates stay in use");
                 Arc::clone(&state.tls.value)
             });
             state.tls = Expiring::new(tls);

@@ -3,7 +3,7 @@
 use super::*;
 use crate::pool::{LIFETIME, SHORTEST_LIFETIME};
 use crate::tests::{TLS, get, listen, respond, secure, trusted};
-use rustls::RootCertStore;
+use rustls::{ClientConfig, RootCertStore};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};

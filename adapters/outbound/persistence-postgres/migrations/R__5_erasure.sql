@@ -101,6 +101,14 @@ EXCEPTION WHEN data_exception OR program_limit_exceeded THEN
     RETURN key;
 END $$;
 
+-- Whether a stored record's decoded key gave this aggregate id. It is then the record's last header; see `wire::Captured`.
+CREATE OR REPLACE FUNCTION has_decoded_key(value bytea, aggregate text) RETURNS boolean LANGUAGE sql IMMUTABLE
+AS $$
+    SELECT substring(value FROM length(value) - length(ending) + 1) = ending
+      FROM convert_to('countersign-decoded-key', 'UTF8') AS name, convert_to(aggregate, 'UTF8') AS id,
+           LATERAL (SELECT int4send(length(name)) || name || int4send(length(id)) || id) AS header (ending)
+$$;
+
 -- The stored records that a job erases. One without an envelope is identified by its event in this outbox or, if it
 -- comes from another producer, by the aggregate that a receiver sees. Copies of an event under a legal hold are kept.
 CREATE OR REPLACE FUNCTION erasure_records(job outbox_erasure) RETURNS SETOF inbox_hold LANGUAGE sql STABLE SET search_path FROM CURRENT
@@ -114,7 +122,7 @@ AS $$
                   OR coalesce(h.tenant_scope = job.tenant_scope, true)
                      AND coalesce(job.aggregate_type = coalesce((SELECT min(aggregate_type) FROM outbox_contract
                                                                   WHERE contract_id = h.contract_id COLLATE "C"), 'external'), true)
-                     AND (job.aggregate_sha256 IS NULL OR EXISTS (
+                     AND (job.aggregate_sha256 IS NULL OR has_decoded_key(h.record_value, job.aggregate_id) OR EXISTS (
                           SELECT FROM coalesce(record_key_text(h.record_key), convert_to(h.event_id, 'UTF8')) AS key
                            WHERE convert_to(job.aggregate_id, 'UTF8') IN (h.record_key, key) OR job.aggregate_id = encode(sha256(key), 'hex'))) END
 $$;

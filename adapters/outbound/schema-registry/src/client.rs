@@ -4,6 +4,7 @@
 
 use crate::codec::{MAX_SCHEMA_BYTES, admit};
 use crate::rules::RuleSet;
+use application_core::Cause;
 use application_core::inbox::consume::chain;
 use application_core::wire::{Reference, RegistrySchema, SchemaId, SchemaType};
 use base64::Engine as _;
@@ -14,10 +15,12 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
+const REPLICA_LAGS: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1_500)];
 const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
@@ -26,6 +29,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 pub struct Registry {
     client: Client,
     base: String,
+    ca: Option<String>,
     login: Option<Arc<dyn Fn() -> Result<RegistryLogin, String> + Send + Sync>>,
 }
 
@@ -95,8 +99,24 @@ impl Registry {
         Ok(Self {
             client: client.map_err(|error| RegistryError::Configuration(chain(&error)))?,
             base: url.trim_end_matches('/').to_owned(),
+            ca: ca.map(str::to_owned),
             login: None,
         })
+    }
+
+    /// Presents a client certificate. `load` returns the PEM certificate chain and its unencrypted PEM private key. It is
+    /// called again every minute, so that a renewed certificate needs no restart.
+    ///
+    /// # Errors
+    /// `load` fails, or its result is invalid.
+    pub fn with_client_certificate(
+        mut self,
+        load: impl Fn() -> Result<(String, SecretString), Cause> + Send + Sync + RefUnwindSafe + 'static,
+    ) -> Result<Self, RegistryError> {
+        let load = move || load().map(|(chain, key)| (chain, key.expose_secret().to_owned()));
+        self.client = Client::presenting(self.ca.as_deref(), load)
+            .map_err(|error| RegistryError::Configuration(chain(&error)))?;
+        Ok(self)
     }
 
     /// Authenticates each request with the result of `login`, so that a rotated secret needs no restart.
@@ -144,9 +164,15 @@ impl Registry {
                     *version
                 }
                 _ => {
-                    self.look_up(&qualified, &body(&one.schema, &imports), register)
-                        .await?
-                        .version
+                    let body = body(&one.schema, &imports);
+                    match self.look_up(&qualified, &body, register).await?.version {
+                        // Many registries answer a registration with the id alone.
+                        0 => {
+                            let found = despite_lag(|| self.look_up(&qualified, &body, false));
+                            found.await?.version
+                        }
+                        version => version,
+                    }
                 }
             };
             links.push(Link {
@@ -265,8 +291,8 @@ impl Registry {
         let path = subject_path(subject);
         match self.call(&path, Some(body)).await {
             Err(RegistryError::NotFound) if register => {
-                self.call(&format!("{path}/versions"), Some(body)).await?;
-                self.call(&path, Some(body)).await
+                // The answer has the rules that the registry added. A replica might not find the schema yet.
+                self.call(&format!("{path}/versions"), Some(body)).await
             }
             found => found,
         }
@@ -384,6 +410,21 @@ impl RegistryLogin {
         header.set_sensitive(true);
         Ok(header)
     }
+}
+
+/// Repeats a lookup of something new that is not found, because a replica of the registry may not have it yet.
+pub(crate) async fn despite_lag<T, F: Future<Output = Result<T, RegistryError>>>(
+    look_up: impl Fn() -> F,
+) -> Result<T, RegistryError> {
+    for lag in REPLICA_LAGS {
+        match look_up().await {
+            Err(RegistryError::NotFound) => {}
+            found => return found,
+        }
+        #[expect(clippy::disallowed_methods, reason = "this adapter has no timer port")]
+        tokio::time::sleep(lag).await;
+    }
+    look_up().await
 }
 
 fn subject_path(subject: &str) -> String {

@@ -1,7 +1,8 @@
 //! Decodes records with their writers' schemas, which are fetched in the background.
 //!
-//! Invariant: decoding never blocks, and at most one request per schema id and topic is in flight.
+//! Invariant: decoding never blocks, and at most one request per schema id and subject is in flight.
 
+use crate::client::despite_lag;
 use crate::codec::Codec;
 use crate::{Registry, RegistryError};
 use application_core::wire::{DecodeError, Decoder, SchemaId};
@@ -13,10 +14,7 @@ const MAX_SCHEMAS: usize = 256;
 /// How long an outage, or the absence of an id, is remembered.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(3);
 
-/// A lagging replica of the registry may not know a new id yet, so its first lookup is repeated after these delays.
-const NOT_FOUND_DELAYS: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1_500)];
-
-/// An id and its topic, which selects the registry's context.
+/// An id and its subject, which selects the registry's context.
 type Key = (SchemaId, Option<String>);
 
 #[derive(Clone)]
@@ -49,7 +47,11 @@ impl Decoder for Cache {
     }
 
     fn decode_from(&self, topic: &str, id: SchemaId, body: &[u8]) -> Result<String, DecodeError> {
-        self.decode_with((id, Some(topic.to_owned())), body)
+        self.decode_with((id, Some(format!("{topic}-value"))), body)
+    }
+
+    fn decode_key(&self, topic: &str, id: SchemaId, body: &[u8]) -> Result<String, DecodeError> {
+        self.decode_with((id, Some(format!("{topic}-key"))), body)
     }
 }
 
@@ -102,15 +104,12 @@ impl Cache {
     }
 
     async fn fetch(self, key: Key, is_new: bool) {
-        let (id, subject) = (key.0, key.1.as_ref().map(|topic| format!("{topic}-value")));
-        let mut found = self.registry.by_id_with_rules(id, subject.as_deref()).await;
-        for delay in NOT_FOUND_DELAYS {
-            if is_new && matches!(found, Err(RegistryError::NotFound)) {
-                #[expect(clippy::disallowed_methods, reason = "this adapter has no timer port")]
-                tokio::time::sleep(delay).await;
-                found = self.registry.by_id_with_rules(id, subject.as_deref()).await;
-            }
-        }
+        let (id, subject) = (key.0, key.1.as_deref());
+        let look_up = || self.registry.by_id_with_rules(id, subject);
+        let found = match is_new {
+            true => despite_lag(look_up).await,
+            false => look_up().await,
+        };
         let unreadable = |reason: String| DecodeError::Unreadable(format!("schema {id}: {reason}"));
         let codec = match found {
             Ok((schema, rules)) => match rules.for_reading() {

@@ -3,7 +3,7 @@
 use super::account::Account;
 use super::{POLL_INTERVAL, commit, relay};
 use crate::brokers::kafka;
-use crate::commands::publish::publish;
+use crate::commands::publish::{PublishMode, publish};
 use crate::commands::serve::connect;
 use crate::config::{Environment, Profile};
 use crate::runtime::database::{self, DATABASE};
@@ -44,7 +44,7 @@ pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Accoun
         .map(|one| one.topic.clone());
     let owner = database::open(profile, DATABASE, &profile.database)?;
     owner.migrate().await?;
-    publish(profile, &owner, &contracts, false).await?;
+    publish(profile, &owner, &contracts, PublishMode::Online).await?;
     owner.close().await;
     let health = HealthMonitor::new(Arc::new(ProcessClock::start()));
     let (stores, broker) = connect(profile, &health).await?;

@@ -215,3 +215,23 @@ async fn warns_of_a_logical_type_that_it_ignores() {
         "{warnings}"
     );
 }
+
+/// A registration goes to the leader, and a lookup to any replica (`registerOrForward` in `KafkaSchemaRegistry.java`).
+#[tokio::test(flavor = "multi_thread")]
+async fn pins_a_registered_schema_that_the_replicas_do_not_have_yet() {
+    let (scene, (set_rule, has_rule)) = (Scene::migrated().await, switch());
+    add_destination(&scene, "avro").await;
+    let _registry = use_mock_with(&scene, move |target, _| {
+        let rules = has_rule().then(|| rules("TRANSFORM"));
+        let is_registration = target.ends_with("/versions");
+        is_registration.then(|| json!({"id": 7, "ruleSet": rules}))
+    })
+    .await;
+    add_version(&scene, "avro", 1);
+    set_rule(true);
+    assert_fails(&scene, &REGISTER, "rule conceal (ENCRYPT)");
+    set_rule(false);
+    scene.run(&REGISTER);
+    let id = "SELECT schema_id::text FROM countersign.outbox_schema_pin";
+    assert_eq!(texts(&scene, id).await, ["7"]);
+}

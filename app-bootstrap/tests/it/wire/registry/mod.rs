@@ -2,6 +2,8 @@
 
 mod confluent;
 mod consuming;
+mod keys;
+mod mutual_tls;
 mod publishing;
 mod release_tier;
 

@@ -1,0 +1,94 @@
+//! Keys that a registry's serializer wrote, as Kafka Connect's converters do. The framing follows
+//! `DualSchemaIdDeserializer.java`, and a key of type `bytes` follows `AbstractKafkaAvroSerializer.java`.
+
+use super::use_mock_with;
+use crate::history::erasure::erase;
+use crate::inbox::external::Reader;
+use crate::inbox::topics::fixture::rows;
+use crate::wire::assert_fails;
+use crate::wire::consumers::{accept, wait_for_offset};
+use serde_json::{Value, json};
+use testkit::line::Line;
+
+const DECODING: &str = "id = 'offset'\nkey-format = 'registry'";
+/// `{"id": 1001}`.
+const ROW_KEY: &[u8] = b"\0\0\0\0\x01\xd2\x0f";
+
+/// The ids exist only in the context of the topic's key subject.
+async fn use_key_schemas(reader: &Reader) -> Line {
+    let subject = format!("?subject={}-key", reader.scene.topic);
+    use_mock_with(&reader.scene, move |target, _| {
+        let row =
+            json!({"type": "record", "name": "Key", "fields": [{"name": "id", "type": "int"}]});
+        Some(match target.strip_suffix(&subject)? {
+            "/schemas/ids/1" => json!({"schema": row.to_string()}),
+            "/schemas/ids/2" => json!({"schema": r#""string""#}),
+            "/schemas/ids/3" => json!({"schema": r#""bytes""#}),
+            "/schemas/ids/4" => json!({
+                "schemaType": "PROTOBUF",
+                "schema": "syntax = 'proto3'; message Key { string sku = 1; }",
+            }),
+            _ => return None,
+        })
+    })
+    .await
+}
+
+fn aggregate_ids(bodies: &[Value]) -> Vec<String> {
+    let mut bodies = Vec::from_iter(bodies);
+    bodies.sort_by_key(|body| body["aggregate"]["sequence"].as_i64());
+    let id = |body: &Value| body["aggregate"]["id"].as_str().unwrap().to_owned();
+    bodies.into_iter().map(id).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tombstone_names_its_entity_only_after_opting_in() {
+    let reader = Reader::new("id = 'offset'").await;
+    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
+    let _registry = use_key_schemas(&reader).await;
+    reader.send(ROW_KEY, None, &[]).await;
+    let serving = scene.serve();
+    wait_for_offset(scene, 1).await;
+    assert_eq!(serving.stop().await, Some(0));
+
+    scene.edit("id = 'offset'", DECODING);
+    for key in [
+        ROW_KEY,
+        b"\0\0\0\0\x02\x06c-7",
+        b"\0\0\0\0\x03raw",
+        b"\0\0\0\0\x04\0\x0a\x03tea",
+        b"plain",
+    ] {
+        reader.send(key, None, &[]).await;
+    }
+    let in_header = [("__key_schema_id", "\0\0\0\0\x02")];
+    reader.send(b"\x06c-8", Some(b"{}"), &in_header).await;
+    reader.send(b"\0\0\0\0\x01\x80", None, &[]).await;
+    let _serving = scene.serve();
+    wait_for_offset(scene, 8).await;
+    let hash = domain_core::hashing::Sha256Digest::of(ROW_KEY).to_hex();
+    let (row, product) = (r#"{"id":1001}"#, r#"{"sku":"tea"}"#);
+    assert_eq!(
+        aggregate_ids(&bodies.lock().unwrap()),
+        [&hash, row, "c-7", "cmF3", product, "plain", "c-8"]
+    );
+    let held = "inbox_hold WHERE reason LIKE 'cannot decode the key: %schema 1%'";
+    rows(scene, held, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn erases_stored_records_by_their_decoded_key() {
+    let reader = Reader::new(DECODING).await;
+    let scene = &reader.scene;
+    assert_fails(scene, &["config", "check"], "needs registry.url");
+    let _registry = use_key_schemas(&reader).await;
+    for key in [&b"\0\0\0\0\x02\x06c-7"[..], b"\0\0\0\0\x02\x08ac-7"] {
+        reader.send(key, Some(b"not JSON"), &[]).await;
+        reader.send(key, Some(b"{}"), &[]).await;
+    }
+    let _serving = scene.serve();
+    rows(scene, "inbox_hold", 4).await;
+    let erased = erase(scene, "--aggregate c-7").await;
+    assert_eq!(erased["erased"]["heldRecords"], 2);
+    rows(scene, "inbox_hold WHERE record_offset >= 2", 2).await;
+}

@@ -1,0 +1,87 @@
+//! A registry that requires a client certificate.
+
+use super::{add_destination, use_registry};
+use crate::scene::Scene;
+use crate::wire::assert_fails;
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
+use serde_json::json;
+use std::io::{self, BufRead as _, BufReader, Read, Write};
+use std::net::TcpListener;
+use std::sync::Arc;
+use testkit::authority::Authority;
+
+/// Returns the URL of a registry that answers every request with one schema.
+#[expect(
+    deprecated,
+    reason = "the alternative would link a third cryptography library"
+)]
+fn start(ca: &Authority) -> String {
+    let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut roots = RootCertStore::empty();
+    roots.add(der(&ca.pem)).unwrap();
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
+    let (certificate, key) = ca.issue("registry", ServerAuth);
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_client_cert_verifier(verifier.build().unwrap())
+        .with_single_cert(vec![der(&certificate)], key);
+    let config = Arc::new(config.unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    std::thread::spawn(move || {
+        for socket in listener.incoming().flatten() {
+            let tls = ServerConnection::new(Arc::clone(&config)).unwrap();
+            drop(respond(StreamOwned::new(tls, socket)));
+        }
+    });
+    format!("https://localhost:{port}")
+}
+
+fn respond(stream: impl Read + Write) -> io::Result<()> {
+    let mut stream = BufReader::new(stream);
+    while stream.read_line(&mut String::new())? > 2 {}
+    let schema = json!({"type": "record", "name": "Order", "fields": []});
+    let body = json!({"schema": schema.to_string()}).to_string();
+    let (length, stream) = (body.len(), stream.get_mut());
+    write!(
+        stream,
+        "HTTP/1.1 200 OK\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
+    )?;
+    stream.flush()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn presents_a_client_certificate_and_explains_an_unusable_one() {
+    let (scene, ca) = (Scene::migrated().await, Authority::create("registry CA"));
+    add_destination(&scene, "avro").await;
+    use_registry(&scene, &start(&ca));
+    let set = |key: &str, pem: &str| {
+        let file = scene.path().join(format!("registry-{key}.pem"));
+        if !file.exists() {
+            let line = format!("[registry]\n{key} = 'secret://file{}'", file.display());
+            scene.edit("[registry]", &line);
+        }
+        std::fs::write(file, pem).unwrap();
+    };
+    let copy = "contracts add --name shop.avro --to avro --aggregate order --subject orders";
+    let copy = Vec::from_iter(copy.split(' '));
+    let (certificate, key) = ca.issue("relay", ClientAuth);
+
+    set("ca", &ca.pem);
+    assert_fails(&scene, &copy, "the schema registry is unavailable");
+    set("certificate", &certificate);
+    assert_fails(&scene, &copy, "registry.certificate needs it");
+    set("key", "sesame");
+    assert_fails(&scene, &copy, "must be an unencrypted PEM private key");
+    set("key", &ca.issue("other", ClientAuth).1);
+    assert_fails(&scene, &copy, "cannot use the client certificate");
+    set("key", &key);
+    scene.run(&copy);
+}

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 /// Time to record a request's result after its timeout.
 const DRAIN_MARGIN: Duration = Duration::from_secs(5);
+/// A drain blocks the polling thread, and the group evicts a member that does not poll for two minutes.
+const LONGEST_DRAIN: Duration = Duration::from_secs(65);
 
 /// The request and retry settings of a subscription.
 #[derive(Debug, Clone)]
@@ -29,7 +31,8 @@ impl Profile {
         let timeout = self.get(keys::SUBSCRIPTION_TIMEOUT.of(name));
         let mut policy = Policy::default();
         policy.concurrency = narrow(self.get(keys::SUBSCRIPTION_CONCURRENCY.of(name))) as usize;
-        policy.drain_timeout = timeout + DRAIN_MARGIN;
+        policy.attempt_timeout = Some(timeout);
+        policy.drain_timeout = LONGEST_DRAIN.min(timeout + DRAIN_MARGIN);
         if let Some(rate) = self.find(keys::SUBSCRIPTION_RATE_LIMIT.of(name)) {
             policy.rate_limit = NonZeroU32::new(narrow(rate));
         }

@@ -57,8 +57,8 @@ impl KafkaConsumer {
     /// each partition in batches. `retries` must share its storage with the inbox. Replays stay sequential.
     #[must_use]
     pub fn by_key(mut self, policy: Policy, retries: Arc<dyn RetryStore>) -> Self {
+        self.member.status.deliver_by_key(policy.attempt_timeout);
         self.member.by_key = Some(ByKey { policy, retries });
-        self.member.status.deliver_by_key();
         self
     }
 

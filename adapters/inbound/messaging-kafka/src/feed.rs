@@ -114,7 +114,10 @@ impl<C: ConsumerContext> Feed<C> {
             _ => waiting_for_peer.remove(&self.grant.partition),
         };
         drop(waiting_for_peer);
-        let records = self.verified.drain(..count).collect();
+        let records: Vec<_> = self.verified.drain(..count).collect();
+        if let Some(last) = records.last() {
+            self.shared.status.queued(self.grant.partition, last.offset);
+        }
         // The caller may take a short answer to mean that nothing else is ready.
         if count < most
             && wait.is_none()

@@ -54,11 +54,25 @@ struct State {
     needs_probe: bool,
     /// Keys are delivered in parallel, so a retry does not stall its partition.
     by_key: bool,
+    /// How long one attempt may take, if the handler limits that.
+    attempt_timeout: Option<Duration>,
+    /// The last offset of each partition that is queued for the handler, or has been.
+    queued_to: BTreeMap<i32, i64>,
     /// When the brokers last rejected the client.
     refused: Option<Instant>,
 }
 
 impl State {
+    /// Other keys can succeed while a slow one holds the offset back. The partitions also share the handler, so queued
+    /// records only wait for their turn, unless an attempt can hang.
+    fn progressed(&mut self, partition: i32) {
+        self.waiting.remove(&partition);
+        if self.attempt_timeout.is_some() {
+            let is_queued = |partition: &i32, next| self.queued_to.get(partition) >= Some(&next);
+            (self.waiting).retain(|partition, (next, _)| !is_queued(partition, *next));
+        }
+    }
+
     fn set_client(&mut self, status: &ConsumerStatus, reason: Option<String>) {
         match &reason {
             Some(reason) if self.client.as_ref() != Some(reason) => {
@@ -148,10 +162,12 @@ impl ConsumerStatus {
         }
     }
 
-    /// Describes a partition that has unread records and has finished none for `limit`, without an error.
+    /// Describes a partition that has unread records and has finished none for `limit` plus the time that one attempt
+    /// may take, without an error.
     #[doc(hidden)]
     pub fn without_progress(&self, limit: Duration) -> Option<String> {
         let state = self.state();
+        let limit = limit + state.attempt_timeout.unwrap_or_default();
         let waiting = state.waiting.iter();
         let overdue = waiting.filter(|(_, (_, since))| since.elapsed() > limit);
         let causes = overdue.map(|(partition, (next, _))| {
@@ -186,8 +202,9 @@ impl ConsumerStatus {
         self.state().partitions.keys().copied().collect()
     }
 
-    pub(crate) fn deliver_by_key(&self) {
-        self.state().by_key = true;
+    pub(crate) fn deliver_by_key(&self, attempt_timeout: Option<Duration>) {
+        let mut state = self.state();
+        (state.by_key, state.attempt_timeout) = (true, attempt_timeout);
     }
 
     pub(crate) fn assigned(&self, partition: i32) {
@@ -200,6 +217,11 @@ impl ConsumerStatus {
         state.unread.remove(&partition);
         state.behind.remove(&partition);
         state.waiting.remove(&partition);
+        state.queued_to.remove(&partition);
+    }
+
+    pub(crate) fn queued(&self, partition: i32, offset: i64) {
+        self.state().queued_to.insert(partition, offset);
     }
 
     /// An authentication, TLS or ACL error is reported at once. Any other is reported if a probe confirms it.
@@ -303,9 +325,8 @@ impl Observer for ConsumerStatus {
         match observation {
             Observation::Applied(partition, answers) => {
                 self.resume(partition);
-                // Other keys can succeed while a slow one holds the offset back.
                 if !answers.is_empty() {
-                    self.state().waiting.remove(&partition);
+                    self.state().progressed(partition);
                 }
                 let progress = &mut self.state().progress;
                 for answer in answers {
@@ -370,7 +391,7 @@ mod tests {
     fn a_retry_stalls_only_a_batched_partition() {
         use domain_core::inbox::{Trouble, TroubleClass};
         let (batched, keyed) = (ConsumerStatus::default(), ConsumerStatus::default());
-        keyed.deliver_by_key();
+        keyed.deliver_by_key(None);
         for (status, reasons) in [(batched, 1), (keyed, 0)] {
             status.assigned(0);
             status.observe(Observation::Retried(

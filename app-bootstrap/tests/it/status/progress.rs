@@ -2,12 +2,14 @@
 
 use super::{shows, status};
 use crate::history::verify::use_least_privilege;
-use crate::inbox::topics::fixture::{Billing, operate, recreate};
+use crate::inbox::topics::fixture::{Billing, operate, recreate, texts};
+use crate::receiver::Receiver;
 use crate::scene::{LIMIT, Scene, Serving, environment, eventually, get};
 use crate::wire::{sql, wait_for, wait_until_delivered};
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use sqlx::Executor as _;
+use std::time::Duration;
 use testkit::server::Server;
 
 /// Each job, with a privilege that it needs and the relay itself does not.
@@ -240,14 +242,42 @@ async fn names_a_subscription_behind_an_open_kafka_transaction() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pages_for_a_subscription_whose_receiver_hangs() {
+async fn pages_for_a_subscription_that_hangs_beyond_its_timeout() {
     let scene = Scene::ready().await;
-    let receiver = crate::receiver::Receiver::start(std::time::Duration::ZERO);
-    receiver.subscribe(&scene, "billing", "timeout = '60s'");
-    receiver.stalled.send_replace(true);
+    let receiver = Receiver::start(Duration::ZERO);
+    receiver.subscribe(&scene, "billing", "timeout = '100ms'");
     scene.append(0..1).await;
-    let _serving = serve(&scene, "300", "2000");
-    names(&scene, "CONSUMER_WAITS", &["page", "has finished none"]).await;
+    let mut session = scene.connect().await;
+    let lock = "BEGIN; LOCK countersign.inbox_consumption IN EXCLUSIVE MODE";
+    session.execute(lock).await.unwrap();
+    let _serving = serve(&scene, "300", "1000");
+    names(&scene, "CONSUMER_WAITS", &["page", "none for over 1.1s"]).await;
+}
+
+/// Sends one request at a time, with a stall limit of one second.
+async fn assert_no_stall(timeout: &str, latency: Duration, events: u32) {
+    let scene = Scene::ready().await;
+    let settings = format!("timeout = '{timeout}'\nconcurrency = 1");
+    Receiver::start(latency).subscribe(&scene, "billing", &settings);
+    scene.append(0..events).await;
+    let _serving = serve(&scene, "300", "1000");
+    let applied = "SELECT count(*)::text FROM countersign.inbox_consumption";
+    eventually("every event is applied", async || {
+        let problems = status(&scene)["problems"].to_string();
+        assert!(!problems.contains("has finished none"), "{problems}");
+        (texts(&scene, applied).await == [events.to_string()]).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn does_not_page_for_a_slow_request_within_its_timeout() {
+    assert_no_stall("15m", Duration::from_secs(6), 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn does_not_page_for_partitions_that_wait_for_a_slow_receiver() {
+    assert_no_stall("3s", Duration::from_millis(200), 45).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -15,6 +15,8 @@ pub struct Policy {
     pub retry_schedule: Vec<Duration>,
     /// How long a revoked partition waits for attempts in flight.
     pub drain_timeout: Duration,
+    /// The time after which the handler ends an attempt by itself, if it does. A stall is reported that much later.
+    pub attempt_timeout: Option<Duration>,
 }
 
 impl Default for Policy {
@@ -26,6 +28,7 @@ impl Default for Policy {
             rate_limit: None,
             retry_schedule: seconds.map(Duration::from_secs).into(),
             drain_timeout: Duration::from_secs(20),
+            attempt_timeout: None,
         }
     }
 }

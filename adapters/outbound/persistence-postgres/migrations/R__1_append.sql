@@ -1,27 +1,6 @@
 -- Current definitions of the functions that applications append with. Rule numbers refer to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Kafka's default partitioner, `positive(murmur2(key)) mod partitions`, for a 64-character key (L1). Reversing the key
--- lets its little-endian words be read as bit strings. `build_event` has a copy of the body.
-CREATE OR REPLACE FUNCTION partition_of(key text, partitions integer) RETURNS integer
-    LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE
-AS $$
-DECLARE
-    words bit varying := ('x' || encode(reverse(key)::bytea, 'hex'))::bit varying;
-    hash  bigint := 2538058444; -- the seed 0x9747b28c, and 64 bytes of key
-    start integer;
-    word  bigint;
-BEGIN
-    -- 1540483477 is the multiplier 0x5bd1e995; 4294967295 keeps 32 bits. An array is cheaper than a range loop, whose
-    -- three expressions would be initialized in every transaction.
-    FOREACH start IN ARRAY '{481,449,417,385,353,321,289,257,225,193,161,129,97,65,33,1}'::integer[] LOOP
-        word := substring(words, start, 32)::bigint * 1540483477 & 4294967295;
-        hash := (hash * 1540483477 # (word # (word >> 24)) * 1540483477) & 4294967295;
-    END LOOP;
-    hash := (hash # (hash >> 13)) * 1540483477 & 4294967295;
-    RETURN ((hash # (hash >> 15)) & 2147483647) % partitions;
-END $$;
-
 -- Kafka's `positive(murmur2(key))` for a key of any length.
 CREATE OR REPLACE FUNCTION murmur2(key bytea) RETURNS integer LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE
 AS $$
@@ -31,6 +10,7 @@ DECLARE
     hash   bigint := 2538058380 # length; -- the seed 0x9747b28c
     word   bigint;
 BEGIN
+    -- 1540483477 is the multiplier 0x5bd1e995; 4294967295 keeps 32 bits.
     FOR start IN 0..length - 1 BY 4 LOOP
         word := get_byte(bytes, start) + get_byte(bytes, start + 1) * 256 + get_byte(bytes, start + 2) * 65536
               + get_byte(bytes, start + 3) * 16777216::bigint;
@@ -44,6 +24,10 @@ BEGIN
     hash := (hash # (hash >> 13)) * 1540483477 & 4294967295;
     RETURN (hash # (hash >> 15)) & 2147483647;
 END $$;
+
+-- Kafka's default partitioner, for a key of hexadecimal digits (L1).
+CREATE OR REPLACE FUNCTION partition_of(key text, partitions integer) RETURNS integer LANGUAGE sql IMMUTABLE STRICT PARALLEL SAFE
+    RETURN murmur2(key::bytea) % partitions;
 
 -- The `key_hash` of a key under the partitioner `crc32` or `fnv1a`: an unsigned number, stored in a signed integer.
 CREATE OR REPLACE FUNCTION partitioner_hash(partitioner text, key bytea) RETURNS integer LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE
@@ -261,6 +245,12 @@ BEGIN
         event_id := format('%s-7%s',
             overlay(lpad(to_hex((date_part('epoch', now) * 1000)::bigint), 12, '0') PLACING '-' FROM 9 FOR 0),
             substr(gen_random_uuid()::text, 16));
+    -- This index is reserved for scheduled events, whose own table has a unique id.
+    ELSIF event_index <> 1 << 30 THEN
+        IF countersign.is_scheduled(event_id) THEN
+            RAISE EXCEPTION 'an event with this id is scheduled' USING ERRCODE = 'unique_violation', CONSTRAINT = 'outbox_event_identity',
+                HINT = 'Cancel the scheduled event first, or append with another id.';
+        END IF;
     END IF;
     key := encode(sha256(coalesce(scope, 'ca-skeleton.messaging.partition-key.v1\000\000\000\000\006system')
         || known.key_part || int4send(octet_length(aggregate_id)) || convert_to(aggregate_id, 'UTF8')), 'hex');
@@ -273,10 +263,11 @@ BEGIN
         to_char(coalesce(occurred_at, now) AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"'),
         coalesce(correlation_id, event_id), members, payload), 'UTF8');
     IF known.first_lane IS NOT NULL AND known.key_source IS NULL THEN
-        -- The body of `partition_of`, repeated to save the call. Keep the two in step.
+        -- `partition_of`, specialized for 64 characters to speed up appends. Reversing the key lets its little-endian words be
+        -- read as bit strings. An array is cheaper than a range loop, whose three expressions would be initialized in every transaction.
         DECLARE
             words bit varying := ('x' || encode(reverse(key)::bytea, 'hex'))::bit varying;
-            hash  bigint := 2538058444;
+            hash  bigint := 2538058444; -- the seed 0x9747b28c, and 64 bytes of key
             start integer;
             word  bigint;
         BEGIN
@@ -309,10 +300,54 @@ BEGIN
     envelope_sha256 := sha256('ca-skeleton.messaging.envelope.v1\000'::bytea || int4send(octet_length(envelope)) || envelope);
 END $$;
 
+-- `build_event` as a row for `store_events`, for an event without optional envelope members other than its tenant.
+CREATE OR REPLACE FUNCTION build_event_row(
+    contract text, aggregate_id text, payload text, event_id text, known countersign.outbox_route, version integer DEFAULT 1,
+    sequence bigint DEFAULT NULL, event_index integer DEFAULT 0, tenant_id text DEFAULT NULL, schema_sha256 text DEFAULT NULL,
+    OUT event countersign.outbox_event
+) LANGUAGE plpgsql
+AS $$
+DECLARE
+    built record := countersign.build_event(contract, aggregate_id, payload, sequence, event_index, version, event_id,
+        NULL, NULL, NULL, NULL, NULL, tenant_id, schema_sha256, known);
+BEGIN
+    -- Field by field, because a row constructor would fail once a later migration adds a column.
+    event.position := built.place;
+    event.aggregate_sequence := built.sequence;
+    event.created_at := built.now;
+    event.aggregate_event_index := event_index;
+    event.lane := built.lane;
+    event.payload_version := version;
+    event.vouched := schema_sha256 IS NOT NULL;
+    event.contract_id := contract;
+    event.event_id := built.event_id;
+    event.partition_key_text := built.key;
+    event.envelope_sha256 := built.envelope_sha256;
+    event.envelope_bytes := built.envelope;
+    event.created_by := session_user;
+    event.wire_format := built.wire_format;
+    event.key_hash := built.key_hash;
+END $$;
+
+-- Stores events in the outbox and queues them for the relay.
+CREATE OR REPLACE FUNCTION store_events(events countersign.outbox_event[]) RETURNS void LANGUAGE plpgsql
+AS $$
+BEGIN
+    WITH stored AS (
+        INSERT INTO countersign.outbox_event (position, aggregate_sequence, created_at, aggregate_event_index, lane, payload_version, vouched,
+            contract_id, event_id, partition_key_text, traceparent, tracestate, envelope_sha256, envelope_bytes, created_by, wire_format, key_hash)
+        SELECT position, aggregate_sequence, created_at, aggregate_event_index, lane, payload_version, vouched,
+            contract_id, event_id, partition_key_text, traceparent, tracestate, envelope_sha256, envelope_bytes, created_by, wire_format, key_hash
+          FROM unnest(events)
+        RETURNING position, lane, octet_length(envelope_bytes) AS bytes
+    )
+    INSERT INTO countersign.outbox_waiting SELECT position >> 16 & 7, lane, bytes, position FROM stored WHERE lane IS NOT NULL;
+END $$;
+
 -- Appends one event and returns its id. The payload text is stored unchanged (A2). `schema_sha256` names the schema
 -- that the caller validated the payload against, by its `json_sha256` or its text's hash; without it the relay validates (A5).
--- Errors: CS001, rejected, with all reasons in DETAIL; CS002, appends are frozen; 23505, duplicate event id or
--- aggregate sequence.
+-- Errors: CS001, rejected, with all reasons in DETAIL; CS002, appends are frozen; 23505, the event id is stored or
+-- scheduled, or the aggregate's sequence is taken.
 CREATE OR REPLACE FUNCTION append(
     contract text, aggregate_id text, payload text,
     sequence bigint DEFAULT NULL, event_index integer DEFAULT 0, version integer DEFAULT 1,
@@ -328,7 +363,7 @@ DECLARE
     built record := countersign.build_event(contract, aggregate_id, payload, sequence, event_index, version, event_id,
         occurred_at, correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256, NULL);
 BEGIN
-    -- `insert_events` has the same two statements. Keep them in step.
+    -- Not `store_events`, which would slow down a single append. The test `routes` compares the rows of all copies.
     IF built.lane IS NOT NULL THEN
         INSERT INTO countersign.outbox_waiting VALUES (built.place >> 16 & 7, built.lane, octet_length(built.envelope), built.place);
     END IF;

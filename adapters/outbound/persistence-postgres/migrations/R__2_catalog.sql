@@ -189,6 +189,7 @@ BEGIN
     WHEN bound.topic <> wanted.topic
      AND EXISTS (SELECT FROM outbox_worker WHERE lease_until > clock_timestamp() AND can_serve(destinations, bound.destination)) THEN
         format('relays are running that send to topic %s; stop them first', bound.topic)
+    ELSE schedule_obstacle(bound, wanted)
     END;
 END $$;
 
@@ -327,9 +328,18 @@ END $$;
 CREATE OR REPLACE FUNCTION require_validation(name text, required boolean) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
+DECLARE
+    bound    outbox_destination := (SELECT d FROM outbox_destination d WHERE destination = name);
+    wanted   outbox_destination := bound;
+    obstacle text;
 BEGIN
     -- Even an update of no row would lock the routes, through its trigger.
-    IF EXISTS (SELECT FROM outbox_destination WHERE destination = name AND requires_validation <> required) THEN
+    IF bound.requires_validation <> required THEN
+        wanted.requires_validation := required;
+        obstacle := schedule_obstacle(bound, wanted);
+        IF obstacle IS NOT NULL THEN
+            RAISE EXCEPTION 'cannot change the destination' USING ERRCODE = 'CS001', DETAIL = name || ': ' || obstacle;
+        END IF;
         UPDATE outbox_destination SET requires_validation = required WHERE destination = name;
         INSERT INTO outbox_audit (operator, act, subject, details)
         VALUES ('local:' || session_user, 'require_validation', name, json_build_object('required', required));

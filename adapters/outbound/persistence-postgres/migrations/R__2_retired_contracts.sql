@@ -22,6 +22,23 @@ BEGIN
     END IF;
 END $$;
 
+-- When a version was last scheduled, or appended as an event that has been deleted; null if neither is on record.
+CREATE OR REPLACE FUNCTION last_recorded_use(contract text, version integer) RETURNS timestamptz LANGUAGE sql STABLE
+AS $$ SELECT max(used_at) FROM countersign.outbox_contract_use WHERE (contract_id, payload_version) = (contract, version) $$;
+
+-- Deletes up to `most` rows of `outbox_contract_use` that a later use has superseded, and returns their number.
+CREATE OR REPLACE FUNCTION trim_contract_uses(most bigint) RETURNS bigint LANGUAGE sql SET search_path FROM CURRENT
+AS $$
+    WITH gone AS (
+        DELETE FROM outbox_contract_use WHERE ctid = ANY (ARRAY(
+            SELECT earlier.ctid FROM outbox_contract c CROSS JOIN LATERAL (
+                SELECT u.ctid FROM outbox_contract_use u WHERE (u.contract_id, u.payload_version) = (c.contract_id, c.payload_version)
+                 ORDER BY u.used_at DESC, u.id DESC OFFSET 1 LIMIT most) AS earlier LIMIT most))
+        RETURNING 1
+    )
+    SELECT count(*) FROM gone
+$$;
+
 -- What still uses a version, with the remedy; or null.
 CREATE OR REPLACE FUNCTION retirement_obstacle(route outbox_route) RETURNS text LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -53,20 +70,26 @@ AS $$
 DECLARE
     route outbox_route;
     last  record := last_append(contract, version);
-    shown text := CASE WHEN last.exact THEN 'at ' ELSE 'no later than ' END || to_char(last.at AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS "UTC"');
+    used  timestamptz;
+    shown text;
+    held  boolean := false;
 BEGIN
     SELECT * INTO STRICT route FROM outbox_route WHERE (contract_id, payload_version) = (contract, version);
-    IF reason IS NOT NULL THEN
+    -- The checks run before appends are held, so that most refusals do not hold them up, and again afterwards.
+    LOOP
+        used := greatest(last.at, last_recorded_use(contract, version));
+        shown := CASE WHEN used = last.at AND NOT last.exact THEN 'no later than ' ELSE 'at ' END
+              || to_char(used AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS "UTC"');
+        EXIT WHEN reason IS NULL;
         refusal := retirement_obstacle(route);
-        IF refusal IS NULL AND NOT force AND last.at > clock_timestamp() - interval '1 day' THEN
-            refusal := format('This version was last appended %s, so a writer may still use it, and its transactions would fail. '
-                              'Wait until it has been unused for a day, or pass `--force`.', shown);
-        ELSIF refusal IS NULL THEN
-            -- Only now, so that most refusals do not hold up appends.
-            PERFORM hold_appends();
-            refusal := retirement_obstacle(route);
+        IF refusal IS NULL AND NOT force AND used > clock_timestamp() - interval '1 day' THEN
+            refusal := format('This version was last appended or scheduled %s, so a writer may still use it, and its transactions '
+                              'would fail. Wait until it has been unused for a day, or pass `--force`.', shown);
         END IF;
-    END IF;
+        EXIT WHEN refusal IS NOT NULL OR held;
+        PERFORM hold_appends();
+        held := true;
+    END LOOP;
     IF refusal IS NULL THEN
         -- The lock of `route`, so that a concurrent freeze is not missed.
         LOCK TABLE outbox_route IN SHARE ROW EXCLUSIVE MODE;

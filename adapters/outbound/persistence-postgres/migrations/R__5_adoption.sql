@@ -140,7 +140,7 @@ BEGIN
     IF aggregate IS NULL OR NOT is_visible(aggregate) THEN
         aggregate := coalesce('sha256:' || encode(sha256(convert_to(aggregate, 'UTF8')), 'hex'), gen_random_uuid()::text);
     END IF;
-    IF NOT is_token(id, 96) OR EXISTS (SELECT FROM outbox_event WHERE event_id = id) THEN
+    IF NOT is_token(id, 96) OR EXISTS (SELECT FROM outbox_event WHERE event_id = id) OR is_scheduled(id) THEN
         id := NULL;
     END IF;
 END $$;
@@ -161,7 +161,7 @@ DECLARE
     event   record := row_event(mapping, columns);
     payload text := event.payload;
     route   outbox_route;
-    built   record;
+    built   outbox_event;
 BEGIN
     -- `append` limits the stored payload, in which the value is escaped. The limit is meant for the record that is sent.
     IF octet_length(payload) > 4096 AND current_setting('transaction_isolation') = 'read committed' THEN
@@ -174,15 +174,8 @@ BEGIN
         RETURN append(event.contract, event.aggregate, payload, event_id => event.id);
     END IF;
     route.maximum_payload_bytes := octet_length(payload);
-    built := build_event(event.contract, event.aggregate, payload, NULL, 0, 1, event.id, NULL, NULL, NULL, NULL, NULL, NULL, NULL, route);
-    -- The two statements of `append`. Keep them in step.
-    IF built.lane IS NOT NULL THEN
-        INSERT INTO outbox_waiting VALUES (built.place >> 16 & 7, built.lane, octet_length(built.envelope), built.place);
-    END IF;
-    INSERT INTO outbox_event (position, aggregate_sequence, created_at, aggregate_event_index, lane, payload_version, vouched,
-        contract_id, event_id, partition_key_text, envelope_sha256, envelope_bytes, wire_format, key_hash)
-    VALUES (built.place, built.sequence, built.now, 0, built.lane, 1, false,
-        event.contract, built.event_id, built.key, built.envelope_sha256, built.envelope, built.wire_format, built.key_hash);
+    built := build_event_row(event.contract, event.aggregate, payload, event.id, route);
+    PERFORM store_events(ARRAY[built]);
     RETURN built.event_id;
 END $$;
 

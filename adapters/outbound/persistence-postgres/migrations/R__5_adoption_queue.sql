@@ -46,9 +46,8 @@ DECLARE
                         ORDER BY key_hash, topic LIMIT 1) IS NOT NULL;
     bytes  bigint := 0;
     events outbox_event[] := '{}';
-    stored outbox_event;
+    built  outbox_event;
     route  outbox_route;
-    built  record;
     places tid[] := '{}';
     queued record;
     event  record;
@@ -65,34 +64,14 @@ BEGIN
         IF route.contract_id IS DISTINCT FROM event.contract AND current_setting('transaction_isolation') = 'read committed' THEN
             SELECT * INTO route FROM outbox_route WHERE contract_id = event.contract AND payload_version = 1;
         END IF;
-        built := build_event(event.contract, event.aggregate, event.payload::text, NULL, 0, 1, event.id, NULL, NULL, NULL, NULL, NULL, NULL, NULL, route);
-        -- Field by field, because a row constructor would fail once a later migration adds a column.
-        stored.position := built.place;
-        stored.aggregate_sequence := built.sequence;
-        stored.created_at := built.now;
-        stored.lane := built.lane;
-        stored.contract_id := event.contract;
-        stored.event_id := built.event_id;
-        stored.partition_key_text := built.key;
-        stored.envelope_sha256 := built.envelope_sha256;
-        stored.envelope_bytes := built.envelope;
-        stored.wire_format := built.wire_format;
-        stored.key_hash := built.key_hash;
-        events := events || stored;
+        built := build_event_row(event.contract, event.aggregate, event.payload::text, event.id, route);
+        events := events || built;
         places := places || queued.place;
-        bytes := bytes + octet_length(built.envelope);
+        bytes := bytes + octet_length(built.envelope_bytes);
         partial := bytes > 4 << 20;
         EXIT WHEN partial;
     END LOOP;
-    -- The statement of `insert_events`, without its round trip through JSON. Keep them in step.
-    WITH inserted AS (
-        INSERT INTO outbox_event (position, aggregate_sequence, created_at, aggregate_event_index, lane, payload_version, vouched,
-            contract_id, event_id, partition_key_text, envelope_sha256, envelope_bytes, wire_format, key_hash)
-        SELECT position, aggregate_sequence, created_at, 0, lane, 1, false,
-               contract_id, event_id, partition_key_text, envelope_sha256, envelope_bytes, wire_format, key_hash FROM unnest(events)
-        RETURNING position, lane, octet_length(envelope_bytes) AS size
-    )
-    INSERT INTO outbox_waiting SELECT position >> 16 & 7, lane, size, position FROM inserted WHERE lane IS NOT NULL;
+    PERFORM store_events(events);
     DELETE FROM outbox_adopted_row WHERE ctid = ANY (places);
 EXCEPTION WHEN SQLSTATE 'CS001' OR SQLSTATE 'CS002' OR unique_violation OR data_exception OR feature_not_supported OR program_limit_exceeded THEN
     done := 0;

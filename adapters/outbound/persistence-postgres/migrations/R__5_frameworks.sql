@@ -97,3 +97,34 @@ EXCEPTION WHEN OTHERS THEN
     GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL, hint = PG_EXCEPTION_HINT, broken = CONSTRAINT_NAME;
     RETURN fail_commit(SQLSTATE, SQLERRM, detail, hint, broken);
 END $$;
+
+CREATE OR REPLACE FUNCTION try_schedule_by_key(
+    key text, deliver_at text, contract text, aggregate_id text, payload text, version text, occurred_at text,
+    correlation_id text, causation_id text, traceparent text, tracestate text, tenant_id text, schema_sha256 text
+) RETURNS json LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    detail text;
+    hint   text;
+    broken text;
+BEGIN
+    RETURN json_build_object('value', schedule_by_key(
+        key, deliver_at, contract, aggregate_id, payload, version::integer, occurred_at::timestamptz,
+        correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256));
+EXCEPTION WHEN OTHERS THEN
+    GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL, hint = PG_EXCEPTION_HINT, broken = CONSTRAINT_NAME;
+    RETURN fail_commit(SQLSTATE, SQLERRM, detail, hint, broken);
+END $$;
+
+CREATE OR REPLACE FUNCTION try_cancel_by_key(key text, tenant_id text) RETURNS json LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    detail text;
+    hint   text;
+    broken text;
+BEGIN
+    RETURN json_build_object('value', cancel_by_key(key, tenant_id)::text);
+EXCEPTION WHEN OTHERS THEN
+    GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL, hint = PG_EXCEPTION_HINT, broken = CONSTRAINT_NAME;
+    RETURN fail_commit(SQLSTATE, SQLERRM, detail, hint, broken);
+END $$;

@@ -301,6 +301,8 @@ BEGIN
     IF TG_OP = 'TRUNCATE' THEN
         unresolved := remove_orphans(1, 9223372036854775807);
     ELSE
+        INSERT INTO outbox_contract_use (contract_id, payload_version, used_at)
+        SELECT contract_id, payload_version, max(created_at) FROM deleted GROUP BY contract_id, payload_version;
         SELECT remove_orphans(min(position), max(position)) INTO unresolved FROM deleted HAVING count(*) > 0;
         IF unresolved <> '{}' THEN
             event_ids := ARRAY(SELECT event_id FROM deleted WHERE position = ANY (unresolved[:100]) ORDER BY position);

@@ -119,13 +119,32 @@ AS $$
                                     WHERE h.consumer_id = consumer AND h.effect_generation = 0 AND h.event_id IS NOT NULL)) IS FALSE)
 $$;
 
--- Whether an event with this id exists or was erased.
-CREATE OR REPLACE FUNCTION is_known_event(id text) RETURNS boolean LANGUAGE sql STABLE
+-- Whether a record has an envelope's content. A record's fingerprint is its envelope's hash or, in a format that sends no
+-- envelope, its sequence and time. A null fingerprint matches any envelope.
+CREATE OR REPLACE FUNCTION matches_fingerprint(envelope bytea, envelope_sha256 bytea, fingerprint text) RETURNS boolean
+    LANGUAGE plpgsql IMMUTABLE SET search_path FROM CURRENT
 AS $$
-    SELECT EXISTS (SELECT FROM countersign.outbox_event e WHERE e.event_id = id COLLATE "C")
+DECLARE
+    header json;
+BEGIN
+    IF (fingerprint = encode(envelope_sha256, 'hex')) IS NOT FALSE THEN
+        RETURN true;
+    END IF;
+    header := head(envelope);
+    RETURN fingerprint = concat(header #>> '{aggregate,sequence}', ' ', header ->> 'occurredAt');
+END $$;
+
+-- Whether a record's event exists or was erased. A restore can undo the move of a scheduled event that was sent, and can also
+-- revive an event whose id was scheduled again, so a scheduled event must have the record's content. An appended event needs
+-- only its id, because an application that repeats a lost transaction gets another position and time.
+DROP FUNCTION IF EXISTS is_known_event(text);
+CREATE OR REPLACE FUNCTION explains_record(id text, fingerprint text) RETURNS boolean LANGUAGE sql STABLE
+AS $$
+    SELECT EXISTS (SELECT FROM countersign.outbox_event e WHERE e.event_id = id COLLATE "C"
+                      AND (e.aggregate_event_index <> 1 << 30 OR countersign.matches_fingerprint(e.envelope_bytes, e.envelope_sha256, fingerprint)))
         OR EXISTS (SELECT FROM countersign.outbox_erased_event e WHERE e.event_id = id COLLATE "C")
-        -- A restore can undo the move of an event that was sent.
-        OR EXISTS (SELECT FROM countersign.outbox_scheduled e WHERE e.event_id = id COLLATE "C")
+        OR EXISTS (SELECT FROM countersign.outbox_scheduled e WHERE e.event_id = id COLLATE "C"
+                      AND countersign.matches_fingerprint(e.envelope_bytes, e.envelope_sha256, fingerprint))
 $$;
 
 -- The events of a finished report that have no verdict.

@@ -48,13 +48,13 @@ END $$;
 CREATE OR REPLACE FUNCTION clear_unexplained(account outbox_account, most integer) RETURNS text LANGUAGE sql SET search_path FROM CURRENT
 AS $$
     WITH page AS MATERIALIZED (
-        SELECT d.ctid AS place, d.event_id, d.acknowledged_at FROM outbox_discrepancy d
+        SELECT d.ctid AS place, d.event_id, d.fingerprint, d.acknowledged_at FROM outbox_discrepancy d
          WHERE (d.position, d.destination, d.consumer_id) = (0, account.destination, '')
            AND (d.kind, d.event_id) > ('UNEXPLAINED', account.unexplained_to)
          ORDER BY d.kind, d.event_id LIMIT most
     ), cleared AS (
         DELETE FROM outbox_discrepancy d
-         WHERE d.ctid = ANY (ARRAY(SELECT place FROM page WHERE acknowledged_at IS NULL AND is_known_event(event_id)))
+         WHERE d.ctid = ANY (ARRAY(SELECT place FROM page WHERE acknowledged_at IS NULL AND explains_record(event_id, fingerprint)))
     )
     SELECT CASE WHEN count(*) = most THEN max(event_id) ELSE '' END FROM page
 $$;
@@ -431,21 +431,27 @@ BEGIN
 END $$;
 
 -- Reports those of a verification's records that name its destination, have no event, and were written too late for
--- retention to have deleted it. Timestamps are in Unix milliseconds.
-CREATE OR REPLACE FUNCTION record_unexplained(
-    report text, destinations text[], ids text[], partitions integer[], offsets bigint[], timestamps bigint[]
+-- retention to have deleted it. Timestamps are in Unix milliseconds. `matches_fingerprint` defines the fingerprints.
+CREATE OR REPLACE FUNCTION record_unexplained_contents(
+    report text, destinations text[], ids text[], partitions integer[], offsets bigint[], timestamps bigint[], fingerprints text[]
 ) RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
-    INSERT INTO outbox_discrepancy (position, destination, consumer_id, kind, event_id, topic, partition, record_offset)
-    SELECT 0, v.destination, '', 'UNEXPLAINED', r.id, v.topic, r.partition, r.record_offset
+    INSERT INTO outbox_discrepancy (position, destination, consumer_id, kind, event_id, topic, partition, record_offset, fingerprint)
+    SELECT 0, v.destination, '', 'UNEXPLAINED', r.id, v.topic, r.partition, r.record_offset, r.fingerprint
       FROM outbox_verification v,
-           unnest(destinations, ids, partitions, offsets, timestamps) AS r (destination, id, partition, record_offset, millis)
+           unnest(destinations, ids, partitions, offsets, timestamps, fingerprints) AS r (destination, id, partition, record_offset, millis, fingerprint)
      WHERE v.report_id = report AND r.destination = v.destination
        AND r.millis >= (SELECT extract(epoch FROM expired_before) * 1000 FROM outbox_reconciliation)
        AND NOT EXISTS (SELECT FROM outbox_account a WHERE (a.destination, a.consumer_id) = (v.destination, '') AND a.shared_topic)
-       AND NOT is_known_event(r.id)
+       AND NOT explains_record(r.id, r.fingerprint)
         ON CONFLICT DO NOTHING
 $$;
+
+-- The same by id alone, for relays up to 0.1.4.
+CREATE OR REPLACE FUNCTION record_unexplained(
+    report text, destinations text[], ids text[], partitions integer[], offsets bigint[], timestamps bigint[]
+) RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$ SELECT record_unexplained_contents(report, destinations, ids, partitions, offsets, timestamps, NULL) $$;
 
 -- Called by retention before it deletes events that were resolved before `cutoff`. Counts those without a result.
 CREATE OR REPLACE FUNCTION note_expiry(positions bigint[], cutoff timestamptz) RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT

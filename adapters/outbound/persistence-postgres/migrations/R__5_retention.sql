@@ -205,6 +205,7 @@ BEGIN
     SELECT period, '0', 0 FROM (SELECT period FROM outbox_contract_retention UNION SELECT '0') AS periods ON CONFLICT DO NOTHING;
     removed := 0;
     more := trim_retired_inboxes(clock_timestamp() - older_than, page) = page;
+    more := trim_contract_uses(page) = page OR more;
     FOR progress IN SELECT * FROM outbox_retention_cursor ORDER BY coalesce(nullif(period, '0'), older_than) LOOP
         IF progress.period = '0' THEN
             step := expire_history(progress.batches_to, clock_timestamp() - 2 * older_than, page);

@@ -2,18 +2,16 @@
 --
 -- Both cancelling an event and moving it to the outbox delete its row, so exactly one of them succeeds. The envelope is fixed
 -- when scheduling, so that a move which is repeated after a restore sends the same event. Its event index, 2^30, keeps its
--- sequence apart from the aggregate's own versions.
+-- sequence apart from the aggregate's own versions. Replacing an event under its key gives the row a new id, because one id
+-- must never have two contents.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Stores an event that enters the outbox at `deliver_at`, and returns its id. Errors are those of `append`. The time's type is
--- polymorphic, because a timestamptz parameter would give the session's zone to a time without one.
-CREATE OR REPLACE FUNCTION schedule(
-    deliver_at anycompatible, contract text, aggregate_id text, payload text, version integer DEFAULT 1,
-    event_id text DEFAULT NULL, occurred_at timestamptz DEFAULT NULL,
-    correlation_id text DEFAULT NULL, causation_id text DEFAULT NULL,
-    traceparent text DEFAULT NULL, tracestate text DEFAULT NULL,
-    tenant_id text DEFAULT NULL, schema_sha256 text DEFAULT NULL
-) RETURNS text LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+-- Stores an event that enters the outbox at `deliver_at`, in place of the pending event of `key`, which may be null. The time's
+-- type is polymorphic, because a timestamptz parameter would give the session's zone to a time without one.
+CREATE OR REPLACE FUNCTION store_schedule(
+    key text, deliver_at anycompatible, contract text, aggregate_id text, payload text, version integer, event_id text,
+    occurred_at timestamptz, correlation_id text, causation_id text, traceparent text, tracestate text, tenant_id text, schema_sha256 text
+) RETURNS text LANGUAGE plpgsql
 AS $$
 #variable_conflict use_variable
 DECLARE
@@ -41,15 +39,47 @@ BEGIN
         DELETE FROM outbox_delivery WHERE position = built.place;
         PERFORM refuse_unvalidated() FROM outbox_cdc_connector JOIN outbox_gate USING (epoch) WHERE schema_sha256 IS NULL AND NOT allow_unvalidated;
     END IF;
-    INSERT INTO outbox_scheduled
-    SELECT built.place, due, due, version, built.event_id, contract, r.destination, coalesce(tenant_id, 'system'), r.aggregate_type,
+    INSERT INTO outbox_scheduled (schedule_key, number, due_at, attempt_at, payload_version, event_id, contract_id, destination,
+        tenant_scope, aggregate_type, aggregate_id, traceparent, tracestate, schema_sha256, envelope_bytes, envelope_sha256)
+    SELECT key, built.place, due, due, version, built.event_id, contract, r.destination, coalesce(tenant_id, 'system'), r.aggregate_type,
            aggregate_id, built.traceparent, built.tracestate, schema_sha256, built.envelope, built.envelope_sha256
-      FROM outbox_route r WHERE (r.contract_id, r.payload_version) = (contract, version);
-    -- After the insert, which waits for a concurrent move of the same id.
-    IF event_id IS NOT NULL AND EXISTS (SELECT FROM outbox_event e WHERE e.event_id = event_id) THEN
+      FROM outbox_route r WHERE (r.contract_id, r.payload_version) = (contract, version)
+        ON CONFLICT (schedule_key, tenant_scope) WHERE schedule_key IS NOT NULL DO UPDATE
+       SET number = excluded.number, due_at = excluded.due_at, attempt_at = excluded.attempt_at, payload_version = excluded.payload_version,
+           event_id = excluded.event_id, contract_id = excluded.contract_id, destination = excluded.destination,
+           aggregate_type = excluded.aggregate_type, aggregate_id = excluded.aggregate_id, traceparent = excluded.traceparent,
+           tracestate = excluded.tracestate, schema_sha256 = excluded.schema_sha256, envelope_bytes = excluded.envelope_bytes,
+           envelope_sha256 = excluded.envelope_sha256, created_by = excluded.created_by, failure = NULL;
+    INSERT INTO outbox_contract_use (contract_id, payload_version, used_at) VALUES (contract, version, built.now);
+    -- The id must not be in the outbox. This comes after the insert, which waits for a concurrent move of the same id.
+    IF event_id IS NULL THEN
+        NULL;
+    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
+        -- The snapshot may be older than that move, so this tries one, and undoes it.
+        BEGIN
+            PERFORM store_events(ARRAY[build_event_row(contract, aggregate_id, payload, event_id, NULL, version, NULL, 1 << 30, tenant_id, schema_sha256)]);
+            RAISE no_data_found;
+        EXCEPTION WHEN no_data_found THEN
+            NULL;
+        END;
+    ELSIF EXISTS (SELECT FROM outbox_event e WHERE e.event_id = event_id) THEN
         RAISE EXCEPTION 'the outbox already has an event with this id' USING ERRCODE = 'unique_violation', CONSTRAINT = 'outbox_event_identity';
     END IF;
     RETURN built.event_id;
+END $$;
+
+-- Stores an event that enters the outbox at `deliver_at`, and returns its id. Errors are those of `append`.
+CREATE OR REPLACE FUNCTION schedule(
+    deliver_at anycompatible, contract text, aggregate_id text, payload text, version integer DEFAULT 1,
+    event_id text DEFAULT NULL, occurred_at timestamptz DEFAULT NULL,
+    correlation_id text DEFAULT NULL, causation_id text DEFAULT NULL,
+    traceparent text DEFAULT NULL, tracestate text DEFAULT NULL,
+    tenant_id text DEFAULT NULL, schema_sha256 text DEFAULT NULL
+) RETURNS text LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    RETURN store_schedule(NULL, deliver_at, contract, aggregate_id, payload, version, event_id, occurred_at,
+                          correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256);
 END $$;
 
 CREATE OR REPLACE FUNCTION schedule(
@@ -64,19 +94,143 @@ AS $$
                                 correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256)
 $$;
 
--- Returns true if this database will not send the event, once the caller commits. The `|| ''` keeps the planner from
--- scanning the index by aggregate for the tenant.
-CREATE OR REPLACE FUNCTION cancel_scheduled(event_id text, tenant_id text DEFAULT NULL) RETURNS boolean
-    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off
+-- Returns a valid schedule key, or raises CS001. A key may name a person, so the error does not quote it.
+CREATE OR REPLACE FUNCTION checked_schedule_key(key text) RETURNS text LANGUAGE plpgsql
 AS $$
-    WITH cancelled AS (DELETE FROM outbox_scheduled s WHERE s.event_id = $1 AND s.tenant_scope || '' = coalesce($2, 'system') RETURNING 1)
-    SELECT EXISTS (TABLE cancelled)
+BEGIN
+    IF is_visible(key) IS NOT TRUE THEN
+        PERFORM refuse('key: must be 1 to 256 bytes of visible characters, normalized (NFC), with single spaces between them');
+    END IF;
+    RETURN key;
+END $$;
+
+-- `schedule` under a key of the tenant. It replaces the key's pending event, and returns the new event's id.
+CREATE OR REPLACE FUNCTION schedule_by_key(
+    key text, deliver_at anycompatible, contract text, aggregate_id text, payload text, version integer DEFAULT 1,
+    occurred_at timestamptz DEFAULT NULL, correlation_id text DEFAULT NULL, causation_id text DEFAULT NULL,
+    traceparent text DEFAULT NULL, tracestate text DEFAULT NULL, tenant_id text DEFAULT NULL, schema_sha256 text DEFAULT NULL
+) RETURNS text LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    RETURN store_schedule(checked_schedule_key(key), deliver_at, contract, aggregate_id, payload, version, NULL, occurred_at,
+                          correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256);
+END $$;
+
+CREATE OR REPLACE FUNCTION schedule_by_key(
+    key text, deliver_at anycompatible, contract text, aggregate_id text, payload jsonb, version integer DEFAULT 1,
+    occurred_at timestamptz DEFAULT NULL, correlation_id text DEFAULT NULL, causation_id text DEFAULT NULL,
+    traceparent text DEFAULT NULL, tracestate text DEFAULT NULL, tenant_id text DEFAULT NULL, schema_sha256 text DEFAULT NULL
+) RETURNS text LANGUAGE sql
+AS $$
+    SELECT countersign.schedule_by_key(key, deliver_at, contract, aggregate_id, payload::text, version, occurred_at,
+                                       correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256)
 $$;
+
+-- Locks the row of a key, or else of an id, and returns its location and tenant, or nulls if there is none. A query would miss a
+-- row that a concurrent transaction is inserting, so this inserts a placeholder and deletes it: that waits for the other
+-- transaction, and fails with 40001 if the caller's snapshot cannot see the result. It also takes no predicate lock.
+CREATE OR REPLACE FUNCTION lock_schedule(id text, key text, INOUT tenant text, OUT place tid) LANGUAGE plpgsql
+    SET search_path FROM CURRENT SET enable_seqscan = off
+AS $$
+DECLARE
+    locked outbox_scheduled;
+BEGIN
+    locked.schedule_key := key;
+    locked.event_id := coalesce(id, gen_random_uuid()::text);
+    locked.tenant_scope := tenant;
+    SELECT 0, 'infinity', 0, '', '', '', '', '', '', ''
+      INTO locked.number, locked.due_at, locked.payload_version, locked.contract_id, locked.destination, locked.aggregate_type,
+           locked.aggregate_id, locked.envelope_bytes, locked.envelope_sha256, locked.created_by;
+    IF key IS NULL THEN
+        INSERT INTO outbox_scheduled AS s VALUES (locked.*) ON CONFLICT (event_id) DO UPDATE SET number = s.number
+        RETURNING ctid, tenant_scope, number INTO place, tenant, locked.number;
+    ELSE
+        INSERT INTO outbox_scheduled AS s VALUES (locked.*)
+            ON CONFLICT (schedule_key, tenant_scope) WHERE schedule_key IS NOT NULL DO UPDATE SET number = s.number
+        RETURNING ctid, tenant_scope, number INTO place, tenant, locked.number;
+    END IF;
+    IF locked.number = 0 THEN
+        DELETE FROM outbox_scheduled WHERE ctid = place;
+        place := NULL;
+        tenant := NULL;
+    END IF;
+END $$;
+
+-- Deletes a tenant's pending event, by its key or else by its id, and returns whether there was one.
+CREATE OR REPLACE FUNCTION delete_schedule(id text, key text, tenant text) RETURNS boolean LANGUAGE plpgsql SET enable_seqscan = off
+AS $$
+DECLARE
+    locked record;
+BEGIN
+    -- No event has such an id or tenant, and it might not fit into an index.
+    IF (is_token(tenant, 96) AND (key IS NOT NULL OR is_token(id, 96))) IS NOT TRUE THEN
+        RETURN false;
+    END IF;
+    locked := lock_schedule(id, key, tenant);
+    DELETE FROM outbox_scheduled WHERE ctid = locked.place AND locked.tenant = tenant;
+    RETURN FOUND;
+END $$;
+
+-- Returns true if this database will not send the event, once the caller commits.
+CREATE OR REPLACE FUNCTION cancel_scheduled(event_id text, tenant_id text DEFAULT NULL) RETURNS boolean
+    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$ SELECT delete_schedule(event_id, NULL, coalesce(tenant_id, 'system')) $$;
+
+-- `cancel_scheduled` for the pending event of a key. It raises CS001 for an invalid key.
+CREATE OR REPLACE FUNCTION cancel_by_key(key text, tenant_id text DEFAULT NULL) RETURNS boolean
+    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$ SELECT delete_schedule(NULL, checked_schedule_key(key), coalesce(tenant_id, 'system')) $$;
+
+-- Whether an id is scheduled. Under SERIALIZABLE, a query's predicate lock would make transactions that both append and schedule
+-- abort each other. The setting keeps a plan that was made for an empty table from scanning a full one.
+CREATE OR REPLACE FUNCTION is_scheduled(id text) RETURNS boolean LANGUAGE plpgsql SET enable_seqscan = off
+AS $$
+BEGIN
+    IF current_setting('transaction_isolation') = 'serializable' THEN
+        RETURN (countersign.lock_schedule(id, NULL, '')).place IS NOT NULL;
+    END IF;
+    PERFORM FROM countersign.outbox_scheduled WHERE event_id = id;
+    RETURN FOUND;
+END $$;
+
+-- The payload in an envelope.
+CREATE OR REPLACE FUNCTION envelope_payload(envelope bytea) RETURNS text LANGUAGE sql STABLE
+    RETURN left(convert_from(substring(envelope FROM position('","payload":'::bytea IN envelope) + 12), 'UTF8'), -1);
+
+-- Why a destination's scheduled events would fail when due if it changed from `bound` to `wanted`, or null. It scans them only
+-- if a rule becomes stricter.
+CREATE OR REPLACE FUNCTION schedule_obstacle(bound outbox_destination, wanted outbox_destination) RETURNS text LANGUAGE plpgsql
+AS $$
+DECLARE
+    tenants    text := nullif(nullif(wanted.tenants, bound.tenants), 'optional');
+    size_limit integer := CASE WHEN wanted.maximum_payload_bytes < bound.maximum_payload_bytes THEN wanted.maximum_payload_bytes END;
+    validation boolean := wanted.requires_validation AND NOT bound.requires_validation;
+BEGIN
+    IF tenants IS NULL AND size_limit IS NULL AND validation IS NOT TRUE THEN
+        RETURN NULL;
+    END IF;
+    RETURN (
+        SELECT format('%s of its scheduled events would fail when due, because they %s; wait until they are sent, or cancel or '
+                      'replace them. One is %s, and `countersign scheduled list` shows the others',
+                      count(*), string_agg(DISTINCT problem, ' or '), min(event_id))
+          FROM (SELECT event_id, CASE
+                       WHEN tenants = 'required' AND tenant_scope = 'system' THEN 'have no tenant'
+                       WHEN tenants = 'forbidden' AND tenant_scope <> 'system' THEN 'have a tenant'
+                       WHEN validation AND schema_sha256 IS NULL THEN 'were not validated by a client library'
+                       WHEN (octet_length(envelope_bytes) > size_limit) IS TRUE AND octet_length(envelope_payload(envelope_bytes)) > size_limit
+                       THEN format('have a payload of more than %s bytes', size_limit) END AS problem
+                  FROM outbox_scheduled WHERE destination = bound.destination AND attempt_at IS NOT NULL) AS pending
+         WHERE problem IS NOT NULL HAVING count(*) > 0);
+END $$;
 
 -- Moves locked rows to the outbox, in order. A row waits if its aggregate has an earlier one that is not among them, because
 -- that one has failed or is being cancelled. `build_event` applies today's rules and route; its envelope is not used.
 CREATE OR REPLACE FUNCTION move_scheduled(ids text[]) RETURNS void LANGUAGE plpgsql
 AS $$
+DECLARE
+    due    outbox_scheduled;
+    event  outbox_event;
+    events outbox_event[] := '{}';
 BEGIN
     WITH aggregate AS MATERIALIZED (
         SELECT aggregate_id, tenant_scope, aggregate_type, destination, array_agg(event_id) AS own
@@ -95,21 +249,17 @@ BEGIN
         RETURNING s.event_id
     )
     SELECT ARRAY(SELECT unnest(ids) EXCEPT TABLE deferred) INTO ids;
-    WITH moved AS (
-        DELETE FROM outbox_scheduled WHERE event_id = ANY (ids) RETURNING *
-    ), stored AS (
-        INSERT INTO outbox_event (position, aggregate_sequence, created_at, aggregate_event_index, lane, payload_version, vouched, contract_id,
-            event_id, partition_key_text, traceparent, tracestate, envelope_sha256, envelope_bytes, wire_format, key_hash, created_by)
-        SELECT (built).place, (built).sequence, (built).now, 1 << 30, (built).lane, payload_version, schema_sha256 IS NOT NULL, contract_id,
-               event_id, (built).key, traceparent, tracestate, envelope_sha256, envelope_bytes, (built).wire_format, (built).key_hash, created_by
-          FROM (SELECT *, build_event(
-                    contract_id, aggregate_id,
-                    left(convert_from(substring(envelope_bytes FROM position('","payload":'::bytea IN envelope_bytes) + 12), 'UTF8'), -1),
-                    number, 1 << 30, payload_version, event_id, NULL, NULL, NULL, NULL, NULL, nullif(tenant_scope, 'system'), schema_sha256, NULL) AS built
-                  FROM (TABLE moved ORDER BY due_at, number) AS ordered) AS event
-        RETURNING position, lane, octet_length(envelope_bytes) AS bytes
-    )
-    INSERT INTO outbox_waiting SELECT position >> 16 & 7, lane, bytes, position FROM stored WHERE lane IS NOT NULL;
+    FOR due IN WITH moved AS (DELETE FROM outbox_scheduled WHERE event_id = ANY (ids) RETURNING *) TABLE moved ORDER BY due_at, number LOOP
+        event := build_event_row(due.contract_id, due.aggregate_id, envelope_payload(due.envelope_bytes), due.event_id, NULL,
+                                 due.payload_version, due.number, 1 << 30, nullif(due.tenant_scope, 'system'), due.schema_sha256);
+        event.traceparent := due.traceparent;
+        event.tracestate := due.tracestate;
+        event.envelope_sha256 := due.envelope_sha256;
+        event.envelope_bytes := due.envelope_bytes;
+        event.created_by := due.created_by;
+        events := events || event;
+    END LOOP;
+    PERFORM store_events(events);
 END $$;
 
 -- When the longest-waiting event became due, and whether it has failed. No row if none is due, or while the outbox is frozen.
@@ -129,7 +279,7 @@ AS $$
     SELECT CASE WHEN failure IS NOT NULL THEN 'a due event cannot enter the outbox, and blocks the later schedules of its aggregate'
                 WHEN due_at < statement_timestamp() - interval '2 minutes'
                 THEN 'an event is more than two minutes overdue. Relays up to 0.1.3 do not move scheduled events, and an open '
-                     'transaction that has cancelled one holds it' END
+                     'transaction that has cancelled or replaced one holds it' END
       FROM oldest_due()
 $$;
 

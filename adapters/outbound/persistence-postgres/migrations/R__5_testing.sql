@@ -18,6 +18,7 @@ BEGIN
     DELETE FROM outbox_event;
     DELETE FROM outbox_waiting;
     DELETE FROM outbox_scheduled;
+    DELETE FROM outbox_contract_use;
     DELETE FROM inbox_receipt;
     DELETE FROM inbox_receipt_horizon;
     FOR file IN

@@ -100,7 +100,7 @@ GRANT EXECUTE ON FUNCTION require_sequence, require_validation TO countersign_op
 -- Wire formats.
 GRANT SELECT (key_hash) ON outbox_event TO countersign_operator;
 GRANT SELECT (knows_formats) ON outbox_worker TO countersign_operator;
-GRANT EXECUTE ON FUNCTION publish_binding, publish_contract_as, require_format_support, partition_of_event
+GRANT EXECUTE ON FUNCTION publish_binding, publish_contract_as, require_format_support, partition_of_event, murmur2
    TO countersign_operator;
 GRANT SELECT ON outbox_header_set, outbox_schema_pin TO countersign_relay, countersign_reader, countersign_operator;
 GRANT INSERT ON outbox_header_set, outbox_schema_pin TO countersign_operator;
@@ -244,6 +244,7 @@ GRANT SELECT ON outbox_acknowledged_batch TO countersign_relay, countersign_read
 GRANT SELECT ON outbox_discrepancy, inbox_filter TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION reconciliation_status, stalled_accounts TO countersign_relay, countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION reconcile, observe_log, record_unexplained, record_cleanup_rules, cleanup_rules, journal_end TO countersign_relay;
+GRANT EXECUTE ON FUNCTION record_unexplained_contents TO countersign_relay;
 GRANT EXECUTE ON FUNCTION record_filter, peer_contracts TO countersign_consumer;
 GRANT USAGE ON SEQUENCE logical_clock TO countersign_relay, countersign_consumer, countersign_operator;
 GRANT EXECUTE ON FUNCTION batch_scan_end TO countersign_relay;
@@ -263,6 +264,10 @@ GRANT SELECT, INSERT, UPDATE (pairwise, seen_at, claim) ON operator_identity TO 
 GRANT EXECUTE ON FUNCTION cancel_scheduled, try_schedule, try_cancel_scheduled,
     schedule(anycompatible, text, text, text, integer, text, timestamptz, text, text, text, text, text, text),
     schedule(anycompatible, text, text, jsonb, integer, text, timestamptz, text, text, text, text, text, text)
+   TO countersign_business;
+GRANT EXECUTE ON FUNCTION cancel_by_key, try_schedule_by_key, try_cancel_by_key,
+    schedule_by_key(text, anycompatible, text, text, text, integer, timestamptz, text, text, text, text, text, text),
+    schedule_by_key(text, anycompatible, text, text, jsonb, integer, timestamptz, text, text, text, text, text, text)
    TO countersign_business;
 GRANT EXECUTE ON FUNCTION release_scheduled, schedule_stall TO countersign_relay;
 GRANT SELECT (number, due_at, attempt_at, payload_version, event_id, contract_id, destination, tenant_scope, aggregate_type, aggregate_id, failure,

@@ -36,6 +36,12 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
     .await;
     assert_answer(&scene, RETIRE, "Scheduled events use");
     sql(&scene, "SELECT countersign.cancel_scheduled('s')").await;
+    assert_answer(&scene, RETIRE, "was last appended or scheduled at 2");
+    sql(
+        &scene,
+        "UPDATE countersign.outbox_contract_use SET used_at = '2019-01-01Z'",
+    )
+    .await;
 
     // An append that commits while the action waits for it.
     let mut writer = scene.connect().await;
@@ -54,7 +60,7 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
     commit.await.unwrap();
     operate(&scene, "events hold open");
     operate(&scene, "events skip open --approval CHG-2");
-    assert_answer(&scene, RETIRE, "was last appended at 2");
+    assert_answer(&scene, RETIRE, "was last appended or scheduled at 2");
     sql(
         &scene,
         "UPDATE countersign.outbox_event SET created_at = '2020-01-01Z'",

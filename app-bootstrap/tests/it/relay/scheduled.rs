@@ -5,7 +5,9 @@ use crate::history::erasure::{dump_contains, erase};
 use crate::inbox::topics::fixture::{audited, operate, rows, texts};
 use crate::scene::Scene;
 use crate::status::shows;
-use crate::wire::{PAYLOAD, REASON, append, read, sql, wait_for, wait_until_delivered};
+use crate::wire::{
+    PAYLOAD, REASON, append, assert_fails, read, sql, wait_for, wait_until_delivered,
+};
 use sqlx::{AssertSqlSafe, Executor as _};
 use testkit::snapshot::Snapshot;
 
@@ -116,8 +118,13 @@ async fn rejects_a_time_without_a_zone_a_duplicate_and_a_required_sequence() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_event_is_reported_and_blocks_only_its_aggregate_until_it_is_cancelled() {
     let scene = Scene::ready().await;
-    schedule(&scene, "now()", &["a1", "a2", "b1"]).await;
+    // An append does not see the id of a schedule that has not committed.
+    let mut writer = scene.connect().await;
+    let open = format!("BEGIN; {}", call("now()", "a1"));
+    writer.execute(AssertSqlSafe(open)).await.unwrap();
     append(&scene, "shop.order.placed", "a1", "c", PAYLOAD).await;
+    writer.execute("COMMIT").await.unwrap();
+    schedule(&scene, "now()", &["a2", "b1"]).await;
     let relay = scene.serve();
     relay.logged("a due event cannot enter the outbox").await;
     shows(&scene, &["DELIVERY_STALLED"]).await;
@@ -205,13 +212,10 @@ async fn a_restore_sends_the_same_record_again() {
 async fn an_erasure_deletes_scheduled_events() {
     let scene = Scene::ready().await;
     schedule(&scene, "'2100-01-01 00:00Z'", &["a1", "a2"]).await;
-    sql(
-        &scene,
-        &call("now()", "b1").replace("event_id", "tenant_id"),
-    )
-    .await;
+    let keyed = call("'remind Grace', now()", "b1").replace("schedule(", "schedule_by_key(");
+    sql(&scene, &keyed.replace("event_id", "tenant_id")).await;
     for (subject, events) in [("--aggregate a", 2), ("--tenant b1", 1)] {
-        assert!(dump_contains(&scene, "Adä"));
+        assert!(dump_contains(&scene, "Adä") && dump_contains(&scene, "Grace"));
         let result = erase(&scene, subject).await;
         assert_eq!(
             [
@@ -222,5 +226,28 @@ async fn an_erasure_deletes_scheduled_events() {
             "{result}"
         );
     }
-    assert!(!dump_contains(&scene, "Adä"));
+    assert!(!dump_contains(&scene, "Adä") && !dump_contains(&scene, "Grace"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn publishing_names_the_scheduled_event_that_a_new_rule_would_reject() {
+    let scene = Scene::ready().await;
+    schedule(&scene, "now()", &["a1"]).await;
+    for (place, rule, expected) in [
+        (
+            "environment =",
+            "tenants = 'required'\nenvironment =",
+            "have no tenant",
+        ),
+        (
+            "[destinations.shop-events]\n",
+            "[destinations.shop-events]\nunvalidated-payloads = 'refuse'\n",
+            "were not validated",
+        ),
+    ] {
+        scene.edit(place, rule);
+        assert_fails(&scene, &["contracts", "publish"], expected);
+        assert_fails(&scene, &["contracts", "publish"], "One is a1");
+        scene.edit(rule, place);
+    }
 }

@@ -89,6 +89,17 @@ pub trait VerificationRun: Send + Sync {
         Ok(())
     }
 
+    /// Like [`Self::record_unexplained`], but also reports a record whose id belongs to a scheduled event with other content.
+    /// A record's fingerprint is its envelope's hash in hexadecimal, or else its sequence and time, separated by a space.
+    #[doc(hidden)]
+    async fn record_unexplained_contents(
+        &mut self,
+        records: &[OutboxRecord],
+        _fingerprints: &[Option<String>],
+    ) -> Result<(), StoreError> {
+        self.record_unexplained(records).await
+    }
+
     /// Ends the run and discards its expected set.
     async fn end(&mut self, end: RunEnd<'_>) -> Result<(), StoreError>;
 }

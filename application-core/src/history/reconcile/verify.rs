@@ -212,12 +212,17 @@ impl Verifier {
             }
             let observed: Vec<_> = records.iter().map(observed).collect();
             run.observe(&observed, compacted).await?;
-            let published: Vec<_> = records
+            let (published, fingerprints): (Vec<_>, Vec<_>) = records
                 .iter()
                 .zip(observed)
-                .filter_map(outbox_record)
-                .collect();
-            run.record_unexplained(&published).await?;
+                .filter_map(|(record, observed)| {
+                    let published = outbox_record((record, observed))?;
+                    let fingerprint = fingerprint(record, &published.event_id);
+                    Some((published, fingerprint))
+                })
+                .unzip();
+            run.record_unexplained_contents(&published, &fingerprints)
+                .await?;
         }
         Ok(first_timestamps)
     }
@@ -297,6 +302,31 @@ pub(super) fn outbox_record(
         offset: record.offset,
         timestamp: record.timestamp,
     })
+}
+
+/// What tells two events with one id apart: the envelope's hash or, in the other formats, the sequence and the time.
+fn fingerprint(record: &TopicRecord, id: &EventId) -> Option<String> {
+    let value = record.value.as_deref().unwrap_or_default();
+    if value.starts_with(format!("{ENVELOPE_START}{id}\"").as_bytes()) {
+        return Some(envelope_sha256(value).to_hex());
+    }
+    let field = |field: metadata::Field| {
+        let attribute = format!("{}{}", metadata::ATTRIBUTE_PREFIX, field.attribute);
+        // The attributes of a structured event precede its data, and quotes in their values are escaped.
+        let member = || {
+            let members = std::str::from_utf8(value)
+                .ok()?
+                .strip_prefix(STRUCTURED_START)?;
+            let (_, rest) = members.split_once(&format!(r#","{}":""#, field.attribute))?;
+            rest.split('"').next()
+        };
+        (record.header(field.header))
+            .or_else(|| record.header(&attribute))
+            .or_else(member)
+    };
+    let (sequence, time) = (field(metadata::SEQUENCE)?, field(metadata::OCCURRED_AT)?);
+    // PostgreSQL cannot receive a NUL character, which another producer's header may have.
+    Some(format!("{sequence} {time}").replace('\0', ""))
 }
 
 /// Leaves out trace headers, which differ between sends, and all headers of an envelope, which repeat its fields and

@@ -154,8 +154,8 @@ mod tests {
             let dropped = versioned.contains(&format!("DROP FUNCTION {name};"));
             let definitions = current.iter().filter(|other| *other == name).count();
             // These are overloaded for text and jsonb payloads.
-            let expected =
-                usize::from(!dropped) + usize::from(["append", "schedule"].contains(name));
+            let expected = usize::from(!dropped)
+                + usize::from(["append", "schedule", "schedule_by_key"].contains(name));
             assert_eq!(definitions, expected, "{name}");
         }
     }

@@ -25,6 +25,8 @@ mod releases;
 mod republish;
 mod resend;
 mod rights;
+mod routes;
+mod scheduling;
 mod settlement;
 mod together;
 mod trace_context;

@@ -2,6 +2,7 @@
 
 mod limits;
 mod quiet;
+mod scheduled;
 mod settings;
 mod subscriptions;
 mod topic;

@@ -235,14 +235,25 @@ impl VerificationRun for Run {
     }
 
     async fn record_unexplained(&mut self, records: &[OutboxRecord]) -> Result<(), StoreError> {
+        self.record_unexplained_contents(records, &[]).await
+    }
+
+    async fn record_unexplained_contents(
+        &mut self,
+        records: &[OutboxRecord],
+        fingerprints: &[Option<String>],
+    ) -> Result<(), StoreError> {
         let record = || {
-            sqlx::query("SELECT countersign.record_unexplained($1, $2, $3, $4, $5, $6)")
-                .bind(&self.report)
-                .bind(column(records, |one| one.destination.as_str()))
-                .bind(column(records, |one| one.event_id.as_str()))
-                .bind(column(records, |one| one.partition))
-                .bind(column(records, |one| one.offset))
-                .bind(column(records, |one| one.timestamp))
+            sqlx::query(
+                "SELECT countersign.record_unexplained_contents($1, $2, $3, $4, $5, $6, $7)",
+            )
+            .bind(&self.report)
+            .bind(column(records, |one| one.destination.as_str()))
+            .bind(column(records, |one| one.event_id.as_str()))
+            .bind(column(records, |one| one.partition))
+            .bind(column(records, |one| one.offset))
+            .bind(column(records, |one| one.timestamp))
+            .bind(fingerprints)
         };
         self.step(record).await.map(drop)
     }

@@ -1,0 +1,298 @@
+//! Schedule keys, and scheduled events beside concurrent calls, appends, publishing and retirement.
+
+use crate::place::{Login, Place, run};
+use sqlx::postgres::PgDatabaseError;
+use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
+
+const EVENT: &str = "'shop.order.placed', 'a', '{}'";
+const LEVELS: [&str; 3] = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"];
+const PENDING: &str = "SELECT coalesce(string_agg(event_id, ' ' ORDER BY number), '') FROM countersign.outbox_scheduled";
+const RELEASE: &str = "SELECT countersign.release_scheduled()";
+
+/// The first value of the last row, or the error's SQLSTATE and detail.
+async fn attempt(session: &mut PgConnection, sql: &str) -> Result<String, String> {
+    let rows = session
+        .fetch_all(AssertSqlSafe(sql))
+        .await
+        .map_err(|error| {
+            let error = error.into_database_error().expect("the server's error");
+            let error = error.downcast::<PgDatabaseError>();
+            format!(
+                "{} {}",
+                error.code(),
+                error.detail().unwrap_or(error.message())
+            )
+        })?;
+    let value = rows
+        .last()
+        .and_then(|row| row.get_unchecked::<Option<String>, _>(0));
+    Ok(value.unwrap_or_default())
+}
+
+pub(crate) async fn text(session: &mut PgConnection, sql: &str) -> String {
+    attempt(session, sql)
+        .await
+        .unwrap_or_else(|error| panic!("{sql}: {error}"))
+}
+
+pub(crate) async fn execute(session: &mut PgConnection, sql: &str) {
+    text(session, sql).await;
+}
+
+async fn assert_fails(session: &mut PgConnection, sql: &str, expected: &str) {
+    let result = attempt(session, sql).await;
+    assert!(
+        result.as_ref().is_err_and(|error| error.contains(expected)),
+        "{sql}: {result:?}"
+    );
+}
+
+fn by_key(key: &str, options: &str) -> String {
+    format!("SELECT countersign.schedule_by_key({key}, now(), {EVENT}{options})")
+}
+
+fn by_id(id: &str) -> String {
+    format!("SELECT countersign.schedule(now(), {EVENT}, event_id => '{id}')")
+}
+
+/// Runs `second` at an isolation level while `first` is uncommitted, and commits `first` once `second` waits for it.
+async fn race(place: &Place, first: &str, level: &str, second: &str) -> Result<String, String> {
+    let mut one = place.session(Login::Business).await;
+    let mut other = place.session(Login::Business).await;
+    execute(&mut one, &format!("BEGIN; {first}")).await;
+    let second = format!("BEGIN ISOLATION LEVEL {level}; {second}; COMMIT");
+    let commit = async {
+        place.somebody_waits().await;
+        execute(&mut one, "COMMIT").await;
+    };
+    tokio::join!(attempt(&mut other, &second), commit).0
+}
+
+#[test]
+fn a_key_has_one_pending_event_per_tenant_and_is_free_once_that_is_gone() {
+    run(async |place| {
+        let mut app = place.session(Login::Business).await;
+        let mut owner = place.session(Login::Owner).await;
+        let replaced = text(&mut owner, &by_key("'k'", "")).await;
+        let tenants = text(&mut app, &by_key("'k'", ", tenant_id => 'acme'")).await;
+        execute(&mut owner, "UPDATE countersign.outbox_scheduled SET failure = 'x', attempt_at = NULL WHERE tenant_scope = 'system'").await;
+        let sent = text(&mut app, &by_key("'k'", "")).await;
+        assert_ne!(replaced, sent);
+        let fresh = format!(
+            "{PENDING} WHERE failure IS NULL AND attempt_at = due_at AND created_by <> session_user"
+        );
+        assert_eq!(text(&mut owner, &fresh).await, format!("{tenants} {sent}"));
+
+        let cancel = "SELECT countersign.cancel_by_key('k', 'acme')";
+        assert_eq!(text(&mut app, cancel).await, "t");
+        assert_eq!(text(&mut app, cancel).await, "f");
+        assert_eq!(text(&mut owner, RELEASE).await, "1");
+        assert_eq!(
+            text(&mut owner, "SELECT event_id FROM countersign.outbox_event").await,
+            sent
+        );
+        assert_eq!(
+            text(&mut app, "SELECT countersign.cancel_by_key('k')").await,
+            "f"
+        );
+        let again = text(&mut app, &by_key("'k'", "")).await;
+        assert_ne!(again, sent);
+
+        for key in ["NULL", "''", "' Ada'", "repeat('k', 257)"] {
+            for call in [
+                by_key(key, ""),
+                format!("SELECT countersign.cancel_by_key({key})"),
+            ] {
+                assert_fails(&mut app, &call, "CS001 key: must be 1 to 256 bytes").await;
+            }
+        }
+        for arguments in [
+            "NULL".to_owned(),
+            "repeat('e', 99999)".to_owned(),
+            format!("'{again}', 'acme'"),
+        ] {
+            assert_eq!(
+                text(
+                    &mut app,
+                    &format!("SELECT countersign.cancel_scheduled({arguments})")
+                )
+                .await,
+                "f"
+            );
+        }
+        assert_eq!(text(&mut owner, PENDING).await, again);
+    });
+}
+
+#[test]
+fn a_cancel_waits_for_a_concurrent_schedule_and_wins_or_can_be_retried() {
+    run(async |place| {
+        let mut owner = place.session(Login::Owner).await;
+        let cancel_id = "SELECT countersign.cancel_scheduled('e')";
+        let cancel_key = "SELECT countersign.cancel_by_key('k')";
+        let (keyed, rescheduled) = (by_key("'k'", ""), format!("{cancel_id}; {}", by_id("e")));
+        for level in LEVELS {
+            for (schedule, cancel) in [(&rescheduled, cancel_id), (&keyed, cancel_key)] {
+                for is_pending in [true, false] {
+                    if is_pending {
+                        execute(&mut owner, schedule).await;
+                    }
+                    let mut result = race(place, schedule, level, cancel).await;
+                    if level != LEVELS[0] {
+                        assert!(
+                            result.is_err_and(|error| error.starts_with("40001")),
+                            "{level}: {cancel}"
+                        );
+                        result = attempt(&mut owner, cancel).await;
+                    }
+                    assert_eq!(result.as_deref(), Ok("t"), "{level}: {cancel}");
+                    assert_eq!(text(&mut owner, PENDING).await, "");
+                }
+            }
+        }
+        for schedule in [&rescheduled, &keyed] {
+            execute(&mut owner, schedule).await;
+            let last = race(place, schedule, LEVELS[0], schedule).await;
+            assert_eq!(Ok(text(&mut owner, PENDING).await), last);
+            execute(&mut owner, &format!("{cancel_id}; {cancel_key}")).await;
+        }
+    });
+}
+
+#[test]
+fn an_id_cannot_be_both_scheduled_and_stored() {
+    run(async |place| {
+        let mut app = place.session(Login::Business).await;
+        let mut owner = place.session(Login::Owner).await;
+        for (id, level) in ["e1", "e2", "e3"].into_iter().zip(LEVELS) {
+            let begin = format!("ROLLBACK; BEGIN ISOLATION LEVEL {level}");
+            execute(&mut app, &format!("{begin}; {}; COMMIT", by_id(id))).await;
+            for append in [
+                format!("SELECT countersign.append({EVENT}, event_id => '{id}')"),
+                format!(
+                    r#"SELECT countersign.append_many('[{{"contract": "shop.order.placed", "aggregate_id": "a", "payload": {{}}, "event_id": "{id}"}}]')"#
+                ),
+            ] {
+                assert_fails(&mut app, &format!("{begin}; {append}"), "23505").await;
+            }
+            // The event is moved after the transaction has taken its snapshot.
+            execute(&mut app, &format!("{begin}; SELECT 1")).await;
+            assert_eq!(text(&mut owner, RELEASE).await, "1");
+            assert_fails(&mut app, &by_id(id), "23505").await;
+        }
+    });
+}
+
+#[test]
+fn only_an_append_with_an_id_reads_the_schedule() {
+    run(async |place| {
+        let mut app = place.session(Login::Business).await;
+        for (options, expected) in [("", "f"), (", event_id => 'e'", "t")] {
+            let append = format!(
+                "BEGIN; SELECT countersign.append({EVENT}{options});
+                 SELECT 'countersign.outbox_scheduled'::regclass IN (SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND relation > 0);
+                 COMMIT"
+            );
+            assert_eq!(text(&mut app, &append).await, expected);
+        }
+    });
+}
+
+#[test]
+fn writers_of_different_events_neither_wait_for_nor_abort_each_other() {
+    run(async |place| {
+        for level in LEVELS {
+            let mut sessions = [
+                place.session(Login::Business).await,
+                place.session(Login::Business).await,
+            ];
+            for (number, session) in sessions.iter_mut().enumerate() {
+                let name = format!("{}{number}", &level[..3]);
+                let work = format!(
+                    "BEGIN ISOLATION LEVEL {level}; SET LOCAL lock_timeout = '1s';
+                     SELECT countersign.append({EVENT}, event_id => 'a{name}'); {}; {}; SELECT countersign.cancel_by_key('c{name}')",
+                    by_key(&format!("'{name}'"), ""),
+                    by_id(&name)
+                );
+                execute(session, &work).await;
+            }
+            for session in &mut sessions {
+                execute(session, "COMMIT").await;
+            }
+        }
+    });
+}
+
+#[test]
+fn retirement_sees_a_cancelled_schedule_and_a_deleted_append() {
+    run(async |place| {
+        let mut owner = place.session(Login::Owner).await;
+        let mut operator = place.session(Login::Operator).await;
+        let retire =
+            "SELECT refusal FROM countersign.set_retirement('shop.order.placed', 1, 'old', false)";
+        let retention = "SELECT removed FROM countersign.retention_step('0', 100, 100)";
+        let skipped_append = format!(
+            "SELECT countersign.append({EVENT});
+             DELETE FROM countersign.outbox_waiting;
+             INSERT INTO countersign.outbox_delivery (position, state, contract_id, destination, tenant_scope, aggregate_id)
+             SELECT position, 'SKIPPED', contract_id, 'shop-events', 'system', 'a' FROM countersign.outbox_event"
+        );
+        let cancelled = format!(
+            "{0}; {0}; SELECT countersign.cancel_by_key('k')",
+            by_key("'k'", "")
+        );
+        for (work, removed) in [(cancelled, "0"), (skipped_append, "1")] {
+            execute(&mut owner, &work).await;
+            assert_eq!(text(&mut operator, retention).await, removed);
+            execute(&mut operator, retention).await;
+            let refusal = text(&mut operator, retire).await;
+            assert!(refusal.contains("pass `--force`"), "{work}: {refusal}");
+            let age = "WITH aged AS (UPDATE countersign.outbox_contract_use SET used_at = used_at - interval '25 hours' RETURNING 1)
+                       SELECT count(*) FROM aged";
+            assert_eq!(
+                text(&mut owner, age).await,
+                "1",
+                "retention keeps only the latest use"
+            );
+        }
+        assert_eq!(text(&mut operator, retire).await, "");
+    });
+}
+
+#[test]
+fn publishing_refuses_a_rule_that_a_scheduled_event_breaks() {
+    run(async |place| {
+        let mut owner = place.session(Login::Owner).await;
+        let mut operator = place.session(Login::Operator).await;
+        let publish = |limit, tenants| {
+            format!(
+                "SELECT countersign.publish_destination(destination, topic, partitions, {limit}, '{tenants}')
+                   FROM countersign.outbox_destination WHERE destination = 'shop-events'"
+            )
+        };
+        let validate = "SELECT countersign.require_validation('shop-events', true)".to_owned();
+        let schedule = r#"SELECT countersign.schedule_by_key('Ada', now(), 'shop.order.placed', 'a', '{"b":"12"}', tenant_id => "#;
+        for (tenant, change, expected) in [
+            ("NULL", publish(1000, "required"), "have no tenant"),
+            ("'acme'", publish(1000, "forbidden"), "have a tenant"),
+            ("NULL", publish(9, "optional"), "more than 9 bytes"),
+            ("NULL", validate, "were not validated"),
+        ] {
+            execute(&mut owner, &publish(10, "optional")).await;
+            let id = text(&mut owner, &format!("{schedule}{tenant})")).await;
+            execute(
+                &mut owner,
+                &format!("{}; {}", publish(1000, "optional"), publish(10, "optional")),
+            )
+            .await;
+            let error = attempt(&mut operator, &change).await.expect_err(expected);
+            assert!(
+                error.contains(expected) && error.contains(&id) && !error.contains("Ada"),
+                "{error}"
+            );
+            assert_eq!(text(&mut owner, RELEASE).await, "1");
+            assert_eq!(text(&mut owner, PENDING).await, "");
+            execute(&mut operator, &change).await;
+        }
+    });
+}

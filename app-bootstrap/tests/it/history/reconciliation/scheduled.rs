@@ -1,0 +1,74 @@
+//! Scheduled events that a restore revives.
+
+use super::{list, lists, scene};
+use crate::inbox::topics::fixture::{rows, texts};
+use crate::wire::{PAYLOAD, sql, wait_for};
+use std::collections::BTreeSet;
+use testkit::snapshot::Snapshot;
+
+/// After the backup, `same` is sent unchanged, while `id` and the event of a key are brought forward.
+async fn lists_the_records_that_the_restored_schedule_lacks(format: &str) {
+    let scene = scene().await;
+    let topic = format!("topic = \"{}\"", scene.topic);
+    scene.edit(&topic, &format!("{topic}\nformat = \"{format}\""));
+    scene.run(&["contracts", "publish"]);
+    let event = format!(r#"'shop.order.placed', 'a","time":"', '{PAYLOAD}'"#);
+    let schedule = |time| {
+        format!(
+            "SELECT countersign.cancel_scheduled('id'), countersign.schedule({time}, {event}, event_id => 'id'),
+                    countersign.schedule_by_key('key', {time}, {event})"
+        )
+    };
+    // A reconciliation step notes the database's files, by which it later recognizes the restore.
+    sql(
+        &scene,
+        "SELECT countersign.reconcile('shop-events', false, 10)",
+    )
+    .await;
+    sql(&scene, &schedule("now() + interval '1 hour'")).await;
+    sql(
+        &scene,
+        &format!("SELECT countersign.schedule(now(), {event}, event_id => 'same')"),
+    )
+    .await;
+    let backup = Snapshot::take(&scene.topic).await;
+
+    sql(&scene, &schedule("now()")).await;
+    let serving = scene.serve_fast();
+    rows(&scene, "outbox_event", 3).await;
+    rows(&scene, "outbox_waiting", 0).await;
+    assert_eq!(serving.stop().await, Some(0));
+    let lost = "SELECT event_id FROM countersign.outbox_event WHERE event_id <> 'same'";
+    let lost = BTreeSet::from_iter(texts(&scene, lost).await);
+
+    backup.restore().await;
+    let _serving = scene.serve_fast();
+    lists(&scene, "UNEXPLAINED", &lost).await;
+
+    // Sending the revived event does not explain the record that has its id.
+    sql(
+        &scene,
+        "UPDATE countersign.outbox_scheduled SET due_at = now(), attempt_at = now()",
+    )
+    .await;
+    rows(&scene, "outbox_event", 3).await;
+    let checked = "(SELECT checked_below > (SELECT max(position) FROM countersign.outbox_event) FROM countersign.outbox_account)";
+    wait_for(&scene, checked).await;
+    assert_eq!(list(&scene, &[]).len(), lost.len());
+}
+
+macro_rules! formats {
+    ($($name:ident: $format:literal;)*) => {$(
+        #[tokio::test(flavor = "multi_thread")]
+        async fn $name() {
+            lists_the_records_that_the_restored_schedule_lacks($format).await;
+        }
+    )*};
+}
+
+formats! {
+    compares_an_envelope: "envelope";
+    compares_headers: "payload";
+    compares_cloud_event_headers: "cloudevents";
+    compares_a_structured_cloud_event: "cloudevents-structured";
+}

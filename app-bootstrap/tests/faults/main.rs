@@ -16,6 +16,7 @@ mod forgotten;
 mod full;
 mod postgres;
 mod released;
+mod scheduling;
 mod soak;
 mod subscription;
 mod topics;

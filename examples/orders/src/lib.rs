@@ -86,9 +86,8 @@ async fn place(
         order.execute(&mut *tx).await?;
         Outbox::new().append(&mut tx, placed.id, 1, &placed).await?;
         let (id, due) = (placed.id, placed.created_at + TIME_TO_PAY);
-        let expiry = Outbox::new().event_id(expiry_id(id));
-        expiry
-            .schedule(&mut tx, due, id, &OrderExpired { id })
+        Outbox::new()
+            .schedule_by_key(&mut tx, &expiry_key(id), due, id, &OrderExpired { id })
             .await?;
         tx.commit().await?;
         Ok::<_, Box<dyn std::error::Error + Send + Sync>>(Json(placed.id))
@@ -102,9 +101,7 @@ async fn pay(
     Path(id): Path<Uuid>,
 ) -> Result<StatusCode, (StatusCode, String)> {
     let mut tx = pool.begin().await.map_err(failed)?;
-    let cancelled = Outbox::new()
-        .cancel_scheduled(&mut tx, &expiry_id(id))
-        .await;
+    let cancelled = Outbox::new().cancel_by_key(&mut tx, &expiry_key(id)).await;
     if !cancelled.map_err(failed)? {
         return Err((
             StatusCode::CONFLICT,
@@ -117,7 +114,7 @@ async fn pay(
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn expiry_id(order: Uuid) -> String {
+fn expiry_key(order: Uuid) -> String {
     format!("expire-{order}")
 }
 

@@ -17,8 +17,7 @@ const BOTH: &str =
     "SELECT total || convert_from(envelope_bytes, 'UTF8') FROM orders, countersign.outbox_event";
 const HALF_AN_HOUR_LATER: &str = "UPDATE countersign.outbox_scheduled SET due_at = due_at - interval '30 min', attempt_at = due_at - interval '30 min';
      SELECT countersign.release_scheduled()";
-const EXPIRED: &str =
-    "SELECT event_id FROM countersign.outbox_event WHERE contract_id = 'shop.order.expired'";
+const EXPIRED: &str = "SELECT convert_from(envelope_bytes, 'UTF8')::json #>> '{payload,id}' FROM countersign.outbox_event WHERE contract_id = 'shop.order.expired'";
 
 #[tokio::test]
 async fn an_order_has_its_event_and_expires_unless_paid() -> Result<(), Box<dyn std::error::Error>>
@@ -62,6 +61,6 @@ async fn an_order_has_its_event_and_expires_unless_paid() -> Result<(), Box<dyn 
     raw_sql(HALF_AN_HOUR_LATER).execute(&pool).await?;
     assert!(pay(&unpaid).await?.contains(" 409 "));
     let expired: Vec<String> = sqlx::query_scalar(EXPIRED).fetch_all(&pool).await?;
-    assert_eq!(expired, [format!("expire-{unpaid}")]);
+    assert_eq!(expired, [unpaid]);
     Ok(())
 }

@@ -170,6 +170,10 @@ func (o *Outbox) append(
 	if isScheduled && (deliverAt.IsZero() || event["event_index"] != 0) {
 		findings = append(findings, "deliver_at, event_index: a scheduled event needs a time, and takes no index")
 	}
+	key, hasKey := event["key"]
+	if hasKey && event["event_id"] != nil {
+		findings = append(findings, "event_id: not allowed for an event with a key")
+	}
 	switch {
 	case len(findings) > 0 && (o.recorder != nil || isDryRun(tx)):
 		return "", &Refused{contract, findings}
@@ -188,6 +192,9 @@ func (o *Outbox) append(
 		}
 		if isScheduled {
 			query, arguments = scheduleEvent, slices.Concat([]any{deliverAt}, arguments[:3], arguments[5:])
+		}
+		if hasKey {
+			query, arguments = scheduleByKey, slices.Concat([]any{key}, arguments[:5], arguments[6:])
 		}
 	}
 	id, err := run(ctx, tx, query, arguments...)

@@ -23,7 +23,8 @@ type RecordedEvent struct {
 	ID, Contract, AggregateID string
 	Sequence                  int64
 	Payload                   json.RawMessage
-	// The options by their SQL argument names, such as "tenant_id". A scheduled event has a time.Time as "deliver_at".
+	// The options by their SQL argument names, such as "tenant_id". A scheduled event has a time.Time as "deliver_at",
+	// and its "key" if it has one.
 	Options map[string]any
 }
 
@@ -34,7 +35,7 @@ func LoadRecording(contracts fs.FS) (*RecordingOutbox, error) {
 	return outbox.recorder, err
 }
 
-// Events returns the accepted appends so far, and the scheduled events that were not cancelled, in order.
+// Events returns the accepted appends so far, and the scheduled events that were not cancelled or replaced, in order.
 func (r *RecordingOutbox) Events() []RecordedEvent {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
@@ -57,16 +58,21 @@ func (r *RecordingOutbox) record(arguments map[string]any) string {
 	}
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
+	if key, ok := arguments["key"]; ok {
+		r.events = slices.DeleteFunc(r.events, func(earlier RecordedEvent) bool {
+			return earlier.Options["key"] == key && earlier.Options["tenant_id"] == arguments["tenant_id"]
+		})
+	}
 	r.events = append(r.events, event)
 	return event.ID
 }
 
-func (r *RecordingOutbox) remove(eventID string, tenant any) bool {
+func (r *RecordingOutbox) remove(tenant any, matches func(RecordedEvent) bool) bool {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 	before := len(r.events)
 	r.events = slices.DeleteFunc(r.events, func(event RecordedEvent) bool {
-		return event.ID == eventID && event.Options["deliver_at"] != nil && event.Options["tenant_id"] == tenant
+		return matches(event) && event.Options["deliver_at"] != nil && event.Options["tenant_id"] == tenant
 	})
 	return len(r.events) < before
 }

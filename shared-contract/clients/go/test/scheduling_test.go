@@ -31,3 +31,26 @@ func TestSchedulesAndCancelsWithAndWithoutADatabase(t *testing.T) {
 	equal(t, d.column("SELECT aggregate_id FROM countersign.outbox_scheduled WHERE due_at = '2100-01-01 07:00Z'"), "{kept}")
 	equal(t, len(recording.Events()) == 1 && recording.Events()[0].Options["deliver_at"] == due, "true")
 }
+
+func TestReplacesAndCancelsByKeyWithAndWithoutADatabase(t *testing.T) {
+	d, stored := withContract(t)
+	recording := must(countersign.LoadRecording(os.DirFS(filepath.Join(d.directory, "contracts"))))
+	due, acme := time.Date(2100, 1, 1, 7, 0, 0, 0, time.UTC), countersign.TenantID("acme")
+	var kept []string
+	for _, outbox := range []*countersign.Outbox{stored, recording.Outbox} {
+		tx := must(d.Begin())
+		must(outbox.ScheduleByKeySQL(ctx, tx, "k", due, "shop.order.placed", "a", Placed{1}, acme))
+		must(outbox.ScheduleByKeySQL(ctx, tx, "k", due, "shop.order.placed", "a", Placed{1}))
+		kept = append(kept, must(outbox.ScheduleByKeySQL(ctx, tx, "k", due, "shop.order.placed", "a", Placed{2})))
+		equal(t, must(outbox.CancelByKeySQL(ctx, tx, "k", acme)), "true")
+		equal(t, must(outbox.CancelByKeySQL(ctx, tx, "k", acme)), "false")
+		check(tx.Commit())
+
+		tx = must(d.Begin())
+		_, err := outbox.ScheduleByKeySQL(ctx, tx, "k", due, "shop.order.placed", "a", Placed{1}, countersign.EventID("e"))
+		equal(t, errors.As(err, new(*countersign.Refused)), "true")
+		check(tx.Rollback())
+	}
+	equal(t, d.column("SELECT event_id FROM countersign.outbox_scheduled WHERE due_at = '2100-01-01 07:00Z'"), "{"+kept[0]+"}")
+	equal(t, len(recording.Events()) == 1 && recording.Events()[0].ID == kept[1], "true")
+}

@@ -41,6 +41,11 @@ _SCHEDULE = (
     "SELECT countersign.schedule(%s::timestamptz, %s, %s::text, %s::text, %s::integer, %s::text, %s::timestamptz,"
     " %s::text, %s::text, %s, %s, %s::text, %s)")
 _CANCEL = "SELECT countersign.cancel_scheduled(%s::text, %s::text)"
+# After the key, it takes the parameters of `_SCHEDULE` except `event_id`.
+_SCHEDULE_BY_KEY = (
+    "SELECT countersign.schedule_by_key(%s::text, %s::timestamptz, %s, %s::text, %s::text, %s::integer, %s::timestamptz,"
+    " %s::text, %s::text, %s, %s, %s::text, %s)")
+_CANCEL_BY_KEY = "SELECT countersign.cancel_by_key(%s::text, %s::text)"
 
 Id = Union[str, int, UUID]
 
@@ -186,6 +191,43 @@ class Outbox:
     async def cancel_scheduled_async(self, connection: AsyncHandle, event_id: Id, *, tenant_id: Id | None = None) -> bool:
         """`cancel_scheduled` on the handles of `append_async`."""
         return bool(await run_async(connection, lambda: (_CANCEL, [_text(event_id), _text(tenant_id)]), lambda _: None))
+
+    def schedule_by_key(
+        self, connection: Handle, key: Id, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
+        **options: Unpack[Options],
+    ) -> str:
+        """Schedules an event in place of the one that is pending under the tenant's `key`, and returns its new id.
+
+        The handles, errors and options are those of `schedule`, without `event_id`.
+        """
+        return str(run(
+            connection, lambda: self._keyed_call(key, deliver_at, contract, aggregate_id, payload, options),
+            lambda error: _told(error, contract), appends=True))
+
+    def cancel_by_key(self, connection: Handle, key: Id, *, tenant_id: Id | None = None) -> bool:
+        """Cancels the event that is pending under the tenant's `key`. Returns False if there is none."""
+        return bool(run(connection, lambda: (_CANCEL_BY_KEY, [_text(key), _text(tenant_id)]), lambda _: None))
+
+    async def schedule_by_key_async(
+        self, connection: AsyncHandle, key: Id, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
+        **options: Unpack[Options],
+    ) -> str:
+        """`schedule_by_key` on the handles of `append_async`."""
+        return str(await run_async(
+            connection, lambda: self._keyed_call(key, deliver_at, contract, aggregate_id, payload, options),
+            lambda error: _told(error, contract), appends=True))
+
+    async def cancel_by_key_async(self, connection: AsyncHandle, key: Id, *, tenant_id: Id | None = None) -> bool:
+        """`cancel_by_key` on the handles of `append_async`."""
+        return bool(await run_async(connection, lambda: (_CANCEL_BY_KEY, [_text(key), _text(tenant_id)]), lambda _: None))
+
+    def _keyed_call(
+        self, key: Id, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload, options: Options,
+    ) -> tuple[str, list[Any]]:
+        if options.get("event_id") is not None:
+            raise Refused(contract, ["event_id: not allowed for an event with a key"])
+        _, values = self._schedule_call(deliver_at, contract, aggregate_id, payload, options)
+        return _SCHEDULE_BY_KEY, [_text(key), *values[:5], *values[6:]]
 
     def _schedule_call(
         self, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload, options: Options,

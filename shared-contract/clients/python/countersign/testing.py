@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
@@ -31,6 +31,7 @@ class RecordedEvent:
     payload: Any
     options: Options
     deliver_at: datetime | None = None  # set for a scheduled event
+    key: str | None = None  # set for an event that was scheduled by key
 
 
 class RecordingOutbox(Outbox):
@@ -89,25 +90,53 @@ class RecordingOutbox(Outbox):
     def cancel_scheduled(self, connection: object, event_id: Id, *, tenant_id: Id | None = None) -> bool:
         """Removes a scheduled event from `events`, and returns whether it was there."""
         self._check_handle(connection)
-        wanted = str(event_id), _text(tenant_id)
-        for event in self.events:
-            if event.deliver_at and (event.id, _text(event.options.get("tenant_id"))) == wanted:
-                self.events.remove(event)
-                return True
-        return False
+        return self._remove(tenant_id, lambda event: event.id == str(event_id))
 
     async def cancel_scheduled_async(self, connection: object, event_id: Id, *, tenant_id: Id | None = None) -> bool:
         """The same as `cancel_scheduled`."""
         return self.cancel_scheduled(connection, event_id, tenant_id=tenant_id)
 
+    def schedule_by_key(
+        self, connection: object, key: Id, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
+        **options: Unpack[Options],
+    ) -> str:
+        """Records the event in place of the tenant's event with this `key`, and returns its id. Raises `Refused`."""
+        self._check_handle(connection)
+        _, (_, _, _, _, text, *_) = self._keyed_call(key, deliver_at, contract, aggregate_id, payload, options)
+        self._remove(options.get("tenant_id"), lambda event: event.key == str(key))
+        return self._record(NewEvent(contract, aggregate_id, None, payload, **options), text, deliver_at, str(key))
+
+    async def schedule_by_key_async(
+        self, connection: object, key: Id, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
+        **options: Unpack[Options],
+    ) -> str:
+        """The same as `schedule_by_key`."""
+        return self.schedule_by_key(connection, key, deliver_at, contract, aggregate_id, payload, **options)
+
+    def cancel_by_key(self, connection: object, key: Id, *, tenant_id: Id | None = None) -> bool:
+        """Removes the event with this tenant and `key` from `events`, and returns whether it was there."""
+        self._check_handle(connection)
+        return self._remove(tenant_id, lambda event: event.key == str(key))
+
+    async def cancel_by_key_async(self, connection: object, key: Id, *, tenant_id: Id | None = None) -> bool:
+        """The same as `cancel_by_key`."""
+        return self.cancel_by_key(connection, key, tenant_id=tenant_id)
+
     def _check_handle(self, connection: object) -> None:
         pass
 
-    def _record(self, event: NewEvent, payload: str, deliver_at: datetime | None = None) -> str:
+    def _remove(self, tenant_id: Id | None, matches: Callable[[RecordedEvent], bool]) -> bool:
+        for event in self.events:
+            if event.deliver_at and _text(event.options.get("tenant_id")) == _text(tenant_id) and matches(event):
+                self.events.remove(event)
+                return True
+        return False
+
+    def _record(self, event: NewEvent, payload: str, deliver_at: datetime | None = None, key: str | None = None) -> str:
         event_id = str(uuid4() if event.options.get("event_id") is None else event.options["event_id"])
         self.events.append(RecordedEvent(
             event_id, event.contract, str(event.aggregate_id), event.sequence, json.loads(payload), event.options,
-            deliver_at))
+            deliver_at, key))
         return event_id
 
 
@@ -128,8 +157,8 @@ def recording(outbox: Outbox) -> Iterator[list[RecordedEvent]]:
     It suits tests on SQLite. A Django connection must still be in an atomic block.
     """
     recorder = _Recorder(outbox)
-    methods = [name + suffix for name in ("append", "append_many", "schedule", "cancel_scheduled")
-               for suffix in ("", "_async")]
+    names = "append", "append_many", "schedule", "cancel_scheduled", "schedule_by_key", "cancel_by_key"
+    methods = [name + suffix for name in names for suffix in ("", "_async")]
     with patch.multiple(outbox, **{name: getattr(recorder, name) for name in methods}):
         yield recorder.events
 

@@ -44,3 +44,35 @@ def test_records_until_cancelled() -> None:
         with pytest.raises(Refused, match="event_index"):
             outbox.schedule(None, DUE, *EVENT, event_index=1)
         assert events == []
+
+
+@pytest.mark.parametrize("name", FRAMEWORKS)
+def test_replaces_and_cancels_by_key(name: str, url: str, query: Callable[..., list[Any]]) -> None:
+    with FRAMEWORKS[name](url) as framework:
+        schedule = outbox.schedule_by_key_async if framework.is_async else outbox.schedule_by_key
+        cancel = outbox.cancel_by_key_async if framework.is_async else outbox.cancel_by_key
+        with framework.transaction() as handle:
+            framework.write(handle, "a", 1)
+            ids = [framework.wait(schedule(handle, 1, due, *EVENT, tenant_id=7)) for due in (DUE - timedelta(1), DUE)]
+        assert ids[0] != ids[1]
+        assert query("SELECT due_at FROM countersign.outbox_scheduled") == [DUE]
+        assert query("SELECT event_id FROM countersign.outbox_scheduled") == ids[1:]
+        with framework.transaction() as handle:
+            framework.write(handle, "b", 1)
+            results = [framework.wait(cancel(handle, 1, tenant_id=tenant)) for tenant in (None, 7, 7)]
+        assert results == [False, True, False]
+        with pytest.raises(Refused, match="key: must be"), framework.transaction() as handle:
+            framework.write(handle, "c", 1)
+            framework.wait(schedule(handle, "", DUE, *EVENT))
+    assert query("SELECT due_at FROM countersign.outbox_scheduled") == []
+
+
+def test_records_one_event_per_tenant_and_key() -> None:
+    with recording(outbox) as events:
+        ids = [outbox.schedule_by_key(None, "k", DUE, *EVENT, tenant_id=tenant) for tenant in (7, "8", "7")]
+        with pytest.raises(Refused, match="event_id"):
+            outbox.schedule_by_key(None, "k", DUE, *EVENT, tenant_id=7, event_id="e")
+        assert [event.id for event in events] == ids[1:]
+        assert (events[0].key, events[0].payload) == ("k", {"total": 1})
+        assert [outbox.cancel_by_key(None, "k", tenant_id=tenant) for tenant in (None, 8, 8)] == [False, True, False]
+        assert [event.id for event in events] == ids[2:]

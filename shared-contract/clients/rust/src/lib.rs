@@ -42,3 +42,5 @@ pub use contract::{Contract, Event};
 pub use countersign_derive::Event;
 pub use error::Error;
 pub use outbox::{Append, NewEvent, Outbox, Sequence, Writer};
+#[cfg(feature = "postgres")]
+pub use schedule::ScheduleWriter;

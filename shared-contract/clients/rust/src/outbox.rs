@@ -13,7 +13,7 @@ use uuid::Uuid;
 /// append: `outbox.causation_id(command).index(1).append(…)`.
 #[derive(Debug, Clone, Default)]
 pub struct Outbox {
-    event_id: Option<String>,
+    pub(crate) event_id: Option<String>,
     index: i32,
     occurred_at: Option<SystemTime>,
     correlation_id: Option<String>,

@@ -39,25 +39,27 @@ macro_rules! writer {
 writer!(PgConnection PoolConnection<Postgres> sqlx::Transaction<'_, Postgres>);
 
 async fn append(connection: &mut PgConnection, event: &Append<'_>) -> Result<(), Error> {
-    store(connection, APPEND, event, event.sequence).await
+    let stored = store(connection, APPEND, event, event.sequence, event.event_id);
+    stored.await.map(drop)
 }
 
-/// Runs a statement with the parameters of `APPEND`, in which `$4` is `number`.
+/// Runs a statement with the parameters of `APPEND`, in which `$4` is `number` and `$7` is `name`. Returns the event id.
 pub(crate) async fn store(
     connection: &mut PgConnection,
     statement: &'static str,
     event: &Append<'_>,
     number: Option<i64>,
-) -> Result<(), Error> {
+    name: &str,
+) -> Result<String, Error> {
     warn_in_autocommit(connection, event).await?;
-    let query = sqlx::query(statement)
+    let query = sqlx::query_scalar(statement)
         .bind(event.contract.id())
         .bind(event.aggregate_id)
         .bind(event.payload)
         .bind(number)
         .bind(event.index)
         .bind(event.contract.version())
-        .bind(event.event_id)
+        .bind(name)
         .bind(event.occurred_at.map(epoch_micros))
         .bind(event.correlation_id)
         .bind(event.causation_id)
@@ -65,7 +67,7 @@ pub(crate) async fn store(
         .bind(trace_header(event.tracestate))
         .bind(event.tenant_id)
         .bind(event.schema_sha256);
-    query.execute(connection).await.map(|_| ()).map_err(refusal)
+    query.fetch_one(connection).await.map_err(refusal)
 }
 
 /// The database normalizes trace context, but a NUL character would fail the statement before that.
@@ -138,7 +140,7 @@ async fn refuse(connection: &mut PgConnection, reason: &str) {
     let _refused = query.execute(connection).await;
 }
 
-fn refusal(error: sqlx::Error) -> Error {
+pub(crate) fn refusal(error: sqlx::Error) -> Error {
     let answer = error
         .as_database_error()
         .and_then(|error| error.try_downcast_ref::<PgDatabaseError>());

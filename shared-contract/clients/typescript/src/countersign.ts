@@ -30,6 +30,13 @@ const SCHEDULE: Call = {
   guarded: "countersign.try_schedule",
 };
 const CANCEL: Call = { expression: "countersign.cancel_scheduled($1::text, $2::text)", guarded: "countersign.try_cancel_scheduled" };
+/** After the key, it takes the parameters of `SCHEDULE` except `event_id`. */
+const SCHEDULE_BY_KEY: Call = {
+  expression: `countersign.schedule_by_key($1::text, $2::text, $3::text, $4::text, $5::text, $6::text::integer, $7::text::timestamptz,
+    $8::text, $9::text, $10::text, $11::text, $12::text, $13::text)`,
+  guarded: "countersign.try_schedule_by_key",
+};
+const CANCEL_BY_KEY: Call = { expression: "countersign.cancel_by_key($1::text, $2::text)", guarded: "countersign.try_cancel_by_key" };
 /** The parameters of `countersign.append`, in order. */
 const ARGUMENTS = [
   "contract", "aggregate_id", "payload", "sequence", "event_index", "version", "event_id", "occurred_at",
@@ -134,18 +141,38 @@ export class Outbox {
     payload: object | string,
     options: Omit<Options, "eventIndex"> = {},
   ): Promise<string> {
-    let call = this.#call(contract, aggregateId, null, payload, options ?? {});
-    if (!types.isDate(deliverAt) || Number.isNaN(deliverAt.getTime())) {
-      call = "deliver_at: must be a valid Date";
-    } else if (typeof call !== "string") {
-      call = call[4] ? "event_index: not allowed for a scheduled event" : [deliverAt.toISOString(), ...call.slice(0, 3), ...call.slice(5)];
-    }
-    return store(handle, SCHEDULE, contract, call);
+    return store(handle, SCHEDULE, contract, this.#scheduleCall(deliverAt, contract, aggregateId, payload, options ?? {}));
   }
 
   /** Cancels a scheduled event in the handle's transaction. Returns false if it is unknown or has entered the outbox. */
   async cancelScheduled(handle: Handle, eventId: string, { tenantId }: Pick<Options, "tenantId"> = {}): Promise<boolean> {
     return (await invoke(transactionOf(handle), CANCEL, [requestId(eventId), requestId(tenantId)])) === "true";
+  }
+
+  /**
+   * Schedules an event in place of the one that is pending under the tenant's `key`, and returns its new id.
+   *
+   * The handles and errors are those of `schedule`.
+   */
+  async scheduleByKey(
+    handle: Handle,
+    key: string,
+    deliverAt: Date,
+    contract: string,
+    aggregateId: string,
+    payload: object | string,
+    options: Omit<Options, "eventIndex" | "eventId"> = {},
+  ): Promise<string> {
+    let call = this.#scheduleCall(deliverAt, contract, aggregateId, payload, options ?? {});
+    if (typeof call !== "string") {
+      call = (call[5] ?? null) === null ? [scheduleKey(key), ...call.slice(0, 5), ...call.slice(6)] : "event_id: not allowed for an event with a key";
+    }
+    return store(handle, SCHEDULE_BY_KEY, contract, call);
+  }
+
+  /** Cancels the event that is pending under the tenant's `key`, in the handle's transaction. Returns false if there is none. */
+  async cancelByKey(handle: Handle, key: string, { tenantId }: Pick<Options, "tenantId"> = {}): Promise<boolean> {
+    return (await invoke(transactionOf(handle), CANCEL_BY_KEY, [scheduleKey(key), requestId(tenantId)])) === "true";
   }
 
   /**
@@ -172,6 +199,18 @@ export class Outbox {
       throw code === "CS001" && index >= 0 ? refused(index, detail) : error;
     }
     throw refused(invalid, calls[invalid] as string);
+  }
+
+  /** The arguments of `SCHEDULE`, or the findings that reject the event. */
+  #scheduleCall(deliverAt: Date, contract: string, aggregateId: string, payload: object | string, options: Options): unknown[] | string {
+    if (!types.isDate(deliverAt) || Number.isNaN(deliverAt.getTime())) {
+      return "deliver_at: must be a valid Date";
+    }
+    const call = this.#call(contract, aggregateId, null, payload, options);
+    if (typeof call === "string") {
+      return call;
+    }
+    return call[4] ? "event_index: not allowed for a scheduled event" : [deliverAt.toISOString(), ...call.slice(0, 3), ...call.slice(5)];
   }
 
   /** The arguments of the append, or the findings that reject it, one per line. */
@@ -234,6 +273,11 @@ async function store(handle: Handle, statement: Call, contract: string, call: un
     throw code === "CS001" ? new Refused(contract, detail.split("\n")) : error;
   }
   throw new Refused(contract, call.split("\n"));
+}
+
+/** A key that PostgreSQL would not receive unchanged becomes the empty one, which it rejects. */
+function scheduleKey(key: string): string {
+  return typeof key === "string" && (key.includes("\0") || /\p{Surrogate}/u.test(key)) ? "" : key;
 }
 
 /** An argument as a member of a batch. An unpaired surrogate is replaced, as a driver does in a parameter. */

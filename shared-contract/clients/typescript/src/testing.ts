@@ -16,6 +16,8 @@ export interface RecordedEvent {
   options: Options;
   /** Present for a scheduled event. */
   deliverAt?: Date;
+  /** Present for an event that was scheduled by key. */
+  key?: string;
 }
 
 /**
@@ -61,11 +63,37 @@ export class RecordingOutbox extends Outbox {
 
   /** Removes a scheduled event from `events`, and returns whether it was there. */
   override cancelScheduled(_handle: unknown, eventId: string, { tenantId }: Pick<Options, "tenantId"> = {}): Promise<boolean> {
-    const index = this.events.findIndex(({ id, deliverAt, options }) => deliverAt && id === eventId && options.tenantId === tenantId);
-    return Promise.resolve(index >= 0 && this.events.splice(index, 1).length > 0);
+    return Promise.resolve(this.#remove(tenantId, ({ id }) => id === eventId));
   }
 
-  #record(event: NewEvent, sent: string, timing: Pick<RecordedEvent, "deliverAt"> = {}): string {
+  /** Records the event in place of the one with the same tenant and `key`, and returns its id. Throws `Refused`. */
+  override scheduleByKey(
+    _handle: unknown,
+    key: string,
+    deliverAt: Date,
+    contract: string,
+    aggregateId: string,
+    payload: object | string,
+    options?: Omit<Options, "eventIndex" | "eventId">,
+  ): Promise<string> {
+    const handle = answering((values) => {
+      this.#remove(options?.tenantId, (event) => event.key === key);
+      return this.#record({ ...options, contract, aggregateId, payload }, values[4]!, { deliverAt, key });
+    });
+    return super.scheduleByKey(handle, key, deliverAt, contract, aggregateId, payload, options);
+  }
+
+  /** Removes the event with this tenant and `key` from `events`, and returns whether it was there. */
+  override cancelByKey(_handle: unknown, key: string, { tenantId }: Pick<Options, "tenantId"> = {}): Promise<boolean> {
+    return Promise.resolve(this.#remove(tenantId, (event) => event.key === key));
+  }
+
+  #remove(tenantId: string | undefined, matches: (event: RecordedEvent) => boolean): boolean {
+    const index = this.events.findIndex((event) => event.deliverAt && event.options.tenantId === tenantId && matches(event));
+    return index >= 0 && this.events.splice(index, 1).length > 0;
+  }
+
+  #record(event: NewEvent, sent: string, timing: Pick<RecordedEvent, "deliverAt" | "key"> = {}): string {
     const { contract, aggregateId, sequence = null, payload, ...options } = { ...event, payload: JSON.parse(sent) as unknown };
     const id = options.eventId ?? randomUUID();
     this.events.push({ id, contract, aggregateId, sequence, payload, options, ...timing });

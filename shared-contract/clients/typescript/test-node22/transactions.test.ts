@@ -81,6 +81,8 @@ describe("framework specifics", () => {
         await prepareDatabase(handle, CONTRACTS);
         const id = await outbox.schedule(handle, new Date(Date.now() + 60_000), "shop.order.placed", "a", { total: 1 }, { version: 2 });
         assert.deepEqual([await outbox.cancelScheduled(handle, id), await outbox.cancelScheduled(handle, id)], [true, false]);
+        await outbox.scheduleByKey(handle, "k", new Date(Date.now() + 60_000), "shop.order.placed", "a", { total: 1 }, { version: 2 });
+        assert.deepEqual([await outbox.cancelByKey(handle, "k"), await outbox.cancelByKey(handle, "k")], [true, false]);
       });
     });
   }

@@ -46,3 +46,40 @@ test("a RecordingOutbox keeps a scheduled event until it is cancelled", async ()
   await assertCancelsOnce(outbox, null as never);
   assert.deepEqual(outbox.events, []);
 });
+
+/** Returns the id of the one event that it leaves pending. */
+async function replaceAndCancel(outbox: Outbox, handle: Handle): Promise<string> {
+  const schedule = (due: Date, options: object = {}): Promise<string> =>
+    outbox.scheduleByKey(handle, "k", due, "shop.order.placed", "a", { total: 1 }, { version: 2, ...options });
+  await schedule(DUE, { tenantId: "acme" });
+  const [replaced, id] = [await schedule(new Date(0)), await schedule(DUE)];
+  assert.notEqual(replaced, id);
+  assert.equal(await outbox.cancelByKey(handle, "k", { tenantId: "acme" }), true);
+  assert.equal(await outbox.cancelByKey(handle, "k", { tenantId: "acme" }), false);
+  return id;
+}
+
+for (const [name, connect] of Object.entries(FRAMEWORKS)) {
+  test(`${name}: replaces and cancels by key`, async (t) => {
+    const [framework, outbox] = [connect(url), new Outbox(CONTRACTS)];
+    t.after(framework.close);
+    let id = "";
+    await framework.transaction(async ({ handle }) => {
+      await prepareDatabase(handle, CONTRACTS);
+      id = await replaceAndCancel(outbox, handle);
+    });
+    for (const key of ["", "k\0", "k\uD800"]) {
+      await assert.rejects(async () => framework.transaction(async ({ handle }) => {
+        await outbox.scheduleByKey(handle, key, DUE, "shop.order.placed", "a", { total: 1 }, { version: 2 });
+      }), /key: must be/);
+    }
+    assert.deepEqual(await column("SELECT event_id FROM countersign.outbox_scheduled WHERE due_at = '2100-01-01 07:00Z'"), [id]);
+  });
+}
+
+test("a RecordingOutbox keeps one event per tenant and key", async () => {
+  const outbox = new RecordingOutbox(CONTRACTS);
+  const id = await replaceAndCancel(outbox, null as never);
+  await assert.rejects(outbox.scheduleByKey(null, "k", DUE, ...EVENT), /event_id: not allowed/);
+  assert.deepEqual(outbox.events.map((event) => [event.id, event.key, event.deliverAt, event.payload]), [[id, "k", DUE, { total: 1 }]]);
+});

@@ -6,4 +6,5 @@ mod database;
 mod everything;
 mod golden;
 mod metadata;
+mod scheduling;
 mod written;

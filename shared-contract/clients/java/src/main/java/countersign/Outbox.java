@@ -15,6 +15,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.UUID;
+import java.util.function.Predicate;
 import java.util.regex.Pattern;
 import javax.sql.DataSource;
 import org.postgresql.util.PSQLException;
@@ -34,6 +35,8 @@ public final class Outbox {
             "SELECT countersign.append(?, ?, ?, ?, ?, ?, ?, ?::timestamptz, ?, ?, ?, ?, ?, ?)";
     private static final String SCHEDULE =
             "SELECT countersign.schedule(?::text, ?, ?, ?, ?, ?, ?::timestamptz, ?, ?, ?, ?, ?, ?)";
+    private static final String SCHEDULE_BY_KEY =
+            "SELECT countersign.schedule_by_key(?, ?::text, ?, ?, ?, ?, ?::timestamptz, ?, ?, ?, ?, ?, ?)";
     /** Its only answer is an error, which leaves the transaction nothing but to roll back. */
     private static final String REFUSE = "SELECT countersign.refuse(?)";
 
@@ -229,19 +232,57 @@ public final class Outbox {
 
     /** Cancels a scheduled event of this outbox's tenant. Returns false if it is unknown or has entered the outbox. */
     public boolean cancelScheduled(Connection connection, String eventId) throws SQLException {
-        Object tenant = said.get("tenant_id");
         if (recorded != null) {
-            return recorded.removeIf(event -> event.deliverAt() != null && event.id().equals(eventId)
-                    && Objects.equals(event.options().get("tenant_id"), tenant));
+            return removeRecorded(event -> event.id().equals(eventId));
         }
-        return Transactions.run(connection, "cancelScheduled", open -> Boolean.parseBoolean(
-                Transactions.query(open, "SELECT countersign.cancel_scheduled(?, ?)::text", eventId, tenant)));
+        return Transactions.run(connection, "cancelScheduled", open -> Boolean.parseBoolean(Transactions.query(
+                open, "SELECT countersign.cancel_scheduled(?, ?)::text", eventId, said.get("tenant_id"))));
     }
 
     /** Cancels a scheduled event in the current Spring transaction, with Spring's unchecked exceptions. */
     public boolean cancelScheduled(DataSource dataSource, String eventId) {
         Transactions.Work<Boolean> work = connection -> cancelScheduled(connection, eventId);
         return recorded == null ? Transactions.runInSpring(dataSource, work) : Spring.unchecked(null, work);
+    }
+
+    /**
+     * Schedules an event in place of the one that is pending under {@code key} for this outbox's tenant, and returns
+     * its new id. The errors are those of {@code schedule}, and {@link #eventId} is rejected.
+     */
+    public String scheduleByKey(Connection connection, String key, Instant deliverAt, String contract,
+            String aggregateId, Object payload) throws SQLException {
+        return say("key", scheduleKey(key)).schedule(connection, deliverAt, contract, aggregateId, payload);
+    }
+
+    /** Schedules an event by key in the current Spring transaction, with Spring's unchecked exceptions. */
+    public String scheduleByKey(DataSource dataSource, String key, Instant deliverAt, String contract,
+            String aggregateId, Object payload) {
+        return say("key", scheduleKey(key)).schedule(dataSource, deliverAt, contract, aggregateId, payload);
+    }
+
+    /** Cancels the event that is pending under {@code key} for this outbox's tenant. Returns false if there is none. */
+    public boolean cancelByKey(Connection connection, String key) throws SQLException {
+        if (recorded != null) {
+            return removeRecorded(event -> scheduleKey(key).equals(event.key()));
+        }
+        return Transactions.run(connection, "cancelByKey", open -> Boolean.parseBoolean(Transactions.query(
+                open, "SELECT countersign.cancel_by_key(?, ?)::text", scheduleKey(key), said.get("tenant_id"))));
+    }
+
+    /** Cancels an event by key in the current Spring transaction, with Spring's unchecked exceptions. */
+    public boolean cancelByKey(DataSource dataSource, String key) {
+        Transactions.Work<Boolean> work = connection -> cancelByKey(connection, key);
+        return recorded == null ? Transactions.runInSpring(dataSource, work) : Spring.unchecked(null, work);
+    }
+
+    /** A key that PostgreSQL would not receive unchanged becomes the empty one, which it rejects. */
+    private static String scheduleKey(String key) {
+        return key == null || UNSENDABLE.matcher(key).find() ? "" : key;
+    }
+
+    private boolean removeRecorded(Predicate<RecordingOutbox.RecordedEvent> matches) {
+        return recorded.removeIf(event -> event.deliverAt() != null && matches.test(event)
+                && Objects.equals(event.options().get("tenant_id"), said.get("tenant_id")));
     }
 
     /** Turns an append into a schedule, if there is a delivery time. */
@@ -252,7 +293,13 @@ public final class Outbox {
         List<Object> values = new ArrayList<>(Arrays.asList(call.values));
         values.subList(ARGUMENTS.indexOf("sequence"), ARGUMENTS.indexOf("version")).clear();
         values.add(0, said.get("deliver_at").toString());
-        return new Call(SCHEDULE, values.toArray());
+        if (!said.containsKey("key")) {
+            return new Call(SCHEDULE, values.toArray());
+        }
+        // The event id follows the time, the contract, the aggregate, the payload and the version.
+        values.remove(5);
+        values.add(0, said.get("key"));
+        return new Call(SCHEDULE_BY_KEY, values.toArray());
     }
 
     /** An event for {@link #appendMany}, with this outbox's metadata. The outbox numbers it. */
@@ -340,6 +387,9 @@ public final class Outbox {
         options.put("version", call.values[ARGUMENTS.indexOf("version")]);
         options.values().removeIf(value -> value == null);
         String id = options.getOrDefault("event_id", UUID.randomUUID()).toString();
+        if (said.containsKey("key")) {
+            removeRecorded(event -> said.get("key").equals(event.key()));
+        }
         into.add(new RecordingOutbox.RecordedEvent(
                 id, contract, aggregateId, sequence, Json.parse(call.values[2].toString()), Map.copyOf(options)));
         return id;
@@ -349,6 +399,9 @@ public final class Outbox {
     private Call judge(String name, String aggregateId, Long sequence, Object payload) {
         if (said.containsKey("deliver_at") && (said.get("deliver_at") == null || !said.get("event_index").equals(0))) {
             return new Call(REFUSE, "deliver_at, event_index: a scheduled event needs a time, and takes no index");
+        }
+        if (said.containsKey("key") && said.get("event_id") != null) {
+            return new Call(REFUSE, "event_id: not allowed for an event with a key");
         }
         String stem = name + ".v" + versionOf(name);
         Contract contract = contracts.get(stem);

@@ -26,6 +26,11 @@ public final class RecordingOutbox {
         public Instant deliverAt() {
             return (Instant) options.get("deliver_at");
         }
+
+        /** The key of an event that was scheduled by key; otherwise null. */
+        public String key() {
+            return (String) options.get("key");
+        }
     }
 
     /** Loads the contracts in a directory, and serializes payloads with Jackson's default settings. */
@@ -43,7 +48,7 @@ public final class RecordingOutbox {
         return outbox;
     }
 
-    /** The accepted appends so far, and the scheduled events that were not cancelled, in order. */
+    /** The accepted appends so far, and the scheduled events that were not cancelled or replaced, in order. */
     public List<RecordedEvent> events() {
         return List.copyOf(events);
     }

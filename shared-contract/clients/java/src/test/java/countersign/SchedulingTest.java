@@ -11,6 +11,7 @@ import java.time.Instant;
 import java.util.List;
 import java.util.Map;
 import java.util.function.Supplier;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.springframework.dao.DataIntegrityViolationException;
@@ -43,6 +44,34 @@ class SchedulingTest {
                         status -> acme.schedule(database.pool, null, "shop.order.placed", "a", "{}")));
                 assertEquals(List.of(), times.get());
             });
+        }
+    }
+
+    @Test
+    void replacesAndCancelsByKeyWithAndWithoutADatabase(@TempDir Path directory) throws Exception {
+        try (var database = Database.withContract(directory)) {
+            var transactions = new TransactionTemplate(new DataSourceTransactionManager(database.pool));
+            var recording = new RecordingOutbox(database.contracts);
+            Supplier<List<String>> recorded = () -> recording.events().stream().map(one -> one.id()).toList();
+            Supplier<List<String>> stored = () -> database.jdbc
+                    .queryForList("SELECT event_id FROM countersign.outbox_scheduled", String.class);
+            Map.of(new Outbox(database.contracts), stored, recording.outbox(), recorded).forEach((outbox, ids) -> {
+                Outbox acme = outbox.tenantId("acme");
+                List<String> scheduled = Stream.of(acme, outbox, outbox).map(one -> transactions.execute(
+                        status -> one.scheduleByKey(database.pool, "k", DUE, "shop.order.placed", "a", "{}"))).toList();
+                transactions.executeWithoutResult(status -> {
+                    assertTrue(acme.cancelByKey(database.pool, "k"));
+                    assertFalse(acme.cancelByKey(database.pool, "k"));
+                });
+                assertThrows(DataIntegrityViolationException.class, () -> transactions.execute(status ->
+                        outbox.eventId("e").scheduleByKey(database.pool, "k", DUE, "shop.order.placed", "a", "{}")));
+                assertEquals(scheduled.subList(2, 3), ids.get());
+            });
+            var outbox = new Outbox(database.contracts);
+            for (String key : new String[] {null, "k\0", "k\uD800"}) {
+                assertThrows(DataIntegrityViolationException.class, () -> transactions.execute(
+                        status -> outbox.scheduleByKey(database.pool, key, DUE, "shop.order.placed", "a", "{}")));
+            }
         }
     }
 }

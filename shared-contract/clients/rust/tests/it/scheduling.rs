@@ -1,0 +1,105 @@
+//! Schedule keys, on PostgreSQL and with a test double.
+
+use crate::database::with_outbox;
+use countersign::{Append, Error, Event, Outbox, ScheduleWriter, Writer};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
+
+#[derive(Serialize, Event)]
+#[event(
+    "shop.order.placed",
+    version = 2,
+    to = "shop-events",
+    aggregate = "order"
+)]
+struct OrderPlaced {
+    customer: Option<String>,
+    total: f64,
+}
+
+const EVENT: OrderPlaced = OrderPlaced {
+    customer: None,
+    total: 1.0,
+};
+
+/// The pending event ids, by tenant and key.
+#[derive(Default)]
+struct Double(BTreeMap<(Option<String>, String), String>);
+
+impl Writer for Double {
+    async fn append(&mut self, _: &Append<'_>) -> Result<(), Error> {
+        Ok(())
+    }
+
+    async fn refuse(&mut self, _: &str) {}
+}
+
+impl ScheduleWriter for Double {
+    async fn schedule_by_key(
+        &mut self,
+        key: &str,
+        _: SystemTime,
+        event: &Append<'_>,
+    ) -> Result<String, Error> {
+        let name = (event.tenant_id.map(str::to_owned), key.to_owned());
+        self.0.insert(name, event.event_id.to_owned());
+        Ok(event.event_id.to_owned())
+    }
+
+    async fn cancel_by_key(&mut self, key: &str, tenant_id: Option<&str>) -> Result<bool, Error> {
+        let name = (tenant_id.map(str::to_owned), key.to_owned());
+        Ok(self.0.remove(&name).is_some())
+    }
+}
+
+/// Returns the id of the one event that it leaves pending.
+async fn replace_and_cancel(writer: &mut impl ScheduleWriter) -> String {
+    let (outbox, acme) = (Outbox::new(), Outbox::new().tenant_id("acme"));
+    let mut ids = Vec::new();
+    for (outbox, seconds) in [(&acme, 0), (&outbox, 1), (&outbox, 2)] {
+        let due = SystemTime::UNIX_EPOCH + Duration::from_secs(5_000_000_000 + seconds);
+        let id = outbox.schedule_by_key(writer, "k", due, "a", &EVENT).await;
+        ids.push(id.expect("scheduled"));
+    }
+    assert_ne!(ids[1], ids[2]);
+    assert!(acme.cancel_by_key(writer, "k").await.expect("an answer"));
+    assert!(!acme.cancel_by_key(writer, "k").await.expect("an answer"));
+    ids.remove(2)
+}
+
+#[test]
+fn replaces_and_cancels_by_key_with_and_without_a_database() {
+    with_outbox("keys", |pool| async move {
+        let mut double = Double::default();
+        let id = replace_and_cancel(&mut double).await;
+        assert_eq!(double.0.into_values().collect::<Vec<_>>(), [id]);
+
+        let mut tx = pool.begin().await.expect("begun");
+        let id = replace_and_cancel(&mut tx).await;
+        tx.commit().await.expect("committed");
+
+        for (outbox, key, field) in [
+            (Outbox::new().event_id("e"), "k", "event_id"),
+            (Outbox::new(), "", "key"),
+        ] {
+            let mut tx = pool.begin().await.expect("begun");
+            let result = outbox
+                .schedule_by_key(&mut tx, key, SystemTime::now(), "a", &EVENT)
+                .await;
+            assert!(
+                matches!(&result, Err(Error::Refused(findings)) if findings.0[0].starts_with(field)),
+                "{result:?}"
+            );
+            assert!(
+                outbox.cancel_by_key(&mut tx, "k").await.is_err(),
+                "the transaction is aborted"
+            );
+        }
+        let pending = sqlx::query_as(
+            "SELECT event_id, extract(epoch FROM due_at)::bigint FROM countersign.outbox_scheduled",
+        );
+        let pending: Vec<(String, i64)> = pending.fetch_all(&pool).await.expect("rows");
+        assert_eq!(pending, [(id, 5_000_000_002)]);
+    });
+}

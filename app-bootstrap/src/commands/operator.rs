@@ -42,6 +42,7 @@ pub(super) fn connect(
     };
     // A user with the database's credentials could make any change in SQL, so nothing is denied.
     let router = local(operators, Principal::owner(local_user()?));
+    let router = profile.installation().describe(router);
     // A verification reads payloads, which only the relay's database user may do.
     let verifier = move || {
         let profile = config::load(&profile.file)?;

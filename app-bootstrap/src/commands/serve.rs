@@ -65,8 +65,14 @@ pub(super) async fn serve(profile: &Profile, nats: Option<&NatsMetrics>) -> anyh
         () = signals.stop() => return Ok(()),
         failure = runtime.supervisor.failure() => return Err(failure.into()),
     };
-    let _operator_api =
-        operator_endpoint::start(profile, &stores.operators, &runtime, &descriptor).await?;
+    let _operator_api = operator_endpoint::start(
+        profile,
+        &stores.operators,
+        &runtime,
+        &descriptor,
+        profile.installation(),
+    )
+    .await?;
 
     // Start the tasks. If any of them dies, the process shuts down.
     let live = reloader.profile();

@@ -3,12 +3,12 @@
 //! Invariant: every request needs a token. Only development may omit the issuer.
 
 use super::keys;
-use super::profile::Profile;
+use super::profile::{Environment, Profile};
 use super::values::{Validation, Values};
 use application_core::operator::{Reach, Role};
 use domain_core::identity::{LogicalDestinationId, TenantId, TenantScope};
 use domain_core::permission::Permission;
-use inbound_operator_http::{Authenticator, Issuer, KeySource, SignIn, SsoClient};
+use inbound_operator_http::{Authenticator, Installation, Issuer, KeySource, SignIn, SsoClient};
 use std::net::SocketAddr;
 use std::path::Path;
 use url::Url;
@@ -204,6 +204,18 @@ impl Profile {
             self.file.display()
         );
         Ok(())
+    }
+
+    /// How operators are told which deployment this is. Staging needs a production profile too, so that has no default name.
+    pub(crate) fn installation(&self) -> Installation {
+        let default = (self.environment == Environment::Development).then_some("development");
+        let name = self.find(keys::OPERATORS_ENVIRONMENT_NAME).or(default);
+        let broker = if self.uses_jetstream() {
+            "JetStream"
+        } else {
+            "Kafka"
+        };
+        Installation::new(name, broker)
     }
 
     /// Verifies operators' tokens. `None` without an issuer.

@@ -15,7 +15,7 @@ use application_core::sessions::Host;
 use domain_core::audit::AuditEntry;
 use domain_core::identity::OperatorId;
 use inbound_operator_http::api::findings::{Finding, Findings};
-use inbound_operator_http::{Authenticator, OperatorServer};
+use inbound_operator_http::{Authenticator, Installation, OperatorServer};
 use outbound_persistence_postgres::PostgresStore;
 use serde_json::json;
 use std::io::{self, Write as _};
@@ -27,6 +27,7 @@ pub(crate) async fn start(
     store: &Arc<PostgresStore>,
     runtime: &Runtime,
     descriptor: &Descriptor,
+    installation: Installation,
 ) -> anyhow::Result<Option<OperatorServer>> {
     let Some(configured) = &profile.operators else {
         return Ok(None);
@@ -43,7 +44,7 @@ pub(crate) async fn start(
         authenticator,
         findings(&runtime.health),
     );
-    let server = OperatorServer::start(configured.listen, routes).await;
+    let server = OperatorServer::start(configured.listen, installation.describe(routes)).await;
     let server =
         server.with_context(|| format!("operators.listen: cannot bind {}", configured.listen))?;
     tracing::info!(address = %server.address(), "operator API and console listening");

@@ -4,10 +4,12 @@
 
 use super::{Denial, Justification, Operators, Principal};
 use crate::operator::ports::EventDetails;
+use crate::operator::ports::scheduled::ScheduledEvent;
+use domain_core::audit::AuditEntry;
 use domain_core::envelope::Envelope;
 use domain_core::identity::{CommandId, EventId};
 use domain_core::permission::Permission;
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// The action's name in the audit log.
 const ACT: &str = "read_payload";
@@ -24,22 +26,60 @@ impl Operators {
         id: &CommandId,
         why: Justification,
     ) -> Result<(EventDetails, String), Denial> {
-        let needed = Permission::Payload;
-        let seen = self.seen(who, event_id).await;
-        let seen = seen.and_then(|story| match who.may(needed) {
-            true => Ok(story),
-            false => Err(Denial::Missing(needed)),
-        });
-        let story = self.audit_denial(who, ACT, event_id.as_str(), seen).await?;
-        let details = json!({ "sensitivity": story.sensitivity });
-        let act = why.of(who, Some(needed));
-        let mut entry = act.entry(ACT, event_id.as_str(), &details);
-        entry.command = Some(id.to_string());
+        let seen = readable(who, self.seen(who, event_id).await);
+        let event = self.audit_denial(who, ACT, event_id.as_str(), seen).await?;
+        let details = json!({ "sensitivity": event.sensitivity });
+        let entry = audit_entry(who, event_id, id, why, &details);
         let document = self.store.document(event_id, &entry).await?;
-        let document = document.ok_or(Denial::Unknown)?;
-        let document = String::from_utf8_lossy(&document);
-        // A corrupt envelope is returned whole, because its payload cannot be located.
-        let payload = Envelope::read(&document).map_or(&*document, |envelope| envelope.payload);
-        Ok((story, payload.to_owned()))
+        Ok((event, payload_of(&document.ok_or(Denial::Unknown)?)))
     }
+
+    /// Like [`Self::payload`], for an event that has not entered the outbox yet.
+    ///
+    /// # Errors
+    /// [`Denial::Unknown`] also for an event that the principal may not see.
+    #[doc(hidden)]
+    pub async fn scheduled_payload(
+        &self,
+        who: &Principal,
+        event_id: &EventId,
+        id: &CommandId,
+        why: Justification,
+    ) -> Result<(ScheduledEvent, String), Denial> {
+        let seen = readable(who, self.scheduled_event(who, event_id).await);
+        let event = self.audit_denial(who, ACT, event_id.as_str(), seen).await?;
+        let details = json!({ "sensitivity": event.sensitivity, "scheduled": true });
+        let entry = audit_entry(who, event_id, id, why, &details);
+        let schedule = self.view.schedule().ok_or(Denial::Unknown)?;
+        let document = schedule.envelope(event_id, &entry).await?;
+        Ok((event, payload_of(&document.ok_or(Denial::Unknown)?)))
+    }
+}
+
+/// Requires the payload permission, but reveals that only for an event that the principal may see.
+fn readable<T>(who: &Principal, seen: Result<T, Denial>) -> Result<T, Denial> {
+    seen.and_then(|event| match who.may(Permission::Payload) {
+        true => Ok(event),
+        false => Err(Denial::Missing(Permission::Payload)),
+    })
+}
+
+fn audit_entry(
+    who: &Principal,
+    event_id: &EventId,
+    id: &CommandId,
+    why: Justification,
+    details: &Value,
+) -> AuditEntry {
+    let context = why.of(who, Some(Permission::Payload));
+    let mut entry = context.entry(ACT, event_id.as_str(), details);
+    entry.command = Some(id.to_string());
+    entry
+}
+
+/// A corrupt envelope is returned whole, because its payload cannot be located.
+fn payload_of(document: &[u8]) -> String {
+    let document = String::from_utf8_lossy(document);
+    let payload = Envelope::read(&document).map_or(&*document, |envelope| envelope.payload);
+    payload.to_owned()
 }

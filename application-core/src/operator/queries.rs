@@ -4,6 +4,7 @@ use super::access::{authorize, may_read, narrowed, within_reach};
 use super::{Denial, Operators, Principal};
 use crate::inbox::ports::ReplayStatus;
 use crate::operator::ports::failures::FailingField;
+use crate::operator::ports::notes::EventNotes;
 use crate::operator::ports::{
     AuditFilter, BulkStatus, EventDetails, EventHistory, Fence, Filter, Group, Groups, HeldRecord,
     Hold, Minute, OutboxStatus, Page,
@@ -40,6 +41,18 @@ impl Operators {
     ) -> Result<(EventDetails, EventHistory), Denial> {
         let event = self.seen(who, event_id).await?;
         Ok((event, self.view.history(event_id).await?))
+    }
+
+    /// The legal hold and the failures of an event from [`Self::seen`].
+    ///
+    /// # Errors
+    /// [`Denial`].
+    #[doc(hidden)]
+    pub async fn notes(&self, who: &Principal, event: &EventDetails) -> Result<EventNotes, Denial> {
+        let in_reach =
+            who.destinations.covers(&event.destination) && who.tenants.covers(&event.tenant);
+        authorize(who, in_reach, &[Permission::Read])?;
+        Ok(self.view.notes(event.position).await?)
     }
 
     /// A page of the failed and resolved events that match the filter and that the principal may see.

@@ -1,8 +1,10 @@
-//! Lists scheduled events.
+//! Finds scheduled events.
 
 use super::access::{may_read, narrowed};
-use super::ports::scheduled::{ScheduleFilter, SchedulePage};
+use super::ports::scheduled::{ScheduleFilter, SchedulePage, ScheduledEvent};
 use super::{Denial, Operators, Principal};
+use domain_core::identity::EventId;
+use domain_core::permission::Permission;
 
 impl Operators {
     /// The matching scheduled events of the principal's destinations and tenants.
@@ -25,5 +27,26 @@ impl Operators {
             Some(schedule) => schedule.find(&filter, limit).await?,
             None => SchedulePage::default(),
         })
+    }
+
+    /// A scheduled event.
+    ///
+    /// # Errors
+    /// [`Denial::Unknown`] also for an event that the principal may not see.
+    #[doc(hidden)]
+    pub async fn scheduled_event(
+        &self,
+        who: &Principal,
+        event_id: &EventId,
+    ) -> Result<ScheduledEvent, Denial> {
+        if !who.may(Permission::Read) {
+            return Err(Denial::Unknown);
+        }
+        let filter = ScheduleFilter {
+            event: Some(event_id.to_string()),
+            ..ScheduleFilter::default()
+        };
+        let mut found = self.scheduled_events(who, filter, 1).await?;
+        found.events.pop().ok_or(Denial::Unknown)
     }
 }

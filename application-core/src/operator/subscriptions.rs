@@ -6,8 +6,8 @@ use super::access::{authorize, covers_destination, may_read};
 use super::action::{Action, Requirements};
 use super::{Denial, Justification, Operators, Principal};
 use crate::operator::ports::{
-    ActionContext, ActionOutcome, BulkStatus, HeldRecord, OperatorStore, PendingRetry, Refusal,
-    RetryDetails, SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
+    ActionContext, ActionOutcome, BulkStatus, HeldRecord, LatestReceipt, OperatorStore,
+    PendingRetry, Refusal, RetryDetails, SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
 };
 use domain_core::identity::CommandId;
 use domain_core::permission::Permission;
@@ -40,6 +40,22 @@ impl Operators {
         match self.store.subscription_admin() {
             Some(admin) => Ok(admin.filtered_counts().await?),
             None => Ok(BTreeMap::new()),
+        }
+    }
+
+    /// Lists the consumers that only call `countersign.receive`.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    #[doc(hidden)]
+    pub async fn receive_only_consumers(
+        &self,
+        who: &Principal,
+    ) -> Result<Vec<LatestReceipt>, Denial> {
+        authorize(who, !who.is_limited(), &[Permission::Read])?;
+        match self.store.subscription_admin() {
+            Some(admin) => Ok(admin.receive_only_consumers().await?),
+            None => Ok(Vec::new()),
         }
     }
 

@@ -53,7 +53,7 @@ test("the search box leads from an order to the subscription that holds its even
   await page.keyboard.press("Enter");
   await page.waitForURL("**/console/history?aggregate=order-2");
   assert.deepEqual(await page.locator("tbody .event").allInnerTexts(), events["order-2"]);
-  assert.match(await page.locator("tbody").innerText(), /Delivered\s+billing Held[^]*billing Blocked/);
+  assert.match(await page.locator("tbody").innerText(), /Published\s+billing Held[^]*billing Blocked/);
   await checkBothWidths(page, "history");
 
   await search(events["order-2"][0]);

@@ -43,7 +43,7 @@ after(async () => {
 test("Consumers shows the event, its aggregate and its latest attempts", async () => {
   await page.goto("/console/inbox");
   await assertAttempts(row(event), 3);
-  assert.deepEqual(await row(event).getByRole("link").allInnerTexts(), [event, ORDER, "Retry now"]);
+  assert.deepEqual(await row(event).getByRole("link").allInnerTexts(), [event, ORDER, "Read responses", "Retry now"]);
   assert.match(await row(event).innerText(), /4 failed attempts/);
   await checkBothWidths(page, "retrying");
 });
@@ -53,7 +53,7 @@ test("an event that this outbox lacks is shown without dead links", async () => 
   await page.goto("/console/inbox");
   await assertAttempts(row(foreign), 3);
   assert.match(await row(foreign).innerText(), /order order-2/);
-  assert.deepEqual(await row(foreign).getByRole("link").allInnerTexts(), ["Retry now"]);
+  assert.deepEqual(await row(foreign).getByRole("link").allInnerTexts(), ["Read responses", "Retry now"]);
 });
 
 test("the commands and their JSON have the cause, but no response body", () => {
@@ -67,7 +67,7 @@ test("the commands and their JSON have the cause, but no response body", () => {
 
 test("the event's page has every attempt and ends the backoff", async () => {
   await page.goto(`/console/events/${event}`);
-  await assertAttempts(page.getByRole("table", { name: "Subscriptions" }), 4);
+  assert.match(await page.locator(".story").innerText(), /acknowledged([^]*billing: attempt failed: .*502 Bad Gateway){4}[^]*billing: retrying/);
   await checkBothWidths(page, "retrying-event");
   failing = false;
   await page.getByRole("link", { name: "Retry now" }).click();

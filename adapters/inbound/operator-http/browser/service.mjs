@@ -40,6 +40,20 @@ export const append = (order, good = true) => appendPayload(order, { customer: "
 export const schedule = (order, count) =>
   sql(url, `SELECT countersign.schedule('2100-01-01 00:00Z', 'shop.order.placed', '${order}', '{}') FROM generate_series(1, ${count})`);
 
+/** Schedules an order's event for the year 2100 under a key, and returns its id. */
+export const scheduleByKey = (key, order) =>
+  sql(url, `SELECT countersign.schedule_by_key('${key}', '2100-01-01 00:00Z', 'shop.order.placed', '${order}',
+                                               '{"customer": "Ada", "total": "1", "lines": []}')`);
+
+/** Records an event as a consumer that only calls `receive` does. */
+export const recordReceipt = (consumer, event) => sql(url, `SELECT countersign.receive('${consumer}', '${event}', '')`);
+
+/** The database's name. */
+export const database = name;
+
+/** The relay's log so far. */
+export const logged = () => readFileSync(join(folder, "log"), "utf8");
+
 /** Appends one event for each of the aggregates `PREFIX1` to `PREFIXCOUNT`. */
 export function appendMany(count, good = true, prefix = "order-") {
   const payload = JSON.stringify({ customer: "Ada", total: good ? "1" : 1, lines: [] });
@@ -70,17 +84,26 @@ export function publishNumericTotals() {
   run("contracts", "publish");
 }
 
+/** Appends an event of another contract, which `billing` does not subscribe to. */
+export function appendOtherContract(order) {
+  writeFileSync(join(folder, "noted.json"), JSON.stringify({ type: "object" }));
+  run("contracts", "add", "--schema", "noted.json", "--name", "shop.order.noted", "--to", "shop-events", "--aggregate", "order");
+  run("contracts", "lock");
+  run("contracts", "publish");
+  return sql(url, `SELECT countersign.append('shop.order.noted', '${order}', '{}')`);
+}
+
 /** Removes an event from the outbox, which leaves its record like one from another service. */
 export const forget = (event) => sql(url, `DELETE FROM countersign.outbox_event WHERE event_id = '${event}'`);
 
 /** Whether nothing waits to be sent. */
 export const allSent = () => sql(url, "SELECT NOT EXISTS (SELECT FROM countersign.outbox_waiting)") === "t";
 
-/** Starts a webhook receiver on loopback that answers `status` to the events for which `rejects(envelope)` holds. */
-export async function receive(rejects, status = 422) {
+/** Starts a webhook receiver on loopback that answers `status` and `body` to the events for which `rejects(envelope)` holds. */
+export async function receive(rejects, status = 422, body = "private response") {
   const receiver = createServer(async (request, response) => {
     response.statusCode = rejects(await json(request)) ? status : 200;
-    response.end("private response");
+    response.end(body);
   });
   await once(receiver.listen(0, "127.0.0.1"), "listening");
   return { url: `http://127.0.0.1:${receiver.address().port}/`, stop: () => receiver.close().closeAllConnections() };
@@ -88,16 +111,16 @@ export async function receive(rejects, status = 422) {
 
 /**
  * Starts a relay. If `webhook` is a URL, it has a subscription `billing` with the further `settings`. Returns the sign-in link
- * and a function that stops it.
+ * and a function that stops it. `environment` is the deployment's name.
  */
-export async function start({ topic = "shop.events", webhook, settings = "" } = {}) {
+export async function start({ topic = "shop.events", webhook, settings = "", environment } = {}) {
   sql(server, `CREATE DATABASE ${name}`);
   run("init", ".");
   const profile = join(folder, "countersign.toml");
   let text = readFileSync(profile, "utf8")
     .replace("localhost:9092", process.env.COUNTERSIGN_TEST_KAFKA_BOOTSTRAP)
     .replace('"shop.events"', `"${topic}"`)
-    .replace("[kafka]", '[operators]\nlisten = "127.0.0.1:0"\n\n[kafka]');
+    .replace("[kafka]", `[operators]\nlisten = "127.0.0.1:0"\n${environment ? `environment-name = "${environment}"` : ""}\n[kafka]`);
   if (webhook) {
     const secret = join(folder, "secret");
     writeFileSync(secret, randomBytes(32).toString("base64"), { mode: 0o600 });

@@ -13,6 +13,7 @@ mod guard;
 mod history;
 mod identity;
 mod inbox;
+mod installation;
 mod listener;
 mod operator;
 mod remote;
@@ -29,6 +30,8 @@ pub use deprecated::root::*;
 pub use identity::{Authenticator, Issuer, KeySource};
 #[doc(hidden)]
 pub use identity::{SignIn, SsoClient};
+#[doc(hidden)]
+pub use installation::Installation;
 pub use library_operator_api::CallError;
 pub use listener::OperatorServer;
 #[doc(hidden)]

@@ -21,8 +21,9 @@ pub fn surface(
     findings: Findings,
 ) -> Router {
     let guard = Guard::new(authenticator, true);
+    let view = Arc::clone(&operators.view);
     let api = router(operators).layer(Extension(findings));
-    let console = console::router(api.clone().layer(from_fn(assign_request_id)), &guard);
+    let console = console::router(api.clone().layer(from_fn(assign_request_id)), &guard, view);
     let paths = api.merge(crate::sessions::sessions(sessions));
     behind(guard, paths).merge(console)
 }

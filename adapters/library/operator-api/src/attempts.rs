@@ -31,16 +31,20 @@ pub struct RetryLine {
     pub details: Option<RecordDetails>,
 }
 
-/// A stored record's aggregate and failed attempts.
+/// A stored record's aggregate, contract and failed attempts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct RecordDetails {
     /// The aggregate's type, a space and its id, if the record names one.
     pub aggregate: Option<String>,
+    /// Its contract, followed by `.vN` if the version is known.
+    #[serde(default)]
+    pub contract: Option<String>,
     /// Whether this database's outbox has the event.
     pub in_outbox: bool,
-    /// The first and the latest 49 failed attempts, oldest first, without their excerpts.
+    /// The first and the latest 49 failed attempts, oldest first, without their excerpts. The list of held records has only
+    /// the latest.
     pub failures: Vec<FailedAttempt>,
 }
 
@@ -79,6 +83,7 @@ impl From<RetryDetails> for RecordDetails {
     fn from(details: RetryDetails) -> Self {
         Self {
             aggregate: details.aggregate,
+            contract: details.contract,
             in_outbox: details.in_outbox,
             failures: FailedAttempts::from_stored(&details.failures).attempts,
         }

@@ -3,6 +3,7 @@
 //! Invariant: none of these types carries a payload.
 
 use crate::approvals::Approval;
+use crate::attempts::RecordDetails;
 use crate::extended::extended;
 use crate::schema::{one_of, parameters};
 use crate::timestamp;
@@ -11,11 +12,13 @@ use application_core::history::ports::search::{
     ConsumerOutcome, ErasedEvents, FoundEvent, FoundPage, TailBatch,
 };
 use application_core::operator::ports;
-use application_core::operator::ports::EventHistory;
+use application_core::operator::ports::notes::EventNotes;
+use application_core::operator::ports::{EventHistory, RetryDetails};
 use domain_core::consumption::Consumption;
 use domain_core::identity::EventId;
 use domain_core::trouble::State;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 use utoipa::openapi::path::{Parameter, ParameterIn};
 use utoipa::openapi::schema::Schema;
@@ -193,7 +196,7 @@ pub struct SubscriptionDelivery {
     pub retry_at: Option<String>,
     /// The stored record's details. Only an event's timeline has them, and not for a limited principal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub details: Option<crate::attempts::RecordDetails>,
+    pub details: Option<RecordDetails>,
 }
 
 /// An erasure that removed events.
@@ -221,9 +224,13 @@ extended! {
 pub struct Timeline {
     /// The aggregate's id, without its type.
     pub aggregate_id: String,
+    /// Whether the event has a legal hold. Absent if the store cannot tell.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub legal_hold: Option<bool>,
     /// What each subscription did with the event. Empty if the caller may not see subscriptions.
     pub subscriptions: Vec<SubscriptionDelivery>,
-    /// The append, delivery attempts, operator actions and subscription outcomes, oldest first.
+    /// The append, delivery attempts, failures, operator actions and subscription outcomes, oldest first. A subscription's
+    /// failed attempts are included while it stores the record.
     pub timeline: Vec<TimelineEntry>,
 }
 
@@ -384,9 +391,26 @@ impl EventTimeline {
     pub fn new(
         event_id: &EventId,
         details: ports::EventDetails,
+        history: EventHistory,
+        approvals: &[Approval],
+        outcomes: &[ConsumerOutcome],
+    ) -> Self {
+        let (notes, records) = (EventNotes::default(), BTreeMap::new());
+        Self::with_failures(
+            event_id, details, history, approvals, outcomes, notes, records,
+        )
+    }
+
+    /// Like [`Self::new`], with the event's failures and the attempts of its stored `records`, which are keyed by id.
+    #[doc(hidden)]
+    pub fn with_failures(
+        event_id: &EventId,
+        details: ports::EventDetails,
         mut history: EventHistory,
         approvals: &[Approval],
         outcomes: &[ConsumerOutcome],
+        notes: EventNotes,
+        mut records: BTreeMap<String, RetryDetails>,
     ) -> Self {
         let entry = |at, stage: &str, what, by| {
             let entry = TimelineEntry {
@@ -405,6 +429,14 @@ impl EventTimeline {
             let what = HistoryEntry::from(attempt.clone()).what;
             steps.push(entry(attempt.sent_at, "publish", what, None));
         }
+        for (at, state, failure) in notes.failures {
+            steps.push(entry(
+                at,
+                "publish",
+                format!("failed and entered {state}: {failure}"),
+                None,
+            ));
+        }
         // In the order of the entries of `EventDetails::history`, whose approvals are reworded below.
         history.decisions.sort_by_key(|row| row.acted_at);
         let mut explained = Vec::new();
@@ -420,17 +452,21 @@ impl EventTimeline {
             step.approval = approval.cloned();
             steps.push((at, step));
         }
-        let subscriptions: Vec<_> = outcomes.iter().map(SubscriptionDelivery::from).collect();
-        for (outcome, delivery) in outcomes.iter().zip(&subscriptions) {
-            let step = |at| {
-                entry(
-                    at,
-                    "subscription",
-                    delivery.to_string(),
-                    Some(delivery.name()),
-                )
-            };
-            steps.extend(outcome.at.map(step));
+        let mut subscriptions = Vec::new();
+        for outcome in outcomes {
+            let mut delivery = SubscriptionDelivery::from(outcome);
+            let stored = delivery.record.as_ref().and_then(|id| records.remove(id));
+            delivery.details = stored.map(Into::into);
+            let step = |at, what| entry(at, "subscription", what, Some(delivery.name()));
+            // The current state comes after the attempts that led to it.
+            let mut latest = outcome.at;
+            for attempt in delivery.details.iter().flat_map(|one| &one.failures) {
+                let at = timestamp::parse(&attempt.at);
+                steps.extend(at.map(|at| step(at, format!("attempt failed: {}", attempt.reason))));
+                latest = latest.max(at);
+            }
+            steps.extend(latest.map(|at| step(at, delivery.to_string())));
+            subscriptions.push(delivery);
         }
         steps.sort_by_key(|(at, _)| *at);
 
@@ -442,6 +478,7 @@ impl EventTimeline {
         let (_, aggregate_id) = base.aggregate.split_once(' ').unwrap_or_default();
         let extra = Timeline {
             aggregate_id: aggregate_id.to_owned(),
+            legal_hold: notes.legal_hold,
             subscriptions,
             timeline: steps.into_iter().map(|(_, step)| step).collect(),
         };

@@ -1,5 +1,7 @@
 //! Records that consumers hold.
 
+use crate::attempts::RecordDetails;
+use crate::extended::extended;
 use crate::timestamp;
 use application_core::operator::ports::Hold;
 use serde::{Deserialize, Serialize};
@@ -36,6 +38,55 @@ pub struct HeldLine {
     pub blocks: u64,
     /// Pass this as `rowVersion` to retry or skip the record.
     pub row_version: i64,
+}
+
+/// Records that consumers could not apply.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = HeldRecords)]
+#[non_exhaustive]
+pub struct HeldList {
+    /// The 1,000 that have been held longest.
+    pub records: Vec<HeldDetails>,
+}
+
+extended! {
+    /// A held record with its details.
+    #[doc(hidden)]
+    HeldDetails = HeldLine + HeldExtra
+}
+
+/// The members that [`HeldDetails`] adds.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct HeldExtra {
+    /// Its aggregate, contract and failed attempts, if the store has them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<RecordDetails>,
+}
+
+impl HeldDetails {
+    /// Combines a record and its details.
+    pub fn new(hold: Hold, details: Option<RecordDetails>) -> Self {
+        Self {
+            base: hold.into(),
+            extra: HeldExtra { details },
+        }
+    }
+}
+
+impl From<Vec<HeldDetails>> for HeldList {
+    /// Keeps only each record's latest attempt, which bounds the size of the response.
+    fn from(mut records: Vec<HeldDetails>) -> Self {
+        for details in records
+            .iter_mut()
+            .filter_map(|one| one.extra.details.as_mut())
+        {
+            details.failures = Vec::from_iter(details.failures.pop());
+        }
+        Self { records }
+    }
 }
 
 impl From<Hold> for HeldLine {

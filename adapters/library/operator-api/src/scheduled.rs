@@ -2,7 +2,7 @@
 
 use crate::schema::parameters;
 use crate::timestamp;
-use application_core::operator::ports::scheduled::{ScheduleFilter, SchedulePage};
+use application_core::operator::ports::scheduled::{ScheduleFilter, SchedulePage, ScheduledEvent};
 use domain_core::instant::DatabaseInstant;
 use serde::{Deserialize, Serialize};
 use utoipa::openapi::path::{Parameter, ParameterIn};
@@ -10,13 +10,17 @@ use utoipa::{IntoParams, ToSchema};
 
 /// Selects scheduled events.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, default)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct ScheduledQuery {
     /// Only this event.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(pattern = "^[A-Za-z0-9._:-]{1,96}$")]
     pub event: Option<String>,
+    /// Only events with this schedule key: at most one for each tenant.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(min_length = 1, max_length = 256)]
+    pub schedule_key: Option<String>,
     /// Only this aggregate id.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(pattern = r"^[^\x00-\x1f]+$", max_length = 256)]
@@ -66,6 +70,14 @@ pub struct ScheduledLine {
     pub tenant: Option<String>,
     /// Why it could not enter the outbox.
     pub failure: Option<String>,
+    /// The key that it was scheduled under.
+    pub schedule_key: Option<String>,
+    /// Its destination. A server of release 0.1.4 omits this and the following members.
+    pub destination: Option<String>,
+    /// The data classification declared by its contract.
+    pub sensitivity: Option<String>,
+    /// The database user that scheduled it.
+    pub scheduled_by: Option<String>,
 }
 
 impl IntoParams for ScheduledQuery {
@@ -79,6 +91,7 @@ impl From<ScheduledQuery> for ScheduleFilter {
         let mut filter = Self::default();
         (filter.event, filter.aggregate, filter.contract) =
             (query.event, query.aggregate, query.contract);
+        filter.key = query.schedule_key;
         let after = query
             .cursor
             .as_deref()
@@ -95,19 +108,50 @@ impl From<SchedulePage> for ScheduledList {
             .last()
             .filter(|_| page.count > page.events.len() as u64);
         let next_cursor = last.map(|last| format!("{}~{}", last.due_micros, last.number));
-        let events = page.events.into_iter().map(|one| ScheduledLine {
-            event_id: one.event_id,
-            due_at: timestamp::format(DatabaseInstant::from_epoch_micros(one.due_micros)),
-            state: one.state,
-            contract: one.contract,
-            aggregate: one.aggregate,
-            tenant: one.tenant,
-            failure: one.failure,
-        });
         Self {
             count: page.count,
-            events: events.collect(),
+            events: page.events.into_iter().map(Into::into).collect(),
             next_cursor,
+        }
+    }
+}
+
+impl From<ScheduledEvent> for ScheduledLine {
+    fn from(event: ScheduledEvent) -> Self {
+        Self {
+            event_id: event.event_id,
+            due_at: timestamp::format(DatabaseInstant::from_epoch_micros(event.due_micros)),
+            state: event.state,
+            contract: event.contract,
+            aggregate: event.aggregate,
+            tenant: event.tenant,
+            failure: event.failure,
+            schedule_key: event.schedule_key,
+            destination: Some(event.destination),
+            sensitivity: event.sensitivity,
+            scheduled_by: Some(event.created_by),
+        }
+    }
+}
+
+impl ScheduledLine {
+    /// What happens to the event next, in its current state.
+    pub fn outlook(&self) -> &'static str {
+        match self.state.as_str() {
+            "SUSPENDED" => {
+                "This database is a detached copy, and never sends this event. The original database does."
+            }
+            "FAILED" => {
+                "The event is due, but cannot enter the outbox, and blocks the later schedules of its aggregate. \
+                 It is retried until you fix the cause or cancel it."
+            }
+            "DUE" => {
+                "The event is due. It waits while no relay runs, appends are frozen, \
+                 or an earlier schedule of its aggregate has failed."
+            }
+            _ => {
+                "The event enters the outbox at its due time, unless it is cancelled or replaced first."
+            }
         }
     }
 }

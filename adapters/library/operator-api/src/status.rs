@@ -16,6 +16,12 @@ use utoipa::ToSchema;
 pub struct DeploymentStatus {
     /// When the status was read, by the database's clock.
     pub at: String,
+    /// The responding process's `operators.environment-name`, or else `development` for a development profile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub environment: Option<String>,
+    /// The database's name and server, as `NAME on HOST:PORT`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database: Option<String>,
     /// Whether `problems` is empty.
     pub healthy: bool,
     /// What needs attention, in the order in which to resolve it.
@@ -186,6 +192,8 @@ impl From<Status> for DeploymentStatus {
         let pauses = outbox.fences.iter();
         Self {
             at: timestamp::format(outbox.backlog.at),
+            environment: None,
+            database: None,
             healthy: problems.is_empty(),
             problems: problems.into_iter().map(Into::into).collect(),
             notices: notices.into_iter().map(Into::into).collect(),

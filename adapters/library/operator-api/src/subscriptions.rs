@@ -2,16 +2,47 @@
 
 use crate::attempts::RetryLine;
 use crate::timestamp;
-use application_core::operator::ports::SubscriptionStatus;
+use application_core::operator::ports::{LatestReceipt, SubscriptionStatus};
+use domain_core::instant::DatabaseInstant;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// Every subscription that has run against this database.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct SubscriptionList {
     /// Ordered by name.
     pub subscriptions: Vec<SubscriptionLine>,
+    /// The first 1,000 consumers that only call `countersign.receive`, ordered by name.
+    #[serde(default)]
+    pub receive_only: Vec<ReceiveOnlyLine>,
+}
+
+/// A consumer that reads its topic itself, and only calls `countersign.receive`. Its lag, its failures and whether it is
+/// running are not monitored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ReceiveOnlyLine {
+    /// Its name.
+    pub name: String,
+    /// The time of its latest receipt.
+    pub last_receipt_at: String,
+    /// The event id of that receipt.
+    pub last_event_id: String,
+}
+
+impl From<LatestReceipt> for ReceiveOnlyLine {
+    fn from(receipt: LatestReceipt) -> Self {
+        Self {
+            name: receipt.consumer,
+            last_receipt_at: timestamp::format(DatabaseInstant::from_epoch_micros(
+                receipt.received_micros,
+            )),
+            last_event_id: receipt.event_id,
+        }
+    }
 }
 
 /// A webhook subscription or Rust consumer, as its processes last reported it.
@@ -86,6 +117,7 @@ impl From<Vec<SubscriptionStatus>> for SubscriptionList {
     fn from(statuses: Vec<SubscriptionStatus>) -> Self {
         Self {
             subscriptions: statuses.into_iter().map(Into::into).collect(),
+            receive_only: Vec::new(),
         }
     }
 }

@@ -213,12 +213,12 @@ BEGIN
     failed.created_at := clock_timestamp();
     INSERT INTO outbox_event VALUES (failed.*);
     INSERT INTO outbox_delivery (position, delivery_generation, row_version, state, certainty, failure_class, reason,
-                                 contract_id, destination, tenant_scope, aggregate_id, appended_at)
+                                 contract_id, destination, tenant_scope, aggregate_id, appended_at, failures)
     VALUES (failed.position, coalesce(delivery.delivery_generation, 1), coalesce(delivery.row_version, 0) + 1, 'COMPENSATED',
             delivery.certainty, delivery.failure_class, delivery.reason, failed.contract_id, target.destination,
-            coalesce(header ->> 'tenantId', 'system'), header #>> '{aggregate,id}', appended),
+            coalesce(header ->> 'tenantId', 'system'), header #>> '{aggregate,id}', appended, event_failures(delivery)),
            (place, 1, 0, 'READY', NULL, NULL, NULL, failed.contract_id, target.destination,
-            coalesce(header ->> 'tenantId', 'system'), header #>> '{aggregate,id}', failed.created_at);
+            coalesce(header ->> 'tenantId', 'system'), header #>> '{aggregate,id}', failed.created_at, NULL);
     IF expired THEN
         -- Fails the next expired event, which would otherwise be released and sent under its old id before its turn comes.
         INSERT INTO outbox_delivery AS d (position, state, certainty, failure_class, reason, contract_id, destination, tenant_scope, aggregate_id)

@@ -246,6 +246,28 @@ BEGIN
     END LOOP;
 END $$;
 
+-- An event's latest 50 failures, oldest first, including the current one. An event fails at most once per delivery generation,
+-- so an operator's hold of a failed event, which keeps the failure and changes the time, is not another one.
+CREATE OR REPLACE FUNCTION event_failures(d outbox_delivery) RETURNS jsonb LANGUAGE sql STABLE
+AS $$
+    SELECT CASE WHEN d.state IN ('EXHAUSTED', 'HOLD') AND d.failure_class IS NOT NULL
+                     AND (d.failures -> -1 ->> 'generation')::bigint IS DISTINCT FROM d.delivery_generation
+                THEN coalesce(CASE WHEN jsonb_array_length(d.failures) < 50 THEN d.failures ELSE d.failures - 0 END, '[]')
+                     || jsonb_build_object('generation', d.delivery_generation, 'failed_at', (extract(epoch FROM d.written_at) * 1000000)::bigint,
+                                           'state', d.state, 'certainty', d.certainty, 'failure_class', d.failure_class, 'reason', d.reason)
+                ELSE d.failures END
+$$;
+
+-- Keeps a failure that an operator action is about to overwrite. A trigger also covers the actions of earlier releases.
+CREATE OR REPLACE FUNCTION remember_failure() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    new.failures := event_failures(old);
+    RETURN new;
+END $$;
+CREATE OR REPLACE TRIGGER remember_failure BEFORE UPDATE ON outbox_delivery FOR EACH ROW
+    WHEN (old.failure_class IS NOT NULL AND new.row_version <> old.row_version) EXECUTE FUNCTION remember_failure();
+
 -- Notes that a consumer moved an event to its dead-letter topic. An event of another outbox is ignored.
 CREATE OR REPLACE FUNCTION record_dead_letter(consumer text, generation bigint, event text, class text) RETURNS void
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT

@@ -77,3 +77,22 @@ BEGIN
     END IF;
     RETURN true;
 END $$;
+
+-- The first 1,000 consumers that have receipts but no subscription, each with its latest receipt. They are found by skipping
+-- through the index. A webhook's receiver that shares its subscription's name is monitored as that subscription.
+CREATE OR REPLACE FUNCTION receive_only_consumers() RETURNS TABLE (consumer_id text, event_id text, received_at timestamptz)
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
+AS $$
+    WITH RECURSIVE consumer (name) AS (
+        SELECT min(consumer_id) FROM inbox_receipt
+         UNION ALL
+        SELECT (SELECT min(consumer_id) FROM inbox_receipt WHERE consumer_id > name) FROM consumer WHERE name IS NOT NULL
+    )
+    SELECT latest.*
+      FROM (SELECT name FROM consumer WHERE name NOT IN (SELECT consumer_id FROM inbox_subscription) LIMIT 1000) AS listed
+     CROSS JOIN LATERAL (
+            -- This range and order fit only the index by age.
+            SELECT consumer_id, event_id, received_at FROM inbox_receipt WHERE consumer_id >= name AND consumer_id <= name
+             ORDER BY consumer_id DESC, received_at DESC LIMIT 1) AS latest
+     ORDER BY 1
+$$;

@@ -40,7 +40,9 @@ AS $$
            to_jsonb(ARRAY(SELECT jsonb_array_elements(h.failures) - 'excerpt'))
       FROM inbox_hold h
       LEFT JOIN outbox_event e ON e.event_id = h.event_id COLLATE "C"
-     CROSS JOIN LATERAL (SELECT coalesce(record_header(h.record_value), head(e.envelope_bytes)::json) OFFSET 0) AS parsed (header)
+     -- The header is at the start, so a large payload is not decompressed.
+     CROSS JOIN LATERAL (SELECT coalesce(record_header(substring(h.record_value FOR 8192)),
+                                         head(substring(e.envelope_bytes FOR 8192))::json) OFFSET 0) AS parsed (header)
      WHERE (h.consumer_id, h.effect_generation, h.topic, h.partition, h.record_offset)
          = (consumer, generation, topic_name, part, at)
 $$;

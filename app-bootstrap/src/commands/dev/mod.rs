@@ -61,7 +61,9 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
 
     let signals = Signals::listen().context("cannot install signal handlers")?;
     let descriptor = Descriptor::new(&profile, &Tuple::of(&profile), &runtime.worker);
-    let console = operator_endpoint::start(&profile, &store, &runtime, &descriptor).await;
+    let installation = profile.installation().with_broker("The local journal");
+    let console =
+        operator_endpoint::start(&profile, &store, &runtime, &descriptor, installation).await;
     let console = console.context("cannot start the console; choose another port with --port")?;
     let address = console.as_ref().context("no console")?.address();
     let print = move |envelope: &[u8]| print_event(envelope, address, json);

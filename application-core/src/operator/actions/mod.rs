@@ -15,6 +15,7 @@ mod reset_subscription;
 mod retire_contract;
 mod retire_subscription;
 mod retry_now;
+mod send_scheduled_now;
 #[cfg(test)]
 mod tests;
 mod unretire_contract;
@@ -60,4 +61,5 @@ actions! {
     CancelScheduled => cancel_scheduled,
     RetireContract => retire_contract,
     UnretireContract => unretire_contract,
+    SendScheduledNow => send_scheduled_now,
 }

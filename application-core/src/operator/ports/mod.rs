@@ -17,6 +17,8 @@ pub mod identity;
 #[doc(hidden)]
 pub mod listed;
 #[doc(hidden)]
+pub mod notes;
+#[doc(hidden)]
 pub mod reconciliation;
 mod refusal;
 #[doc(hidden)]
@@ -47,6 +49,8 @@ pub use refusal::Refusal;
 #[doc(hidden)]
 pub use store::RetentionStep;
 pub use store::{OperatorStore, Retention};
+#[doc(hidden)]
+pub use subscriptions::LatestReceipt;
 pub use subscriptions::{
     HoldSelection, PendingRetry, RetryDetails, SubscriptionAction, SubscriptionAdmin,
     SubscriptionStatus,

@@ -1,6 +1,8 @@
 //! The store's port for events that enter the outbox later.
 
 use crate::store::StoreError;
+use domain_core::audit::AuditEntry;
+use domain_core::identity::EventId;
 use serde::{Deserialize, Serialize};
 
 /// Each method MAY fail with any [`StoreError`].
@@ -14,6 +16,13 @@ pub trait Schedule: Send + Sync {
 
     /// The matching events, earliest first.
     async fn find(&self, filter: &ScheduleFilter, limit: u32) -> Result<SchedulePage, StoreError>;
+
+    /// Audits the access and returns an event's envelope. Returns `None`, and audits nothing, if it is not scheduled.
+    async fn envelope(
+        &self,
+        event_id: &EventId,
+        entry: &AuditEntry,
+    ) -> Result<Option<Vec<u8>>, StoreError>;
 }
 
 /// Selects scheduled events. `None` matches all.
@@ -22,6 +31,8 @@ pub trait Schedule: Send + Sync {
 pub struct ScheduleFilter {
     /// An event id.
     pub event: Option<String>,
+    /// A schedule key. It may name a person, so it MUST NOT be logged or audited.
+    pub key: Option<String>,
     /// An aggregate id.
     pub aggregate: Option<String>,
     /// A contract's name.
@@ -65,6 +76,14 @@ pub struct ScheduledEvent {
     pub aggregate: String,
     /// Its tenant.
     pub tenant: Option<String>,
+    /// The key that it was scheduled under.
+    pub schedule_key: Option<String>,
+    /// Its destination.
+    pub destination: String,
+    /// Its contract's sensitivity level.
+    pub sensitivity: Option<String>,
+    /// The database user that scheduled it.
+    pub created_by: String,
     /// Why it could not enter the outbox.
     pub failure: Option<String>,
 }

@@ -104,10 +104,24 @@ pub struct PendingRetry {
 pub struct RetryDetails {
     /// The aggregate's type, a space and its id, if the record names one.
     pub aggregate: Option<String>,
+    /// Its contract, followed by `.vN` if the version is known.
+    pub contract: Option<String>,
     /// Whether this database's outbox has the event.
     pub in_outbox: bool,
     /// The failed attempts, oldest first, as objects with `at`, `status` and `reason`.
     pub failures: Vec<Value>,
+}
+
+/// The latest receipt of a consumer that only calls `countersign.receive`.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Deserialize)]
+#[non_exhaustive]
+pub struct LatestReceipt {
+    /// The consumer's name.
+    pub consumer: String,
+    /// The event's id.
+    pub event_id: String,
+    /// When it was received, since the Unix epoch.
+    pub received_micros: i64,
 }
 
 /// The operators' side of subscriptions. Each method is one transaction and MAY fail with any [`StoreError`].
@@ -127,6 +141,12 @@ pub trait SubscriptionAdmin: Send + Sync {
     /// How many records each subscription has filtered out, by its name and topic.
     async fn filtered_counts(&self) -> Result<BTreeMap<(String, String), u64>, StoreError> {
         Ok(BTreeMap::new())
+    }
+
+    /// Up to 1,000 consumers that have receipts but no subscription, by name.
+    #[doc(hidden)]
+    async fn receive_only_consumers(&self) -> Result<Vec<LatestReceipt>, StoreError> {
+        Ok(Vec::new())
     }
 
     /// Up to `limit` records in backoff, oldest first.

@@ -3,6 +3,7 @@
 //! Invariant: no call reads a payload or changes anything, and its work is bounded however many events have failed.
 
 use super::failures::{FailingContract, FailingField};
+use super::notes::EventNotes;
 use super::search::{AuditCriteria, EventSearch, PageRequest};
 use super::{DeliveryStatus, Fence, Filter, HeldRecord, Hold};
 use crate::inbox::ports::ReplayStatus;
@@ -280,6 +281,18 @@ pub trait OperatorView: Send + Sync {
 
     /// An event's history; empty if it does not exist.
     async fn history(&self, event_id: &EventId) -> Result<EventHistory, StoreError>;
+
+    /// The legal hold and the failures of the event at a position. The default suits a store that cannot tell.
+    #[doc(hidden)]
+    async fn notes(&self, _: i64) -> Result<EventNotes, StoreError> {
+        Ok(EventNotes::default())
+    }
+
+    /// The database's name and the address of its server, which are known even while it is unavailable.
+    #[doc(hidden)]
+    fn location(&self) -> Option<(String, String)> {
+        None
+    }
 
     /// Up to `limit` matching events after a position, oldest first.
     async fn events(&self, filter: &Filter, after: i64, limit: u32) -> Result<Page, StoreError>;

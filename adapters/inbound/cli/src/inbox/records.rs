@@ -11,7 +11,7 @@ use domain_core::inbox::Resume;
 use library_operator_api::CallError;
 use library_operator_api::attempts::{FailedAttempts, RetryList};
 use library_operator_api::bulk_records::RecordFilter;
-use library_operator_api::inbox::{HeldLine, HeldRecords};
+use library_operator_api::inbox::{HeldLine, HeldList, HeldRecords};
 use library_operator_api::wire::{ReasonRequest, RecordActionRequest, RecordSelectionRequest};
 use serde::Serialize;
 
@@ -108,7 +108,7 @@ impl Inbox {
     pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
         match self {
             Self::List { retrying: false } => {
-                let HeldRecords { records } = session.get("inbox").await?;
+                let HeldList { records, .. } = session.get("inbox").await?;
                 print_capped(session, &records, render::held_record)
             }
             Self::List { retrying: true } => {

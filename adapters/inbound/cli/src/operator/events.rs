@@ -83,7 +83,7 @@ impl Events {
             Self::Tail(tail) => tail.run(session).await,
             Self::Causes => causes(session).await,
             Self::Show { id } => super::event_action::show(session, &id).await,
-            Self::Payload { id, why } => payload(session, &id, &why).await,
+            Self::Payload { id, why } => payload(session, &path(&id), &why).await,
             Self::Requeue(events) => events.run(session, Disposition::Requeue).await,
             Self::Republish(events) => events.run(session).await,
             Self::Hold(events) => events.run(session, Disposition::Hold).await,
@@ -111,8 +111,13 @@ async fn list(session: &Session, filter: &EventFilter, limit: usize) -> anyhow::
         .await
 }
 
-async fn payload(session: &Session, id: &str, why: &Justification) -> anyhow::Result<Exit> {
-    let (path, request) = (path(id) + "/payload", why.request::<PayloadRequest>());
+/// Prints the payload of the event at `path`.
+pub(super) async fn payload(
+    session: &Session,
+    path: &str,
+    why: &Justification,
+) -> anyhow::Result<Exit> {
+    let (path, request) = (format!("{path}/payload"), why.request::<PayloadRequest>());
     let response = session.post(&path, &why.key(), &request).await?;
     if session.json {
         say_json(response)?;

@@ -14,10 +14,10 @@ use library_operator_api::audit::AuditLine;
 use library_operator_api::bulk_records::{BulkDetails, Requested};
 use library_operator_api::causes::CauseDetails;
 use library_operator_api::history::{EventTimeline, HistoryLine, TimelineEntry};
-use library_operator_api::inbox::{HeldLine, HeldRecords};
+use library_operator_api::inbox::{HeldDetails, HeldRecords};
 use library_operator_api::replay::ReplayLine;
 use library_operator_api::shell::quoted;
-use library_operator_api::subscriptions::SubscriptionLine;
+use library_operator_api::subscriptions::{ReceiveOnlyLine, SubscriptionLine};
 use library_operator_api::view::{EventDetails, EventLine, HistoryEntry, OutboxStatus};
 use std::fmt::Write as _;
 
@@ -146,11 +146,12 @@ pub(crate) fn event_details(no_requeue: Option<&str>, event: &EventTimeline) -> 
         ("blocking", blocks),
         ("parked behind", event.waits_for.clone()),
         ("replaced by", event.compensating_event_id.clone()),
+        (
+            "legal hold",
+            (event.extra.legal_hold == Some(true)).then(|| "yes".to_owned()),
+        ),
     ];
-    let mut text = format!("{}  {}", event.event_id, event.state);
-    for (label, value) in fields {
-        text += &prefixed(&format!("{INDENT}{label:<13} "), value);
-    }
+    let mut text = format!("{}  {}{}", event.event_id, event.state, labelled(fields));
     for delivery in &event.extra.subscriptions {
         let (name, state) = (delivery.name(), &delivery.state);
         let _ = write!(text, "{INDENT}{:<13} {name}: {state}", "subscription");
@@ -186,6 +187,12 @@ pub(crate) fn event_details(no_requeue: Option<&str>, event: &EventTimeline) -> 
         );
     }
     text + &prefixed("\n\n", next_steps(event, no_requeue))
+}
+
+/// An indented line for each field that has a value.
+pub(crate) fn labelled<const N: usize>(fields: [(&str, Option<String>); N]) -> String {
+    let lines = fields.map(|(label, value)| prefixed(&format!("{INDENT}{label:<13} "), value));
+    lines.concat()
 }
 
 fn next_steps(event: &EventDetails, no_requeue: Option<&str>) -> Option<String> {
@@ -436,25 +443,47 @@ pub(crate) fn replay(replay: &ReplayLine) -> String {
     lines.join(INDENT) + &prefixed("\n  waiting for ", replay.waits_for.as_ref())
 }
 
-pub(crate) fn held_record(held: &HeldLine) -> String {
+pub(crate) fn held_record(held: &HeldDetails) -> String {
+    let details = held.extra.details.as_ref();
     let retrying = if held.released {
         "queued for retry  "
     } else {
         ""
     };
     format!(
-        "{}  blocks {} of its key  held since {}  {retrying}{}",
+        "{}  blocks {} of its key  held since {}{}{}  {retrying}{}",
         held.record,
         plural(held.blocks, "later record"),
         held.since,
+        prefixed(
+            "  ",
+            details
+                .and_then(|one| one.aggregate.as_deref())
+                .map(one_line)
+        ),
+        prefixed(
+            "  ",
+            details
+                .and_then(|one| one.contract.as_deref())
+                .map(one_line)
+        ),
         held.trouble
     )
 }
 
-pub(crate) fn held_details(held: &HeldLine) -> String {
+pub(crate) fn held_details(held: &HeldDetails) -> String {
     let record = &held.record;
+    let mut attempts = String::new();
+    for attempt in held.extra.details.iter().flat_map(|one| &one.failures) {
+        let _ = write!(
+            attempts,
+            "{INDENT}{}  attempt failed: {}",
+            attempt.at,
+            one_line(&attempt.reason)
+        );
+    }
     format!(
-        "{}\n  event ID: {}\n\n\
+        "{}\n  event ID: {}{attempts}\n\n\
          Fix the cause and retry the record, or skip it, in which case the consumer never applies it:\n  \
          countersign inbox retry {record} {AUDIT_FLAGS}\n  \
          countersign inbox skip {record} {AUDIT_FLAGS} --approval CHANGE",
@@ -511,6 +540,25 @@ pub(crate) fn subscription(one: &SubscriptionLine) -> String {
     let losses = one.possible_loss.iter();
     lines.extend(losses.map(|loss| format!("topic replaced: {loss}")));
     lines.join(INDENT)
+}
+
+pub(crate) fn receive_only(one: &ReceiveOnlyLine) -> String {
+    format!(
+        "{}  RECEIVE_ONLY  last receipt {}  event {}{INDENT}\
+         it only calls countersign.receive; its lag, its failures and whether it is running are not monitored",
+        one_line(&one.name),
+        one.last_receipt_at,
+        one_line(&one.last_event_id)
+    )
+}
+
+/// Escapes the control characters of another system's text, so that it cannot add lines to a list.
+pub(crate) fn one_line(text: &str) -> String {
+    let escaped = text.chars().map(|one| match one.is_control() {
+        true => one.escape_debug().to_string(),
+        false => one.to_string(),
+    });
+    escaped.collect()
 }
 
 pub(crate) fn audit_row(row: &AuditLine, approval: Option<&Approval>) -> String {

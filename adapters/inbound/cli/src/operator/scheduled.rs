@@ -1,6 +1,9 @@
-//! `countersign scheduled`. Cancelling is built from its descriptor.
+//! `countersign scheduled`. Cancelling and sending now are built from their descriptors.
 
-use super::session::{Session, query_string};
+use super::action::Justification;
+use super::events::payload;
+use super::render::{labelled, one_line};
+use super::session::{Session, query_string, segment};
 use crate::Exit;
 use application_core::operator::ports::scheduled::SchedulePage;
 use clap::{Args, Subcommand};
@@ -21,6 +24,18 @@ pub enum Scheduled {
         #[arg(long, value_name = "COUNT", default_value_t = 100)]
         limit: usize,
     },
+    /// Show a scheduled event's details
+    Show {
+        /// Event ID
+        id: String,
+    },
+    /// Print a scheduled event's payload. Audited; needs outbox:payload
+    Payload {
+        /// Event ID
+        id: String,
+        #[command(flatten)]
+        why: Justification,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -28,6 +43,14 @@ pub struct Filter {
     /// Only this event
     #[arg(long, value_name = "ID")]
     event: Option<String>,
+    /// Only events with this schedule key: at most one for each tenant
+    #[arg(
+        long,
+        visible_alias = "key",
+        value_name = "KEY",
+        allow_hyphen_values = true
+    )]
+    schedule_key: Option<String>,
     /// Only this aggregate
     #[arg(long, value_name = "ID")]
     aggregate: Option<String>,
@@ -44,6 +67,8 @@ impl Scheduled {
                     .list("scheduled", "events", &filter.query(), limit, line)
                     .await
             }
+            Self::Show { id } => session.show(&path(&id), details).await,
+            Self::Payload { id, why } => payload(session, &path(&id), &why).await,
             Self::Count(filter) => {
                 let ScheduledList { count, .. } = session
                     .get(&format!(
@@ -70,8 +95,33 @@ impl Filter {
         let mut query = ScheduledQuery::default();
         (query.event, query.aggregate, query.contract) =
             (self.event, self.aggregate, self.contract);
+        query.schedule_key = self.schedule_key;
         query
     }
+}
+
+fn path(id: &str) -> String {
+    format!("scheduled/{}", segment(id))
+}
+
+fn details(event: &ScheduledLine) -> String {
+    let fields = labelled([
+        ("due", Some(event.due_at.clone())),
+        ("schedule key", event.schedule_key.as_deref().map(one_line)),
+        ("contract", Some(event.contract.clone())),
+        ("sensitivity", event.sensitivity.clone()),
+        ("destination", event.destination.clone()),
+        ("aggregate", Some(event.aggregate.clone())),
+        ("tenant", event.tenant.clone()),
+        ("scheduled by", event.scheduled_by.clone()),
+        ("failure", event.failure.clone()),
+    ]);
+    format!(
+        "{}  {}{fields}\n\n{}",
+        event.event_id,
+        event.state,
+        event.outlook()
+    )
 }
 
 fn line(event: &ScheduledLine) -> String {
@@ -82,9 +132,12 @@ fn line(event: &ScheduledLine) -> String {
         &event.contract,
         &event.aggregate,
     ];
+    let key = event.schedule_key.as_deref();
+    let key = key.map(|key| format!("key {}", one_line(key)));
     let fields = fields
         .into_iter()
         .chain(&event.tenant)
+        .chain(&key)
         .chain(&event.failure);
     fields.map(String::as_str).collect::<Vec<_>>().join("  ")
 }

@@ -20,6 +20,14 @@ pub(super) fn status(status: &DeploymentStatus) -> String {
         0 => format!("Healthy at {at} UTC."),
         count => format!("{} at {at} UTC.", plural(count as u64, "problem")),
     }];
+    if let Some(database) = &status.database {
+        let environment = status.environment.as_ref().map(|name| format!(" ({name})"));
+        parts[0] = format!(
+            "{}\nDatabase: {database}{}",
+            parts[0],
+            environment.unwrap_or_default()
+        );
+    }
     parts.extend(status.problems.iter().map(|one| problem('!', one)));
     parts.extend(status.notices.iter().map(|one| problem('?', one)));
     parts.extend(tables(status).into_iter().flatten());

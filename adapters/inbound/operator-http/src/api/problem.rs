@@ -252,6 +252,7 @@ fn alternatives(allowed: impl Iterator<Item = impl ToString>) -> String {
 pub(crate) async fn name_missing_object(request: Request, next: Next) -> Response {
     let objects = [
         ("/outbox/", "event"),
+        ("/scheduled/", "scheduled event"),
         ("/bulk/", "bulk action"),
         ("/inbox/", "held record"),
         ("/replays/", "replay"),

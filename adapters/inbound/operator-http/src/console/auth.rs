@@ -6,8 +6,8 @@
 //! same-origin. The API accepts no cookies.
 
 use super::context::{Forwarded, Params};
-use super::cookies;
 use super::page::{self, ErrorPage};
+use super::{banner, cookies};
 use crate::guard::{BODY_BYTES, Guard, SITE, is_same_origin, read_body};
 use crate::identity::{Reason, Sso};
 use application_core::operator::Principal;
@@ -68,6 +68,7 @@ pub(crate) async fn enter(
     };
     match guard.recognize(&token).await {
         Ok(who) => {
+            banner::reveal_database();
             if is_forwarded {
                 request.extensions_mut().insert(Forwarded);
             }
@@ -114,7 +115,8 @@ async fn wanted(request: Request) -> String {
 pub(crate) async fn signed_in_user(guard: &Guard, headers: &HeaderMap) -> Option<Principal> {
     let forwarded = guard.forwarded(headers).map(str::to_owned);
     let token = forwarded.or_else(|| cookies::token(headers))?;
-    guard.authenticator.recognize(&token).await
+    let who = guard.authenticator.recognize(&token).await;
+    who.inspect(|_| banner::reveal_database())
 }
 
 /// Verifies a submitted token and stores it in the cookie.

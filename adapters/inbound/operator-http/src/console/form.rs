@@ -5,9 +5,8 @@
 
 use super::action::{Action, Field};
 use super::context::{Context, Form, Params};
-use super::page::{ErrorPage, badge, command, count, missing, page};
-use super::words::indented;
-use crate::operator::api::payload::Payload;
+use super::page::{ErrorPage, command, count, missing, page};
+use super::reads;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
@@ -56,10 +55,8 @@ pub(crate) async fn handle(
                 form.key = uuid::Uuid::new_v4().to_string();
             }
             Ok(answer) => {
-                // A payload has no URL to redirect to.
-                let read = serde_json::from_value::<Payload>(answer);
-                let go_on = |_| Redirect::to(done).into_response();
-                return Ok(read.map_or_else(go_on, |payload| shown(context, &payload, back)));
+                let read = reads::result(context, word, answer, back, subject);
+                return Ok(read.unwrap_or_else(|| Redirect::to(done).into_response()));
             }
             Err(mut error) => {
                 label_errors(&mut error, &action.all_fields());
@@ -74,15 +71,6 @@ pub(crate) async fn handle(
     };
     let status = StatusCode::from_u16(status).unwrap_or_default();
     Ok((status, page(context, action.name, &body)).into_response())
-}
-
-fn shown(context: &Context, payload: &Payload, back: &str) -> Response {
-    let body = html! {
-        p.subject { a href=(back) { (payload.event_id) } " " (badge(&payload.sensitivity)) }
-        pre { (indented(&payload.payload)) }
-        details.filter { summary { "Exact stored text" } pre { (payload.payload) } }
-    };
-    page(context, "Payload", &body)
 }
 
 /// An action's form, with the error of its last submission.

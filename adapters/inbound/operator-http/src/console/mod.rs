@@ -5,11 +5,13 @@
 
 pub(crate) mod action;
 pub(crate) mod auth;
+pub(crate) mod banner;
 pub(crate) mod context;
 mod cookies;
 pub(crate) mod form;
 mod navigation;
 pub(crate) mod page;
+pub(crate) mod reads;
 mod runbook_page;
 pub(crate) mod runbooks;
 pub(crate) mod search;
@@ -19,10 +21,12 @@ pub(crate) mod words;
 
 use crate::guard::Guard;
 use crate::history::console::{erasures, recovery, search as history_search};
-use crate::inbox::console::{records, replays};
+use crate::inbox::console::{records, replays, responses};
 use crate::operator::console::{
-    aggregates, audit, bulk, controls, described, event, events, overview, scheduled, selected,
+    aggregates, audit, bulk, controls, described, event, events, overview, scheduled,
+    scheduled_event, selected,
 };
+use application_core::operator::ports::OperatorView;
 use axum::Router;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::middleware::{from_fn, from_fn_with_state};
@@ -31,7 +35,7 @@ use axum::routing::{any, get, post};
 use std::sync::Arc;
 
 /// All console routes. Each page calls `api` with the signed-in principal.
-pub(crate) fn router(api: Router, guard: &Arc<Guard>) -> Router {
+pub(crate) fn router(api: Router, guard: &Arc<Guard>, view: Arc<dyn OperatorView>) -> Router {
     let inside = Router::new()
         .route("/console", get(overview::overview))
         .route("/console/search", get(search::search))
@@ -46,6 +50,11 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>) -> Router {
         .route("/console/deployment", get(crate::status::deployment::show))
         .route("/console/scopes", get(aggregates::list))
         .route(scheduled::URL, get(scheduled::list))
+        .route("/console/scheduled/{id}", get(scheduled_event::show))
+        .route(
+            "/console/scheduled/{id}/{act}",
+            any(scheduled_event::action_form),
+        )
         .route("/console/bulk", get(bulk::list))
         .route("/console/bulk/{id}", get(bulk::progress))
         .route(
@@ -62,6 +71,7 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>) -> Router {
         .route("/console/actions/{name}", any(described::form))
         .route("/console/inbox", get(records::list))
         .route("/console/inbox/{id}", get(records::record))
+        .route("/console/inbox/{id}/responses", any(responses::form))
         .route("/console/inbox/{id}/{act}", any(records::decide))
         .route("/console/replays", get(replays::list))
         .route("/console/replays/count", any(replays::ask))
@@ -103,7 +113,10 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>) -> Router {
                 get(async move || file(kind, text)),
             )
         });
-    inside.merge(open).layer(from_fn(auth::frame)).merge(files)
+    let pages = inside.merge(open).layer(from_fn(auth::frame));
+    pages
+        .layer(from_fn_with_state(view, banner::provide))
+        .merge(files)
 }
 
 fn file(kind: &'static str, text: &'static str) -> impl IntoResponse {

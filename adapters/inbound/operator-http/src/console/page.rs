@@ -2,7 +2,7 @@
 
 use super::context::{Context, url};
 use super::words::label;
-use super::{navigation, runbooks};
+use super::{banner, navigation, runbooks};
 use crate::api::ApiError;
 use crate::api::wire::Problem;
 use application_core::operator::Principal;
@@ -39,6 +39,7 @@ fn shell(
         title,
         &html! {
             header {
+                (banner::markup())
                 a.brand href="/console" { img src="/console/icon.svg" alt="" width="28" height="28"; "Countersign" }
                 @if who.is_some() {
                     form.search role="search" action="/console/search" {
@@ -72,7 +73,7 @@ fn frame(title: &str, body: &Markup) -> Markup {
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
-                title { (title) " · Countersign" }
+                title { (banner::title_prefix()) (title) " · Countersign" }
                 link rel="icon" href="/console/icon.svg";
                 link rel="stylesheet" href="/console/style.css";
                 script src="/console/script.js" defer {}
@@ -100,6 +101,7 @@ pub(crate) fn sign_in(to: &str, problem: Option<&str>, sso: bool) -> Response {
         &html! {
             main.narrow {
                 p.brand { img src="/console/icon.svg" alt="" width="28" height="28"; "Countersign" }
+                (banner::markup())
                 h1 { "Sign in" }
                 @if let Some(problem) = problem { p.refused role="alert" { (problem) } }
                 @if sso {
@@ -176,6 +178,7 @@ impl IntoResponse for ErrorPage {
             &html! {
                 main.narrow {
                     p.brand { img src="/console/icon.svg" alt="" width="28" height="28"; "Countersign" }
+                    (banner::markup())
                     h1 { (title) }
                     (self.markup())
                     p { a href="/console" { "Back to the overview" } }

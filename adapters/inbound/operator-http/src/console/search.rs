@@ -1,4 +1,4 @@
-//! The search box: finds an aggregate, event, subscription, operator action or ticket by its id.
+//! The search box: finds an aggregate, event, schedule, consumer, operator action or ticket by its id.
 
 use super::context::{Context, Params, segment, url};
 use super::page::{ErrorPage, page};
@@ -11,6 +11,7 @@ use serde_json::Value;
 /// The objects that have a page of their own: their name, API collection and console path.
 const OBJECTS: &[(&str, &str, &str)] = &[
     ("Event", "/outbox", "/console/events"),
+    ("Scheduled event", "/scheduled", "/console/scheduled"),
     ("Bulk action", "/bulk", "/console/bulk"),
     ("Replay", "/replays", "/console/replays"),
     ("Verification", "/verifications", "/console/verifications"),
@@ -39,8 +40,8 @@ pub(crate) async fn search(context: Context, params: Params) -> Result<Response,
             @if matches.is_empty() {
                 @if !text.is_empty() { p.subject { "Nothing has the id " code { (text) } ", as far as your roles allow you to see." } }
                 p.fine {
-                    "Enter the whole id of an aggregate, event, held record, subscription, bulk action, replay, verification, erasure or ticket, "
-                    "or the ordering key of a blocked aggregate. Correlation ids and payload fields are not indexed. "
+                    "Enter the whole id of an aggregate, event, held record, consumer, bulk action, replay, verification, erasure or ticket, "
+                    "a schedule key, or the ordering key of a blocked aggregate. Correlation ids and payload fields are not indexed. "
                     "To search by contract or time, filter the "
                     a href="/console/history" { "history" } "."
                 }
@@ -69,6 +70,11 @@ async fn direct(context: &Context, id: &str) -> Result<Vec<Match>, ErrorPage> {
         let page = url("/console/inbox", &[("subscription", id)]);
         matches.push(("Subscription", page));
     }
+    let receive_only = list["receiveOnly"].as_array();
+    if receive_only.is_some_and(|all| all.iter().any(|one| one["name"] == id)) {
+        matches.push(("Consumer", "/console/inbox#receive-only".to_owned()));
+    }
+    matches.extend(schedule_key(context, id).await?);
     matches.extend(audited(context, "Ticket", "reference", id).await?);
     Ok(matches)
 }
@@ -97,6 +103,19 @@ async fn aggregate(context: &Context, id: &str) -> Result<Option<Match>, ErrorPa
     }
     let exists = !found["events"][0].is_null() || !found["erasures"][0].is_null();
     Ok(exists.then(|| ("Aggregate", url(list, &query[..1]))))
+}
+
+/// The page of the event with this schedule key, or the list if several tenants use the key.
+async fn schedule_key(context: &Context, key: &str) -> Result<Option<Match>, ErrorPage> {
+    let query = [("scheduleKey", key), ("limit", "1")];
+    let found = probe(context, &url("/scheduled", &query)).await?;
+    let page = |id| match found["count"] == 1 {
+        true => format!("/console/scheduled/{}", segment(id)),
+        false => url("/console/scheduled", &query[..1]),
+    };
+    Ok(found["events"][0]["eventId"]
+        .as_str()
+        .map(|id| ("Schedule key", page(id))))
 }
 
 async fn audited(

@@ -11,7 +11,7 @@ pub(crate) fn label(name: &str) -> String {
         "READY" => "Pending",
         "CLAIMED" => "In flight",
         "RETRY_WAIT" => "Retrying",
-        "DELIVERY_RECORDED" => "Delivered",
+        "DELIVERY_RECORDED" => "Published",
         "HOLD" => "On hold",
         "LEGACY_RECORDED_UNVERIFIED" => "Unverified",
         "LEGACY_ACCEPTED_UNVERIFIED" => "Accepted",

@@ -3,6 +3,7 @@
 use crate::api::Api;
 use crate::api::problem::ApiError;
 use crate::api::request::Who;
+use crate::installation::Installation;
 use crate::operator::api::findings::Findings;
 use application_core::operator::ports::status::ReportedFinding;
 use axum::extract::State;
@@ -17,10 +18,15 @@ pub(crate) async fn deployment_status(
     State(api): State<Api>,
     Who(who): Who,
     findings: Option<Extension<Findings>>,
+    installation: Option<Extension<Installation>>,
 ) -> Result<Json<DeploymentStatus>, ApiError> {
     let local = findings.map_or_else(Vec::new, |Extension(findings)| findings());
     let local = local
         .into_iter()
         .map(|(about, one)| ReportedFinding::new(&one.code, &about, one.text, one.seconds));
-    Ok(Json(api.status(&who, local.collect()).await?.into()))
+    let mut status = DeploymentStatus::from(api.status(&who, local.collect()).await?);
+    status.environment = installation.and_then(|Extension(one)| one.environment);
+    let location = api.view.location();
+    status.database = location.map(|(name, server)| format!("{name} on {server}"));
+    Ok(Json(status))
 }

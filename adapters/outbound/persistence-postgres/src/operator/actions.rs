@@ -40,6 +40,7 @@ impl Effect<Tx> for Invocation {
             ActionKind::CompensateBulk => compensation::preview(tx, id, context, self).await?,
             ActionKind::RetryNow => retries::retry_now(tx, self).await?,
             ActionKind::CancelScheduled => scheduled::cancel(tx, self.subject()).await?,
+            ActionKind::SendScheduledNow => scheduled::send_now(tx, self.subject()).await?,
             ActionKind::RetireContract => {
                 retired_contracts::set(tx, self, Some(context.reason.as_str())).await?
             }

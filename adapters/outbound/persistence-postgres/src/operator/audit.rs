@@ -4,7 +4,9 @@ use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::ports::{AuditFilter, rows};
 use domain_core::audit::{AuditEntry, AuditRow};
+use domain_core::identity::EventId;
 use sqlx::QueryBuilder;
+use sqlx::Row as _;
 
 /// Appends an entry. Call it as late as possible: it blocks other audit writers until the transaction ends.
 pub(crate) async fn write(tx: &mut Tx, entry: &AuditEntry) -> Result<()> {
@@ -44,4 +46,21 @@ pub(super) async fn read(
     query.push(order).push_bind(i64::from(limit));
     let found = tx.fetch(query.build()).await?;
     found.each(|row| rows::audit(row, "acted_micros"))
+}
+
+/// Audits the access and runs `read`, which returns the event's envelope. Audits nothing if there is none.
+pub(super) async fn read_document(
+    mut tx: Tx,
+    read: &'static str,
+    event_id: &EventId,
+    entry: &AuditEntry,
+) -> Result<Option<Vec<u8>>> {
+    write(&mut tx, entry).await?;
+    let read = sqlx::query(read).bind(event_id.as_str());
+    let document: Option<Vec<u8>> = tx.one(read).await?.try_get(0)?;
+    match document {
+        Some(_) => tx.commit().await?,
+        None => tx.rollback().await?,
+    }
+    Ok(document)
 }

@@ -44,7 +44,6 @@ use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::identity::{CommandId, EventId};
 use domain_core::trouble::Disposition;
-use sqlx::Row as _;
 use std::time::Duration;
 use transaction::{SELECTING, finish};
 
@@ -165,17 +164,9 @@ impl OperatorStore for PostgresStore {
         event_id: &EventId,
         entry: &AuditEntry,
     ) -> Result<Option<Vec<u8>>, StoreError> {
-        self.run(async |mut tx| {
-            audit::write(&mut tx, entry).await?;
-            let read = sqlx::query("SELECT countersign.document($1)").bind(event_id.as_str());
-            let document: Option<Vec<u8>> = tx.one(read).await?.try_get(0)?;
-            match document {
-                Some(_) => tx.commit().await?,
-                None => tx.rollback().await?,
-            }
-            Ok(document)
-        })
-        .await
+        let read = "SELECT countersign.document($1)";
+        self.run(async |tx| audit::read_document(tx, read, event_id, entry).await)
+            .await
     }
 
     async fn export_bulk(

@@ -1,5 +1,6 @@
 //! Scheduled events. `R__5_scheduling.sql` stores and moves them.
 
+use super::audit;
 use super::subscriptions::json_of;
 use crate::PostgresStore;
 use crate::errors::{Fault, Result};
@@ -7,6 +8,8 @@ use crate::store::Tx;
 use application_core::operator::actions::Rejection;
 use application_core::operator::ports::scheduled::{Schedule, ScheduleFilter, SchedulePage};
 use application_core::store::StoreError;
+use domain_core::audit::AuditEntry;
+use domain_core::identity::EventId;
 use serde_json::{Value, json};
 use sqlx::Row as _;
 
@@ -54,6 +57,16 @@ impl Schedule for PostgresStore {
         })
         .await
     }
+
+    async fn envelope(
+        &self,
+        event_id: &EventId,
+        entry: &AuditEntry,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let read = "SELECT countersign.scheduled_document($1)";
+        self.run(async |tx| audit::read_document(tx, read, event_id, entry).await)
+            .await
+    }
 }
 
 pub(super) async fn cancel(tx: &mut Tx, event: &str) -> Result<Result<Value, Rejection>> {
@@ -61,12 +74,37 @@ pub(super) async fn cancel(tx: &mut Tx, event: &str) -> Result<Result<Value, Rej
                   RETURNING json_build_object('contract', contract_id || '.v' || payload_version, 'dueAt', due_at)::text";
     Ok(
         match tx.all(sqlx::query(delete).bind(event)).await?.first() {
-            None => Err(Rejection::NotFound(
-                "No scheduled event has this ID. \
-             If it has entered the outbox, `countersign events show` finds it."
-                    .to_owned(),
-            )),
+            None => Err(not_scheduled()),
             row => Ok(json_of(row)?),
         },
+    )
+}
+
+pub(super) async fn send_now(tx: &mut Tx, event: &str) -> Result<Result<Value, Rejection>> {
+    let send = "SELECT details::text, suspended, due FROM countersign.send_scheduled_now($1)";
+    let Some(before) = tx.all(sqlx::query(send).bind(event)).await?.pop() else {
+        return Ok(Err(not_scheduled()));
+    };
+    Ok(
+        match (before.try_get("suspended")?, before.try_get("due")?) {
+            (true, _) => Err(Rejection::NotAllowed(
+                "The event is suspended, because this database is a detached copy. \
+             Send it from the original database."
+                    .to_owned(),
+            )),
+            (false, true) => Err(Rejection::Unchanged(
+                "The event is already due. If it stays scheduled, check `countersign status`."
+                    .to_owned(),
+            )),
+            (false, false) => Ok(json_of(Some(&before))?),
+        },
+    )
+}
+
+fn not_scheduled() -> Rejection {
+    Rejection::NotFound(
+        "No scheduled event has this ID. \
+         If it has entered the outbox, `countersign events show` finds it."
+            .to_owned(),
     )
 }

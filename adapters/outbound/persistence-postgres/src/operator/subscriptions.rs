@@ -11,8 +11,8 @@ use application_core::operator::execute::Effect;
 use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::{Column as _, Row as _};
 use application_core::operator::ports::{
-    ActionContext, ActionOutcome, ControlTransaction as _, HeldRecord, PendingRetry, Refusal,
-    RetryDetails, SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
+    ActionContext, ActionOutcome, ControlTransaction as _, HeldRecord, LatestReceipt, PendingRetry,
+    Refusal, RetryDetails, SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
 };
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
@@ -56,6 +56,18 @@ impl SubscriptionAdmin for PostgresStore {
                 Ok(((consumer, topic), filtered.unsigned_abs()))
             };
             rows.iter().map(count).collect()
+        })
+        .await
+    }
+
+    async fn receive_only_consumers(&self) -> Result<Vec<LatestReceipt>, StoreError> {
+        let read = "SELECT coalesce(json_agg(json_build_object('consumer', consumer_id, 'event_id', event_id, \
+                               'received_micros', (extract(epoch FROM received_at) * 1000000)::bigint)), '[]')::text \
+                      FROM countersign.receive_only_consumers()";
+        self.run(async |tx| {
+            let rows = tx.fetch_and_commit(sqlx::query(read)).await?.0;
+            serde_json::from_value(json_of(rows.first())?)
+                .map_err(|error| Fault::Refused(format!("cannot decode the receipts: {error}")))
         })
         .await
     }
@@ -215,9 +227,10 @@ async fn retries(tx: &mut Tx, limit: u32, per_subscription: u32) -> Result<Vec<P
 }
 
 fn retry_details(row: &PgRow) -> Result<RetryDetails> {
-    let (aggregate, in_outbox, failures): (_, _, &str) = sqlx::FromRow::from_row(row)?;
+    let (aggregate, in_outbox, failures, contract): (_, _, &str, _) = sqlx::FromRow::from_row(row)?;
     let mut details = RetryDetails::default();
     details.aggregate = aggregate;
+    details.contract = contract;
     details.in_outbox = in_outbox;
     details.failures = serde_json::from_str(failures)
         .map_err(|error| Fault::Refused(format!("stored JSON is invalid: {error}")))?;

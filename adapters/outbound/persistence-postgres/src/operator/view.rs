@@ -11,6 +11,7 @@ use application_core::debezium::cutover::{Cutover, CutoverStore};
 use application_core::history::ports::search::{AuditCriteria, EventSearch, PageRequest};
 use application_core::inbox::ports::ReplayStatus;
 use application_core::operator::ports::failures::{FailingContract, FailingField};
+use application_core::operator::ports::notes::EventNotes;
 use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::Row as _;
 use application_core::operator::ports::status::StatusStore;
@@ -23,6 +24,7 @@ use domain_core::audit::AuditRow;
 use domain_core::failure::FailureClass;
 use domain_core::identity::{CommandId, ContractId, EventId, LogicalDestinationId, TenantScope};
 use domain_core::instant::DatabaseInstant;
+use domain_core::trouble::State;
 use sqlx::Row as _;
 
 const OFFSET: &str = concat!(
@@ -53,6 +55,15 @@ impl OperatorView for PostgresStore {
 
     async fn history(&self, id: &EventId) -> Result<EventHistory, StoreError> {
         self.run(async |tx| history(tx, id).await).await
+    }
+
+    async fn notes(&self, position: i64) -> Result<EventNotes, StoreError> {
+        self.run(async |tx| notes(tx, position).await).await
+    }
+
+    fn location(&self) -> Option<(String, String)> {
+        let server = self.pool.hosts().endpoints.first()?.to_string();
+        Some((self.database(), server))
     }
 
     async fn events(&self, filter: &Filter, after: i64, limit: u32) -> Result<Page, StoreError> {
@@ -271,6 +282,23 @@ async fn history(mut tx: Tx, id: &EventId) -> Result<EventHistory> {
         waits_for: waits_for.first(|row| row.id("event_id"))?,
         kept_back: paused_by.first(rows::fence)?,
     })
+}
+
+async fn notes(mut tx: Tx, position: i64) -> Result<EventNotes> {
+    let held = "SELECT FROM countersign.outbox_legal_hold WHERE position = $1";
+    let mut notes = EventNotes::default();
+    notes.legal_hold = Some(!tx.all(sqlx::query(held).bind(position)).await?.is_empty());
+    let failures = sqlx::query(include_str!("sql/event_failures.sql")).bind(position);
+    for row in tx.fetch_and_commit(failures).await?.iter() {
+        let (at, state) = (
+            row.instant("failed_at")?,
+            row.variant("state", State::from_name)?,
+        );
+        notes
+            .failures
+            .extend(rows::failure(row)?.map(|failure| (at, state, failure)));
+    }
+    Ok(notes)
 }
 
 /// Binds a filter as the first seven parameters.

@@ -179,3 +179,12 @@ pub(crate) fn missing(who: &Principal, needed: &[Permission]) -> Option<String> 
     let missing = needed.iter().find(|one| !who.may(**one))?;
     Some(format!("you lack the permission {missing}"))
 }
+
+/// Like [`missing`], for an action that a principal cannot take if it is limited to some destinations or tenants.
+pub(crate) fn missing_or_limited(who: &Principal, needed: &[Permission]) -> Option<String> {
+    let limited = || {
+        who.is_limited()
+            .then(|| "your roles are limited to some destinations or tenants".to_owned())
+    };
+    missing(who, needed).or_else(limited)
+}

@@ -65,8 +65,14 @@ pub(crate) async fn tail(
     Ok(Json(batch.map_err(unsupported)?.into()))
 }
 
-/// The error for an event that was not found, which names the erasure if one removed it.
+/// The error for an event that was not found, which says if it is still scheduled or was erased.
 pub(crate) async fn missing_event(api: &Api, who: &Principal, event_id: &EventId) -> ApiError {
+    if api.scheduled_event(who, event_id).await.is_ok() {
+        let detail = format!(
+            "{event_id} has not entered the outbox yet. Run `countersign scheduled show {event_id}`."
+        );
+        return ApiError::detailed(Code::NOT_FOUND, detail);
+    }
     let query = EventQuery {
         aggregate: Some(event_id.to_string()),
         or_event_id: true,

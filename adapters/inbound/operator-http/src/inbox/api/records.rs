@@ -7,6 +7,7 @@ use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Body, Key, PathId, Reasoned as _, Who, variant};
 use crate::api::wire::RecordActionRequest;
 use crate::operator::api::actions::perform;
+use application_core::operator::Principal;
 use application_core::operator::ports::{HeldRecord, OperatorAction, ResumeRequest};
 use axum::Json;
 use axum::extract::State;
@@ -15,28 +16,40 @@ use domain_core::inbox::Resume;
 
 /// List held records
 #[utoipa::path(get, path = "/internal/operations/messaging/inbox", tag = "inbox",
-    responses((status = OK, description = "The held records", body = HeldRecords)), security(("token" = ["outbox:read"])))]
+    responses((status = OK, description = "The held records", body = HeldList)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn held(
     State(api): State<Api>,
     Who(who): Who,
-) -> Result<Json<HeldRecords>, ApiError> {
-    let held = api.held(&who, None, HeldRecords::MOST).await?;
-    let records = held.into_iter().map(HeldLine::from).collect();
-    Ok(Json(HeldRecords { records }))
+) -> Result<Json<HeldList>, ApiError> {
+    Ok(Json(with_details(&api, &who, None).await?.into()))
 }
 
 /// Get a held record
 #[utoipa::path(get, path = "/internal/operations/messaging/inbox/{record}", tag = "inbox",
     params(("record" = String, Path, description = "The record's id, as `GET /inbox` lists it")),
-    responses((status = OK, description = "The record", body = HeldLine)), security(("token" = ["outbox:read"])))]
+    responses((status = OK, description = "The record", body = HeldDetails)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn record(
     State(api): State<Api>,
     Who(who): Who,
     PathId(record): PathId<HeldRecord>,
-) -> Result<Json<HeldLine>, ApiError> {
-    let held = api.held(&who, Some(&record), 1).await?.pop();
-    held.map(|held| Json(held.into()))
-        .ok_or_else(|| Code::NOT_FOUND.into())
+) -> Result<Json<HeldDetails>, ApiError> {
+    let held = with_details(&api, &who, Some(&record)).await?.pop();
+    held.map(Json).ok_or_else(|| Code::NOT_FOUND.into())
+}
+
+async fn with_details(
+    api: &Api,
+    who: &Principal,
+    only: Option<&HeldRecord>,
+) -> Result<Vec<HeldDetails>, ApiError> {
+    let held = api.held(who, only, HeldRecords::MOST).await?;
+    let records = Vec::from_iter(held.iter().map(|hold| hold.record.clone()));
+    let mut details = api.retry_details(who, &records).await?;
+    let held = held.into_iter().map(|hold| {
+        let details = details.remove(&hold.record.to_string());
+        HeldDetails::new(hold, details.map(Into::into))
+    });
+    Ok(held.collect())
 }
 
 /// Retry or skip a held record

@@ -8,7 +8,7 @@ use crate::api::request::Who;
 use axum::Json;
 use axum::extract::State;
 
-/// List subscriptions with their state and lag
+/// List subscriptions with their state and lag, and consumers that only record receipts
 #[utoipa::path(get, path = "/internal/operations/messaging/subscriptions", tag = "inbox",
     responses((status = OK, description = "The subscriptions", body = SubscriptionList)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn subscriptions(
@@ -28,5 +28,7 @@ pub(crate) async fn subscriptions(
             retry.details = details.remove(&retry.record).map(Into::into);
         }
     }
+    let receive_only = api.receive_only_consumers(&who).await?;
+    list.receive_only = receive_only.into_iter().map(Into::into).collect();
     Ok(Json(list))
 }

@@ -4,4 +4,6 @@ pub(crate) mod record_actions;
 pub(crate) mod records;
 pub(crate) mod replay_actions;
 pub(crate) mod replays;
+pub(crate) mod responses;
 pub(crate) mod retries;
+pub(crate) mod subscriptions;

@@ -36,7 +36,10 @@ pub(crate) fn about_record(who: &Principal, held: &HeldLine, params: &Params) ->
             word,
             name,
             effect: effect.to_owned(),
-            unavailable: missing(who, needed(*how)),
+            unavailable: match (how, held.released) {
+                (Resume::Retry, true) => Some("the record is already being retried".to_owned()),
+                _ => missing(who, needed(*how)),
+            },
             destructive: *how == Resume::Skip,
             approval: *how == Resume::Skip,
             seen: seen.to_string(),

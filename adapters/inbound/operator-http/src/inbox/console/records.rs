@@ -1,33 +1,25 @@
-//! Subscriptions, held records, and actions on those records.
+//! The Consumers page, held records, and actions on those records.
 
-use super::retries::{self, RETRY_NOW};
+use super::{responses, retries, subscriptions};
 use crate::console::action::{about_all_records, about_record, about_selected_records};
-use crate::console::context::{Context, Form, Params, segment, url};
+use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{buttons, handle};
 use crate::console::page::{ErrorPage, badge, command, count, page, quantity, timestamp};
 use crate::console::runbooks;
-use crate::console::table::{
-    MOST, checkbox, event_link, pagination, select_header, table, time, toolbar,
-};
-use crate::inbox::api::records::{HeldLine, HeldRecords};
-use crate::inbox::api::subscriptions::{SubscriptionLine, SubscriptionList};
+use crate::console::table::{MOST, checkbox, pagination, select_header, table, time, toolbar};
+use crate::inbox::api::records::{HeldDetails, HeldList, HeldRecords};
+use crate::inbox::api::subscriptions::SubscriptionList;
 use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
-    let held: HeldRecords = context.get("/inbox").await?;
+    let held: HeldList = context.get("/inbox").await?;
     let list: SubscriptionList = context.get("/subscriptions").await?;
-    let head = html! {
-        th { "Subscription" } th { "State" } th.wide { "Topic" } th.number { "Lag" } th.number { "Unread" }
-        th.number { "Stored" } th.number { "Held" } th.number { "Retrying" } th { "Details" } th.wide { "Reported (UTC)" }
-    };
     let body = html! {
-        h2 { "Subscriptions" }
-        @if list.subscriptions.is_empty() { p.empty { "No subscription has run yet." } }
-        @else { (table("Subscriptions", &head, &html! { @for one in &list.subscriptions { (subscription(one)) } })) }
-        (command("countersign subscriptions list"))
-        (retries::section(&list.subscriptions))
+        (subscriptions::section(&context.who, &list.subscriptions))
+        (subscriptions::receive_only(&list.receive_only))
+        (retries::section(&context.who, &list.subscriptions))
         h2 #held { "Held records" }
         (held_records(&context, &params, &held.records))
         (command("countersign inbox list"))
@@ -35,35 +27,8 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
     Ok(page(&context, "Consumers", &body))
 }
 
-fn subscription(one: &SubscriptionLine) -> Markup {
-    let held = url("/console/inbox", &[("subscription", &one.name)]);
-    let runbook = match one.state.as_str() {
-        "STALLED" => "CONSUMER_WAITS",
-        state => state,
-    };
-    html! {
-        tr {
-            td.name { a href={ (held) "#held" } { (one.name) } }
-            td { (badge(&one.state)) }
-            td.wide { (one.topic) }
-            td.number data-label="lag" { strong { (count(one.lag)) } }
-            td.number data-label="unread" { (count(one.unread)) }
-            td.number data-label="stored" { (count(one.stored)) }
-            td.number data-label="held" { span.blocks[one.held > 0] { (count(one.held)) } }
-            td.number data-label="retrying" { (count(one.retrying)) }
-            td.line.wrap {
-                @if let Some(reason) = &one.reason { p { (reason) } }
-                @if let Some(loss) = &one.possible_loss { p { "Topic replaced: " (loss) } }
-                @if one.retrying > 0 { p { a href=(url(RETRY_NOW, &[("name", &one.name)])) { "Retry all now" } } }
-                (runbooks::link(runbook))
-            }
-            td.wide { @if let Some(at) = &one.reported_at { (time(at)) } }
-        }
-    }
-}
-
 /// One page of the records. The API has neither a filter nor a cursor for them, so both are applied here.
-fn held_records(context: &Context, params: &Params, all: &[HeldLine]) -> Markup {
+fn held_records(context: &Context, params: &Params, all: &[HeldDetails]) -> Markup {
     let subscription = params.get("subscription");
     let matching = all.iter().filter(|held| {
         subscription.is_none_or(|name| {
@@ -79,7 +44,7 @@ fn held_records(context: &Context, params: &Params, all: &[HeldLine]) -> Markup 
     let selected = about_selected_records(&context.who);
     let every = about_all_records(&context.who, params);
     let head = html! {
-        (select_header()) th { "Record" } th { "Event" } th { "Failure" } th.number { "Waiting" } th { "Since (UTC)" }
+        (select_header()) th { "Record" } th { "Event" } th { "Aggregate and contract" } th { "Failure" } th.number { "Waiting" } th { "Since (UTC)" }
     };
     html! {
         @if let Some(name) = subscription {
@@ -99,12 +64,14 @@ fn held_records(context: &Context, params: &Params, all: &[HeldLine]) -> Markup 
     }
 }
 
-fn row(held: &HeldLine) -> Markup {
+fn row(held: &HeldDetails) -> Markup {
+    let details = held.extra.details.as_ref();
     html! {
         tr {
             td.pick { (checkbox(&held.record, &held.row_version.to_string())) }
             td.name { a.id href={ "/console/inbox/" (segment(&held.record)) } title=(held.record) { (held.record) } }
-            td.event { @if let Some(event) = &held.event_id { (event_link(event)) } }
+            td.event { @if let Some(event) = &held.event_id { (retries::event(event, details)) } }
+            td.origin { @if let Some(details) = details { (retries::origin(details)) } }
             td.line title=(held.trouble) { @if held.released { (badge("RETRYING")) " " } (held.trouble) }
             td.number data-label="waiting" { @if held.blocks > 0 { span.blocks { (count(held.blocks)) } } }
             td.when { (time(&held.since)) }
@@ -112,10 +79,11 @@ fn row(held: &HeldLine) -> Markup {
     }
 }
 
-fn line(held: &HeldLine) -> Markup {
+fn line(held: &HeldDetails) -> Markup {
+    let details = held.extra.details.as_ref();
     html! {
         p.why { @if held.released { "Released and being retried. Previous failure: " } (held.trouble) }
-        p.fine { @if let Some(event) = &held.event_id { "event " (event_link(event)) ", " } "held since " (timestamp(&held.since))
+        p.fine { @if let Some(event) = &held.event_id { "event " (retries::event(event, details)) ", " } "held since " (timestamp(&held.since))
             " " (runbooks::link("RECORDS_HELD")) }
         @if held.blocks > 0 { p.blocks { strong { (quantity(&count(held.blocks), "later records")) } " with the same key waiting" } }
     }
@@ -125,10 +93,22 @@ pub(crate) async fn record(
     context: Context,
     Path(id): Path<String>,
 ) -> Result<Response, ErrorPage> {
-    let held: HeldLine = context.get(&format!("/inbox/{}", segment(&id))).await?;
-    let actions = about_record(&context.who, &held, &Params::default());
+    let held: HeldDetails = context.get(&format!("/inbox/{}", segment(&id))).await?;
+    let mut actions = about_record(&context.who, &held, &Params::default());
+    let details = held.extra.details.clone().unwrap_or_default();
+    if responses::exist(&details) {
+        actions.push(responses::action(&context.who, &held.record));
+    }
     let body = html! {
         (line(&held))
+        @if details.aggregate.is_some() || details.contract.is_some() { dl.facts {
+            @if details.aggregate.is_some() { dt { "Aggregate" } dd { (retries::aggregate(&details)) } }
+            @if let Some(contract) = &details.contract { dt { "Contract" } dd { (contract) } }
+        } }
+        @if !details.failures.is_empty() { section aria-labelledby="attempts" {
+            h2 #attempts { "Failed attempts (UTC)" }
+            (retries::attempts(&details.failures))
+        } }
         section aria-labelledby="acts" {
             h2 #acts { "Actions" }
             (buttons(&format!("/console/inbox/{}", segment(&id)), "", &actions))
@@ -143,7 +123,7 @@ pub(crate) async fn decide(
     Path((id, word)): Path<(String, String)>,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let held: HeldLine = context.get(&format!("/inbox/{}", segment(&id))).await?;
+    let held: HeldDetails = context.get(&format!("/inbox/{}", segment(&id))).await?;
     let actions = about_record(&context.who, &held, &form.params);
     let back = format!("/console/inbox/{}", segment(&id));
     let subject = html! { p.subject { a href=(back) { (held.record) } } (line(&held)) };

@@ -34,3 +34,25 @@ pub(crate) async fn payload(
     };
     Ok(([(CACHE_CONTROL, "no-store")], Json(payload)))
 }
+
+/// Read a scheduled event's payload; each read is audited
+#[utoipa::path(post, path = "/internal/operations/messaging/scheduled/{eventId}/payload", tag = "outbox",
+    params(("eventId" = String, Path, description = "The event's id")), request_body = PayloadRequest,
+    responses((status = OK, description = "The payload", body = Payload)),
+    security(("token" = ["outbox:read", "outbox:payload"])))]
+pub(crate) async fn scheduled_payload(
+    State(api): State<Api>,
+    Who(who): Who,
+    PathId(event_id): PathId<EventId>,
+    Key(key): Key,
+    Body(request): Body<PayloadRequest>,
+) -> Result<impl IntoResponse, ApiError> {
+    let why = request.why()?;
+    let (event, payload) = api.scheduled_payload(&who, &event_id, &key, why).await?;
+    let payload = Payload {
+        event_id: event.event_id,
+        sensitivity: event.sensitivity.unwrap_or_default(),
+        payload,
+    };
+    Ok(([(CACHE_CONTROL, "no-store")], Json(payload)))
+}

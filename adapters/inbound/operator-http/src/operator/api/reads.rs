@@ -66,13 +66,11 @@ pub(crate) async fn story(
     let approvals: Vec<_> = approvals.into_iter().map(Into::into).collect();
     let outcomes = api.consumer_outcomes(&who, &[story.position]).await?;
     let records = Vec::from_iter(outcomes.iter().filter_map(|one| one.record.clone()));
-    let mut details = api.retry_details(&who, &records).await?;
-    let mut timeline = EventTimeline::new(&event_id, story, history, &approvals, &outcomes);
-    for delivery in &mut timeline.extra.subscriptions {
-        let found = delivery.record.as_ref().and_then(|id| details.remove(id));
-        delivery.details = found.map(Into::into);
-    }
-    Ok(Json(timeline))
+    let records = api.retry_details(&who, &records).await?;
+    let notes = api.notes(&who, &story).await?;
+    Ok(Json(EventTimeline::with_failures(
+        &event_id, story, history, &approvals, &outcomes, notes, records,
+    )))
 }
 
 /// Get the status of the outbox

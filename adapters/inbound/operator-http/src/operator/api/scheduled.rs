@@ -1,11 +1,12 @@
-//! Scheduled events. Cancelling one has a descriptor.
+//! Scheduled events. Cancelling one and sending one now have descriptors.
 
 use crate::api::Api;
 use crate::api::problem::ApiError;
-use crate::api::request::{Query, Who};
+use crate::api::request::{PathId, Query, Who};
 use axum::Json;
 use axum::extract::State;
-use library_operator_api::scheduled::{ScheduledList, ScheduledQuery};
+use domain_core::identity::EventId;
+use library_operator_api::scheduled::{ScheduledLine, ScheduledList, ScheduledQuery};
 
 /// Count and list scheduled events
 #[utoipa::path(get, path = "/internal/operations/messaging/scheduled", tag = "outbox", params(ScheduledQuery),
@@ -21,4 +22,16 @@ pub(crate) async fn scheduled_events(
             .await?
             .into(),
     ))
+}
+
+/// Get a scheduled event
+#[utoipa::path(get, path = "/internal/operations/messaging/scheduled/{eventId}", tag = "outbox",
+    params(("eventId" = String, Path, description = "The event's id")),
+    responses((status = OK, description = "The event", body = ScheduledLine)), security(("token" = ["outbox:read"])))]
+pub(crate) async fn scheduled_event(
+    State(api): State<Api>,
+    Who(who): Who,
+    PathId(event_id): PathId<EventId>,
+) -> Result<Json<ScheduledLine>, ApiError> {
+    Ok(Json(api.scheduled_event(&who, &event_id).await?.into()))
 }

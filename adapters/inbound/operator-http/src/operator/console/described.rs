@@ -72,7 +72,8 @@ fn subject<'p>(descriptor: &Descriptor, params: &'p Params) -> Option<&'p str> {
     params.get(descriptor.subject.as_ref()?.name)
 }
 
-fn action(descriptor: &'static Descriptor, who: &Principal, params: &Params) -> Action {
+/// The action, with the subject that `params` has.
+pub(crate) fn action(descriptor: &'static Descriptor, who: &Principal, params: &Params) -> Action {
     let value = subject(descriptor, params);
     let mut command = format!("countersign {}", descriptor.command.join(" "));
     let mut fields = Vec::new();

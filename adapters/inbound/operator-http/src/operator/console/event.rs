@@ -2,19 +2,21 @@
 
 use super::aggregates::{aggregate_pause_url, pause_target, pause_url};
 use super::audit::approval;
+use super::consumers;
 use crate::api::view::EventDetails;
-use crate::console::action::{Action, about_event};
+use crate::console::action::{Action, about_event, missing_or_limited};
 use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{buttons, handle};
 use crate::console::page::{ErrorPage, at_least, badge, command, page, prose, quantity, timestamp};
 use crate::console::runbooks;
-use crate::console::table::{aggregate_link, table};
-use crate::history::console::search::{consumer, outcome};
-use crate::inbox::console::retries::{attempts, retry_link};
+use crate::console::table::aggregate_link;
+use application_core::operator::Principal;
 use axum::extract::Path;
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use domain_core::permission::Permission;
 use library_operator_api::event_actions::EventActions;
-use library_operator_api::history::{EventTimeline, SubscriptionDelivery, TimelineEntry};
+use library_operator_api::history::{EventTimeline, TimelineEntry};
+use library_operator_api::scheduled::ScheduledLine;
 use maud::{Markup, html};
 
 /// The form of an action on the event.
@@ -23,12 +25,12 @@ pub(crate) async fn action_form(
     Path((id, word)): Path<(String, String)>,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let event: EventDetails = context.get(&format!("/outbox/{}", segment(&id))).await?;
+    let event: EventTimeline = context.get(&format!("/outbox/{}", segment(&id))).await?;
     let subject = html! {
         p.subject { a href={ "/console/events/" (id) } { (id) } " " (badge(&event.state))
             @if let Some(failure) = &event.failure { " " (failure) } }
     };
-    let actions = actions(&context, &event, &form.params).await?;
+    let actions = all_actions(&context, &event, &form.params).await?;
     let back = format!("/console/events/{id}");
     // The fragment highlights the newest history entry.
     handle(
@@ -44,28 +46,37 @@ pub(crate) async fn action_form(
 }
 
 pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Response, ErrorPage> {
-    let event: EventTimeline = context.get(&format!("/outbox/{}", segment(&id))).await?;
-    let actions = actions(&context, &event, &Params::default()).await?;
+    let event: EventTimeline = match context.get(&format!("/outbox/{}", segment(&id))).await {
+        Err(error) if error.0.status == 404 => {
+            let path = format!("/scheduled/{}", segment(&id));
+            let scheduled = context.find::<ScheduledLine>(&path).await?;
+            let to = |_| Redirect::to(&format!("/console{path}")).into_response();
+            return scheduled.map(to).ok_or(error);
+        }
+        found => found?,
+    };
+    let actions = all_actions(&context, &event, &Params::default()).await?;
     let timeline = &event.extra.timeline;
     // A form returns to `#latest`. The relay may have added entries after the operator's by then.
     let latest = timeline.iter().rposition(|entry| entry.stage == "operator");
     let body = html! {
-        p.subject { (badge(&event.state)) @if let Some(failure) = &event.failure { " " (failure) } }
+        p.subject { (badge(&event.state)) (consumers::summary(&event)) @if let Some(failure) = &event.failure { " " (failure) } }
         @if let Some(advice) = &event.advice { p.advice { (prose(advice)) } }
         p { (runbooks::link_for_event(&event.state, event.failure.as_deref())) }
         @if let Some(event) = &event.waits_for {
             p { "Parked behind " a href={ "/console/events/" (event) } { (event) } ", an earlier failed event of the same aggregate. Resolve that event first." }
         }
         @if let Some(fence) = &event.kept_back {
-            p { "An operator has paused delivery for " (pause_target(fence)) ". " a href=(pause_url("lift", &fence.kind, &fence.name)) { "Unpause" } }
+            p { "An operator has paused delivery for " (pause_target(fence)) ". "
+                @if context.who.may(Permission::Control) { a href=(pause_url("lift", &fence.kind, &fence.name)) { "Unpause" } } }
         }
         @if let Some(event) = &event.compensating_event_id {
             p { "Compensated by " a href={ "/console/events/" (event) } { (event) } "." }
         }
-        @if !event.extra.subscriptions.is_empty() { (subscriptions(&event.extra.subscriptions)) }
+        (consumers::section(&context.who, &event))
         div.columns {
             div {
-                (facts(&event))
+                (facts(&context.who, &event))
                 section aria-labelledby="acts" {
                     h2 #acts { "Actions" }
                     (buttons(&format!("/console/events/{id}"), "", &actions))
@@ -100,7 +111,30 @@ pub(crate) async fn actions(
     Ok(actions)
 }
 
-fn facts(event: &EventDetails) -> Markup {
+/// Like [`actions`], and with only the change of the legal hold that can succeed.
+async fn all_actions(
+    context: &Context,
+    event: &EventTimeline,
+    params: &Params,
+) -> Result<Vec<Action>, ErrorPage> {
+    let mut actions = actions(context, event, params).await?;
+    for action in &mut actions {
+        let obstacle = match (action.word, event.extra.legal_hold) {
+            ("keep", Some(true)) => "the event already has a legal hold",
+            ("release", Some(false)) => "the event has no legal hold",
+            _ => continue,
+        };
+        action.unavailable = Some(obstacle.to_owned());
+    }
+    Ok(actions)
+}
+
+fn facts(who: &Principal, event: &EventTimeline) -> Markup {
+    let is_paused = event
+        .kept_back
+        .as_ref()
+        .is_some_and(|pause| pause.kind == "SCOPE");
+    let can_pause = !is_paused && missing_or_limited(who, &[Permission::Control]).is_none();
     html! {
         dl.facts {
             @if event.blocks > 0 { dt { "Parked behind it" } dd { (quantity(&at_least(event.blocks, 1_000), "later events")) " of its aggregate" } }
@@ -108,40 +142,14 @@ fn facts(event: &EventDetails) -> Markup {
             dt { "Destination" } dd { (event.destination)
                 @if let Some(partition) = event.partition { ", partition " (partition) }
                 @if let Some(offset) = event.offset { ", offset " (offset) } }
-            dt { "Aggregate" } dd { (aggregate_link(&event.aggregate)) " · " a href=(aggregate_pause_url("fence", &event.record_key)) { "Pause aggregate" } }
+            dt { "Aggregate" } dd { (aggregate_link(&event.aggregate))
+                @if can_pause { " · " a href=(aggregate_pause_url("fence", &event.record_key)) { "Pause aggregate" } } }
             dt { "Ordering key" } dd { code { (event.record_key) } }
             dt { "Tenant" } dd { (event.tenant) }
+            @if event.extra.legal_hold == Some(true) { dt { "Legal hold" } dd { "Retention does not delete this event." } }
             dt { "Delivery" } dd { "generation " (event.delivery_generation) ", version " (event.row_version) }
         }
     }
-}
-
-fn subscriptions(deliveries: &[SubscriptionDelivery]) -> Markup {
-    let head = html! { th { "Subscription" } th { "State" } th { "Details" } };
-    let rows = html! { @for one in deliveries { tr {
-        td.name { (consumer(one)) }
-        td { (outcome(one)) }
-        td.line.wrap {
-            @match one.state.as_str() {
-                "BLOCKED" => "Waiting behind an earlier record of its aggregate. ",
-                "NOT_RECORDED" => "Not consumed yet, filtered out, or no longer remembered by the inbox. ",
-                _ => {}
-            }
-            @if let Some(reason) = &one.reason { p { (reason) } }
-            @if let Some(at) = &one.retry_at {
-                (quantity(&one.attempts.to_string(), "failed attempts")) "; the next is at " (timestamp(at))
-                @if let Some(record) = &one.record { " " (retry_link(&one.consumer, record)) }
-            } @else if let Some(at) = &one.at { (timestamp(at)) }
-            @if let Some(record) = one.record.as_ref().filter(|_| one.state == "HELD") {
-                " " a href={ "/console/inbox/" (segment(record)) } { "Retry or skip the record" }
-            }
-            @if let Some(details) = one.details.as_ref().filter(|details| !details.failures.is_empty()) {
-                p.fine { "Failed attempts (UTC)" }
-                (attempts(&details.failures))
-            }
-        }
-    } } };
-    table("Subscriptions", &head, &rows)
 }
 
 fn timeline_entry(entry: &TimelineEntry, latest: bool) -> Markup {

@@ -4,6 +4,7 @@ use crate::api::view::EventDetails;
 use crate::console::action::{Action, field, missing};
 use crate::console::context::Params;
 use crate::console::page::at_least;
+use crate::console::reads::PAYLOAD;
 use crate::console::words::label;
 use application_core::operator::Principal;
 use domain_core::permission::Permission;
@@ -22,26 +23,36 @@ pub(crate) fn about_event(who: &Principal, event: &EventDetails, params: &Params
     let decisions = decisions.map(|one| decision(who, event, state, *one, &seen));
     decisions
         .chain([true, false].map(|held| legal_hold(who, event, held)))
-        .chain([payload(who, event)])
+        .chain([payload(
+            who,
+            ("outbox", "events"),
+            &event.event_id,
+            &event.sensitivity,
+        )])
         .collect()
 }
 
-fn payload(who: &Principal, event: &EventDetails) -> Action {
+/// Reads the payload of an event in an API collection, which has a CLI command group.
+pub(crate) fn payload(
+    who: &Principal,
+    (collection, group): (&str, &str),
+    id: &str,
+    sensitivity: &str,
+) -> Action {
     Action {
-        word: "payload",
+        word: PAYLOAD,
         name: "Read payload",
         effect: format!(
-            "Shows the payload, which its contract classifies as {}. The read is recorded in the audit log.",
-            event.sensitivity
+            "Shows the payload, which its contract classifies as {sensitivity}. The read is recorded in the audit log."
         ),
         unavailable: missing(who, &[Permission::Payload]),
         destructive: false,
         approval: false,
         seen: String::new(),
-        path: format!("/outbox/{}/payload", event.event_id),
+        path: format!("/{collection}/{id}/payload"),
         body: json!({}),
         fields: Vec::new(),
-        command: format!("countersign events payload {}", event.event_id),
+        command: format!("countersign {group} payload {id}"),
     }
 }
 

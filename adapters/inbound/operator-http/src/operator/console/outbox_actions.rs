@@ -3,7 +3,7 @@
 //! Form URLs and request members keep their released names: `fence` and `lift` pause and unpause, and `resume` unfreezes.
 
 use crate::api::view::{OutboxStatus, PauseLine};
-use crate::console::action::{Action, Field, field, missing, quoted};
+use crate::console::action::{Action, Field, field, missing, missing_or_limited, quoted};
 use crate::console::context::Params;
 use application_core::operator::Principal;
 use domain_core::authority::Authority;
@@ -41,11 +41,7 @@ pub(super) fn controls(who: &Principal, status: &OutboxStatus, params: &Params) 
 }
 
 fn denied_globally(who: &Principal) -> Option<String> {
-    let limited = || {
-        who.is_limited()
-            .then(|| "your roles are limited to some destinations or tenants".to_owned())
-    };
-    missing(who, &[Permission::Control]).or_else(limited)
+    missing_or_limited(who, &[Permission::Control])
 }
 
 fn unless(unavailable: Option<String>, action: Action) -> Action {

@@ -1,8 +1,10 @@
 //! The Scheduled page.
 
-use crate::console::context::{Context, Params, url};
+use crate::console::action::{missing_or_limited, quoted};
+use crate::console::context::{Context, Params, segment};
 use crate::console::page::{ErrorPage, at_least, badge, command, page};
 use crate::console::table::{aggregate_link, filter, pagination, table, text_filter, time};
+use application_core::operator::actions::ActionKind;
 use application_core::operator::ports::scheduled::SchedulePage;
 use axum::response::Response;
 use library_operator_api::scheduled::{ScheduledLine, ScheduledList};
@@ -10,36 +12,55 @@ use maud::{Markup, html};
 
 pub(crate) const URL: &str = "/console/scheduled";
 
+/// Each filter's name in the API, and its CLI flag.
+const FILTER: [(&str, &str); 4] = [
+    ("event", "--event"),
+    ("scheduleKey", "--schedule-key"),
+    ("aggregate", "--aggregate"),
+    ("contract", "--contract"),
+];
+
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
     let list: ScheduledList = context
         .get(&format!("/scheduled?{}", params.query()))
         .await?;
     let fields = html! {
-        (text_filter(&params, "event", "Event ID")) (text_filter(&params, "aggregate", "Aggregate ID")) (text_filter(&params, "contract", "Contract"))
+        (text_filter(&params, "event", "Event ID")) (text_filter(&params, "scheduleKey", "Schedule key"))
+        (text_filter(&params, "aggregate", "Aggregate ID")) (text_filter(&params, "contract", "Contract"))
     };
-    let head = html! { th { "Aggregate" } th { "State" } th { "Due (UTC)" } th { "Event" } th { "Contract" } th { "Action" } };
+    let head = html! { th { "Aggregate" } th { "State" } th { "Due (UTC)" } th { "Event" } th { "Schedule key" } th { "Contract" } th { "Action" } };
+    let needed = ActionKind::CancelScheduled.descriptor().permissions;
+    let may_cancel = missing_or_limited(&context.who, needed).is_none();
+    let flags = FILTER.map(|(name, flag)| {
+        params
+            .get(name)
+            .map(|text| format!(" {flag} {}", quoted(text)))
+            .unwrap_or_default()
+    });
     let body = html! {
-        (filter(URL, &params, &["event", "aggregate", "contract"], &fields))
+        (filter(URL, &params, &FILTER.map(|(name, _)| name), &fields))
         @if list.events.is_empty() { p.empty { "No scheduled event was found." } }
         @else {
             @if params.get("cursor").is_none() { p { "Total: " (at_least(list.count, SchedulePage::COUNTED)) } }
-            (table("Scheduled events", &head, &html! { @for event in &list.events { (row(event)) } }))
+            (table("Scheduled events", &head, &html! { @for event in &list.events { (row(event, may_cancel)) } }))
         }
         (pagination(&params, list.events.len(), "events", list.next_cursor.as_deref()))
-        (command("countersign scheduled list"))
+        (command(&format!("countersign scheduled list{}", flags.concat())))
     };
     Ok(page(&context, "Scheduled events", &body))
 }
 
-fn row(event: &ScheduledLine) -> Markup {
+fn row(event: &ScheduledLine, may_cancel: bool) -> Markup {
+    let details = format!("{URL}/{}", segment(&event.event_id));
     html! {
         tr {
             td.name { (aggregate_link(&event.aggregate)) @if let Some(tenant) = &event.tenant { " of " (tenant) } }
             td { (badge(&event.state)) }
             td data-prefix="due" { (time(&event.due_at)) }
-            td.line.wrap { code { (event.event_id) } }
+            td.event { a.id href=(details) title=(event.event_id) { (event.event_id) } }
+            td.detail data-prefix="key" title=[&event.schedule_key] { @if let Some(key) = &event.schedule_key { (key) } }
             td.line.wrap { (event.contract) @if let Some(failure) = &event.failure { br; (failure) } }
-            td { a href=(url("/console/actions/cancel_scheduled", &[("eventId", &event.event_id)])) { "Cancel" } }
+            td { @if may_cancel { a href={ (details) "/cancel" } { "Cancel" } } }
         }
     }
 }

@@ -522,3 +522,34 @@ async fn replaces_expired_events_one_by_one_without_releasing_an_old_id() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_compensated_event_keeps_its_failure_and_its_replacement_has_none() {
+    with_database(async |database| {
+        publish(database).await;
+        append(database, "failed", "a", COUPON, "").await;
+        park(database, "failed", "failed").await;
+        let failures = async |id: &str| {
+            let mut event = database.read(&format!("/outbox/{id}")).await;
+            let entries: Vec<Value> = serde_json::from_value(event["timeline"].take()).unwrap();
+            Vec::from_iter(
+                entries
+                    .into_iter()
+                    .filter(|entry| entry["stage"] == "publish"),
+            )
+        };
+        let before = failures("failed").await;
+        assert_eq!(before.len(), 1);
+        act(database, "ada", PREVIEW, "b", json!({ "toVersion": "2" })).await;
+        assert_eq!(run(database, "b").await["applied"], 1);
+        assert_eq!(failures("failed").await, before);
+        let replacement =
+            "SELECT event_id FROM countersign.outbox_event WHERE event_id <> 'failed'";
+        assert!(
+            failures(&database.texts(replacement).await[0])
+                .await
+                .is_empty()
+        );
+    })
+    .await;
+}

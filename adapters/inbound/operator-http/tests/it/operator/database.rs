@@ -3,14 +3,15 @@
 use crate::world::{BASE, TOKEN, ask, get, order, post};
 use application_core::inbox::ports::{Handler, Inbox as _};
 use application_core::operator::ports::OperatorStore as _;
-use application_core::operator::{Operators, Principal};
+use application_core::operator::{Operators, Principal, Reach};
 use application_core::relay::ports::PublishedContract;
 use application_core::sessions::{self, Host};
 use axum::Router;
 use conformance::fixture::{CONTRACTS, DESTINATIONS, HORIZON, SENSITIVITY};
 use conformance::suite::inbox::{consumer, event};
-use domain_core::identity::TenantMode;
+use domain_core::identity::{TenantMode, TenantScope};
 use domain_core::inbox::{Trouble, TroubleClass};
+use domain_core::permission::Permission;
 use inbound_operator_http::{Authenticator, surface};
 use outbound_persistence_postgres::{Destination, PostgresStore};
 use serde_json::{Value, json};
@@ -76,6 +77,16 @@ impl Database {
 
     pub(super) fn principal(&self, who: Principal) -> Router {
         self.behind(Authenticator::for_one(TOKEN, who))
+    }
+
+    /// The routes, for an operator with these permissions, who is limited to a tenant if one is given.
+    pub(super) fn role(&self, permissions: &[Permission], tenant: Option<&str>) -> Router {
+        let only = |tenant| Reach::Only([TenantScope::from_stored(tenant).unwrap()].into());
+        self.principal(Principal {
+            permissions: permissions.iter().copied().collect(),
+            tenants: tenant.map_or(Reach::All, only),
+            ..Principal::owner("grace".parse().unwrap())
+        })
     }
 
     pub(super) fn behind(&self, authenticator: Authenticator) -> Router {

@@ -4,9 +4,12 @@ WITH matching AS NOT MATERIALIZED (
            CASE WHEN attempt_at IS NULL THEN 'SUSPENDED' WHEN failure IS NOT NULL THEN 'FAILED'
                 WHEN due_at <= statement_timestamp() THEN 'DUE' ELSE 'SCHEDULED' END AS state,
            contract_id || '.v' || payload_version AS contract, aggregate_type || ' ' || aggregate_id AS aggregate,
-           nullif(tenant_scope, 'system') AS tenant
-      FROM countersign.outbox_scheduled, (SELECT $1::jsonb) AS given (filter)
+           nullif(tenant_scope, 'system') AS tenant, schedule_key, destination, created_by,
+           (SELECT sensitivity FROM countersign.outbox_contract c
+             WHERE (c.contract_id, c.payload_version) = (s.contract_id, s.payload_version)) AS sensitivity
+      FROM countersign.outbox_scheduled s, (SELECT $1::jsonb) AS given (filter)
      WHERE (filter ->> 'event' IS NULL OR event_id = filter ->> 'event')
+       AND (filter ->> 'key' IS NULL OR schedule_key = filter ->> 'key')
        AND (filter ->> 'aggregate' IS NULL OR aggregate_id = filter ->> 'aggregate')
        AND (filter ->> 'contract' IS NULL OR contract_id = filter ->> 'contract')
        AND (filter ->> 'destinations' IS NULL OR filter -> 'destinations' ? destination)

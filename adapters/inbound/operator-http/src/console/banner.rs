@@ -1,0 +1,78 @@
+//! The environment and the database that every page names in its header and its title.
+//!
+//! Invariant: a visitor who is not signed in sees only the environment's name. Both are known without a query, so that error
+//! pages have them while the database is unavailable.
+
+use crate::installation::Installation;
+use application_core::operator::ports::OperatorView;
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
+use maud::{Markup, html};
+use std::cell::Cell;
+use std::sync::Arc;
+
+struct Banner {
+    installation: Installation,
+    /// The database's name and its server's address.
+    location: Option<(String, String)>,
+    signed_in: Cell<bool>,
+}
+
+tokio::task_local! {
+    /// An error becomes a page in `IntoResponse`, which has no access to the request.
+    static BANNER: Banner;
+}
+
+/// Provides the banner to the pages of a request.
+pub(super) async fn provide(
+    State(view): State<Arc<dyn OperatorView>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let installation = request.extensions().get::<Installation>();
+    let banner = Banner {
+        installation: installation.cloned().unwrap_or_default(),
+        location: view.location(),
+        signed_in: Cell::new(false),
+    };
+    BANNER.scope(banner, next.run(request)).await
+}
+
+/// Lets the current request's page name the database.
+pub(super) fn reveal_database() {
+    let _ = BANNER.try_with(|banner| banner.signed_in.set(true));
+}
+
+/// The broker's name, as the subject of a sentence.
+pub(crate) fn broker() -> &'static str {
+    let broker = BANNER.try_with(|banner| banner.installation.broker);
+    broker.unwrap_or_else(|_| Installation::default().broker)
+}
+
+/// The start of the tab's title, which stays visible in a narrow tab.
+pub(super) fn title_prefix() -> String {
+    match visible() {
+        (Some(environment), Some((database, _))) => format!("{environment} ({database}) · "),
+        (Some(environment), None) => format!("{environment} · "),
+        (None, Some((database, server))) => format!("{database} on {server} · "),
+        (None, None) => String::new(),
+    }
+}
+
+/// The banner for a page's header.
+pub(super) fn markup() -> Markup {
+    let (environment, location) = visible();
+    html! { @if environment.is_some() || location.is_some() { p.deployment {
+        @if let Some(environment) = environment { span.environment { (environment) } " " }
+        @if let Some((database, server)) = location { span { "Database " strong { (database) } " on " (server) } }
+    } } }
+}
+
+fn visible() -> (Option<String>, Option<(String, String)>) {
+    let visible = BANNER.try_with(|banner| {
+        let location = banner.location.clone().filter(|_| banner.signed_in.get());
+        (banner.installation.environment.clone(), location)
+    });
+    visible.unwrap_or_default()
+}

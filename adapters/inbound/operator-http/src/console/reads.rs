@@ -1,0 +1,65 @@
+//! The results of audited reads. They have no URL, so each is the response to its form.
+//!
+//! Invariant: a payload or a response body is shown as text, whatever its content type.
+
+use super::context::Context;
+use super::page::{badge, page, timestamp};
+use super::words::indented;
+use axum::response::Response;
+use library_operator_api::attempts::FailedAttempts;
+use library_operator_api::payload::Payload;
+use maud::{Markup, html};
+use serde_json::Value;
+
+/// The last segments of the forms' URLs.
+pub(crate) const PAYLOAD: &str = "payload";
+pub(crate) const RESPONSES: &str = "responses";
+
+/// The page for an action's result, if the action is a read.
+pub(super) fn result(
+    context: &Context,
+    word: &str,
+    result: Value,
+    back: &str,
+    subject: &Markup,
+) -> Option<Response> {
+    let (title, body) = match word {
+        PAYLOAD => (
+            "Payload",
+            payload(&serde_json::from_value(result).ok()?, back),
+        ),
+        RESPONSES => (
+            "Responses",
+            responses(&serde_json::from_value(result).ok()?, back, subject),
+        ),
+        _ => return None,
+    };
+    Some(page(context, title, &body))
+}
+
+fn payload(payload: &Payload, back: &str) -> Markup {
+    html! {
+        p.subject { a href=(back) { (payload.event_id) } " " (badge(&payload.sensitivity)) }
+        pre { (indented(&payload.payload)) }
+        details.filter { summary { "Exact stored text" } pre { (payload.payload) } }
+    }
+}
+
+fn responses(failed: &FailedAttempts, back: &str, subject: &Markup) -> Markup {
+    html! { div data-no-refresh {
+        (subject)
+        @if failed.attempts.is_empty() { p.empty { "No attempt of this record has failed." } } @else {
+            p.fine { "Failed attempts, newest first, each with up to 512 bytes of its response." }
+            ol.story { @for attempt in failed.attempts.iter().rev() { li {
+                (timestamp(&attempt.at))
+                p { (attempt.reason) }
+                @match attempt.excerpt.as_deref() {
+                    None => p.fine { "There was no response." },
+                    Some("") => p.fine { "The response had no body." },
+                    Some(excerpt) => pre { (excerpt) },
+                }
+            } } }
+        }
+        p.row { a href=(back) { "Go back" } }
+    } }
+}

@@ -1,0 +1,84 @@
+//! What the broker and the consumers have done with one event.
+
+use crate::console::banner;
+use crate::console::context::segment;
+use crate::console::page::{quantity, timestamp};
+use crate::console::table::table;
+use crate::history::console::search::{consumer, outcome};
+use crate::inbox::console::responses;
+use crate::inbox::console::retries::retry_link;
+use application_core::operator::Principal;
+use domain_core::consumption::Consumption;
+use domain_core::trouble::State;
+use library_operator_api::history::{EventTimeline, SubscriptionDelivery};
+use maud::{Markup, html};
+
+/// What one consumer, and several, have done with an event. The states that need an operator come first.
+const PREDICATES: [(Consumption, &str, &str); 7] = [
+    (Consumption::Held, "holds it", "hold it"),
+    (
+        Consumption::DeadLettered,
+        "dead-lettered it",
+        "dead-lettered it",
+    ),
+    (Consumption::Retrying, "is retrying it", "are retrying it"),
+    (
+        Consumption::Blocked,
+        "has it behind an earlier record",
+        "have it behind an earlier record",
+    ),
+    (Consumption::Skipped, "skipped it", "skipped it"),
+    (
+        Consumption::NotRecorded,
+        "has recorded no outcome",
+        "have recorded no outcome",
+    ),
+    (Consumption::Applied, "applied it", "applied it"),
+];
+
+/// Where a published event is, in a sentence for the broker and for each outcome. Nothing for an event in another state.
+pub(crate) fn summary(event: &EventTimeline) -> Markup {
+    html! { @if event.state == State::DeliveryRecorded.as_str() {
+        " " (banner::broker()) " has this event."
+        @for (state, singular, plural) in PREDICATES {
+            @let own = event.extra.subscriptions.iter().filter(|one| one.state == state.as_str());
+            @let names = Vec::from_iter(own.map(SubscriptionDelivery::name));
+            @if !names.is_empty() {
+                " " span.consumption data-outcome=(state.as_str()) {
+                    strong { (names.join(", ")) } " " @if names.len() == 1 { (singular) } @else { (plural) } "."
+                }
+            }
+        }
+    } }
+}
+
+/// The event's state at each consumer; nothing if there are none. The timeline has their attempts.
+pub(crate) fn section(who: &Principal, event: &EventTimeline) -> Markup {
+    let head = html! { th { "Subscription" } th { "State" } th { "Details" } };
+    let deliveries = &event.extra.subscriptions;
+    let rows = html! { @for one in deliveries { (row(who, &event.event_id, one)) } };
+    html! { @if !deliveries.is_empty() { (table("Subscriptions", &head, &rows)) } }
+}
+
+fn row(who: &Principal, event: &str, one: &SubscriptionDelivery) -> Markup {
+    html! { tr {
+        td.name { (consumer(one)) }
+        td { (outcome(one)) }
+        td.line.wrap {
+            @match one.state.as_str() {
+                "BLOCKED" => "Waiting behind an earlier record of its aggregate. ",
+                "NOT_RECORDED" => "Not consumed yet, filtered out, or no longer remembered by the inbox. ",
+                _ => {}
+            }
+            @if let Some(reason) = &one.reason { p { (reason) } }
+            @if let Some(at) = &one.retry_at {
+                (quantity(&one.attempts.to_string(), "failed attempts")) "; the next is at " (timestamp(at))
+            } @else if let Some(at) = &one.at { (timestamp(at)) }
+            @if let Some(record) = &one.record { p.links {
+                @if let Some(details) = &one.details { (responses::link(who, record, details, Some(event))) }
+                @if one.retry_at.is_some() { (retry_link(who, &one.consumer, record)) }
+                @if one.state == "HELD" { a href={ "/console/inbox/" (segment(record)) } { "Retry or skip the record" } }
+            } }
+        }
+    } }
+}

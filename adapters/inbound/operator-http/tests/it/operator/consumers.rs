@@ -1,0 +1,133 @@
+//! Held records and receive-only consumers, on PostgreSQL.
+
+use super::console::{FORM, answer, see, signed_in};
+use super::database::with_database;
+use crate::world::{BASE, ask, get, order, post};
+use axum::http::{Request, StatusCode};
+use domain_core::permission::Permission;
+use serde_json::json;
+
+const RECORD: &str = "revenue%3Ashop.events%3A0%3A1";
+const ANSWERED: &str = r#"UPDATE countersign.inbox_hold SET failures =
+    '[{"at": "2026-01-31T03:00:00Z", "reason": "timed out"},
+      {"at": "2026-01-31T03:01:00Z", "status": 422, "reason": "answered 422", "excerpt": "<b>hunter2"}]'"#;
+
+#[tokio::test]
+async fn responses_need_the_payload_permission_and_are_audited() {
+    with_database(async |database| {
+        database.hold_record(1).await;
+        database.execute(ANSWERED).await.unwrap();
+        let (page, form) = (
+            format!("/console/inbox/{RECORD}"),
+            format!("/console/inbox/{RECORD}/responses"),
+        );
+        let (owner, reader) = (
+            database.operator("ada"),
+            database.role(&[Permission::Read], None),
+        );
+        for (router, allowed) in [(&owner, true), (&reader, false)] {
+            let shown = see(router, &page).await;
+            assert_eq!(
+                shown.contains(&format!("href=\"{form}\"")),
+                allowed,
+                "{shown}"
+            );
+            assert!(
+                shown.contains("answered 422") && !shown.contains("hunter2"),
+                "{shown}"
+            );
+            let read = answer(router, signed_in(Request::post(&form)), FORM).await;
+            assert_eq!(
+                read.status() == StatusCode::FORBIDDEN,
+                !allowed,
+                "{}",
+                read.body()
+            );
+            assert_eq!(
+                read.body().contains("<pre>&lt;b&gt;hunter2</pre>"),
+                allowed,
+                "{}",
+                read.body()
+            );
+            assert_eq!(read.headers()["cache-control"], "no-store");
+        }
+        assert_eq!(
+            database.audited("read_failed_attempts").await,
+            ["ada revenue:shop.events:0:1 {}"]
+        );
+        for path in ["/inbox", &format!("/inbox/{RECORD}"), "/audit"] {
+            assert!(
+                !database.read(path).await.to_string().contains("hunter2"),
+                "{path}"
+            );
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_held_record_without_headers_takes_its_aggregate_and_contract_from_the_outbox() {
+    with_database(async |database| {
+        database.hold_record(1).await;
+        let plain = "UPDATE countersign.inbox_hold SET record_value = '{}', contract_id = NULL, payload_version = NULL";
+        database.execute(&format!("{plain}; {ANSWERED}")).await.unwrap();
+        let details = async || database.read("/inbox").await["records"][0]["details"].take();
+        let latest = json!([{ "at": "2026-01-31T03:01:00Z", "status": 422, "reason": "answered 422", "excerpt": null }]);
+        assert_eq!(details().await, json!({ "aggregate": null, "contract": null, "inOutbox": false, "failures": latest }));
+        let page = see(&database.operator("ada"), "/console/inbox").await;
+        assert!(!page.contains("/console/events/e-1"), "{page}");
+
+        let append = "SELECT countersign.append('shop.order.placed', 'a', '{}'::text, event_id => 'e-1')";
+        database.execute(append).await.unwrap();
+        assert_eq!(
+            details().await,
+            json!({ "aggregate": "order a", "contract": "shop.order.placed.v1", "inOutbox": true, "failures": latest })
+        );
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn does_not_offer_to_retry_a_record_that_is_being_retried() {
+    with_database(async |database| {
+        database.hold_record(1).await;
+        let (router, page) = (database.operator("ada"), format!("/console/inbox/{RECORD}"));
+        let retry = format!("href=\"{page}/retry\"");
+        assert!(see(&router, &page).await.contains(&retry));
+        let request = order(&json!({ "disposition": "RETRY", "rowVersion": 1 }));
+        let (status, outcome) = ask(
+            &router,
+            post(
+                &format!("{BASE}/inbox/{RECORD}/dispositions"),
+                "k",
+                &request,
+            ),
+        )
+        .await;
+        assert!(status.is_success(), "{outcome}");
+        assert!(!see(&router, &page).await.contains(&retry));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn lists_consumers_without_a_subscription_by_their_latest_receipt() {
+    with_database(async |database| {
+        let receive = "
+            INSERT INTO countersign.inbox_subscription (consumer_id, topic, group_id) VALUES ('billing', 'shop.events', 'billing');
+            SELECT countersign.receive(consumer, event, '') FROM (VALUES ('search', 'z'), ('billing', 'b'), ('mail', 'm'), ('search', 'a'))
+                AS receipts (consumer, event);
+            UPDATE countersign.inbox_receipt SET received_at = '2026-01-31T03:00:00Z'::timestamptz - (ascii(event_id) - 97) * interval '1 s'";
+        database.execute(receive).await.unwrap();
+        assert_eq!(
+            database.read("/subscriptions").await["receiveOnly"],
+            json!([
+                { "name": "mail", "lastReceiptAt": "2026-01-31T02:59:48Z", "lastEventId": "m" },
+                { "name": "search", "lastReceiptAt": "2026-01-31T03:00:00Z", "lastEventId": "a" },
+            ])
+        );
+        let limited = database.role(Permission::ALL, Some("acme"));
+        assert_eq!(ask(&limited, get(&format!("{BASE}/subscriptions"))).await.1["code"], "BEYOND_ROLE");
+    })
+    .await;
+}

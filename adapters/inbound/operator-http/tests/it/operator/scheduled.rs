@@ -1,0 +1,89 @@
+//! Finding, reading and sending scheduled events, on PostgreSQL and without a relay.
+
+use super::console::see;
+use super::database::{Database, with_database};
+use crate::world::{BASE, ask, get, order, post};
+use axum::Router;
+use domain_core::permission::Permission;
+use serde_json::{Value, json};
+
+const PAYLOAD: &str = r#"{"customer": "hunter2"}"#;
+const RELEASE: &str = "SELECT countersign.release_scheduled()";
+
+/// Schedules an event for the year 2100 under the key `remind ada@example.org`, and returns its id.
+async fn schedule(database: &Database, tenant: &str) -> String {
+    let schedule = format!(
+        "SELECT countersign.schedule_by_key('remind ada@example.org', '2100-01-01 00:00Z', 'shop.order.placed', 'a', '{PAYLOAD}',
+                                            tenant_id => '{tenant}')"
+    );
+    database.texts(&schedule).await.remove(0)
+}
+
+async fn act(router: &Router, id: &str, action: &str) -> Value {
+    let (path, key) = (
+        format!("{BASE}/scheduled/{id}/{action}"),
+        uuid::Uuid::new_v4().to_string(),
+    );
+    ask(router, post(&path, &key, &order(&json!({})))).await.1
+}
+
+#[tokio::test]
+async fn a_key_and_a_payload_are_visible_only_within_a_role_and_never_audited() {
+    with_database(async |database| {
+        let (own, other) = (schedule(database, "acme").await, schedule(database, "globex").await);
+        let acme = database.role(Permission::ALL, Some("acme"));
+        let by_key = "/scheduled?scheduleKey=remind+ada%40example.org";
+        assert_eq!(database.read(by_key).await["count"], 2);
+        assert_eq!(database.read("/scheduled?scheduleKey=remind").await["count"], 0);
+        let (_, found) = ask(&acme, get(&format!("{BASE}{by_key}"))).await;
+        assert_eq!(found["events"], json!([database.read(&format!("/scheduled/{own}")).await]));
+
+        assert_eq!(ask(&acme, get(&format!("{BASE}/scheduled/{other}"))).await.1["code"], "NOT_FOUND");
+        assert_eq!(act(&acme, &other, "payload").await["code"], "NOT_FOUND");
+        assert_eq!(act(&acme, &other, "send-now").await["code"], "BEYOND_ROLE");
+        let reader = database.role(&[Permission::Read], None);
+        for (action, permission) in [("payload", "outbox:payload"), ("send-now", "outbox:disposition")] {
+            assert_eq!(act(&reader, &own, action).await["permission"], permission);
+        }
+        assert_eq!(act(&acme, &own, "payload").await["payload"], PAYLOAD);
+        let audited = database.audited("read_payload").await;
+        assert!(matches!(&audited[..], [row] if row.starts_with(&format!("grace {own} "))), "{audited:?}");
+
+        act(&database.operator("ada"), &own, "send-now").await;
+        let audit = database.read("/audit").await.to_string();
+        assert!(audit.contains("send_scheduled_now"), "{audit}");
+        assert!(!audit.contains("example.org") && !audit.contains("hunter2"), "{audit}");
+        let unaudited = format!("SET ROLE countersign_operator; DO $$ BEGIN ASSERT countersign.scheduled_document('{own}') IS NULL; END $$");
+        database.execute(&unaudited).await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn send_now_keeps_the_envelope_and_is_refused_for_a_due_sent_or_suspended_event() {
+    with_database(async |database| {
+        let (sent, suspended) = (schedule(database, "acme").await, schedule(database, "globex").await);
+        let router = database.operator("ada");
+        let envelopes = async |table| {
+            let read = format!("SELECT event_id || envelope_bytes::text FROM countersign.{table} ORDER BY event_id <> '{sent}'");
+            database.texts(&read).await
+        };
+        let offered = async |id| see(&router, &format!("/console/scheduled/{id}")).await.contains("/send-now\"");
+        let before = envelopes("outbox_scheduled").await;
+        assert!(offered(&sent).await);
+        assert_eq!(act(&router, &sent, "send-now").await["contract"], "shop.order.placed.v1");
+        assert!(!offered(&sent).await);
+        assert_eq!(act(&router, &sent, "send-now").await["code"], "UNCHANGED");
+        database.execute(RELEASE).await.unwrap();
+        assert_eq!(envelopes("outbox_event").await, before[..1]);
+        assert_eq!(act(&router, &sent, "send-now").await["code"], "NOT_FOUND");
+
+        database.execute("SELECT countersign.detach_outbox()").await.unwrap();
+        assert!(!offered(&suspended).await);
+        assert_eq!(act(&router, &suspended, "send-now").await["code"], "NO_SUCH_STEP");
+        let event = database.read(&format!("/scheduled/{suspended}")).await;
+        assert_eq!([&event["state"], &event["dueAt"]], ["SUSPENDED", "2100-01-01T00:00:00Z"]);
+        assert_eq!(database.audited("send_scheduled_now").await.len(), 1);
+    })
+    .await;
+}

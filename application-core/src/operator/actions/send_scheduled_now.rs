@@ -1,0 +1,24 @@
+//! `scheduled send-now`: makes a scheduled event due.
+
+use super::{Descriptor, Format, Parameter};
+use domain_core::permission::Permission;
+
+pub(super) static DESCRIPTOR: Descriptor = Descriptor {
+    name: "send_scheduled_now",
+    permissions: &[Permission::Dispose],
+    needs_approval: false,
+    route: "/scheduled/{eventId}/send-now",
+    command: ["scheduled", "send-now"],
+    title: "Send scheduled event now",
+    summary: "Send a scheduled event before its due time, with the same ID and content",
+    subject: Some(Parameter {
+        name: "eventId",
+        cli: "EVENT",
+        label: "Event",
+        help: "Event ID",
+        format: Format::Id,
+        required: true,
+    }),
+    options: &[],
+    success: |event, _| format!("{event}: due now; a running relay moves it to the outbox"),
+};

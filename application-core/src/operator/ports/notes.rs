@@ -1,0 +1,15 @@
+//! What a store knows about an event besides its details and its history.
+
+use domain_core::failure::Failure;
+use domain_core::instant::DatabaseInstant;
+use domain_core::trouble::State;
+
+/// An event's legal hold and failures.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EventNotes {
+    /// Whether it has a legal hold; `None` if the store cannot tell.
+    pub legal_hold: Option<bool>,
+    /// Its latest 50 failures, oldest first, each with its time and the state that the event entered.
+    pub failures: Vec<(DatabaseInstant, State, Failure)>,
+}

@@ -16,11 +16,12 @@ create_django6_environment() {
             return
         fi
     done
-    if ! command -v micromamba > /dev/null; then
-        echo "the Django 6.1 tests need Python 3.12 or later; install it, or install micromamba" >&2
-        return 1
+    if command -v micromamba > /dev/null; then
+        micromamba create --quiet --yes --prefix "$django6" --override-channels --channel conda-forge python=3.12 pip
+    else
+        .venv/bin/python -m pip install --quiet uv
+        .venv/bin/uv venv --quiet --seed --python 3.12 "$django6"
     fi
-    micromamba create --quiet --yes --prefix "$django6" --override-channels --channel conda-forge python=3.12 pip
 }
 
 [ -x .venv/bin/python ] || python3 -m venv .venv

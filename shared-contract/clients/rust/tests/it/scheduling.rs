@@ -85,7 +85,7 @@ fn replaces_and_cancels_by_key_with_and_without_a_database() {
         ] {
             let mut tx = pool.begin().await.expect("begun");
             let result = outbox
-                .schedule_by_key(&mut tx, key, SystemTime::now(), "a", &EVENT)
+                .schedule_by_key(&mut tx, key, SystemTime::UNIX_EPOCH, "a", &EVENT)
                 .await;
             assert!(
                 matches!(&result, Err(Error::Refused(findings)) if findings.0[0].starts_with(field)),

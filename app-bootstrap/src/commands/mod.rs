@@ -60,7 +60,7 @@ enum RootCommand {
     Status(inbound_cli::StatusCommand<Secret>),
     /// Show whether every event is accounted for, and list and resend the missing ones
     Reconciliation(inbound_cli::Group<inbound_cli::Reconciliation, Secret>),
-    /// Count, list and cancel events that enter the outbox later
+    /// Find, inspect, cancel or send events that enter the outbox later
     Scheduled(inbound_cli::Group<inbound_cli::Scheduled, Secret>),
     /// Prepare a rollout as the schema's owner: check, migrate, grant the profile's users their roles, and publish
     Prepare(inbound_cli::Database<Secret>),

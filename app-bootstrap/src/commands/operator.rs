@@ -42,7 +42,11 @@ pub(super) fn connect(
     };
     // A user with the database's credentials could make any change in SQL, so nothing is denied.
     let router = local(operators, Principal::owner(local_user()?));
-    let router = profile.installation().describe(router);
+    // The profile's name for the deployment may not be that of another database.
+    let router = match url {
+        None => profile.installation().describe(router),
+        Some(_) => router,
+    };
     // A verification reads payloads, which only the relay's database user may do.
     let verifier = move || {
         let profile = config::load(&profile.file)?;

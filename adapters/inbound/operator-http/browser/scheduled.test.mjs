@@ -83,4 +83,5 @@ test("the profile names the environment for the console and for status", async (
   await page.goto("/console/scheduled");
   assert.equal(await page.title(), `staging (${database}) · Scheduled events · Countersign`);
   assert.match(run("status"), new RegExp(`\\nDatabase: ${database} on \\S+ \\(staging\\)\\n`));
+  assert.doesNotMatch(run("status", "--database", "secret://env/DATABASE_URL"), /staging/);
 });

@@ -18,11 +18,11 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
     let list: SubscriptionList = context.get("/subscriptions").await?;
     let body = html! {
         (subscriptions::section(&context.who, &list.subscriptions))
-        (subscriptions::receive_only(&list.receive_only))
         (retries::section(&context.who, &list.subscriptions))
         h2 #held { "Held records" }
         (held_records(&context, &params, &held.records))
         (command("countersign inbox list"))
+        (subscriptions::receive_only(&list.receive_only))
     };
     Ok(page(&context, "Consumers", &body))
 }
@@ -44,7 +44,7 @@ fn held_records(context: &Context, params: &Params, all: &[HeldDetails]) -> Mark
     let selected = about_selected_records(&context.who);
     let every = about_all_records(&context.who, params);
     let head = html! {
-        (select_header()) th { "Record" } th { "Event" } th { "Aggregate and contract" } th { "Failure" } th.number { "Waiting" } th { "Since (UTC)" }
+        (select_header()) th { "Record" } th { "Event, aggregate and contract" } th { "Failure" } th.number { "Waiting" } th { "Since (UTC)" }
     };
     html! {
         @if let Some(name) = subscription {
@@ -70,8 +70,10 @@ fn row(held: &HeldDetails) -> Markup {
         tr {
             td.pick { (checkbox(&held.record, &held.row_version.to_string())) }
             td.name { a.id href={ "/console/inbox/" (segment(&held.record)) } title=(held.record) { (held.record) } }
-            td.event { @if let Some(event) = &held.event_id { (retries::event(event, details)) } }
-            td.origin { @if let Some(details) = details { (retries::origin(details)) } }
+            td.event {
+                @if let Some(event) = &held.event_id { p { (retries::event(event, details)) } }
+                @if let Some(details) = details { (retries::origin(details)) }
+            }
             td.line title=(held.trouble) { @if held.released { (badge("RETRYING")) " " } (held.trouble) }
             td.number data-label="waiting" { @if held.blocks > 0 { span.blocks { (count(held.blocks)) } } }
             td.when { (time(&held.since)) }

@@ -28,7 +28,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
         (text_filter(&params, "event", "Event ID")) (text_filter(&params, "scheduleKey", "Schedule key"))
         (text_filter(&params, "aggregate", "Aggregate ID")) (text_filter(&params, "contract", "Contract"))
     };
-    let head = html! { th { "Aggregate" } th { "State" } th { "Due (UTC)" } th { "Event" } th { "Schedule key" } th { "Contract" } th { "Action" } };
+    let head = html! { th { "Aggregate" } th { "State" } th { "Due (UTC)" } th { "Event and schedule key" } th { "Contract" } th { "Action" } };
     let needed = ActionKind::CancelScheduled.descriptor().permissions;
     let may_cancel = missing_or_limited(&context.who, needed).is_none();
     let flags = FILTER.map(|(name, flag)| {
@@ -57,8 +57,10 @@ fn row(event: &ScheduledLine, may_cancel: bool) -> Markup {
             td.name { (aggregate_link(&event.aggregate)) @if let Some(tenant) = &event.tenant { " of " (tenant) } }
             td { (badge(&event.state)) }
             td data-prefix="due" { (time(&event.due_at)) }
-            td.event { a.id href=(details) title=(event.event_id) { (event.event_id) } }
-            td.detail data-prefix="key" title=[&event.schedule_key] { @if let Some(key) = &event.schedule_key { (key) } }
+            td.event {
+                p { a.id href=(details) title=(event.event_id) { (event.event_id) } }
+                @if let Some(key) = &event.schedule_key { p title=(key) { span.kind { "key " } (key) } }
+            }
             td.line.wrap { (event.contract) @if let Some(failure) = &event.failure { br; (failure) } }
             td { @if may_cancel { a href={ (details) "/cancel" } { "Cancel" } } }
         }

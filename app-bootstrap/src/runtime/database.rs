@@ -40,10 +40,12 @@ impl Stores {
     /// Creates the pools without connecting.
     pub(crate) fn new(profile: &Profile) -> anyhow::Result<Self> {
         let url = &profile.database;
+        let inboxes = pool(profile, DATABASE, url, quarter(profile));
         Ok(Self {
-            operators: Arc::new(open_for_operators(profile)?),
-            relay: Arc::new(open(profile, DATABASE, url)?),
-            inboxes: Arc::new(pool(profile, DATABASE, url, quarter(profile))?),
+            operators: Arc::new(open_for_operators(profile)?.with_idle_connections(1)),
+            // The second connection keeps one slow job from delaying an event or the lease renewal.
+            relay: Arc::new(open(profile, DATABASE, url)?.with_idle_connections(2)),
+            inboxes: Arc::new(inboxes?.with_idle_connections(1)),
         })
     }
 

@@ -4,7 +4,7 @@
 //! connection silently. A connection is closed after any failure.
 
 use crate::columns::Rows;
-use crate::connection::{Hosts, Pool, RecentFirst};
+use crate::connection::{Hosts, Pool, RecentFirst, Turn};
 use crate::errors::Fault;
 use application_core::store::StoreError;
 use sqlx::pool::PoolConnection;
@@ -68,6 +68,15 @@ impl PostgresStore {
     #[must_use]
     pub fn with_privilege_advice(mut self, advice: &'static str) -> Self {
         self.privilege_advice = advice;
+        self
+    }
+
+    /// Makes the transactions share this many connections while there are few of them, so that the others close. Call it
+    /// before the store is used or cloned.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_idle_connections(mut self, connections: usize) -> Self {
+        self.pool = Arc::new(self.pool.shrinking_to(connections));
         self
     }
 
@@ -166,6 +175,7 @@ pub(crate) struct Tx {
     /// Taken only by methods that consume the transaction.
     connection: Option<PoolConnection<Postgres>>,
     pool: Arc<RecentFirst>,
+    _turn: Turn,
     deadline: Instant,
     prepares: bool,
 }
@@ -174,12 +184,14 @@ impl Tx {
     pub(crate) fn new(
         connection: PoolConnection<Postgres>,
         pool: Arc<RecentFirst>,
+        turn: Turn,
         limit: Duration,
         prepares: bool,
     ) -> Self {
         Self {
             connection: Some(connection),
             pool,
+            _turn: turn,
             deadline: Instant::now() + limit,
             prepares,
         }

@@ -11,6 +11,7 @@ mod recent;
 mod statements;
 mod tls;
 mod tunnel;
+mod turns;
 pub(crate) mod url;
 
 use endpoint::Endpoint;
@@ -18,3 +19,4 @@ pub(crate) use hosts::Hosts;
 pub(crate) use parse::parse;
 pub(crate) use pool::Pool;
 pub(crate) use recent::RecentFirst;
+pub(crate) use turns::Turn;

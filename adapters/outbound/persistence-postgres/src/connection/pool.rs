@@ -7,6 +7,7 @@
 use super::endpoint::Route;
 use super::hosts::{READ_ONLY, STANDBY, explain};
 use super::statements::{BACKEND, RESET, verify_backend};
+use super::turns::Turns;
 use super::{Hosts, RecentFirst};
 use crate::errors::Fault;
 use crate::store::{Tx, late};
@@ -21,6 +22,9 @@ const TRUSTED_IDLE: Duration = Duration::from_secs(1);
 
 /// Shorter than the idle timeouts of common firewalls and load balancers.
 pub(super) const LONGEST_IDLE: Duration = Duration::from_secs(60);
+
+/// For the extra connections of a pool that shrinks. sqlx rotates through them, so rare uses would outlast a longer time.
+const LONGEST_SURPLUS_IDLE: Duration = Duration::from_secs(10);
 
 /// Lets the server detect a dead client and release its locks.
 const KEEPALIVES: &str = "SET tcp_keepalives_idle = 15; SET tcp_keepalives_interval = 5; \
@@ -44,6 +48,7 @@ pub(crate) struct Pool {
     deadline: Duration,
     state: Mutex<State>,
     read_only: Mutex<ReadOnlyWatch>,
+    turns: Option<Turns>,
 }
 
 #[derive(Default)]
@@ -68,12 +73,26 @@ impl Pool {
             .before_acquire(move |connection, meta| {
                 Box::pin(async move { Ok(is_usable(connection, meta.idle_for, deadline).await) })
             });
+        Self::unused(Arc::new(Mutex::new(Arc::new(hosts))), options, deadline)
+    }
+
+    fn unused(hosts: Arc<Mutex<Arc<Hosts>>>, options: PgPoolOptions, deadline: Duration) -> Self {
         Self {
-            hosts: Arc::new(Mutex::new(Arc::new(hosts))),
+            hosts,
             options,
             deadline,
             state: Mutex::new(State::Unused),
             read_only: Mutex::default(),
+            turns: None,
+        }
+    }
+
+    /// A pool like this one that shrinks to `connections` while it is quiet.
+    pub(crate) fn shrinking_to(&self, connections: usize) -> Self {
+        let options = self.options.clone().idle_timeout(LONGEST_SURPLUS_IDLE);
+        Self {
+            turns: Some(Turns::new(connections.max(1))),
+            ..Self::unused(Arc::clone(&self.hosts), options, self.deadline)
         }
     }
 
@@ -84,13 +103,7 @@ impl Pool {
         let options = options.after_release(move |connection, _| {
             Box::pin(async move { ping(connection, deadline / 2).await.map(|()| true) })
         });
-        Self {
-            hosts: Arc::clone(&self.hosts),
-            options,
-            deadline,
-            state: Mutex::new(State::Unused),
-            read_only: Mutex::default(),
-        }
+        Self::unused(Arc::clone(&self.hosts), options, deadline)
     }
 
     pub(crate) fn hosts(&self) -> Arc<Hosts> {
@@ -194,6 +207,10 @@ impl Pool {
 
     /// Returns a connection with the host that it leads to.
     async fn acquire(&self, deadline: Duration) -> Result<(Arc<Hosts>, usize, Tx), Fault> {
+        let turn = match &self.turns {
+            Some(turns) => turns.take(Instant::now()).await,
+            None => None,
+        };
         let hosts = self.hosts();
         let index = match hosts.selected() {
             Some(index) => index,
@@ -202,7 +219,13 @@ impl Pool {
         let pool = self.pool_for(&hosts, index)?;
         let error = match pool.acquire(self.deadline).await {
             Ok(connection) => {
-                let tx = Tx::new(connection, pool, deadline, hosts.statements.are_reused());
+                let tx = Tx::new(
+                    connection,
+                    pool,
+                    turn,
+                    deadline,
+                    hosts.statements.are_reused(),
+                );
                 return Ok((hosts, index, tx));
             }
             Err(error) => error,
@@ -262,7 +285,7 @@ impl Pool {
                 Box::pin(async move { connection.execute(KEEPALIVES).await.map(drop) })
             })
             .connect_lazy_with(route.options.clone());
-        let pool = RecentFirst::new(pool);
+        let pool = RecentFirst::new(pool, self.turns.as_ref().map_or(1, |one| one.connections));
         // The replaced pool closes when its last transaction ends.
         *state = State::Open(route, pool.clone());
         Ok(pool)

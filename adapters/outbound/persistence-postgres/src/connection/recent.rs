@@ -1,4 +1,4 @@
-//! Keeps a pool's most recently used connection for its next transaction.
+//! Keeps a pool's most recently used connections for its next transactions.
 //!
 //! sqlx pings a connection on every release and rotates through all of them. That adds a round trip to each of the
 //! relay's transactions, and runs them on backends with cold caches.
@@ -16,12 +16,14 @@ type Connection = PoolConnection<Postgres>;
 /// A sqlx pool that hands out its most recently used connection first.
 pub(crate) struct RecentFirst {
     pub(super) pool: PgPool,
+    most_kept: usize,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    kept: Option<(Connection, Instant)>,
+    /// The most recently used is last.
+    kept: Vec<(Connection, Instant)>,
     waiting: usize,
     closed: bool,
 }
@@ -30,16 +32,20 @@ struct State {
 struct Waiting<'p>(&'p RecentFirst);
 
 impl RecentFirst {
-    pub(super) fn new(pool: PgPool) -> Arc<Self> {
+    pub(super) fn new(pool: PgPool, most_kept: usize) -> Arc<Self> {
         let state = Mutex::default();
-        Arc::new(Self { pool, state })
+        Arc::new(Self {
+            pool,
+            most_kept,
+            state,
+        })
     }
 
     pub(super) async fn acquire(&self, deadline: Duration) -> sqlx::Result<Connection> {
         let (kept, _waiting) = {
             let mut state = self.state();
             state.waiting += 1;
-            (state.kept.take(), Waiting(self))
+            (state.kept.pop(), Waiting(self))
         };
         if let Some((mut connection, since)) = kept {
             let idle = since.elapsed();
@@ -55,14 +61,17 @@ impl RecentFirst {
     pub(crate) fn release(&self, connection: Connection) {
         let mut state = self.state();
         if state.waiting == 0 && !state.closed {
-            state.kept = Some((connection, Instant::now()));
+            if state.kept.len() == self.most_kept {
+                state.kept.remove(0);
+            }
+            state.kept.push((connection, Instant::now()));
         }
     }
 
     pub(super) async fn close(&self) {
         {
             let mut state = self.state();
-            (state.kept, state.closed) = (None, true);
+            (state.kept, state.closed) = (Vec::new(), true);
         }
         self.pool.close().await;
     }
@@ -75,7 +84,7 @@ impl RecentFirst {
 impl Drop for RecentFirst {
     fn drop(&mut self) {
         // Returning the connection to the pool would need a runtime, and there may be none.
-        if let Some((connection, _)) = self.state().kept.take() {
+        for (connection, _) in self.state().kept.drain(..) {
             drop(connection.detach());
         }
     }

@@ -1,0 +1,81 @@
+//! Lets the transactions of a quiet pool take turns on a few connections, so that the others time out and close.
+//!
+//! An idle process polls on many timers, which often fire together. Without turns, each such moment uses every connection.
+//!
+//! Invariant: a transaction waits for a turn no longer than [`LONGEST_WAIT`], and not at all while the pool is busy.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+
+/// About the time that a new connection would take to log in and plan its statements.
+const LONGEST_WAIT: Duration = Duration::from_millis(50);
+/// A pool is busy above this many transactions a second. An idle one runs about 12.
+const QUIET_RATE: f64 = 40.0;
+/// Transactions above that rate that may come at once, as when all timers fire.
+const QUIET_BURST: f64 = 40.0;
+
+/// Held while a transaction has one of the few connections.
+pub(crate) type Turn = Option<OwnedSemaphorePermit>;
+
+pub(super) struct Turns {
+    pub(super) connections: usize,
+    permits: Arc<Semaphore>,
+    /// A leaky bucket: the recent transactions above the quiet rate, and the time of the last one.
+    excess: Mutex<(f64, Instant)>,
+}
+
+impl Turns {
+    pub(super) fn new(connections: usize) -> Self {
+        Self {
+            connections,
+            permits: Arc::new(Semaphore::new(connections)),
+            excess: Mutex::new((0.0, Instant::now())),
+        }
+    }
+
+    /// Without a turn, the caller uses another connection.
+    pub(super) async fn take(&self, now: Instant) -> Turn {
+        if self.count_transaction(now) > QUIET_BURST {
+            return None;
+        }
+        let permit = Arc::clone(&self.permits).acquire_owned();
+        timeout(LONGEST_WAIT, permit).await.ok()?.ok()
+    }
+
+    fn count_transaction(&self, now: Instant) -> f64 {
+        let mut excess = self.excess.lock().unwrap_or_else(PoisonError::into_inner);
+        let leaked = now.duration_since(excess.1).as_secs_f64() * QUIET_RATE;
+        let level = (excess.0 - leaked).clamp(0.0, 2.0 * QUIET_BURST) + 1.0;
+        *excess = (level, now);
+        level
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    #[tokio::test]
+    async fn waits_for_a_turn_only_briefly_and_only_while_the_pool_is_quiet() {
+        let (turns, now) = (Turns::new(1), Instant::now());
+        let context = &mut Context::from_waker(Waker::noop());
+        let held = turns.take(now).await;
+        let mut next = pin!(turns.take(now));
+        assert!(next.as_mut().poll(context).is_pending());
+        drop(held);
+        let held = next.await;
+        assert!(held.is_some() && turns.take(now).await.is_none());
+
+        for _ in 0..1_000 {
+            turns.count_transaction(now);
+        }
+        let while_busy = pin!(turns.take(now)).poll(context);
+        assert!(matches!(while_busy, Poll::Ready(None)));
+        let later = now + Duration::from_secs(2);
+        assert!(pin!(turns.take(later)).poll(context).is_pending());
+    }
+}

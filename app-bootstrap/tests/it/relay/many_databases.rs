@@ -1,0 +1,57 @@
+//! The commands of the guide for a database per tenant, on two databases.
+
+use crate::scene::{Scene, eventually};
+use std::process::{Command, Output};
+
+const GUIDE: &str = include_str!("../../../../docs/guides/many-databases.md");
+
+fn blocks(language: &str) -> Vec<&'static str> {
+    let blocks = GUIDE.split("```");
+    Vec::from_iter(blocks.filter_map(|block| block.strip_prefix(language)))
+}
+
+fn shell(scene: &Scene, script: &str) -> Output {
+    let binary = testkit::built("countersign");
+    let path = std::env::var("PATH").unwrap();
+    let path = format!("{}:{path}", binary.parent().unwrap().display());
+    let mut command = Command::new("sh");
+    command.args(["-c", script]).env("PATH", path);
+    command.current_dir(scene.path()).output().unwrap()
+}
+
+/// Ends the relays that the guide's loop started.
+struct Relays<'a>(&'a Scene);
+
+impl Drop for Relays<'_> {
+    fn drop(&mut self) {
+        shell(self.0, "kill -KILL $(cat relays.pid)");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_profile_prepares_relays_and_monitors_every_database() {
+    let (ada, bob) = (Scene::migrated().await, Scene::migrated().await);
+    let write = |name: &str, text: &str| std::fs::write(ada.path().join(name), text).unwrap();
+    let profile = blocks("toml\n")[0].replace("localhost:9092", &ada.brokers);
+    write(
+        "countersign.toml",
+        &profile.replace("shop.events", &ada.topic),
+    );
+    let [prepare, serve, monitor] = blocks("sh\n")[..] else {
+        panic!("the guide has three loops");
+    };
+    let databases = format!("ada {}\nbob {}\n", ada.url, bob.url);
+    write("databases.txt", &format!("cyd not-a-url\n{databases}"));
+    let prepared = shell(&ada, prepare);
+    assert!(!prepared.status.success() && prepared.stdout.ends_with(b"failed: cyd\n"));
+
+    write("databases.txt", &databases);
+    ada.append(0..2).await;
+    bob.append(2..5).await;
+    assert_eq!(shell(&ada, monitor).stdout, b"unhealthy: ada bob\n");
+    let _relays = Relays(&ada);
+    shell(&ada, serve);
+    assert_eq!(ada.records(5).await.len(), 5);
+    let is_healthy = async || shell(&ada, monitor).status.success().then_some(());
+    eventually("every database is healthy", is_healthy).await;
+}

@@ -46,18 +46,15 @@ test("an operator follows an event from a 422 to its retry and delivery", async 
   assert.equal(await heading(), "Published Kafka has this event. billing holds it.");
   assert.match((await timeline()).join("\n"), /^appended.*\nsent; acknowledged.*\n(billing: attempt failed: .*422.*\n){5}billing: held.*$/);
   assert.doesNotMatch(await page.content(), /hunter2/);
-  await checkBothWidths(page, "held-event");
 
   await link("Read responses").click();
   await submit(page, "Read responses", "INC-422", "why billing rejects it");
   assert.match(await page.locator("main pre").first().innerText(), /^<img src="x" onerror="alert\(1\)"> no account for hunter2/);
   assert.equal(await page.locator("main img").count(), 0);
-  await checkBothWidths(page, "responses");
 
   await link("Go back").click();
   await link("Retry or skip the record").click();
   assert.match(await page.locator(".facts").innerText(), /Aggregate\s+order order-1\s+Contract\s+shop\.order\.placed\.v1/);
-  await checkBothWidths(page, "held-record");
   failing.delete("order-1");
   await link("Retry").click();
   await submit(page, "Retry", "INC-422", "the account exists now");
@@ -79,6 +76,18 @@ test("the commands name a held record's aggregate, contract and attempts", async
     assert.match(output, /attempt failed: .*422/);
     assert.doesNotMatch(output, /hunter2/);
   }
+});
+
+test("the pages of a held event fit a phone and a desktop", async () => {
+  await page.goto("/console/inbox");
+  await table("Held records").locator(".event a").first().click();
+  await checkBothWidths(page, "held-event");
+  await link("Retry or skip the record").click();
+  await checkBothWidths(page, "held-record");
+  await link("Read responses").click();
+  await submit(page, "Read responses");
+  await page.locator("main pre").first().waitFor();
+  await checkBothWidths(page, "responses");
 });
 
 test("the timeline of an invalid payload has its failure", async () => {

@@ -1,13 +1,14 @@
 // Takes the docs' screenshots: an outbox after an hour of traffic, with a past pause, failed events and a held record.
-import { launch, signIn } from "./browser.mjs";
-import { allSent, append, appendPayload, eventually, minute, receive, run, start, topics } from "./service.mjs";
+import { launch, signIn, submit } from "./browser.mjs";
+import { allSent, append, appendPayload, eventually, minute, receive, recordReceipt, run, start, topics } from "./service.mjs";
 
 const folder = new URL("../../../../docs/images/", import.meta.url).pathname;
 const why = ["--reference", "INC-1041", "--reason"];
 const topic = `shop.events.${process.pid}`;
 await topics("--create", "--topic", topic, "--partitions", "3");
-const receiver = await receive((event) => event.aggregate.id === "order-1007" && event.payload.total === "0");
-const service = await start({ topic, webhook: receiver.url });
+const rejects = (event) => event.aggregate.id === "order-1007" && event.payload.total === "0";
+const receiver = await receive(rejects, 422, '{"error":"invalid_amount","message":"total must be greater than 0"}');
+const service = await start({ topic, webhook: receiver.url, environment: "staging" });
 const browser = await launch();
 try {
   for (let left = 60; left > 0; left--) {
@@ -22,12 +23,15 @@ try {
     minute(Math.round(70 + 25 * Math.sin(left / 8) + 12 * Math.sin(left * 2)));
     if (left > 44 || left <= 38) await eventually("all is sent", allSent);
   }
-  const [, , held] = ["1", "2", "0", "3"].map((total) => appendPayload("order-1007", { customer: "Ada", total, lines: [] }));
+  const [, received, held] = ["1", "2", "0", "3"].map((total) => appendPayload("order-1007", { customer: "Ada", total, lines: [] }));
+  recordReceipt("search-index", received);
   const pages = [
     ["console-history", "/console/history?aggregate=order-1007", { width: 1440, height: 520 }, "light"],
     ["console", "/console", { width: 1440, height: 900 }, "light"],
     ["console-events", "/console/events", { width: 1440, height: 720 }, "light"],
     ["console-story", `/console/events/${held}`, { width: 820, height: 1100 }, "light"],
+    ["console-consumers", "/console/inbox", { width: 1440, height: 900 }, "light"],
+    ["console-responses", `/console/events/${held}`, { width: 820, height: 480 }, "light"],
     ["console-phone", "/console", { width: 390, height: 1240 }, "dark"],
   ];
   for (const [name, path, viewport, colorScheme] of pages) {
@@ -35,7 +39,12 @@ try {
     await page.goto(path);
     if (name === "console-history") await page.locator("[data-state=HELD]").waitFor({ timeout: 120_000 });
     if (name === "console-events") for (const row of [1, 2, 3]) await page.locator("tbody input").nth(row).check();
-    await page.screenshot({ path: `${folder}${name}.png`, fullPage: name === "console" || name === "console-story" });
+    if (name === "console-responses") {
+      await page.getByRole("link", { name: "Read responses" }).click();
+      await submit(page, "Read responses", "INC-1042", "why billing rejects it");
+      await page.locator("pre").first().waitFor();
+    }
+    await page.screenshot({ path: `${folder}${name}.png`, fullPage: ["console", "console-story", "console-consumers"].includes(name) });
     await page.context().close();
   }
 } finally {

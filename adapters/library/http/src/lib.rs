@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 mod connector;
+mod error;
 mod pool;
 mod proxies;
 #[cfg(test)]
@@ -12,11 +13,13 @@ mod reuse_tests;
 mod tests;
 mod tls;
 
+pub use error::Error;
 pub use hyper::body::{Bytes, Incoming};
 pub use hyper::{Request, Response, StatusCode, Uri, header};
 pub use proxies::is_loopback;
 
 use connector::Usage;
+use error::BoxError;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::client::legacy;
 use pool::{LoadTls, Pool};
@@ -26,35 +29,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tls::TlsSource;
 use tokio::time::timeout;
-
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
-
-/// Why a client could not be built or a request got no complete response.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum Error {
-    /// The system trust store is missing or empty.
-    #[error("cannot load the system CA certificates; install them or set SSL_CERT_FILE")]
-    Roots(#[source] BoxError),
-    /// No connection was established, so the request was not sent.
-    #[error("connection failed")]
-    Connect(#[source] BoxError),
-    /// The exchange failed after connecting. The server may have processed the request.
-    #[error("the connection ended without a complete response")]
-    Exchange(#[source] BoxError),
-    /// The response body exceeds the caller's limit, in bytes.
-    #[error("the response body exceeds {0} bytes")]
-    TooLarge(usize),
-    /// The caller's time limit passed. The server may have processed the request.
-    #[error("no complete response within {0:?}")]
-    Timeout(Duration),
-    /// A private CA is not a PEM certificate.
-    #[error("the CA must be one or more PEM certificates")]
-    Certificates,
-    /// The client certificate or its key is unreadable or invalid.
-    #[error("cannot use the client certificate")]
-    ClientCertificate(#[source] BoxError),
-}
 
 /// A request extension: the server may safely receive this request twice, although its method does not say so.
 #[doc(hidden)]

@@ -1,6 +1,6 @@
 //! Builds a client's TLS configuration from CAs and a client certificate.
 
-use crate::{BoxError, Error};
+use crate::error::{BoxError, Error};
 use hyper_rustls::ConfigBuilderExt as _;
 use rustls::client::WantsClientCert;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};

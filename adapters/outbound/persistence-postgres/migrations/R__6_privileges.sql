@@ -164,7 +164,7 @@ GRANT INSERT ON inbox_bulk_item TO countersign_operator;
 GRANT UPDATE (revision, found_cluster_id, accepted_cluster_id) ON inbox_subscription TO countersign_operator;
 GRANT UPDATE (truncated, next_offset, reason, reset_revision) ON inbox_partition TO countersign_operator;
 GRANT EXECUTE ON FUNCTION failed_attempts TO countersign_operator;
-GRANT EXECUTE ON FUNCTION retry_details TO countersign_reader, countersign_operator;
+GRANT EXECUTE ON FUNCTION retry_details, receive_only_consumers TO countersign_reader, countersign_operator;
 
 -- Cutovers. The relay reads them to report one whose runner has died.
 GRANT SELECT ON cutover TO countersign_relay, countersign_reader, countersign_operator;
@@ -213,7 +213,7 @@ GRANT EXECUTE ON FUNCTION numbers, position_at, batch_page_end, delivered_positi
 
 -- Event history. Its own tables are reached only through these functions, none of which returns a payload.
 GRANT EXECUTE ON FUNCTION index_history TO countersign_relay;
-GRANT EXECUTE ON FUNCTION search_events, matching_events, consumer_outcomes, open_writers, writers_ended
+GRANT EXECUTE ON FUNCTION search_events, matching_events, consumer_outcomes, event_failures, open_writers, writers_ended
    TO countersign_operator;
 GRANT EXECUTE ON FUNCTION record_dead_letter TO countersign_consumer;
 GRANT SELECT ON outbox_erased_event TO countersign_operator;
@@ -260,7 +260,7 @@ GRANT EXECUTE ON FUNCTION compensation_candidates, envelopes_to_validate, join_w
 -- The two-person rule.
 GRANT SELECT, INSERT, UPDATE (pairwise, seen_at, claim) ON operator_identity TO countersign_operator;
 
--- Scheduled events. Operators list and cancel them without seeing a payload.
+-- Scheduled events. Operators read a payload only through `scheduled_document`, which is audited.
 GRANT EXECUTE ON FUNCTION cancel_scheduled, try_schedule, try_cancel_scheduled,
     schedule(anycompatible, text, text, text, integer, text, timestamptz, text, text, text, text, text, text),
     schedule(anycompatible, text, text, jsonb, integer, text, timestamptz, text, text, text, text, text, text)
@@ -271,9 +271,10 @@ GRANT EXECUTE ON FUNCTION cancel_by_key, try_schedule_by_key, try_cancel_by_key,
    TO countersign_business;
 GRANT EXECUTE ON FUNCTION release_scheduled, schedule_stall TO countersign_relay;
 GRANT SELECT (number, due_at, attempt_at, payload_version, event_id, contract_id, destination, tenant_scope, aggregate_type, aggregate_id, failure,
-              schedule_key)
+              schedule_key, created_by)
    ON outbox_scheduled TO countersign_reader, countersign_operator;
 GRANT DELETE ON outbox_scheduled TO countersign_operator;
+GRANT EXECUTE ON FUNCTION scheduled_document, send_scheduled_now TO countersign_operator;
 
 -- Retired contracts.
 GRANT SELECT (retired_reason) ON outbox_route TO countersign_operator;

@@ -69,7 +69,7 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
     assert_answer(
         &scene,
         RETIRE,
-        "retired; it was last appended at 2020-01-01 00:00:00 UTC",
+        "retired; it was last appended or scheduled at 2020-01-01 00:00:00 UTC",
     );
     assert_eq!(audited(&scene, "retire_contract").await.len(), 1);
 

@@ -25,12 +25,12 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
         name: "force",
         cli: "--force",
         label: "Force",
-        help: "Retire it even if it was appended in the last day",
+        help: "Retire it even if it was appended or scheduled in the last day",
         format: Format::Flag,
         required: false,
     }],
     success: |version, outcome| match outcome["lastAppended"].as_str() {
-        Some(time) => format!("{version}: retired; it was last appended {time}"),
+        Some(time) => format!("{version}: retired; it was last appended or scheduled {time}"),
         None => format!("{version}: retired; none of its events is stored"),
     },
 };

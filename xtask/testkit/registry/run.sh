@@ -9,7 +9,8 @@ mkdir -p "$tmp"
 if [[ $program == *.java ]]; then
     # shellcheck source=../../services/fetch.sh
     source "$here/../../services/fetch.sh"
-    jars=$(fetch avro)/* classes=$(mktemp -d)
+    jars="$(fetch avro)/*"
+    classes=$(mktemp -d)
     trap 'rm -r "$classes"' EXIT
     javac -Xlint:all,-classfile,-path -Werror -proc:none -encoding UTF-8 -cp "$jars" -d "$classes" "$here"/*.java
     java -Xmx256m -XX:TieredStopAtLevel=1 -cp "$classes:$jars" "${program%.java}" "$@"

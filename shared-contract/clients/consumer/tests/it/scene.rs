@@ -79,6 +79,17 @@ impl Scene {
             producer: config.create().unwrap(),
         };
         scene.create_topic(&scene.topic, PARTITIONS).await;
+        // A leader appears in the metadata before it accepts records. The retry of a first batch would follow the second.
+        eventually("every leader answers", async || {
+            let client = scene.producer.client();
+            let answers = |partition| {
+                client
+                    .fetch_watermarks(&scene.topic, partition, LIMIT)
+                    .is_ok()
+            };
+            (0..PARTITIONS).all(answers).then_some(())
+        })
+        .await;
         scene
     }
 

@@ -55,15 +55,13 @@ impl Subscription {
 
     /// Gives a record its final content and id. Repeating it changes nothing.
     fn resolve(&self, record: &mut Record) -> Result<Preparation, DecodeError> {
-        // The key comes first, so that erasure also finds a record that is held for its value.
-        let key = self.decode_key(record);
-        self.check_size(record)?;
-        key?;
         // Releases up to 0.1.3 held other producers' records without packing them.
         if !Captured::is_packed(&record.value) && !is_envelope(record) && !record.value.is_empty() {
             *record = capture(record.clone(), Vec::new(), false);
-            self.decode_key(record)?;
         }
+        // The key comes first, so that erasure also finds a record that is held for its value.
+        self.decode_key(record)?;
+        self.check_size(record)?;
         let Some(mut captured) = Captured::unpack(&record.value) else {
             return Ok(Preparation::Ready);
         };

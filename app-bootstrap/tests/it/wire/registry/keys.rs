@@ -92,3 +92,17 @@ async fn erases_stored_records_by_their_decoded_key() {
     assert_eq!(erased["erased"]["heldRecords"], 2);
     rows(scene, "inbox_hold WHERE record_offset >= 2", 2).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn erases_an_oversized_record_whose_key_schema_was_not_cached() {
+    let reader = Reader::new(&format!("{DECODING}\nrecord-bytes = 8192")).await;
+    let scene = &reader.scene;
+    let _registry = use_key_schemas(&reader).await;
+    let value = json!({"note": "x".repeat(8_192)}).to_string();
+    let key = b"\0\0\0\0\x02\x06c-7";
+    reader.send(key, Some(value.as_bytes()), &[]).await;
+    let _serving = scene.serve();
+    rows(scene, "inbox_hold WHERE reason LIKE '%limit of 8192'", 1).await;
+    let erased = erase(scene, "--aggregate c-7").await;
+    assert_eq!(erased["erased"]["heldRecords"], 1);
+}

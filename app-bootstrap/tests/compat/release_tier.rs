@@ -177,6 +177,34 @@ async fn a_relay_of_0_1_3_leaves_a_destination_with_headers_alone() {
     until(&scene, undelivered, "").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_relay_of_0_1_4_sends_events_that_were_scheduled_by_key() {
+    let (binary, scene) = (released_binary("e5148734", "keys"), Scene::migrated().await);
+    scene.run(&["contracts", "publish"]);
+    let schedule = async |key: &str, delay: &str, total: u32| {
+        let call = format!(
+            r#"SELECT countersign.schedule_by_key('{key}', now() + interval '{delay}', 'shop.order.placed', 'order-1',
+                      '{{"customer": "Ada", "total": "{total}", "lines": []}}')"#
+        );
+        execute(&scene, &call).await;
+    };
+    let scheduled =
+        "SELECT concat(string_agg(schedule_key, ', ')) FROM countersign.outbox_scheduled";
+    schedule("replaced", "0", 1).await;
+    schedule("replaced", "0", 2).await;
+    schedule("cancelled", "0", 3).await;
+    execute(&scene, "SELECT countersign.cancel_by_key('cancelled')").await;
+    schedule("later", "1 day", 4).await;
+
+    let _old = ReleasedRelay(released(&binary, &scene).arg("serve").spawn().unwrap());
+    until(&scene, scheduled, "later").await;
+    schedule("replaced", "0", 5).await;
+    let records = scene.records(2).await;
+    let totals = Vec::from_iter(records.iter().map(|event| &event["payload"]["total"]));
+    assert_eq!(totals, ["2", "5"]);
+    assert_eq!(column(&scene, scheduled).await, ["later"]);
+}
+
 fn released(binary: &Path, scene: &Scene) -> Command {
     let mut command = Command::new(binary);
     command

@@ -1,8 +1,9 @@
 //! `countersign inbox`: records that consumers could not apply.
 
+use super::render;
 use crate::operator::action::{Justification, apply_to_each, with_retry_hint};
+use crate::operator::bulk;
 use crate::operator::session::{Session, segment};
-use crate::operator::{bulk, render};
 use crate::{Exit, complain};
 use application_core::operator::actions::ActionKind;
 use application_core::operator::ports::HeldRecord;

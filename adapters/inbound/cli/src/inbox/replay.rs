@@ -1,7 +1,7 @@
 //! `countersign replay`: makes a consumer read part of its topic again.
 
+use super::render;
 use crate::operator::action::{Justification, after_acceptance, suggest_approval, with_retry_hint};
-use crate::operator::render;
 use crate::operator::session::{Session, segment};
 use crate::operator::suggestion::SERVER;
 use crate::{Exit, say};

@@ -1,7 +1,7 @@
 //! `countersign subscriptions list`. The group's actions are built from their descriptors.
 
+use super::render;
 use crate::Exit;
-use crate::operator::render;
 use crate::operator::session::Session;
 use clap::Subcommand;
 use library_operator_api::subscriptions::SubscriptionList;

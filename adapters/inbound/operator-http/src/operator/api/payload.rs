@@ -27,12 +27,7 @@ pub(crate) async fn payload(
     Body(request): Body<PayloadRequest>,
 ) -> Result<impl IntoResponse, ApiError> {
     let (story, payload) = api.payload(&who, &event_id, &key, request.why()?).await?;
-    let payload = Payload {
-        event_id: event_id.to_string(),
-        sensitivity: story.sensitivity,
-        payload,
-    };
-    Ok(([(CACHE_CONTROL, "no-store")], Json(payload)))
+    Ok(uncached(event_id.to_string(), story.sensitivity, payload))
 }
 
 /// Read a scheduled event's payload; each read is audited
@@ -49,10 +44,15 @@ pub(crate) async fn scheduled_payload(
 ) -> Result<impl IntoResponse, ApiError> {
     let why = request.why()?;
     let (event, payload) = api.scheduled_payload(&who, &event_id, &key, why).await?;
+    let sensitivity = event.sensitivity.unwrap_or_default();
+    Ok(uncached(event.event_id, sensitivity, payload))
+}
+
+fn uncached(event_id: String, sensitivity: String, payload: String) -> impl IntoResponse {
     let payload = Payload {
-        event_id: event.event_id,
-        sensitivity: event.sensitivity.unwrap_or_default(),
+        event_id,
+        sensitivity,
         payload,
     };
-    Ok(([(CACHE_CONTROL, "no-store")], Json(payload)))
+    ([(CACHE_CONTROL, "no-store")], Json(payload))
 }

@@ -1,0 +1,148 @@
+//! Text output of the `inbox`, `replay` and `subscriptions` commands. A list item's first word is its ID.
+
+use crate::operator::render::{INDENT, approval, one_line, plural, prefixed};
+use crate::operator::suggestion::AUDIT_FLAGS;
+use domain_core::bulk::BulkState;
+use library_operator_api::attempts::{FailedAttempt, RetryLine};
+use library_operator_api::inbox::HeldDetails;
+use library_operator_api::replay::ReplayLine;
+use library_operator_api::subscriptions::{ReceiveOnlyLine, SubscriptionLine};
+use std::fmt::Write as _;
+
+pub(super) fn replay(replay: &ReplayLine) -> String {
+    let (id, state, consumer) = (&replay.id, &replay.state, &replay.consumer);
+    let mut lines = vec![format!(
+        "{id}  {state}  consumer {consumer}  topic {}",
+        replay.topic
+    )];
+    if let (Some(matched), Some(sha256)) = (replay.matched, &replay.sha256) {
+        lines.push(format!(
+            "{}, SHA-256 {sha256}",
+            plural(matched, "matching event")
+        ));
+    }
+    lines.extend(approval(replay.approver.as_deref(), state));
+    lines.extend(
+        replay
+            .left
+            .map(|left| plural(left, "record") + " left to read"),
+    );
+    // The consumer of a reprocessing replay is named `NAME@GENERATION`.
+    if state == BulkState::Done.as_str() && !consumer.contains('@') {
+        lines.push(
+            "events that were already applied were ignored; --reprocess applies them again"
+                .to_owned(),
+        );
+    }
+    lines.extend(replay.trouble.clone());
+    lines.join(INDENT) + &prefixed("\n  waiting for ", replay.waits_for.as_ref())
+}
+
+pub(super) fn held_record(held: &HeldDetails) -> String {
+    let details = held.extra.details.as_ref();
+    let retrying = if held.released {
+        "queued for retry  "
+    } else {
+        ""
+    };
+    format!(
+        "{}  blocks {} of its key  held since {}{}{}  {retrying}{}",
+        held.record,
+        plural(held.blocks, "later record"),
+        held.since,
+        prefixed(
+            "  ",
+            details
+                .and_then(|one| one.aggregate.as_deref())
+                .map(one_line)
+        ),
+        prefixed(
+            "  ",
+            details
+                .and_then(|one| one.contract.as_deref())
+                .map(one_line)
+        ),
+        held.trouble
+    )
+}
+
+pub(super) fn held_details(held: &HeldDetails) -> String {
+    let record = &held.record;
+    let mut attempts = String::new();
+    for attempt in held.extra.details.iter().flat_map(|one| &one.failures) {
+        let _ = write!(
+            attempts,
+            "{INDENT}{}  attempt failed: {}",
+            attempt.at,
+            one_line(&attempt.reason)
+        );
+    }
+    format!(
+        "{}\n  event ID: {}{attempts}\n\n\
+         Fix the cause and retry the record, or skip it, in which case the consumer never applies it:\n  \
+         countersign inbox retry {record} {AUDIT_FLAGS}\n  \
+         countersign inbox skip {record} {AUDIT_FLAGS} --approval CHANGE",
+        held_record(held),
+        held.event_id.as_deref().unwrap_or("unknown")
+    )
+}
+
+pub(super) fn retrying_record(retry: &RetryLine) -> String {
+    format!(
+        "{}  {} failed attempts  next at {}",
+        retry.record, retry.attempts, retry.retry_at
+    )
+}
+
+pub(super) fn failed_attempt(attempt: &FailedAttempt) -> String {
+    let status = attempt.status.map(|status| status.to_string());
+    // Escaped, because a response may contain terminal control sequences.
+    format!(
+        "{}  {}  {}  {:?}",
+        attempt.at,
+        status.as_deref().unwrap_or("-"),
+        attempt.reason.escape_debug(),
+        attempt.excerpt.as_deref().unwrap_or_default()
+    )
+}
+
+pub(super) fn subscription(one: &SubscriptionLine) -> String {
+    let mut lines = vec![format!(
+        "{}  {}  {}  lag {} ({} unread in Kafka, {} stored in the database, of which {} held and {} retrying)  reported {}",
+        one.name,
+        one.state,
+        one.topic,
+        one.lag,
+        one.unread,
+        one.stored,
+        one.held,
+        one.retrying,
+        one.reported_at.as_deref().unwrap_or("never")
+    )];
+    lines.extend(one.reason.clone());
+    let filtered = one.filtered.filter(|count| *count > 0);
+    lines.extend(filtered.map(|count| format!("records filtered out: {count}")));
+    lines.extend(one.oldest_retries.iter().map(|retry| {
+        let latest = retry.details.as_ref().and_then(|one| one.failures.last());
+        let cause = latest.map(|failure| format!(" ({})", failure.reason.escape_debug()));
+        format!(
+            "retrying {}, next attempt at {}{}",
+            retry.record,
+            retry.retry_at,
+            cause.unwrap_or_default()
+        )
+    }));
+    let losses = one.possible_loss.iter();
+    lines.extend(losses.map(|loss| format!("topic replaced: {loss}")));
+    lines.join(INDENT)
+}
+
+pub(super) fn receive_only(one: &ReceiveOnlyLine) -> String {
+    format!(
+        "{}  RECEIVE_ONLY  last receipt {}  event {}{INDENT}\
+         it only calls countersign.receive; its lag, its failures and whether it is running are not monitored",
+        one_line(&one.name),
+        one.last_receipt_at,
+        one_line(&one.last_event_id)
+    )
+}

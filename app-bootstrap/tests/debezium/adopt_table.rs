@@ -281,7 +281,10 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
     ];
     assert_eq!(
         (settings(true), settings(false)),
-        (expected.to_vec(), vec!["heartbeat.interval.ms"])
+        (
+            expected.to_vec(),
+            vec!["header.converter", "heartbeat.interval.ms"]
+        )
     );
     assert_eq!(std::fs::read_dir(scene.path()).unwrap().count(), 1);
 

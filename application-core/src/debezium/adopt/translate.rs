@@ -203,7 +203,7 @@ impl Translator<'_> {
         })
     }
 
-    fn converter(&mut self, key: &str, required: bool) -> Converter {
+    fn converter(&mut self, key: &str, is_connector: bool) -> Converter {
         let class = self.settings.take(key);
         let schemas = !self
             .settings
@@ -239,6 +239,11 @@ impl Translator<'_> {
         }
         match name {
             None | Some("SimpleHeaderConverter") if key == "header.converter" => {
+                if name.is_none() && is_connector {
+                    let text = "the plan assumes Kafka Connect's default; if the worker sets another converter, \
+                                pass --set header.converter=CLASS";
+                    self.settings.note(key, text);
+                }
                 return Converter::SimpleHeader;
             }
             Some("StringConverter" | "SimpleHeaderConverter") => return Converter::String,
@@ -259,7 +264,7 @@ impl Translator<'_> {
                      as docs/guides/schema-registry.md describes",
                 );
             }
-            None if required => {
+            None if is_connector => {
                 let text = format!(
                     "the connector inherits this from its worker, whose settings cannot be read; pass --set {key}=CLASS \
                      and, for JSON, --set {key}.schemas.enable=BOOLEAN"
@@ -375,7 +380,7 @@ impl Translator<'_> {
         default_key: &str,
     ) -> (Mapping, Option<String>) {
         let key_converter = self.converter("key.converter", is_connector);
-        let header_converter = self.converter("header.converter", false);
+        let header_converter = self.converter("header.converter", is_connector);
         let id = self.configured("table.field.event.id", "id");
         let mut headers = vec![Header {
             name: "id".to_owned(),

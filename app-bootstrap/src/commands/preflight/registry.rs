@@ -67,7 +67,8 @@ async fn run(
         match pinned_rules(&registry, pin).await?.map(|rules| rules.for_writing()) {
             None => wrong.push(format!(
                 "id {} no longer names the schema of {name}.v{version}, \
-                 so consumers cannot read its events; restore the schema under that id",
+                 so consumers cannot read its events; restore the schema under that id, \
+                 or publish a new contract version and remove this one's files",
                 pin.id
             )),
             // A failure would keep the relay from starting, and existing pins must keep sending.

@@ -250,13 +250,14 @@ impl World {
         self.written.push(written);
     }
 
-    /// Without a process, the status must not be healthy once its last report is old.
+    /// Without a process, the status must not be healthy once its last report is old and its lease has ended.
     async fn kill(&mut self) {
         self.settle().await;
         self.write(10, None).await;
         self.serving.take().unwrap().kill();
         self.write(5, None).await;
-        let age = "UPDATE countersign.inbox_partition SET reported_at = reported_at - interval '2 minutes' RETURNING topic";
+        let age = "WITH lease AS (UPDATE countersign.outbox_worker SET lease_until = lease_until - interval '2 minutes')
+                   UPDATE countersign.inbox_partition SET reported_at = reported_at - interval '2 minutes' RETURNING topic";
         texts(&self.scene, age).await;
         let status = self.scene.output(&["status"]);
         let report = String::from_utf8_lossy(&status.stdout);

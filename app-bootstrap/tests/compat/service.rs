@@ -15,6 +15,8 @@ use std::sync::{Arc, Mutex};
 
 /// The receiver's address in recorded profiles. Tests replace it before they run anything.
 pub(crate) const WEBHOOK_URL: &str = "http://localhost/events";
+/// The same for the schema registry.
+pub(crate) const REGISTRY_URL: &str = "http://localhost/registry";
 /// A profile's subscription. Its secret protects nothing.
 pub(crate) const SUBSCRIPTION: &str = r#"[subscriptions.billing]
 destination = "shop-events"
@@ -55,8 +57,10 @@ impl Receiver {
                 if status == 200 {
                     let id = id.to_owned();
                     shared.lock().unwrap().push(Accepted { id, body });
+                    respond(stream, status, "");
+                } else {
+                    respond(stream, status, &format!("cannot process {id}"));
                 }
-                respond(stream, status, "");
             }
         });
         Self { url, accepted }

@@ -95,7 +95,7 @@ fn id(scene: &Scene, aggregate: &str) -> String {
 }
 
 /// Approves as the relay's development operator, who is not the local user.
-async fn approve(scene: &Scene, relay: &Serving, aggregate: &str) {
+pub(super) async fn approve(scene: &Scene, relay: &Serving, aggregate: &str) {
     let (address, token) = operator_api(relay).await;
     run(scene
         .command(&["erasures", "approve", &id(scene, aggregate)])
@@ -104,7 +104,7 @@ async fn approve(scene: &Scene, relay: &Serving, aggregate: &str) {
         .env("COUNTERSIGN_TOKEN", token));
 }
 
-fn apply(scene: &Scene, aggregate: &str) {
+pub(super) fn apply(scene: &Scene, aggregate: &str) {
     let result = act(scene, &format!("erasures apply {}", id(scene, aggregate)));
     assert_eq!(result.last().unwrap()["state"], "DONE");
 }

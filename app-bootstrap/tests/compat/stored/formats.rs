@@ -9,13 +9,10 @@ use super::snapshot::{records, restore, save};
 use crate::postgres::{execute, until};
 use crate::release::read;
 use crate::scene::{PARTITIONS, Scene};
-use crate::service::words;
+use crate::service::{REGISTRY_URL, words};
 use std::fs;
 use std::path::Path;
 use testkit::server::Server;
-
-/// The registry's address in the recorded profile. The test replaces it before it runs anything.
-const REGISTRY_URL: &str = "http://localhost/registry";
 
 struct Format {
     name: &'static str,

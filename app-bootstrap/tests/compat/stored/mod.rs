@@ -5,6 +5,7 @@
 mod adoption;
 mod cdc;
 mod consumers;
+mod decoded_keys;
 mod erasure;
 mod external;
 mod formats;
@@ -12,6 +13,7 @@ mod identities;
 mod missed_rows;
 mod nats;
 mod reconciliation;
+mod schedule_keys;
 mod scheduling;
 mod snapshot;
 

@@ -1,0 +1,114 @@
+//! Held records whose keys a registry's serializer wrote, each with the receiver's responses.
+//!
+//! The receiver rejected one record of `retried` and one of `erased`. Those are the decoded keys.
+
+use super::erasure::{apply, approve};
+use super::snapshot::{restore, save};
+use super::{assert_fields_remain, reports, save_fields, scenario};
+use crate::postgres::{column, produce, until};
+use crate::scene::Scene;
+use crate::service::{REGISTRY_URL, Receiver, WEBHOOK_URL, act, query, read_request, respond};
+use serde_json::{Value, json};
+use std::fs;
+use std::net::TcpListener;
+use std::path::Path;
+
+const HELD: &str = "SELECT concat(string_agg(event_id, ' ' ORDER BY event_id)) FROM countersign.inbox_hold WHERE trouble IS NOT NULL";
+const REPORTS: [&str; 1] = ["inbox list"];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn held_records_keep_their_decoded_keys_and_responses() {
+    scenario("decoded-keys", record, resume).await;
+}
+
+async fn record(output: &Path) {
+    let scene = Scene::migrated().await;
+    let (receiver, registry) = (Receiver::answering(|_| 503), start_registry());
+    let profile = format!(
+        r#"environment = "development"
+database = "secret://env/DATABASE_URL"
+
+[operators]
+listen = "127.0.0.1:0"
+
+[registry]
+url = "{registry}"
+
+[kafka]
+brokers = ["{}"]
+
+[subscriptions.billing]
+topic = "{}"
+id = "json:/messageId"
+key-format = "registry"
+url = "{}"
+secret = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
+retry-schedule = ["10ms"]
+"#,
+        scene.brokers, scene.topic, receiver.url
+    );
+    fs::write(scene.path().join("countersign.toml"), profile).unwrap();
+    fs::remove_dir_all(scene.path().join("messaging")).unwrap();
+    let records = [message("retried", 1), message("erased", 1)];
+    produce(&scene, &scene.topic, &records).await;
+    let serving = scene.serve();
+    until(&scene, HELD, "erased-1 retried-1").await;
+    assert_eq!(serving.stop().await, Some(0));
+    scene.edit(&receiver.url, WEBHOOK_URL);
+    scene.edit(&registry, REGISTRY_URL);
+    save_fields(&reports(&scene, &REPORTS), output);
+    save(&scene, &[], output).await;
+}
+
+async fn resume(fixture: &Path) {
+    let scene = restore(fixture).await;
+    assert_fields_remain(&reports(&scene, &REPORTS), fixture);
+    let receiver = Receiver::start(None);
+    scene.edit(WEBHOOK_URL, &receiver.url);
+    scene.edit(REGISTRY_URL, &start_registry());
+    let held = query(&scene, "inbox list");
+    let retried = held.iter().find(|it| it["eventId"] == "retried-1");
+    let retried = retried.unwrap()["record"].as_str().unwrap();
+    let attempts = act(&scene, &format!("inbox attempts {retried}"));
+    let responses = attempts.iter().map(|it| (&it["status"], &it["excerpt"]));
+    let response = (&json!(503), &json!("cannot process retried-1"));
+    assert_eq!(Vec::from_iter(responses), [response; 2]);
+
+    produce(&scene, &scene.topic, &[message("retried", 2)]).await;
+    let serving = scene.serve();
+    act(&scene, "events erase --aggregate erased");
+    approve(&scene, &serving, "erased").await;
+    apply(&scene, "erased");
+    assert_eq!(column(&scene, HELD).await, ["retried-1"]);
+
+    act(&scene, &format!("inbox retry {retried}"));
+    let accepted = receiver.wait_for(&["retried-2"]).await;
+    assert_eq!(accepted, ["retried-1", "retried-2"]);
+    let envelope = receiver.envelope("retried-1").await;
+    assert_eq!(envelope["aggregate"]["id"], "retried");
+    assert_eq!(serving.stop().await, Some(0));
+}
+
+/// A record whose key is an Avro string with schema id 1. Avro writes a short string's length doubled.
+fn message(key: &str, number: u32) -> Value {
+    let length = char::from(u8::try_from(2 * key.len()).unwrap());
+    let value = json!({ "messageId": format!("{key}-{number}") }).to_string();
+    json!({ "partition": 0, "key": format!("\0\0\0\0\x01{length}{key}"), "headers": {}, "value": value })
+}
+
+/// Answers as `SchemasResource.java` does for the id of the schema `"string"`. Returns its URL.
+fn start_registry() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            match read_request(&mut stream) {
+                Some((head, _)) if head.starts_with("GET /schemas/ids/1") => {
+                    respond(stream, 200, r#"{"schema": "\"string\""}"#);
+                }
+                _ => respond(stream, 404, r#"{"error_code": 40403}"#),
+            }
+        }
+    });
+    url
+}

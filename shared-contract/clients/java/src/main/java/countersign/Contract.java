@@ -11,7 +11,9 @@ import com.networknt.schema.format.PatternFormat;
 import com.networknt.schema.path.NodePath;
 import com.networknt.schema.serialization.BasicNodeReader;
 import java.util.List;
+import java.util.Objects;
 import java.util.stream.Collectors;
+import tools.jackson.core.JacksonException;
 import tools.jackson.databind.JsonNode;
 
 /** A contract's schema. It validates payloads, and describes their errors without payload values. Thread-safe. */
@@ -49,6 +51,21 @@ final class Contract {
         } catch (BoundedValidation.TooComplex error) {
             return List.of(place(error.location) + ": " + error.getMessage());
         }
+    }
+
+    /** The finding for a payload whose serializer failed. The error's message may quote values. */
+    String serializationFinding(Exception error) {
+        StringBuilder place = new StringBuilder("payload");
+        Throwable thrown = error;
+        if (error instanceof JacksonException jackson) {
+            // The path into a cycle of references has hundreds of steps.
+            for (var reference : jackson.getPath().stream().limit(16).toList()) {
+                String name = reference.getPropertyName();
+                place.append('/').append(name == null ? String.valueOf(reference.getIndex()) : step(name));
+            }
+            thrown = Objects.requireNonNullElse(error.getCause(), error);
+        }
+        return place + ": cannot be serialized (" + thrown.getClass().getName() + ")";
     }
 
     /** Pointer, rule and bound. The validator's own messages may quote values. */

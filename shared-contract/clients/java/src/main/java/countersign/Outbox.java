@@ -52,10 +52,17 @@ public final class Outbox {
     private static final Pattern STEM = Pattern.compile("(.+)\\.v(\\d{1,9})");
 
     private final Map<String, Contract> contracts;
-    private final ObjectMapper json;
+    private final Serializer serializer;
     private final Map<String, Object> said;
     /** Takes the place of the database in a {@link RecordingOutbox}; otherwise null. */
     private final List<RecordingOutbox.RecordedEvent> recorded;
+
+    /** Writes a payload as JSON. It must be thread-safe. */
+    @FunctionalInterface
+    public interface Serializer {
+        /** Any exception rejects the event. */
+        String toJson(Object payload) throws Exception;
+    }
 
     private record Call(String sql, Object... values) {}
 
@@ -66,19 +73,24 @@ public final class Outbox {
 
     /** Loads the contracts in a directory, and serializes payloads with {@code json}. */
     public Outbox(Path contracts, ObjectMapper json) throws IOException {
-        this(read(contracts), json, Map.of("version", 1, "event_index", 0), null);
+        this(read(contracts), Jackson2.serializerOf(json), Map.of("version", 1, "event_index", 0), null);
     }
 
-    private Outbox(Map<String, Contract> contracts, ObjectMapper json, Map<String, Object> said,
+    private Outbox(Map<String, Contract> contracts, Serializer serializer, Map<String, Object> said,
             List<RecordingOutbox.RecordedEvent> recorded) {
         this.contracts = contracts;
-        this.json = json;
+        this.serializer = serializer;
         this.said = said;
         this.recorded = recorded;
     }
 
     Outbox recordingTo(List<RecordingOutbox.RecordedEvent> events) {
-        return new Outbox(contracts, json, said, events);
+        return new Outbox(contracts, serializer, said, events);
+    }
+
+    /** Serializes payloads with this instead of Jackson 3. A {@code String} payload is still sent unchanged. */
+    public Outbox serializer(Serializer serializer) {
+        return new Outbox(contracts, Objects.requireNonNull(serializer, "serializer"), said, recorded);
     }
 
     /** The contract version. Defaults to 1. */
@@ -151,7 +163,7 @@ public final class Outbox {
     private Outbox say(String name, Object value) {
         Map<String, Object> more = new HashMap<>(said);
         more.put(name, value);
-        return new Outbox(contracts, json, more, recorded);
+        return new Outbox(contracts, serializer, more, recorded);
     }
 
     /** Appends an event and leaves its order to the outbox. */
@@ -409,12 +421,16 @@ public final class Outbox {
             return new Call(REFUSE, "contract, version: " + stem + ENDING + " is not in the contracts directory");
         }
         String text;
+        try {
+            text = payload instanceof String written ? written : serializer.toJson(payload);
+        } catch (Exception error) {
+            return new Call(REFUSE, contract.serializationFinding(error));
+        }
         List<String> findings;
         try {
-            text = payload instanceof String written ? written : json.writeValueAsString(payload);
             findings = contract.check(text);
         } catch (RuntimeException error) {
-            // Its message may quote what could not be written or read.
+            // Its message may quote what could not be read.
             return new Call(REFUSE, "payload: invalid JSON (" + error.getClass().getSimpleName() + ")");
         }
         // The driver would send a question mark.

@@ -1,19 +1,30 @@
 package countersign;
 
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.zaxxer.hikari.HikariDataSource;
+import jakarta.persistence.EntityManagerFactory;
 import java.io.IOException;
 import java.net.URI;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.sql.Connection;
 import java.time.Instant;
 import java.util.List;
+import java.util.Map;
 import java.util.UUID;
 import java.util.concurrent.Callable;
+import java.util.concurrent.Future;
+import java.util.stream.Stream;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
+import org.springframework.orm.jpa.persistenceunit.PersistenceManagedTypes;
+import org.springframework.orm.jpa.vendor.HibernateJpaVendorAdapter;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /** A migrated database with a table of orders, and a project directory. */
 final class Database implements AutoCloseable {
@@ -49,12 +60,43 @@ final class Database implements AutoCloseable {
 
     /** A database where shop.order.placed is published, without Kafka. */
     static Database withContract(Path directory) throws Exception {
+        return withContract(directory, SCHEMA);
+    }
+
+    static Database withContract(Path directory, String schema) throws Exception {
         var database = new Database(directory, PROFILE + "destinations.shop.topic = 'shop'");
-        Files.writeString(database.contracts.resolve("shop.order.placed.v1.schema.json"), SCHEMA);
+        Files.writeString(database.contracts.resolve("shop.order.placed.v1.schema.json"), schema);
         database.jdbc.execute("SELECT countersign.publish_destination('shop', 'shop', 1, 1000000)");
         database.jdbc.queryForList("SELECT countersign.publish_contract("
-                + "'shop.order.placed', 1, 'shop', 'order', true, '7 days', 'internal', ?)", SCHEMA);
+                + "'shop.order.placed', 1, 'shop', 'order', true, '7 days', 'internal', ?)", schema);
         return database;
+    }
+
+    /** The contracts directory of a new project from {@code countersign init}. Its profile is not used. */
+    Path sampleContracts() throws Exception {
+        succeed(command("init sample"));
+        return directory.resolve("sample/messaging/contracts");
+    }
+
+    EntityManagerFactory jpa(Map<String, String> properties, Class<?>... entities) {
+        var jpa = new LocalContainerEntityManagerFactoryBean();
+        jpa.setDataSource(pool);
+        jpa.setJpaVendorAdapter(new HibernateJpaVendorAdapter());
+        jpa.setJpaPropertyMap(properties);
+        jpa.setManagedTypes(PersistenceManagedTypes.of(Stream.of(entities).map(Class::getName).toArray(String[]::new)));
+        jpa.afterPropertiesSet();
+        return jpa.getObject();
+    }
+
+    /** The state of the current Spring transaction on {@link #pool}. */
+    ConnectionHolder transactionHolder() {
+        return (ConnectionHolder) TransactionSynchronizationManager.getResource(pool);
+    }
+
+    /** Waits until another session is blocked by a lock of this connection, or until the other work is done. */
+    static void awaitWaiter(Connection connection, Future<?> other) {
+        assertDoesNotThrow(() -> waitUntil(() -> other.isDone() || Transactions.query(connection,
+                "SELECT max(pid) FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid))") != null));
     }
 
     private static String url(String database) {

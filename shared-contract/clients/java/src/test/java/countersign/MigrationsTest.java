@@ -12,15 +12,45 @@ import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.SQLException;
 import javax.tools.ToolProvider;
+import liquibase.Scope;
+import liquibase.command.CommandScope;
+import liquibase.resource.DirectoryResourceAccessor;
 import org.flywaydb.core.Flyway;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
-/** The output of {@code migrate --sql flyway-java} in Flyway, the script in the jar, and a test database's setup. */
+/** The output of {@code migrate --sql} in Flyway and Liquibase, the script in the jar, and a test database's setup. */
 class MigrationsTest {
     private static final String STATE = """
             SELECT (SELECT array_agg((version, description, checksum) ORDER BY version) FROM countersign.migration)::text
                 || source_digest || catalog_digest FROM countersign.installation""";
+
+    private static final String CHANGELOG = """
+            databaseChangeLog:
+              - changeSet:
+                  id: countersign-1
+                  author: shop
+                  changes:
+                    - sqlFile:
+                        path: countersign-1.sql
+                        splitStatements: false
+            """;
+
+    @Test
+    void liquibaseInstallsPlainSqlWithoutSplittingIt(@TempDir Path directory) throws Exception {
+        System.setProperty("liquibase.analytics.enabled", "false"); // it would report its usage over the network
+        try (var database = new Database(directory, Database.PROFILE + "destinations.shop.topic = 'shop'")) {
+            String expected = database.jdbc.queryForObject(STATE, String.class);
+            database.jdbc.execute("DROP SCHEMA countersign CASCADE");
+            var generate = database.command("migrate --sql").redirectOutput(directory.resolve("countersign-1.sql").toFile());
+            assertEquals(0, generate.start().waitFor());
+            Files.writeString(directory.resolve("changelog.yaml"), CHANGELOG);
+            Scope.child(Scope.Attr.resourceAccessor, new DirectoryResourceAccessor(directory), () -> new CommandScope("update")
+                    .addArgumentValue("url", database.url()).addArgumentValue("changelogFile", "changelog.yaml").execute());
+            assertEquals(expected, database.jdbc.queryForObject(STATE, String.class));
+        }
+        assertTrue(Files.readString(Path.of("../docs/guides/development.md")).contains(CHANGELOG));
+    }
 
     @Test
     void installsWhatTheBinaryDoesAndSkipsH2(@TempDir Path directory) throws Exception {

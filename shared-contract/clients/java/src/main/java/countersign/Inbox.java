@@ -1,19 +1,29 @@
 package countersign;
 
+import countersign.HandlerTransactionException.Reason;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.time.ZoneOffset;
 import javax.sql.DataSource;
+import org.postgresql.core.BaseConnection;
+import org.postgresql.core.TransactionState;
 import org.postgresql.util.PSQLException;
 
-/** Deduplicates received events in the consumer's own transaction. It is immutable and thread-safe. */
+/** Deduplicates received events. It is immutable and thread-safe. With Spring, wrap it in a {@link SpringInbox}. */
 public final class Inbox {
     private static final String RECEIVE =
             "SELECT countersign.receive(?, ?, ?, ?, ?::timestamptz, make_interval(secs => ?))::text";
 
     private final String consumer;
     private final Duration retention;
+
+    /** Applies an event in the transaction of the given connection. */
+    @FunctionalInterface
+    public interface Handler<E extends Exception> {
+        /** Returns to commit, or throws to roll back. */
+        void apply(Connection connection) throws SQLException, E;
+    }
 
     /** The inbox of one consumer, which keeps receipts for 60 days. */
     public Inbox(String consumer) {
@@ -26,13 +36,73 @@ public final class Inbox {
         this.retention = retention;
     }
 
+    /**
+     * Begins a transaction, records the receipt, runs the handler unless the event is a duplicate, and commits.
+     * Acknowledge the event if and only if this method returns. The connection's auto-commit mode is restored.
+     *
+     * @return true if the handler ran, and false for a duplicate
+     * @throws InboxException if the event can never be applied
+     * @throws HandlerTransactionException if the connection or Spring is already in a transaction, or the handler
+     *     interfered with its own
+     */
+    public <E extends Exception> boolean handle(Connection connection, Event event, Handler<E> handler)
+            throws SQLException, E {
+        if (Transactions.inSpringTransaction() || connection.isWrapperFor(BaseConnection.class)
+                && connection.unwrap(BaseConnection.class).getTransactionState() != TransactionState.IDLE) {
+            throw new HandlerTransactionException(Reason.ALREADY_IN_TRANSACTION);
+        }
+        boolean autoCommit = connection.getAutoCommit();
+        Cleanup cleanup = () -> {
+            HandlerGuard.rollBack(connection); // sends nothing after a commit
+            connection.setAutoCommit(autoCommit);
+        };
+        try (cleanup) {
+            connection.setAutoCommit(false);
+            boolean applied = receive(connection, event);
+            if (applied) {
+                HandlerGuard.open(connection);
+                handler.apply(connection);
+                HandlerGuard.close(connection);
+            }
+            connection.commit();
+            return applied;
+        } catch (Exception error) {
+            HandlerGuard.throwIfMisuse(error);
+            throw error;
+        }
+    }
+
+    private interface Cleanup extends AutoCloseable {
+        @Override
+        void close() throws SQLException;
+    }
+
+    /**
+     * Whether an error from parsing or handling an event means that the event can never be applied, and should be
+     * dead-lettered. That is so for an {@link InboxException}, and when PostgreSQL rejected the data (SQLSTATE class 22
+     * or 23), also if a framework has wrapped the error. Retry any other error. That includes {@link Refused}, which
+     * concerns an event that the handler appended.
+     */
+    public static boolean isPermanentFailure(Throwable error) {
+        for (Throwable cause : HandlerGuard.causes(error).toList()) {
+            if (cause instanceof InboxException) {
+                return true;
+            }
+            if (cause instanceof SQLException sql) {
+                return sql.getSQLState() != null && sql.getSQLState().matches("2[23]...");
+            }
+        }
+        return false;
+    }
+
     /** {@link #receive(Connection, Event)} in the current Spring transaction, with Spring's unchecked exceptions. */
     public boolean receive(DataSource dataSource, Event event) {
         return Transactions.runInSpring(dataSource, connection -> receive(connection, event));
     }
 
     /**
-     * Records the event in the transaction. After any exception, the transaction cannot commit.
+     * Records the event in the transaction. After any exception, the transaction cannot commit. Prefer {@link #handle}:
+     * if your code catches an SQL error, the driver reports a successful commit although it rolled back.
      *
      * @return true if you must apply the event, and false for a duplicate
      * @throws InboxException if the event can never be applied

@@ -1,18 +1,30 @@
 package countersign;
 
+import jakarta.persistence.EntityManager;
+import jakarta.persistence.PersistenceException;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.List;
 import java.util.function.BooleanSupplier;
 import javax.sql.DataSource;
+import org.hibernate.engine.spi.SharedSessionContractImplementor;
 import org.postgresql.core.BaseConnection;
 import org.springframework.dao.DataIntegrityViolationException;
 import org.springframework.dao.InvalidDataAccessApiUsageException;
+import org.springframework.dao.QueryTimeoutException;
+import org.springframework.dao.support.DataAccessUtils;
 import org.springframework.jdbc.UncategorizedSQLException;
 import org.springframework.jdbc.datasource.ConnectionHolder;
+import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
 import org.springframework.jdbc.support.SQLExceptionSubclassTranslator;
+import org.springframework.orm.ObjectOptimisticLockingFailureException;
+import org.springframework.orm.jpa.DefaultJpaDialect;
+import org.springframework.orm.jpa.EntityManagerFactoryInfo;
 import org.springframework.orm.jpa.EntityManagerHolder;
+import org.springframework.orm.jpa.JpaDialect;
 import org.springframework.transaction.IllegalTransactionStateException;
+import org.springframework.transaction.TransactionTimedOutException;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
@@ -44,9 +56,24 @@ final class Spring {
                 throw preventCommit(bound, new SQLException("this DataSource is not the current Spring transaction's;"
                         + " pass the transaction manager's DataSource"));
             }
-            return work.run(connection);
+            try {
+                return work.run(connection);
+            } catch (TransactionTimedOutException error) {
+                // In a before-commit callback, Spring would not roll back after a TransactionException.
+                throw new QueryTimeoutException(error.getMessage(), error);
+            } catch (RuntimeException error) {
+                throw JPA ? Jpa.translate(error) : error;
+            }
         };
         if (TransactionSynchronizationManager.getResource(dataSource) instanceof ConnectionHolder holder) {
+            if (holder.hasTimeout()) {
+                // This proxy limits each statement to the transaction's remaining time.
+                return unchecked(null, none -> {
+                    try (Connection timed = new TransactionAwareDataSourceProxy(dataSource).getConnection()) {
+                        return inTransaction.run(timed);
+                    }
+                });
+            }
             return unchecked(holder.getConnection(), inTransaction);
         }
         // A transaction-aware proxy returns the transaction's connection. DataSourceUtils would bind any other
@@ -74,6 +101,19 @@ final class Spring {
         } catch (SQLException error) {
             var translated = new SQLExceptionSubclassTranslator().translate("countersign", null, error);
             throw translated != null ? translated : new UncategorizedSQLException("countersign", null, error);
+        }
+    }
+
+    /** Rolls back a transaction that Spring has abandoned. */
+    static void rollBack(Connection connection) {
+        unchecked(null, none -> {
+            if (!connection.isClosed() && !connection.getAutoCommit()) {
+                connection.rollback();
+            }
+            return null;
+        });
+        if (JPA) {
+            Jpa.rollBack();
         }
     }
 
@@ -116,11 +156,12 @@ final class Spring {
             return Transactions.abortOnFailure(connection, work);
         }
         try {
-            return Transactions.abortOnFailure(connection, open -> {
+            // After the transaction's deadline, a proxy would reject the statement that aborts it.
+            return Transactions.abortOnFailure(DataSourceUtils.getTargetConnection(connection), target -> {
                 if (JPA) {
                     Jpa.flush();
                 }
-                return work.run(open);
+                return work.run(connection);
             });
         } catch (SQLException | RuntimeException error) {
             failCommitIf(() -> Transactions.isAborted(physical), error);
@@ -160,18 +201,65 @@ final class Spring {
     private static final class Jpa {
         /** Writes pending changes, so that their row locks order the events of an aggregate. */
         static void flush() {
-            for (Object resource : List.copyOf(TransactionSynchronizationManager.getResourceMap().values())) {
-                if (resource instanceof EntityManagerHolder holder
-                        && holder.getEntityManager().isJoinedToTransaction() && !inEntityCallback()) {
-                    holder.getEntityManager().flush();
+            for (EntityManager entityManager : joined()) {
+                if (inEntityCallback()) {
+                    Hibernate.executeBatch(entityManager);
+                } else {
+                    entityManager.flush();
                 }
             }
+        }
+
+        static void rollBack() {
+            joined().forEach(entityManager -> entityManager.getTransaction().rollback());
+        }
+
+        private static List<EntityManager> joined() {
+            return TransactionSynchronizationManager.getResourceMap().values().stream()
+                    .filter(EntityManagerHolder.class::isInstance)
+                    .map(holder -> ((EntityManagerHolder) holder).getEntityManager())
+                    .filter(EntityManager::isJoinedToTransaction).toList();
+        }
+
+        /**
+         * Gives an error of the flush the type that it would have in Spring's commit. In an entity callback, the
+         * enclosing flush does that, and would wrap an exception that is already Spring's.
+         */
+        static RuntimeException translate(RuntimeException error) {
+            // JPA reports a reference to an unsaved entity as an IllegalStateException.
+            boolean fromJpa = error instanceof PersistenceException
+                    || error instanceof IllegalStateException && error.getCause() instanceof PersistenceException;
+            if (!fromJpa || inEntityCallback()) {
+                return error;
+            }
+            JpaDialect dialect = new DefaultJpaDialect();
+            for (Object key : TransactionSynchronizationManager.getResourceMap().keySet()) {
+                if (key instanceof EntityManagerFactoryInfo factory && factory.getJpaDialect() != null) {
+                    dialect = factory.getJpaDialect();
+                }
+            }
+            RuntimeException translated = DataAccessUtils.translateIfNecessary(error, dialect);
+            // Hibernate's dialect drops JPA's OptimisticLockException from the causes, and retry rules may name it.
+            return translated instanceof ObjectOptimisticLockingFailureException stale && stale.getCause() != error
+                    ? new ObjectOptimisticLockingFailureException(
+                            stale.getPersistentClassName(), stale.getIdentifier(), stale.getMessage(), error)
+                    : translated;
         }
 
         /** A flush from a callback such as {@code @PostUpdate} would recurse, and JPA has no API to detect one. */
         private static boolean inEntityCallback() {
             return StackWalker.getInstance().walk(frames -> frames.map(StackWalker.StackFrame::getClassName).anyMatch(
                     name -> name.startsWith("org.hibernate.event.")));
+        }
+    }
+
+    /** Loaded only in a callback from Hibernate. */
+    private static final class Hibernate {
+        /** With JDBC batching, {@code @PostUpdate} runs while the UPDATE is still queued and holds no row lock. */
+        static void executeBatch(EntityManager entityManager) {
+            if (entityManager.getDelegate() instanceof SharedSessionContractImplementor session) {
+                session.getJdbcCoordinator().executeBatch();
+            }
         }
     }
 }

@@ -23,7 +23,7 @@ final class Transactions {
 
     static <T> T run(Connection connection, String operation, Work<T> work) throws SQLException {
         Objects.requireNonNull(connection, "the Connection is null; " + SUPPORTED);
-        if (SPRING && Spring.inTransaction()) {
+        if (inSpringTransaction()) {
             return Spring.run(connection, operation, work);
         }
         requireTransaction(connection, operation);
@@ -31,6 +31,10 @@ final class Transactions {
             Spring.checkOutsideTransaction(connection.unwrap(BaseConnection.class), operation);
         }
         return abortOnFailure(connection, work);
+    }
+
+    static boolean inSpringTransaction() {
+        return SPRING && Spring.inTransaction();
     }
 
     static <T> T runInSpring(DataSource dataSource, Work<T> work) {

@@ -4,9 +4,11 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.standardwebhooks.Webhook;
 import com.sun.net.httpserver.HttpServer;
+import java.math.BigDecimal;
 import java.net.InetSocketAddress;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -18,9 +20,11 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.UUID;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Consumer;
 import java.util.function.Predicate;
 import java.util.function.ToLongFunction;
 import java.util.logging.Logger;
@@ -42,6 +46,7 @@ import org.apache.kafka.common.serialization.Deserializer;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.springframework.dao.DataIntegrityViolationException;
+import org.springframework.dao.DuplicateKeyException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.transaction.support.TransactionTemplate;
@@ -53,11 +58,11 @@ class ConsumersTest {
     private static final String SECRET = "whsec_" + Base64.getEncoder().encodeToString(
             UUID.randomUUID().toString().getBytes(UTF_8));
 
-    private final Inbox inbox = new Inbox("billing");
     private final Logger log = Logger.getAnonymousLogger();
     private DataSource dataSource;
     private JdbcTemplate jdbc;
-    private TransactionTemplate transactions;
+    private SpringInbox inbox;
+    private Consumer<Event> handler = event -> jdbc.update("INSERT INTO shipments VALUES (?)", event.aggregateId());
     private KafkaProducer<byte[], byte[]> producer;
     private String deadLetterTopic;
 
@@ -69,17 +74,14 @@ class ConsumersTest {
         try (var database = Database.withContract(directory)) {
             dataSource = database.pool;
             jdbc = database.jdbc;
-            transactions = new TransactionTemplate(new DataSourceTransactionManager(dataSource));
-            jdbc.execute("CREATE TABLE bills (id text)");
+            inbox = new SpringInbox(new Inbox("billing"), new DataSourceTransactionManager(dataSource));
+            jdbc.execute("CREATE TABLE shipments (id text)");
             for (var record : List.of(encoded, encoded)) {
                 Order order = deserializer.deserialize(record.topic(), record.headers(), record.value());
-                transactions.executeWithoutResult(status -> {
-                    if (inbox.receive(dataSource, new Event(order.id(), record.value()))) {
-                        jdbc.update("INSERT INTO bills VALUES (?)", order.id());
-                    }
-                });
+                Event event = new Event(order.id(), record.value());
+                inbox.handle(event, () -> jdbc.update("INSERT INTO shipments VALUES (?)", order.id()));
             }
-            assertEquals(List.of("order-1"), jdbc.queryForList("TABLE bills", String.class));
+            assertEquals(List.of("order-1"), jdbc.queryForList("TABLE shipments", String.class));
         }
     }
 
@@ -88,22 +90,24 @@ class ConsumersTest {
     private void handleWebhook(byte[] body, Map<String, List<String>> headers) throws Exception {
         new Webhook(SECRET).verify(new String(body, UTF_8), headers);
         Event event = Event.fromWebhook(body);
-        transactions.executeWithoutResult(status -> {
-            if (inbox.receive(dataSource, event)) {
-                jdbc.update("INSERT INTO bills VALUES (?)", event.payload().get("total").asInt());
-            }
+        inbox.handle(event, () -> {
+            BigDecimal total = new BigDecimal(event.payload().get("total").asString());
+            jdbc.update("INSERT INTO bills VALUES (?)", total);
         });
+    }
+
+    private void apply(Event event) {
+        handler.accept(event);
     }
 
     private void handle(ConsumerRecord<byte[], byte[]> record, String source) throws ExecutionException, InterruptedException {
         try {
             Event event = KafkaEvents.from(record);
-            transactions.executeWithoutResult(status -> {
-                if (inbox.receive(dataSource, event)) {
-                    jdbc.update("INSERT INTO shipments VALUES (?)", event.aggregateId());
-                }
-            });
-        } catch (InboxException | DataIntegrityViolationException error) {
+            inbox.handle(event, () -> apply(event));
+        } catch (RuntimeException error) {
+            if (!Inbox.isPermanentFailure(error)) {
+                throw error;
+            }
             var letter = new ProducerRecord<>(deadLetterTopic, null, record.key(), record.value(), List.of(record.headers().toArray()));
             letter.headers().add("dead-letter-source", source.getBytes(UTF_8))
                     .add("dead-letter-reason", error.getClass().getSimpleName().getBytes(UTF_8));
@@ -148,12 +152,20 @@ class ConsumersTest {
         }
     }
 
-    private static String envelope(String id, String aggregate) {
+    static String envelope(String id, String aggregate) {
         return "{\"eventId\":\"%s\",\"aggregate\":{\"id\":\"%s\"},\"payload\":{}}".formatted(id, aggregate);
     }
 
     @Test
     void theRecipeDeadLettersPoisonMessagesAndRetriesTemporaryFailures(@TempDir Path directory) throws Exception {
+        withTopics(directory, (database, topic) -> consumePoisonMessages(topic));
+    }
+
+    private interface Scenario {
+        void run(Database database, String topic) throws Exception;
+    }
+
+    private void withTopics(Path directory, Scenario scenario) throws Exception {
         String topic = "client-java-" + UUID.randomUUID();
         List<String> topics = List.of(topic, topic + "-rejecting", topic + "-dead-letters");
         var bytes = new ByteArraySerializer();
@@ -167,11 +179,70 @@ class ConsumersTest {
                 producer = opened;
                 dataSource = database.pool;
                 jdbc = database.jdbc;
-                transactions = new TransactionTemplate(new DataSourceTransactionManager(dataSource));
-                consumePoisonMessages(topic);
+                inbox = new SpringInbox(new Inbox("billing"), new DataSourceTransactionManager(dataSource));
+                deadLetterTopic = topic + "-dead-letters";
+                scenario.run(database, topic);
             } finally {
                 admin.deleteTopics(topics).all().get();
             }
+        }
+    }
+
+    @Test
+    void theRecipeRetriesAfterACaughtUniqueViolation(@TempDir Path directory) throws Exception {
+        withTopics(directory, (database, topic) -> {
+            jdbc.execute("CREATE TABLE customers (id text PRIMARY KEY)");
+            Consumer<Event> ship = handler;
+            handler = ship.andThen(event -> {
+                try {
+                    jdbc.update("INSERT INTO customers VALUES ('ada')");
+                } catch (DuplicateKeyException known) {
+                    // This is the mistake under test.
+                }
+            });
+            assertBlockedUntilFixed(topic, 1, "HandlerTransactionException", () -> handler = ship);
+        });
+    }
+
+    @Test
+    void theRecipeRetriesAnAppendOfAnUnpublishedContract(@TempDir Path directory) throws Exception {
+        withTopics(directory, (database, topic) -> {
+            Files.writeString(database.contracts.resolve("shop.order.shipped.v1.schema.json"), Database.SCHEMA);
+            var outbox = new Outbox(database.contracts);
+            handler = handler.andThen(event -> outbox.append(dataSource, "shop.order.shipped", event.aggregateId(), "{}"));
+            assertBlockedUntilFixed(topic, 0, DataIntegrityViolationException.class.getName(), () -> jdbc.queryForList(
+                    "SELECT countersign.publish_contract("
+                            + "'shop.order.shipped', 1, 'shop', 'order', true, '7 days', 'internal', ?)", Database.SCHEMA));
+            assertEquals(5, jdbc.queryForObject("SELECT count(*) FROM countersign.outbox_event", Integer.class));
+        });
+    }
+
+    /** Of five records, only those before {@code blocked} are applied and acknowledged, and all are after the fix. */
+    private void assertBlockedUntilFixed(String topic, int blocked, String error, Runnable fix) throws Exception {
+        jdbc.execute("CREATE TABLE shipments (id text, position serial)");
+        var aggregates = List.of("a", "b", "c", "d", "e");
+        for (String id : aggregates) {
+            producer.send(new ProducerRecord<>(topic, envelope("e-" + id, id).getBytes(UTF_8))).get();
+        }
+        List<String> warnings = new ArrayList<>();
+        log.setFilter(entry -> !warnings.add(entry.getMessage()));
+        var partition = new TopicPartition(topic, 0);
+        String shipments = "SELECT id FROM shipments ORDER BY position";
+        try (var consumer = consumer(topic)) {
+            consumer.assign(List.of(partition));
+            Callable<Long> pollAndReadOffset = () -> {
+                poll(consumer);
+                var committed = consumer.committed(Set.of(partition)).get(partition);
+                return committed == null ? 0 : committed.offset();
+            };
+            Database.waitUntil(() -> pollAndReadOffset.call() == aggregates.size() || !warnings.isEmpty());
+            assertEquals(aggregates.subList(0, blocked), jdbc.queryForList(shipments, String.class));
+            assertEquals(blocked, consumer.committed(Set.of(partition)).get(partition).offset(), "committed offset");
+            assertTrue(warnings.get(0).contains(error), warnings.get(0));
+
+            fix.run();
+            Database.waitUntil(() -> pollAndReadOffset.call() == aggregates.size());
+            assertEquals(aggregates, jdbc.queryForList(shipments, String.class));
         }
     }
 
@@ -267,23 +338,25 @@ class ConsumersTest {
             throws Exception {
         Map<String, String> settings = new HashMap<>(Map.of("shop.order.erased", "'envelope'\ntombstone = true"));
         FORMATS.forEach(format -> settings.put(contract(format), "'" + format + "'"));
+        String sample = Files.readString(database.sampleContracts().resolve("shop.order.placed.v1.schema.json"));
         for (var one : settings.entrySet()) {
             Files.writeString(database.contracts.resolve(one.getKey() + ".v1.toml"),
                     "aggregate = 'order'\ndestination = " + one.getValue());
-            Files.writeString(database.contracts.resolve(one.getKey() + ".v1.schema.json"), Database.SCHEMA);
+            Files.writeString(database.contracts.resolve(one.getKey() + ".v1.schema.json"),
+                    one.getKey().endsWith("erased") ? Database.SCHEMA : sample);
         }
         Database.succeed(withSecret(database.command("contracts publish")));
         dataSource = database.pool;
         jdbc = database.jdbc;
-        transactions = new TransactionTemplate(new DataSourceTransactionManager(dataSource));
-        jdbc.execute("CREATE TABLE bills (total integer); CREATE TABLE shipments (id text)");
+        inbox = new SpringInbox(new Inbox("billing"), new DataSourceTransactionManager(dataSource));
+        jdbc.execute("CREATE TABLE bills (total numeric); CREATE TABLE shipments (id text)");
 
         var outbox = new Outbox(database.contracts);
         Map<String, String> expected = new HashMap<>();
-        transactions.executeWithoutResult(status -> {
+        new TransactionTemplate(new DataSourceTransactionManager(dataSource)).executeWithoutResult(status -> {
             for (String format : FORMATS) {
-                expected.put(outbox.tenantId("acme").append(dataSource, contract(format), format, new Shop.Placed(42)),
-                        contract(format) + " 1 " + format + " acme {\"total\":42}");
+                expected.put(outbox.tenantId("acme").append(dataSource, contract(format), format, GuideTest.SAMPLE),
+                        contract(format) + " 1 " + format + " acme " + Json.MAPPER.writeValueAsString(GuideTest.SAMPLE));
             }
             expected.put(outbox.append(dataSource, "shop.order.erased", "erased", "{}"),
                     "shop.order.erased 1 erased null null");
@@ -321,7 +394,7 @@ class ConsumersTest {
             Request received = request.get(120, TimeUnit.SECONDS);
             handleWebhook(received.body, received.headers);
             handleWebhook(received.body, received.headers);
-            assertEquals(List.of(42), jdbc.queryForList("SELECT total FROM bills", Integer.class));
+            assertEquals(List.of("19.90"), jdbc.queryForList("SELECT total FROM bills", String.class));
         } finally {
             relay.destroyForcibly().waitFor();
         }

@@ -37,10 +37,7 @@ import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
 import org.springframework.orm.jpa.JpaTransactionManager;
-import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
-import org.springframework.orm.jpa.persistenceunit.PersistenceManagedTypes;
-import org.springframework.orm.jpa.vendor.HibernateJpaVendorAdapter;
 import org.springframework.transaction.IllegalTransactionStateException;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionDefinition;
@@ -53,8 +50,6 @@ class FrameworksTest {
     private static final String PLACED = "shop.order.placed";
     private static final String SAVE =
             "INSERT INTO orders VALUES (?, ?) ON CONFLICT (id) DO UPDATE SET total = excluded.total";
-    private static final String BLOCKING =
-            "SELECT max(pid) FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid))";
     private static final Inbox INBOX = new Inbox("billing");
     private static final Event EVENT = new Event("e-1", new byte[] {0, -1});
 
@@ -163,20 +158,16 @@ class FrameworksTest {
         database = Database.withContract(directory);
         manualPool = database.pool(false);
         outbox = new Outbox(database.contracts);
-        var jpa = new LocalContainerEntityManagerFactoryBean();
-        jpa.setDataSource(database.pool);
-        jpa.setJpaVendorAdapter(new HibernateJpaVendorAdapter());
-        jpa.setManagedTypes(PersistenceManagedTypes.of(Order.class.getName()));
-        jpa.afterPropertiesSet();
-        entityManager = SharedEntityManagerCreator.createSharedEntityManager(jpa.getObject());
+        var factory = database.jpa(Map.of(), Order.class);
+        entityManager = SharedEntityManagerCreator.createSharedEntityManager(factory);
         jdbcShop = shop(new DataSourceTransactionManager(database.pool));
-        jpaShop = shop(new JpaTransactionManager(jpa.getObject()));
+        jpaShop = shop(new JpaTransactionManager(factory));
     }
 
     private static Shop shop(PlatformTransactionManager manager) {
         var context = new AnnotationConfigApplicationContext();
         context.registerBean(PlatformTransactionManager.class, () -> manager);
-        context.registerBean(Shop.class, () -> new Shop(outbox, database.pool, entityManager));
+        context.registerBean(Shop.class, () -> new Shop(outbox));
         context.refresh();
         return context.getBean(Shop.class);
     }
@@ -299,7 +290,7 @@ class FrameworksTest {
         framework.transaction(transaction -> {
             transaction.place("a", 1);
             new Thread(second).start();
-            Database.waitUntil(() -> second.isDone() || Transactions.query(transaction.connection, BLOCKING) != null);
+            Database.awaitWaiter(transaction.connection, second);
         });
         second.get();
         database.assertCommitted(List.of(2), List.of(1, 2));
@@ -423,16 +414,5 @@ class FrameworksTest {
             return order.total = -1;
         }));
         database.assertCommitted(List.of(0), List.of());
-    }
-
-    @Test
-    void guideExamples() throws Exception {
-        jdbcShop.placeWithJdbcTemplate("a", 1);
-        jpaShop.placeWithJpa("b", 2);
-        try (Connection connection = database.pool.getConnection()) {
-            jdbcShop.placeWithJdbc(connection, "c", 3);
-        }
-        assertThrows(DataIntegrityViolationException.class, () -> jpaShop.placeWithJpa("d", -1));
-        database.assertCommitted(List.of(1, 2, 3), List.of(1, 2, 3));
     }
 }

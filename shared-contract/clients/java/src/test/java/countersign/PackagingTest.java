@@ -32,19 +32,20 @@ class PackagingTest {
     void theJarWorksOutsideTheCheckoutWithoutFrameworks(@TempDir Path directory) throws Exception {
         Path jar = Files.copy(Path.of("clients/java/target/countersign-0.1.0.jar"), directory.resolve("client.jar"));
         String dependencies = Stream.of(System.getProperty("java.class.path").split(File.pathSeparator))
-                .filter(Pattern.compile("/(networknt|ethlo|jackson|snakeyaml|slf4j|postgresql)/").asPredicate())
+                .filter(Pattern.compile("/(networknt|ethlo|tools/jackson|jackson-annotations|snakeyaml|slf4j|postgresql)/")
+                        .asPredicate())
                 .collect(Collectors.joining(File.pathSeparator));
         Files.writeString(directory.resolve("Main.java"), """
                 import countersign.*;
                 public class Main {
                     public static void main(String[] arguments) throws Exception {
                         var connection = java.sql.DriverManager.getConnection(System.getenv("URL"));
-                        connection.setAutoCommit(false);
-                        if (new Inbox("billing").receive(connection, new Event("e-1", new byte[0]))) {
-                            new Outbox(java.nio.file.Path.of("contracts"))
-                                    .append(connection, "shop.order.placed", "a", java.util.Map.of("total", 7));
-                        }
-                        connection.commit();
+                        var outbox = new Outbox(java.nio.file.Path.of("contracts"));
+                        new Inbox("billing").handle(connection, new Event("e-1", new byte[0]),
+                                open -> outbox.append(open, "shop.order.placed", "a", java.util.Map.of("total", 7)));
+                        // Dependency injection and mocking frameworks inspect these classes.
+                        Inbox.class.getDeclaredMethods();
+                        Outbox.class.getDeclaredMethods();
                         try {
                             new Inbox("billing").receive(new org.postgresql.ds.PGSimpleDataSource(), null);
                         } catch (IllegalArgumentException error) {
@@ -79,7 +80,7 @@ class PackagingTest {
     @Test
     void recordsWithoutADatabase() throws Exception {
         var recording = new RecordingOutbox(Path.of("messaging/contracts"));
-        Outbox outbox = recording.outbox(); // give this to the code under test
+        Outbox outbox = recording.outbox();
         outbox.version(2).append((DataSource) null, "shop.order.placed", "order-1", new Placed(42));
         assertEquals(42, recording.events().get(0).payload().get("total").asInt());
 
@@ -134,15 +135,15 @@ class PackagingTest {
     @Test
     void guideExamplesAreShortAndComeFromTheTests() throws Exception {
         var sources = new StringBuilder();
-        for (String name : List.of("Shop", "ConsumersTest", "PackagingTest")) {
+        for (String name : List.of("GuideTest", "ConsumersTest", "KafkaListenerTest")) {
             sources.append(Files.readString(Path.of("clients/java/src/test/java/countersign", name + ".java")));
         }
         String tests = sources.toString().replaceAll("\\s+", " ");
         List<String> examples = Pattern.compile("```java\n(.*?)\n```", Pattern.DOTALL)
                 .matcher(Files.readString(Path.of("../docs/guides/java.md"))).results().map(m -> m.group(1)).toList();
-        assertEquals(9, examples.size());
+        assertEquals(17, examples.size());
         for (String example : examples) {
-            int limit = example.contains("handle(") ? 25 : 10; // the Kafka recipe is longer
+            int limit = example.contains("Record") || example.contains("Kafka") ? 25 : 10; // the Kafka recipes are longer
             assertTrue(example.lines().count() <= limit && tests.contains(example.replaceAll("\\s+", " ")), example);
         }
     }

@@ -1,19 +1,16 @@
 package countersign;
 
 import jakarta.persistence.Entity;
-import jakarta.persistence.EntityManager;
 import jakarta.persistence.Id;
 import jakarta.persistence.PostUpdate;
 import jakarta.persistence.Table;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.concurrent.Callable;
-import javax.sql.DataSource;
-import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.transaction.annotation.Transactional;
 
-/** The application under test, a Spring bean. Its methods are the guide's examples. */
+/** The application under test, a Spring bean. */
 @EnableTransactionManagement(proxyTargetClass = true)
 class Shop {
     record Placed(int total) {}
@@ -40,27 +37,9 @@ class Shop {
     }
 
     private final Outbox outbox;
-    private final DataSource dataSource;
-    private final JdbcTemplate jdbc;
-    private final EntityManager entityManager;
 
-    Shop(Outbox outbox, DataSource dataSource, EntityManager entityManager) {
+    Shop(Outbox outbox) {
         this.outbox = outbox;
-        this.dataSource = dataSource;
-        this.jdbc = new JdbcTemplate(dataSource);
-        this.entityManager = entityManager;
-    }
-
-    @Transactional
-    public void placeWithJdbcTemplate(String id, int total) {
-        jdbc.update("INSERT INTO orders VALUES (?, ?)", id, total);
-        outbox.append(dataSource, "shop.order.placed", id, new Placed(total));
-    }
-
-    @Transactional
-    public void placeWithJpa(String id, int total) {
-        entityManager.persist(new Order(id, total));
-        outbox.append(dataSource, "shop.order.placed", id, new Placed(total));
     }
 
     public void placeWithJdbc(Connection connection, String id, int total) throws SQLException {

@@ -1,0 +1,185 @@
+package countersign;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.UUID;
+import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.admin.NewTopic;
+import org.apache.kafka.clients.consumer.ConsumerRecord;
+import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.serialization.ByteArrayDeserializer;
+import org.apache.kafka.common.serialization.ByteArraySerializer;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+import org.springframework.context.annotation.AnnotationConfigApplicationContext;
+import org.springframework.context.annotation.Bean;
+import org.springframework.core.env.MapPropertySource;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.kafka.KafkaException;
+import org.springframework.kafka.annotation.EnableKafka;
+import org.springframework.kafka.annotation.KafkaListener;
+import org.springframework.kafka.config.ConcurrentKafkaListenerContainerFactory;
+import org.springframework.kafka.core.DefaultKafkaConsumerFactory;
+import org.springframework.kafka.core.DefaultKafkaProducerFactory;
+import org.springframework.kafka.core.KafkaTemplate;
+import org.springframework.kafka.listener.DeadLetterPublishingRecoverer;
+import org.springframework.kafka.listener.DeadLetterPublishingRecoverer.HeaderNames.HeadersToAdd;
+import org.springframework.kafka.listener.DefaultErrorHandler;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.util.backoff.FixedBackOff;
+
+/** The guide's spring-kafka recipe. */
+class KafkaListenerTest {
+    private static final String BROKERS = System.getenv("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
+
+    private final String topic = "client-java-" + UUID.randomUUID();
+    private final List<String> topics = List.of(topic, topic + "-dlt");
+    private final Admin admin = Admin.create(Map.of("bootstrap.servers", BROKERS));
+    private final AnnotationConfigApplicationContext context = new AnnotationConfigApplicationContext();
+    private final DefaultKafkaConsumerFactory<byte[], byte[]> consumers = new DefaultKafkaConsumerFactory<>(
+            Map.of("bootstrap.servers", BROKERS, "group.id", topic, "auto.offset.reset", "earliest", "fetch.max.wait.ms", 20),
+            ByteArrayDeserializer::new, ByteArrayDeserializer::new);
+    private final DefaultKafkaProducerFactory<byte[], byte[]> producers = new DefaultKafkaProducerFactory<>(
+            Map.of("bootstrap.servers", BROKERS), ByteArraySerializer::new, ByteArraySerializer::new);
+    private final KafkaTemplate<byte[], byte[]> template = new KafkaTemplate<>(producers);
+    private Database database;
+
+    @EnableKafka
+    static class Recipe {
+        @Bean
+        SpringInbox inbox(PlatformTransactionManager transactionManager) {
+            return new SpringInbox(new Inbox("billing"), transactionManager);
+        }
+
+        @Bean
+        DefaultErrorHandler errorHandler(KafkaTemplate<?, ?> template) {
+            var deadLetters = new DeadLetterPublishingRecoverer(template,
+                    (record, error) -> new TopicPartition(record.topic() + "-dlt", -1));
+            deadLetters.excludeHeader(HeadersToAdd.EX_MSG, HeadersToAdd.EX_STACKTRACE); // these can quote your rows
+            var handler = new DefaultErrorHandler((record, error) -> {
+                if (!Inbox.isPermanentFailure(error)) {
+                    throw new KafkaException("will retry the record", error); // Spring then delivers it again
+                }
+                deadLetters.accept(record, error);
+            }, new FixedBackOff(1000, 1));
+            handler.setClassifications(Map.of(), true); // wait before every retry
+            return handler;
+        }
+    }
+
+    record Shipping(SpringInbox inbox, JdbcTemplate jdbc) {
+        @KafkaListener(topics = "${shop.topic}")
+        void onRecord(ConsumerRecord<byte[], byte[]> record) {
+            Event event = KafkaEvents.from(record);
+            inbox.handle(event, () -> jdbc.update("INSERT INTO shipments VALUES (?)", event.aggregateId()));
+        }
+    }
+
+    @BeforeEach
+    void start(@TempDir Path directory) throws Exception {
+        admin.createTopics(topics.stream().map(name -> new NewTopic(name, 1, (short) 1)).toList()).all().get();
+        database = Database.withContract(directory);
+        database.jdbc.execute("""
+                CREATE TABLE shipments (id text CHECK (id <> 'hunter2'), position serial);
+                CREATE TABLE outage AS SELECT;
+                CREATE SEQUENCE refusals;
+                CREATE FUNCTION refuse_writes() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+                    IF EXISTS (TABLE outage) THEN
+                        RAISE read_only_sql_transaction USING MESSAGE = 'refusal ' || nextval('refusals');
+                    END IF;
+                    RETURN NEW;
+                END $$;
+                CREATE TRIGGER outage BEFORE INSERT ON shipments FOR EACH ROW EXECUTE FUNCTION refuse_writes()""");
+        Database.waitUntil(() -> admin.listTopics().names().get().containsAll(topics));
+
+        // Spring Boot declares the same beans.
+        context.getEnvironment().getPropertySources().addFirst(new MapPropertySource("test", Map.of("shop.topic", topic)));
+        context.registerBean(PlatformTransactionManager.class, () -> new JdbcTransactionManager(database.pool));
+        context.registerBean(KafkaTemplate.class, () -> template);
+        context.registerBean("kafkaListenerContainerFactory", ConcurrentKafkaListenerContainerFactory.class, () -> {
+            var factory = new ConcurrentKafkaListenerContainerFactory<byte[], byte[]>();
+            factory.setConsumerFactory(consumers);
+            factory.setCommonErrorHandler(context.getBean(DefaultErrorHandler.class));
+            return factory;
+        });
+        context.registerBean(Recipe.class);
+        context.registerBean(Shipping.class, () -> new Shipping(context.getBean(SpringInbox.class), database.jdbc));
+        context.refresh();
+    }
+
+    @AfterEach
+    void stop() throws Exception {
+        context.close();
+        producers.destroy();
+        database.close();
+        try (admin) {
+            admin.deleteTopics(topics).all().get();
+        }
+    }
+
+    private long committedOffset() throws Exception {
+        var offset = admin.listConsumerGroupOffsets(topic).partitionsToOffsetAndMetadata().get()
+                .get(new TopicPartition(topic, 0));
+        return offset == null ? 0 : offset.offset();
+    }
+
+    /** Sends the values during an outage, which ends after that many refused writes, and waits for their offsets. */
+    private void consumeThroughAnOutage(int refusals, List<String> values) throws Exception {
+        for (String value : values) {
+            template.send(topic, value.getBytes(UTF_8)).get();
+        }
+        Database.waitUntil(() -> committedOffset() > 0
+                || database.jdbc.queryForObject("SELECT last_value FROM refusals", Long.class) >= refusals);
+        assertEquals(0, committedOffset(), "records were skipped during the outage");
+        database.jdbc.execute("DELETE FROM outage");
+        Database.waitUntil(() -> committedOffset() == values.size());
+    }
+
+    private List<String> shipments() {
+        return database.jdbc.queryForList("SELECT id FROM shipments ORDER BY position", String.class);
+    }
+
+    /** The third attempt shows that the record is retried after the back-off is exhausted. */
+    @Test
+    void waitsOutAnOutageAndDeadLettersOnlyBadRecords() throws Exception {
+        var values = List.of(ConsumersTest.envelope("e-1", "a"), "not JSON", ConsumersTest.envelope("e-2", "hunter2"),
+                ConsumersTest.envelope("e-1", "a"), ConsumersTest.envelope("e-3", "b"));
+        consumeThroughAnOutage(3, values);
+        assertEquals(List.of("a", "b"), shipments());
+
+        List<String> letters = new ArrayList<>();
+        try (var consumer = consumers.createConsumer(topic + "-dlt", null)) {
+            var partitions = List.of(new TopicPartition(topic + "-dlt", 0));
+            consumer.assign(partitions);
+            long end = consumer.endOffsets(partitions).get(partitions.get(0));
+            Database.waitUntil(() -> {
+                for (var letter : consumer.poll(Duration.ofMillis(100))) {
+                    letters.add(new String(letter.value(), UTF_8));
+                    letter.headers().forEach(header -> assertFalse(new String(header.value(), UTF_8).contains("hunter2")));
+                }
+                return letters.size() == end;
+            });
+        }
+        assertEquals(values.subList(1, 3), letters);
+    }
+
+    /** Thirty attempts take 15 seconds. */
+    @Test
+    @Tag("extended")
+    void waitsOutALongOutage() throws Exception {
+        var aggregates = List.of("a", "b", "c", "d", "e");
+        consumeThroughAnOutage(30, aggregates.stream().map(id -> ConsumersTest.envelope("e-" + id, id)).toList());
+        assertEquals(aggregates, shipments());
+    }
+}

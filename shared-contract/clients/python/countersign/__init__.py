@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypedDict, Union
 from uuid import UUID
 
+from ._guard import AlreadyInTransaction, TransactionAborted, TransactionEnded
 from ._inbox import Event, IdentityCollision, Inbox, InboxError, MalformedEvent, TooOld
 from ._metadata import request_id, trace_context
 from ._misuse import TransactionWarning
@@ -27,8 +28,9 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 __all__ = [
-    "AsyncHandle", "Event", "Handle", "Id", "IdentityCollision", "Inbox", "InboxError", "MalformedEvent", "NewEvent",
-    "Options", "Outbox", "Payload", "Refused", "TooOld", "TransactionWarning", "sqlstate",
+    "AlreadyInTransaction", "AsyncHandle", "Event", "Handle", "Id", "IdentityCollision", "Inbox", "InboxError",
+    "MalformedEvent", "NewEvent", "Options", "Outbox", "Payload", "Refused", "TooOld", "TransactionAborted",
+    "TransactionEnded", "TransactionWarning", "sqlstate",
 ]
 
 # The parameters of `countersign.append`, in order.

@@ -2,13 +2,18 @@
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
-from typing import Any, Protocol
+from inspect import isasyncgen, isawaitable, isgenerator
+from typing import Any, Protocol, TypeVar
 
+from ._guard import run_guarded, run_guarded_async
 from ._transactions import AsyncHandle, Handle, detail, run, run_async, sqlstate
+
+_Sync = TypeVar("_Sync", bound=Handle)
+_Async = TypeVar("_Async", bound=AsyncHandle)
 
 
 class InboxError(ValueError):
@@ -98,10 +103,40 @@ class Inbox:
         self._consumer = consumer
         self._retention = retention
 
+    def handle(self, connection: _Sync, event: Event, handler: Callable[[_Sync, Event], object]) -> bool:
+        """Begins a transaction, records the event, calls the handler unless it is a duplicate, and commits.
+
+        Acknowledge the event only after this returns: True if it was applied now, and False for a duplicate.
+        Raises the handler's own error, an `InboxError`, `AlreadyInTransaction`, `TransactionEnded` or
+        `TransactionAborted`.
+        """
+        def apply() -> bool:
+            if is_new := self.receive(connection, event):
+                result = handler(connection, event)
+                if isawaitable(result) or isgenerator(result) or isasyncgen(result):
+                    raise TypeError(
+                        "the handler returned a coroutine or generator instead of running: pass a plain function,"
+                        " or use handle_async")
+            return is_new
+
+        return run_guarded(connection, apply)
+
+    async def handle_async(
+        self, connection: _Async, event: Event, handler: Callable[[_Async, Event], Awaitable[object]],
+    ) -> bool:
+        """`handle` on a SQLAlchemy `AsyncSession` or `AsyncConnection`, or an asyncpg or psycopg 3 connection."""
+        async def apply() -> bool:
+            if is_new := await self.receive_async(connection, event):
+                await handler(connection, event)
+            return is_new
+
+        return await run_guarded_async(connection, apply)
+
     def receive(self, connection: Handle, event: Event) -> bool:
         """Records the event in the transaction. Returns True if you must apply it, and False for a duplicate.
 
         Takes the same handles as `Outbox.append`. Raises an `InboxError`, after which the transaction cannot commit.
+        Prefer `handle`, which also checks that the transaction commits.
         """
         return bool(run(connection, lambda: self._statement(event), lambda error: _translate(error, event)))
 

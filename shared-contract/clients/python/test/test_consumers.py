@@ -9,7 +9,7 @@ import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import datetime, timedelta, timezone
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -33,28 +33,35 @@ BROKERS = {"bootstrap.servers": os.environ["COUNTERSIGN_TEST_KAFKA_BOOTSTRAP"]}
 FORMATS = ["envelope", "payload", "cloudevents", "cloudevents-structured"]
 SECRET = "whsec_" + base64.b64encode(os.urandom(32)).decode()
 log = logging.getLogger(__name__)
+Handler = Callable[[psycopg.Connection, Event], None]
 
 
 def handle_webhook(url: str, body: bytes, headers: dict[str, str]) -> None:
     inbox = Inbox("billing")
 
+    def bill(connection: psycopg.Connection, event: Event) -> None:
+        connection.execute("INSERT INTO bills VALUES (%s, %s)", [event.aggregate_id, event.payload["total"]])
+
     Webhook(SECRET).verify(body, headers)
-    event = Event.from_webhook(body)
     with psycopg.connect(url) as connection:
-        if inbox.receive(connection, event):
-            connection.execute("INSERT INTO bills VALUES (%s, %s)", [event.aggregate_id, event.payload["total"]])
+        inbox.handle(connection, Event.from_webhook(body), bill)
 
 
-def consume(pool: ConnectionPool, group: str, topics: list[str], dead_letter_topic: str, stop: threading.Event) -> None:
+def ship(connection: psycopg.Connection, event: Event) -> None:
+    connection.execute("INSERT INTO shipments VALUES (%s)", [event.aggregate_id])
+
+
+def consume(
+    pool: ConnectionPool, group: str, topics: list[str], dead_letter_topic: str, stop: threading.Event, apply: Handler,
+) -> None:
     """The confluent-kafka recipe."""
     inbox = Inbox("shipping")
 
-    def handle(message: Message, source: str) -> None:
+    def process(message: Message, source: str) -> None:
         try:
             event = Event.from_kafka(message)
-            with pool.connection() as connection:  # one transaction
-                if inbox.receive(connection, event):
-                    connection.execute("INSERT INTO shipments VALUES (%s)", [event.aggregate_id])
+            with pool.connection() as connection:
+                inbox.handle(connection, event, apply)
             return
         except (InboxError, UnicodeError, psycopg.DataError, psycopg.IntegrityError) as error:
             added = [("dead-letter-source", source), ("dead-letter-reason", type(error).__name__)]
@@ -80,7 +87,7 @@ def consume(pool: ConnectionPool, group: str, topics: list[str], dead_letter_top
                 continue
             source = f"{message.topic()}/{message.partition()}/{message.offset()}"
             try:
-                handle(message, source)
+                process(message, source)
                 consumer.commit(message, asynchronous=False)
             except Exception as error:
                 log.warning("will retry %s: %r", source, error)
@@ -89,10 +96,10 @@ def consume(pool: ConnectionPool, group: str, topics: list[str], dead_letter_top
 
 
 @contextmanager
-def consuming(url: str, group: str, topics: list[str], dead_letter_topic: str) -> Iterator[None]:
+def consuming(url: str, group: str, topics: list[str], dead_letter_topic: str, apply: Handler = ship) -> Iterator[None]:
     stop = threading.Event()
     with ConnectionPool(url, min_size=1, open=True) as pool, ThreadPoolExecutor() as executor:
-        stopped = executor.submit(consume, pool, group, topics, dead_letter_topic, stop)
+        stopped = executor.submit(consume, pool, group, topics, dead_letter_topic, stop, apply)
         try:
             yield
         finally:
@@ -268,6 +275,28 @@ def test_the_recipe_dead_letters_poison_messages_and_retries_temporary_failures(
             ["key", value, "test", f"{name}/0/{at}", reason] for at, (value, reason) in enumerate(poison.items(), 1)]
     assert "MSG_SIZE_TOO_LARGE" in caplog.text
     assert "hunter2" not in caplog.text
+
+
+def test_the_recipe_commits_no_offset_after_a_swallowed_error(
+    url: str, query: Callable[..., list[Any]], topic: Callable[[], str], caplog: pytest.LogCaptureFixture,
+) -> None:
+    def apply(connection: psycopg.Connection, event: Event) -> None:
+        connection.execute("INSERT INTO orders VALUES (%s)", [event.id])
+        with suppress(psycopg.errors.UniqueViolation):
+            connection.execute("INSERT INTO orders VALUES ('shared')")
+
+    name, producer = topic(), Producer({**BROKERS, "enable.idempotence": True})
+    for number in range(5):
+        producer.produce(name, "{}", headers={"id": f"e-{number}"})
+    assert producer.flush(90) == 0
+    with closing(Consumer({**BROKERS, "group.id": name, "enable.auto.commit": False})) as observer:
+        def offset() -> int:
+            return observer.committed([TopicPartition(name, 0)], 60)[0].offset
+
+        with consuming(url, name, [name], f"{name}-unused", apply):
+            wait_until(lambda: offset() == 5 or "will retry" in caplog.text)
+        assert (offset(), query("SELECT id FROM orders WHERE id <> 'shared'")) == (1, ["e-0"])
+    assert f"will retry {name}/0/1: TransactionAborted" in caplog.text
 
 
 def test_records_of_other_producers(topic: Callable[[], str]) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import re
 from collections.abc import Callable
+from contextlib import closing, suppress
 from pathlib import Path
 from textwrap import indent
 from typing import Any
@@ -93,25 +94,32 @@ def test_psycopg2(url: str, placed: Callable[[], bool]) -> None:
     assert placed()
 
 
-def test_own_deserializer(url: str, query: Callable[..., list[Any]]) -> None:
+@pytest.mark.parametrize("after_select", [False, True])
+def test_own_deserializer(url: str, query: Callable[..., list[Any]], after_select: bool) -> None:
     from unittest.mock import Mock
 
     from confluent_kafka.serialization import MessageField, SerializationContext
 
-    from countersign import Event, Inbox
+    from countersign import AlreadyInTransaction, Event, Inbox
 
     inbox, deserialize = Inbox("billing"), Mock(return_value={"id": "order-1", "total": 42})
 
+    def apply(connection: psycopg.Connection, event: Event) -> None:
+        connection.execute("INSERT INTO orders VALUES (%s, %s)", [event.id, event.payload["total"]])
+
     def handle(message: Any) -> None:
         order = deserialize(message.value(), SerializationContext(message.topic(), MessageField.VALUE))
-        with connection.transaction():
-            if inbox.receive(connection, Event(order["id"], message.value())):
-                connection.execute("INSERT INTO orders VALUES (%s, %s)", [order["id"], order["total"]])
+        inbox.handle(connection, Event(order["id"], message.value(), payload=order), apply)
 
-    with psycopg.connect(url, autocommit=True) as connection:
+    acknowledged = 0
+    with closing(psycopg.connect(url)) as connection:
+        if after_select:
+            connection.execute("SELECT")
         for _ in range(2):
-            handle(Mock(value=lambda: b"\0\0\0\0\1\xff"))
-    assert query("SELECT total FROM orders") == [42]
+            with suppress(AlreadyInTransaction):
+                handle(Mock(value=lambda: b"\0\0\0\0\1\xff"))
+                acknowledged += 1
+    assert (acknowledged, query("SELECT total FROM orders")) == ((0, []) if after_select else (2, [42]))
 
 
 def test_recording_outbox() -> None:
@@ -128,5 +136,5 @@ def test_every_snippet_is_short_and_comes_from_a_test() -> None:
     snippets = re.findall(r"^```python\n(.*?)^```$", page, re.DOTALL | re.MULTILINE)
     assert len(snippets) == 18
     for snippet in snippets:
-        assert len(snippet.splitlines()) <= (25 if "handle(" in snippet else 10), snippet  # the Kafka recipe is longer
+        assert len(snippet.splitlines()) <= (25 if "process(" in snippet else 10), snippet  # the Kafka recipe is longer
         assert any(indent(snippet, " " * depth) in sources for depth in (0, 4, 8)), snippet

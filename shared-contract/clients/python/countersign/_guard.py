@@ -1,0 +1,200 @@
+"""Owns a handler's transaction: begins it, guards it against the handler, and commits it.
+
+The guard is a holdable cursor whose query fails. COMMIT runs that query, so the transaction can commit only after the
+cursor has been closed, and CLOSE fails in an aborted transaction and in any other transaction.
+"""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, suppress
+from inspect import iscoroutinefunction
+from typing import Any
+
+from ._transactions import _adapt, _is, _is_psycopg, _require_postgresql, sqlstate
+
+_EARLY_COMMIT = "countersign: a handler must not commit its transaction"
+_DECLARE = (
+    f"DECLARE countersign_guard NO SCROLL CURSOR WITH HOLD FOR SELECT pg_catalog.current_setting('{_EARLY_COMMIT}')")
+_CLOSE = "CLOSE countersign_guard"
+# The SQLSTATE and text of an early COMMIT's error, and of CLOSE's error in another transaction.
+_ENDINGS = ("42704", _EARLY_COMMIT), ("34000", "countersign_guard")
+
+_ENDED = (
+    "the handler committed or rolled back its transaction, so the event was not recorded: leave both to the inbox, and"
+    " use a savepoint to undo part of the work. Writes after the transaction ended may have committed by themselves,"
+    " and will repeat on a retry")
+_ABORTED = (
+    "the handler continued after an error had aborted its transaction, so nothing was committed: let the error"
+    " propagate, or run the statement that may fail in a savepoint")
+_IN_TRANSACTION = (
+    "the connection is already in a transaction, so the inbox cannot commit the event: end that transaction first."
+    " Outside autocommit, even a SELECT begins one")
+
+
+class AlreadyInTransaction(RuntimeError):
+    """`Inbox.handle` was given a connection with an open transaction, which it left untouched."""
+
+
+class TransactionEnded(RuntimeError):
+    """The handler committed or rolled back. The event was not recorded, but later writes may have committed."""
+
+
+class TransactionAborted(RuntimeError):
+    """The handler caught an error that had aborted its transaction. Nothing was committed."""
+
+
+def run_guarded(handle: Any, body: Callable[[], bool]) -> bool:
+    """Runs `body` in a new transaction, and returns its result only if that transaction has committed."""
+    with _explain_failure(), _transaction(handle):
+        return body()
+
+
+async def run_guarded_async(handle: Any, body: Callable[[], Awaitable[bool]]) -> bool:
+    """`run_guarded` for asynchronous handles."""
+    if _is(handle, "sqlalchemy.ext.asyncio", "async_scoped_session"):
+        handle = handle()
+    if _is(handle, "sqlalchemy.ext.asyncio", "AsyncSession", "AsyncConnection"):
+        from sqlalchemy.util import await_only
+
+        return bool(await handle.run_sync(run_guarded, lambda: await_only(body())))
+    if hasattr(handle, "is_in_transaction"):
+        transaction = _asyncpg(handle)
+    elif _is_psycopg(handle) and iscoroutinefunction(handle.commit):
+        transaction = _psycopg_async(handle)
+    else:
+        raise TypeError(
+            f"{type(handle).__name__} is not an asynchronous connection: pass a SQLAlchemy AsyncSession or"
+            " AsyncConnection, or an asyncpg or psycopg 3 connection, not a pool, engine or cursor."
+            " Synchronous connections need handle")
+    with _explain_failure():
+        async with transaction:
+            return await body()
+
+
+def _transaction(handle: Any) -> AbstractContextManager[None]:
+    if _is(handle, "sqlalchemy.orm", "scoped_session"):
+        handle = handle()
+    if _is(handle, "sqlalchemy.orm", "Session") or _is(handle, "sqlalchemy", "Connection"):
+        return _sqlalchemy(handle)
+    if hasattr(handle, "in_atomic_block"):
+        return _django(handle)
+    if hasattr(handle, "get_transaction_status") or (_is_psycopg(handle) and not iscoroutinefunction(handle.commit)):
+        return _psycopg(handle)
+    raise TypeError(
+        f"{type(handle).__name__} is not a synchronous connection: pass Django's connection, a SQLAlchemy Session or"
+        " Connection, or a psycopg 3 or psycopg2 connection, not a pool, engine or cursor."
+        " Asynchronous connections need handle_async")
+
+
+@contextmanager
+def _explain_failure() -> Iterator[None]:
+    try:
+        yield
+    except (TransactionAborted, TransactionEnded):
+        raise
+    except Exception as error:
+        if sqlstate(error) == "25P02":
+            raise TransactionAborted(_ABORTED) from error
+        if any(sqlstate(error) == code and text in str(error) for code, text in _ENDINGS):
+            raise TransactionEnded(_ENDED) from error
+        raise
+
+
+@contextmanager
+def _django(connection: Any) -> Iterator[None]:
+    from django.db import transaction
+
+    _require_postgresql(connection.vendor)
+    autocommit, blocks = connection.get_autocommit(), connection.atomic_blocks
+    # As with atomic(durable=True), a TestCase's own transaction does not count.
+    in_test_case = blocks and all(block._from_testcase for block in blocks)
+    if not in_test_case and (not autocommit or _is_busy(connection.connection)):
+        raise AlreadyInTransaction(_IN_TRANSACTION)
+    with transaction.atomic(using=connection.alias):
+        _execute(connection, _DECLARE)
+        yield
+        if connection.needs_rollback:
+            raise TransactionAborted(_ABORTED)
+        _execute(connection, _CLOSE)
+
+
+@contextmanager
+def _sqlalchemy(handle: Any) -> Iterator[None]:
+    from sqlalchemy import Connection
+
+    is_session = not isinstance(handle, Connection)
+    # A session joins the transaction of a Connection that it is bound to, and does not commit it.
+    bind = handle.get_bind() if is_session else handle
+    if handle.in_transaction() or (isinstance(bind, Connection) and bind.in_transaction()):
+        raise AlreadyInTransaction(_IN_TRANSACTION)
+    try:
+        with handle.begin() as transaction:  # the block rejects statements after the handler's commit() or rollback()
+            adapted = _adapt(handle, appends=False)  # rejects autocommit and other databases
+            connection = handle.connection() if is_session else handle
+            connection.exec_driver_sql(_DECLARE)
+            yield
+            if not transaction.is_active:
+                failed_flush = getattr(transaction, "_rollback_exception", None)
+                raise TransactionAborted(_ABORTED) if failed_flush else TransactionEnded(_ENDED)
+            if is_session:
+                handle.flush()
+                adapted.mark_for_rollback()  # fails the commit if a before_commit hook aborts the transaction
+            connection.exec_driver_sql(_CLOSE)
+    finally:
+        handle.rollback()  # a Connection is unusable until then if the handler's commit() has failed
+
+
+@contextmanager
+def _psycopg(connection: Any) -> Iterator[None]:
+    """For psycopg 2 and 3. Without autocommit, writes after the handler's rollback() can still be rolled back."""
+    if _is_busy(connection):
+        raise AlreadyInTransaction(_IN_TRANSACTION)
+    autocommit, connection.autocommit = connection.autocommit, False
+    try:
+        _execute(connection, _DECLARE)
+        yield
+        _execute(connection, _CLOSE)
+        connection.commit()
+    finally:
+        with suppress(Exception):  # the connection may be lost
+            connection.rollback()
+            connection.autocommit = autocommit
+
+
+@asynccontextmanager
+async def _psycopg_async(connection: Any) -> AsyncIterator[None]:
+    if _is_busy(connection):
+        raise AlreadyInTransaction(_IN_TRANSACTION)
+    autocommit = connection.autocommit
+    await connection.set_autocommit(False)
+    try:
+        await connection.execute(_DECLARE)
+        yield
+        if connection.pgconn.pipeline_status:  # it takes only single statements, and commit() reports their errors
+            await connection.execute(_CLOSE)
+            await connection.commit()
+        else:  # one message, so that a task which the handler left running cannot abort the transaction in between
+            await connection.execute(f"{_CLOSE}; COMMIT", prepare=False)
+    finally:
+        with suppress(Exception):
+            await connection.rollback()
+            await connection.set_autocommit(autocommit)
+
+
+@asynccontextmanager
+async def _asyncpg(connection: Any) -> AsyncIterator[None]:
+    if connection.is_in_transaction():
+        raise AlreadyInTransaction(_IN_TRANSACTION)
+    async with connection.transaction():
+        await connection.execute(_DECLARE)
+        yield
+        await connection.execute(_CLOSE)
+
+
+def _is_busy(connection: Any) -> bool:
+    """Whether libpq reports PQTRANS_ACTIVE, PQTRANS_INTRANS or PQTRANS_INERROR."""
+    return connection.info.transaction_status in (1, 2, 3)
+
+
+def _execute(connection: Any, sql: str) -> None:
+    with connection.cursor() as cursor:
+        cursor.execute(sql)

@@ -12,6 +12,13 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 jobs:
   test:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {tier: ci, command: .ci/run}
+          - {tier: extended, command: cargo xtask test --release-tier --extended}
+    name: ${{ matrix.tier }}
     runs-on: ubuntu-24.04
     # The suite installs Debian's packages, including Chromium. The journal's full-disk test needs user namespaces.
     container:
@@ -32,10 +39,11 @@ jobs:
           save-if: ${{ github.ref == 'refs/heads/main' }}
           cache-on-failure: true
       # The step has its own limit, so that the logs of a run that hangs are uploaded too.
-      - run: mkdir -p target && .ci/run 2>&1 | tee target/tests.log
+      - run: mkdir -p target && ${{ matrix.command }} 2>&1 | tee target/tests.log
         shell: bash
         timeout-minutes: 85
       - uses: actions/upload-artifact@v4
+        if: matrix.tier == 'extended'
         with:
           name: evidence
           path: target/evidence/result.json
@@ -43,7 +51,7 @@ jobs:
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
-          name: logs
+          name: logs-${{ matrix.tier }}
           path: |
             target/tests.log
             target/services/*.log

@@ -37,10 +37,6 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - run: mkdir -p target && cargo xtask test --release-tier 2>&1 | tee target/tests.log
         shell: bash
-      - uses: actions/download-artifact@v4
-        with:
-          name: evidence
-          path: target/evidence
       - run: cargo xtask dist
       - uses: actions/upload-artifact@v4
         with:

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Builds a stamped release: config/deploy/release.sh FILE [RESULT]
 #
-# RESULT is the test result for the checked-out commit, from CI or `cargo xtask test --all`; the default is
-# target/evidence/result.json. Needs cargo-auditable.
+# RESULT is the test result for the checked-out commit, from CI or `cargo xtask test --release-tier --extended`;
+# the default is target/evidence/result.json. Needs cargo-auditable.
 set -euo pipefail
 file=$(realpath -m "${1:?usage: release.sh FILE [RESULT]}")
 result=${2:+$(realpath -m "$2")}

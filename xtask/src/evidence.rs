@@ -18,10 +18,10 @@ use crate::tiers::Tier;
 use crate::{deployable, root};
 
 const QUALIFIED: &str = "config/messaging/evidence.json";
-/// The result of the last complete run of the Rust tests.
+/// The result of the last run of the required scenarios.
 pub(crate) const RESULT: &str = "target/evidence/result.json";
 
-/// The scenario check of one complete run of the Rust tests.
+/// The scenario check of one run of the extended tier.
 pub(crate) struct Check {
     /// `None` when the checkout had uncommitted changes.
     commit: Option<String>,
@@ -40,6 +40,16 @@ impl Check {
             commit: clean_commit(root()).ok(),
             cards: deployable::build()?,
         })
+    }
+
+    /// The filterset of the required scenarios.
+    pub(crate) fn filterset(&self) -> Result<String> {
+        let scenarios = scenarios(&self.cards)?.into_iter();
+        let names = scenarios.filter_map(|scenario| scenario.rsplit("::").next());
+        Ok(format!(
+            "test(/(^|::)({})$/)",
+            Vec::from_iter(names).join("|")
+        ))
     }
 
     /// Verifies the run, and writes its result if nothing failed.
@@ -87,7 +97,8 @@ pub(crate) fn record(run_tests: bool) -> Result<bool> {
     if !run_tests {
         return Ok(true);
     }
-    let passed = run::suites(&[Suite::Rust], &Selection::of(Tier::Ci)).map(Report::finish);
+    let passed =
+        run::suites(&[Suite::Rust, Suite::Extended], &Selection::of(Tier::Ci)).map(Report::finish);
     if changed && !matches!(passed, Ok(true)) {
         write(QUALIFIED, &previous)?;
         println!("restored {QUALIFIED}, because the tests did not pass");
@@ -117,15 +128,15 @@ pub(crate) fn stamp(checkout: &Path, file: &Path) -> Result<String> {
     };
     stamp().with_context(|| {
         format!(
-            "{} is not a test result for commit {commit} (run `cargo xtask test --all`, \
-             or pass the file from CI)",
+            "{} is not a test result for commit {commit} (run `cargo xtask test --release-tier \
+             --extended`, or pass the file from CI)",
             file.display()
         )
     })
 }
 
-/// Returns the required scenarios, if the build has evidence and each of them passed.
-fn verify<'c>(cards: &'c Value, count: &Count) -> Result<Vec<&'c str>> {
+/// Returns the required scenarios, if the build has evidence.
+pub(crate) fn scenarios(cards: &Value) -> Result<Vec<&str>> {
     let status = &cards["evidenceStatus"];
     ensure!(
         status == "PASS",
@@ -134,6 +145,12 @@ fn verify<'c>(cards: &'c Value, count: &Count) -> Result<Vec<&'c str>> {
     let scenarios = cards["scenarios"].as_array().into_iter().flatten();
     let scenarios: Vec<_> = scenarios.filter_map(Value::as_str).collect();
     ensure!(!scenarios.is_empty(), "the cards list no scenarios");
+    Ok(scenarios)
+}
+
+/// Returns the required scenarios, if each of them passed.
+fn verify<'c>(cards: &'c Value, count: &Count) -> Result<Vec<&'c str>> {
+    let scenarios = scenarios(cards)?;
     let problem = |scenario: &&str| {
         let among = |tests: &[String]| times(scenario, tests) > 0;
         let outcome = match (
@@ -154,7 +171,7 @@ fn verify<'c>(cards: &'c Value, count: &Count) -> Result<Vec<&'c str>> {
 }
 
 /// How often a scenario, `FILE::TEST`, is among these test names. A shared suite runs once for each implementation.
-fn times(scenario: &str, tests: &[String]) -> usize {
+pub(crate) fn times(scenario: &str, tests: &[String]) -> usize {
     let Some((file, test)) = scenario.split_once(".rs::") else {
         return 0;
     };
@@ -256,7 +273,7 @@ mod tests {
         git("init");
         git(commit);
         let tested = git("rev-parse HEAD");
-        assert_rejected("run `cargo xtask test --all`");
+        assert_rejected("run `cargo xtask test --release-tier --extended`");
         record(None);
         assert_rejected("the run had uncommitted changes");
         record(Some(&tested));

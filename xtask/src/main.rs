@@ -70,6 +70,9 @@ enum Task {
         /// Run the release tier instead: soaks, older releases, benchmarks and the version matrix.
         #[arg(long, conflicts_with_all = ["all", "suite"])]
         release_tier: bool,
+        /// Run only the release tier's extended part: the tests that are too slow for CI, and the cards' scenarios.
+        #[arg(long, requires = "release_tier")]
+        extended: bool,
         /// Run only the Rust tests of this package; may be repeated.
         #[arg(short, long)]
         package: Vec<String>,
@@ -79,7 +82,7 @@ enum Task {
         /// Run only this suite; may be repeated.
         #[arg(long, conflicts_with_all = ["package", "binary", "filter"])]
         suite: Vec<Suite>,
-        /// Run only the Rust tests whose name contains this. Soaks also need --release-tier.
+        /// Run only the Rust tests whose name contains this. The slowest ones also need --release-tier.
         filter: Option<String>,
     },
     /// Run everything that a change must pass; the same as `test --all`.
@@ -103,7 +106,7 @@ enum Task {
         #[arg(long)]
         binary: Option<PathBuf>,
     },
-    /// Qualify this checkout's card, envelope schema and client versions by running every Rust test.
+    /// Qualify this checkout's card, envelope schema and client versions by running the Rust tests of CI and the extended tier.
     Evidence {
         /// Only update config/messaging/evidence.json, and leave the tests to CI.
         #[arg(long)]
@@ -170,12 +173,15 @@ fn perform(task: Task) -> Result<bool> {
         Task::Test {
             all,
             release_tier,
+            extended,
             package,
             binary,
             suite,
             filter,
         } => {
-            let tier = if release_tier {
+            let tier = if extended {
+                Tier::Extended
+            } else if release_tier {
                 Tier::Release
             } else if all || filter.is_some() || !binary.is_empty() {
                 Tier::Ci
@@ -195,7 +201,7 @@ fn perform(task: Task) -> Result<bool> {
                 false => suite,
             };
             let report = run::suites(&suites, &selection)?;
-            match release_tier && selection.is_whole_tier() {
+            match tier == Tier::Release && selection.is_whole_tier() {
                 true => matrix::Matrix::default().run(report),
                 false => Ok(report.finish()),
             }

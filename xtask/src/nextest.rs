@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::tiers::{self, Tier};
-use crate::{cargo, deployable, root};
+use crate::{cargo, deployable, evidence, root};
 
 /// The packages of the build. xtask is apart, because its `containers` feature has many dependencies.
 pub(crate) const WORKSPACE: [&str; 3] = ["--workspace", "--exclude", "xtask"];
@@ -64,10 +64,9 @@ impl Selection {
 
     /// Runs the selected tests.
     pub(crate) fn command(&self) -> Result<Command> {
-        let mut command = run(if self.tier == Tier::Release {
-            "release"
-        } else {
-            "default"
+        let mut command = run(match self.tier {
+            Tier::Default | Tier::Ci => "default",
+            Tier::Extended | Tier::Release => "release",
         })?;
         command.args(self.arguments());
         Ok(command)
@@ -154,9 +153,18 @@ pub(crate) fn run_within(limit: Duration, filterset: &str) -> Result<Command> {
     Ok(command)
 }
 
-/// Fails if a test would run in no tier.
-pub(crate) fn check_tiers() -> Result<()> {
-    let problems = tiers::problems(&list(&[])?);
+/// Fails if a test would run in no tier, or if one of the cards' required scenarios has no test.
+pub(crate) fn check_tiers(scenarios: &[&str]) -> Result<()> {
+    let binaries = list(&[])?;
+    let tests = binaries
+        .iter()
+        .filter_map(|binary| binary["testcases"].as_object());
+    let tests: Vec<_> = tests.flat_map(|cases| cases.keys().cloned()).collect();
+    let mut problems = tiers::problems(&binaries);
+    let missing = scenarios
+        .iter()
+        .filter(|scenario| evidence::times(scenario, &tests) == 0);
+    problems.extend(missing.map(|scenario| format!("the scenario {scenario} matches no test")));
     ensure!(problems.is_empty(), "{}", problems.join("\n    "));
     Ok(())
 }

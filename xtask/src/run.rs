@@ -9,12 +9,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 
 use crate::count::Count;
-use crate::evidence::Check;
+use crate::evidence::{self, Check};
 use crate::nextest::{self, Selection};
 use crate::services::Services;
 use crate::step::{LONG_LIMIT, Step};
-use crate::suite::Suite;
-use crate::tiers::Tier;
+use crate::suite::{self, Suite};
 use crate::{deployable, setup};
 
 /// How many steps outside nextest run together. Most of them use one core and often wait.
@@ -51,7 +50,7 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
     }
     let runs_rust_tests = suites.contains(&Suite::Rust);
     let runs_whole_tier = runs_rust_tests && selection.is_whole_tier();
-    let mut check = None;
+    let (mut check, mut cards) = (None, None);
     // On a new machine the servers are downloaded while the compiler works.
     let services = std::thread::scope(|scope| {
         let download = scope.spawn(Services::download);
@@ -59,13 +58,15 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
         if suites.iter().any(|suite| suite.uses_test_build()) {
             report.time("build the tests", build_tests)?;
         }
-        if runs_whole_tier && selection.tier == Tier::Ci {
+        if suites.contains(&Suite::Extended) {
             check = Some(report.time("build the deployable binary", Check::begin)?);
         } else if suites.contains(&Suite::Releases)
             || runs_rust_tests && selection.needs_deployable()?
         {
+            cards = Some(report.time("build the deployable binary", deployable::build)?);
+        }
+        if check.is_some() || cards.is_some() {
             report.time("install a browser and Helm", || setup::install(["console"]))?;
-            report.time("build the deployable binary", deployable::build)?;
         }
         report.time("start the servers", || {
             download.join().ok().context("download the servers")??;
@@ -73,11 +74,17 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
         })
     })?;
     if runs_whole_tier {
-        report.check("every test is in a tier", nextest::check_tiers);
+        report.check("every test is in a tier", || {
+            let scenarios = cards.as_ref().map(evidence::scenarios).transpose()?;
+            nextest::check_tiers(&scenarios.unwrap_or_default())
+        });
     }
     let mut concurrent = Vec::new();
     for suite in suites {
-        let steps = suite.steps(selection)?;
+        let mut steps = suite.steps(selection)?;
+        if let (Suite::Extended, Some(check)) = (suite, &check) {
+            steps.insert(0, suite::extended_rust_tests(&check.filterset()?)?);
+        }
         match suite.runs_alone() {
             true if suite == Suite::Admin => report.run_each(steps, &services),
             true => report.run(steps, services.variables()),

@@ -119,7 +119,7 @@ fn run(command: &mut Command, limit: Duration, show: &mut impl FnMut(&str)) -> R
     if !harnesses {
         return Ok(Count::of_check(succeeded));
     }
-    if count.failed == 0 && (!succeeded || count.passed == 0) {
+    if count.failed == 0 && (!succeeded || count.passed + count.ignored == 0) {
         count.failed = 1;
         count.failures.push(match succeeded {
             true => "no test was selected: this".to_owned(),

@@ -51,6 +51,8 @@ pub(crate) enum Suite {
     Deployment,
     /// What operators are answered over HTTP, by requests that follow from its description.
     Api,
+    /// The tests that are too slow for CI, the cards' required scenarios, and the stored data of every release.
+    Extended,
     /// Soak tests, older releases and their client suites, and the NATS tests on every server version.
     Releases,
     /// The type generators of the recipes page.
@@ -66,9 +68,8 @@ pub(crate) enum Suite {
 impl Tier {
     /// Its suites. The longest come first, so that concurrent ones end at about the same time.
     pub(crate) fn suites(self) -> Vec<Suite> {
-        let runs = |tier| tier == self || (tier == Self::Default && self == Self::Ci);
         let mut suites = Suite::value_variants().to_vec();
-        suites.retain(|suite| runs(suite.tier()));
+        suites.retain(|suite| self.includes(suite.tier()));
         suites.sort_by_key(|suite| *suite != Suite::Clients);
         suites
     }
@@ -97,6 +98,7 @@ impl Suite {
             | Self::Docs
             | Self::Deployment
             | Self::Api => Tier::Ci,
+            Self::Extended => Tier::Extended,
             Self::Interleavings
             | Self::Rustdoc
             | Self::Features
@@ -110,15 +112,25 @@ impl Suite {
 
     /// Whether it has the machine to itself. These suites also replace the binaries that the others run.
     pub(crate) fn runs_alone(self) -> bool {
-        matches!(self, Self::Rust | Self::Doctests) || self.tier() == Tier::Release
+        matches!(self, Self::Rust | Self::Doctests) || Tier::Release.includes(self.tier())
     }
 
     /// Whether it runs binaries of the test build without building them.
     pub(crate) fn uses_test_build(self) -> bool {
-        use Suite::{Api, Clients, Console, Demo, Deployment, Docs, Recipes, Releases, Rust};
+        use Suite::{
+            Api, Clients, Console, Demo, Deployment, Docs, Extended, Recipes, Releases, Rust,
+        };
         matches!(
             self,
-            Rust | Clients | Console | Demo | Deployment | Docs | Api | Recipes | Releases
+            Rust | Clients
+                | Console
+                | Demo
+                | Deployment
+                | Docs
+                | Api
+                | Recipes
+                | Extended
+                | Releases
         )
     }
 
@@ -178,18 +190,21 @@ impl Suite {
             ],
             Self::Rust => vec![Step::new("Rust", selection.command()?).within(LONG_LIMIT)],
             Self::Doctests => vec![Step::new("doctests", nextest::on_build("test --doc"))],
+            Self::Extended => {
+                let mut steps = extended_scripts()?;
+                steps.extend(pages(Tier::Extended)?);
+                steps
+            }
             Self::Releases => {
+                let (release, extended) = (Tier::Release.filterset(), Tier::Extended.filterset());
+                let soaks = nextest::run_only(&format!("({release}) and not ({extended})"))?;
                 let mut nats = nextest::run_only("binary(bundle)")?;
                 nats.envs([nextest::ALL_NATS_VERSIONS]);
                 let mut simulations =
                     nextest::run_only("package(conformance) and test(/^simulation::/)")?;
                 simulations.env("COUNTERSIGN_SIM_SEEDS", "2000");
                 vec![
-                    Step::new(
-                        "soaks and releases",
-                        Selection::of(Tier::Release).command()?,
-                    )
-                    .within(2 * LONG_LIMIT),
+                    Step::new("soaks and releases", soaks).within(2 * LONG_LIMIT),
                     Step::new("more simulated histories", simulations),
                     Step::new("NATS versions", nats),
                 ]
@@ -229,7 +244,7 @@ impl Suite {
                 ]
             }
             Self::Docs => {
-                let mut steps = pages()?;
+                let mut steps = pages(Tier::Ci)?;
                 let schema = Command::new(root().join("xtask/schema.sh"));
                 steps.push(Step::new("schema description", schema));
                 steps
@@ -244,6 +259,26 @@ impl Suite {
             }
         })
     }
+}
+
+/// The extended tier's Rust tests, the tests that `scenarios` selects, and CI's compatibility checks on every release.
+pub(crate) fn extended_rust_tests(scenarios: &str) -> Result<Step> {
+    let (extended, ci) = (Tier::Extended.filterset(), Tier::Ci.filterset());
+    let filterset = format!("{extended} or {scenarios} or (binary(=compat) and {ci})");
+    let mut command = nextest::run_only(&filterset)?;
+    command.env("COUNTERSIGN_TEST_RELEASES", "all");
+    Ok(Step::new("extended Rust tests", command).within(LONG_LIMIT))
+}
+
+/// Each `test-extended.sh` runs what the `test.sh` beside it leaves out.
+fn extended_scripts() -> Result<Vec<Step>> {
+    let scripts = tracked("*/test-extended.sh")?;
+    let steps = scripts.iter().map(|script| {
+        let folder = Path::new(script).parent().and_then(Path::file_name);
+        let name = format!("extended {}", folder.unwrap_or_default().display());
+        Step::new(name, with_binary(script))
+    });
+    Ok(steps.collect())
 }
 
 /// Fault injection for so many minutes, then the NATS fault tests on three-node clusters.
@@ -286,23 +321,31 @@ fn shell(script: &str) -> Command {
     command
 }
 
+/// An unreachable database is reported as a test harness reports a skipped test.
 const ADVISORIES: &str = "
     if timeout 120 cargo deny fetch db < /dev/null; then
         cargo deny check --disable-fetch advisories
     else
-        echo 'advisories: NOT CHECKED, their database is out of reach of this machine'
+        echo 'advisories: NOT CHECKED, because their database is unreachable'
+        echo 'test result: skipped. 0 passed; 0 failed; 1 ignored'
     fi";
+
+/// The files that match a Git pathspec, without the ignored ones.
+fn tracked(pathspec: &str) -> Result<Vec<String>> {
+    let listed = Command::new("git")
+        .args(["ls-files", "--cached", "--others", "--exclude-standard"])
+        .arg(pathspec)
+        .current_dir(root())
+        .output()
+        .with_context(|| format!("list {pathspec}"))?;
+    let listed = String::from_utf8_lossy(&listed.stdout);
+    Ok(listed.lines().map(str::to_owned).collect())
+}
 
 /// The Python programs in `golden` folders: each computes golden vectors anew and compares.
 fn golden() -> Result<Vec<Step>> {
-    let listed = Command::new("git")
-        .args(["ls-files", "--cached", "--others", "--exclude-standard"])
-        .args(["*/golden/*.py"])
-        .current_dir(root())
-        .output()
-        .context("list the golden vectors")?;
-    let listed = String::from_utf8(listed.stdout).context("list the golden vectors")?;
-    let steps = listed.lines().map(|program| {
+    let programs = tracked("*/golden/*.py")?;
+    let steps = programs.iter().map(|program| {
         let name = Path::new(program).file_stem().unwrap_or_default().display();
         step(
             &format!("golden {name}"),
@@ -326,16 +369,25 @@ fn clients() -> Result<Vec<Step>> {
     Ok(steps.collect())
 }
 
+const EXTENDED_BLOCK: &str = "<!-- extended -->";
+
 /// Pages with a line `<!-- run -->`: their `sh` blocks run as one script, in a new folder, with
 /// `countersign` on the path and `$COUNTERSIGN_SOURCE` for this workspace.
-fn pages() -> Result<Vec<Step>> {
+///
+/// CI leaves out a block that follows a line `<!-- extended -->`. The extended tier runs those pages whole.
+fn pages(tier: Tier) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
     for page in entries("docs/guides")? {
         let text = match page.extension() {
             Some(extension) if extension == "md" => std::fs::read_to_string(&page)?,
             _ => continue,
         };
-        if text.lines().any(|line| line == "<!-- run -->") {
+        let marker = if tier == Tier::Extended {
+            EXTENDED_BLOCK
+        } else {
+            "<!-- run -->"
+        };
+        if text.lines().any(|line| line == marker) {
             let name = page.file_name().unwrap_or_default().display().to_string();
             let folder = root().join("target/pages").join(&name);
             let _ = std::fs::remove_dir_all(&folder);
@@ -343,7 +395,7 @@ fn pages() -> Result<Vec<Step>> {
             let mut command = shell(&format!(
                 "export PATH={root}/target/debug:$PATH COUNTERSIGN_SOURCE={root}\n\
                  export DATABASE_URL=$COUNTERSIGN_TEST_POSTGRES_URL KAFKA=$COUNTERSIGN_TEST_KAFKA_BOOTSTRAP\n{}",
-                blocks(&text),
+                blocks(&text, tier),
                 root = root().display()
             ));
             command.current_dir(folder);
@@ -354,12 +406,13 @@ fn pages() -> Result<Vec<Step>> {
 }
 
 /// What stands between "```sh" and "```".
-fn blocks(page: &str) -> String {
-    let mut inside = false;
+fn blocks(page: &str, tier: Tier) -> String {
+    let (mut inside, mut skip_next) = (false, false);
     let mut script = String::new();
     for line in page.lines() {
         match line {
-            "```sh" => inside = true,
+            EXTENDED_BLOCK => skip_next = tier != Tier::Extended,
+            "```sh" => inside = !std::mem::take(&mut skip_next),
             "```" => inside = false,
             _ if inside => script.extend([line, "\n"]),
             _ => {}
@@ -390,7 +443,23 @@ mod tests {
     #[test]
     fn only_shell_blocks_of_a_page_are_run() {
         let page = "a\n```sh\ncd x\nls\n```\nb\n```toml\nc = 1\n```\n```sh\npwd\n```\n";
-        assert_eq!(blocks(page), "cd x\nls\npwd\n");
+        assert_eq!(blocks(page, Tier::Ci), "cd x\nls\npwd\n");
+        let page = format!("{EXTENDED_BLOCK}\n{page}");
+        assert_eq!(blocks(&page, Tier::Ci), "pwd\n");
+        assert_eq!(blocks(&page, Tier::Extended), "cd x\nls\npwd\n");
+    }
+
+    #[test]
+    fn advisories_count_as_skipped_only_without_their_database() {
+        let outcome = |cargo: &str| {
+            let script =
+                format!("timeout() {{ \"${{@:2}}\"; }}; cargo() {{ {cargo}; }}; {ADVISORIES}");
+            let (_, count) = Step::new("advisories", shell(&script)).run(&[], |_| {});
+            count.line()
+        };
+        assert_eq!(outcome("false"), "0 passed, 0 failed, 1 skipped");
+        assert_eq!(outcome("true"), "1 passed, 0 failed");
+        assert_eq!(outcome("[ $2 = fetch ]"), "0 passed, 1 failed");
     }
 
     #[test]

@@ -1,6 +1,9 @@
 //! Assigns the Rust tests to tiers: by rule, and by their measured times in `.config/slow-tests.txt`.
 //!
-//! Invariant: CI and the release tier together run every test once, and CI includes the default tier.
+//! Invariant: CI and the release tier together run every test. CI includes the default tier, and the release tier
+//! includes the extended one.
+
+use std::collections::BTreeMap;
 
 use serde_json::Value;
 
@@ -10,34 +13,54 @@ const RELEASE_MODULES: &str = "test(/(^|::)(release_tier|soak)::/)";
 const CI_ONLY: &str =
     "binary(=compat) or binary(=production) or test(/^(runtime::dev_frameworks|wire::sdks)::/)";
 
-/// When a test or a suite runs. CI also runs the default tier; the release tier runs only its own.
+/// When a test or a suite runs.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Tier {
     #[default]
     Default,
     Ci,
+    /// The part of the release tier that is too slow for CI, but quick enough for a job beside it.
+    Extended,
     Release,
 }
 
 impl Tier {
+    /// Whether a run of this tier also covers `other`.
+    pub(crate) fn includes(self, other: Self) -> bool {
+        self == other
+            || matches!(
+                (self, other),
+                (Self::Ci, Self::Default) | (Self::Release, Self::Extended)
+            )
+    }
+
     /// The nextest filterset of its Rust tests.
     pub(crate) fn filterset(self) -> String {
-        let listed = |tier: &str| -> String {
-            let tests = entries(SLOW_TESTS).filter_map(|entry| match entry[..] {
-                [of, binary, test] if of == tier => {
-                    Some(format!(" or (binary(={binary}) and test(={test}))"))
-                }
-                _ => None,
-            });
-            tests.collect()
-        };
-        let release = RELEASE_MODULES.to_owned() + &listed("release");
+        let extended = listed("extended");
+        let release = format!("{RELEASE_MODULES} or {} or {extended}", listed("release"));
         match self {
-            Self::Default => format!("not ({release} or {CI_ONLY}{})", listed("ci")),
+            Self::Default => format!("not ({release} or {CI_ONLY} or {})", listed("ci")),
             Self::Ci => format!("not ({release})"),
+            Self::Extended => extended,
             Self::Release => release,
         }
     }
+}
+
+/// The filterset of the tests that are listed for a tier.
+fn listed(tier: &str) -> String {
+    let mut binaries = BTreeMap::<_, Vec<_>>::new();
+    for entry in entries(SLOW_TESTS) {
+        if let [of, binary, test] = entry[..]
+            && of == tier
+        {
+            binaries.entry(binary).or_default().push(test);
+        }
+    }
+    let filters = binaries
+        .iter()
+        .map(|(binary, tests)| format!("(binary(={binary}) and test(/^({})$/))", tests.join("|")));
+    Vec::from_iter(filters).join(" or ")
 }
 
 fn entries(list: &str) -> impl Iterator<Item = Vec<&str>> {
@@ -68,7 +91,7 @@ fn problems_with(slow_tests: &str, binaries: &[Value]) -> Vec<String> {
         problems.extend(ignored.map(|(test, _)| format!("{name} {test} is ignored")));
     }
     for entry in entries(slow_tests) {
-        let has_it = |binary: &Value| matches!(entry[..], ["ci" | "release", name, test] if binary["binary-name"] == name && binary["testcases"][test].is_object());
+        let has_it = |binary: &Value| matches!(entry[..], ["ci" | "extended" | "release", name, test] if binary["binary-name"] == name && binary["testcases"][test].is_object());
         if !binaries.iter().any(has_it) {
             problems.push(format!(
                 "slow-tests.txt: `{}` matches no test",

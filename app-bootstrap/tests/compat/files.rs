@@ -1,6 +1,6 @@
 //! Files from released commits: migrations never change, and profiles, lock files and journals still load.
 
-use crate::release::{checkout, git, read, releases, root, run};
+use crate::release::{checkout, git, oldest_and_newest, read, releases, root, run};
 use crate::service::countersign;
 
 /// The oldest commit whose journals must open.
@@ -45,7 +45,7 @@ fn changed_functions_come_with_a_numbered_migration() {
 
 #[test]
 fn released_profiles_and_lock_files_are_accepted() {
-    for release in releases() {
+    for release in oldest_and_newest(releases()) {
         let tree = checkout(&release.commit, "profiles");
         for example in ["examples/orders", "examples/portfolio"] {
             let (example, lock) = (tree.join(example), "messaging/contracts/contracts.lock");

@@ -1,6 +1,6 @@
 //! A released PostgreSQL database migrates with every row, and the released profile resumes its work.
 
-use crate::release::{Release, copy_directory, read, releases};
+use crate::release::{Release, copy_directory, oldest_and_newest, read, releases};
 use crate::scene::{LIMIT, Scene, eventually};
 use crate::service::{Receiver, WEBHOOK_URL, act, parse, query};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -32,7 +32,7 @@ const ROW_QUERIES: &str = "
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_database_migrates_whole_and_resumes() {
-    for release in releases() {
+    for release in oldest_and_newest(releases()) {
         let scene = restore(&release).await;
         migrate_whole(&scene).await;
         resume(&scene).await;

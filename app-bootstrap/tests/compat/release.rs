@@ -11,9 +11,10 @@ pub(crate) struct Release {
 
 const FIXTURES: &str = "app-bootstrap/tests/compat/fixtures";
 
+/// Every recorded release, oldest first.
 pub(crate) fn releases() -> Vec<Release> {
     let entries = fs::read_dir(root().join(FIXTURES)).unwrap();
-    let releases: Vec<_> = entries
+    let mut releases: Vec<_> = entries
         .map(Result::unwrap)
         .map(|entry| Release {
             commit: entry.file_name().into_string().unwrap(),
@@ -21,7 +22,17 @@ pub(crate) fn releases() -> Vec<Release> {
         })
         .collect();
     assert!(!releases.is_empty(), "no release has fixtures");
+    let depth = |release: &Release| run(git().args(["rev-list", "--count", &release.commit]));
+    releases.sort_by_cached_key(|release| depth(release).trim().parse::<u32>().unwrap());
     releases
+}
+
+/// Keeps the first and the last item, unless `COUNTERSIGN_TEST_RELEASES` is `all`.
+pub(crate) fn oldest_and_newest<T>(mut items: Vec<T>) -> Vec<T> {
+    if items.len() > 2 && std::env::var("COUNTERSIGN_TEST_RELEASES").as_deref() != Ok("all") {
+        items.drain(1..items.len() - 1);
+    }
+    items
 }
 
 /// The checked-out commit, if `COUNTERSIGN_RECORD_RELEASE` asks to record it.

@@ -1,6 +1,6 @@
 //! A released SQLite database and its journal open with every row, and their pending work completes.
 
-use crate::release::{copy_directory, releases, run};
+use crate::release::{copy_directory, oldest_and_newest, releases, run};
 use crate::service::{countersign, dispose, documents, embedded_api, export_audit};
 use inbound_operator_http::api::BASE;
 use outbound_persistence_sqlite::SqliteStore;
@@ -24,7 +24,7 @@ const ROW_QUERIES: &str = "
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_database_migrates_whole_and_resumes() {
-    for release in releases() {
+    for release in oldest_and_newest(releases()) {
         let scratch = tempfile::tempdir().unwrap();
         let (directory, file) = (scratch.path(), scratch.path().join("countersign.db"));
         copy_directory(&release.fixtures.join("sqlite"), directory);

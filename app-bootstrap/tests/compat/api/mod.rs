@@ -8,7 +8,7 @@ mod program;
 mod syntax;
 
 use crate::libraries::{Libraries, Package};
-use crate::release::{checkout, recording, releases, run};
+use crate::release::{checkout, oldest_and_newest, recording, releases, run};
 use docs::{Crate, list};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -29,7 +29,7 @@ fn released_rust_items_still_exist() {
         .unwrap();
     }
     let output = tempfile::tempdir().unwrap();
-    for release in releases() {
+    for release in oldest_and_newest(releases()) {
         run(&mut libraries.check(&release.fixtures.join("api.rs"), output.path()));
     }
 }

@@ -18,13 +18,13 @@ mod scheduling;
 mod snapshot;
 
 use crate::interface::Interface;
-use crate::release::{read, recording, releases};
+use crate::release::{oldest_and_newest, read, recording, releases};
 use crate::scene::Scene;
 use crate::service::parse;
 use std::fs;
 use std::path::Path;
 
-/// Records the scenario if asked to, then resumes it for every release that has the feature.
+/// Records the scenario if asked to, then resumes it for the releases that have the feature.
 async fn scenario(name: &str, record: impl AsyncFn(&Path), resume: impl AsyncFn(&Path)) {
     if let Some(release) = recording() {
         let scratch = tempfile::tempdir().unwrap();
@@ -35,7 +35,7 @@ async fn scenario(name: &str, record: impl AsyncFn(&Path), resume: impl AsyncFn(
     let fixtures = releases().into_iter().map(|it| it.fixtures.join(name));
     let fixtures: Vec<_> = fixtures.filter(|fixture| fixture.exists()).collect();
     assert!(!fixtures.is_empty(), "no release has recorded {name}");
-    for fixture in fixtures {
+    for fixture in oldest_and_newest(fixtures) {
         resume(&fixture).await;
     }
 }

@@ -33,7 +33,7 @@ type Inbox struct {
 }
 
 // Receive records the event in the transaction. It returns true if you must apply the event, and false for a
-// duplicate. After an error, the transaction cannot commit.
+// duplicate. After an error, the transaction cannot commit. Prefer [Inbox.Handle], which also guards the transaction.
 func (i Inbox) Receive(ctx context.Context, tx pgx.Tx, event Event) (bool, error) {
 	return i.receive(ctx, pgxTransaction{tx}, event)
 }

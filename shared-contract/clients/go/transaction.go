@@ -51,6 +51,7 @@ func detail(err error) string {
 type transaction interface {
 	// query returns the single value of a statement.
 	query(ctx context.Context, statement string, arguments ...any) (string, error)
+	exec(ctx context.Context, statement string) error
 	rollback(ctx context.Context)
 }
 
@@ -80,6 +81,11 @@ func (t pgxTransaction) query(ctx context.Context, statement string, arguments .
 	}
 	err = t.tx.QueryRow(ctx, statement, arguments...).Scan(&value)
 	return value, err
+}
+
+func (t pgxTransaction) exec(ctx context.Context, statement string) error {
+	_, err := t.tx.Exec(ctx, statement)
+	return err
 }
 
 func (t pgxTransaction) rollback(ctx context.Context) {
@@ -120,6 +126,11 @@ func (t sqlTransaction) value(ctx context.Context, statement string, arguments .
 		}
 	}
 	return value, rows.Err()
+}
+
+func (t sqlTransaction) exec(ctx context.Context, statement string) error {
+	_, err := t.value(ctx, statement)
+	return err
 }
 
 func (t sqlTransaction) rollback(context.Context) {

@@ -27,19 +27,12 @@ import (
 )
 
 func apply(db *sql.DB, event countersign.Event) error {
-	tx, err := db.BeginTx(ctx, nil)
-	if err != nil {
+	inbox := countersign.Inbox{Consumer: "billing"}
+	_, err := inbox.HandleSQL(ctx, db, event, func(tx *sql.Tx) error {
+		_, err := tx.ExecContext(ctx, "INSERT INTO bills VALUES ($1)", event.AggregateID)
 		return err
-	}
-	defer tx.Rollback()
-	isNew, err := countersign.Inbox{Consumer: "billing"}.ReceiveSQL(ctx, tx, event)
-	if err != nil || !isNew {
-		return err
-	}
-	if _, err := tx.ExecContext(ctx, "INSERT INTO bills VALUES ($1)", event.AggregateID); err != nil {
-		return err
-	}
-	return tx.Commit()
+	})
+	return err
 }
 
 func handleWebhook(db *sql.DB, body []byte, headers http.Header) error {
@@ -63,7 +56,7 @@ func consume(ctx context.Context, db *sql.DB, group string, topics []string, dea
 	}
 	defer client.Close()
 
-	handle := func(record *kgo.Record, source string) error {
+	process := func(record *kgo.Record, source string) error {
 		event, err := countersign.EventFromKafka(record.Value, record.Headers, record.Timestamp)
 		if err == nil {
 			err = apply(db, event)
@@ -88,7 +81,7 @@ func consume(ctx context.Context, db *sql.DB, group string, topics []string, dea
 		fetches.EachError(func(topic string, _ int32, err error) { slog.Warn("cannot fetch", "topic", topic, "error", err) })
 		for record := range fetches.RecordsAll() {
 			source := fmt.Sprintf("%s/%d/%d", record.Topic, record.Partition, record.Offset)
-			for err := handle(record, source); err != nil; err = handle(record, source) {
+			for err := process(record, source); err != nil; err = process(record, source) {
 				slog.Warn("will retry", "record", source, "error", err)
 				select {
 				case <-ctx.Done():

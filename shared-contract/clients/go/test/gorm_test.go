@@ -25,6 +25,35 @@ func (hookedOrder) TableName() string { return "orders" }
 
 func (o *hookedOrder) AfterCreate(tx *gorm.DB) error { return o.append(tx) }
 
+func (o *hookedOrder) AfterUpdate(tx *gorm.DB) error { return o.append(tx) }
+
+func TestAGORMHookKeepsTheCommitOrder(t *testing.T) {
+	d, outbox := withContract(t)
+	db := openGORM(d, false)
+	must(d.Exec(saveOrder, "a", 0))
+	update := func(db *gorm.DB, total int, then func() error) error {
+		return db.Save(&hookedOrder{"a", total, func(tx *gorm.DB) error {
+			_, err := outbox.AppendSQL(ctx, countersign.GORM(tx), "shop.order.placed", "a", countersign.Unsequenced, Placed{total})
+			return errors.Join(err, then())
+		}}).Error
+	}
+	second, nothing := make(chan error, 1), func() error { return nil }
+	check(update(db, 1, func() error {
+		go func() { second <- update(db, 2, nothing) }()
+		waitUntil(t, func() bool {
+			return len(second) > 0 || "{}" != d.column(
+				"SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'")
+		})
+		return nil
+	}))
+	check(<-second)
+	equal(t, update(db, 3, func() error { return errAbandon }), "abandon")
+	equal(t, d.committed(), "{2} {1,2}")
+
+	err := update(db.Session(&gorm.Session{SkipDefaultTransaction: true}), 4, nothing)
+	equal(t, []any{errors.Is(err, countersign.ErrNoTransaction), d.committed()}, "[true {4} {1,2}]")
+}
+
 func TestGORMDryRun(t *testing.T) {
 	d, outbox := withContract(t)
 	db := openGORM(d, false)

@@ -113,7 +113,7 @@ func TestGuideExamplesAreShortAndComeFromTheTests(t *testing.T) {
 	equal(t, len(examples), "12")
 	for _, example := range examples {
 		limit := 15
-		if strings.Contains(example[1], "handle") { // The Kafka recipe is longer.
+		if strings.Contains(example[1], "process") { // The Kafka recipe is longer.
 			limit = 25
 		}
 		if strings.Count(example[1], "\n") >= limit || !strings.Contains(sources, words(example[1])) {

@@ -1,0 +1,128 @@
+package countersign
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// The guard is a holdable cursor whose query fails. COMMIT runs that query, so the transaction can commit only after
+// the cursor has been closed, and CLOSE fails in an aborted transaction and in any other transaction.
+const (
+	earlyCommit  = "countersign: a handler must not commit its transaction"
+	declareGuard = "DECLARE countersign_guard NO SCROLL CURSOR WITH HOLD FOR SELECT pg_catalog.current_setting('" + earlyCommit + "')"
+	closeGuard   = "CLOSE countersign_guard"
+)
+
+// These errors are bugs in the caller or its handler, not in the event, so they do not match [ErrInbox].
+var (
+	// ErrAlreadyInTransaction means that the connection had an open transaction, which was left untouched.
+	ErrAlreadyInTransaction = errors.New("the connection is already in a transaction, so the inbox cannot commit the event:" +
+		" pass the pool, or end that transaction first")
+	// ErrTransactionEnded means that the handler committed or rolled back.
+	ErrTransactionEnded = errors.New("the handler committed or rolled back its transaction, so the event was not recorded:" +
+		" leave both to the inbox, and use a savepoint to undo part of the work;" +
+		" writes after the transaction ended may have committed by themselves, and will repeat on a retry")
+	// ErrTransactionAborted means that the handler ignored an error that had aborted its transaction.
+	ErrTransactionAborted = errors.New("the handler continued after an error had aborted its transaction, so nothing was committed:" +
+		" return the error, or run the statement that may fail in a savepoint")
+)
+
+// PgxDB is a *pgxpool.Pool, a *pgxpool.Conn or a *pgx.Conn.
+type PgxDB interface {
+	BeginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error)
+}
+
+// Handle begins a transaction, records the event, calls the handler unless the event is a duplicate, and commits.
+// It returns true if the event was applied now. Acknowledge the event only if the error is nil.
+//
+// The error is the handler's own, the database's, one that matches [ErrInbox], [ErrAlreadyInTransaction],
+// [ErrTransactionEnded] or [ErrTransactionAborted]. A panic rolls the transaction back and continues.
+func (i Inbox) Handle(ctx context.Context, db PgxDB, event Event, handler func(pgx.Tx) error) (bool, error) {
+	conn, _ := db.(*pgx.Conn)
+	if pooled, ok := db.(interface{ Conn() *pgx.Conn }); ok {
+		conn = pooled.Conn()
+	}
+	if conn != nil && !conn.IsClosed() && conn.PgConn().TxStatus() != 'I' {
+		return false, ErrAlreadyInTransaction
+	}
+	tx, err := db.BeginTx(ctx, pgx.TxOptions{})
+	if err != nil {
+		return false, err
+	}
+	defer func() {
+		// With a cancelled context, pgx would close the connection instead of rolling back.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+		defer cancel()
+		_ = tx.Rollback(ctx)
+	}()
+	isNew, err := i.guarded(ctx, pgxTransaction{tx}, event, func() error { return handler(tx) })
+	if err == nil {
+		err = tx.Commit(ctx)
+	}
+	return isNew && err == nil, err
+}
+
+// HandleSQL is [Inbox.Handle] for database/sql.
+func (i Inbox) HandleSQL(ctx context.Context, db *sql.DB, event Event, handler func(*sql.Tx) error) (bool, error) {
+	tx, err := db.BeginTx(ctx, nil)
+	if err != nil {
+		return false, err
+	}
+	defer tx.Rollback()
+	isNew, err := i.guarded(ctx, sqlTransaction{tx}, event, func() error { return handler(tx) })
+	if err == nil {
+		err = tx.Commit()
+	}
+	return isNew && err == nil, err
+}
+
+// HandleGORM is [Inbox.Handle] for a *gorm.DB. It is a function because a method cannot have type parameters.
+func HandleGORM[DB interface {
+	WithContext(context.Context) DB
+	Transaction(func(DB) error, ...*sql.TxOptions) error
+}](ctx context.Context, inbox Inbox, db DB, event Event, handler func(DB) error) (bool, error) {
+	// GORM makes the same test to choose a savepoint instead of a transaction.
+	if _, nested := GORM(db).(driver.Tx); nested {
+		return false, ErrAlreadyInTransaction
+	}
+	var isNew bool
+	err := db.WithContext(ctx).Transaction(func(tx DB) (err error) {
+		isNew, err = inbox.guarded(ctx, sqlTransaction{GORM(tx)}, event, func() error { return handler(tx) })
+		return err
+	})
+	return isNew && err == nil, err
+}
+
+// guarded records the event and runs the handler. If the error is nil, the original transaction is ready to commit.
+// Both pgx and lib/pq report a COMMIT that the server answers with ROLLBACK.
+func (i Inbox) guarded(ctx context.Context, tx transaction, event Event, handler func() error) (bool, error) {
+	if err := tx.exec(ctx, declareGuard); err != nil {
+		return false, err
+	}
+	isNew, err := i.receive(ctx, tx, event)
+	if err == nil && isNew {
+		err = handler()
+	}
+	if err == nil {
+		err = tx.exec(ctx, closeGuard)
+	}
+	switch state := SQLState(err); {
+	case err == nil:
+		return isNew, nil
+	case state == "25P02":
+		return false, fmt.Errorf("%w (%w)", ErrTransactionAborted, err)
+	case state == "42704" && strings.Contains(err.Error(), earlyCommit),
+		state == "34000" && strings.Contains(err.Error(), "countersign_guard"),
+		// database/sql also ends a transaction whose context is cancelled.
+		ctx.Err() == nil && (errors.Is(err, sql.ErrTxDone) || errors.Is(err, pgx.ErrTxClosed)):
+		return false, fmt.Errorf("%w (%w)", ErrTransactionEnded, err)
+	}
+	return false, err
+}

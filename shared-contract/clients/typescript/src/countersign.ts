@@ -11,6 +11,7 @@ import { requestId, traceContext } from "./metadata.js";
 import { Schema } from "./schema.js";
 import { type Call, diagnostics, type Handle, invoke, parameter, preventCommit, transactionOf } from "./transactions.js";
 
+export { AlreadyInTransaction, TransactionAborted, TransactionEnded, type TransactionOf } from "./guard.js";
 export * from "./inbox.js";
 export { type Handle, sqlstate } from "./transactions.js";
 

@@ -1,7 +1,8 @@
 /** Deduplicates received events in the consumer's own transaction. */
 
 import { types } from "node:util";
-import { type Call, diagnostics, type Handle, invoke, transactionOf } from "./transactions.js";
+import { runGuarded, type TransactionOf } from "./guard.js";
+import { type Call, diagnostics, evaluate, type Handle, invoke, transactionOf } from "./transactions.js";
 
 /** The event cannot be applied, and retrying will not help. Set it aside for an operator. */
 export class InboxError extends Error {}
@@ -50,6 +51,8 @@ const RECEIVE: Call = {
     "countersign.receive($1::text, $2::text, decode($3::text, 'base64'), $4::text, $5::text::timestamptz, $6::text::interval)",
   guarded: "countersign.try_receive",
 };
+const HAS_RECEIPT =
+  "EXISTS (SELECT FROM countersign.inbox_receipt WHERE consumer_id = $1::text AND tenant_scope = $2::text AND event_id = $3::text)";
 
 /** The events that one consumer has applied. It purges receipts older than `retentionDays`, which is at least 31. */
 export class Inbox {
@@ -62,9 +65,31 @@ export class Inbox {
   }
 
   /**
+   * Begins a transaction, records the event, calls the handler unless the event is a duplicate, and commits.
+   *
+   * `database` is a pool or client of pg, or a framework's root object. Acknowledge the event only after the promise
+   * resolves: to true if the event was applied now, and to false for a duplicate. It rejects with the handler's own error,
+   * an `InboxError`, `AlreadyInTransaction`, `TransactionEnded` or `TransactionAborted`.
+   */
+  async handle<Database extends object>(
+    database: Database, event: ReceivedEvent, handler: (tx: TransactionOf<Database>) => unknown,
+  ): Promise<boolean> {
+    const apply = async (tx: Handle): Promise<boolean> => {
+      const isNew = await this.receive(tx, event);
+      if (isNew) {
+        await handler(tx as TransactionOf<Database>);
+      }
+      return isNew;
+    };
+    const key = [this.#consumer, event.tenantId ?? "", event.id];
+    return runGuarded(database, apply, async (later) => (await evaluate(later, HAS_RECEIPT, key)) === "true");
+  }
+
+  /**
    * Records the event in the transaction. Returns true if you must apply it, and false for a duplicate.
    *
    * Takes the same handles as `Outbox.append`. Throws an `InboxError`, after which the transaction cannot commit.
+   * Prefer `handle`, which also checks that the transaction commits.
    */
   async receive(handle: Handle, event: ReceivedEvent): Promise<boolean> {
     const transaction = transactionOf(handle);

@@ -303,7 +303,7 @@ export function parameter(value: unknown): unknown {
   return typeof value === "number" || typeof value === "bigint" ? String(value) : (value ?? null);
 }
 
-function has(handle: unknown, method: string): boolean {
+export function has(handle: unknown, method: string): boolean {
   return typeof (handle as Record<string, unknown> | undefined)?.[method] === "function";
 }
 

@@ -7,9 +7,10 @@ import postgres from "@prisma/orm-postgres/runtime";
 import postgresServerless from "@prisma/orm-postgres/serverless";
 import { sqlstate } from "../dist/src/countersign.js";
 import { prepareDatabase } from "../dist/src/testing.js";
-import { append, column, committed, drop, outbox, reset, testFramework, url } from "../dist/test/cases.js";
+import { append, column, committed, drop, inbox, outbox, reset, testFramework, url } from "../dist/test/cases.js";
 import { CONTRACTS } from "../dist/test/database.js";
 import type { Framework, Work } from "../dist/test/frameworks.js";
+import { testModelHook } from "../dist/test/hooks.js";
 import { contract } from "./contract.ts";
 
 const prisma = (options: { cursor?: { batchSize: number } } = {}) =>
@@ -25,6 +26,7 @@ function usePrisma(db: ReturnType<typeof prisma>): Framework {
     pool: db,
     close: () => db.close(),
     transaction: (body) => db.transaction((tx) => body(work(tx))),
+    handle: (event, body) => inbox.handle(db, event, (tx) => body(work(tx))),
     async example() {
       await db.transaction(async (tx) => {
         const order = await tx.orm.public.Order.create({ id: "order-1", total: 42 });
@@ -56,6 +58,7 @@ function useMikroOrm(): Framework {
     pool: orm.em.fork(), // orm.em itself follows the caller's transaction
     close: () => orm.close(),
     transaction: (body) => orm.em.fork().transactional((em) => body(work(em))),
+    handle: (event, body) => inbox.handle(orm.em, event, (em) => body(work(em))),
     async example() {
       await orm.em.transactional(async (em) => {
         em.create(Order, { id: "order-1", total: 42 });
@@ -126,6 +129,17 @@ describe("framework specifics", () => {
     em.create(Order, { id: "b", total: 1 });
     await em.flush();
     await committed("a", "b");
+  });
+
+  test("MikroORM 7's afterUpdate keeps the commit order", async (t) => {
+    const orm = mikroOrm();
+    t.after(() => orm.close());
+    await testModelHook(async (total, hook) => {
+      const em = orm.em.fork({ cloneEventManager: true });
+      em.getEventManager().registerSubscriber({ afterUpdate: (updated) => hook(updated.em) });
+      (await em.findOneOrFail(Order, { id: "a" })).total = total;
+      await em.flush();
+    });
   });
 
   test("MikroORM 7's schema synchronization keeps the outbox", async (t) => {

@@ -8,6 +8,7 @@ import { inspect } from "node:util";
 import { type Handle, IdentityCollision, Inbox, MalformedEvent, type NewEvent, type Options, Outbox, Refused, sqlstate, TooOld } from "../src/countersign.js";
 import { CONTRACTS, shopDatabase, waitUntil } from "./database.js";
 import type { Body, Framework, Work } from "./frameworks.js";
+import { testHandlers } from "./handlers.js";
 
 export const { url, column, drop } = await shopDatabase();
 export const outbox = new Outbox(CONTRACTS);
@@ -270,5 +271,7 @@ export function testFramework(name: string, connect: (url: string) => Framework)
       await column("UPDATE countersign.inbox_receipt SET received_at = now() - interval '61 days'; SELECT countersign.purge_receipts('billing')");
       await assert.rejects(receive({ writtenAt: new Date(Date.now() - 62 * 86_400_000) }), TooOld);
     });
+
+    testHandlers(name, framework, { url, column });
   });
 }

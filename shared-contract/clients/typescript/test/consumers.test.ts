@@ -29,10 +29,8 @@ async function handleWebhook(sql: postgres.Sql, body: Buffer, headers: Record<st
 
   new Webhook(SECRET).verify(body, headers);
   const event = fromWebhook(body);
-  await sql.begin(async (tx) => {
-    if (await inbox.receive(tx, event)) {
-      await tx`INSERT INTO bills VALUES (${event.aggregateId!})`;
-    }
+  await inbox.handle(sql, event, async (tx) => {
+    await tx`INSERT INTO bills VALUES (${event.aggregateId!})`;
   });
 }
 
@@ -40,13 +38,11 @@ async function handleWebhook(sql: postgres.Sql, body: Buffer, headers: Record<st
 async function consume(sql: postgres.Sql, groupId: string, topics: string[], deadLetterTopic: string): Promise<() => Promise<void>> {
   const inbox = new Inbox("shipping");
 
-  async function handle(message: KafkaMessage, source: string): Promise<void> {
+  async function processRecord(message: KafkaMessage, source: string): Promise<void> {
     try {
       const event = fromKafka(message);
-      await sql.begin(async (tx) => {
-        if (await inbox.receive(tx, event)) {
-          await tx`INSERT INTO shipments VALUES (${event.aggregateId ?? null})`;
-        }
+      await inbox.handle(sql, event, async (tx) => {
+        await tx`INSERT INTO shipments VALUES (${event.aggregateId ?? null})`;
       });
     } catch (error) {
       const reason = error instanceof InboxError ? error.name : sqlstate(error)?.match(/^2[23].../)?.[0];
@@ -72,7 +68,7 @@ async function consume(sql: postgres.Sql, groupId: string, topics: string[], dea
         }
         const source = `${topic}/${partition}/${message.offset}`;
         try {
-          await handle(message, source);
+          await processRecord(message, source);
         } catch (error) {
           console.warn(`will retry ${source}: ${String(error)}`);
           return setTimeout(1000);

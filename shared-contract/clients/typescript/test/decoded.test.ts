@@ -17,10 +17,8 @@ test("the inbox deduplicates a binary value", async (t) => {
   const record = { value: Buffer.from("0000000001ff", "hex") };
   for (const message of [record, record]) {
     const order = await deserializer.deserialize(topic, message.value);
-    await sql.begin(async (tx) => {
-      if (await inbox.receive(tx, { id: order.id, content: message.value })) {
-        await tx`INSERT INTO bills VALUES (${order.id})`;
-      }
+    await inbox.handle(sql, { id: order.id, content: message.value }, async (tx) => {
+      await tx`INSERT INTO bills VALUES (${order.id})`;
     });
   }
   assert.deepEqual(await column("TABLE bills"), ["ff"]);

@@ -13,7 +13,7 @@ import pg from "pg";
 import postgres from "postgres";
 import { DataTypes, Sequelize, type Transaction } from "sequelize";
 import * as typeorm from "typeorm";
-import { type Handle, Outbox } from "../src/countersign.js";
+import { type Handle, Inbox, Outbox, type ReceivedEvent } from "../src/countersign.js";
 import { CONTRACTS } from "./database.js";
 import { type Prisma, PrismaClient } from "./generated/client.js";
 
@@ -28,11 +28,14 @@ export interface Framework {
   /** The handle that is not a transaction. */
   pool: unknown;
   transaction: (body: Body) => PromiseLike<unknown>;
+  /** `Inbox.handle` on the pool. */
+  handle: (event: ReceivedEvent, body: Body) => Promise<boolean>;
   example: () => Promise<void>;
   close: () => Promise<void>;
 }
 
 const outbox = new Outbox(CONTRACTS);
+const inbox = new Inbox("billing");
 const require = createRequire(import.meta.url);
 export const oldPg = require("pg-8.16") as typeof pg;
 const oldPostgres = require("postgres-3") as typeof postgres;
@@ -44,7 +47,7 @@ export const FRAMEWORKS: Record<string, (url: string) => Framework> = {
   "postgres.js 3": (url) => usePostgresJs(oldPostgres(url)),
   "Prisma 7": usePrisma,
   "Drizzle on pg": (url) => {
-    const pool = new pg.Pool({ connectionString: url });
+    const pool = tolerantPool(url);
     return useDrizzle(drizzlePg(pool), () => pool.end());
   },
   "Drizzle on postgres.js 3": (url) => {
@@ -57,6 +60,11 @@ export const FRAMEWORKS: Record<string, (url: string) => Framework> = {
   "Sequelize": useSequelize,
   "MikroORM 6": useMikroOrm,
 };
+
+/** Drizzle and Kysely do not listen for the errors of a client that they hold, so its loss would end the process. */
+function tolerantPool(connectionString: string): pg.Pool {
+  return new pg.Pool({ connectionString }).on("connect", (client) => client.on("error", () => undefined));
+}
 
 /** For handles without savepoints of their own. */
 function withSqlSavepoints(handle: Handle, execute: Work["execute"]): Work {
@@ -75,6 +83,7 @@ function usePg(pool: pg.Pool): Framework {
   return {
     pool,
     close: () => pool.end(),
+    handle: (event, body) => inbox.handle(pool, event, (client) => body(withSqlSavepoints(client, (statement) => client.query(statement)))),
     async transaction(body) {
       const client = await pool.connect();
       try {
@@ -114,6 +123,7 @@ function usePostgresJs(sql: postgres.Sql): Framework {
     pool: sql,
     close: () => sql.end(),
     transaction: (body) => sql.begin((tx) => body(work(tx))),
+    handle: (event, body) => inbox.handle(sql, event, (tx) => body(work(tx))),
     async example() {
       await sql.begin(async (tx) => {
         await tx`INSERT INTO orders VALUES (${"order-1"}, ${42})`;
@@ -137,6 +147,7 @@ function usePrisma(url: string): Framework {
     pool: prisma,
     close: () => prisma.$disconnect(),
     transaction: (body) => prisma.$transaction((tx) => body(work(tx))),
+    handle: (event, body) => inbox.handle(prisma, event, (tx) => body(work(tx))),
     async example() {
       await prisma.$transaction(async (tx) => {
         const order = await tx.order.create({ data: { id: "order-1", total: 42 } });
@@ -157,6 +168,7 @@ function useDrizzle(db: PgDatabase<PgQueryResultHKT>, close: Framework["close"])
     pool: db,
     close,
     transaction: (body) => db.transaction((tx) => body(work(tx))),
+    handle: (event, body) => inbox.handle(db, event, (tx) => body(work(tx))),
     async example() {
       await db.transaction(async (tx) => {
         await tx.insert(orders).values({ id: "order-1", total: 42 });
@@ -177,6 +189,7 @@ function useKnex(url: string): Framework {
     pool: knex,
     close: () => knex.destroy(),
     transaction: (body) => knex.transaction((trx) => body(work(trx))),
+    handle: (event, body) => inbox.handle(knex, event, (trx) => body(work(trx))),
     async example() {
       await knex.transaction(async (trx) => {
         await trx("orders").insert({ id: "order-1", total: 42 });
@@ -187,13 +200,14 @@ function useKnex(url: string): Framework {
 }
 
 function useKysely(url: string): Framework {
-  const dialect = new PostgresDialect({ pool: new pg.Pool({ connectionString: url }) });
+  const dialect = new PostgresDialect({ pool: tolerantPool(url) });
   const db = new Kysely<{ orders: { id: string; total: number } }>({ dialect, plugins: [new CamelCasePlugin(), new ParseJSONResultsPlugin()] });
+  const work = (trx: typeof db): Work => withSqlSavepoints(trx, (statement) => trx.executeQuery(CompiledQuery.raw(statement)));
   return {
     pool: db,
     close: () => db.destroy(),
-    transaction: (body) =>
-      db.transaction().execute((trx) => body(withSqlSavepoints(trx, (statement) => trx.executeQuery(CompiledQuery.raw(statement))))),
+    transaction: (body) => db.transaction().execute((trx) => body(work(trx))),
+    handle: (event, body) => inbox.handle(db, event, (trx) => body(work(trx))),
     async example() {
       await db.transaction().execute(async (trx) => {
         await trx.insertInto("orders").values({ id: "order-1", total: 42 }).execute();
@@ -226,6 +240,7 @@ function useTypeOrm(url: string): Framework {
     pool: dataSource,
     close: () => ready.then(() => dataSource.destroy()),
     transaction: (body) => ready.then(() => dataSource.transaction((manager) => body(work(manager)))),
+    handle: (event, body) => ready.then(() => inbox.handle(dataSource, event, (manager) => body(work(manager)))),
     async example() {
       await ready;
       await dataSource.transaction(async (manager) => {
@@ -249,6 +264,7 @@ function useSequelize(url: string): Framework {
     pool: sequelize,
     close: () => sequelize.close(),
     transaction: (body) => sequelize.transaction((transaction) => body(work(transaction))),
+    handle: (event, body) => inbox.handle(sequelize, event, (transaction) => body(work(transaction))),
     async example() {
       await sequelize.transaction(async (transaction) => {
         await Order.create({ id: "order-1", total: 42 }, { transaction });
@@ -275,6 +291,7 @@ function useMikroOrm(url: string): Framework {
     pool: orm.em.fork(), // orm.em itself follows the caller's transaction
     close: () => orm.close(),
     transaction: (body) => orm.em.fork().transactional((em) => body(work(em))),
+    handle: (event, body) => inbox.handle(orm.em, event, (em) => body(work(em))),
     async example() {
       await orm.em.transactional(async (em) => {
         em.create(Order, { id: "order-1", total: 42 });

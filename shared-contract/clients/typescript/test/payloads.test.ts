@@ -140,7 +140,7 @@ test("each snippet in the guide is short and comes from a test", () => {
   const [, ...snippets] = readFileSync(join(ROOT, "docs/guides/nodejs.md"), "utf8").match(/(?<=```typescript\n)[^]*?(?=\n```)/g)!;
   assert.equal(snippets.length, 18);
   for (const snippet of snippets) {
-    const limit = snippet.includes("handle(") ? 25 : 10; // the Kafka recipe is longer
+    const limit = snippet.includes("processRecord(") ? 25 : 10; // the Kafka recipe is longer
     assert.ok(snippet.split("\n").length <= limit && tests.includes(unindented(snippet)), snippet);
   }
 });

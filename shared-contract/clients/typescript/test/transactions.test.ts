@@ -5,12 +5,14 @@ import { execFileSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, afterEach, describe, test } from "node:test";
+import { drizzle } from "drizzle-orm/node-postgres";
 import postgres from "postgres";
-import { Sequelize } from "sequelize";
-import { Outbox } from "../src/countersign.js";
+import { DataTypes, Sequelize } from "sequelize";
+import { AlreadyInTransaction, Outbox } from "../src/countersign.js";
 import { append, column, committed, drop, event, inbox, outbox, received, reset, testFramework, url } from "./cases.js";
 import { CLIENT, CONTRACTS, temporaryDirectory } from "./database.js";
 import { FRAMEWORKS, mikroOrm, oldPg, Order, typeOrmDataSource } from "./frameworks.js";
+import { testModelHook } from "./hooks.js";
 
 for (const [name, connect] of Object.entries(FRAMEWORKS)) {
   testFramework(name, connect);
@@ -154,6 +156,71 @@ describe("framework specifics", () => {
     assert.deepEqual(await column("SELECT payload_version FROM countersign.outbox_event"), [2, 2]);
     await assert.rejects(async () => framework.transaction(({ handle }) =>
       outbox.append(handle, "shop.order.placed", "a", null, { total: 1 }, { version: 1 })), /required/);
+  });
+});
+
+describe("handle on a single connection", () => {
+  afterEach(reset);
+
+  test("refuses a pg client in a transaction, also under Drizzle", async (t) => {
+    const client = new oldPg.Client(url);
+    await client.connect();
+    t.after(() => client.end());
+    for (const database of [client, drizzle(client)]) {
+      for (const statement of ["SELECT 1", "SELECT 1 / 0"]) {
+        await client.query(`BEGIN; ${statement}`).catch(() => undefined);
+        await assert.rejects(inbox.handle(database, received, () => assert.fail("called")), AlreadyInTransaction);
+        await client.query("ROLLBACK");
+      }
+      assert.equal(await inbox.handle(database, received, () => undefined), true);
+      await reset();
+    }
+    const [first, second] = ["e-1", "e-2"].map((id) => inbox.handle(client, { ...received, id }, () => undefined));
+    await assert.rejects(second!, AlreadyInTransaction);
+    assert.equal(await first, true);
+    await assert.rejects(inbox.handle({}, received, () => undefined), /TypeError: expected a pool or client of pg/);
+  });
+});
+
+describe("model hooks keep the commit order", () => {
+  afterEach(reset);
+
+  test("TypeORM's afterUpdate", async (t) => {
+    const dataSource = await typeOrmDataSource(url).initialize();
+    t.after(() => dataSource.destroy());
+    type Data = { hook: (handle: unknown) => Promise<void> };
+    dataSource.subscribers.push({ afterUpdate: ({ manager, queryRunner }) => (queryRunner.data as Data).hook(manager) });
+    await testModelHook((total, hook) => dataSource.manager.save(Order, { id: "a", total }, { data: { hook } }));
+
+    dataSource.subscribers[0] = { afterUpdate: ({ manager }) => append(manager, "a") };
+    await assert.rejects(dataSource.manager.update(Order, "a", { total: 4 }), /no open transaction/);
+    assert.deepEqual(await column("SELECT total FROM orders"), [4]);
+  });
+
+  test("Sequelize's afterUpdate", async (t) => {
+    const sequelize = new Sequelize(url, { logging: false });
+    t.after(() => sequelize.close());
+    const update = async (total: number, hook: (handle: unknown) => Promise<unknown>, options: object): Promise<unknown> => {
+      const columns = { id: { type: DataTypes.TEXT, primaryKey: true }, total: DataTypes.INTEGER };
+      const model = sequelize.define("order", columns, { timestamps: false });
+      model.afterUpdate(async (_, { transaction }) => void (await hook(transaction)));
+      return (await model.findByPk("a"))!.update({ total }, options);
+    };
+    await testModelHook((total, hook) => sequelize.transaction((transaction) => update(total, hook, { transaction })));
+
+    await assert.rejects(update(4, (handle) => append(handle, "a"), {}), TypeError);
+    assert.deepEqual(await column("SELECT total FROM orders"), [4]);
+  });
+
+  test("MikroORM's afterUpdate", async (t) => {
+    const orm = mikroOrm(url);
+    t.after(() => orm.close());
+    await testModelHook(async (total, hook) => {
+      const em = orm.em.fork({ cloneEventManager: true });
+      em.getEventManager().registerSubscriber({ afterUpdate: (updated) => hook(updated.em) });
+      (await em.findOneOrFail(Order, { id: "a" })).total = total;
+      await em.flush();
+    });
   });
 });
 

@@ -1,0 +1,231 @@
+/**
+ * Owns a handler's transaction: begins it, guards it against the handler, and commits it.
+ *
+ * The guard is a holdable cursor whose query fails. COMMIT runs that query, so the transaction can commit only after the
+ * cursor has been closed, and CLOSE fails in an aborted transaction and in any other transaction.
+ */
+
+import { diagnostics, type Handle, has, type Transaction, transactionOf } from "./transactions.js";
+
+const EARLY_COMMIT = "countersign: a handler must not commit its transaction";
+const DECLARE = `DECLARE countersign_guard NO SCROLL CURSOR WITH HOLD FOR SELECT pg_catalog.current_setting('${EARLY_COMMIT}')`;
+const CLOSE = "CLOSE countersign_guard";
+/** The errors of postgres.js 4, Knex and Kysely for a statement after their own commit or rollback method. */
+const ENDED_IN_FRAMEWORK = /^TRANSACTION_ROLLED_BACK|Transaction query already complete|^Transaction is in an unknown state/;
+/** In a simple query, the two times are equal only if that query began the transaction. */
+const IS_FIRST = "SELECT 1 WHERE pg_catalog.transaction_timestamp() = pg_catalog.statement_timestamp()";
+
+/** `Inbox.handle` was given a transaction, or a connection with an open one, which it left untouched. */
+export class AlreadyInTransaction extends Error {
+  override readonly name = "AlreadyInTransaction";
+
+  constructor() {
+    super("the connection is already in a transaction, so the inbox cannot commit the event: pass the pool or the framework's root object");
+  }
+}
+
+/** The handler committed or rolled back. The event was not recorded, but later writes may have committed. */
+export class TransactionEnded extends Error {
+  override readonly name = "TransactionEnded";
+
+  constructor(options?: { cause?: unknown }) {
+    super("the handler committed or rolled back its transaction, so the event was not recorded: leave both to the inbox, and use a savepoint"
+      + " to undo part of the work. Writes after the transaction ended may have committed by themselves, and will repeat on a retry", options);
+  }
+}
+
+/** A statement failed without the handler throwing its error. Nothing was committed. */
+export class TransactionAborted extends Error {
+  override readonly name = "TransactionAborted";
+
+  constructor(options?: { cause?: unknown }) {
+    super("the handler continued after an error had aborted its transaction, so nothing was committed: await every statement and let its error"
+      + " propagate, or run the statement that may fail in a savepoint", options);
+  }
+}
+
+/** The transaction that a pool or a framework's root object passes to a handler. Inference uses a method's last overload. */
+export type TransactionOf<Database> =
+  Database extends { $transaction(body: (tx: infer Tx) => never): unknown } ? Tx // Prisma 7
+  : Database extends { transactional: unknown } ? Database // MikroORM
+  : Database extends { createQueryRunner: unknown; manager: infer Tx } ? Tx // TypeORM's DataSource
+  : Database extends { getRepository: unknown } ? Database // TypeORM's EntityManager
+  : Database extends { getQueryInterface: unknown; transaction(): Promise<infer Tx> } ? Tx // Sequelize
+  : Database extends { executeQuery: unknown; transaction(): { execute(body: (tx: infer Tx) => never): unknown } } ? Tx // Kysely
+  : Database extends { unsafe: unknown; begin(mode: string, body: (tx: infer Tx) => never): unknown } ? Tx // postgres.js
+  : Database extends { transaction(body: (tx: infer Tx) => never): unknown } ? Tx // Drizzle, Knex, Prisma 8
+  : Database extends { totalCount: number; connect(done: (error: never, client: infer Tx, release: never) => void): void } ? NonNullable<Tx>
+  : Database; // a pg client
+
+type Body = (tx: Handle) => Promise<void>;
+type Begin = (body: Body) => PromiseLike<unknown>;
+
+/** The members of all the frameworks' root objects that this module uses. */
+interface Root {
+  $transaction: Begin;
+  begin: Begin;
+  transaction: Begin & (() => { execute: Begin });
+  transactional: Begin;
+  fork(): Root;
+  getTransactionContext(): unknown;
+  isTransaction?: boolean;
+  isTransactionActive?: boolean;
+  queryRunner?: { isTransactionActive: boolean };
+  session: { client: PgClient };
+}
+
+interface PgClient {
+  query(text: string): Promise<{ command: string; rows: unknown[] }>;
+}
+
+interface PgPool {
+  connect(): Promise<PgClient & Record<"on" | "off", (event: "error", listener: () => void) => unknown> & { release(destroy: boolean): void }>;
+}
+
+/**
+ * Runs `body` in a new transaction, and returns its result only if that transaction has committed.
+ *
+ * `isCommitted` looks for the body's writes from a later transaction. It is called if the body returned true.
+ */
+export async function runGuarded(
+  database: object, body: (tx: Handle) => Promise<boolean>, isCommitted: (later: Transaction) => Promise<boolean>,
+): Promise<boolean> {
+  const framework = await frameworkOf(database);
+  const begin = framework ?? ((work: Body) => pgTransaction(database, work));
+  let wrote: boolean | undefined;
+  let failure: { error: unknown } | undefined;
+  try {
+    await begin(async (tx) => {
+      try {
+        await transactionOf(tx).query(DECLARE, []);
+        const result = await body(tx);
+        await closeGuard(tx);
+        wrote = result;
+      } catch (error) {
+        failure = { error: explain(error) };
+        throw failure.error;
+      }
+    });
+  } catch (error) {
+    throw failure ? failure.error : explain(error); // a framework may throw the error of its rollback instead
+  }
+  if (wrote === undefined) {
+    throw failure ? failure.error : new TransactionEnded(); // Knex resolves as soon as the handler rolls back
+  }
+  // A statement that the handler did not await, or an ORM's hook, can still fail between CLOSE and COMMIT. The server
+  // then answers COMMIT with ROLLBACK, which most frameworks neither report nor expose.
+  if (wrote && framework) {
+    await framework(async (later) => {
+      if (!(await isCommitted(transactionOf(later)))) {
+        throw new TransactionAborted();
+      }
+    });
+  }
+  return wrote;
+}
+
+async function closeGuard(tx: Handle): Promise<void> {
+  let transaction: Transaction;
+  try {
+    transaction = transactionOf(tx); // again, because an ended transaction's connection may now have another handler's guard
+  } catch {
+    throw new TransactionEnded();
+  }
+  await transaction.flush?.();
+  await transaction.query(CLOSE, []);
+}
+
+function explain(error: unknown): unknown {
+  if (error instanceof TransactionAborted || error instanceof TransactionEnded) {
+    return error;
+  }
+  const { code, message = "" } = diagnostics(error);
+  if (code === "25P02") {
+    return new TransactionAborted({ cause: error });
+  }
+  const ended = (code === "42704" && message.includes(EARLY_COMMIT)) || (code === "34000" && message.includes("countersign_guard"))
+    || ENDED_IN_FRAMEWORK.test(String((error as Partial<Error> | undefined)?.message));
+  return ended ? new TransactionEnded({ cause: error }) : error;
+}
+
+/** Returns the framework's way to run a transaction, or nothing for pg. The tests of shape follow `transactionOf`. */
+async function frameworkOf(database: object): Promise<Begin | undefined> {
+  const root = database as Root;
+  const transaction: Begin = (body) => root.transaction(body);
+  if (has(root, "$queryRawUnsafe")) {
+    refuseIf(!has(root, "$connect"));
+    return (body) => root.$transaction(body);
+  }
+  if (has(root, "executeQuery")) {
+    refuseIf(root.isTransaction);
+    return (body) => root.transaction().execute(body);
+  }
+  if (has(root, "getTransactionContext")) {
+    refuseIf(root.getTransactionContext());
+    return (body) => root.fork().transactional(body); // the fork keeps a failed handler's entities out of its retry
+  }
+  if (has(root, "unsafe")) {
+    refuseIf(has(root, "savepoint"));
+    return (body) => root.begin(body);
+  }
+  if (has(root, "selectDistinctOn")) {
+    refuseIf(has(root, "rollback"));
+    if (has(root.session.client, "setTypeParser")) {
+      await requireIdle(root.session.client, IS_FIRST); // Drizzle on a single pg client
+    }
+    return transaction;
+  }
+  // In order: Prisma 8, Knex, TypeORM's EntityManager and QueryRunner, and Sequelize.
+  refuseIf("invalidated" in root || root.isTransaction || root.queryRunner?.isTransactionActive
+    || root.isTransactionActive || has(root, "afterCommit"));
+  if (has(root, "transaction")) {
+    return transaction;
+  }
+  if (has(root, "setTypeParser") || "totalCount" in root) {
+    return undefined;
+  }
+  throw new TypeError("expected a pool or client of pg, or the root object of postgres.js, Prisma, Drizzle, Knex, Kysely, TypeORM, Sequelize or MikroORM");
+}
+
+async function pgTransaction(database: object, body: Body): Promise<void> {
+  if ("totalCount" in database) {
+    const client = await (database as unknown as PgPool).connect();
+    const ignore = (): void => undefined; // without a listener, a lost connection ends the process; the next query reports it
+    client.on("error", ignore);
+    let failed = true;
+    try {
+      await pgTransaction(client, body);
+      failed = false;
+    } finally {
+      client.release(failed);
+      client.off("error", ignore);
+    }
+    return;
+  }
+  const client = database as PgClient;
+  await requireIdle(client, `BEGIN; ${IS_FIRST}`); // inside a transaction, BEGIN only warns
+  try {
+    await body(client);
+  } catch (error) {
+    await client.query("ROLLBACK");
+    throw error;
+  }
+  if ((await client.query("COMMIT")).command !== "COMMIT") {
+    throw new TransactionAborted();
+  }
+}
+
+/** Runs statements that end with `IS_FIRST`. It asks the server, because a client's status is missing or out of date. */
+async function requireIdle(client: PgClient, statements: string): Promise<void> {
+  const results = await client.query(statements).catch((error: unknown) => {
+    refuseIf(diagnostics(error).code === "25P02");
+    throw error;
+  });
+  refuseIf([results].flat().at(-1)?.rows.length === 0);
+}
+
+function refuseIf(inTransaction: unknown): void {
+  if (inTransaction) {
+    throw new AlreadyInTransaction();
+  }
+}

@@ -96,9 +96,8 @@ impl Suite {
             | Self::Console
             | Self::Demo
             | Self::Docs
-            | Self::Deployment
-            | Self::Api => Tier::Ci,
-            Self::Extended => Tier::Extended,
+            | Self::Deployment => Tier::Ci,
+            Self::Extended | Self::Api => Tier::Extended,
             Self::Interleavings
             | Self::Rustdoc
             | Self::Features

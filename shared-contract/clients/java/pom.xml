@@ -12,7 +12,7 @@
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <spring.version>7.0.11</spring.version>
-    <!-- Run the long scenarios with: ./test.sh -DexcludedGroups= -Dgroups=extended -->
+    <!-- test-extended.sh runs the long scenarios. -->
     <excludedGroups>extended</excludedGroups>
   </properties>
 

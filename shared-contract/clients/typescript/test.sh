@@ -1,6 +1,6 @@
 #!/bin/sh
 # Lints, type-checks and tests the client. The tests create their own databases and topics, and run the `countersign`
-# binary from target/debug, or else from PATH.
+# binary from target/debug, or else from PATH. `test.sh extended` runs the rest: packaging, and what needs Node.js 22.
 set -eu
 cd "$(dirname "$0")"
 : "${COUNTERSIGN_TEST_POSTGRES_URL:?names a PostgreSQL 16 where databases may be created}"
@@ -19,22 +19,22 @@ install_node22() {
     fi
 }
 
-[ -x "$node22/bin/node" ] || install_node22
-npm ci --prefix test-node22 --ignore-scripts --no-audit --no-fund --prefer-offline --silent &
-install=$!
 npm ci --ignore-scripts --no-audit --no-fund --prefer-offline --silent
-wait "$install"
 # Generating a client does not use the schema engine. These settings turn off its download and Prisma's telemetry.
 PRISMA_SCHEMA_ENGINE_BINARY=/usr/bin/false CHECKPOINT_DISABLE=1 prisma generate --no-hints --schema test/schema.prisma
-eslint --max-warnings 0 src test &
-lint=$!
+tsc
 status=0
-npm test --silent || status=$?
-wait "$lint" || status=$?
-
-# These tests import what `npm test` has compiled.
-(tsc -p test-node22 && eslint --max-warnings 0 test-node22) &
-lint=$!
-PATH="$node22/bin:$PATH" node --test --test-concurrency=1 test-node22/*.test.ts || status=$?
+if [ "${1-}" = extended ]; then
+    [ -x "$node22/bin/node" ] || install_node22
+    npm ci --prefix test-node22 --ignore-scripts --no-audit --no-fund --prefer-offline --silent
+    (tsc -p test-node22 && eslint --max-warnings 0 test-node22) &
+    lint=$!
+    PATH="$node22/bin:$PATH" node --test --test-concurrency=1 test-node22/*.test.ts || status=$?
+    node --test dist/test/packaging.test.js || status=$?
+else
+    eslint --max-warnings 0 src test &
+    lint=$!
+    find dist/test -name '*.test.js' ! -name packaging.test.js -exec node --test --test-concurrency=3 {} + || status=$?
+fi
 wait "$lint" || status=$?
 exit "$status"

@@ -1,0 +1,6 @@
+#!/bin/sh
+# Installs the client into a new module, which compiles its dependencies again. It needs the same servers as test.sh.
+set -eu
+cd "$(dirname "$0")"
+PATH="$PWD/../../../target/debug:$PATH"
+exec go -C test test -count=1 -run '^TestInstallsFromAGitURL$' .

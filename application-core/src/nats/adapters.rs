@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The audience and authorization adapter that reads a [`Directory`].
 pub(super) const DIRECTORY: &str = "directory.v1";
@@ -14,6 +15,8 @@ pub(super) const DIRECTORY: &str = "directory.v1";
 pub(super) const PULLING: &str = "pulling.v1";
 
 /// Adapter implementations by version. Start from [`Adapters::shipped`] and insert your own.
+///
+/// An adapter that panics or times out affects only the operation that called it.
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub struct Adapters {
@@ -35,6 +38,8 @@ pub struct Adapters {
     pub deliveries: BTreeSet<String>,
     /// The versions of kind `state-store` that the executor's store implements.
     pub state_stores: BTreeSet<String>,
+    /// The time limit of each call of an asynchronous adapter; 30 seconds if unset.
+    pub timeout: Option<Duration>,
 }
 
 /// The facts that every adapter call receives, and that `{context: …}` bindings read.
@@ -155,7 +160,7 @@ pub struct Claim<'a> {
     pub consumer: Option<Consumer>,
 }
 
-/// A pure function that judges a result, given its subject and payload.
+/// A pure function that judges a result, given its subject and payload. A panic counts as [`Verdict::Retry`].
 pub type Verifier = dyn Fn(&Context, &Claim<'_>, &str, &Value) -> Verdict + Send + Sync;
 
 /// A verifier's answer.

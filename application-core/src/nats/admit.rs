@@ -3,6 +3,7 @@
 use super::adapters::{Access, Context, DIRECTORY, PULLING, find, unsupported};
 use super::advance::Run;
 use super::cache::{Home, Key, Transaction};
+use super::contain::contain;
 use super::definition::{Dispatch, Input, Interaction, Token};
 use super::ports::{Committed, Source};
 use super::record::{Admission, BranchRecord, MAX_DEPTH, is_shallow};
@@ -424,7 +425,9 @@ impl Executor {
         let audience = &interaction.audience;
         let id = text_input(admission, &audience.input)?;
         let resolver = find(&self.setup.adapters.audiences, &audience.resolver)?;
-        let members = resolver.resolve(context, audience.kind, &id).await;
+        let members = self
+            .call_adapter(resolver.resolve(context, audience.kind, &id))
+            .await;
         let members = members
             .map_err(|cause| Error::Unavailable(format!("cannot resolve the audience: {cause}")))?;
         if members.peers.is_empty() {
@@ -529,7 +532,8 @@ impl Executor {
             ))),
             Dispatch::Direct | Dispatch::Independent => Ok(peers.iter().map(addressed).collect()),
             Dispatch::OneEligible(adapter) => {
-                let peer = find(&self.setup.adapters.selectors, adapter)?(context, peers, &[]);
+                let select = find(&self.setup.adapters.selectors, adapter)?;
+                let peer = contain("selector", || select(context, peers, &[]))?;
                 let peer = peer.filter(|peer| peers.contains(peer));
                 let peer = peer.ok_or_else(|| {
                     Error::Audience("the selection adapter chose no eligible peer".into())

@@ -2,6 +2,7 @@
 
 use super::adapters::{Accepted, Access, Claim, Context, PULLING, find};
 use super::cache::{Confirmation, Key, Transaction};
+use super::contain::contain;
 use super::definition::{Cancellation, Interaction, Ownership};
 use super::ports::{Committed, Published};
 use super::record::{Admission, BranchRecord, Decision, MAX_DEPTH, Record, is_shallow, tally};
@@ -299,7 +300,7 @@ impl Executor {
             });
         }
         results.sort_by_key(|result| result.branch_id);
-        let output = aggregator(&run.context, adapter, &results)?;
+        let output = contain("aggregator", || aggregator(&run.context, adapter, &results))??;
         self.validate(adapter.output_schema.as_ref(), &output)?;
         // An aggregation may wrap results that are already at the limit.
         let shallow = is_shallow(&output, MAX_DEPTH + 32);
@@ -486,8 +487,8 @@ impl Executor {
         claims: &[Claim<'_>],
     ) -> Result<Vec<bool>, Error> {
         let held = if ownership.adapter.version != PULLING {
-            find(&self.setup.adapters.owners, &ownership.adapter)?
-                .are_held(&run.context, claims)
+            let renewer = find(&self.setup.adapters.owners, &ownership.adapter)?;
+            self.call_adapter(renewer.are_held(&run.context, claims))
                 .await
         } else if let Some(consumers) = claims
             .iter()

@@ -4,6 +4,7 @@ use super::adapters::{Access, find};
 use super::advance::Run;
 use super::bind::Sources;
 use super::cache::{Confirmation, Transaction};
+use super::contain::contain;
 use super::definition::{Cancellation, Dispatch, Sender};
 use super::ports::{Outgoing, Published};
 use super::record::{BranchRecord, Record};
@@ -132,11 +133,10 @@ impl Executor {
             .await?;
         let branch = record.edit(index);
         branch.tried.push(branch.peer.clone());
-        let peer = find(&self.setup.adapters.selectors, adapter)?(
-            &run.context,
-            &allowed.peers,
-            &branch.tried,
-        );
+        let select = find(&self.setup.adapters.selectors, adapter)?;
+        let peer = contain("selector", || {
+            select(&run.context, &allowed.peers, &branch.tried)
+        })?;
         if let Some(peer) = peer.filter(|peer| allowed.peers.contains(peer)) {
             branch.peer = peer;
         }

@@ -2,6 +2,7 @@
 
 use super::adapters::{Access, Allowed, Context, find};
 use super::cache::{Cache, Home, Key};
+use super::contain::contain;
 use super::definition::{Action, Contract, Interaction, SchemaId};
 use super::lifecycle::Lifecycle;
 use super::ports::{Evidence, InteractionStore, ListFilter, Schemas, Source, Summary, Transport};
@@ -240,7 +241,8 @@ impl Executor {
     }
 
     pub(super) fn observe(&self, event: Event<'_>) {
-        self.setup.observer.observe(event);
+        // There is nowhere else to report a panic, and the panic hook has printed it.
+        drop(contain("observer", || self.setup.observer.observe(event)));
     }
 
     pub(super) fn interaction(&self, name: &str) -> Result<&Interaction, Error> {
@@ -287,7 +289,9 @@ impl Executor {
             &Value::Null
         };
         let authorizer = find(&self.setup.adapters.authorizers, adapter)?;
-        let answer = authorizer.authorize(context, action, peers, input).await;
+        let answer = self
+            .call_adapter(authorizer.authorize(context, action, peers, input))
+            .await;
         let mut allowed =
             answer.map_err(|cause| Error::Unavailable(format!("authorization failed: {cause}")))?;
         allowed.peers.retain(|peer| peers.contains(peer.as_str()));

@@ -9,6 +9,7 @@ mod admit;
 mod advance;
 mod bind;
 mod cache;
+mod contain;
 pub mod definition;
 mod directory;
 mod dispatch;

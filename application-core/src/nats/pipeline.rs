@@ -8,6 +8,7 @@ use super::adapters::{Context, find};
 use super::admit::key_reused;
 use super::bind::{Sources, matches_any};
 use super::cache::{Home, Key, Transaction};
+use super::contain::contain;
 use super::definition::{Action, Binding, Bindings, Sender, Step, Token};
 use super::ports::{Committed, Published, Response};
 use super::record::{
@@ -268,8 +269,8 @@ impl Executor {
         let text = |error: Error| error.to_string();
         if let Some(adapter) = &step.input_adapter {
             self.validate(adapter.input_schema.as_ref(), &input)?;
-            input =
-                find(&self.setup.adapters.transforms, adapter).map_err(text)?(&context, &input)?;
+            let transform = find(&self.setup.adapters.transforms, adapter).map_err(text)?;
+            input = contain("transform", || transform(&context, &input))??;
             self.validate(adapter.output_schema.as_ref(), &input)?;
             if !is_shallow(&input, MAX_DEPTH) {
                 return Err("the transform's output is nested too deeply".into());

@@ -6,6 +6,7 @@
 use super::adapters::{Access, Verdict, find};
 use super::advance::Run;
 use super::cache::{Key, Transaction};
+use super::contain::contain;
 use super::definition::{Dispatch, Interaction, Receiver, Results};
 use super::ports::{Committed, Disposition, Incoming, Source};
 use super::record::{EarlyResult, MAX_DEPTH, Record, is_shallow};
@@ -438,12 +439,14 @@ impl Executor {
                         }
                         return Ok(());
                     }
-                    match verifier(
-                        &run.context,
-                        &run.claim_of(&record.branches()[index]),
-                        candidate.subject,
-                        candidate.value,
-                    ) {
+                    let claim = run.claim_of(&record.branches()[index]);
+                    let verify =
+                        || verifier(&run.context, &claim, candidate.subject, candidate.value);
+                    let verdict = contain("verifier", verify).unwrap_or_else(|panicked| {
+                        self.observe(Event::Failed(&panicked.into()));
+                        Verdict::Retry
+                    });
+                    match verdict {
                         Verdict::Reject => return Err("rejected"),
                         Verdict::Retry => run.retry(record, index),
                         Verdict::Accept => {

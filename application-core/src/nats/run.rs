@@ -1,6 +1,7 @@
 //! The executor's background work: receiving results, polling the stores, and advancing operations.
 
 use super::cache::Home;
+use super::contain::contain;
 use super::executor::POLL;
 use super::ports::{Disposition, ListFilter, Source};
 use super::results::Route;
@@ -203,7 +204,7 @@ impl Executor {
                 self.wake_due(home).await?;
                 let authorizers = self.setup.adapters.authorizers.values();
                 let current: Vec<_> = authorizers
-                    .map(|authorizer| authorizer.revision())
+                    .map(|authorizer| contain("authorizer", || authorizer.revision()).ok())
                     .collect();
                 if current != policies || round % POLLS_PER_PURGE == 0 {
                     self.review_unsettled(home, current != policies).await?;

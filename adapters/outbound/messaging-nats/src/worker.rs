@@ -5,13 +5,14 @@
 
 use crate::Connection;
 use async_nats::{Message, StatusCode};
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::convert::Infallible;
 use std::fmt::Display;
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -42,7 +43,7 @@ pub struct Closed;
 impl Worker {
     /// Passes each JSON request to `handler` and publishes its result, until the future is dropped.
     ///
-    /// The result must repeat the request's correlation fields. If the handler fails, the request is redelivered
+    /// The result must repeat the request's correlation fields. If the handler fails or panics, the request is redelivered
     /// after the consumer's `ack_wait`. A request that is not an `R` is logged and not redelivered.
     ///
     /// # Errors
@@ -141,7 +142,9 @@ impl Worker {
             }
         };
         let outcome = tokio::select! {
-            outcome = work => outcome,
+            outcome = AssertUnwindSafe(work).catch_unwind() => {
+                outcome.unwrap_or_else(|_| Err("the handler panicked".to_owned()))
+            }
             never = progress => never,
         };
         match outcome {

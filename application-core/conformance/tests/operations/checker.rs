@@ -133,7 +133,10 @@ impl Checker {
             Some(Outcome::Succeeded) => enough(succeeded),
             Some(Outcome::Partial) => timed_out && succeeded > 0 && self.rule.partial_on_timeout,
             Some(Outcome::Failed) => {
-                timed_out || (self.rule.mode != CompletionMode::AllTerminal && !enough(possible))
+                let reason = operation.reason.as_deref().unwrap_or_default();
+                timed_out
+                    || (self.rule.mode != CompletionMode::AllTerminal && !enough(possible))
+                    || (enough(succeeded) && reason.ends_with("the aggregator panicked"))
             }
             Some(Outcome::Indeterminate) => {
                 self.rule.mode == CompletionMode::None && !enough(succeeded)

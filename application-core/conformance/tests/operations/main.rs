@@ -4,6 +4,7 @@ mod admission;
 mod broker;
 mod checker;
 mod contract;
+mod faulty_adapters;
 mod interactions;
 mod pipelines;
 mod scheduler;

@@ -75,3 +75,45 @@ async fn retries_failures_discards_malformed_requests_and_pulls_while_busy() {
         .await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_handler_that_panics_or_hangs_affects_only_its_own_request() {
+    let nats = Nats::start(VERSIONS[0], 1);
+    let connection = prepare(&nats, 1, 100).await;
+    let worker = Worker {
+        connection: connection.clone(),
+        stream: "S".to_owned(),
+        consumer: "ask".to_owned(),
+        result_subject: "s.answer".to_owned(),
+    };
+    let calls = &AtomicU32::new(0);
+    let handler = |number: u32| async move {
+        match number {
+            0 => std::future::pending().await,
+            _ => assert_ne!(
+                calls.fetch_add(1, Ordering::SeqCst),
+                0,
+                "the first call panics"
+            ),
+        }
+        Ok::<_, String>(number * 2)
+    };
+    let checks = async {
+        connection
+            .publish(&[message("s.ask", "0"), message("s.ask", "21")])
+            .await;
+        let answers = Source::Consumer(consumer("answer"));
+        let mut answers = connection.subscribe(&answers).await.unwrap();
+        assert_eq!(receive_one(&mut *answers).await.payload, b"42");
+        assert!(
+            !connection
+                .is_drained(&consumer("ask"), u64::MAX)
+                .await
+                .unwrap()
+        );
+    };
+    tokio::select! {
+        ended = worker.run(handler) => panic!("{ended:?}"),
+        () = checks => {}
+    }
+}

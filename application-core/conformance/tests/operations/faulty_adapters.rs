@@ -1,0 +1,203 @@
+//! An adapter of each kind that panics or hangs for one operation, and works for the others.
+
+use crate::contract::*;
+use crate::world::{World, site};
+use application_core::Cause;
+use application_core::nats::adapters::*;
+use application_core::nats::definition::AudienceKind;
+use application_core::nats::{Directory, Invocation};
+use async_trait::async_trait;
+use domain_core::interaction::CompletionMode;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+
+/// The kind of adapter that is faulty, and for an authorizer also the step.
+const FAULTS: [(&str, &[bool]); 9] = [
+    ("audience", &[false, true]),
+    ("Admit", &[false, true]),
+    ("Dispatch", &[false, true]),
+    ("Result", &[false, true]),
+    ("ownership", &[false, true]),
+    ("selection", &[false]),
+    ("verifier", &[false]),
+    ("aggregation", &[false]),
+    ("transform", &[false]),
+];
+
+struct Faulty {
+    directory: Arc<Directory>,
+    place: &'static str,
+    hangs: bool,
+    /// The first operation that reaches the place.
+    victim: OnceLock<String>,
+}
+
+impl Faulty {
+    fn strikes(&self, place: &str, context: &Context) -> bool {
+        let id = &context.operation_id;
+        place == self.place && self.victim.get_or_init(|| id.clone()) == id
+    }
+
+    fn call(&self, place: &str, context: &Context) {
+        assert!(
+            !self.strikes(place, context),
+            "the adapter panics on purpose"
+        );
+    }
+
+    async fn call_async(&self, place: &str, context: &Context) {
+        if self.hangs && self.strikes(place, context) {
+            std::future::pending::<()>().await;
+        }
+        self.call(place, context);
+    }
+}
+
+#[async_trait]
+impl AudienceResolver for Faulty {
+    async fn resolve(
+        &self,
+        context: &Context,
+        kind: AudienceKind,
+        id: &str,
+    ) -> Result<Members, Cause> {
+        self.call_async("audience", context).await;
+        self.directory.resolve(context, kind, id).await
+    }
+}
+
+#[async_trait]
+impl Authorizer for Faulty {
+    async fn authorize(
+        &self,
+        context: &Context,
+        action: Access,
+        peers: &BTreeSet<&str>,
+        input: &Value,
+    ) -> Result<Allowed, Cause> {
+        self.call_async(&format!("{action:?}"), context).await;
+        self.directory
+            .authorize(context, action, peers, input)
+            .await
+    }
+}
+
+#[async_trait]
+impl LeaseRenewer for Faulty {
+    async fn are_held(&self, context: &Context, claims: &[Claim<'_>]) -> Result<Vec<bool>, Cause> {
+        self.call_async("ownership", context).await;
+        Ok(vec![true; claims.len()])
+    }
+}
+
+fn install(world: &mut World, faulty: &Arc<Faulty>) {
+    let adapters = &mut world.setup.adapters;
+    adapters
+        .audiences
+        .insert("directory.v1".into(), faulty.clone());
+    adapters
+        .authorizers
+        .insert("directory.v1".into(), faulty.clone());
+    adapters.owners.insert("faulty.v1".into(), faulty.clone());
+    let [a, b, c, d] = [(); 4].map(|()| Arc::clone(faulty));
+    let (select, count) = (
+        adapters.selectors["least.v1"].clone(),
+        adapters.aggregators["count.v1"].clone(),
+    );
+    adapters.selectors.insert(
+        "least.v1".into(),
+        Arc::new(move |context, peers, tried| {
+            a.call("selection", context);
+            select(context, peers, tried)
+        }),
+    );
+    adapters.verifiers.insert(
+        "accept.v1".into(),
+        Arc::new(move |context, _, _, _| {
+            b.call("verifier", context);
+            Verdict::Accept
+        }),
+    );
+    adapters.aggregators.insert(
+        "count.v1".into(),
+        Arc::new(move |context, adapter, results| {
+            c.call("aggregation", context);
+            count(context, adapter, results)
+        }),
+    );
+    adapters.transforms.insert(
+        "same.v1".into(),
+        Arc::new(move |context, value| {
+            d.call("transform", context);
+            Ok(value.clone())
+        }),
+    );
+    let steps = world
+        .setup
+        .contract
+        .pipelines
+        .get_mut("notify")
+        .expect("a pipeline");
+    steps[1].input_adapter = Some(adapter("same.v1"));
+}
+
+/// Starts the pipeline, answers its request if one is published, and returns its state after `ms`.
+fn run(world: &mut World, key: &str, ms: u64) -> Option<String> {
+    let asked = world.published("ask").len();
+    let id = match world.try_start(Invocation::new("notify", key, site())) {
+        Ok(id) => id,
+        Err(error) => {
+            assert_eq!(error.code(), "RUN_UNAVAILABLE", "{error}");
+            return None;
+        }
+    };
+    world.pass(500);
+    if world.published("ask").len() > asked {
+        world.answer(asked, true);
+    }
+    Some(world.after(ms, &id).state().to_owned())
+}
+
+#[test]
+fn a_faulty_adapter_affects_only_its_own_operation() {
+    for (place, ways) in FAULTS {
+        for &hangs in ways {
+            let interaction = inspect(CompletionMode::FirstSuccess)
+                .one_eligible()
+                .with(|it| {
+                    it.delivery
+                        .ownership
+                        .iter_mut()
+                        .for_each(|it| it.adapter = adapter("faulty.v1"));
+                });
+            let mut world = World::seeded(0, None, interaction);
+            let faulty = Arc::new(Faulty {
+                directory: world.directory.clone(),
+                place,
+                hangs,
+                victim: OnceLock::new(),
+            });
+            install(&mut world, &faulty);
+            world.restart(0);
+
+            let victim = run(&mut world, "victim", 1_000);
+            assert!(faulty.victim.get().is_some(), "{place} was not called");
+            if place != "ownership" {
+                assert_ne!(victim.as_deref(), Some("SUCCEEDED"), "{place}");
+            }
+            if matches!(place, "aggregation" | "transform") {
+                assert_eq!(victim.as_deref(), Some("FAILED"), "{place}");
+            }
+            for key in ["beside it", "after a restart"] {
+                let state = run(&mut world, key, 35_000);
+                assert_eq!(
+                    state.as_deref(),
+                    Some("SUCCEEDED"),
+                    "{place}, hangs: {hangs}, {key}"
+                );
+                world.restart(0);
+            }
+        }
+    }
+}

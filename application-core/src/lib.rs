@@ -7,6 +7,7 @@
 
 mod advice;
 mod audit;
+mod borrowing;
 pub mod clock;
 pub mod debezium;
 mod deprecated;
@@ -24,6 +25,8 @@ pub mod store;
 pub mod wire;
 
 pub use advice::{BrokerKind, advice};
+#[doc(hidden)]
+pub use borrowing::SendHandler;
 pub use deprecated::*;
 
 /// The cause of a technical error, as its adapter saw it. Adapters keep secrets and payloads out.
@@ -31,7 +34,13 @@ pub type Cause = Box<dyn std::error::Error + Send + Sync + 'static>;
 
 /// An error and its causes on one line.
 pub fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    let causes: Vec<_> = causes.map(ToString::to_string).collect();
-    causes.join(": ")
+    Vec::from_iter(causes(error).map(ToString::to_string)).join(": ")
+}
+
+/// An error, followed by its causes.
+#[doc(hidden)]
+pub fn causes<'e>(
+    error: &'e (dyn std::error::Error + 'static),
+) -> impl Iterator<Item = &'e (dyn std::error::Error + 'static)> {
+    std::iter::successors(Some(error), |error| error.source())
 }

@@ -9,7 +9,7 @@ use crate::clock::Timer;
 use crate::operator::ports::Report;
 use crate::sessions::ports::{
     ClaimedCommand, CommandLease, CommandQueue, CommandRetry, CommandRoute, CommandSettled,
-    CommandSettlement,
+    CommandSettlement, SerializationFailure,
 };
 use crate::store::StoreError;
 use domain_core::command::UpdateKind;
@@ -94,6 +94,18 @@ impl<Tx: Send + 'static> Executor<Tx> {
         )
         .await;
         loop {
+            // An external handler's effects are for its hook to establish, but a failed hook would repeat its writes.
+            let assumes_no_writes = match decision {
+                Decision::Complete(..) => false,
+                Decision::Retry { failed: true, .. } if claim.in_doubt => true,
+                _ => !handler.external,
+            };
+            if assumes_no_writes && self.persist(|| execution.has_committed()).await? {
+                let message = "the handler committed some of its writes, and the command did not complete; \
+                               check its effect before resubmitting";
+                decision =
+                    Decision::Abandon(UpdateKind::Uncertain, "uncertain", message.to_owned());
+            }
             let (kind, data, executed) = match decision {
                 Decision::Complete(tx, output) => {
                     let completed = self.complete(claim, handler.external, tx, output, &execution);
@@ -254,6 +266,9 @@ impl<Tx: Send + 'static> Executor<Tx> {
                 "limit_exceeded",
                 "the session has no room for the command's updates; use another session",
             )),
+            Err(StoreError::Unavailable(cause)) if cause.is::<SerializationFailure>() => Err(
+                after_error(HandlerError::Transient(cause.to_string()), external),
+            ),
             // If the commit did succeed, the command has left the queue and the retry changes nothing.
             Err(error) => Err(after_error(
                 HandlerError::Unexpected(describe(&error)),

@@ -5,7 +5,8 @@
 use super::{payload, submitter};
 use crate::operator::Principal;
 use crate::operator::ports::Report;
-use crate::sessions::ports::ClaimedCommand;
+use crate::sessions::ports::{ClaimedCommand, OwnedTransaction};
+use crate::store::StoreError;
 use domain_core::command::{Command, UpdateKind};
 use domain_core::identity::CommandName;
 use futures_util::FutureExt as _;
@@ -13,7 +14,7 @@ use futures_util::future::{
     AbortHandle, Abortable, BoxFuture, Pending, Shared, abortable, pending,
 };
 use serde_json::Value;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// Application updates of one command. They are held in memory until it completes.
 const MAX_UPDATES: usize = 1_000;
@@ -80,6 +81,7 @@ pub struct Execution {
     changes: Mutex<Changes>,
     cancel: AbortHandle,
     cancelled: Shared<Abortable<Pending<()>>>,
+    transaction: OnceLock<Box<dyn OwnedTransaction>>,
 }
 
 #[derive(Default)]
@@ -102,6 +104,7 @@ impl Execution {
             changes: Mutex::default(),
             cancel,
             cancelled: cancelled.shared(),
+            transaction: OnceLock::new(),
         }
     }
 
@@ -150,6 +153,20 @@ impl Execution {
     /// Returns when a client asks to cancel the command.
     pub async fn cancelled(&self) {
         let _aborted = self.cancelled.clone().await;
+    }
+
+    /// Declares that the handler may commit its transaction, so that a failed attempt is not known to be without effect.
+    #[doc(hidden)]
+    pub fn watch(&self, transaction: Box<dyn OwnedTransaction>) {
+        // A second step is an external handler after its hook, and its failures are in doubt anyway.
+        drop(self.transaction.set(transaction));
+    }
+
+    pub(super) async fn has_committed(&self) -> Result<bool, StoreError> {
+        match self.transaction.get() {
+            Some(transaction) => transaction.was_committed().await,
+            None => Ok(false),
+        }
     }
 
     pub(super) fn cancel(&self) {

@@ -157,3 +157,18 @@ pub trait CommandQueue<Tx>: Send + Sync {
         settlement: &CommandSettlement,
     ) -> Result<CommandSettled, StoreError>;
 }
+
+/// The transaction of a handler that is able to commit it.
+#[doc(hidden)]
+#[async_trait::async_trait]
+pub trait OwnedTransaction: Send + Sync {
+    /// Whether it was committed. Call it after the handler has ended. Fails with [`StoreError`].
+    async fn was_committed(&self) -> Result<bool, StoreError>;
+}
+
+/// The cause of a [`StoreError::Unavailable`] from [`CommandQueue::settle`] that says nothing about the handler.
+#[doc(hidden)]
+#[derive(Debug, Default, thiserror::Error)]
+#[error("the handler's transaction conflicted with a concurrent one")]
+#[non_exhaustive]
+pub struct SerializationFailure;

@@ -3,10 +3,10 @@
 //! `add_page` only writes to the database, so it commits together with its outcome. `print` writes a file, which a
 //! rollback cannot undo, so a reconciliation hook looks for that file after a crash.
 
-use countersign_sessions::{Actor, Command, Error, Evidence, Failure, Transaction};
+use countersign_sessions::{Actor, Command, Effect, Error, Failure, Transaction};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The service's own table.
 pub const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS page (
@@ -29,19 +29,16 @@ struct Job {
 pub fn printer(tray: &Path) -> Actor {
     let (print_tray, reconcile_tray) = (tray.to_owned(), tray.to_owned());
     Actor::new("printer", "https://example.org/printing", "1")
-        .on("add_page", add_page)
-        .on_external("print", move |tx, command| {
-            print(tx, command, print_tray.clone())
+        .handle("add_page", add_page)
+        .handle_external("print", async move |tx, command| {
+            print(tx, command, &print_tray).await
         })
-        .reconcile("print", move |tx, command| {
-            find_copy(tx, command, reconcile_tray.clone())
+        .check_effect("print", async move |_, command| {
+            find_copy(command, &reconcile_tray).await
         })
 }
 
-async fn add_page(
-    mut tx: Transaction,
-    command: Command<AddPage>,
-) -> Result<(Transaction, Value), Error> {
+async fn add_page(tx: &mut Transaction, command: Command<AddPage>) -> Result<Value, Error> {
     let mut job: Job = command.state()?;
     job.pages += 1;
     sqlx::query("INSERT INTO page VALUES ($1, $2, $3, $4)")
@@ -49,22 +46,18 @@ async fn add_page(
         .bind(job.pages)
         .bind(command.principal().name.as_str())
         .bind(&command.input.text)
-        .execute(&mut *tx)
+        .execute(&mut **tx)
         .await?;
     command.emit("job.changed", &job)?;
     command.set_state(&job)?;
-    Ok((tx, json!({ "page": job.pages })))
+    Ok(json!({ "page": job.pages }))
 }
 
-async fn print(
-    mut tx: Transaction,
-    command: Command<Value>,
-    tray: PathBuf,
-) -> Result<(Transaction, Value), Error> {
+async fn print(tx: &mut Transaction, command: Command<Value>, tray: &Path) -> Result<Value, Error> {
     let pages: Vec<String> =
         sqlx::query_scalar("SELECT content FROM page WHERE job = $1 ORDER BY number")
             .bind(command.session_id())
-            .fetch_all(&mut *tx)
+            .fetch_all(&mut **tx)
             .await?;
     if pages.is_empty() {
         return Err(Failure::new("no_pages", "the job has no pages; send add_page first").into());
@@ -74,18 +67,14 @@ async fn print(
     let partial = copy.with_extension("partial");
     tokio::fs::write(&partial, pages.join("\n")).await?;
     tokio::fs::rename(partial, copy).await?;
-    Ok((tx, record_copy(&command)?))
+    record_copy(&command)
 }
 
-async fn find_copy(
-    tx: Transaction,
-    command: Command<Value>,
-    tray: PathBuf,
-) -> Result<Evidence, Error> {
+async fn find_copy(command: Command<Value>, tray: &Path) -> Result<Effect, Error> {
     Ok(
         match tokio::fs::try_exists(tray.join(file_name(&command))).await? {
-            true => Evidence::Completed(tx, record_copy(&command)?),
-            false => Evidence::NoEffect,
+            true => Effect::Completed(record_copy(&command)?),
+            false => Effect::None,
         },
     )
 }

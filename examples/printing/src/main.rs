@@ -15,7 +15,7 @@ async fn main() -> Result<(), Error> {
     let tray = Path::new("tray");
     std::fs::create_dir_all(tray)?;
 
-    let service = Service::builder(&pool)
+    let service = Service::with_pool(&pool)
         .actor(printing::printer(tray))
         .build()?;
     let source = service.source().await?;

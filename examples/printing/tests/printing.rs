@@ -23,7 +23,7 @@ async fn prints_a_retried_command_once() -> Result<(), Error> {
     pool.execute(printing::SCHEMA).await?;
 
     let tray = tempfile::tempdir()?;
-    let service = Service::builder(&pool)
+    let service = Service::with_pool(&pool)
         .actor(printing::printer(tray.path()))
         .build()?;
     let authenticator = Authenticator::for_one("token", Principal::with_roles("ada".parse()?, []));

@@ -18,6 +18,7 @@ pub mod kafka;
 pub mod line;
 #[cfg(feature = "kafka")]
 pub mod log;
+pub mod misbehaviour;
 pub mod nats;
 #[cfg(feature = "plant")]
 pub mod plant;

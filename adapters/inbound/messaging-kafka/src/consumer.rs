@@ -12,6 +12,7 @@ use contracts::Subscription;
 use domain_core::inbox::schedule::Policy;
 use library_kafka::{Options, Security};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Consumes one topic.
 pub struct KafkaConsumer {
@@ -39,6 +40,7 @@ impl KafkaConsumer {
             configuration,
             options: Options::default(),
             by_key: None,
+            drain_timeout: None,
             dead_letter_security: None,
             consumer,
             inbox,
@@ -59,6 +61,15 @@ impl KafkaConsumer {
     pub fn by_key(mut self, policy: Policy, retries: Arc<dyn RetryStore>) -> Self {
         self.member.status.deliver_by_key(policy.attempt_timeout);
         self.member.by_key = Some(ByKey { policy, retries });
+        self
+    }
+
+    /// Sets how long a stopping partition may take to finish its work in flight. It must be well below the client's
+    /// `max.poll.interval.ms`, which is two minutes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_drain_timeout(mut self, timeout: Duration) -> Self {
+        self.member.drain_timeout = Some(timeout);
         self
     }
 

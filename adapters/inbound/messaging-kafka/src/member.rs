@@ -11,6 +11,7 @@ use application_core::inbox::replay::Plan;
 use contracts::Subscription;
 use library_kafka::{Options, Security};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A member of the subscription's group, or of a replay's group.
 #[derive(Clone)]
@@ -18,6 +19,8 @@ pub(crate) struct Member {
     pub(crate) configuration: Configuration,
     pub(crate) options: Options,
     pub(crate) by_key: Option<ByKey>,
+    /// Replaces the default time that a stopping partition has for its work in flight.
+    pub(crate) drain_timeout: Option<Duration>,
     pub(crate) dead_letter_security: Option<Security>,
     pub(crate) consumer: Consumer,
     pub(crate) inbox: Arc<dyn Inbox>,

@@ -19,8 +19,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot::{self, error::TryRecvError};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -35,7 +34,8 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A task that works on a partition.
 pub(crate) struct Worker {
-    stop: oneshot::Sender<()>,
+    /// Dropping it asks the task to stop.
+    stop: watch::Sender<()>,
     ended: Receiver<()>,
     task: AbortHandle,
 }
@@ -66,7 +66,7 @@ impl Worker {
         client: Weak<BaseConsumer<C>>,
         queue: PartitionQueue<C>,
     ) -> Self {
-        let (stop, stopped) = oneshot::channel();
+        let (stop, stopped) = watch::channel(());
         let (ending, ended) = channel();
         let more = Arc::new(Notify::new());
         let feed = Mutex::new(Feed::new(Arc::clone(&shared), grant, client, queue, &more));
@@ -79,8 +79,9 @@ impl Worker {
                 shared,
                 grant,
                 feed,
+                stopped,
             };
-            if let Err(error) = partition.work(&more, stopped).await {
+            if let Err(error) = partition.work(&more).await {
                 // Without a receiver the consumer is ending anyway.
                 let _ = failed.send(ConsumerError::Store(error));
             }
@@ -114,6 +115,7 @@ struct Partition<C: ConsumerContext> {
     shared: Arc<Shared>,
     grant: Grant,
     feed: Mutex<Feed<C>>,
+    stopped: watch::Receiver<()>,
 }
 
 impl<C: ConsumerContext> Source for Partition<C> {
@@ -128,20 +130,21 @@ impl<C: ConsumerContext> Source for Partition<C> {
     fn admit(&self, record: &mut Record) -> bool {
         self.shared.admit(record).is_ok()
     }
+
+    fn is_stopping(&self) -> bool {
+        self.stopped.has_changed().is_err()
+    }
 }
 
 impl<C: ConsumerContext> Partition<C> {
-    async fn work(
-        &self,
-        more: &Notify,
-        mut stopped: oneshot::Receiver<()>,
-    ) -> Result<(), StoreError> {
+    async fn work(&self, more: &Notify) -> Result<(), StoreError> {
+        let mut stopped = self.stopped.clone();
         if let Mode::ByKey(keyed) = &self.shared.mode {
             let feed = KeyedFeed {
                 partition: self,
                 more,
             };
-            let stop = async { drop(stopped.await) };
+            let stop = async { drop(stopped.changed().await) };
             return keyed
                 .run(&self.shared.topic, self.grant.partition, &feed, stop)
                 .await;
@@ -151,7 +154,7 @@ impl<C: ConsumerContext> Partition<C> {
         let (mut polled_at, mut pause) = (None, POLL_INTERVAL);
         let has_none = |plan: &Arc<Plan>| plan.range(self.grant.partition).is_none();
         let mut over = self.shared.replay.as_ref().is_some_and(has_none);
-        while stopped.try_recv() == Err(TryRecvError::Empty) {
+        while !self.is_stopping() {
             let records = match over {
                 true => Vec::new(),
                 false => self.receive(self.shared.batch_records),
@@ -182,7 +185,7 @@ impl<C: ConsumerContext> Partition<C> {
                 tokio::select! {
                     () = more.notified() => {}
                     _ = poll.tick() => {}
-                    _ = &mut stopped => return Ok(()),
+                    _ = stopped.changed() => return Ok(()),
                 }
             }
         }

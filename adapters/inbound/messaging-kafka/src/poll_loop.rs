@@ -103,9 +103,10 @@ impl Member {
             replay: self.replay.clone(),
             session: Arc::clone(session),
         });
+        let grace = by_key.map_or(GRACE, |by_key| by_key.policy.drain_timeout);
         let membership = Membership {
             shared: Arc::clone(&shared),
-            grace: by_key.map_or(GRACE, |by_key| by_key.policy.drain_timeout),
+            grace: self.drain_timeout.unwrap_or(grace),
             runtime: Handle::current(),
             client: OnceLock::new(),
             workers: std::sync::Mutex::default(),

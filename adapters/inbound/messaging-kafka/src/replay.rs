@@ -136,6 +136,7 @@ impl Session for KafkaSession<'_> {
             options: live.options.clone(),
             // Set only if the live consumer's scheduler delivers the records that this replay stores.
             by_key: live.by_key.clone().filter(|_| shares_scheduler),
+            drain_timeout: live.drain_timeout,
             dead_letter_security: live.dead_letter_security.clone(),
             consumer: replay.consumer.clone(),
             inbox,

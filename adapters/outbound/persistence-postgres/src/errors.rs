@@ -196,6 +196,11 @@ pub(crate) fn describe(error: &sqlx::Error) -> String {
             }
         };
     };
+    describe_answer(answer)
+}
+
+/// Like [`describe`], for an error from the server.
+pub(crate) fn describe_answer(answer: &PgDatabaseError) -> String {
     let mut what = format!("SQLSTATE {}", answer.code());
     match &answer.code()[..2] {
         "22" | "23" | "XX" => {}

@@ -11,6 +11,8 @@ mod debezium;
 mod development;
 mod errors;
 mod fitness;
+#[doc(hidden)]
+pub mod guard;
 mod history;
 mod inbox;
 mod jobs;

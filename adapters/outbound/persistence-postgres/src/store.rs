@@ -4,13 +4,13 @@
 //! connection silently. A connection is closed after any failure.
 
 use crate::columns::Rows;
-use crate::connection::{Hosts, Pool, RecentFirst, Turn};
+use crate::connection::{Application, Hosts, Pool, RecentFirst, Turn};
 use crate::errors::Fault;
 use application_core::store::StoreError;
 use sqlx::pool::PoolConnection;
 use sqlx::postgres::{PgArguments, PgConnectOptions, PgRow};
 use sqlx::query::Query;
-use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Postgres, SqlStr, Transaction};
+use sqlx::{AssertSqlSafe, Executor as _, PgConnection, PgPool, Postgres, SqlStr, Transaction};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -54,8 +54,21 @@ impl PostgresStore {
         Self::with_hosts(options.into(), connections, deadline)
     }
 
+    /// Creates a store beside an application's pool. With `run_handlers`, handlers use that pool, and the store follows
+    /// its options. Without it, the store copies the options, and warns if they give handlers another session.
+    #[doc(hidden)]
+    pub fn beside(pool: &PgPool, connections: u32, run_handlers: bool) -> Self {
+        let application = Application::new(pool, run_handlers);
+        let own = Pool::new(application.hosts(), connections, Self::DEADLINE);
+        Self::with_pool(own.beside(application), Self::DEADLINE)
+    }
+
     pub(crate) fn with_hosts(hosts: Hosts, connections: u32, deadline: Duration) -> Self {
-        let pool = Arc::new(Pool::new(hosts, connections, deadline));
+        Self::with_pool(Pool::new(hosts, connections, deadline), deadline)
+    }
+
+    fn with_pool(pool: Pool, deadline: Duration) -> Self {
+        let pool = Arc::new(pool);
         Self {
             pool,
             deadline,
@@ -214,11 +227,15 @@ impl Tx {
         }
     }
 
-    /// Continues as the sqlx transaction that handlers take. The caller applies a deadline from here on.
-    pub(crate) async fn into_transaction(mut self) -> sqlx::Result<Transaction<'static, Postgres>> {
+    /// Runs the statement `first`, and continues as the sqlx transaction that handlers take. The caller applies a
+    /// deadline from here on.
+    pub(crate) async fn into_transaction(
+        mut self,
+        first: &'static str,
+    ) -> sqlx::Result<Transaction<'static, Postgres>> {
         let connection = self.connection.take().expect("the transaction is open");
         // sqlx accepts any statement in place of BEGIN if a transaction is open after it.
-        let adopted = Transaction::begin(connection, Some(SqlStr::from_static("SELECT")));
+        let adopted = Transaction::begin(connection, Some(SqlStr::from_static(first)));
         timeout_at(self.deadline, adopted)
             .await
             .unwrap_or_else(|_| Err(late()))

@@ -5,6 +5,7 @@
 use crate::SqliteStore;
 use crate::errors::Fault;
 use crate::store::commit;
+use application_core::inbox::pending_holds::PendingHolds;
 use application_core::inbox::ports::call_handler;
 use application_core::inbox::ports::{
     ApplyError, Consumer, Handler, Headers, HoldOutcome, Inbox, Later, Received, Record,
@@ -13,8 +14,8 @@ use application_core::store::StoreError;
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
 use sqlx::query::Query;
 use sqlx::sqlite::{SqliteArguments, SqliteRow};
-use sqlx::{Row as _, Sqlite, Transaction};
-use std::sync::Arc;
+use sqlx::{Connection as _, Executor as _, Row as _, Sqlite, Transaction};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 type Tx = Transaction<'static, Sqlite>;
@@ -23,12 +24,18 @@ const THIS_SCOPE: &str =
     "consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND scope = $4";
 const THIS_RECORD: &str = "consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 AND record_offset = $5";
 
+const HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
+const ENDED: &str = "the handler rolled its transaction back. Its later writes may have committed, and a retry would repeat them";
+
 /// The file as one consumer sees it.
 pub struct SqliteInbox {
     store: SqliteStore,
     consumer: Consumer,
     handler: Handler<Tx>,
     most_stored: i64,
+    handler_timeout: Duration,
+    pending_holds: PendingHolds,
+    commit_warning: Once,
 }
 
 impl SqliteStore {
@@ -39,6 +46,9 @@ impl SqliteStore {
             consumer,
             handler,
             most_stored: i64::from(most_stored),
+            handler_timeout: HANDLER_TIMEOUT,
+            pending_holds: PendingHolds::default(),
+            commit_warning: Once::new(),
         }
     }
 }
@@ -48,11 +58,78 @@ fn sql(text: String) -> sqlx::AssertSqlSafe<String> {
 }
 
 impl SqliteInbox {
+    /// Sets the handler's time limit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_handler_timeout(mut self, timeout: Duration) -> Self {
+        self.handler_timeout = timeout;
+        self
+    }
+
+    /// Calls the handler. Returns `None` if it rolled the transaction back, and its event is to be held. A commit is
+    /// harmless, because no later event has an inbox row yet.
+    async fn handle(&self, mut tx: Tx, event: &Arc<Received>) -> Result<Option<Tx>, ApplyError> {
+        let failed = |reason| ApplyError::Failed(Trouble::new(TroubleClass::HandlerFailed, reason));
+        tx.execute("SAVEPOINT countersign_guard")
+            .await
+            .map_err(fault)?;
+        let limit = self.handler_timeout;
+        let handled = tokio::time::timeout(limit, call_handler(&self.handler, tx, event)).await;
+        let handled =
+            handled.map_err(|_| failed(format!("the handler timed out after {limit:?}")))?;
+        let mut tx = handled.map_err(|error| {
+            Later::find(&*error).map_or_else(|| failed(error.to_string()), ApplyError::Later)
+        })?;
+        if tx.execute("RELEASE countersign_guard").await.is_ok() {
+            return Ok(Some(tx));
+        }
+        if tx.is_in_transaction() {
+            // It fails if the handler has begun a transaction, and otherwise makes sqlx's count true again.
+            drop(tx.execute("BEGIN").await);
+            if self.applied_hash(&mut tx, event).await?.is_some() {
+                self.commit_warning.call_once(|| {
+                    tracing::warn!(
+                        subscription = %self.consumer,
+                        "a handler commits its own transaction, so its later writes are lost if it fails; leave the commit to the inbox"
+                    );
+                });
+                return Ok(Some(tx));
+            }
+        }
+        tracing::error!(
+            subscription = %self.consumer,
+            event_id = event.event_id.as_str(),
+            reason = ENDED,
+            "holding an event; check its effects, and then retry or skip it"
+        );
+        self.pending_holds.add(event, ENDED);
+        Ok(None)
+    }
+
+    /// The hash in the event's inbox row, if it has one.
+    async fn applied_hash(
+        &self,
+        tx: &mut Tx,
+        event: &Received,
+    ) -> Result<Option<Vec<u8>>, ApplyError> {
+        let applied = "SELECT envelope_sha256 FROM inbox_consumption \
+                       WHERE consumer_id = $1 AND effect_generation = $2 AND tenant_scope = $3 AND event_id = $4";
+        sqlx::query_scalar(applied)
+            .bind(self.consumer.id.as_str())
+            .bind(self.consumer.effect_generation)
+            .bind(event.tenant_scope())
+            .bind(event.event_id.as_str())
+            .fetch_optional(&mut **tx)
+            .await
+            .map_err(fault)
+    }
+
+    /// Returns `None` as [`Self::handle`] does.
     async fn apply_one(
         &self,
         mut tx: Tx,
         event: &Arc<Received>,
-    ) -> Result<(Tx, Answer), ApplyError> {
+    ) -> Result<Option<(Tx, Answer)>, ApplyError> {
         let record = &event.record;
         self.vacate_offset(&mut tx, record).await.map_err(fault)?;
         let first = format!(
@@ -72,7 +149,7 @@ impl SqliteInbox {
             let stored = self.store_record(record, None).execute(&mut *tx).await;
             return match stored.map_err(fault)?.rows_affected() {
                 0 => Err(ApplyError::Full),
-                _ => Ok((tx, Answer::Stored)),
+                _ => Ok(Some((tx, Answer::Stored))),
             };
         }
         let take = "INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256) \
@@ -90,30 +167,14 @@ impl SqliteInbox {
             if let Some(at) = record.timestamp {
                 self.check_memory(&mut tx, at).await?;
             }
-            tx = call_handler(&self.handler, tx, event)
-                .await
-                .map_err(|error| {
-                    let reason = error.to_string();
-                    match error.is::<Later>() {
-                        true => ApplyError::Later(Later(reason)),
-                        false => {
-                            ApplyError::Failed(Trouble::new(TroubleClass::HandlerFailed, reason))
-                        }
-                    }
-                })?;
+            match self.handle(tx, event).await? {
+                Some(returned) => tx = returned,
+                None => return Ok(None),
+            }
             Answer::Applied
         } else {
-            let applied = "SELECT envelope_sha256 FROM inbox_consumption \
-                           WHERE consumer_id = $1 AND effect_generation = $2 AND tenant_scope = $3 AND event_id = $4";
-            let applied: Vec<u8> = sqlx::query_scalar(applied)
-                .bind(self.consumer.id.as_str())
-                .bind(self.consumer.effect_generation)
-                .bind(event.tenant_scope())
-                .bind(event.event_id.as_str())
-                .fetch_one(&mut *tx)
-                .await
-                .map_err(fault)?;
-            if applied != event.envelope_sha256 {
+            let applied = self.applied_hash(&mut tx, event).await?;
+            if applied.as_deref() != Some(&event.envelope_sha256) {
                 let reason = "an event with the same id but different content was already applied";
                 let trouble = Trouble::new(TroubleClass::IdentityCollision, reason);
                 return Err(ApplyError::Failed(trouble));
@@ -130,7 +191,7 @@ impl SqliteInbox {
                 .bind(record.offset);
             done.execute(&mut *tx).await.map_err(fault)?;
         }
-        Ok((tx, answer))
+        Ok(Some((tx, answer)))
     }
 
     /// Moves a different stored record away from this record's offset, which a recreated topic may have reused. It gets
@@ -213,11 +274,16 @@ fn fault(error: sqlx::Error) -> ApplyError {
 #[async_trait::async_trait]
 impl Inbox for SqliteInbox {
     async fn apply(&self, events: &[Arc<Received>]) -> Result<Vec<Answer>, ApplyError> {
+        let Some(events) = self.pending_holds.screen(self, events).await? else {
+            return Ok(vec![Answer::Stored]);
+        };
         let mut tx = self.store.begin().await.map_err(StoreError::from)?;
         let mut answers = Vec::with_capacity(events.len());
         for event in events {
-            let answer;
-            (tx, answer) = self.apply_one(tx, event).await?;
+            let Some((returned, answer)) = self.apply_one(tx, event).await? else {
+                return self.apply(events).await;
+            };
+            tx = returned;
             answers.push(answer);
         }
         match commit(tx).await.map_err(StoreError::from) {

@@ -99,6 +99,12 @@ impl SqliteStore {
         first.close().await.map_err(Fault::from)?;
         let pool = SqlitePoolOptions::new()
             .max_connections(4)
+            // sqlx still counts a transaction that a handler has ended with SQL, and could begin no other.
+            .after_release(|connection, _| {
+                Box::pin(async {
+                    Ok(connection.ping().await.is_ok() && !connection.is_in_transaction())
+                })
+            })
             .connect_lazy_with(options);
         Ok(Self { pool })
     }

@@ -38,7 +38,7 @@ pub struct Consume {
 }
 
 impl Consume {
-    /// Processes records of one partition, and returns when all of them are finished.
+    /// Processes records of one partition, and returns when all of them are finished or the source is stopping.
     ///
     /// # Errors
     /// Only [`StoreError::Refused`]: the consumer cannot continue until the store is repaired.
@@ -49,8 +49,10 @@ impl Consume {
         let mut backlog = Backlog::default();
         backlog.extend(records, &*self.reader);
         self.drain(&mut backlog, State::Batching, source).await?;
-        source.passed(backlog.end());
-        self.observer.observe(Observation::Passed(partition));
+        if backlog.front().is_none() {
+            source.passed(backlog.end());
+            self.observer.observe(Observation::Passed(partition));
+        }
         Ok(())
     }
 
@@ -117,7 +119,7 @@ impl Consume {
         }
     }
 
-    /// Processes the backlog until it is empty, or until a released record has to stay stored.
+    /// Processes the backlog until it is empty, the source is stopping, or a released record has to stay stored.
     async fn drain(
         &self,
         backlog: &mut Backlog,
@@ -132,7 +134,9 @@ impl Consume {
             _ => source,
         };
         let (mut failures, mut backoffs) = (0, 0);
-        while let Some(first) = backlog.front() {
+        // A store writes an inbox row for every event of a batch, so slow handlers get few more than they can apply.
+        let mut limit = usize::MAX;
+        while let Some(first) = backlog.front().filter(|_| !source.is_stopping()) {
             let first = match first {
                 Reading::Event(first) => Arc::clone(first),
                 Reading::Unreadable(record, trouble) => {
@@ -146,7 +150,7 @@ impl Consume {
                 }
             };
             let partition = first.record.partition;
-            let batch = backlog.batch(state.batch_limit());
+            let batch = backlog.batch(state.batch_limit().min(limit));
             let action;
             (state, action) = state.next(batch.len(), self.inbox.apply(&batch).await);
             if let (Action::Retry(_) | Action::Probe(_), Some(topic)) = (&action, dead_letters) {
@@ -156,6 +160,10 @@ impl Consume {
                 Action::Advance(answers) => {
                     self.observer
                         .observe(Observation::Applied(partition, &answers));
+                    limit = match answers.len() < batch.len() {
+                        true => 2 * answers.len(),
+                        false => limit.saturating_mul(2),
+                    };
                     answers.len()
                 }
                 Action::Split => continue,

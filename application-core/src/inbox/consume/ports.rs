@@ -60,6 +60,12 @@ pub trait Source: Send + Sync {
     fn admit(&self, _record: &mut Record) -> bool {
         true
     }
+
+    /// Whether to start no further batch. The records that are left are fetched again by the partition's next owner.
+    #[doc(hidden)]
+    fn is_stopping(&self) -> bool {
+        false
+    }
 }
 
 /// A closure is a source that receives offsets and has no further records.

@@ -8,6 +8,7 @@ use domain_core::inbox::Trouble;
 use domain_core::inbox::schedule::FailureKind;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use std::error::Error;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -31,7 +32,8 @@ impl fmt::Display for Consumer {
 }
 
 /// Applies one event. A handler receives the open transaction that contains the event's inbox row, and returns it to be
-/// committed. An error rolls the transaction back, and so does a failed statement that the handler ignored.
+/// committed. An error rolls the transaction back, and so does a failed statement that the handler ignored. If the
+/// handler rolls the transaction back and still succeeds, its event is held.
 pub type Handler<Tx> =
     Arc<dyn Fn(Tx, Arc<Received>) -> BoxFuture<'static, Result<Tx, Cause>> + Send + Sync>;
 
@@ -51,9 +53,35 @@ pub async fn call_handler<Tx>(
 
 /// A handler's "retry later" error: the event is valid, but a dependency is unavailable. The event is retried with
 /// backoff, and later events of its key wait for it.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Later(pub String);
+
+/// The source of every [`Later`]. A boxed `anyhow` error hides the type of the error inside it, but not its source.
+#[derive(Debug, thiserror::Error)]
+#[error("temporary failure")]
+struct LaterMarker;
+
+impl Later {
+    /// Finds a `Later` in an error or among its causes.
+    #[doc(hidden)]
+    pub fn find(error: &(dyn Error + 'static)) -> Option<Self> {
+        let mut causes = crate::causes(error);
+        let later = causes.find(|cause| cause.source().is_some_and(|it| it.is::<LaterMarker>()));
+        later.map(|later| Self(later.to_string()))
+    }
+}
+
+impl fmt::Display for Later {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl Error for Later {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        Some(&LaterMarker)
+    }
+}
 
 /// A receiver whose effects are outside the inbox's transaction, such as a webhook.
 #[async_trait::async_trait]

@@ -14,11 +14,11 @@
 //! }
 //!
 //! let topic = Configuration::new(Connection::plaintext(&["localhost:9092"]), "shop.events");
-//! let consumer = Consumer::new("revenue", &pool)
-//!     .on(|mut tx, event: Received<OrderPlaced>| async move {
+//! let consumer = Consumer::with_pool("revenue", &pool)
+//!     .handle(async |tx, event: Received<OrderPlaced>| {
 //!         let add = sqlx::query("UPDATE revenue SET total = total + $1");
-//!         add.bind(event.payload.total).execute(&mut *tx).await?;
-//!         Ok(tx)
+//!         add.bind(event.payload.total).execute(&mut **tx).await?;
+//!         Ok(())
 //!     })
 //!     .subscribe(topic)?;
 //! consumer.run(std::future::pending()).await?;
@@ -26,8 +26,8 @@
 //! # }
 //! ```
 //!
-//! The handler's transaction already contains the event's inbox row. When the handler returns the transaction, the
-//! consumer commits it, including any events that the handler appended, and then commits the Kafka offset. An error
+//! The handler's transaction already contains the event's inbox row. When the handler succeeds, the
+//! consumer commits the transaction, including any events that the handler appended, and then commits the Kafka offset. An error
 //! rolls the transaction back. After five failed attempts, the event goes to the dead-letter topic if there is one.
 //! Otherwise it is held, with the later events of its key, until an operator retries or skips it.
 //!
@@ -58,15 +58,20 @@
 #![forbid(unsafe_code)]
 
 mod deprecated;
+mod handlers;
 
-use application_core::inbox::ports::{Consumer as Identity, Handler, Received as Raw};
+use application_core::SendHandler;
+use application_core::inbox::ports::{Consumer as Identity, Received as Raw};
 use contracts::{Check, Subscription};
+use countersign::Contract;
 use domain_core::identity::ConsumerId;
+use handlers::{Handlers, Registered};
 use outbound_persistence_postgres::{PostgresInbox, PostgresStore};
 use serde::de::DeserializeOwned;
 use sqlx::{PgPool, Postgres};
-use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use application_core::inbox::ports::Later;
 pub use contracts::Mapping;
@@ -85,7 +90,7 @@ pub use library_kafka::{
 #[cfg(feature = "registry")]
 pub use outbound_schema_registry::{Registry, RegistryError, RegistryLogin};
 
-/// The transaction that a handler gets, and gives back to have it committed.
+/// The transaction that contains the event's inbox row. The consumer commits it.
 pub type Transaction = sqlx::Transaction<'static, Postgres>;
 
 /// Why a handler does not apply an event. Any error will do; its words are shown to operators, so no payload
@@ -94,6 +99,10 @@ pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Connections to the database: as many partitions are worked on at once.
 const CONNECTIONS: u32 = 8;
+const HANDLER_TIMEOUTS: RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_hours(24);
+/// A draining consumer does not poll, and the brokers remove a member that has not polled for two minutes.
+const DRAIN_TIMEOUTS: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(90);
 
 /// An event as its handler gets it.
 #[derive(Debug, Clone)]
@@ -109,86 +118,151 @@ pub struct Consumer {
     name: String,
     store: PostgresStore,
     subscription: Subscription,
-    handlers: BTreeMap<(String, u32), Handler<Transaction>>,
+    handlers: Handlers,
     findings: Vec<String>,
     connections: u32,
     policy: Option<Policy>,
     mapping: Mapping,
+    handler_timeout: Option<Duration>,
+    drain_timeout: Option<Duration>,
 }
 
 impl Consumer {
-    /// A consumer in the database of this pool, which has an outbox. Its name is what an event is applied once for:
-    /// keep it as long as the effect is the same, whatever becomes of the service.
+    /// A consumer whose handlers run on this pool, with its role, search path and isolation level. It opens a few
+    /// connections of its own, with the pool's current options. Each event is applied once per `name`, so keep the name
+    /// for as long as the effect is the same.
+    pub fn with_pool(name: &str, pool: &PgPool) -> Self {
+        Self::with_store(name, PostgresStore::beside(pool, CONNECTIONS, true))
+    }
+
+    /// Like [`with_pool`](Self::with_pool), but handlers run on separate connections at READ COMMITTED. Those have the
+    /// pool's present connect options, and nothing that its `after_connect` hook sets.
     pub fn new(name: &str, pool: &PgPool) -> Self {
-        let options = (*pool.connect_options()).clone();
+        Self::with_store(name, PostgresStore::beside(pool, CONNECTIONS, false))
+    }
+
+    fn with_store(name: &str, store: PostgresStore) -> Self {
         Self {
             name: name.to_owned(),
-            store: PostgresStore::new(options, CONNECTIONS),
+            store,
             subscription: Subscription::new(usize::MAX),
-            handlers: BTreeMap::new(),
+            handlers: Handlers::default(),
             findings: Vec::new(),
             connections: CONNECTIONS,
             policy: None,
             mapping: Mapping::default(),
+            handler_timeout: None,
+            drain_timeout: None,
         }
     }
 
-    /// Applies the events of one version of a contract. Events of contracts without any handler are passed over; one
-    /// of a version that no handler takes is in trouble.
+    /// Applies the events of one version of a contract. The handler is an `async fn`, or an `async move` closure that is
+    /// cloned for each event. It may use savepoints. If it ends the transaction, its event is held.
+    ///
+    /// Events of contracts without any handler are skipped. An event of a version without a handler fails.
     #[must_use]
-    pub fn on<E, F, R>(mut self, handler: F) -> Self
+    pub fn handle<E, F>(self, handler: F) -> Self
     where
         E: countersign::Event + DeserializeOwned + Send + 'static,
-        F: Fn(Transaction, Received<E>) -> R + Send + Sync + 'static,
-        R: Future<Output = Result<Transaction, Error>> + Send + 'static,
+        F: AsyncFnOnce(&mut Transaction, Received<E>) -> Result<(), Error>,
+        F: for<'t> SendHandler<'t, Transaction, Received<E>, Result<(), Error>>
+            + Clone
+            + Send
+            + Sync
+            + 'static,
     {
-        let contract = E::contract();
-        let version = contract.version().unsigned_abs();
-        let check: Check = Arc::new(|payload| contract.check(payload));
-        self.subscription.add(contract.id(), version, check);
-        self.register(contract.id(), version, handler)
+        self.register(Some(E::contract()), Registered::borrowing(handler))
     }
 
     /// Applies, without validation, the events of every contract that has no handler of its own. That includes other
     /// producers' records, as `external.record` or `external.tombstone`. `E` can be `serde_json::Value`.
     #[must_use]
-    pub fn on_any<E, F, R>(mut self, handler: F) -> Self
+    pub fn handle_any<E, F>(self, handler: F) -> Self
     where
         E: DeserializeOwned + Send + 'static,
-        F: Fn(Transaction, Received<E>) -> R + Send + Sync + 'static,
-        R: Future<Output = Result<Transaction, Error>> + Send + 'static,
+        F: AsyncFnOnce(&mut Transaction, Received<E>) -> Result<(), Error>,
+        F: for<'t> SendHandler<'t, Transaction, Received<E>, Result<(), Error>>
+            + Clone
+            + Send
+            + Sync
+            + 'static,
     {
-        self.subscription.add_unchecked(Subscription::ANY);
-        self.register(Subscription::ANY, 1, handler)
+        self.register(None, Registered::borrowing(handler))
     }
 
-    fn register<E, F, R>(mut self, contract_id: &str, version: u32, handler: F) -> Self
+    /// Like [`handle`](Self::handle), for a handler that takes the transaction and returns it. If the handler commits
+    /// it instead, the event counts as applied from then on, whatever the handler returns.
+    #[must_use]
+    pub fn on<E, F, R>(self, handler: F) -> Self
+    where
+        E: countersign::Event + DeserializeOwned + Send + 'static,
+        F: Fn(Transaction, Received<E>) -> R + Send + Sync + 'static,
+        R: Future<Output = Result<Transaction, Error>> + Send + 'static,
+    {
+        self.register(Some(E::contract()), Registered::owning(handler))
+    }
+
+    /// Like [`handle_any`](Self::handle_any), for the handlers of [`on`](Self::on).
+    #[must_use]
+    pub fn on_any<E, F, R>(self, handler: F) -> Self
     where
         E: DeserializeOwned + Send + 'static,
         F: Fn(Transaction, Received<E>) -> R + Send + Sync + 'static,
         R: Future<Output = Result<Transaction, Error>> + Send + 'static,
     {
-        let typed: Handler<Transaction> = Arc::new(move |tx, event| {
-            // The serializer's own words may quote a value.
-            let payload = serde_json::from_str(event.payload()).map_err(|error| {
-                let column = error.column();
-                format!(
-                    "the payload matches its schema but cannot be deserialized into the \
-                     handler's type (at byte {column})"
-                )
-            });
-            match payload {
-                Ok(payload) => Box::pin(handler(tx, Received { payload, event })),
-                Err(error) => Box::pin(async move { Err(error.into()) }),
+        self.register(None, Registered::owning(handler))
+    }
+
+    fn register(mut self, contract: Option<&'static Contract>, handler: Registered) -> Self {
+        let (contract_id, version) = match contract {
+            Some(contract) => {
+                let version = contract.version().unsigned_abs();
+                let check: Check = Arc::new(|payload| contract.check(payload));
+                self.subscription.add(contract.id(), version, check);
+                (contract.id(), version)
             }
-        });
-        let key = (contract_id.to_owned(), version);
-        if self.handlers.insert(key, typed).is_some() {
+            None => {
+                self.subscription.add_unchecked(Subscription::ANY);
+                (Subscription::ANY, 1)
+            }
+        };
+        if !self.handlers.insert(contract_id, version, handler) {
             let twice =
                 format!("{contract_id} version {version} has two handlers; register only one");
             self.findings.push(twice);
         }
         self
+    }
+
+    /// Sets the time limit of one call of a handler: from 100 ms to 24 hours, and 30 seconds by default.
+    #[must_use]
+    pub fn handler_timeout(mut self, timeout: Duration) -> Self {
+        self.handler_timeout = Some(self.check("handler_timeout", timeout, HANDLER_TIMEOUTS));
+        self
+    }
+
+    /// Sets how long a shutdown or a rebalance waits for the work in flight, up to 90 seconds. A batch starts handlers
+    /// for a fifth of it, so the rest must cover the slowest call. The default is 5 seconds, or the policy's with
+    /// [`by_key`](Self::by_key).
+    #[must_use]
+    pub fn drain_timeout(mut self, timeout: Duration) -> Self {
+        self.drain_timeout = Some(self.check("drain_timeout", timeout, DRAIN_TIMEOUTS));
+        self
+    }
+
+    fn check(
+        &mut self,
+        setting: &str,
+        value: Duration,
+        range: RangeInclusive<Duration>,
+    ) -> Duration {
+        if !range.contains(&value) {
+            let (least, most) = range.into_inner();
+            self.findings.push(format!(
+                "{setting} is {value:?}; set it between {least:?} and {most:?}"
+            ));
+        }
+        value
     }
 
     /// Also reads records that name no contract, such as those of Debezium's outbox event router. Every mapped
@@ -245,6 +319,8 @@ impl Consumer {
             connections,
             policy,
             mapping,
+            handler_timeout,
+            drain_timeout,
         } = self;
         findings.extend(
             subscription
@@ -264,27 +340,27 @@ impl Consumer {
             id,
             effect_generation: 0,
         };
-        let dispatch: Handler<Transaction> = Arc::new(move |tx, event| {
-            let key = (event.contract_id.to_string(), event.payload_version.value());
-            match handlers
-                .get(&key)
-                .or_else(|| handlers.get(&(Subscription::ANY.to_owned(), 1)))
-            {
-                Some(handler) => handler(tx, event),
-                // The subscription has let it through, so there is one.
-                None => Box::pin(async {
-                    Err("no handler is registered for the event's contract version".into())
-                }),
-            }
-        });
-        let inbox = store.inbox(
-            identity.clone(),
-            dispatch,
-            connections,
-            PostgresInbox::MOST_STORED,
-        );
+        let handlers = Arc::new(handlers);
+        let dispatch = Arc::clone(&handlers).dispatch();
+        let mut inbox = store
+            .inbox(
+                identity.clone(),
+                dispatch,
+                connections,
+                PostgresInbox::MOST_STORED,
+            )
+            .allowing_commits(move |event| handlers.may_commit(event));
+        if let Some(timeout) = handler_timeout {
+            inbox = inbox.with_handler_timeout(timeout);
+        }
+        if let Some(timeout) = drain_timeout {
+            inbox = inbox.with_drain_timeout(timeout);
+        }
         let inbox = Arc::new(inbox);
-        let consumer = KafkaConsumer::new(topic, identity, inbox.clone(), subscription)?;
+        let mut consumer = KafkaConsumer::new(topic, identity, inbox.clone(), subscription)?;
+        if let Some(timeout) = drain_timeout {
+            consumer = consumer.with_drain_timeout(timeout);
+        }
         Ok(match policy {
             Some(mut policy) => {
                 policy.concurrency = policy.concurrency.min(connections as usize);

@@ -1,28 +1,63 @@
 //! Why an event was not appended.
 
 use shared_contract::findings::Findings;
+use std::fmt;
 
 /// Why an event was not appended. The transaction cannot commit any more.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug)]
 #[non_exhaustive]
 pub enum Error {
     /// The event breaks a rule: everything that is wrong, by field and bound, never with a value.
-    #[error("the event is refused: {0}")]
     Refused(Findings),
     /// An operator has frozen appends. Business writes without an event go on.
-    #[error("appends are frozen by an operator; retry after `countersign outbox unfreeze`")]
     Frozen,
     /// This event, or an event with this sequence and index of its aggregate, was appended before.
-    #[error(
-        "duplicate event: the outbox already has this event ID, or this aggregate's sequence and event index"
-    )]
-    Exists(#[source] sqlx::Error),
+    Exists(sqlx::Error),
     /// The database failed or could not be reached.
-    #[error("cannot append the event: database error")]
-    Database(#[source] sqlx::Error),
+    Database(sqlx::Error),
+}
+
+/// The source of [`Error::Frozen`]. A boxed `anyhow` error hides the type of the error inside it, but not its source.
+#[derive(Debug, thiserror::Error)]
+#[error("temporary failure")]
+struct FrozenMarker;
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Refused(findings) => return write!(f, "the event is refused: {findings}"),
+            Self::Frozen => "appends are frozen by an operator; retry after `countersign outbox unfreeze`",
+            Self::Exists(_) => "duplicate event: the outbox already has this event ID, or this aggregate's sequence and event index",
+            Self::Database(_) => "cannot append the event: database error",
+        })
+    }
+}
+
+impl std::error::Error for Error {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            Self::Refused(_) => None,
+            Self::Frozen => Some(&FrozenMarker),
+            Self::Exists(error) | Self::Database(error) => Some(error),
+        }
+    }
 }
 
 impl Error {
+    /// Whether an error is [`Self::Frozen`], or hides one.
+    #[doc(hidden)]
+    pub fn is_frozen(error: &dyn std::error::Error) -> bool {
+        error.source().is_some_and(|it| it.is::<FrozenMarker>())
+    }
+
+    /// sqlx rolls the whole transaction back if a nested `begin()` is cancelled, and later statements commit by themselves.
+    pub(crate) fn unless_open(is_open: bool) -> Result<(), Self> {
+        let ended = "the transaction was rolled back, as happens when a nested `begin()` is cancelled; repeat it from its start";
+        is_open
+            .then_some(())
+            .ok_or_else(|| Self::Refused(Findings(vec![ended.to_owned()])))
+    }
+
     /// Adds the event's position in a batch to a rejection, in the words of `countersign.append_many`.
     pub(crate) fn at_index(self, index: usize) -> Self {
         self.prefixed(format!("the event at index {index} was rejected"))

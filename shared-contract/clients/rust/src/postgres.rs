@@ -19,15 +19,39 @@ const APPEND_MANY: &str = "SELECT countersign.append_many(coalesce(json_agg(even
      FROM jsonb_array_elements($1::text::jsonb) WITH ORDINALITY AS batch (event, place)";
 
 /// What a writer holds: a transaction, a connection of a pool, or one of its own.
+pub(crate) trait Handle {
+    /// Fails if the caller would wrongly expect a statement to commit together with the earlier ones.
+    fn connection(&mut self) -> Result<&mut PgConnection, Error>;
+}
+
+impl Handle for PgConnection {
+    fn connection(&mut self) -> Result<&mut PgConnection, Error> {
+        Ok(self)
+    }
+}
+
+impl Handle for PoolConnection<Postgres> {
+    fn connection(&mut self) -> Result<&mut PgConnection, Error> {
+        Ok(self)
+    }
+}
+
+impl Handle for sqlx::Transaction<'_, Postgres> {
+    fn connection(&mut self) -> Result<&mut PgConnection, Error> {
+        Error::unless_open(self.is_in_transaction())?;
+        Ok(self)
+    }
+}
+
 macro_rules! writer {
     ($($connection:ty)*) => {$(
         impl Writer for $connection {
             async fn append(&mut self, event: &Append<'_>) -> Result<(), Error> {
-                append(self, event).await
+                append(self.connection()?, event).await
             }
 
             async fn append_many(&mut self, events: &[Append<'_>]) -> Result<(), Error> {
-                append_many(self, events).await
+                append_many(self.connection()?, events).await
             }
 
             async fn refuse(&mut self, reason: &str) {

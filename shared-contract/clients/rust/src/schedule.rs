@@ -1,6 +1,6 @@
 //! Events that enter the outbox later. Only PostgreSQL supports them.
 
-use crate::postgres::{epoch_micros, refusal, store};
+use crate::postgres::{Handle as _, epoch_micros, refusal, store};
 use crate::{Append, Error, Event, NewEvent, Outbox, Writer};
 use shared_contract::findings::Findings;
 use sqlx::pool::PoolConnection;
@@ -38,11 +38,11 @@ macro_rules! schedule_writer {
     ($($connection:ty)*) => {$(
         impl ScheduleWriter for $connection {
             async fn schedule_by_key(&mut self, key: &str, deliver_at: SystemTime, event: &Append<'_>) -> Result<String, Error> {
-                store(self, SCHEDULE_BY_KEY, event, Some(epoch_micros(deliver_at)), key).await
+                store(self.connection()?, SCHEDULE_BY_KEY, event, Some(epoch_micros(deliver_at)), key).await
             }
 
             async fn cancel_by_key(&mut self, key: &str, tenant_id: Option<&str>) -> Result<bool, Error> {
-                let connection: &mut PgConnection = self;
+                let connection = self.connection()?;
                 let cancel = sqlx::query_scalar("SELECT countersign.cancel_by_key($1, $2)");
                 cancel.bind(key).bind(tenant_id).fetch_one(connection).await.map_err(refusal)
             }

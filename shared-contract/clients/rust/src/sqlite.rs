@@ -36,6 +36,7 @@ const YEARS: std::ops::RangeInclusive<i64> = -62_135_596_800_000..=253_402_300_7
 
 impl Writer for sqlx::Transaction<'_, Sqlite> {
     async fn append(&mut self, event: &Append<'_>) -> Result<(), Error> {
+        Error::unless_open(sqlx::Connection::is_in_transaction(&**self))?;
         // The row is there until the event is, or whoever drops this half-way could commit without it.
         let refusal = refuse(self).await?;
         append(self, event).await?;

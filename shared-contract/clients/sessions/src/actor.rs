@@ -2,20 +2,26 @@
 //!
 //! Invariant: a command is admitted only if it has a handler and its input deserializes into the handler's type.
 
-use crate::command::to_value;
-use crate::error::classify;
-use crate::{Command, Error, Evidence, Failure, OperatorId, Principal, Transaction};
-use application_core::sessions;
+use crate::error::{Declined, classify};
+use crate::step::UserStep;
+use crate::{
+    Command, Effect, Error, Evidence, Failure, OperatorId, Principal, StoreError, Transaction,
+};
 use application_core::sessions::ports::CommandRoute;
-use application_core::sessions::{CANCEL, CommandHandler, Refusal, Step};
+use application_core::sessions::{CANCEL, CommandHandler, Refusal};
+use application_core::{SendHandler, sessions};
 use domain_core::command::{self, Session};
 use domain_core::identity::{ActorId, CommandName, SessionId};
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use outbound_persistence_postgres::PostgresStore;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::time::Duration;
 
 type Authorizer = Box<dyn Fn(Access) -> BoxFuture<'static, Result<bool, Error>> + Send + Sync>;
 type Validator = Box<dyn Fn(&Principal, &str, &Value) -> Result<(), Failure> + Send + Sync>;
@@ -30,9 +36,16 @@ pub struct Actor {
     capacity: i64,
     authorizer: Option<Authorizer>,
     validator: Option<Validator>,
-    commands: Vec<(String, InputCheck, CommandHandler<Transaction>)>,
-    hooks: Vec<(String, Step<Transaction>)>,
+    commands: Vec<Handler>,
+    hooks: Vec<(String, UserStep)>,
     findings: Vec<String>,
+}
+
+struct Handler {
+    name: String,
+    check: InputCheck,
+    external: bool,
+    step: UserStep,
 }
 
 /// A request to create, read or command a session.
@@ -71,8 +84,64 @@ impl Actor {
         }
     }
 
-    /// Handles a command whose effects are all in the transaction. The handler returns the transaction and an output
-    /// that serializes to a JSON object. After a crash it runs again, and a cancellation rolls it back.
+    /// Handles a command whose effects are all in the transaction. The handler is an `async fn`, or an `async move`
+    /// closure that is cloned for each call, and its output serializes to a JSON object. After a crash it runs again, and
+    /// a cancellation rolls it back. It may use savepoints. If it ends the transaction, the outcome is `uncertain`.
+    #[must_use]
+    pub fn handle<I, O, F>(self, name: &str, handler: F) -> Self
+    where
+        I: DeserializeOwned + Send + 'static,
+        O: Serialize + 'static,
+        F: AsyncFnOnce(&mut Transaction, Command<I>) -> Result<O, Error>,
+        F: for<'t> SendHandler<'t, Transaction, Command<I>, Result<O, Error>>
+            + Clone
+            + Send
+            + Sync
+            + 'static,
+    {
+        self.add::<I>(name, false, UserStep::borrowing(handler, Effect::Completed))
+    }
+
+    /// Handles a command with effects outside the transaction, such as a payment. After a crash, a timeout or an
+    /// unexpected error its outcome is `uncertain`, unless a [`check_effect`](Self::check_effect) hook establishes the
+    /// effect. Return [`Later`](crate::Later) only if there was no effect.
+    #[must_use]
+    pub fn handle_external<I, O, F>(self, name: &str, handler: F) -> Self
+    where
+        I: DeserializeOwned + Send + 'static,
+        O: Serialize + 'static,
+        F: AsyncFnOnce(&mut Transaction, Command<I>) -> Result<O, Error>,
+        F: for<'t> SendHandler<'t, Transaction, Command<I>, Result<O, Error>>
+            + Clone
+            + Send
+            + Sync
+            + 'static,
+    {
+        self.add::<I>(name, true, UserStep::borrowing(handler, Effect::Completed))
+    }
+
+    /// Establishes the effect of an interrupted [external](Self::handle_external) command, before any outcome is saved.
+    /// The interrupted attempt was rolled back, so a hook that finds the effect repeats its writes. Return
+    /// [`Later`](crate::Later) while the external system cannot answer.
+    #[must_use]
+    pub fn check_effect<I, O, F>(mut self, name: &str, hook: F) -> Self
+    where
+        I: DeserializeOwned + Send + 'static,
+        O: Serialize + 'static,
+        F: AsyncFnOnce(&mut Transaction, Command<I>) -> Result<Effect<O>, Error>,
+        F: for<'t> SendHandler<'t, Transaction, Command<I>, Result<Effect<O>, Error>>
+            + Clone
+            + Send
+            + Sync
+            + 'static,
+    {
+        let hook = UserStep::borrowing(hook, std::convert::identity);
+        self.hooks.push((name.to_owned(), hook));
+        self
+    }
+
+    /// Like [`handle`](Self::handle), for a handler that takes the transaction and returns it with the output. If the
+    /// handler commits it and the command then does not complete, the outcome is `uncertain`.
     #[must_use]
     pub fn on<I, O, F, R>(self, name: &str, handler: F) -> Self
     where
@@ -81,12 +150,10 @@ impl Actor {
         F: Fn(Transaction, Command<I>) -> R + Send + Sync + 'static,
         R: Future<Output = Result<(Transaction, O), Error>> + Send + 'static,
     {
-        self.add(name, false, handler)
+        self.add::<I>(name, false, completing(handler))
     }
 
-    /// Handles a command with effects outside the transaction, such as a payment. After a crash, a timeout or an
-    /// unexpected error its outcome is `uncertain`, unless a [`reconcile`](Self::reconcile) hook establishes the effect.
-    /// Return [`Later`](crate::Later) only if there was no effect.
+    /// Like [`handle_external`](Self::handle_external), for the handlers of [`on`](Self::on).
     #[must_use]
     pub fn on_external<I, O, F, R>(self, name: &str, handler: F) -> Self
     where
@@ -95,12 +162,10 @@ impl Actor {
         F: Fn(Transaction, Command<I>) -> R + Send + Sync + 'static,
         R: Future<Output = Result<(Transaction, O), Error>> + Send + 'static,
     {
-        self.add(name, true, handler)
+        self.add::<I>(name, true, completing(handler))
     }
 
-    /// Establishes the effect of an interrupted [`on_external`](Self::on_external) command, before any outcome is saved.
-    /// The interrupted attempt was rolled back, so a hook that finds the effect repeats its writes. Return
-    /// [`Later`](crate::Later) while the external system cannot answer.
+    /// Like [`check_effect`](Self::check_effect), for a hook that takes the transaction and returns it.
     #[must_use]
     pub fn reconcile<I, O, F, R>(mut self, name: &str, hook: F) -> Self
     where
@@ -109,7 +174,7 @@ impl Actor {
         F: Fn(Transaction, Command<I>) -> R + Send + Sync + 'static,
         R: Future<Output = Result<Evidence<O>, Error>> + Send + 'static,
     {
-        self.hooks.push((name.to_owned(), step(hook)));
+        self.hooks.push((name.to_owned(), UserStep::owning(hook)));
         self
     }
 
@@ -146,44 +211,39 @@ impl Actor {
         self
     }
 
-    fn add<I, O, F, R>(mut self, name: &str, external: bool, handler: F) -> Self
-    where
-        I: DeserializeOwned + Send + 'static,
-        O: Serialize,
-        F: Fn(Transaction, Command<I>) -> R + Send + Sync + 'static,
-        R: Future<Output = Result<(Transaction, O), Error>> + Send + 'static,
-    {
-        let run = step(move |tx, command| {
-            let handled = handler(tx, command);
-            async move {
-                handled
-                    .await
-                    .map(|(tx, output)| Evidence::Completed(tx, output))
-            }
-        });
-        let handler = CommandHandler {
-            run,
+    fn add<I: DeserializeOwned>(mut self, name: &str, external: bool, step: UserStep) -> Self {
+        self.commands.push(Handler {
+            name: name.to_owned(),
+            check: |input| parse::<I>(input).map(drop),
             external,
-            reconcile: None,
-        };
-        let check: InputCheck = |input| parse::<I>(input).map(drop);
-        self.commands.push((name.to_owned(), check, handler));
+            step,
+        });
         self
     }
 
     /// Moves the handlers into `handlers` and returns the admission rules, or everything that is wrong.
     pub(crate) fn register(
         self,
+        store: &PostgresStore,
+        timeout: Duration,
         handlers: &mut BTreeMap<CommandRoute, CommandHandler<Transaction>>,
     ) -> Result<Arc<dyn sessions::Actor>, Vec<String>> {
         let mut findings = self.findings;
         let id = ActorId::parse(&self.id).map_err(|error| findings.push(error.to_string()));
         let (mut checks, mut hooks) = (BTreeMap::new(), self.hooks);
-        for (name, check, mut handler) in self.commands {
-            let hook = hooks
-                .iter()
-                .position(|(of, _)| handler.external && *of == name);
-            handler.reconcile = hook.map(|index| hooks.remove(index).1);
+        for Handler {
+            name,
+            check,
+            external,
+            step,
+        } in self.commands
+        {
+            let hook = hooks.iter().position(|(of, _)| external && *of == name);
+            let handler = CommandHandler {
+                run: step.into_step(store),
+                external,
+                reconcile: hook.map(|index| hooks.remove(index).1.into_step(store)),
+            };
             match (CommandName::parse(&name), &id) {
                 (Err(error), _) => findings.push(format!("`{name}`: {error}")),
                 _ if name == CANCEL => {
@@ -223,6 +283,7 @@ impl Actor {
             authorizer: self.authorizer,
             validator: self.validator,
             checks,
+            timeout,
         }))
     }
 }
@@ -234,6 +295,8 @@ struct Admission {
     authorizer: Option<Authorizer>,
     validator: Option<Validator>,
     checks: BTreeMap<CommandName, InputCheck>,
+    /// The authorizer's time limit.
+    timeout: Duration,
 }
 
 #[async_trait::async_trait]
@@ -265,7 +328,13 @@ impl sessions::Actor for Admission {
             session_id: session.to_string(),
             is_creator,
         };
-        authorizer(access).await.inspect_err(|error| {
+        let call = AssertUnwindSafe(async { authorizer(access).await }).catch_unwind();
+        let decision = match tokio::time::timeout(self.timeout, call).await {
+            Ok(Ok(decision)) => decision,
+            Ok(Err(_)) => Err("the authorizer panicked".into()),
+            Err(_) => Err(format!("the authorizer timed out after {:?}", self.timeout).into()),
+        };
+        decision.inspect_err(|error| {
             let (actor, error) = (self.id.as_str(), classify(error));
             tracing::warn!(
                 actor,
@@ -288,37 +357,32 @@ impl sessions::Actor for Admission {
             return Ok(());
         };
         let input = parse(&command.input).map_err(Refusal::InvalidMessage)?;
-        let validated = validator(principal, name, &input);
-        validated.map_err(|Failure { code, message }| Refusal::Declined { code, message })
+        let validated = catch_unwind(AssertUnwindSafe(|| validator(principal, name, &input)));
+        let panicked =
+            |_| Refusal::Unavailable(StoreError::Unavailable("the validator panicked".into()));
+        let declined = |Failure(Declined { code, message })| Refusal::Declined { code, message };
+        validated.map_err(panicked)?.map_err(declined)
     }
 }
 
 /// The error may quote the input, so it goes only to the client that sent it.
-fn parse<I: DeserializeOwned>(input: &str) -> Result<I, String> {
+pub(crate) fn parse<I: DeserializeOwned>(input: &str) -> Result<I, String> {
     let input = serde_json::from_str(input).and_then(serde_json::from_value);
     input.map_err(|error| format!("/data/input: {error}"))
 }
 
-fn step<I, O, F, R>(function: F) -> Step<Transaction>
+fn completing<I, O, F, R>(handler: F) -> UserStep
 where
     I: DeserializeOwned + Send + 'static,
     O: Serialize,
     F: Fn(Transaction, Command<I>) -> R + Send + Sync + 'static,
-    R: Future<Output = Result<Evidence<O>, Error>> + Send + 'static,
+    R: Future<Output = Result<(Transaction, O), Error>> + Send + 'static,
 {
-    Arc::new(move |tx, execution| {
-        let input = parse(&execution.command.input);
-        let started = input.map(|input| function(tx, Command { input, execution }));
-        let finished = async move {
-            let started = started.map_err(|_| "the saved input does not fit the handler's type")?;
-            Ok::<_, Error>(match started.await? {
-                Evidence::Completed(tx, output) => {
-                    Evidence::Completed(tx, to_value("output", output)?)
-                }
-                Evidence::NoEffect => Evidence::NoEffect,
-                Evidence::Unknown => Evidence::Unknown,
-            })
-        };
-        Box::pin(async move { finished.await.map_err(|error| classify(&error)) })
+    UserStep::owning(move |tx, command| {
+        let handled = handler(tx, command);
+        async move {
+            let (tx, output) = handled.await?;
+            Ok(Evidence::Completed(tx, output))
+        }
     })
 }

@@ -41,7 +41,7 @@ impl<Input> Command<Input> {
     /// The name does not match `[a-z][a-z0-9_.-]*`, or the data breaks the payload limits.
     pub fn emit(&self, name: &str, data: impl Serialize) -> Result<(), InvalidOutput> {
         let data = to_value("update", data)?;
-        self.execution.emit(name, &data).map_err(InvalidOutput)
+        self.execution.emit(name, &data).map_err(InvalidOutput::new)
     }
 
     /// The session's state, which is `{}` at first.
@@ -62,7 +62,7 @@ impl<Input> Command<Input> {
     /// The state breaks the payload limits.
     pub fn set_state(&self, state: impl Serialize) -> Result<(), InvalidOutput> {
         let state = to_value("state", state)?;
-        self.execution.set_state(&state).map_err(InvalidOutput)
+        self.execution.set_state(&state).map_err(InvalidOutput::new)
     }
 
     /// Whether a client has asked to cancel the command.
@@ -70,7 +70,7 @@ impl<Input> Command<Input> {
         self.execution.is_cancelled()
     }
 
-    /// Returns when a client asks to cancel the command. An [external handler](crate::Actor::on_external) then undoes
+    /// Returns when a client asks to cancel the command. An [external handler](crate::Actor::handle_external) then undoes
     /// its effect and returns [`Cancelled`](crate::Cancelled), or finishes anyway.
     pub async fn cancelled(&self) {
         self.execution.cancelled().await;
@@ -79,5 +79,5 @@ impl<Input> Command<Input> {
 
 pub(crate) fn to_value(what: &str, value: impl Serialize) -> Result<Value, InvalidOutput> {
     let value = serde_json::to_value(value);
-    value.map_err(|_| InvalidOutput(format!("{what}: it cannot be serialized as JSON")))
+    value.map_err(|_| InvalidOutput::new(format!("{what}: it cannot be serialized as JSON")))
 }

@@ -1,9 +1,14 @@
 //! The errors that handlers return, and how each affects the command.
 //!
 //! Invariant: only a [`Failure`] reaches the client. Database messages may quote values, so they are not logged either.
+//!
+//! A boxed `anyhow` error hides the type of the error inside it, but not its source. Each error with a meaning is
+//! therefore recognised by a private source.
 
 use crate::Later;
+use application_core::causes;
 use application_core::sessions::HandlerError;
+use outbound_persistence_postgres::guard;
 
 /// A handler's error. [`Failure`], [`Cancelled`] and [`Later`] have their own meanings. Any other error is logged, so it
 /// should not contain payloads, and the command is tried up to five times.
@@ -11,8 +16,12 @@ pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// A business error for the client. A handler's makes the outcome `failed`; a validator's rejects the command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{code}: {message}")]
-pub struct Failure {
+#[error("{}: {}", .0.code, .0.message)]
+pub struct Failure(#[source] pub(crate) Declined);
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the command failed")]
+pub(crate) struct Declined {
     pub(crate) code: &'static str,
     pub(crate) message: String,
 }
@@ -21,19 +30,44 @@ impl Failure {
     /// `code` should match `[a-z][a-z0-9_.-]*`; other characters are replaced.
     pub fn new(code: &'static str, message: impl Into<String>) -> Self {
         let message = message.into();
-        Self { code, message }
+        Self(Declined { code, message })
     }
 }
 
 /// The handler has stopped and left no external effect. The outcome is `cancelled`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the command was cancelled")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cancelled;
+
+#[derive(Debug, thiserror::Error)]
+#[error("the handler stopped")]
+struct Stopped;
+
+impl std::fmt::Display for Cancelled {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the command was cancelled")
+    }
+}
+
+impl std::error::Error for Cancelled {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(&Stopped)
+    }
+}
 
 /// An output, update or state that DASP cannot carry, such as one with a fraction.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("invalid {0}")]
-pub struct InvalidOutput(pub(crate) String);
+#[error("invalid {}", .0.0)]
+pub struct InvalidOutput(#[source] BrokenRule);
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the protocol cannot carry the value")]
+struct BrokenRule(String);
+
+impl InvalidOutput {
+    pub(crate) fn new(rule: String) -> Self {
+        Self(BrokenRule(rule))
+    }
+}
 
 /// Everything that is wrong with a service's actors and settings.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -41,35 +75,39 @@ pub struct InvalidOutput(pub(crate) String);
 pub struct ConfigurationError(pub Vec<String>);
 
 pub(crate) fn classify(error: &Error) -> HandlerError {
-    let outermost: &(dyn std::error::Error + 'static) = &**error;
-    for cause in std::iter::successors(Some(outermost), |error| error.source()) {
-        if let Some(Failure { code, message }) = cause.downcast_ref() {
+    if let Some(Later(reason)) = Later::find(&**error) {
+        return HandlerError::Later(reason);
+    }
+    for cause in causes(&**error) {
+        if let Some(Declined { code, message }) = cause.downcast_ref() {
             return HandlerError::Failed {
                 code: (*code).to_owned(),
                 message: message.clone(),
             };
-        } else if cause.is::<Cancelled>() {
+        } else if cause.is::<Stopped>() {
             return HandlerError::Cancelled;
-        } else if let Some(Later(reason)) = cause.downcast_ref() {
-            return HandlerError::Later(reason.clone());
-        } else if let Some(InvalidOutput(rule)) = cause.downcast_ref() {
+        } else if let Some(BrokenRule(rule)) = cause.downcast_ref() {
             return HandlerError::InvalidOutput(rule.clone());
-        } else if let Some(countersign::Error::Frozen) = cause.downcast_ref() {
+        } else if countersign::Error::is_frozen(cause) {
             return HandlerError::Transient(cause.to_string());
-        } else if let Some(sqlx::Error::Database(database)) = cause.downcast_ref() {
-            let code = database.code().unwrap_or_default();
-            let mut reason = format!("a statement of the handler failed with SQLSTATE {code}");
-            // Class 42 names missing objects and privileges, never values.
-            if code.starts_with("42") {
-                reason = format!("{reason}: {}", database.message());
-            } else if let Some(constraint) = database.constraint() {
-                reason = format!("{reason}, constraint {constraint}");
-            }
-            return match &*code {
-                "40001" | "40P01" => HandlerError::Transient(reason),
-                _ => HandlerError::Unexpected(reason),
-            };
         }
     }
-    HandlerError::Unexpected(error.to_string())
+    let Some(database) = guard::database_error(&**error) else {
+        return HandlerError::Unexpected(error.to_string());
+    };
+    let code = database.code().unwrap_or_default();
+    let mut reason = format!("a statement of the handler failed with SQLSTATE {code}");
+    // Class 42 names missing objects and privileges, never values.
+    if code.starts_with("42") {
+        reason = format!("{reason}: {}", database.message());
+    } else if let Some(constraint) = database.constraint() {
+        reason = format!("{reason}, constraint {constraint}");
+    }
+    match &*code {
+        "40001" | "40P01" => HandlerError::Transient(reason),
+        "25P02" => {
+            HandlerError::Unexpected(format!("{reason}, because it ignored an earlier failure"))
+        }
+        _ => HandlerError::Unexpected(reason),
+    }
 }

@@ -18,19 +18,19 @@
 //!     cents: i64,
 //! }
 //!
-//! let orders = Actor::new("orders", "https://example.org/orders", "1").on(
+//! let orders = Actor::new("orders", "https://example.org/orders", "1").handle(
 //!     "place",
-//!     |mut tx, command: Command<Place>| async move {
+//!     async |tx, command: Command<Place>| {
 //!         let (order, cents) = (command.session_id(), command.input.cents);
 //!         let insert = sqlx::query("INSERT INTO orders (id, customer, cents) VALUES ($1, $2, $3)");
 //!         let customer = command.principal().name.as_str();
-//!         insert.bind(order).bind(customer).bind(cents).execute(&mut *tx).await?;
-//!         Outbox::new().append(&mut tx, order, 1, &OrderPlaced { cents }).await?;
+//!         insert.bind(order).bind(customer).bind(cents).execute(&mut **tx).await?;
+//!         Outbox::new().append(tx, order, 1, &OrderPlaced { cents }).await?;
 //!         command.set_state(json!({ "status": "placed" }))?;
-//!         Ok((tx, json!({ "order": order })))
+//!         Ok(json!({ "order": order }))
 //!     },
 //! );
-//! let sessions = Service::builder(&pool).actor(orders).build()?;
+//! let sessions = Service::with_pool(&pool).actor(orders).build()?;
 //! let _server = sessions.listen(([127, 0, 0, 1], 8086).into(), Authenticator::trusting(issuer)).await?;
 //! sessions.run(std::future::pending()).await;
 //! # Ok(())
@@ -47,6 +47,7 @@ mod actor;
 mod command;
 mod error;
 mod service;
+mod step;
 
 pub use actor::{Access, Actor};
 pub use application_core::inbox::ports::Later;
@@ -60,8 +61,9 @@ pub use inbound_operator_http::{
     Authenticator, Issuer, KeySource, OperatorServer as Server, SESSIONS as PATH,
 };
 pub use service::{Builder, Service};
+pub use step::Effect;
 
-/// The transaction that a handler receives, and returns to have it committed with the outcome.
+/// A handler's transaction. The service commits it with the outcome.
 pub type Transaction = sqlx::Transaction<'static, sqlx::Postgres>;
 
 /// What a [reconciliation hook](Actor::reconcile) has established.

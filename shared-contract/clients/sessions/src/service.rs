@@ -11,7 +11,6 @@ use domain_core::identity::ClaimToken;
 use futures_util::FutureExt as _;
 use outbound_persistence_postgres::{PostgresSessions, PostgresStore};
 use sqlx::PgPool;
-use sqlx::postgres::PgConnectOptions;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -27,8 +26,6 @@ const CONNECTIONS: u32 = 8;
 const POLL: Duration = Duration::from_millis(250);
 /// Between polls while the database is unavailable.
 const POLL_AFTER_ERROR: Duration = Duration::from_secs(2);
-/// How long a shutdown waits for running commands.
-const DRAIN: Duration = Duration::from_secs(10);
 
 /// A service's sessions. Clones share their connections.
 #[derive(Clone)]
@@ -37,17 +34,29 @@ pub struct Service {
     store: Arc<PostgresSessions>,
     executor: Arc<Executor<Transaction>>,
     concurrency: usize,
+    drain_timeout: Duration,
 }
 
 /// Configures a [`Service`].
 pub struct Builder {
-    options: PgConnectOptions,
+    database: PostgresStore,
     actors: Vec<Actor>,
     concurrency: u32,
     timeout: Duration,
+    drain_timeout: Duration,
 }
 
 impl Builder {
+    fn new(pool: &PgPool, runs_handlers: bool) -> Self {
+        Self {
+            database: PostgresStore::beside(pool, CONNECTIONS, runs_handlers),
+            actors: Vec::new(),
+            concurrency: 8,
+            timeout: Duration::from_secs(30),
+            drain_timeout: Duration::from_secs(10),
+        }
+    }
+
     /// Serves an actor's sessions.
     #[must_use]
     pub fn actor(mut self, actor: Actor) -> Self {
@@ -62,10 +71,17 @@ impl Builder {
         self
     }
 
-    /// Sets the time limit of one call of a handler or hook; 30 seconds by default.
+    /// Sets the time limit of one call of a handler, a hook or an authorizer; 30 seconds by default.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
+        self
+    }
+
+    /// Sets how long a shutdown waits for running commands; 10 seconds by default.
+    #[must_use]
+    pub fn drain_timeout(mut self, timeout: Duration) -> Self {
+        self.drain_timeout = timeout;
         self
     }
 
@@ -87,7 +103,7 @@ impl Builder {
         let mut handlers = BTreeMap::new();
         let mut actors: Vec<Arc<dyn sessions::Actor>> = Vec::new();
         for actor in self.actors {
-            match actor.register(&mut handlers) {
+            match actor.register(&self.database, self.timeout, &mut handlers) {
                 Ok(actor) if actors.iter().any(|other| other.id() == actor.id()) => {
                     findings.push(format!("actor `{}` is registered twice", actor.id()));
                 }
@@ -98,8 +114,8 @@ impl Builder {
         if !findings.is_empty() {
             return Err(ConfigurationError(findings));
         }
-        let database = PostgresStore::new(self.options, CONNECTIONS);
-        let store = Arc::new(PostgresSessions::new(&database, self.concurrency));
+        let store = PostgresSessions::new(&self.database, self.concurrency);
+        let store = Arc::new(store.with_handler_timeout(self.timeout));
         let executor = Executor {
             queue: store.clone(),
             handlers,
@@ -107,24 +123,27 @@ impl Builder {
             timer: Arc::new(TokioTimer),
         };
         Ok(Service {
-            host: Host::new(Arc::new(database), []).with_actors(store.clone(), actors),
+            host: Host::new(Arc::new(self.database), []).with_actors(store.clone(), actors),
             store,
             executor: Arc::new(executor),
             concurrency: self.concurrency as usize,
+            drain_timeout: self.drain_timeout,
         })
     }
 }
 
 impl Service {
-    /// Starts to configure a service in this pool's database, which `countersign migrate` has set up. The service opens
-    /// its own connections with the pool's options.
+    /// Starts to configure a service in this pool's database, which `countersign migrate` has set up. Handlers run on
+    /// the pool, with its role, search path and isolation level. The service opens a few connections of its own, with
+    /// the pool's current options.
+    pub fn with_pool(pool: &PgPool) -> Builder {
+        Builder::new(pool, true)
+    }
+
+    /// Like [`with_pool`](Self::with_pool), but handlers run on separate connections at READ COMMITTED. Those have the
+    /// pool's present connect options, and nothing that its `after_connect` hook sets.
     pub fn builder(pool: &PgPool) -> Builder {
-        Builder {
-            options: (*pool.connect_options()).clone(),
-            actors: Vec::new(),
-            concurrency: 8,
-            timeout: Duration::from_secs(30),
-        }
+        Builder::new(pool, false)
     }
 
     /// The `source` of every reply and update, which clients are configured with. Calling it at startup also checks
@@ -156,7 +175,7 @@ impl Service {
         Server::start(address, self.router(authenticator)).await
     }
 
-    /// Runs admitted commands until `shutdown`, and then gives running ones 10 seconds to finish. The rest are
+    /// Runs admitted commands until `shutdown`, and then gives running ones the drain timeout to finish. The rest are
     /// recovered as after a crash. Database outages are logged and waited out.
     pub async fn run(&self, shutdown: impl Future<Output = ()>) {
         let mut shutdown = pin!(shutdown);
@@ -186,7 +205,7 @@ impl Service {
             }
         }
         let drained = async { while running.join_next().await.is_some() {} };
-        if timeout(DRAIN, drained).await.is_err() {
+        if timeout(self.drain_timeout, drained).await.is_err() {
             let commands = running.len();
             tracing::warn!(
                 commands,

@@ -1,7 +1,8 @@
 //! Opens connections for the relay, operators, the inbox and migrations: host selection, TLS and pooling.
 //!
-//! Invariant: every connection is opened through an [`Endpoint`], so the same TLS rules apply to all of them.
+//! Invariant: every connection of our own is opened through an [`Endpoint`], so the same TLS rules apply to all of them.
 
+mod application;
 mod endpoint;
 mod hosts;
 mod parameters;
@@ -14,6 +15,7 @@ mod tunnel;
 mod turns;
 pub(crate) mod url;
 
+pub(crate) use application::Application;
 use endpoint::Endpoint;
 pub(crate) use hosts::Hosts;
 pub(crate) use parse::parse;

@@ -4,15 +4,16 @@
 //! to a former primary or with former credentials is never handed out again. A read-only server may have been replaced
 //! behind its address, so its connections are renewed every few seconds.
 
+use super::application::has_snapshot_isolation;
 use super::endpoint::Route;
 use super::hosts::{READ_ONLY, STANDBY, explain};
 use super::statements::{BACKEND, RESET, verify_backend};
 use super::turns::Turns;
-use super::{Hosts, RecentFirst};
+use super::{Application, Hosts, RecentFirst};
 use crate::errors::Fault;
 use crate::store::{Tx, late};
 use sqlx::postgres::{PgPoolOptions, PgRow};
-use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, PgPool, Row as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
@@ -49,6 +50,8 @@ pub(crate) struct Pool {
     state: Mutex<State>,
     read_only: Mutex<ReadOnlyWatch>,
     turns: Option<Turns>,
+    application: Option<Arc<Application>>,
+    for_handlers: bool,
 }
 
 #[derive(Default)]
@@ -84,7 +87,14 @@ impl Pool {
             state: Mutex::new(State::Unused),
             read_only: Mutex::default(),
             turns: None,
+            application: None,
+            for_handlers: false,
         }
+    }
+
+    pub(crate) fn beside(mut self, application: Application) -> Self {
+        self.application = Some(Arc::new(application));
+        self
     }
 
     /// A pool like this one that shrinks to `connections` while it is quiet.
@@ -103,10 +113,36 @@ impl Pool {
         let options = options.after_release(move |connection, _| {
             Box::pin(async move { ping(connection, deadline / 2).await.map(|()| true) })
         });
-        Self::unused(Arc::clone(&self.hosts), options, deadline)
+        Self {
+            application: self.application.clone(),
+            for_handlers: true,
+            ..Self::unused(Arc::clone(&self.hosts), options, deadline)
+        }
+    }
+
+    /// The application, if this pool is for its handlers.
+    fn handlers_of(&self) -> Option<&Application> {
+        self.application.as_deref().filter(|_| self.for_handlers)
+    }
+
+    /// The application's pool, if the connections come from it.
+    pub(crate) fn borrowed(&self) -> Option<&PgPool> {
+        self.handlers_of()?.shared.as_ref()
+    }
+
+    /// Whether each transaction reads from one snapshot. Our own connections use READ COMMITTED.
+    pub(crate) async fn has_snapshot_isolation(&self) -> Result<bool, Fault> {
+        let Some(pool) = self.borrowed() else {
+            return Ok(false);
+        };
+        let found = timeout(self.deadline, has_snapshot_isolation(pool)).await;
+        Ok(found.unwrap_or_else(|_| Err(late()))?)
     }
 
     pub(crate) fn hosts(&self) -> Arc<Hosts> {
+        if let Some(hosts) = self.application.as_ref().and_then(|it| it.changed_hosts()) {
+            self.set_hosts(hosts);
+        }
         Arc::clone(&self.hosts.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -140,12 +176,24 @@ impl Pool {
         let check_catalog = self.renew_if_read_only();
         let (hosts, index, mut tx) = self.acquire(deadline).await?;
         let limit = deadline.min(self.deadline);
-        let begun = timeout(
-            limit,
-            begin(&mut tx, &hosts, index, settings, first, check_catalog),
-        )
-        .await;
-        match begun.unwrap_or_else(|_| Err(late().into())) {
+        let begun = timeout(limit, async {
+            let is_own = self.borrowed().is_none();
+            let begun = begin(
+                &mut tx,
+                is_own,
+                &hosts,
+                index,
+                settings,
+                first,
+                check_catalog,
+            )
+            .await?;
+            if let Some(application) = self.handlers_of() {
+                application.compare_once(tx.connection()).await?;
+            }
+            Ok(begun)
+        });
+        match begun.await.unwrap_or_else(|_| Err(late().into())) {
             Ok((read_only, rows)) => {
                 self.read_only().seen |= read_only;
                 Ok((tx, rows))
@@ -269,6 +317,9 @@ impl Pool {
     }
 
     fn pool_for(&self, hosts: &Hosts, index: usize) -> sqlx::Result<Arc<RecentFirst>> {
+        if let Some(pool) = self.borrowed() {
+            return Ok(RecentFirst::new(pool.clone(), 1));
+        }
         let route = hosts.endpoints[index].route()?;
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         match &*state {
@@ -294,8 +345,11 @@ impl Pool {
 
 /// Begins the transaction and checks the server's role and backend in the same round trip. Returns whether the server's
 /// transactions are read-only by default, and the rows of `first`.
+///
+/// An application's connection keeps its isolation level. Its statement cache says nothing about its backend.
 async fn begin(
     tx: &mut Tx,
+    is_own: bool,
     hosts: &Hosts,
     index: usize,
     settings: &str,
@@ -309,8 +363,13 @@ async fn begin(
     };
     let reuses = tx.reuses_statements();
     let reset = if reuses { "" } else { RESET };
+    let isolation = if is_own {
+        "ISOLATION LEVEL READ COMMITTED"
+    } else {
+        ""
+    };
     let sql = format!(
-        "{reset}BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; {settings}; \
+        "{reset}BEGIN {isolation} READ WRITE; {settings}; \
          SELECT current_setting('default_transaction_read_only') = 'on' AS read_only, {catalog} AS in_catalog, {BACKEND}; {first}"
     );
     // A new connection may reach the primary even at the same address, through DNS or a load balancer.
@@ -332,10 +391,10 @@ async fn begin(
     if hosts.rejects_read_only && read_only {
         return Err(demoted(READ_ONLY));
     }
-    if reuses {
-        verify_backend(connection, &row).await?;
-    } else {
+    if !reuses {
         connection.clear_cached_statements().await?;
+    } else if is_own {
+        verify_backend(connection, &row).await?;
     }
     Ok((read_only || row.try_get("in_catalog")?, rows.collect()))
 }

@@ -3,14 +3,20 @@
 use super::endpoint::Forwarder;
 use crate::PostgresStore;
 use crate::connection::Pool;
-use application_core::inbox::ports::{Consumer, DatabaseEpoch, Endpoint, Handler};
+use application_core::inbox::pending_holds::PendingHolds;
+use application_core::inbox::ports::{Consumer, DatabaseEpoch, Endpoint, Handler, Received};
+use domain_core::identity::ContractId;
 use sqlx::postgres::PgArguments;
 use sqlx::query::Query;
 use sqlx::{Postgres, Transaction};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::sync::Semaphore;
 
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
+/// The Kafka consumer's default.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One consumer's inbox.
 #[derive(Clone)]
@@ -18,10 +24,19 @@ pub struct PostgresInbox {
     pub(super) store: PostgresStore,
     /// Separate from the store's pool, because a handler may be slow.
     pub(super) pool: Arc<Pool>,
+    /// Limits how many connections are taken from an application's pool.
+    pub(super) permits: Option<Arc<Semaphore>>,
     pub(super) consumer: Consumer,
     pub(super) handler: Handler<Transaction<'static, Postgres>>,
     /// The time limit of each call of the handler.
     pub(super) handler_timeout: Duration,
+    /// How long a stopping consumer waits for its batch.
+    pub(super) drain_timeout: Duration,
+    /// Whether an event's handler owns its transaction, and so may commit it.
+    pub(super) may_commit: Arc<dyn Fn(&Received) -> bool + Send + Sync>,
+    /// The contracts whose handlers have committed. Each of their events gets its own transaction.
+    pub(super) committing: Arc<Mutex<HashSet<ContractId>>>,
+    pub(super) pending_holds: Arc<PendingHolds>,
     /// Takes the place of the handler and its pool.
     pub(super) forwarder: Option<Arc<Forwarder>>,
     pub(super) most_stored: i64,
@@ -33,12 +48,41 @@ impl PostgresInbox {
     /// The default limit of stored records per partition.
     pub const MOST_STORED: u32 = 10_000;
 
-    /// Shortens the handler's time limit, for tests.
+    /// Sets the handler's time limit.
     #[doc(hidden)]
     #[must_use]
     pub fn with_handler_timeout(mut self, timeout: Duration) -> Self {
         self.handler_timeout = timeout;
         self
+    }
+
+    /// Declares how long a stopping consumer waits for its batch.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_drain_timeout(mut self, timeout: Duration) -> Self {
+        self.drain_timeout = timeout;
+        self
+    }
+
+    /// Tells which events' handlers may commit their transactions. By default all may.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn allowing_commits(
+        mut self,
+        may_commit: impl Fn(&Received) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        self.may_commit = Arc::new(may_commit);
+        self
+    }
+
+    /// How long a batch keeps starting handlers. It leaves most of the drain timeout for the last call and the commit.
+    pub(super) fn batch_time(&self) -> Duration {
+        (self.handler_timeout / 4).min(self.drain_timeout / 5)
+    }
+
+    pub(super) fn committing(&self) -> MutexGuard<'_, HashSet<ContractId>> {
+        let contracts = self.committing.lock();
+        contracts.unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn epoch(&self) -> Option<String> {
@@ -68,12 +112,18 @@ impl PostgresStore {
         most_stored: u32,
     ) -> PostgresInbox {
         let pool = Arc::new(self.pool.for_handlers(connections));
+        let permits = Arc::new(Semaphore::new(connections as usize));
         PostgresInbox {
             store: self.clone(),
+            permits: pool.borrowed().map(|_| permits),
             pool,
             consumer,
             handler,
             handler_timeout: HANDLER_TIMEOUT,
+            drain_timeout: DRAIN_TIMEOUT,
+            may_commit: Arc::new(|_| true),
+            committing: Arc::default(),
+            pending_holds: Arc::default(),
             forwarder: None,
             most_stored: i64::from(most_stored),
             epoch: Arc::default(),

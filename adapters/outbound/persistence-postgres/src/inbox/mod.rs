@@ -1,9 +1,11 @@
 //! The inbox: events are applied in batches, each in one transaction that the handler shares.
 //!
 //! Invariant: inbox rows are inserted before any effect, so two transactions that see an event for the first
-//! time meet at the primary key. Nothing is committed after a statement failed, even if the handler ignored the error.
+//! time meet at the primary key. Nothing is committed after a statement failed, even if the handler ignored the error,
+//! and no event is acknowledged after a handler has rolled its inbox row back.
 
 mod apply;
+mod batch;
 mod checkpoints;
 mod endpoint;
 mod erased;
@@ -114,6 +116,7 @@ impl Inbox for PostgresInbox {
             let mut inbox = self.clone();
             inbox.consumer = replay.consumer.clone();
             inbox.epoch = Arc::default();
+            inbox.pending_holds = Arc::default();
             inbox.forwarder = self
                 .forwarder
                 .as_ref()

@@ -13,7 +13,7 @@ use application_core::operator::ports::Receipt;
 use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
 use application_core::sessions::ports::{
     ClaimedCommand, CommandLease, CommandQueue, CommandRetry, CommandRoute, CommandSettled,
-    CommandSettlement, SessionStore, StoredSession,
+    CommandSettlement, SerializationFailure, SessionStore, StoredSession,
 };
 use application_core::store::StoreError;
 use domain_core::command::{Command, Session, UpdateKind};
@@ -22,7 +22,7 @@ use serde_json::json;
 use sqlx::postgres::PgRow;
 use sqlx::{Postgres, Row as _, Transaction};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OnceCell};
 use tokio::time::timeout;
 
 const SESSION: &str = "SELECT session, actor, profile, capacity, creator, head, state \
@@ -35,6 +35,9 @@ pub struct PostgresSessions {
     store: PostgresStore,
     handlers: Pool,
     submitted: Notify,
+    /// The longest that the handler and the hook of one attempt can take together.
+    longest_attempt: Duration,
+    snapshot_isolation: OnceCell<bool>,
 }
 
 impl PostgresSessions {
@@ -44,7 +47,28 @@ impl PostgresSessions {
             store: store.clone(),
             handlers: store.pool.for_handlers(connections),
             submitted: Notify::new(),
+            longest_attempt: Duration::ZERO,
+            snapshot_isolation: OnceCell::new(),
         }
+    }
+
+    /// Declares the executor's time limit. It is needed if handlers run on an application's pool.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_handler_timeout(mut self, timeout: Duration) -> Self {
+        let acquire = self
+            .handlers
+            .borrowed()
+            .map(|pool| pool.options().get_acquire_timeout());
+        self.longest_attempt = 2 * (timeout + acquire.unwrap_or_default());
+        self
+    }
+
+    /// Whether a lease covers a whole attempt instead of being renewed. A transaction that reads from one snapshot
+    /// cannot settle a command whose row was updated after it began.
+    async fn leases_whole_attempts(&self) -> Result<bool> {
+        let find = || self.handlers.has_snapshot_isolation();
+        self.snapshot_isolation.get_or_try_init(find).await.copied()
     }
 
     /// Returns when this process has admitted a command, so that its worker need not wait for the next poll.
@@ -60,15 +84,24 @@ impl PostgresSessions {
         fault.into()
     }
 
-    async fn commit(&self, mut tx: HandlerTx, settle: Statement<'_>) -> Result<CommandSettled> {
+    async fn commit(
+        &self,
+        mut tx: HandlerTx,
+        settle: Statement<'_>,
+    ) -> Result<CommandSettled, StoreError> {
         let deadline = self.store.deadline;
+        let failure = |error, classify: fn(sqlx::Error) -> Fault| match Fault::is_again(&error) {
+            true => StoreError::Unavailable(Box::<SerializationFailure>::default()),
+            false => self.store_error(classify(error)),
+        };
         // This fails if the handler ignored a failed statement, where COMMIT would silently roll back.
         let row = timeout(deadline, settle.persistent(false).fetch_one(&mut *tx)).await;
-        let settled = settled(&row.unwrap_or_else(|_| Err(late()))?)?;
+        let row = row.unwrap_or_else(|_| Err(late()));
+        let settled = settled(&row.map_err(|error| failure(error, Fault::from))?)?;
         if settled == CommandSettled::Saved {
             let committed = timeout(deadline, tx.commit()).await;
             let committed = committed.unwrap_or_else(|_| Err(late()));
-            committed.map_err(Fault::of_commit)?;
+            committed.map_err(|error| failure(error, Fault::of_commit))?;
         }
         Ok(settled)
     }
@@ -180,6 +213,10 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
         let key =
             |route: &CommandRoute| format!("{} {} {}", route.actor, route.name, route.profile);
         let routes: Vec<_> = routes.iter().map(key).collect();
+        let lease = match self.leases_whole_attempts().await? {
+            true => lease + self.longest_attempt,
+            false => lease,
+        };
         let claim = async |tx: Tx| {
             let claim = sqlx::query(include_str!("sql/claim_command.sql"))
                 .bind(&routes)
@@ -196,10 +233,15 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
         claim: &ClaimedCommand,
         lease: Duration,
     ) -> Result<CommandLease, StoreError> {
+        let only_read = self.leases_whole_attempts().await?;
         let renew = async |tx: Tx| {
+            let read = "SELECT cancel_requested FROM countersign.command_pending WHERE command_id = $1 AND owner = $2";
             let renew = "UPDATE countersign.command_pending SET owned_until = clock_timestamp() + $3 * interval '1 second' \
                           WHERE command_id = $1 AND owner = $2 RETURNING cancel_requested";
-            let renew = leased(renew, claim).bind(lease.as_secs_f64());
+            let renew = match only_read {
+                true => leased(read, claim),
+                false => leased(renew, claim).bind(lease.as_secs_f64()),
+            };
             let rows = tx.fetch_and_commit(renew).await?;
             Ok(match rows.first(|row| row.get("cancel_requested"))? {
                 None => CommandLease::Lost,
@@ -235,7 +277,7 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
         );
         let begun = async {
             let tx = self.handlers.begin(self.store.deadline, &settings).await?;
-            Ok(tx.into_transaction().await?)
+            Ok(tx.into_transaction("SELECT").await?)
         };
         begun.await.map_err(|fault| self.store_error(fault))
     }
@@ -247,8 +289,7 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
         settlement: &CommandSettlement,
     ) -> Result<CommandSettled, StoreError> {
         if let Some(tx) = tx {
-            let committed = self.commit(tx, settle(claim, settlement)).await;
-            return committed.map_err(|fault| self.store_error(fault));
+            return self.commit(tx, settle(claim, settlement)).await;
         }
         let alone = async |mut tx: Tx| {
             let row = tx.one(settle(claim, settlement)).await?;

@@ -275,6 +275,7 @@ fn slow_handlers_make_short_windows() {
                 Ok(tx)
             })
         }));
+        let inbox = inbox.with_drain_timeout(Duration::from_mins(1));
         let events = [1, 2, 3].map(|number| Arc::new(event(&format!("e-{number}"), "k", number)));
         let answers = inbox.apply(&events).await.expect("an answer");
         assert_eq!(answers, [Answer::Applied; 2]);
@@ -330,5 +331,86 @@ fn each_handler_gets_its_whole_timeout() {
         }));
         let applied = checks_limits.apply(&[Arc::new(event("e-1", "k", 4))]).await;
         assert_eq!(applied.expect("applied"), [Answer::Applied]);
+    });
+}
+
+#[test]
+fn a_cleanup_after_a_serializable_snapshot_repeats_no_effect() {
+    crate::place::run(async |place| {
+        let subject = Subject::new(place).await;
+        let serializable = [("default_transaction_isolation", "serializable")];
+        let pool =
+            sqlx::PgPool::connect_lazy_with(place.options(Login::Consumer).options(serializable));
+        let handler: Handler<Tx> = Arc::new(|mut tx, _| {
+            Box::pin(async move {
+                tx.execute("INSERT INTO effect (event_id) VALUES ('a ' || random())")
+                    .await?;
+                Ok(tx)
+            })
+        });
+        let inbox = PostgresStore::beside(&pool, 2, true).inbox(consumer("a"), handler, 1, 100);
+        let events = [Arc::new(event("e-1", "k", 1))];
+        inbox.apply(&events).await.expect("applied");
+
+        // The lock stops the batch between its snapshot and its insert.
+        let mut owner = place.session(Login::Owner).await;
+        owner
+            .execute("BEGIN; LOCK countersign.inbox_hold")
+            .await
+            .expect("locked");
+        let clean_up = async {
+            place.somebody_waits().await;
+            let cleanup = "DELETE FROM countersign.inbox_consumption; COMMIT";
+            owner.execute(cleanup).await.expect("deleted");
+        };
+        let (answers, ()) = tokio::join!(inbox.apply(&events), clean_up);
+        assert_eq!(answers.expect("answered"), [Answer::Duplicate]);
+        assert_eq!(subject.effects().await.len(), 1);
+    });
+}
+
+#[test]
+fn holds_the_events_that_ran_before_a_savepoint_revealed_autocommit() {
+    crate::place::run(async |place| {
+        let subject = Subject::new(place).await;
+        let inbox = subject.with(Arc::new(|mut tx, event| {
+            Box::pin(async move {
+                let insert = sqlx::query("INSERT INTO effect (event_id) VALUES ('a ' || $1)");
+                insert
+                    .bind(event.event_id.as_str())
+                    .execute(&mut *tx)
+                    .await?;
+                match event.event_id.as_str() {
+                    "x" => tx.execute("ROLLBACK").await.map(|_| ())?,
+                    _ => sqlx::Acquire::begin(&mut tx).await?.commit().await?,
+                }
+                Ok(tx)
+            })
+        }));
+        let ids = ["a", "x", "d", "e"];
+        let events = Vec::from_iter(
+            ids.iter()
+                .zip(0..)
+                .map(|(id, at)| Arc::new(event(id, id, at))),
+        );
+        let mut answers = Vec::new();
+        while answers.len() < events.len() {
+            answers.extend(
+                inbox
+                    .apply(&events[answers.len()..])
+                    .await
+                    .expect("answered"),
+            );
+        }
+        assert_eq!(
+            answers,
+            [
+                Answer::Applied,
+                Answer::Stored,
+                Answer::Stored,
+                Answer::Applied
+            ]
+        );
+        assert_eq!(subject.effects().await, ["d", "a", "e"]);
     });
 }

@@ -300,3 +300,34 @@ fn endpoint_deliveries_outnumber_the_connections_of_a_pooler() {
         }
     });
 }
+
+#[test]
+fn a_handler_cannot_commit_a_batch_through_a_pooler() {
+    run(async |place| {
+        create_ledger(place).await;
+        let server = place.options(Login::Consumer);
+        let pooler = Pooler::start(&server).await;
+        let store = PostgresStore::at(&(pooler.url(&server) + "&pgbouncer=true"), true, 1);
+        let commits: Handler<Transaction<'static, Postgres>> = Arc::new(|mut tx, event| {
+            Box::pin(async move {
+                let credit = sqlx::query(CREDIT).bind(event.event_id.as_str());
+                credit.execute(&mut *tx).await?;
+                tx.commit().await?;
+                Err("the handler fails after its commit".into())
+            })
+        });
+        let inbox = store.expect("a URL").inbox(consumer("a"), commits, 1, 100);
+        let events = [1, 2].map(|offset| Arc::new(event(&format!("e-{offset}"), "k", offset)));
+        inbox
+            .apply(&events)
+            .await
+            .expect_err("the guard rejects the commit");
+        for batch in [&events[..1], &events[1..]] {
+            assert_eq!(
+                inbox.apply(batch).await.expect("applied"),
+                [Answer::Applied]
+            );
+        }
+        assert_eq!(ledger(place).await, (2, 2));
+    });
+}

@@ -6,4 +6,5 @@ mod golden;
 mod inbox;
 mod interactions;
 mod many;
+mod misbehaviour;
 mod place;

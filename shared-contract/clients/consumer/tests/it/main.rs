@@ -11,13 +11,17 @@
 mod applying;
 mod by_key;
 mod dead_letters;
+mod errors;
 mod membership;
+mod misbehaviour;
 mod moves;
 mod panics;
+mod pools;
 mod replaying;
 mod restores;
 mod scene;
 mod security;
+mod shutdown;
 mod trouble;
 
 use testkit::kafka::{brokers, kafka_process};

@@ -46,6 +46,7 @@ pub(crate) struct Scene {
     pub(crate) store: PostgresStore,
     pub(crate) topic: String,
     pub(crate) brokers: String,
+    partitions: i32,
     producer: BaseProducer,
 }
 
@@ -56,6 +57,10 @@ impl Scene {
 
     /// The same with brokers of the test's own.
     pub(crate) async fn at(brokers: String) -> Self {
+        Self::with_partitions(brokers, PARTITIONS).await
+    }
+
+    pub(crate) async fn with_partitions(brokers: String, partitions: i32) -> Self {
         let name = testkit::unique_name("consumer");
         testkit::postgres::create_migrated(&name).await;
         let server: PgConnectOptions = environment("COUNTERSIGN_TEST_POSTGRES_URL")
@@ -76,9 +81,10 @@ impl Scene {
             store,
             topic: name,
             brokers,
+            partitions,
             producer: config.create().unwrap(),
         };
-        scene.create_topic(&scene.topic, PARTITIONS).await;
+        scene.create_topic(&scene.topic, partitions).await;
         // A leader appears in the metadata before it accepts records. The retry of a first batch would follow the second.
         eventually("every leader answers", async || {
             let client = scene.producer.client();
@@ -87,7 +93,7 @@ impl Scene {
                     .fetch_watermarks(&scene.topic, partition, LIMIT)
                     .is_ok()
             };
-            (0..PARTITIONS).all(answers).then_some(())
+            (0..partitions).all(answers).then_some(())
         })
         .await;
         scene
@@ -115,7 +121,13 @@ impl Scene {
 
     /// Sends any bytes.
     pub(crate) fn send(&self, key: &str, value: &[u8]) {
+        self.send_to(None, key, value);
+    }
+
+    /// The same to a partition, if one is given.
+    pub(crate) fn send_to(&self, partition: Option<i32>, key: &str, value: &[u8]) {
         let mut record = BaseRecord::to(&self.topic).key(key).payload(value);
+        record.partition = partition;
         loop {
             record = match self.producer.send(record) {
                 Ok(()) => return,
@@ -277,6 +289,7 @@ impl Scene {
     /// How far the group has committed, by partition, and how far each partition goes.
     pub(crate) async fn lag(&self) -> BTreeMap<i32, (i64, i64)> {
         let (brokers, topic) = (self.brokers.clone(), self.topic.clone());
+        let partitions = self.partitions;
         let look = move || {
             let mut config = ClientConfig::new();
             config
@@ -284,7 +297,7 @@ impl Scene {
                 .set("group.id", &topic);
             let consumer: BaseConsumer = config.create().unwrap();
             let mut all = TopicPartitionList::new();
-            all.add_partition_range(&topic, 0, PARTITIONS - 1);
+            all.add_partition_range(&topic, 0, partitions - 1);
             let committed = consumer.committed_offsets(all, LIMIT).unwrap();
             let lag = committed.elements().into_iter().map(|found| {
                 let (_, end) = consumer

@@ -8,7 +8,7 @@ use sqlx::{Connection as _, Executor as _};
 const SCHEMA: &str = r#"{"$schema": "https://json-schema.org/draft/2020-12/schema", "type": "object",
     "properties": {"pages": {"type": "integer"}}, "additionalProperties": false}"#;
 
-/// No other test appends this contract, because the warning is logged once per process.
+/// No other test appends this contract in autocommit mode, because the warning is logged once per process.
 #[derive(Serialize)]
 struct VisitEnded {
     pages: u8,
@@ -19,6 +19,41 @@ impl Event for VisitEnded {
         static CONTRACT: Contract = Contract::new("shop.visit.ended", 1, SCHEMA);
         &CONTRACT
     }
+}
+
+#[test]
+fn refuses_a_transaction_that_a_cancelled_begin_has_rolled_back() {
+    with_outbox("cancelled", |pool| async move {
+        let publish = "SELECT countersign.publish_contract('shop.visit.ended', 1, 'shop-events', 'visit', true, \
+                       '7 days', 'internal', $1)";
+        let publish = sqlx::query(publish).bind(SCHEMA).execute(&pool);
+        publish.await.expect("published");
+        let (outbox, event) = (Outbox::new(), VisitEnded { pages: 1 });
+        let mut tx = pool.begin().await.expect("begun");
+        testkit::misbehaviour::cancel_begin(&mut tx)
+            .await
+            .expect("cancelled");
+
+        let batch = [outbox.event("a", None, &event)];
+        let results = [
+            outbox.append(&mut tx, "a", None, &event).await.map(drop),
+            outbox.append_many(&mut tx, &batch).await.map(drop),
+            outbox
+                .schedule_by_key(&mut tx, "k", std::time::UNIX_EPOCH, "a", &event)
+                .await
+                .map(drop),
+            outbox.cancel_by_key(&mut tx, "k").await.map(drop),
+        ];
+        for result in results {
+            let error = result.expect_err("refused").to_string();
+            assert!(
+                error.starts_with("the event is refused: the transaction was rolled back"),
+                "{error}"
+            );
+        }
+        let stored = sqlx::query_scalar::<_, i64>("SELECT count(*) FROM countersign.outbox_event");
+        assert_eq!(stored.fetch_one(&pool).await.expect("counted"), 0);
+    });
 }
 
 #[test]

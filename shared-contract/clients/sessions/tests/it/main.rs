@@ -7,5 +7,7 @@ mod cancellation;
 mod client;
 mod commands;
 mod database;
+mod handlers;
+mod misbehaviour;
 mod recovery;
 mod shop;

@@ -5,6 +5,11 @@ SELECT $1, $2, given.tenant, given.event, given.sha256
  WHERE (SELECT countersign.require_inbox_epoch($8))
    AND NOT EXISTS (SELECT FROM countersign.inbox_hold h
                     WHERE h.consumer_id = $1 AND h.effect_generation = $2 AND h.topic = $3 AND h.scope = given.scope)
+   -- At a stricter level, a cleanup after the snapshot would let the insert succeed, and its cutoff would stay invisible.
+   AND (current_setting('transaction_isolation') = 'read committed'
+        OR NOT EXISTS (SELECT FROM countersign.inbox_consumption c
+                        WHERE c.consumer_id = $1 AND c.effect_generation = $2 AND c.tenant_scope = given.tenant
+                          AND c.event_id = given.event OFFSET 0))
  ORDER BY given.place
     ON CONFLICT DO NOTHING
 RETURNING tenant_scope, event_id

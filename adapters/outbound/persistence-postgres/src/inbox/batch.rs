@@ -1,0 +1,342 @@
+//! One attempt to apply a batch of events in one transaction.
+//!
+//! Invariant: a handler can commit only when its event is alone in the transaction, so that no other event's inbox row
+//! commits without its effects.
+
+use super::forgotten;
+use super::handle::PostgresInbox;
+use crate::errors::Fault;
+use crate::guard::{self, ABORTED, Ended, Guard};
+use crate::store::{self, late};
+use application_core::Cause;
+use application_core::inbox::ports::{Received, call_handler};
+use domain_core::inbox::{Answer, Trouble};
+use sqlx::postgres::PgRow;
+use sqlx::{Postgres, Row as _, Transaction};
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+type Tx = Transaction<'static, Postgres>;
+
+/// Why applying a batch failed.
+pub(super) enum BatchError {
+    /// The database returned an error or is unavailable.
+    Fault(Fault),
+    /// A blocked record could not be stored, because the storage limit is reached.
+    Full,
+    /// An event cannot be applied.
+    Event(Trouble),
+    /// The handler failed, possibly because of the database, or it [`Ended`] the transaction.
+    Handler(Cause),
+}
+
+impl From<sqlx::Error> for BatchError {
+    fn from(error: sqlx::Error) -> Self {
+        let code = error.as_database_error().and_then(|error| error.code());
+        if code.as_deref() == Some(ABORTED) {
+            return Self::Handler(error.into());
+        }
+        Self::Fault(Fault::from(error))
+    }
+}
+
+/// An attempt, and what a failure of it leaves to know.
+pub(super) struct Batch<'e> {
+    inbox: &'e PostgresInbox,
+    events: &'e [Arc<Received>],
+    pub(super) guard: Guard,
+    pub(super) reused_statements: bool,
+    /// The events whose handlers have started since the guard was last checked.
+    pub(super) unchecked: Vec<&'e Received>,
+    /// Whether the handler committed, and then succeeded.
+    pub(super) committed_early: bool,
+}
+
+impl<'e> Batch<'e> {
+    pub(super) fn new(inbox: &'e PostgresInbox, events: &'e [Arc<Received>]) -> Self {
+        Self {
+            inbox,
+            events,
+            guard: Guard { committable: None },
+            reused_statements: false,
+            unchecked: Vec::new(),
+            committed_early: false,
+        }
+    }
+
+    /// A timeout counts against the handler only between the inserts and the commit.
+    pub(super) async fn apply(&mut self) -> Result<Vec<Answer>, BatchError> {
+        let (inbox, limit) = (self.inbox, transaction_limit(self.inbox));
+        let mut tx = self.begin().await.map_err(BatchError::Fault)?;
+        let new = insert_new(&mut tx, inbox, self.events).await?;
+        let arm = self.guard.committable.map_or(guard::DECLARE, |_| "SELECT");
+        let handled = self.handle_all(tx.into_transaction(arm).await?, new);
+        let handled = timeout(inbox.batch_time() + limit, handled).await;
+        let (tx, answers) = handled.map_err(|_| timed_out(inbox))??;
+        match timeout(limit, tx.commit())
+            .await
+            .unwrap_or_else(|_| Err(late()))
+        {
+            Ok(()) => Ok(answers),
+            Err(error) if is_deferred_failure(&error) => Err(BatchError::Handler(error.into())),
+            Err(error) => Err(BatchError::Fault(Fault::of_commit(error))),
+        }
+    }
+
+    async fn begin(&mut self) -> Result<store::Tx, Fault> {
+        // Neither of the server's limits may end a handler before its own timeout does.
+        let (inbox, limit) = (self.inbox, transaction_limit(self.inbox));
+        let settings = format!(
+            "SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {}",
+            inbox.handler_timeout.as_millis(),
+            limit.as_millis()
+        );
+        let first = match self.events {
+            [event] if (inbox.may_commit)(event) => guard::TRANSACTION_ID,
+            _ => "",
+        };
+        let (tx, rows) = inbox.pool.begin_with(limit, &settings, first).await?;
+        self.guard.committable = rows.first().map(|row| row.try_get(0)).transpose()?;
+        self.reused_statements = tx.reuses_statements();
+        Ok(tx)
+    }
+
+    async fn handle_all(
+        &mut self,
+        mut tx: Tx,
+        mut new: HashSet<(&'e str, &'e str)>,
+    ) -> Result<(Tx, Vec<Answer>), BatchError> {
+        let (inbox, events) = (self.inbox, self.events);
+        let (mut answers, begun) = (Vec::with_capacity(events.len()), Instant::now());
+        let mut checked_contracts = HashSet::new();
+        for event in events {
+            // With slow handlers a batch ends early, which bounds its transaction.
+            if !answers.is_empty() && begun.elapsed() > inbox.batch_time() {
+                self.check_guard(&mut tx).await?;
+                delete_unapplied(&mut tx, inbox, &new).await?;
+                break;
+            }
+            let answer = if new.remove(&(event.tenant_scope(), event.event_id.as_str())) {
+                tx = self.handle(tx, event).await?;
+                Answer::Applied
+            } else {
+                self.check_guard(&mut tx).await?;
+                let answer;
+                (tx, answer) = self.settle(tx, event).await?;
+                answer
+            };
+            answers.push(answer);
+            // A check costs a round trip. One per contract finds a handler that always ends its transaction.
+            if answers.len() < events.len()
+                && answer == Answer::Applied
+                && checked_contracts.insert(&event.contract_id)
+            {
+                self.check_guard(&mut tx).await?;
+            }
+        }
+        // The retention cutoff is read after the inserts, because an event may have looked new only because a concurrent
+        // cleanup deleted its inbox row. The statement shares a message with the guard's, so it cannot have parameters.
+        let cutoff = format!(
+            "SELECT (extract(epoch FROM before) * 1000)::bigint FROM countersign.inbox_forgotten \
+              WHERE consumer_id = convert_from(decode('{}', 'hex'), 'UTF8') AND effect_generation = {}",
+            hex::encode(inbox.consumer.id.as_str()),
+            inbox.consumer.effect_generation
+        );
+        let released = self.guard.release_before(&mut tx, &cutoff).await;
+        let released = released.map_err(BatchError::Handler)?;
+        self.committed_early = released.committed;
+        let forgotten_before = released
+            .rows
+            .first()
+            .map_or(Ok(None), |row| row.try_get(0))?;
+        for (event, answer) in events.iter().zip(&answers) {
+            if *answer == Answer::Applied && forgotten::is_old(event, forgotten_before) {
+                match forgotten::never_read(&inbox.consumer, event) {
+                    Some(proof) => proof.fetch_optional(&mut *tx).await?,
+                    None => None,
+                }
+                .ok_or_else(|| BatchError::Event(forgotten::trouble()))?;
+            }
+        }
+        Ok((tx, answers))
+    }
+
+    /// Confirms that the original transaction is open. Our own writes need that, or they could commit by themselves.
+    async fn check_guard(&mut self, tx: &mut Tx) -> Result<(), BatchError> {
+        if !self.unchecked.is_empty() {
+            let checked = self.guard.release_before(tx, guard::DECLARE).await;
+            checked.map_err(BatchError::Handler)?;
+            self.unchecked.clear();
+        }
+        Ok(())
+    }
+
+    async fn handle(&mut self, tx: Tx, event: &'e Arc<Received>) -> Result<Tx, BatchError> {
+        self.unchecked.push(event);
+        let inbox = self.inbox;
+        let handled = timeout(
+            inbox.handler_timeout,
+            call_handler(&inbox.handler, tx, event),
+        );
+        let tx = handled.await.map_err(|_| timed_out(inbox))?;
+        let tx = tx.map_err(BatchError::Handler)?;
+        guard::require_open(&tx).map_err(|ended: Ended| BatchError::Handler(ended.into()))?;
+        Ok(tx)
+    }
+
+    /// Handles an event that [`insert_new`] skipped: a duplicate, a blocked record or a released one.
+    async fn settle(
+        &mut self,
+        mut tx: Tx,
+        event: &'e Arc<Received>,
+    ) -> Result<(Tx, Answer), BatchError> {
+        let (inbox, record) = (self.inbox, &event.record);
+        let status = sqlx::query(include_str!("sql/standing.sql"))
+            .bind(inbox.consumer.id.as_str())
+            .bind(inbox.consumer.effect_generation)
+            .bind(&*record.topic)
+            .bind(record.scope())
+            .bind(event.tenant_scope())
+            .bind(event.event_id.as_str())
+            .fetch_one(&mut *tx)
+            .await?;
+        let first: Option<i32> = status.try_get("partition")?;
+        let released = match first {
+            None => false,
+            Some(partition) => {
+                let place = (partition, status.try_get("record_offset")?);
+                let released = place == (record.partition, record.offset)
+                    && status.try_get::<&[u8], _>("envelope_sha256")? == event.envelope_sha256
+                    && !status.try_get::<bool, _>("troubled")?;
+                if !released {
+                    let stored = super::holds::store(inbox, record, None)
+                        .execute(&mut *tx)
+                        .await?;
+                    return match stored.rows_affected() {
+                        0 => Err(BatchError::Full),
+                        _ => Ok((tx, Answer::Stored)),
+                    };
+                }
+                released
+            }
+        };
+        // This precedes the handler, after which the transaction may have ended.
+        if released {
+            let done = "DELETE FROM countersign.inbox_hold WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 \
+                        AND partition = $4 AND record_offset = $5 AND envelope_sha256 = $6";
+            sqlx::query(done)
+                .bind(inbox.consumer.id.as_str())
+                .bind(inbox.consumer.effect_generation)
+                .bind(&*record.topic)
+                .bind(record.partition)
+                .bind(record.offset)
+                .bind(&event.envelope_sha256[..])
+                .execute(&mut *tx)
+                .await?;
+        }
+        let answer = match status.try_get::<Option<&[u8]>, _>("applied")? {
+            Some(applied) if applied == event.envelope_sha256 => Answer::Duplicate,
+            Some(_) => return Err(BatchError::Event(event.collision())),
+            None => {
+                let take = "INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, \
+                            envelope_sha256) VALUES ($1, $2, $3, $4, $5) ON CONFLICT DO NOTHING";
+                let taken = sqlx::query(take)
+                    .bind(inbox.consumer.id.as_str())
+                    .bind(inbox.consumer.effect_generation)
+                    .bind(event.tenant_scope())
+                    .bind(event.event_id.as_str())
+                    .bind(&event.envelope_sha256[..])
+                    .execute(&mut *tx)
+                    .await?;
+                if taken.rows_affected() == 0 {
+                    // A concurrent transaction inserted the row. The retry will compare its hash.
+                    return Err(BatchError::Fault(Fault::Again(
+                        "another transaction is applying the same event".to_owned(),
+                    )));
+                }
+                tx = self.handle(tx, event).await?;
+                Answer::Applied
+            }
+        };
+        Ok((tx, answer))
+    }
+}
+
+/// The longest that a statement or a pause in a handler's transaction may take.
+pub(super) fn transaction_limit(inbox: &PostgresInbox) -> Duration {
+    inbox.handler_timeout + inbox.store.deadline
+}
+
+fn timed_out(inbox: &PostgresInbox) -> BatchError {
+    BatchError::Handler(format!("the handler timed out after {:?}", inbox.handler_timeout).into())
+}
+
+/// Whether a deferred constraint or trigger has failed the commit. The handler's writes caused that.
+fn is_deferred_failure(error: &sqlx::Error) -> bool {
+    let code = error.as_database_error().and_then(|error| error.code());
+    code.is_some_and(|code| matches!(&code[..2], "22" | "23" | "3F" | "42" | "CS" | "P0"))
+}
+
+/// Inserts inbox rows for the events that are new and not blocked by a held record. Returns their tenants and ids.
+async fn insert_new<'e>(
+    tx: &mut store::Tx,
+    inbox: &PostgresInbox,
+    events: &'e [Arc<Received>],
+) -> Result<HashSet<(&'e str, &'e str)>, BatchError> {
+    let Some(first) = events.first() else {
+        return Ok(HashSet::new());
+    };
+    let column = |of: fn(&Received) -> &str| events.iter().map(|event| of(event)).collect();
+    let (tenants, ids): (Vec<&str>, Vec<&str>) = (
+        column(|event| event.tenant_scope()),
+        column(|event| event.event_id.as_str()),
+    );
+    let hashes: Vec<&[u8]> = events
+        .iter()
+        .map(|event| &event.envelope_sha256[..])
+        .collect();
+    let scopes: Vec<_> = events.iter().map(|event| event.record.scope()).collect();
+    let insert = sqlx::query(include_str!("sql/take_in.sql"))
+        .bind(inbox.consumer.id.as_str())
+        .bind(inbox.consumer.effect_generation)
+        .bind(&*first.record.topic)
+        .bind(&tenants)
+        .bind(&ids)
+        .bind(hashes)
+        .bind(scopes)
+        .bind(inbox.epoch());
+    let rows = tx.all(insert).await?;
+    let mut new = HashSet::with_capacity(rows.len());
+    if rows.len() == events.len() {
+        new.extend(tenants.into_iter().zip(ids));
+        return Ok(new);
+    }
+    let taken = |row: &PgRow| Ok((row.try_get(0)?, row.try_get(1)?));
+    let taken: HashSet<(String, String)> =
+        rows.iter().map(taken).collect::<Result<_, sqlx::Error>>()?;
+    let is_new =
+        |(tenant, id): &(&str, &str)| taken.contains(&((*tenant).to_owned(), (*id).to_owned()));
+    new.extend(tenants.into_iter().zip(ids).filter(is_new));
+    Ok(new)
+}
+
+/// Deletes the inbox rows of events that the batch did not apply.
+async fn delete_unapplied(
+    tx: &mut Tx,
+    inbox: &PostgresInbox,
+    events: &HashSet<(&str, &str)>,
+) -> Result<(), BatchError> {
+    let (tenants, ids): (Vec<&str>, Vec<&str>) = events.iter().copied().unzip();
+    let delete_unapplied = "DELETE FROM countersign.inbox_consumption WHERE consumer_id = $1 AND effect_generation = $2 \
+                    AND (tenant_scope, event_id) IN (SELECT * FROM unnest($3::text[], $4::text[]))";
+    sqlx::query(delete_unapplied)
+        .bind(inbox.consumer.id.as_str())
+        .bind(inbox.consumer.effect_generation)
+        .bind(tenants)
+        .bind(ids)
+        .execute(&mut **tx)
+        .await?;
+    Ok(())
+}

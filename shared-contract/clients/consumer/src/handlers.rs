@@ -1,0 +1,99 @@
+//! The handlers of one consumer, in the one shape that the inbox calls.
+
+use crate::{Error, Received, Transaction};
+use application_core::SendHandler;
+use application_core::inbox::ports::{Handler, Received as Raw};
+use contracts::Subscription;
+use outbound_persistence_postgres::guard;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Handlers by contract id and version.
+#[derive(Default)]
+pub(crate) struct Handlers(BTreeMap<(String, u32), Registered>);
+
+pub(crate) struct Registered {
+    call: Handler<Transaction>,
+    may_commit: bool,
+}
+
+impl Handlers {
+    /// Returns false if the contract version already had a handler.
+    pub(crate) fn insert(&mut self, contract_id: &str, version: u32, handler: Registered) -> bool {
+        let key = (contract_id.to_owned(), version);
+        self.0.insert(key, handler).is_none()
+    }
+
+    pub(crate) fn may_commit(&self, event: &Raw) -> bool {
+        self.find(event).is_some_and(|handler| handler.may_commit)
+    }
+
+    pub(crate) fn dispatch(self: Arc<Self>) -> Handler<Transaction> {
+        Arc::new(move |tx, event| match self.find(&event) {
+            Some(handler) => (handler.call)(tx, event),
+            // The subscription has let it through, so there is one.
+            None => Box::pin(async {
+                Err("no handler is registered for the event's contract version".into())
+            }),
+        })
+    }
+
+    fn find(&self, event: &Raw) -> Option<&Registered> {
+        let key = (event.contract_id.to_string(), event.payload_version.value());
+        let any = || self.0.get(&(Subscription::ANY.to_owned(), 1));
+        self.0.get(&key).or_else(any)
+    }
+}
+
+impl Registered {
+    pub(crate) fn owning<E, F, R>(handler: F) -> Self
+    where
+        E: DeserializeOwned + Send + 'static,
+        F: Fn(Transaction, Received<E>) -> R + Send + Sync + 'static,
+        R: Future<Output = Result<Transaction, Error>> + Send + 'static,
+    {
+        let call: Handler<Transaction> = Arc::new(move |tx, event| {
+            // The serializer's own words may quote a value.
+            let payload = serde_json::from_str(event.payload()).map_err(|error| {
+                let column = error.column();
+                format!(
+                    "the payload matches its schema but cannot be deserialized into the \
+                     handler's type (at byte {column})"
+                )
+            });
+            match payload {
+                Ok(payload) => Box::pin(handler(tx, Received { payload, event })),
+                Err(error) => Box::pin(async move { Err(error.into()) }),
+            }
+        });
+        Self {
+            call,
+            may_commit: true,
+        }
+    }
+
+    pub(crate) fn borrowing<E, F>(handler: F) -> Self
+    where
+        E: DeserializeOwned + Send + 'static,
+        F: for<'t> SendHandler<'t, Transaction, Received<E>, Result<(), Error>>
+            + Clone
+            + Send
+            + Sync
+            + 'static,
+    {
+        let lend = move |mut tx: Transaction, event| {
+            let handler = handler.clone();
+            async move {
+                match handler.start(&mut tx, event).await {
+                    Ok(()) => Ok(tx),
+                    Err(error) => Err(guard::explain_failure(&mut tx, error).await),
+                }
+            }
+        };
+        Self {
+            may_commit: false,
+            ..Self::owning(lend)
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! What an operator learns from a handler's error.
+
+use crate::scene::{OrderPlaced, Scene};
+use anyhow::Context as _;
+use countersign_consumer::{Consumer, Later, Policy, Received, Transaction};
+use sqlx::{Executor as _, Row as _};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+/// Each key, and words of the cause with which its event is held.
+const CAUSES: [(&str, &str); 6] = [
+    ("value", "SQLSTATE 22P02"),
+    ("context", "SQLSTATE 22P02"),
+    ("row", "no rows returned"),
+    ("column", "no column found for name: totl"),
+    ("name", "column \"totl\" does not exist"),
+    ("trigger", "SQLSTATE P0001"),
+];
+
+async fn fail(tx: &mut Transaction, key: &str, calls: &AtomicU32) -> anyhow::Result<()> {
+    let is_early = || calls.fetch_add(1, Ordering::Relaxed) == 0;
+    let later = || Later("the ledger is unavailable".to_owned());
+    let statement = match key {
+        "later" if is_early() => return Err(later().into()),
+        "wrapped" if is_early() => return Err(later()).context("post the entry"),
+        "value" | "context" => "SELECT 'hunter2'::integer",
+        "row" => "SELECT WHERE false",
+        "column" => "SELECT 1",
+        "name" => "SELECT totl",
+        "trigger" => "INSERT INTO bad VALUES ('x') RETURNING 1 AS totl",
+        _ => "INSERT INTO effect DEFAULT VALUES RETURNING 1 AS totl",
+    };
+    let row = match key {
+        "context" => tx.fetch_one(statement).await.context("add the total")?,
+        _ => tx.fetch_one(statement).await?,
+    };
+    row.try_get::<i32, _>("totl")?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_error_has_its_own_cause_with_and_without_anyhow() {
+    for through_anyhow in [true, false] {
+        let scene = Scene::new().await;
+        let trigger = "CREATE FUNCTION reject() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'rejected'; END $$;
+            CREATE CONSTRAINT TRIGGER reject AFTER INSERT ON bad INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION reject()";
+        scene.pool.execute(trigger).await.unwrap();
+        for key in CAUSES
+            .map(|(key, _)| key)
+            .into_iter()
+            .chain(["later", "wrapped"])
+        {
+            scene.order(key, 1);
+        }
+        scene.flush();
+        let calls = Arc::new([AtomicU32::new(0), AtomicU32::new(0)]);
+        let mut policy = Policy::default();
+        policy.retry_schedule = vec![Duration::from_millis(10)];
+        let consumer = Consumer::with_pool("notes", &scene.pool)
+            .handle(async move |tx, order: Received<OrderPlaced>| {
+                let key = order.event.aggregate.id().as_str();
+                let failed = fail(tx, key, &calls[usize::from(key == "later")]).await;
+                failed.map_err(|error| match through_anyhow {
+                    true => error.into(),
+                    false => error.reallocate_into_boxed_dyn_error_without_backtrace(),
+                })
+            })
+            .by_key(policy)
+            .subscribe(scene.configuration())
+            .unwrap();
+        let finished = async {
+            scene.held(CAUSES.len()).await;
+            let count = "SELECT count(*) FROM countersign.inbox_consumption";
+            crate::scene::eventually("every event is applied or held", async || {
+                let applied: i64 = sqlx::query_scalar(count)
+                    .fetch_one(&scene.pool)
+                    .await
+                    .unwrap();
+                let held = i64::try_from(scene.holds().await.len()).unwrap();
+                (applied + held == 8).then_some(())
+            })
+            .await;
+        };
+        consumer.run(finished).await.unwrap();
+
+        let reasons = Vec::from_iter(
+            scene
+                .holds()
+                .await
+                .into_iter()
+                .map(|hold| hold.trouble.reason),
+        );
+        assert_eq!(scene.count().await, 2, "{reasons:#?}");
+        for (key, cause) in CAUSES {
+            assert!(
+                reasons.iter().any(|reason| reason.contains(cause)),
+                "{key}: {reasons:#?}"
+            );
+        }
+        for wrong in ["hunter2", "countersign migrate", "server log"] {
+            assert!(!reasons.concat().contains(wrong), "{reasons:#?}");
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Handlers that rely on how the application's pool sets up its sessions.
+
+use crate::log;
+use crate::scene::{OrderPlaced, Scene, eventually, note};
+use countersign_consumer::{Consumer, Received};
+use sqlx::postgres::{PgConnectOptions, PgPoolOptions};
+use sqlx::{AssertSqlSafe, Executor as _, PgPool};
+
+/// A user who owns both tables, and a pool whose sessions act as a role that row security applies to.
+async fn tenant_pool(scene: &Scene) -> PgPool {
+    let name = &scene.topic;
+    let setup = format!(
+        r#"CREATE ROLE "{name}-tenant" IN ROLE countersign_consumer;
+           CREATE ROLE "{name}" LOGIN PASSWORD 'first' IN ROLE "{name}-tenant";
+           CREATE SCHEMA tenant;
+           CREATE TABLE tenant.seen (role text, isolation text, secrets bigint);
+           CREATE TABLE tenant.secret AS SELECT 1 AS value;
+           ALTER TABLE tenant.secret ENABLE ROW LEVEL SECURITY, OWNER TO "{name}";
+           GRANT USAGE ON SCHEMA tenant TO "{name}-tenant";
+           GRANT ALL ON tenant.seen, tenant.secret, effect, bad TO "{name}-tenant""#
+    );
+    scene.pool.execute(AssertSqlSafe(setup)).await.unwrap();
+    let session = format!(
+        r#"SET ROLE "{name}-tenant"; SET search_path = tenant; SET default_transaction_isolation = serializable"#
+    );
+    PgPoolOptions::new()
+        .after_connect(move |connection, _| {
+            let session = AssertSqlSafe(session.clone());
+            Box::pin(async move { connection.execute(session).await.map(drop) })
+        })
+        .connect_lazy_with(login(scene, "first"))
+}
+
+fn login(scene: &Scene, password: &str) -> PgConnectOptions {
+    let options = (*scene.pool.connect_options()).clone();
+    options.username(&scene.topic).password(password)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn handlers_run_in_the_pools_sessions_and_follow_its_password() {
+    let scene = Scene::new().await;
+    let (pool, name) = (tenant_pool(&scene).await, &scene.topic);
+    let consumer = Consumer::with_pool("notes", &pool)
+        .handle(async |tx, _: Received<OrderPlaced>| {
+            let record = "INSERT INTO seen SELECT current_user, current_setting('transaction_isolation'), count(*) FROM secret";
+            tx.execute(record).await?;
+            Ok(())
+        })
+        .subscribe(scene.configuration())
+        .unwrap();
+    let apply = async |sequence| {
+        scene.order("a", sequence);
+        scene.flush();
+        scene.caught_up().await;
+    };
+    let rotate = async {
+        apply(1).await;
+        let rotate = format!(r#"ALTER ROLE "{name}" PASSWORD 'second'"#);
+        scene.pool.execute(AssertSqlSafe(rotate)).await.unwrap();
+        pool.set_connect_options(login(&scene, "second"));
+        let disconnect =
+            "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = $1";
+        sqlx::query(disconnect)
+            .bind(name)
+            .execute(&scene.pool)
+            .await
+            .unwrap();
+        apply(2).await;
+        // Only the consumer's own connections hold a record.
+        scene.send("b", b"not an event");
+        scene.flush();
+        scene.held(1).await;
+    };
+    consumer.run(rotate).await.unwrap();
+
+    let seen = sqlx::query_as("SELECT * FROM tenant.seen").fetch_all(&scene.pool);
+    let seen: Vec<(String, String, i64)> = seen.await.unwrap();
+    let expected = (format!("{name}-tenant"), "serializable".to_owned(), 0);
+    assert_eq!(seen, [expected.clone(), expected]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn separate_connections_warn_about_each_setting_that_differs() {
+    log::capture();
+    let scene = Scene::new().await;
+    let consumer = Consumer::new("notes", &tenant_pool(&scene).await).on(note);
+    let consumer = consumer.subscribe(scene.configuration()).unwrap();
+    scene.order("a", 1);
+    scene.flush();
+    let warned = async {
+        scene.applied(1).await;
+        for setting in ["role", "search path", "isolation level"] {
+            let warning = format!("setting=\"{setting}\"");
+            eventually(&warning, async || (log::count(&warning) == 1).then_some(())).await;
+        }
+    };
+    consumer.run(warned).await.unwrap();
+}

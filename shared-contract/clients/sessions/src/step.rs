@@ -1,0 +1,169 @@
+//! Calls a handler or a reconciliation hook, whatever it does to its transaction and its thread.
+//!
+//! Invariant: a step's result counts only if its transaction is still open, or was committed by a step that owns it.
+
+use crate::command::to_value;
+use crate::error::classify;
+use crate::{Command, Error, Evidence, Transaction};
+use application_core::SendHandler;
+use application_core::sessions::{Execution, HandlerError, Step};
+use futures_util::future::BoxFuture;
+use outbound_persistence_postgres::PostgresStore;
+use outbound_persistence_postgres::guard::{self, Ended, Guard};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::sync::{Arc, Once};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+/// What an [effect check](crate::Actor::check_effect) has established.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Effect<Output = serde_json::Value> {
+    /// The command took effect. The transaction commits with a `completed` outcome that has this output.
+    Completed(Output),
+    /// It had no effect, and no earlier attempt can still have one, so the handler may run again.
+    None,
+    /// Its effect cannot be established. The outcome is `uncertain`.
+    Unknown,
+}
+
+type Call = dyn Fn(Transaction, Arc<Execution>) -> BoxFuture<'static, Result<Evidence, Error>>
+    + Send
+    + Sync;
+
+/// An application's handler or hook.
+pub(crate) struct UserStep {
+    call: Box<Call>,
+    may_commit: bool,
+    commit_warning: Once,
+}
+
+impl UserStep {
+    pub(crate) fn owning<I, O, F, R>(function: F) -> Self
+    where
+        I: DeserializeOwned + Send + 'static,
+        O: Serialize,
+        F: Fn(Transaction, Command<I>) -> R + Send + Sync + 'static,
+        R: Future<Output = Result<Evidence<O>, Error>> + Send + 'static,
+    {
+        let call: Box<Call> = Box::new(move |tx, execution| {
+            let input = crate::actor::parse(&execution.command.input);
+            let started = input.map(|input| function(tx, Command { input, execution }));
+            Box::pin(async move {
+                let started =
+                    started.map_err(|_| "the saved input does not fit the handler's type")?;
+                Ok(match started.await? {
+                    Evidence::Completed(tx, output) => {
+                        Evidence::Completed(tx, to_value("output", output)?)
+                    }
+                    Evidence::NoEffect => Evidence::NoEffect,
+                    Evidence::Unknown => Evidence::Unknown,
+                })
+            })
+        });
+        Self {
+            call,
+            may_commit: true,
+            commit_warning: Once::new(),
+        }
+    }
+
+    /// `effect` interprets the function's result.
+    pub(crate) fn borrowing<I, T, O, F>(function: F, effect: fn(T) -> Effect<O>) -> Self
+    where
+        I: DeserializeOwned + Send + 'static,
+        T: 'static,
+        O: Serialize + 'static,
+        F: for<'t> SendHandler<'t, Transaction, Command<I>, Result<T, Error>>
+            + Clone
+            + Send
+            + Sync
+            + 'static,
+    {
+        let lend = move |mut tx: Transaction, command| {
+            let function = function.clone();
+            async move {
+                let result = function.start(&mut tx, command).await;
+                let error = match result.map(effect) {
+                    Ok(Effect::Completed(output)) => return Ok(Evidence::Completed(tx, output)),
+                    Ok(Effect::None) => return Ok(Evidence::NoEffect),
+                    Ok(Effect::Unknown) => return Ok(Evidence::Unknown),
+                    Err(error) => error,
+                };
+                Err(guard::explain_failure(&mut tx, error).await)
+            }
+        };
+        Self {
+            may_commit: false,
+            ..Self::owning(lend)
+        }
+    }
+
+    pub(crate) fn into_step(self, store: &PostgresStore) -> Step<Transaction> {
+        let shared = Arc::new((self, store.clone()));
+        Arc::new(move |tx, execution| {
+            let shared = Arc::clone(&shared);
+            Box::pin(on_own_thread(async move {
+                shared.0.run(&shared.1, tx, execution).await
+            }))
+        })
+    }
+
+    async fn run(
+        &self,
+        store: &PostgresStore,
+        mut tx: Transaction,
+        execution: Arc<Execution>,
+    ) -> Result<Evidence, HandlerError> {
+        let guard = Guard::arm(&mut tx, self.may_commit).await;
+        let guard = guard.map_err(|error| HandlerError::Later(error.to_string()))?;
+        if let Some(transaction) = guard.owned_transaction(store) {
+            execution.watch(transaction);
+        }
+        let (name, command) = (
+            execution.command.name.as_str(),
+            execution.command.id.as_str(),
+        );
+        let checked = async {
+            let mut evidence = (self.call)(tx, Arc::clone(&execution)).await?;
+            if let Evidence::Completed(tx, _) = &mut evidence
+                && guard.release(tx).await?.committed
+            {
+                self.commit_warning.call_once(|| {
+                    tracing::warn!(
+                        name,
+                        "a handler commits its own transaction, so a crash repeats its writes; leave the commit to the service"
+                    );
+                });
+            }
+            Ok::<_, Error>(evidence)
+        };
+        checked.await.or_else(|error| match error.is::<Ended>() {
+            true => {
+                tracing::error!(command, name, reason = %Ended::ByHandler, "a command's effect is unknown");
+                Ok(Evidence::Unknown)
+            }
+            false => Err(classify(&error)),
+        })
+    }
+}
+
+/// Runs a step where it cannot block the renewal of its lease. Dropping the future cancels the step at its next `await`.
+async fn on_own_thread(
+    step: impl Future<Output = Result<Evidence, HandlerError>> + Send + 'static,
+) -> Result<Evidence, HandlerError> {
+    let (_cancel_on_drop, cancelled) = oneshot::channel::<()>();
+    let runtime = Handle::current();
+    let thread = tokio::task::spawn_blocking(move || {
+        runtime.block_on(async {
+            tokio::select! {
+                biased;
+                _ = cancelled => Err(HandlerError::Cancelled),
+                result = step => result,
+            }
+        })
+    });
+    let panicked = |_| Err(HandlerError::Unexpected("the handler panicked".to_owned()));
+    thread.await.unwrap_or_else(panicked)
+}

@@ -1,0 +1,190 @@
+//! Handlers that use `anyhow`, rely on their pool's sessions or block their thread, and faulty admission hooks.
+
+use crate::client::{Client, order};
+use crate::database::{Database, service_pool};
+use crate::shop::{PROFILE, Shop};
+use anyhow::Context as _;
+use countersign_sessions::{Actor, Builder, Cancelled, Command, Failure, Later, Service};
+use serde_json::{Value, json};
+use sqlx::Executor as _;
+use sqlx::postgres::PgPoolOptions;
+use std::sync::{Arc, Barrier};
+use std::time::Duration;
+
+fn actor() -> Actor {
+    Actor::new("orders", PROFILE, "1")
+}
+
+async fn start(builder: Builder, actor: Actor) -> (Shop, Client) {
+    let shop = Shop::of(builder.actor(actor).build().unwrap())
+        .await
+        .working();
+    let client = Client::connect(shop.server.address()).await;
+    (shop, client)
+}
+
+fn fail(command: &Command<Value>) -> anyhow::Result<()> {
+    match (command.input["fault"].as_str().unwrap(), command.attempt()) {
+        ("later", 1) => Err(Later("the ledger is unavailable".to_owned()))?,
+        ("declined", _) => Err(Failure::new("out_of_stock", "none left"))?,
+        ("cancelled", _) => Err(Cancelled)?,
+        ("fraction", _) => Ok(command.set_state(json!({ "price": 1.5 }))?),
+        ("frozen", ..=5) => Err(countersign::Error::Frozen)?,
+        _ => Ok(()),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn errors_keep_their_meanings_through_anyhow() {
+    let database = Database::create().await;
+    let handler = async |_: &mut _, command: Command<Value>| {
+        match command.id().ends_with("context") {
+            true => fail(&command).context("charge the card")?,
+            false => fail(&command)?,
+        }
+        Ok(json!({}))
+    };
+    let actor = actor()
+        .handle("place", handler)
+        .handle_external("charge", handler);
+    let (shop, mut client) = start(Service::with_pool(&service_pool(&database.name)), actor).await;
+    let cases = [
+        ("charge", "later", "completed", Value::Null),
+        ("charge", "declined", "failed", json!("out_of_stock")),
+        ("charge", "cancelled", "cancelled", Value::Null),
+        ("place", "fraction", "failed", json!("invalid_output")),
+        ("place", "frozen", "completed", Value::Null),
+    ];
+    for form in ["plain", "context"] {
+        for (name, fault, ..) in &cases {
+            client.start(&format!("{fault}-{form}"), name, fault).await;
+        }
+    }
+    for form in ["plain", "context"] {
+        for (_, fault, status, code) in &cases {
+            let outcome = client.outcome(&format!("{fault}-{form}")).await;
+            let found = (&outcome["status"], &outcome["error"]["code"]);
+            assert_eq!(found, (&json!(status), code), "{fault}-{form}");
+        }
+    }
+    drop(shop);
+    database.remove().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_command_completes_in_the_pools_serializable_session() {
+    let database = Database::create().await;
+    let pool = PgPoolOptions::new()
+        .after_connect(|connection, _| {
+            let isolation = "SET default_transaction_isolation = serializable";
+            Box::pin(async move { connection.execute(isolation).await.map(drop) })
+        })
+        .connect_lazy_with((*service_pool(&database.name).connect_options()).clone());
+    let handler = async |tx: &mut countersign_sessions::Transaction, command: Command<Value>| {
+        let work = match command.input["fault"].as_str() {
+            Some("slow") => "SELECT pg_sleep(3)",
+            _ => "SELECT pg_advisory_xact_lock(1)",
+        };
+        tx.execute(work).await?;
+        let isolation = sqlx::query_scalar::<_, String>("SHOW transaction_isolation");
+        Ok(
+            json!({ "isolation": isolation.fetch_one(&mut **tx).await?, "attempt": command.attempt() }),
+        )
+    };
+    let (shop, mut client) =
+        start(Service::with_pool(&pool), actor().handle("place", handler)).await;
+    client.start("slow", "place", "slow").await;
+    let output = client.outcome("slow").await["output"].take();
+    assert_eq!(output, json!({ "isolation": "serializable", "attempt": 1 }));
+
+    // An admission changes the session under a running command. Its attempt is repeated, and does not count as failed.
+    let mut lock = database.owner.begin().await.unwrap();
+    lock.execute("SELECT pg_advisory_xact_lock(1)")
+        .await
+        .unwrap();
+    client.start("first", "place", "").await;
+    let waiting = "pg_locks JOIN pg_database ON oid = database WHERE locktype = 'advisory' AND NOT granted AND datname = current_database()";
+    database.wait_for(waiting).await;
+    client
+        .submit("first", "second", "place", order(1, ""))
+        .await;
+    database
+        .execute("UPDATE countersign.command_pending SET failures = 4")
+        .await;
+    lock.rollback().await.unwrap();
+    assert_eq!(client.outcome("first").await["output"]["attempt"], 2);
+    assert_eq!(client.outcome("second").await["status"], "completed");
+    drop(shop);
+    database.remove().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_lease_is_renewed_while_a_handler_blocks_its_thread() {
+    let database = Database::create().await;
+    let barrier = Arc::new(Barrier::new(2));
+    let blocked = Arc::clone(&barrier);
+    let actor = actor().handle("place", async move |_, command: Command<Value>| {
+        tokio::task::block_in_place(|| [blocked.wait(), blocked.wait()]);
+        Ok(json!({ "attempt": command.attempt() }))
+    });
+    let (shop, mut client) = start(Service::with_pool(&service_pool(&database.name)), actor).await;
+    client.start("a", "place", "").await;
+    barrier.wait();
+    let shorten =
+        "UPDATE countersign.command_pending SET owned_until = now() + interval '15 seconds'";
+    database.execute(shorten).await;
+    let renewed = database
+        .wait_for("countersign.command_pending WHERE owned_until > now() + interval '16 seconds'");
+    let renewed = tokio::time::timeout(Duration::from_secs(15), renewed).await;
+    barrier.wait();
+    renewed.expect("the lease is renewed before it expires");
+    assert_eq!(client.outcome("a").await["output"], json!({ "attempt": 1 }));
+    drop(shop);
+    database.remove().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::disallowed_methods, reason = "the handler blocks on purpose")]
+async fn a_handler_that_blocks_for_longer_than_its_lease_completes() {
+    let database = Database::create().await;
+    let actor = actor().handle("place", async |_, command: Command<Value>| {
+        tokio::task::block_in_place(|| std::thread::sleep(Duration::from_secs(25)));
+        Ok(json!({ "attempt": command.attempt() }))
+    });
+    let (shop, mut client) = start(Service::with_pool(&service_pool(&database.name)), actor).await;
+    client.start("a", "place", "").await;
+    assert_eq!(client.outcome("a").await["output"], json!({ "attempt": 1 }));
+    drop(shop);
+    database.remove().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_faulty_authorizer_or_validator_fails_only_its_request() {
+    let database = Database::create().await;
+    let actor = actor()
+        .handle("place", async |_, _: Command<Value>| Ok(json!({})))
+        .authorize(|access| async move {
+            match access.session_id.as_str() {
+                "hangs" => std::future::pending().await,
+                "panics" => panic!("the authorizer panics on purpose"),
+                _ => Ok(true),
+            }
+        })
+        .validate(|_, _, input| {
+            assert_ne!(input["fault"], "panics");
+            Ok(())
+        });
+    let builder = Service::with_pool(&service_pool(&database.name)).timeout(Duration::from_secs(2));
+    let (shop, mut client) = start(builder, actor).await;
+    for session in ["hangs", "panics"] {
+        assert_eq!(client.open(session).await["error"]["code"], "unavailable");
+    }
+    client.start("a", "place", "").await;
+    assert_eq!(
+        client.submit("a", "b", "place", order(1, "panics")).await,
+        "unavailable"
+    );
+    assert_eq!(client.outcome("a").await["status"], "completed");
+    drop(shop);
+    database.remove().await;
+}

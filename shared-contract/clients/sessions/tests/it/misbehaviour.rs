@@ -1,0 +1,124 @@
+//! Every misbehaviour in every kind of handler and hook. The oracle is the effects table against the outcome.
+
+use crate::client::Client;
+use crate::database::{Database, service_pool};
+use crate::shop::{PROFILE, Shop};
+use countersign_sessions::{Actor, Command, Effect, Error, Evidence, Service, Transaction};
+use serde_json::{Value, json};
+use sqlx::PgPool;
+use std::time::Duration;
+use testkit::misbehaviour::Misbehaviour;
+
+/// Each is a command. The handlers of the last two fail, so that their hooks run.
+const PLACES: [&str; 6] = [
+    "on",
+    "handle",
+    "on_external",
+    "handle_external",
+    "reconcile",
+    "check_effect",
+];
+
+async fn perform(
+    tx: &mut Transaction,
+    command: Command<Value>,
+    pool: &PgPool,
+) -> Result<Value, Error> {
+    let id = command.id();
+    let misbehaviour = match Misbehaviour::named_in(id).unwrap() {
+        // Five timeouts would take too long.
+        Misbehaviour::Hangs if command.attempt() > 2 => Misbehaviour::Nothing,
+        misbehaviour => misbehaviour,
+    };
+    let effect = format!("INSERT INTO external VALUES ('effect', '{id}')");
+    misbehaviour.perform(tx, pool, effect).await?;
+    Ok(json!({}))
+}
+
+fn actor(pool: PgPool) -> Actor {
+    let [a, b, c] = [(); 3].map(|()| pool.clone());
+    let owning = move |mut tx, command| {
+        let pool = a.clone();
+        async move {
+            perform(&mut tx, command, &pool)
+                .await
+                .map(|output| (tx, output))
+        }
+    };
+    let borrowing = async move |tx: &mut Transaction, command| perform(tx, command, &b).await;
+    let interrupted =
+        async |_: &mut Transaction, _: Command<Value>| Err::<Value, Error>("interrupted".into());
+    Actor::new("orders", PROFILE, "1")
+        .on("on", owning.clone())
+        .on_external("on_external", owning)
+        .handle("handle", borrowing.clone())
+        .handle_external("handle_external", borrowing)
+        .handle_external("reconcile", interrupted)
+        .handle_external("check_effect", interrupted)
+        .reconcile("reconcile", move |mut tx, command| {
+            let pool = c.clone();
+            async move {
+                let output = perform(&mut tx, command, &pool).await?;
+                Ok(Evidence::Completed(tx, output))
+            }
+        })
+        .check_effect("check_effect", async move |tx, command| {
+            perform(tx, command, &pool).await.map(Effect::Completed)
+        })
+}
+
+fn expected(place: &str, misbehaviour: Misbehaviour) -> &'static str {
+    use Misbehaviour::{
+        BlocksThread, CommitsAndFails, Hangs, Nothing, Panics, SwallowsError, UsesSavepoint,
+    };
+    let owns = matches!(place, "on" | "on_external" | "reconcile");
+    match misbehaviour {
+        Nothing | UsesSavepoint | BlocksThread => "completed",
+        Hangs if !place.ends_with("external") => "completed",
+        SwallowsError | Panics if matches!(place, "on" | "handle") => "failed",
+        _ if owns && misbehaviour.commits() && misbehaviour != CommitsAndFails => "completed",
+        _ => "uncertain",
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_outcome_is_true() {
+    let database = Database::create().await;
+    let pool =
+        || PgPool::connect_lazy_with((*service_pool(&database.name).connect_options()).clone());
+    let service = Service::with_pool(&pool()).timeout(Duration::from_secs(5));
+    let shop = Shop::of(service.actor(actor(pool())).build().unwrap())
+        .await
+        .working();
+    let mut wrong = Vec::new();
+    let mut clients = Vec::new();
+    for place in PLACES {
+        let mut client = Client::connect(shop.server.address()).await;
+        for misbehaviour in Misbehaviour::ALL {
+            client
+                .start(&format!("{place}-{}", misbehaviour.name()), place, "")
+                .await;
+        }
+        clients.push(client);
+    }
+    for (place, mut client) in PLACES.into_iter().zip(clients) {
+        for misbehaviour in Misbehaviour::ALL {
+            let id = format!("{place}-{}", misbehaviour.name());
+            let outcome = client.outcome(&id).await;
+            let effects = database
+                .count(&format!("external WHERE command = '{id}'"))
+                .await;
+            let possible = match expected(place, misbehaviour) {
+                "completed" => 1..=1,
+                "failed" => 0..=0,
+                _ => 0..=1,
+            };
+            if outcome["status"] != expected(place, misbehaviour) || !possible.contains(&effects) {
+                wrong.push(format!("{id}: {effects} effects, {outcome}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    drop(shop);
+    database.remove().await;
+}

@@ -135,8 +135,19 @@ pub(crate) fn stamp(checkout: &Path, file: &Path) -> Result<String> {
     })
 }
 
+/// Fails unless the build has evidence, and each required scenario is one of these tests.
+pub(crate) fn check_scenarios_exist(cards: &Value, tests: &[String]) -> Result<()> {
+    let mut missing = scenarios(cards)?;
+    missing.retain(|scenario| times(scenario, tests) == 0);
+    ensure!(
+        missing.is_empty(),
+        "these scenarios match no test: {missing:#?}"
+    );
+    Ok(())
+}
+
 /// Returns the required scenarios, if the build has evidence.
-pub(crate) fn scenarios(cards: &Value) -> Result<Vec<&str>> {
+fn scenarios(cards: &Value) -> Result<Vec<&str>> {
     let status = &cards["evidenceStatus"];
     ensure!(
         status == "PASS",
@@ -171,7 +182,7 @@ fn verify<'c>(cards: &'c Value, count: &Count) -> Result<Vec<&'c str>> {
 }
 
 /// How often a scenario, `FILE::TEST`, is among these test names. A shared suite runs once for each implementation.
-pub(crate) fn times(scenario: &str, tests: &[String]) -> usize {
+fn times(scenario: &str, tests: &[String]) -> usize {
     let Some((file, test)) = scenario.split_once(".rs::") else {
         return 0;
     };

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::tiers::{self, Tier};
-use crate::{cargo, deployable, evidence, root};
+use crate::{cargo, deployable, root};
 
 /// The packages of the build. xtask is apart, because its `containers` feature has many dependencies.
 pub(crate) const WORKSPACE: [&str; 3] = ["--workspace", "--exclude", "xtask"];
@@ -153,20 +153,15 @@ pub(crate) fn run_within(limit: Duration, filterset: &str) -> Result<Command> {
     Ok(command)
 }
 
-/// Fails if a test would run in no tier, or if one of the cards' required scenarios has no test.
-pub(crate) fn check_tiers(scenarios: &[&str]) -> Result<()> {
+/// Fails if a test would run in no tier. Returns the names of all tests.
+pub(crate) fn check_tiers() -> Result<Vec<String>> {
     let binaries = list(&[])?;
+    let problems = tiers::problems(&binaries);
+    ensure!(problems.is_empty(), "{}", problems.join("\n    "));
     let tests = binaries
         .iter()
         .filter_map(|binary| binary["testcases"].as_object());
-    let tests: Vec<_> = tests.flat_map(|cases| cases.keys().cloned()).collect();
-    let mut problems = tiers::problems(&binaries);
-    let missing = scenarios
-        .iter()
-        .filter(|scenario| evidence::times(scenario, &tests) == 0);
-    problems.extend(missing.map(|scenario| format!("the scenario {scenario} matches no test")));
-    ensure!(problems.is_empty(), "{}", problems.join("\n    "));
-    Ok(())
+    Ok(tests.flat_map(|cases| cases.keys().cloned()).collect())
 }
 
 /// The test binaries, each with its tests.

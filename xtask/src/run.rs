@@ -75,8 +75,9 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
     })?;
     if runs_whole_tier {
         report.check("every test is in a tier", || {
-            let scenarios = cards.as_ref().map(evidence::scenarios).transpose()?;
-            nextest::check_tiers(&scenarios.unwrap_or_default())
+            let tests = nextest::check_tiers()?;
+            let check = |cards| evidence::check_scenarios_exist(cards, &tests);
+            cards.as_ref().map_or(Ok(()), check)
         });
     }
     let mut concurrent = Vec::new();

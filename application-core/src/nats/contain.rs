@@ -1,7 +1,8 @@
 //! Calls an application's adapters, so that a panic or a hang in one does not stop the executor.
 
-use super::{Error, Executor};
+use super::Error;
 use crate::Cause;
+use crate::clock::Timer;
 use futures_util::FutureExt as _;
 use futures_util::future::select;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -32,19 +33,18 @@ pub(super) fn contain<T>(kind: &'static str, call: impl FnOnce() -> T) -> Result
     catch_unwind(AssertUnwindSafe(call)).map_err(|_| Panicked(kind))
 }
 
-impl Executor {
-    /// Calls an asynchronous adapter within its time limit.
-    pub(super) async fn call_adapter<T>(
-        &self,
-        call: impl Future<Output = Result<T, Cause>>,
-    ) -> Result<T, Cause> {
-        let call = AssertUnwindSafe(call).catch_unwind();
-        let call = call.map(|result| result.unwrap_or_else(|_| Err(Panicked("adapter").into())));
-        let limit = self.setup.adapters.timeout.unwrap_or(TIMEOUT);
-        let timeout = async {
-            self.setup.timer.sleep(limit).await;
-            Err(format!("the adapter timed out after {limit:?}").into())
-        };
-        select(pin!(call), pin!(timeout)).await.factor_first().0
-    }
+/// Calls an asynchronous adapter within its time limit.
+pub(super) async fn contain_async<T>(
+    timer: &dyn Timer,
+    limit: Option<Duration>,
+    call: impl Future<Output = Result<T, Cause>>,
+) -> Result<T, Cause> {
+    let call = AssertUnwindSafe(call).catch_unwind();
+    let call = call.map(|result| result.unwrap_or_else(|_| Err(Panicked("adapter").into())));
+    let limit = limit.unwrap_or(TIMEOUT);
+    let timeout = async {
+        timer.sleep(limit).await;
+        Err(format!("the adapter timed out after {limit:?}").into())
+    };
+    select(pin!(call), pin!(timeout)).await.factor_first().0
 }

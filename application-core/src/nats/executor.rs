@@ -2,7 +2,7 @@
 
 use super::adapters::{Access, Allowed, Context, find};
 use super::cache::{Cache, Home, Key};
-use super::contain::contain;
+use super::contain::{contain, contain_async};
 use super::definition::{Action, Contract, Interaction, SchemaId};
 use super::lifecycle::Lifecycle;
 use super::ports::{Evidence, InteractionStore, ListFilter, Schemas, Source, Summary, Transport};
@@ -10,6 +10,7 @@ use super::record::Admission;
 use super::signal::{Signal, lock};
 use super::spans::Rereads;
 use super::{Adapters, Error, Operation};
+use crate::Cause;
 use crate::clock::Timer;
 use domain_core::interaction::Outcome;
 use futures_util::future::select;
@@ -272,6 +273,13 @@ impl Executor {
     /// Validates a value against a schema, if one is declared.
     pub(super) fn validate(&self, schema: Option<&SchemaId>, value: &Value) -> Result<(), String> {
         schema.map_or(Ok(()), |schema| self.setup.schemas.validate(schema, value))
+    }
+
+    pub(super) async fn call_adapter<T>(
+        &self,
+        call: impl Future<Output = Result<T, Cause>>,
+    ) -> Result<T, Cause> {
+        contain_async(&*self.setup.timer, self.setup.adapters.timeout, call).await
     }
 
     pub(super) async fn authorize(

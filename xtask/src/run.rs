@@ -82,14 +82,16 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
     }
     let mut concurrent = Vec::new();
     for suite in suites {
-        let mut steps = suite.steps(selection)?;
         if let (Suite::Extended, Some(check)) = (suite, &check) {
-            steps.insert(0, suite::extended_rust_tests(&check.filterset()?)?);
+            let tests = suite::extended_rust_tests(&check.filterset()?)?;
+            report.run(vec![tests], services.variables());
         }
-        match suite.runs_alone() {
-            true if suite == Suite::Admin => report.run_each(steps, &services),
-            true => report.run(steps, services.variables()),
-            false => concurrent.push(steps),
+        let steps = suite.steps(selection)?;
+        match suite {
+            Suite::Admin | Suite::Extended => report.run_each(steps, &services),
+            _ if suite.runs_alone() => report.run(steps, services.variables()),
+            Suite::Clients => concurrent.extend(steps.into_iter().map(|step| vec![step])),
+            _ => concurrent.push(steps),
         }
     }
     report.run_together(concurrent, &services);

@@ -29,9 +29,19 @@ done
 # The text below a key of the rendered chart, without its indentation.
 extract() { helm template outbox "${chart[@]}" --show-only "templates/$1" | sed -n "/^ *$2/,/^---/s/^$3//p"; }
 extract monitoring.yaml 'kind: PrometheusRule' '  ' | sed -n '/^groups:/,$p' | promtool check rules /dev/stdin
-extract relay.yaml 'countersign.toml:' '    ' | sed "s|/etc/contracts|$PWD/../../examples/orders/messaging/contracts|" \
-    > "$tools/countersign.toml"
-../../target/debug/countersign --profile "$tools/countersign.toml" config check
+# Checks the profile on standard input, and that it gives operator commands their own database user.
+check_profile() {
+    sed "s|/etc/contracts|$PWD/../../examples/orders/messaging/contracts|" > "$tools/countersign.toml"
+    ../../target/debug/countersign --profile "$tools/countersign.toml" config check
+    ../../target/debug/countersign --profile "$tools/countersign.toml" config show | grep '^operators.database = .*operator.url'
+}
+extract relay.yaml 'countersign.toml:' '    ' | check_profile
+chart+=(--set console.enabled=false)
+extract relay.yaml 'countersign.toml:' '    ' | check_profile
+chart+=(--set operatorUrlKey=)
+[[ "$(extract relay.yaml 'countersign.toml:' '    ')" != *'[operators]'* ]]
+sed -n 's/^    //p' kubernetes/profile.yaml | check_profile
+sed '1i contracts = "/etc/contracts"' systemd/countersign.toml | check_profile
 
 # The npm launcher runs the binary on its platform, and explains itself on another.
 install -D npm-launcher.sh "$tools/npm/launcher"

@@ -1,4 +1,4 @@
-# The profile shared by all relays of one database. docs/guides/deployment.md shows how to create its four secret files.
+# The profile shared by all relays of one database. docs/guides/deployment.md shows how to create its secret files.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -17,6 +17,9 @@ data:
 
     [destinations.shop-events]
     topic = "shop.events"
+
+    [operators]
+    database = "secret://file/run/secrets/countersign/operator.url"
 
     [metrics]
     listen = "0.0.0.0:9464"

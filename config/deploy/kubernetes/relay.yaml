@@ -41,11 +41,15 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: profile, mountPath: /etc/countersign}
+            - {name: contracts, mountPath: /etc/contracts}
             - {name: secrets, mountPath: /run/secrets/countersign}
             - {name: tmp, mountPath: /tmp}
       volumes:
         - name: profile
           configMap: {name: countersign}
+        # The runbooks run `contracts publish` in this pod.
+        - name: contracts
+          configMap: {name: countersign-contracts}
         - name: secrets
           secret: {secretName: countersign, defaultMode: 0440}
         - name: tmp

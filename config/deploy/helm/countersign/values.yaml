@@ -33,6 +33,9 @@ serviceAccountName: default
 profile: ""
 # An existing Secret with the key postgres.url and the profile's other secrets, mounted at /run/secrets/countersign.
 secret: countersign
+# The key in that Secret with the URL for `operators.database`, such as operator.url. Without it, operator commands
+# connect as the relay's user. A `database` in console.settings takes precedence.
+operatorUrlKey: ""
 # An existing ConfigMap with the files of the contracts folder.
 contracts: countersign-contracts
 
@@ -52,7 +55,7 @@ monitoring:
 # The operator API and the console listen on loopback. A proxy in each pod adds TLS.
 console:
   enabled: false
-  # The body of the profile's [operators] table, without `listen`: issuer, keys, database and roles. Required.
+  # The body of the profile's [operators] table, without `listen`: issuer, keys and roles. Required.
   settings: ""
   # An existing Secret of type kubernetes.io/tls. Restart the pods after its certificate is renewed.
   tlsSecret: countersign-tls

@@ -9,11 +9,11 @@ profile: |
 
   [destinations.shop-events]
   topic = "shop.events"
+operatorUrlKey: operator.url
 monitoring: {podMonitor: true, prometheusRule: true}
 console:
   enabled: true
   settings: |
-    database = "secret://file/run/secrets/countersign/operator.url"
     issuer = "https://login.example.com"
     keys = "https://login.example.com/jwks"
     roles.on-call.permissions = ["outbox:read", "outbox:disposition"]

@@ -12,9 +12,14 @@ contracts = "/etc/contracts"
 
 [metrics]
 listen = "0.0.0.0:9464"
-{{- if .Values.console.enabled }}
+{{- if or .Values.console.enabled .Values.operatorUrlKey }}
 
 [operators]
+{{- end }}
+{{- if and .Values.operatorUrlKey (not (and .Values.console.enabled (regexMatch `(?m)^\s*database\s*=` .Values.console.settings))) }}
+database = "secret://file/run/secrets/countersign/{{ .Values.operatorUrlKey }}"
+{{- end }}
+{{- if .Values.console.enabled }}
 listen = "127.0.0.1:8085"
 {{ required "set `console.settings` to the issuer, keys and roles of [operators]" .Values.console.settings }}
 {{- end }}

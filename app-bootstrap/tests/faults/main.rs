@@ -7,6 +7,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
 mod account;
+mod addresses;
 mod admin;
 mod alerts;
 mod chaos;

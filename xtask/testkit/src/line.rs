@@ -1,6 +1,8 @@
 //! A line in front of a server that a test can cut or silence, and mend to the same one or another.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -10,19 +12,35 @@ pub struct Line {
     server: watch::Sender<SocketAddr>,
     task: JoinHandle<()>,
     silent: watch::Sender<bool>,
+    accepted: Arc<AtomicUsize>,
 }
 
 impl Line {
     pub async fn to(server: SocketAddr) -> Self {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let address = listener.local_addr().unwrap();
+        // An ephemeral port could be taken by a client while the line is cut.
+        let [port] = crate::ports::reserve();
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let listener = TcpListener::bind(address).await.unwrap();
         let (server, silent) = (watch::Sender::new(server), watch::Sender::new(false));
+        let accepted = Arc::default();
+        let carry = carry(
+            listener,
+            server.subscribe(),
+            silent.subscribe(),
+            Arc::clone(&accepted),
+        );
         Self {
             address,
-            task: tokio::spawn(carry(listener, server.subscribe(), silent.subscribe())),
+            task: tokio::spawn(carry),
             server,
             silent,
+            accepted,
         }
+    }
+
+    /// The number of connections that it has accepted.
+    pub fn connections(&self) -> usize {
+        self.accepted.load(Ordering::Relaxed)
     }
 
     /// Nothing passes any more and nobody is told, as behind a firewall that forgot. Connections that are there stay
@@ -55,6 +73,7 @@ impl Line {
             listener,
             self.server.subscribe(),
             self.silent.subscribe(),
+            Arc::clone(&self.accepted),
         ));
     }
 }
@@ -63,11 +82,13 @@ async fn carry(
     listener: TcpListener,
     server: watch::Receiver<SocketAddr>,
     silent: watch::Receiver<bool>,
+    accepted: Arc<AtomicUsize>,
 ) {
     // Dropped with this task, which ends the connections too.
     let mut connections = JoinSet::new();
     loop {
         let (mut client, _) = listener.accept().await.unwrap();
+        accepted.fetch_add(1, Ordering::Relaxed);
         let (server, mut silent) = (*server.borrow(), silent.clone());
         connections.spawn(async move {
             // A server that is away ends the connection.

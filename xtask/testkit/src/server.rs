@@ -50,6 +50,11 @@ impl Server {
         Self::start_at(folder, port, "kafka", &["", "1", "", id])
     }
 
+    /// Runs a Kafka broker whose cluster id differs from that of the shared brokers.
+    pub fn other_kafka() -> Self {
+        Self::start("kafka", &["", "1", "", "b3RoZXItY2x1c3Rlci1pZA"])
+    }
+
     fn start_at(folder: PathBuf, port: u16, name: &'static str, arguments: &[&str]) -> Self {
         let arguments: Vec<_> = arguments.iter().map(ToString::to_string).collect();
         Self {

@@ -6,9 +6,6 @@ use domain_core::identity::ConsumerId;
 use domain_core::inbox::Tries;
 use library_kafka::{Compression, Connection};
 use rdkafka::config::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer as _, DefaultConsumerContext};
-use rdkafka::error::KafkaResult;
-use std::sync::Arc;
 
 /// The configuration of a subscription to one topic.
 #[derive(Debug, Clone)]
@@ -114,16 +111,6 @@ impl Configuration {
             .set("fetch.wait.max.ms", "500")
             .set("fetch.message.max.bytes", self.record_bytes.to_string());
         config
-    }
-
-    /// Creates a client that reads records or offsets without joining the group.
-    pub(crate) fn reader(&self, config: &ClientConfig) -> KafkaResult<Arc<BaseConsumer>> {
-        self.connection.create(
-            config,
-            Some(&self.topic),
-            DefaultConsumerContext,
-            BaseConsumer::client,
-        )
     }
 
     pub(crate) fn producer(

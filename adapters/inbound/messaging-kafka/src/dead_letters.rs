@@ -3,6 +3,8 @@
 //! Invariant: this producer sends to that topic and nowhere else. A record counts as sent once the broker has
 //! acknowledged it; sent again, it has the same identity.
 
+mod producer;
+
 use crate::member::Member;
 use crate::session::Session;
 use crate::sync::lock;
@@ -11,32 +13,26 @@ use application_core::inbox::ports::{Consumer, Record};
 use application_core::wire::DECODED_KEY_HEADER;
 use domain_core::hashing::Sha256Digest;
 use domain_core::inbox::Trouble;
-use library_kafka::{Diagnostics, Security, cluster_id};
-use rdkafka::error::KafkaResult;
+use library_kafka::Diagnostics;
+use producer::Producer;
 use rdkafka::message::{Header, OwnedHeaders};
-use rdkafka::producer::{FutureProducer, FutureRecord, Producer as _};
+use rdkafka::producer::FutureRecord;
 use shared_contract::header;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, UNIX_EPOCH};
-use tokio::sync::OnceCell;
 
 pub(crate) struct DeadLetterTopic {
-    producer: Arc<FutureProducer<Diagnostics>>,
-    security: Security,
+    producer: Producer,
     session: Arc<Session>,
-    diagnostics: Diagnostics,
     topic: String,
     consumer: Consumer,
     /// The offset at which each partition's batch last stopped, and since when.
     failing: Mutex<BTreeMap<i32, (i64, Instant)>>,
-    timeout: Duration,
-    /// The cluster id, which is part of each dead letter's identity.
-    cluster: OnceCell<String>,
 }
 
 impl DeadLetterTopic {
-    pub(crate) fn new(owner: &Member, session: &Arc<Session>, topic: &str) -> KafkaResult<Self> {
+    pub(crate) fn new(owner: &Member, session: &Arc<Session>, topic: &str) -> Self {
         let mut connection = owner.configuration.connection.clone();
         if let Some(security) = &owner.dead_letter_security {
             connection.security = security.clone();
@@ -45,49 +41,13 @@ impl DeadLetterTopic {
             .configuration
             .producer(&connection, owner.options.compression);
         let diagnostics = Diagnostics::new(Arc::clone(&owner.status.throttle));
-        let producer = connection.create(
-            &config,
-            Some(topic),
-            diagnostics.clone(),
-            FutureProducer::client,
-        )?;
-        Ok(Self {
-            producer,
+        Self {
+            producer: Producer::new(connection, config, diagnostics),
             failing: Mutex::default(),
-            security: connection.security,
             session: Arc::clone(session),
-            diagnostics,
             topic: topic.to_owned(),
             consumer: owner.consumer.clone(),
-            timeout: connection.timeout,
-            cluster: OnceCell::new(),
-        })
-    }
-
-    /// Describes a failed send that began at `start`. A rejected login would otherwise read as a timeout.
-    fn explain(&self, error: impl std::fmt::Display, start: Instant) -> String {
-        let topic = &self.topic;
-        match self
-            .security
-            .token_failure()
-            .or_else(|| self.diagnostics.rejection(start))
-        {
-            Some(rejection) => format!("dead-letter topic {topic}: {rejection}"),
-            None => format!("dead-letter topic {topic}: {error}"),
         }
-    }
-
-    async fn cluster(&self) -> Result<&str, String> {
-        let look = || async {
-            let (producer, timeout) = (self.producer.clone(), self.timeout);
-            let look = move || cluster_id(producer.client(), timeout);
-            let id = tokio::task::spawn_blocking(look).await.ok().flatten();
-            id.ok_or_else(|| {
-                "the brokers did not report a cluster id, which is needed to identify dead letters"
-                    .to_owned()
-            })
-        };
-        self.cluster.get_or_try_init(look).await.map(String::as_str)
     }
 }
 
@@ -137,11 +97,10 @@ impl DeadLetters for DeadLetterTopic {
         let last = UNIX_EPOCH.elapsed().unwrap_or_default();
         let first = last.saturating_sub(noted.map_or(failing_for, |(_, since)| since.elapsed()));
         let [first, last] = [first, last].map(|time| time.as_millis().to_string());
-        let start = Instant::now();
-        let cluster = self
-            .cluster()
-            .await
-            .map_err(|error| self.explain(error, start))?;
+        let explain = |reason: &str| format!("dead-letter topic {}: {reason}", self.topic);
+        let cluster = self.session.stamp.identity.cluster_id.as_deref().ok_or_else(|| {
+            explain("the brokers did not report a cluster id, which is needed to identify dead letters")
+        })?;
         // The first incarnation adds nothing, so identities are stable across an upgrade.
         let id = match self.session.incarnation(record.partition) {
             Some(incarnation) => {
@@ -183,16 +142,17 @@ impl DeadLetters for DeadLetterTopic {
             .fold(OwnedHeaders::new(), |all, (key, value)| {
                 all.insert(Header { key, value })
             });
-        let mut letter = FutureRecord::<_, [u8]>::to(&self.topic).headers(headers);
-        letter.payload = original
-            .as_ref()
-            .map_or(Some(&record.value[..]), |original| original.value);
-        if let Some(key) = &record.key {
-            letter = letter.key(key);
-        }
-        let sent = self.producer.send(letter, self.timeout).await;
-        sent.map(|_| ())
-            .map_err(|(error, _)| self.explain(error, start))
+        let letter = || FutureRecord {
+            payload: original
+                .as_ref()
+                .map_or(Some(&record.value[..]), |original| original.value),
+            key: record.key.as_deref(),
+            ..FutureRecord::to(&self.topic).headers(headers.clone())
+        };
+        self.producer
+            .send(letter)
+            .await
+            .map_err(|reason| explain(&reason))
     }
 }
 

@@ -85,7 +85,10 @@ impl<C: ConsumerContext> Feed<C> {
 
     /// Returns up to `most` records without waiting.
     pub(crate) fn take(&mut self, most: usize) -> Vec<Record> {
-        if self.shared.session.is_ended() {
+        // Neither the records nor the offset errors of another cluster count. The client is about to be replaced.
+        let is_foreign =
+            |client: Arc<BaseConsumer<C>>| self.shared.watch.is_foreign(client.client());
+        if self.shared.session.is_ended() || self.client.upgrade().is_some_and(is_foreign) {
             return Vec::new();
         }
         if self.verified.is_empty()

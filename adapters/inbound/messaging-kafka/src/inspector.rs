@@ -3,22 +3,22 @@
 //! Invariant: the client has its own connections and threads, so a request waits neither behind a consumer's long poll
 //! nor on the async runtime.
 
+use crate::sync::lock;
 use domain_core::topic::{Commit, OffsetStamp, TopicIdentity};
-use library_kafka::{Connection, Diagnostics, creation_failure, identify};
-use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use library_kafka::{Connection, WatchedConsumer, creation_failure, identify};
+use rdkafka::config::ClientConfig;
+use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList, TopicPartitionListElem};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 /// The timeout after a success, so that one unresponsive broker delays little. A retry gets the full timeout.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The most client events that are served after one request.
-const MAX_EVENTS: usize = 1_000;
 
 /// A read-only client for one topic and one consumer group. Its errors are messages for operators.
 pub struct Inspector {
@@ -32,7 +32,8 @@ pub use application_core::jobs::ports::PartitionOffsets;
 type Job = Box<dyn FnOnce(&Blocking) + Send>;
 
 struct Blocking {
-    client: Arc<BaseConsumer<Diagnostics>>,
+    client: Mutex<Arc<WatchedConsumer>>,
+    config: ClientConfig,
     connection: Connection,
     topic: String,
     /// Whether the last identity request succeeded.
@@ -52,14 +53,11 @@ impl Inspector {
             .set("enable.auto.commit", "false")
             // Another producer's open transaction must not hide the records behind it.
             .set("isolation.level", "read_uncommitted");
-        let client = connection.create(
-            &config,
-            Some(topic),
-            Diagnostics::default(),
-            BaseConsumer::client,
-        );
         let blocking = Arc::new(Blocking {
-            client: client.map_err(explain)?,
+            client: Mutex::new(Arc::new(
+                WatchedConsumer::new(connection, &config).map_err(explain)?,
+            )),
+            config,
             connection: connection.clone(),
             topic: topic.to_owned(),
             connected: AtomicBool::new(false),
@@ -89,15 +87,16 @@ impl Inspector {
 
     /// Whether a broker answers that the topic does not exist.
     pub(crate) async fn is_missing(&self) -> bool {
-        let ask = |blocking: &Blocking| {
-            let metadata = blocking
-                .client
-                .fetch_metadata(Some(&blocking.topic), SHORT_TIMEOUT);
-            let error = metadata
-                .ok()
-                .and_then(|found| found.topics().first()?.error());
-            Ok(error.map(Code::from) == Some(Code::UnknownTopicOrPartition))
-        };
+        let ask =
+            |blocking: &Blocking| {
+                let client = blocking.client();
+                let metadata = client.fetch_metadata(Some(&blocking.topic), SHORT_TIMEOUT);
+                let error = metadata
+                    .ok()
+                    .and_then(|found| found.topics().first()?.error());
+                Ok(error.map(Code::from) == Some(Code::UnknownTopicOrPartition)
+                    && !client.is_foreign())
+            };
         run(&self.identity_jobs, ask).await == Ok(true)
     }
 
@@ -110,8 +109,9 @@ impl Inspector {
         partitions: Vec<i32>,
     ) -> Result<BTreeMap<i32, PartitionOffsets>, String> {
         run(&self.offset_jobs, move |blocking| {
-            blocking.serve_events();
-            blocking.offsets(&partitions).map_err(|error| {
+            let client = blocking.client();
+            blocking.offsets(&client, &partitions).map_err(|error| {
+                blocking.replace_if_outdated(&client);
                 format!(
                     "cannot read the offsets of topic {}: {error}",
                     blocking.topic
@@ -139,40 +139,50 @@ async fn run<T: Send + 'static>(
 }
 
 impl Blocking {
+    fn client(&self) -> Arc<WatchedConsumer> {
+        Arc::clone(&lock(&self.client))
+    }
+
+    fn replace_if_outdated(&self, client: &Arc<WatchedConsumer>) {
+        if client.is_outdated(&self.topic)
+            && Arc::ptr_eq(client, &self.client())
+            && let Ok(new) = WatchedConsumer::new(&self.connection, &self.config)
+        {
+            *lock(&self.client) = Arc::new(new);
+        }
+    }
+
     fn identify(&self) -> Result<(TopicIdentity, i32), String> {
-        let start = Instant::now();
+        let (start, client) = (Instant::now(), self.client());
         let request = || {
             let mut timeout = SHORT_TIMEOUT;
             if !self.connected.load(Ordering::Relaxed) {
                 timeout = self.connection.timeout;
-                // Unlike an admin request, this one waits for a connection with backoff.
-                let metadata = self.client.fetch_metadata(Some(&self.topic), timeout);
+                let metadata = client.fetch_metadata(Some(&self.topic), timeout);
                 metadata.map_err(|error| format!("no Kafka broker answered: {error}"))?;
             }
-            identify(self.client.client(), &self.topic, timeout)
+            identify(client.client(), &self.topic, timeout)
+                .and_then(|found| client.verify(&self.topic, &[]).map(|_| found))
                 .map_err(|failure| failure.to_string())
         };
         let result = request();
         self.connected.store(result.is_ok(), Ordering::Relaxed);
         result.map_err(|reason| {
-            self.serve_events();
+            self.replace_if_outdated(&client);
             let rejection = self
                 .connection
                 .security
                 .token_failure()
-                .or_else(|| self.client.context().rejection(start));
+                .or_else(|| client.context().rejection(start));
             rejection.map_or(reason, |failure| failure.to_string())
         })
     }
 
-    /// Passes queued errors and log lines to the client's context.
-    fn serve_events(&self) {
-        std::iter::from_fn(|| self.client.poll(Duration::from_millis(5)))
-            .take(MAX_EVENTS)
-            .for_each(drop);
-    }
-
-    fn offsets(&self, partitions: &[i32]) -> KafkaResult<BTreeMap<i32, PartitionOffsets>> {
+    fn offsets(
+        &self,
+        client: &WatchedConsumer,
+        partitions: &[i32],
+    ) -> KafkaResult<BTreeMap<i32, PartitionOffsets>> {
         if partitions.is_empty() {
             return Ok(BTreeMap::new());
         }
@@ -184,14 +194,10 @@ impl Blocking {
             KafkaResult::Ok(list)
         };
         let timeout = self.connection.timeout;
-        let commits = self
-            .client
-            .committed_offsets(list(Offset::Invalid)?, timeout)?;
+        let commits = client.committed_offsets(list(Offset::Invalid)?, timeout)?;
         // ListOffsets takes the two logical offsets in place of a timestamp.
-        let starts = self
-            .client
-            .offsets_for_times(list(Offset::Beginning)?, timeout)?;
-        let ends = self.client.offsets_for_times(list(Offset::End)?, timeout)?;
+        let starts = client.list_offsets(&self.topic, list(Offset::Beginning)?, timeout)?;
+        let ends = client.list_offsets(&self.topic, list(Offset::End)?, timeout)?;
         let bound =
             |found: TopicPartitionListElem<'_>| match found.error().map(|()| found.offset())? {
                 Offset::Offset(offset) => Ok(offset),

@@ -99,7 +99,16 @@ impl Membership {
                 let shared = Arc::clone(&self.shared);
                 self.wait_for(SAVE_TIMEOUT, async move { shared.save_checkpoints().await });
             }
-            self.commit(client, CommitMode::Sync);
+            // A synchronous commit can block for minutes. Closing the client waits for an asynchronous one.
+            let is_closing = self.shared.session.is_ended() || self.shared.watch.is_lost();
+            self.commit(
+                client,
+                if is_closing {
+                    CommitMode::Async
+                } else {
+                    CommitMode::Sync
+                },
+            );
         }
         for (partition, _) in revoked {
             if let Some(checkpoints) = checkpoints {
@@ -113,7 +122,7 @@ impl Membership {
     /// Commits every offset that has advanced.
     pub(crate) fn commit(&self, client: &Client, mode: CommitMode) {
         let due = self.shared.committable().take();
-        if due.is_empty() {
+        if due.is_empty() || self.shared.watch.is_foreign(client.client()) {
             return;
         }
         let mut offsets = TopicPartitionList::with_capacity(due.len());
@@ -146,13 +155,18 @@ impl Membership {
     fn seek(&self, client: &Client, partitions: &mut TopicPartitionList) {
         let until = Instant::now() + OFFSET_FETCH_TIMEOUT;
         let committed = loop {
+            // A client that closes in the background must not disturb its successor.
+            if self.shared.session.is_ended() {
+                return;
+            }
             let asked = client.committed_offsets(partitions.clone(), Duration::from_secs(5));
             match asked {
+                _ if self.shared.watch.is_foreign(client.client()) => {
+                    return self.shared.session.end();
+                }
                 Ok(committed) if is_complete(&committed) => break committed,
                 // An authorization error returns immediately, so pause before retrying.
-                _ if Instant::now() < until && !self.shared.session.is_ended() => {
-                    std::thread::park_timeout(PAUSE)
-                }
+                _ if Instant::now() < until => std::thread::park_timeout(PAUSE),
                 // The client would use the committed offsets without checking their stamps.
                 _ => return self.shared.session.end(),
             }
@@ -228,8 +242,8 @@ fn is_complete(committed: &TopicPartitionList) -> bool {
 }
 
 impl ClientContext for Membership {
-    fn log(&self, _: RDKafkaLogLevel, _: &str, message: &str) {
-        tracing::debug!("{message}");
+    fn log(&self, level: RDKafkaLogLevel, facility: &str, line: &str) {
+        self.shared.watch.log(level, facility, line);
     }
 
     fn stats(&self, statistics: Statistics) {

@@ -15,9 +15,9 @@ use crate::time::Sleep;
 use application_core::inbox::consume::{Consume, DeadLetters, Reading};
 use application_core::inbox::ports::CheckpointOwner;
 use domain_core::failure::{Certainty, Failure, FailureClass};
-use library_kafka::{Security, creation_failure};
+use library_kafka::{ClientWatch, Security, creation_failure};
 use rdkafka::consumer::{CommitMode, Consumer as _};
-use rdkafka::error::{KafkaError, KafkaResult};
+use rdkafka::error::KafkaError;
 use rdkafka::types::RDKafkaErrorCode as Code;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,14 +34,11 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Member {
-    fn use_case(&self, session: &Arc<Session>) -> KafkaResult<Consume> {
-        let dead_letters = match &self.configuration.dead_letter_topic {
-            Some(topic) => {
-                let topic = DeadLetterTopic::new(self, session, topic);
-                Some(Arc::new(topic?) as Arc<dyn DeadLetters>)
-            }
-            None => None,
-        };
+    fn use_case(&self, session: &Arc<Session>) -> Consume {
+        let dead_letters = self.configuration.dead_letter_topic.as_ref();
+        let dead_letters = dead_letters.map(|topic| {
+            Arc::new(DeadLetterTopic::new(self, session, topic)) as Arc<dyn DeadLetters>
+        });
         let (subscription, session) = (Arc::clone(&self.subscription), Arc::clone(session));
         let is_replay = self.replay.is_some();
         let reader = move |record| {
@@ -51,7 +48,7 @@ impl Member {
             }
             reading
         };
-        Ok(Consume {
+        Consume {
             inbox: Arc::clone(&self.inbox),
             reader: Arc::new(reader),
             dead_letters,
@@ -61,7 +58,7 @@ impl Member {
                 Some(observer) => Arc::new((Arc::clone(&self.status), Arc::clone(observer))),
                 None => self.status.clone(),
             },
-        })
+        }
     }
 
     pub(crate) async fn consume_session(
@@ -71,9 +68,19 @@ impl Member {
     ) -> Result<(), ConsumerError> {
         let client_error =
             |error: KafkaError| ConsumerError::Client(creation_failure(&error).reason);
-        let consume = self.use_case(session).map_err(client_error)?;
+        let mut config = self.configuration.consumer(&self.consumer.id);
+        if let Some(client_id) = &self.client_id {
+            config.set("client.id", client_id);
+        }
+        if let Some(timeout) = self.options.session_timeout {
+            config.set("session.timeout.ms", timeout.as_millis().to_string());
+        }
+        // Statistics show refused commits and quota delays.
+        config.set("statistics.interval.ms", "5000");
+        let connection = &self.configuration.connection;
+        let watch = ClientWatch::new(connection, &mut config).map_err(client_error)?;
         let (failed, mut failures) = mpsc::unbounded_channel();
-        let consume = Arc::new(consume);
+        let consume = Arc::new(self.use_case(session));
         let by_key = self.by_key.as_ref();
         let owner = CheckpointOwner {
             topic: self.configuration.topic.clone(),
@@ -102,6 +109,7 @@ impl Member {
             failed,
             replay: self.replay.clone(),
             session: Arc::clone(session),
+            watch: Arc::clone(&watch),
         });
         let grace = by_key.map_or(GRACE, |by_key| by_key.policy.drain_timeout);
         let membership = Membership {
@@ -111,23 +119,8 @@ impl Member {
             client: OnceLock::new(),
             workers: std::sync::Mutex::default(),
         };
-        let mut config = self.configuration.consumer(&self.consumer.id);
-        if let Some(client_id) = &self.client_id {
-            config.set("client.id", client_id);
-        }
-        if let Some(timeout) = self.options.session_timeout {
-            config.set("session.timeout.ms", timeout.as_millis().to_string());
-        }
-        // Statistics show refused commits and quota delays.
-        config.set("statistics.interval.ms", "5000");
-        let connection = &self.configuration.connection;
         let client = connection
-            .create(
-                &config,
-                Some(&self.configuration.topic),
-                membership,
-                Client::client,
-            )
+            .create(&config, membership, Client::client)
             .map_err(client_error)?;
         let known = client.context().client.set(Arc::downgrade(&client));
         debug_assert!(known.is_ok(), "it is set once");
@@ -136,6 +129,12 @@ impl Member {
         let stopping = StopOnDrop::default();
         let flag = stopping.flag();
         let (ending, ended) = oneshot::channel();
+        let (closing, closed) = oneshot::channel::<()>();
+        let outdated = watch.outdated(
+            Arc::downgrade(&client),
+            Client::client,
+            &self.configuration.topic,
+        );
         let (cleanup, status) = (
             self.clean_up(Arc::downgrade(&client)),
             Arc::clone(&self.status),
@@ -146,15 +145,23 @@ impl Member {
                 let _span = tracing::info_span!("consumer", subscription = status.log.subscription)
                     .entered();
                 // This thread owns the client, because closing it blocks.
-                let end = keep_membership(client, &security, &status, &flag);
+                let end = keep_membership(&client, &security, &status, &flag);
                 // The receiver is gone if the consumer's future was dropped.
                 let _ = ending.send(end);
+                close(client);
+                drop(closing);
             })
             .map_err(|error| ConsumerError::Client(error.to_string()))?;
 
         let mut ended = pin!(ended);
+        let mut is_replaced = false;
         let failure = tokio::select! {
             () = stop => None,
+            () = outdated => {
+                is_replaced = true;
+                session.end();
+                None
+            }
             failure = failures.recv() => failure,
             end = &mut ended => {
                 return end.unwrap_or(Err("the group membership thread panicked".to_owned())).map_err(ConsumerError::Client);
@@ -166,6 +173,10 @@ impl Member {
         let end = ended
             .await
             .unwrap_or(Err("the group membership thread panicked".to_owned()));
+        // A client that cannot leave its group closes in the background.
+        if !is_replaced && !watch.is_lost() {
+            let _ = tokio::time::timeout(connection.timeout, closed).await;
+        }
         // A refusal can arrive just after the session was ended for it.
         match failure.or_else(|| failures.try_recv().ok()) {
             Some(failure) => Err(failure),
@@ -176,7 +187,7 @@ impl Member {
 
 /// Polls, which keeps the group membership alive, until `stop` is set.
 fn keep_membership(
-    client: Arc<Client>,
+    client: &Client,
     security: &Security,
     status: &ConsumerStatus,
     stop: &AtomicBool,
@@ -200,9 +211,9 @@ fn keep_membership(
                     .to_owned(),
             ),
         }
-        membership.commit(&client, CommitMode::Async);
+        membership.commit(client, CommitMode::Async);
         if status.needs_probe() && probed_at.elapsed() > PROBE_INTERVAL {
-            let found = probe(&client, &membership.shared.topic);
+            let found = probe(client, &membership.shared.topic);
             status.probed(found.map_err(|reason| {
                 security
                     .token_failure()
@@ -211,16 +222,19 @@ fn keep_membership(
             probed_at = Instant::now();
         }
     }
-    membership.end(&client, None, false);
+    membership.end(client, None, false);
     debug_assert!(lock(&membership.workers).is_empty());
-    // The cleanup and the recovery check borrow the client briefly.
+    end
+}
+
+fn close(client: Arc<Client>) {
+    // The cleanup and the watch borrow the client briefly.
     let until = Instant::now() + CLOSE_TIMEOUT;
     while Arc::strong_count(&client) > 1 && Instant::now() < until {
         std::thread::park_timeout(Duration::from_millis(10));
     }
     // Dropping the last reference closes the client and leaves the group.
     drop(client);
-    end
 }
 
 /// Whether the brokers answer and have the topic.

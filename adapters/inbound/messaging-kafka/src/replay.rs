@@ -9,7 +9,7 @@ use crate::configuration::Configuration;
 use crate::log::report;
 use crate::member::Member;
 use crate::status::ConsumerStatus;
-use crate::sync::StopOnDrop;
+use crate::sync::{DropOffThread, StopOnDrop, lock};
 use crate::time::{Sleep, Uptime};
 use application_core::inbox::consume::chain;
 use application_core::inbox::ports::{CommitOrigin, Inbox, OffsetRange, Replay};
@@ -22,7 +22,7 @@ use rdkafka::error::KafkaResult;
 use reader::Reader;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 /// The use case's ports, on the connection of a live consumer.
 struct Ports<'a>(&'a Member);
@@ -32,11 +32,8 @@ struct KafkaSession<'a> {
     replay: Replay,
     configuration: Configuration,
     status: Arc<ConsumerStatus>,
-    reader: DropOffThread<Reader>,
+    reader: Mutex<DropOffThread<Reader>>,
 }
-
-/// Drops a client on a separate thread, because closing one blocks.
-struct DropOffThread<T: Send + Sync + 'static>(Option<Arc<T>>);
 
 impl Member {
     /// Serves operators' replay requests until the future is dropped.
@@ -82,7 +79,7 @@ impl Broker for Ports<'_> {
             replay: replay.clone(),
             configuration,
             status: Arc::new(ConsumerStatus::named(replay.consumer.to_string())),
-            reader: DropOffThread(Some(Arc::new(reader))),
+            reader: Mutex::new(DropOffThread::new(Arc::new(reader))),
         }))
     }
 }
@@ -190,40 +187,15 @@ impl KafkaSession<'_> {
         &self,
         read: impl FnOnce(&Reader) -> KafkaResult<T> + Send + 'static,
     ) -> Result<T, String> {
-        let reader = self.reader.0.clone().ok_or("the Kafka client is closed")?;
-        let result = tokio::task::spawn_blocking(move || read(&reader)).await;
-        let result = result.map_err(|error| error.to_string())?;
-        result.map_err(|error| error.to_string())
-    }
-}
-
-impl<T: Send + Sync + 'static> Drop for DropOffThread<T> {
-    fn drop(&mut self) {
-        let client = self.0.take();
-        // If no thread can be started, the client is dropped here.
-        let thread = std::thread::Builder::new().name("kafka-closing".to_owned());
-        let _ = thread.spawn(move || drop(client));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::sync::mpsc::{Sender, channel};
-    use std::thread::{ThreadId, current};
-
-    struct Client(Sender<ThreadId>);
-
-    impl Drop for Client {
-        fn drop(&mut self) {
-            let _ = self.0.send(current().id());
+        let reader = Arc::clone(&lock(&self.reader));
+        let read = tokio::task::spawn_blocking(move || {
+            let result = read(&reader);
+            (result.is_err() && reader.is_outdated(), result)
+        });
+        let (is_outdated, result) = read.await.map_err(|error| error.to_string())?;
+        if is_outdated && let Ok(new) = Reader::new(&self.configuration, &self.live.consumer.id) {
+            *lock(&self.reader) = DropOffThread::new(Arc::new(new));
         }
-    }
-
-    #[test]
-    fn closes_the_client_on_another_thread() {
-        let (closed, by) = channel();
-        drop(DropOffThread(Some(Arc::new(Client(closed)))));
-        assert_ne!(by.recv(), Ok(current().id()));
+        result.map_err(|error| error.to_string())
     }
 }

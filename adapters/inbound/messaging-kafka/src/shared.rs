@@ -15,6 +15,7 @@ use application_core::inbox::replay::Plan;
 use application_core::store::StoreError;
 use contracts::{Preparation, Subscription};
 use domain_core::inbox::Ownership;
+use library_kafka::ClientWatch;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -53,6 +54,7 @@ pub(crate) struct Shared {
     pub(crate) failed: mpsc::UnboundedSender<ConsumerError>,
     pub(crate) replay: Option<Arc<Plan>>,
     pub(crate) session: Arc<Session>,
+    pub(crate) watch: Arc<ClientWatch>,
 }
 
 impl Shared {

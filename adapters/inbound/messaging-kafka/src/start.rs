@@ -14,12 +14,12 @@ use application_core::inbox::ports::{CheckpointStore, IGNORES_ID_HEADER, StartSt
 use application_core::store::StoreError;
 use domain_core::identity::ConsumerId;
 use domain_core::topic::{Commit, OffsetStamp, TopicIdentity};
-use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
+use library_kafka::WatchedConsumer;
+use rdkafka::consumer::{CommitMode, Consumer as _};
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use std::str::FromStr;
-use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 const ID_HEADER_CHANGED: &str = "the subscription's `id-header` cannot change back from \"ignore\", because records would \
@@ -265,7 +265,7 @@ impl Offsets {
         self.client(&self.group)?.commit(&list, CommitMode::Sync)
     }
 
-    fn commits(&self, client: &BaseConsumer) -> KafkaResult<Vec<Option<Commit>>> {
+    fn commits(&self, client: &WatchedConsumer) -> KafkaResult<Vec<Option<Commit>>> {
         let found = client.committed_offsets(
             self.list(Offset::Invalid)?,
             self.configuration.connection.timeout,
@@ -278,9 +278,12 @@ impl Offsets {
     }
 
     /// The offsets at a timestamp, or at one end of the log.
-    fn lookup(&self, client: &BaseConsumer, at: Offset) -> KafkaResult<Vec<Option<i64>>> {
-        let found =
-            client.offsets_for_times(self.list(at)?, self.configuration.connection.timeout)?;
+    fn lookup(&self, client: &WatchedConsumer, at: Offset) -> KafkaResult<Vec<Option<i64>>> {
+        let found = client.list_offsets(
+            &self.configuration.topic,
+            self.list(at)?,
+            self.configuration.connection.timeout,
+        )?;
         let offsets = found.elements().into_iter().map(|entry| {
             entry
                 .error()
@@ -295,8 +298,9 @@ impl Offsets {
         list.set_all_offsets(offset).map(|()| list)
     }
 
-    fn client(&self, group: &str) -> KafkaResult<Arc<BaseConsumer>> {
-        self.configuration.reader(
+    fn client(&self, group: &str) -> KafkaResult<WatchedConsumer> {
+        WatchedConsumer::new(
+            &self.configuration.connection,
             self.configuration
                 .consumer(&self.consumer)
                 .set("group.id", group),

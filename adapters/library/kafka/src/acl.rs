@@ -30,7 +30,7 @@ impl Connection {
         topics: &[String],
     ) -> Result<Vec<String>, AclError> {
         let producer = self
-            .admin(topics.first().map(String::as_str), Diagnostics::default())
+            .admin(Diagnostics::default())
             .map_err(|error| permanent(creation_failure(&error).reason))?;
         let (client, mut writable) = (producer.client(), Vec::new());
         for topic in topics {

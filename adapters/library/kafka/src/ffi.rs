@@ -22,7 +22,7 @@ use rdkafka::message::BorrowedMessage;
 use rdkafka::types::RDKafkaErrorCode as Code;
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// What the client knows about the broker having stored a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,14 +84,6 @@ pub fn cluster_id<C: ClientContext>(client: &Client<C>, within: Duration) -> Opt
             rd_kafka_mem_free(client.native_ptr(), id.cast());
         }
         copy
-    }
-}
-
-/// Adds bootstrap brokers that the client does not have yet. It drops them again once it has received metadata.
-pub(crate) fn add_brokers<C: ClientContext>(client: &Client<C>, addresses: &[String]) {
-    if let Ok(list) = CString::new(addresses.join(",")) {
-        // SAFETY: the client is alive, and copies the list, which ends with a zero.
-        unsafe { rd_kafka_brokers_add(client.native_ptr(), list.as_ptr()) };
     }
 }
 
@@ -188,6 +180,41 @@ impl Question {
         }
     }
 
+    /// Addresses the request to a broker that has just answered a plain Metadata request about `topic`.
+    ///
+    /// DescribeTopics aborts the process on `REBOOTSTRAP_REQUIRED`, which the plain request reports as an error. A broker that
+    /// starts to give that answer between the two still aborts it. The plain request also connects with backoff, whereas a
+    /// pending admin request uses a whole core while connections are refused.
+    fn for_live_broker<C: ClientContext>(
+        client: &Client<C>,
+        kind: rd_kafka_admin_op_t,
+        topic: Option<&str>,
+        within: Duration,
+    ) -> Result<Self, Code> {
+        let start = Instant::now();
+        // The first answers can come from bootstrap addresses, which have no broker id.
+        for _ in 0..5 {
+            let metadata = client.fetch_metadata(topic, within.saturating_sub(start.elapsed()));
+            let metadata =
+                metadata.map_err(|error| error.rdkafka_error_code().unwrap_or(Code::Fail))?;
+            let id = metadata.orig_broker_id();
+            if metadata.brokers().iter().any(|broker| broker.id() == id) {
+                let question = Self::new(client, kind, within)?;
+                // SAFETY: the options are alive; without a buffer no text is written.
+                checked(unsafe {
+                    rd_kafka_AdminOptions_set_broker(
+                        question.options.pointer,
+                        id,
+                        std::ptr::null_mut(),
+                        0,
+                    )
+                })?;
+                return Ok(question);
+            }
+        }
+        Err(Code::BrokerTransportFailure)
+    }
+
     /// Waits for the answer. One that comes after the question is gone is dropped by the client.
     fn answer(&self) -> Result<Owned<rd_kafka_event_t>, Code> {
         // SAFETY: the queue is alive; the event is the caller's.
@@ -222,11 +249,11 @@ fn describe_with<C: ClientContext, T>(
     operations: bool,
     read: unsafe fn(*const rd_kafka_TopicDescription_t) -> T,
 ) -> Result<BTreeMap<String, T>, Code> {
+    let kind = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS;
+    let question = Question::for_live_broker(client, kind, names.first().copied(), within)?;
     let names: Result<Vec<_>, _> = names.iter().map(|name| CString::new(*name)).collect();
     let names = names.map_err(|_| Code::InvalidTopic)?;
     let mut pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
-    let kind = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS;
-    let question = Question::new(client, kind, within)?;
     // SAFETY: every name ends with a zero and lives for the calls, which copy what they need; client,
     // options and queue are alive; an error is the caller's. What the event holds lives as long as it.
     unsafe {
@@ -325,7 +352,7 @@ pub(crate) fn describe_settings<C: ClientContext>(
     within: Duration,
 ) -> Result<BTreeMap<String, Result<Settings, Code>>, Code> {
     let kind = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECONFIGS;
-    let question = Question::new(client, kind, within)?;
+    let question = Question::for_live_broker(client, kind, names.first().copied(), within)?;
     let mut asked = Vec::new();
     for name in names {
         let name = CString::new(*name).map_err(|_| Code::InvalidTopic)?;

@@ -9,9 +9,7 @@ use domain_core::topic::TopicIdentity;
 use rdkafka::client::{Client, ClientContext};
 use std::time::Duration;
 
-/// Returns a topic's identity and partition count. Blocks for one metadata request.
-///
-/// Call it only on a client that has just reached a broker: an admin request reconnects without backoff.
+/// Returns a topic's identity and partition count. Blocks for two metadata requests.
 ///
 /// # Errors
 /// The topic is missing or not authorized, or no broker answered in time.

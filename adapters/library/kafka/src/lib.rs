@@ -5,6 +5,8 @@
 
 mod acl;
 mod classify;
+mod client_watch;
+mod cluster_watch;
 mod connection;
 mod durability;
 mod evidence;
@@ -20,15 +22,17 @@ mod metadata;
 mod options;
 mod probe;
 mod read_back;
-mod recovery;
 mod security;
 mod throttle;
 mod tls;
 mod token;
 mod topic;
+mod watched_consumer;
 
 pub use acl::AclError;
 pub use classify::{Phase, failure, names_record, provider_refusal};
+#[doc(hidden)]
+pub use client_watch::ClientWatch;
 pub use connection::{Connection, creation_failure};
 #[doc(hidden)]
 pub use durability::Durability;
@@ -45,3 +49,5 @@ pub use throttle::Throttle;
 pub use tls::{ClientCertificate, Sasl, Tls};
 pub use token::{ClientCredentials, MskIam};
 pub use topic::{TopicBinding, inspect};
+#[doc(hidden)]
+pub use watched_consumer::WatchedConsumer;

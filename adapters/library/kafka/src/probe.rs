@@ -3,6 +3,7 @@
 //! Invariant: a probe reads metadata only. It joins no group and writes no record.
 
 use crate::classify::provider_refusal;
+use crate::client_watch::ClientWatch;
 use crate::connection::{Connection, creation_failure};
 use crate::ffi::is_authorized;
 use crate::metadata::Access;
@@ -26,6 +27,7 @@ const ATTEMPT: Duration = Duration::from_secs(2);
 pub struct Diagnostics {
     rejection: Arc<Mutex<Option<(Instant, Failure)>>>,
     throttle: Arc<Throttle>,
+    watch: Option<Arc<ClientWatch>>,
 }
 
 impl Diagnostics {
@@ -34,7 +36,16 @@ impl Diagnostics {
         Self {
             rejection: Arc::default(),
             throttle,
+            watch: None,
         }
+    }
+
+    /// Passes the client's log lines to its watch.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn watched_by(mut self, watch: &Arc<ClientWatch>) -> Self {
+        self.watch = Some(Arc::clone(watch));
+        self
     }
 
     /// The latest TLS, authentication or authorization failure at or after `since`.
@@ -53,8 +64,11 @@ impl Diagnostics {
 impl rdkafka::consumer::ConsumerContext for Diagnostics {}
 
 impl ClientContext for Diagnostics {
-    fn log(&self, _: RDKafkaLogLevel, facility: &str, line: &str) {
-        tracing::debug!(facility, line, "kafka client");
+    fn log(&self, level: RDKafkaLogLevel, facility: &str, line: &str) {
+        match &self.watch {
+            Some(watch) => watch.log(level, facility, line),
+            None => tracing::debug!(facility, line, "kafka client"),
+        }
     }
 
     fn stats(&self, statistics: Statistics) {
@@ -79,15 +93,9 @@ impl Connection {
     /// A client for metadata and admin requests, whose errors reach `diagnostics` without polling.
     pub(crate) fn admin(
         &self,
-        topic: Option<&str>,
         diagnostics: Diagnostics,
     ) -> KafkaResult<Arc<FutureProducer<Diagnostics>>> {
-        self.create(
-            &self.client_config(),
-            topic,
-            diagnostics,
-            FutureProducer::client,
-        )
+        self.create(&self.client_config(), diagnostics, FutureProducer::client)
     }
 
     /// Logs in and checks that the principal has `access` to `topic`. Blocks for up to about twice the timeout.
@@ -97,7 +105,7 @@ impl Connection {
     pub fn probe(&self, topic: &str, access: Access) -> Result<(), Failure> {
         let (start, diagnostics) = (Instant::now(), Diagnostics::default());
         let producer = self
-            .admin(Some(topic), diagnostics.clone())
+            .admin(diagnostics.clone())
             .map_err(|error| creation_failure(&error))?;
         while let Err(error) = producer.client().fetch_metadata(Some(topic), ATTEMPT) {
             if let Some(rejection) = diagnostics.rejection(start) {

@@ -32,7 +32,7 @@ pub struct TopicBinding {
     pub in_sync_replicas: u32,
 }
 
-/// Fetches the topics' metadata and settings. Blocks for up to three times `within`.
+/// Fetches the topics' metadata and settings. Blocks for up to four times `within`.
 ///
 /// # Errors
 /// The outer error means that a request failed; an inner error, that one topic is unusable.
@@ -71,10 +71,6 @@ fn describe<C: ClientContext>(
     with_permissions: bool,
 ) -> Result<BTreeMap<String, Result<Topic, Failure>>, Failure> {
     let asked = |code: Code| refused(code, format!("no Kafka broker answered: {code}"));
-    // Connect with a metadata request, which backs off. A pending admin request reconnects without backoff, and uses a
-    // whole core if connections are refused immediately.
-    let answered = client.fetch_metadata(topics.first().copied(), within);
-    answered.map_err(|error| asked(error.rdkafka_error_code().unwrap_or(Code::Fail)))?;
     let mut found = describe_topics(client, topics, within, with_permissions).map_err(asked)?;
     let there: Vec<_> = topics
         .iter()
@@ -117,6 +113,7 @@ fn describe<C: ClientContext>(
 pub(crate) fn refused(code: Code, reason: String) -> Failure {
     let class = match class(code) {
         FailureClass::DeadlineExceeded => FailureClass::BrokerUnavailable,
+        _ if code == Code::RebootstrapRequired => FailureClass::BrokerUnavailable,
         class => class,
     };
     Failure::new(Certainty::NotAccepted, class, reason)

@@ -10,7 +10,7 @@ use application_core::relay::ports::Routes;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;
 use domain_core::lane::Lane;
-use library_kafka::{Options, Throttle, Topic, TopicBinding, cluster_id, inspect};
+use library_kafka::{Options, Throttle, Topic, TopicBinding, inspect};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -242,10 +242,15 @@ impl View {
                 options.fill_unreported(name, topic);
             }
         }
-        match found.and_then(|found| check_evidence(producer, configuration, found)) {
-            Ok(mut found) => Self {
+        let verified = found.and_then(|found| {
+            let cluster_id = producer.reports().watch.verify(producer.client())?;
+            check_evidence(cluster_id.as_deref(), configuration, &found)?;
+            Ok((cluster_id, found))
+        });
+        match verified {
+            Ok((cluster_id, mut found)) => Self {
                 brokers: Ok(()),
-                cluster_id: producer.cluster_id(),
+                cluster_id,
                 warnings: warnings(configuration, options, &found),
                 topics: configuration
                     .destinations
@@ -300,20 +305,19 @@ impl View {
 
 /// Compares the cluster with the provisioning evidence, if any is configured.
 fn check_evidence(
-    producer: &Producer,
+    cluster_id: Option<&str>,
     configuration: &Configuration,
-    found: Topics,
-) -> Result<Topics, Failure> {
+    found: &Topics,
+) -> Result<(), Failure> {
     if let Some(evidence) = &configuration.evidence {
-        let cluster = cluster_id(producer.client(), PROBE_TIMEOUT).unwrap_or_default();
         #[expect(
             clippy::disallowed_methods,
             reason = "evidence expires by the wall clock"
         )]
         let now = SystemTime::now();
-        evidence.check(&cluster, &found, now.into())?;
+        evidence.check(cluster_id.unwrap_or_default(), found, now.into())?;
     }
-    Ok(found)
+    Ok(())
 }
 
 fn warnings(configuration: &Configuration, options: &Options, found: &Topics) -> Warnings {

@@ -143,11 +143,14 @@ impl Kafka {
         self.parts.cluster.reachable()?;
         let (producer, topic) = (self.parts.producer(Role::MAIN)?, topic.to_owned());
         let timeout = self.parts.cluster.probe_timeout(Duration::ZERO);
-        let identify = move || library_kafka::identify(producer.client(), &topic, timeout);
-        Ok(tokio::task::spawn_blocking(identify)
+        let identify = move || {
+            let (identity, _) = library_kafka::identify(producer.client(), &topic, timeout)?;
+            producer.reports().watch.verify(producer.client())?;
+            Ok(identity)
+        };
+        tokio::task::spawn_blocking(identify)
             .await
-            .map_err(|_| closed())??
-            .0)
+            .map_err(|_| closed())?
     }
 
     /// The producers' current load.
@@ -242,15 +245,16 @@ impl Kafka {
         headers: &[(&str, &str)],
     ) -> Result<i64, Failure> {
         let topic = self.parts.topic(destination)?;
-        let pending = self.parts.producer(Role::Isolated)?.send_one(Record {
+        let producer = self.parts.producer(Role::Isolated)?;
+        let record = Record {
             topic: &topic,
             partition: None,
             key: Some(key),
             value: Some(value),
             timestamp: None,
             headers: headers_of(headers.iter().copied()),
-        });
-        let outcome = pending.outcome().await;
+        };
+        let outcome = self.parts.send_one(&producer, record).await?;
         match (outcome.offsets.first(), outcome.record_error) {
             (Some(offset), _) => Ok(*offset),
             (None, Some(record_error)) => Err(record_error.failure),
@@ -358,6 +362,9 @@ impl Parts {
             Ok(ready) => ready,
             Err(failure) => return PublishResult::nothing(fault(failure)),
         };
+        if let Err(failure) = self.check_cluster(&producer, routes, Certainty::NotAccepted) {
+            return PublishResult::nothing(fault(failure));
+        }
         let since = Instant::now();
         let (send, outcome) = if batch.alone {
             let outcome = self.one_by_one(&producer, &topic, batch, records);
@@ -368,19 +375,10 @@ impl Parts {
             let pending = producer.send_batch(&topic, batch, records, reserved.events);
             (called.elapsed(), pending.outcome().await)
         };
-        // A client that reconnects can reach another cluster at the same address. Its acknowledgements do not count.
-        if let (Some(expected), Some(actual)) = (&routes.cluster_id, producer.cluster_id())
-            && *expected != actual
-        {
-            let reason =
-                format!("the brokers now belong to cluster {actual} instead of {expected}");
-            let failure = Failure::new(
-                Certainty::Indeterminate,
-                FailureClass::DestinationChanged,
-                reason,
-            );
-            self.retire(&producer);
-            self.cluster.request_probe(Some(failure.clone()));
+        if !outcome.offsets.is_empty() {
+            producer.confirm_leader(&topic, batch.lane.partition).await;
+        }
+        if let Err(failure) = self.check_cluster(&producer, routes, Certainty::Indeterminate) {
             return PublishResult::nothing(fault(failure));
         }
         let end = match outcome.record_error {
@@ -401,6 +399,42 @@ impl Parts {
             send,
             took: called.elapsed(),
         }
+    }
+
+    /// A client that reconnects can reach another cluster at the same address. It then sends nothing, and its
+    /// acknowledgements do not count.
+    fn check_cluster(
+        &self,
+        producer: &Arc<Producer>,
+        routes: &Routes,
+        certainty: Certainty,
+    ) -> Result<(), Failure> {
+        let reason = match (&routes.cluster_id, producer.cluster_id()) {
+            (Some(expected), Some(actual)) if *expected != actual => {
+                format!("the brokers now belong to cluster {actual} instead of {expected}")
+            }
+            _ if producer.is_foreign() => {
+                "a broker's address has led to another Kafka cluster".to_owned()
+            }
+            _ => return Ok(()),
+        };
+        let failure = Failure::new(certainty, FailureClass::DestinationChanged, reason);
+        self.retire(producer);
+        self.cluster.request_probe(Some(failure.clone()));
+        Err(failure)
+    }
+
+    /// Sends one record that belongs to no lane.
+    async fn send_one(
+        &self,
+        producer: &Arc<Producer>,
+        record: Record<'_>,
+    ) -> Result<SendOutcome, Failure> {
+        let routes = self.cluster.routes();
+        self.check_cluster(producer, &routes, Certainty::NotAccepted)?;
+        let outcome = producer.send_one(record).outcome().await;
+        self.check_cluster(producer, &routes, Certainty::Indeterminate)?;
+        Ok(outcome)
     }
 
     /// Sends each record only after the previous one is acknowledged. A rejection therefore identifies its record, and
@@ -503,7 +537,8 @@ async fn watch(parts: Arc<Parts>) {
     loop {
         parts.probe().await;
         parts.cluster.next_probe().await;
-        if parts.cluster.check().is_err() || parts.keep_isolated.load(Ordering::Relaxed) {
+        let has_failing_lanes = parts.cluster.reachable().is_ok() && parts.cluster.check().is_err();
+        if has_failing_lanes || parts.keep_isolated.load(Ordering::Relaxed) {
             continue;
         }
         // Close the isolated producer when it is idle. Starting another takes about half a second.

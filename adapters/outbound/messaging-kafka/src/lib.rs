@@ -7,8 +7,8 @@
 //! ensure this. A shared producer fails fatally rather than leave a gap. The isolated producer serves lanes that have
 //! failed, with one record in flight per lane and one record per Kafka batch (S7, T1).
 //!
-//! A producer is replaced after a batch timeout, a fatal error or a change of credentials. New batches go to its
-//! replacement immediately, and it closes when its last batch has completed.
+//! A producer is replaced after a batch timeout, a fatal error, a change of credentials, or when it has lost the
+//! cluster. New batches go to its replacement immediately, and it closes when its last batch has completed.
 #![forbid(unsafe_code)]
 
 mod buffer;

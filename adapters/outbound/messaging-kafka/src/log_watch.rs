@@ -4,35 +4,32 @@
 
 use application_core::operator::ports::reconciliation::LogBounds;
 use domain_core::verification::Cleanup;
-use library_kafka::{Connection, Diagnostics, Options, identify};
-use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use library_kafka::{Connection, Options, WatchedConsumer, identify};
+use rdkafka::consumer::Consumer as _;
 use rdkafka::{Offset, TopicPartitionList};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// One client for all topics of a cluster.
+/// One client for all topics of a cluster. Replace it after a failure.
 pub struct LogWatch {
-    consumer: Arc<BaseConsumer<Diagnostics>>,
+    consumer: WatchedConsumer,
     timeout: Duration,
 }
 
 impl LogWatch {
     /// `None` if the settings are unusable, which the producer reports.
     pub fn new(connection: &Connection) -> Option<Self> {
-        Self::open(connection, None)
-    }
-
-    /// Like [`Self::new`]. Given one of the topics, the client also connects if the listed brokers have gone.
-    #[doc(hidden)]
-    pub fn open(connection: &Connection, topic: Option<&str>) -> Option<Self> {
         let mut config = connection.client_config();
         // Otherwise another producer's open transaction would look like a lost end.
         config.set("isolation.level", "read_uncommitted");
-        let consumer = connection
-            .create(&config, topic, Diagnostics::default(), BaseConsumer::client)
-            .ok()?;
+        let consumer = WatchedConsumer::new(connection, &config).ok()?;
         let timeout = connection.timeout;
         Some(Self { consumer, timeout })
+    }
+
+    /// The same as [`Self::new`].
+    #[doc(hidden)]
+    pub fn open(connection: &Connection, _topic: Option<&str>) -> Option<Self> {
+        Self::new(connection)
     }
 
     /// Blocks for a few requests. `None` if the topic or one of its leaders is unavailable.
@@ -45,7 +42,7 @@ impl LogWatch {
     pub fn bounds_with(&self, name: &str, options: &Options) -> Option<LogBounds> {
         let (read_at, client) = (Instant::now(), self.consumer.client());
         // The client queues its connection errors until it is polled.
-        while self.consumer.poll(Duration::ZERO).is_some() {}
+        self.consumer.serve_events();
         let topic = options.inspect_settings(client, name, self.timeout).ok()?;
         if topic.partitions.values().any(|one| !one.has_leader) {
             return None;
@@ -53,6 +50,9 @@ impl LogWatch {
         let (identity, partitions) = identify(client, name, self.timeout).ok()?;
         let mut starts = self.offsets(name, partitions, Offset::Beginning)?;
         let ends = self.offsets(name, partitions, Offset::End)?;
+        self.consumer
+            .verify(name, &Vec::from_iter(0..partitions))
+            .ok()?;
         let cleanup = Cleanup::from_settings(&topic.settings);
         if !topic.settings.contains_key("retention.ms") {
             starts.fill(0);

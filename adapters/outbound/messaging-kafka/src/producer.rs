@@ -10,7 +10,7 @@ use application_core::relay::ports::{Batch, OutboxEvent};
 use application_core::wire::{WireRecord, WireRecords};
 use domain_core::envelope::Envelope;
 use domain_core::failure::{Certainty, Failure, FailureClass};
-use library_kafka::{Phase, creation_failure, failure};
+use library_kafka::{ClientWatch, Phase, creation_failure, failure};
 use rdkafka::client::Client;
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::message::{Header, OwnedHeaders};
@@ -20,7 +20,8 @@ use shared_contract::header;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, UNIX_EPOCH};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
 
 /// rdkafka spins through the last millisecond of each poll, so the 100 ms of its `ThreadedProducer` cost 1% of a core.
 /// Reports are handled as they arrive, whatever this is.
@@ -35,6 +36,9 @@ pub(crate) struct Producer {
     deadline: Duration,
     /// Shared only with its background threads.
     client: Arc<BaseProducer<Reports>>,
+    /// Becomes true when the producer must be replaced.
+    outdated: watch::Receiver<bool>,
+    checks: JoinHandle<()>,
 }
 
 /// A record to enqueue.
@@ -67,14 +71,25 @@ impl Producer {
         cluster: &Arc<ClusterStatus>,
     ) -> Result<Arc<Self>, Failure> {
         static NEXT: AtomicU64 = AtomicU64::new(1);
-        let config = configuration.client_config(role, options.compression);
-        let reports = Reports::new(Arc::clone(cluster));
-        let connection = &configuration.connection;
+        let mut config = configuration.client_config(role, options.compression);
+        let (connection, explain) = (&configuration.connection, |error| creation_failure(&error));
+        let health = ClientWatch::new(connection, &mut config).map_err(explain)?;
+        let reports = Reports::new(Arc::clone(cluster), Arc::clone(&health));
+        let client = connection
+            .create(&config, reports, BaseProducer::client)
+            .map_err(explain)?;
+        poll_in_background(Arc::clone(&client)).map_err(explain)?;
         let topic = configuration.destinations.values().next();
-        let topic = topic.map(|binding| binding.topic.as_str());
-        let client = connection.create(&config, topic, reports, BaseProducer::client);
-        let client = client.map_err(|error| creation_failure(&error))?;
-        poll_in_background(Arc::clone(&client)).map_err(|error| creation_failure(&error))?;
+        let topic = topic
+            .map(|binding| binding.topic.clone())
+            .unwrap_or_default();
+        let (owner, cluster) = (Arc::downgrade(&client), Arc::clone(cluster));
+        let (expire, outdated) = watch::channel(false);
+        let checks = tokio::spawn(async move {
+            health.outdated(owner, BaseProducer::client, &topic).await;
+            expire.send_replace(true);
+            cluster.request_probe(None);
+        });
         let seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         Ok(Arc::new(Self {
@@ -82,6 +97,8 @@ impl Producer {
             number,
             deadline: configuration.deadline(),
             client,
+            outdated,
+            checks,
         }))
     }
 
@@ -92,6 +109,37 @@ impl Producer {
     /// The cluster id in the latest metadata that this client has received. Does not block.
     pub(crate) fn cluster_id(&self) -> Option<String> {
         library_kafka::cluster_id(self.client(), Duration::ZERO)
+    }
+
+    /// Whether it has reached another cluster than the listed brokers'.
+    pub(crate) fn is_foreign(&self) -> bool {
+        self.reports().watch.is_foreign(self.client())
+    }
+
+    /// Makes [`Self::is_foreign`] cover a partition's acknowledgements so far.
+    pub(crate) async fn confirm_leader(&self, topic: &str, partition: i32) {
+        self.reports()
+            .watch
+            .confirm_leader(&self.client, BaseProducer::client, topic, partition)
+            .await;
+    }
+
+    /// Whether it may be given further batches.
+    pub(crate) fn is_usable(&self) -> bool {
+        self.fatal().is_none() && !*self.outdated.borrow()
+    }
+
+    /// Completes when it has been replaced, and cannot be expected to deliver its records.
+    async fn lost(&self) {
+        let is_outdated = self
+            .outdated
+            .clone()
+            .wait_for(|outdated| *outdated)
+            .await
+            .is_ok();
+        if !is_outdated || !self.reports().watch.is_lost() {
+            std::future::pending().await
+        }
     }
 
     pub(crate) fn reports(&self) -> &Reports {
@@ -220,6 +268,7 @@ impl Producer {
 
 impl Drop for Producer {
     fn drop(&mut self) {
+        self.checks.abort();
         // Abandoned records must not be retried while the polling thread finishes its poll.
         self.client
             .purge(PurgeConfig::default().queue().inflight().non_blocking());
@@ -241,7 +290,7 @@ fn poll_in_background(client: Arc<BaseProducer<Reports>>) -> KafkaResult<()> {
 }
 
 impl PendingSend {
-    /// Waits until every record has a delivery report or the deadline expires.
+    /// Waits until every record has a delivery report, the deadline expires or the producer has lost the cluster.
     pub(crate) async fn outcome(self) -> SendOutcome {
         let Self {
             producer,
@@ -249,10 +298,14 @@ impl PendingSend {
             receiver,
             since,
         } = self;
-        match tokio::time::timeout_at((since + producer.deadline).into(), receiver).await {
-            Ok(Ok(outcome)) => outcome,
-            _ => producer.reports().abandon(tag, since),
-        }
+        let outcome = tokio::select! {
+            biased;
+            outcome = tokio::time::timeout_at((since + producer.deadline).into(), receiver) => outcome.ok(),
+            () = producer.lost() => None,
+        };
+        outcome
+            .and_then(Result::ok)
+            .unwrap_or_else(|| producer.reports().abandon(tag, since))
     }
 }
 

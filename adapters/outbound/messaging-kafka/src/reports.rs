@@ -11,7 +11,7 @@ use crate::cluster::ClusterStatus;
 use crate::usage::Told;
 use application_core::wire::WireRecord;
 use domain_core::failure::{Certainty, Failure, FailureClass};
-use library_kafka::{Phase, failure, message_status, provider_refusal};
+use library_kafka::{ClientWatch, Phase, failure, message_status, provider_refusal};
 use rdkafka::client::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::KafkaError;
@@ -99,16 +99,18 @@ struct Tracker {
 pub(crate) struct Reports {
     tracker: Mutex<Tracker>,
     cluster: Arc<ClusterStatus>,
+    pub(crate) watch: Arc<ClientWatch>,
 }
 
 impl Reports {
     /// After this long without a record, a broker may have expired the producer's sequence numbers for a partition.
     const PRODUCER_STATE_TTL: Duration = Duration::from_hours(1);
 
-    pub(crate) fn new(cluster: Arc<ClusterStatus>) -> Self {
+    pub(crate) fn new(cluster: Arc<ClusterStatus>, watch: Arc<ClientWatch>) -> Self {
         Self {
             tracker: Mutex::default(),
             cluster,
+            watch,
         }
     }
 
@@ -316,8 +318,8 @@ impl Tracker {
 }
 
 impl ClientContext for Reports {
-    fn log(&self, _level: RDKafkaLogLevel, facility: &str, line: &str) {
-        tracing::debug!(facility, line, "kafka client");
+    fn log(&self, level: RDKafkaLogLevel, facility: &str, line: &str) {
+        self.watch.log(level, facility, line);
     }
 
     fn stats(&self, statistics: Statistics) {
@@ -364,7 +366,9 @@ mod tests {
     const LANE: i32 = 4;
 
     fn reports() -> Reports {
-        Reports::new(Arc::new(ClusterStatus::new()))
+        let nowhere = library_kafka::Connection::plaintext(&[]);
+        let watch = ClientWatch::new(&nowhere, &mut nowhere.client_config()).expect("a watch");
+        Reports::new(Arc::new(ClusterStatus::new()), watch)
     }
 
     fn record_error(code: Code) -> RecordError {

@@ -9,13 +9,14 @@ use application_core::history::ports::topic_reader::{
 use async_trait::async_trait;
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::verification::{Cleanup, TopicFacts};
-use library_kafka::{Connection, Diagnostics, Options, all_headers, creation_failure, identify};
-use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use library_kafka::{
+    Connection, Options, WatchedConsumer, all_headers, creation_failure, identify,
+};
+use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::message::{BorrowedMessage, Message as _};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use rdkafka::{Offset, TopicPartitionList};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
@@ -43,7 +44,7 @@ struct Cursor {
 }
 
 struct Client {
-    consumer: Arc<BaseConsumer<Diagnostics>>,
+    consumer: WatchedConsumer,
     topic: String,
     timeout: Duration,
 }
@@ -161,14 +162,8 @@ impl Client {
             .set("queued.max.messages.kbytes", "8192")
             .set("fetch.queue.backoff.ms", "20")
             .set("fetch.wait.max.ms", "100");
-        let consumer = connection.create(
-            &config,
-            Some(topic),
-            Diagnostics::default(),
-            BaseConsumer::client,
-        );
         Ok(Self {
-            consumer: consumer.map_err(explain)?,
+            consumer: WatchedConsumer::new(connection, &config).map_err(explain)?,
             topic: topic.to_owned(),
             timeout: connection.timeout,
         })
@@ -184,6 +179,7 @@ impl Client {
         };
         let (identity, _) = identify(client, name, self.timeout).map_err(explain)?;
         let topic = options.inspect_settings(client, name, self.timeout);
+        self.consumer.verify(name, &[]).map_err(explain)?;
         Ok(TopicFacts {
             identity,
             cleanup: Cleanup::from_settings(&topic.map_err(explain)?.settings),
@@ -271,7 +267,9 @@ impl Client {
         for partition in partitions {
             request.add_partition_offset(&self.topic, *partition, position)?;
         }
-        let response = self.consumer.offsets_for_times(request, self.timeout)?;
+        let response = self
+            .consumer
+            .list_offsets(&self.topic, request, self.timeout)?;
         let mut offsets = Offsets::new();
         for entry in response.elements() {
             entry.error()?;
@@ -320,6 +318,12 @@ impl Client {
                 },
                 None => {}
             }
+        }
+        if self.consumer.is_foreign() {
+            return Err(unavailable(
+                &self.topic,
+                "a broker's address has led to another cluster",
+            ));
         }
         Ok((!records.is_empty()).then_some(records))
     }

@@ -8,6 +8,7 @@ use crate::runtime::database::Stores;
 use application_core::jobs::TopicWatch;
 use application_core::jobs::ports::{PartitionOffsets, TopicInspector};
 use application_core::operator::ports::reconciliation::LogBounds;
+use application_core::relay::ports::Broker as _;
 use application_core::store::StoreError;
 use domain_core::topic::TopicIdentity;
 use inbound_messaging_kafka::Inspector;
@@ -125,8 +126,14 @@ impl TopicInspector for KafkaInspector {
     }
 
     async fn log_bounds(&self, topic: &str) -> Option<LogBounds> {
-        // During an outage this fails at once, whereas the watch would wait for its timeout.
-        self.identify(topic).await?;
+        // During an outage this fails at once, whereas the watch would wait for its timeout and keep connecting.
+        if self.identify(topic).await.is_none() {
+            if self.producer.reachable().is_err() {
+                let open = self.log_watch.lock().await.take();
+                tokio::task::spawn_blocking(move || drop(open));
+            }
+            return None;
+        }
         let (mut slot, generation) = (
             self.log_watch.lock().await,
             self.producer.usage().generation,
@@ -135,10 +142,7 @@ impl TopicInspector for KafkaInspector {
         let read = tokio::task::spawn_blocking(move || {
             let watch = match open {
                 Some((known, watch)) if known == generation => watch,
-                _ => LogWatch::open(
-                    &connection(&profile, &profile.relay_login()).ok()?,
-                    Some(&topic),
-                )?,
+                _ => LogWatch::new(&connection(&profile, &profile.relay_login()).ok()?)?,
             };
             Some((watch.bounds_with(&topic, &profile.kafka_options())?, watch))
         });

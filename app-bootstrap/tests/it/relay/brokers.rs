@@ -2,14 +2,17 @@
 
 use crate::line::Line;
 use crate::receiver::Receiver;
-use crate::scene::{Scene, Serving, eventually, seen_by};
+use crate::scene::{PARTITIONS, Scene, Serving, eventually, seen_by};
 use crate::status::shows;
 use crate::wire::alter_topic;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use testkit::kafka::gateway::{Gateway, METADATA, PRODUCE, find, remove_broker};
+use testkit::kafka::gateway::{Gateway, PRODUCE, find};
+use testkit::kafka::topic::Topic;
+use testkit::server::Server;
+use testkit::service::billing::audited;
 use testkit::wait::pass;
 use tokio::net::TcpListener;
 
@@ -46,6 +49,12 @@ impl Cluster {
         };
         cluster.delivers().await;
         (cluster, serving)
+    }
+
+    /// Advertises a new address. The old one keeps doing what it does.
+    async fn move_leader(&mut self) {
+        self.leader = Line::to(self.gateway.address).await;
+        self.gateway.advertise(self.leader.address);
     }
 
     async fn delivers(&mut self) {
@@ -87,13 +96,57 @@ async fn follows_the_listed_address_once_every_broker_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rejoins_the_group_after_the_broker_restarts_at_a_new_address() {
+    let (mut cluster, serving) = Cluster::serve().await;
+    cluster.listed.cut().await;
+    cluster.leader.cut().await;
+    serving.logged("BROKER_UNAVAILABLE").await;
+    cluster.move_leader().await;
+    cluster.listed.mend().await;
+    cluster.delivers().await;
+    // A member that cannot reach its coordinator keeps fetching until its session times out.
+    pass(Duration::from_secs(12)).await;
+    cluster.delivers().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ignores_another_cluster_at_the_advertised_address() {
+    let mut other = Server::other_kafka();
+    let (mut cluster, _serving) = Cluster::serve().await;
+    let other = other.url().await;
+    Topic::new(&other, &cluster.scene.topic)
+        .create(PARTITIONS, &[])
+        .await;
+    let impostor = Gateway::to(&other).await;
+    impostor.advertise(cluster.leader.address);
+
+    cluster.listed.cut().await;
+    cluster.leader.cut().await;
+    cluster.leader.lead_to(impostor.address).await;
+    cluster.scene.append(100..120).await;
+    cluster.delivered += 20;
+    pass(Duration::from_secs(13)).await;
+    assert_eq!(audited(&cluster.scene, "change_cluster").await.len(), 0);
+    cluster.move_leader().await;
+    cluster.listed.mend().await;
+    cluster.delivers().await;
+    shows(&cluster.scene, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn survives_metadata_that_requires_a_rebootstrap() {
+    let (mut cluster, serving) = Cluster::serve().await;
+    cluster.gateway.require_rebootstrap();
+    serving.logged("RebootstrapRequired").await;
+    pass(Duration::from_secs(3)).await;
+    cluster.gateway.edit(|_, _| {});
+    cluster.delivers().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn resumes_after_metadata_without_brokers() {
     let (mut cluster, _serving) = Cluster::serve().await;
-    cluster.gateway.edit(|key, response| {
-        if key == METADATA {
-            remove_broker(response);
-        }
-    });
+    cluster.gateway.hide_brokers();
     // Every client refreshes its metadata in this time.
     pass(Duration::from_secs(4)).await;
     cluster.gateway.edit(|_, _| {});

@@ -1,12 +1,13 @@
 //! A proxy for one plaintext broker that edits its responses, to imitate other services and their faults.
 //!
-//! Invariant: requests pass unchanged, and clients that connect through it are told only of the advertised address.
+//! Invariant: requests pass unchanged, and clients that connect through it are told only of the advertised addresses.
+//! A cluster has one gateway for each broker, and those share the addresses.
 
 use std::collections::HashMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -17,25 +18,45 @@ pub const DESCRIBE_CONFIGS: i16 = 32;
 const FETCH: i16 = 1;
 const HOST: &[u8] = b"127.0.0.1";
 
-/// Gets an API key and a response without its length.
+/// Gets an API key and a response without its length. A response that it empties is not sent.
 type Edit = Box<dyn FnMut(i16, &mut Vec<u8>) + Send>;
+
+/// The advertised port for each broker's own.
+type Ports = Arc<Mutex<HashMap<u16, u16>>>;
 
 pub struct Gateway {
     pub address: SocketAddr,
     broker: SocketAddr,
-    advertised: AtomicU16,
+    advertised: Ports,
     edit: Mutex<Edit>,
 }
 
 impl Gateway {
+    pub const REBOOTSTRAP_DELAY: Duration = Duration::from_secs(3);
+
     /// Starts a gateway that advertises itself.
     pub async fn to(broker: &str) -> Arc<Self> {
+        Self::start(broker, Ports::default()).await
+    }
+
+    /// Starts another gateway into the same cluster. It advertises itself if it is the broker's first.
+    pub async fn sibling(&self, broker: &str) -> Arc<Self> {
+        Self::start(broker, Arc::clone(&self.advertised)).await
+    }
+
+    async fn start(broker: &str, advertised: Ports) -> Arc<Self> {
+        let broker: SocketAddr = broker.parse().unwrap();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
+        advertised
+            .lock()
+            .unwrap()
+            .entry(broker.port())
+            .or_insert(address.port());
         let gateway = Arc::new(Self {
             address,
-            broker: broker.parse().unwrap(),
-            advertised: address.port().into(),
+            broker,
+            advertised,
             edit: Mutex::new(Box::new(|_, _| {})),
         });
         let shared = Arc::clone(&gateway);
@@ -49,12 +70,42 @@ impl Gateway {
 
     /// Names this loopback address as the broker's.
     pub fn advertise(&self, address: SocketAddr) {
-        self.advertised.store(address.port(), Ordering::Release);
+        self.advertised
+            .lock()
+            .unwrap()
+            .insert(self.broker.port(), address.port());
     }
 
     /// Applies `edit` to every later response, instead of the previous one.
     pub fn edit(&self, edit: impl FnMut(i16, &mut Vec<u8>) + Send + 'static) {
         *self.edit.lock().unwrap() = Box::new(edit);
+    }
+
+    /// Removes the brokers from every Metadata response, until the next edit.
+    pub fn hide_brokers(&self) {
+        self.edit(|key, response| {
+            if key == METADATA {
+                remove_brokers(response);
+            }
+        });
+    }
+
+    /// Answers Metadata with `REBOOTSTRAP_REQUIRED`, until the next edit. It needs version 13, which came with Kafka 4.0.
+    ///
+    /// librdkafka aborts if the error begins between a Metadata request and the DescribeTopics that follows it. Both look
+    /// the same here, so none is answered for [`Self::REBOOTSTRAP_DELAY`], after which only plain requests can arrive.
+    pub fn require_rebootstrap(&self) {
+        const REBOOTSTRAP_REQUIRED: i16 = 129;
+        let start = Instant::now();
+        self.edit(move |key, response| match key {
+            METADATA if start.elapsed() < Self::REBOOTSTRAP_DELAY => response.clear(),
+            METADATA => {
+                // Only an empty list of tags follows the error code.
+                let code = response.len() - 3;
+                response[code..][..2].copy_from_slice(&REBOOTSTRAP_REQUIRED.to_be_bytes());
+            }
+            _ => {}
+        });
     }
 
     async fn forward(self: Arc<Self>, client: TcpStream) -> io::Result<()> {
@@ -79,11 +130,14 @@ impl Gateway {
                 let key = pending.lock().unwrap().remove(&response[..4]).unwrap();
                 if key != FETCH {
                     let endpoint = |port: u16| [HOST, &i32::from(port).to_be_bytes()].concat();
-                    let advertised = endpoint(self.advertised.load(Ordering::Acquire));
-                    replace(&mut response, &endpoint(self.broker.port()), &advertised);
+                    for (own, advertised) in &*self.advertised.lock().unwrap() {
+                        replace(&mut response, &endpoint(*own), &endpoint(*advertised));
+                    }
                 }
                 self.edit.lock().unwrap()(key, &mut response);
-                write_frame(&mut to_client, &response).await?;
+                if !response.is_empty() {
+                    write_frame(&mut to_client, &response).await?;
+                }
             }
         };
         tokio::select! {
@@ -105,10 +159,12 @@ pub fn find(bytes: &[u8], part: &[u8]) -> Option<usize> {
 }
 
 /// Empties the broker list of a Metadata response in a flexible version.
-pub fn remove_broker(metadata: &mut Vec<u8>) {
-    let host = find(metadata, HOST).unwrap();
-    // The list's length, the node id and the host's length precede it. The port, a null rack and no tags follow.
-    metadata.splice(host - 6..host + HOST.len() + 6, [1]);
+fn remove_brokers(metadata: &mut Vec<u8>) {
+    // The list's length plus one, the node id and the host's length precede the first host. The port, a null rack and no
+    // tags follow each.
+    let list = find(metadata, HOST).unwrap() - 6;
+    let length = usize::from(metadata[list] - 1) * (HOST.len() + 11);
+    metadata.splice(list..=list + length, [1]);
 }
 
 async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {

@@ -7,12 +7,12 @@
 //! group that the principal may not describe.
 
 use application_core::inbox::ports::RankedMember;
-use library_kafka::{Connection, Diagnostics, cluster_id, creation_failure};
-use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use library_kafka::{Connection, WatchedConsumer as Client, creation_failure};
+use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::topic_partition_list::TopicPartitionList;
 use rdkafka::types::RDKafkaErrorCode as Code;
-use std::sync::{Arc, mpsc};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -22,8 +22,6 @@ const CLIENT_ID_PREFIX: &str = "countersign.";
 const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a group may be unlistable, while the brokers answer, before it is used without the check.
 const PATIENCE: Duration = Duration::from_mins(1);
-/// The most client events that are served at once.
-const MAX_EVENTS: usize = 1_000;
 
 /// A client for one group, on a thread of its own. The thread ends when this is dropped.
 pub(super) struct Probe(mpsc::Sender<Reply>);
@@ -50,7 +48,6 @@ pub(super) enum ProbeError {
 }
 
 type Reply = oneshot::Sender<Result<View, ProbeError>>;
-type Client = BaseConsumer<Diagnostics>;
 
 struct Blocking {
     connection: Connection,
@@ -125,25 +122,20 @@ impl Blocking {
         }
     }
 
-    fn connect(&self) -> KafkaResult<Arc<Client>> {
+    fn connect(&self) -> KafkaResult<Client> {
         let mut config = self.connection.client_config();
         config
             .set("group.id", &self.group)
             .set("enable.auto.commit", "false")
             .set("isolation.level", "read_uncommitted");
-        self.connection.create(
-            &config,
-            Some(&self.topic),
-            Diagnostics::default(),
-            Client::client,
-        )
+        Client::new(&self.connection, &config)
     }
 
     fn view(&mut self, client: &Client) -> Result<View, ProbeError> {
         let (start, timeout) = (Instant::now(), self.connection.timeout);
         if let Err(error) = client.fetch_metadata(Some(&self.topic), timeout) {
             self.failing_since = None;
-            serve_events(client);
+            client.serve_events();
             let rejection = (self.connection.security.token_failure())
                 .or_else(|| client.context().rejection(start));
             return Err(match rejection {
@@ -175,8 +167,11 @@ impl Blocking {
                 }
             }
         };
+        let cluster = client
+            .verify(&self.topic, &[])
+            .map_err(|failure| ProbeError::Unavailable(failure.reason))?;
         Ok(View {
-            cluster: cluster_id(client.client(), Duration::ZERO).unwrap_or_default(),
+            cluster: cluster.unwrap_or_default(),
             members,
         })
     }
@@ -187,7 +182,7 @@ impl Blocking {
             let mut partitions = TopicPartitionList::new();
             partitions.add_partition(&self.topic, 0);
             let fetched = client.committed_offsets(partitions, timeout);
-            let denial = serve_events(client);
+            let denial = client.serve_events().into_iter().find(is_denial);
             fetched.map(drop).map_err(|error| denial.unwrap_or(error))
         };
         match fetch(FIRST_TIMEOUT) {
@@ -213,13 +208,6 @@ impl Blocking {
         }
         Ok(ranked)
     }
-}
-
-/// Passes queued errors and log lines to the client's context. Returns the denial of the group, if there was one.
-fn serve_events(client: &Client) -> Option<KafkaError> {
-    let events = std::iter::from_fn(|| client.poll(Duration::from_millis(5)));
-    let errors = events.take(MAX_EVENTS).filter_map(Result::err);
-    errors.filter(is_denial).last()
 }
 
 fn is_denial(error: &KafkaError) -> bool {

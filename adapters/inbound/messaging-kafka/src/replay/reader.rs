@@ -10,7 +10,8 @@ use application_core::inbox::replay::{Bounds, Tally};
 use contracts::{Preparation, Subscription};
 use domain_core::identity::ConsumerId;
 use domain_core::instant::DatabaseInstant;
-use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use library_kafka::WatchedConsumer;
+use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,7 @@ const POLL: Duration = Duration::from_millis(200);
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Reader {
-    client: Arc<BaseConsumer>,
+    client: WatchedConsumer,
     topic: Arc<str>,
     consumer: ConsumerId,
     timeout: Duration,
@@ -36,11 +37,15 @@ impl Reader {
         // A range may end with a transaction marker instead of a record.
         settings.set("enable.partition.eof", "true");
         Ok(Self {
-            client: configuration.reader(&settings)?,
+            client: WatchedConsumer::new(&configuration.connection, &settings)?,
             topic: configuration.topic.as_str().into(),
             consumer: consumer.clone(),
             timeout: configuration.connection.timeout,
         })
+    }
+
+    pub(super) fn is_outdated(&self) -> bool {
+        self.client.is_outdated(&self.topic)
     }
 
     pub(super) fn bounds(&self, scope: &ReplayScope) -> KafkaResult<Vec<Bounds>> {
@@ -55,7 +60,7 @@ impl Reader {
             return Err(KafkaError::MetadataFetch(error.into()));
         }
         let bounds = |partition| {
-            let (begin, end) = client.fetch_watermarks(topic, partition, *timeout)?;
+            let (begin, end) = self.watermarks(partition, *timeout)?;
             let offset_at = |time| self.offset_at(partition, time, end);
             Ok(Bounds {
                 log: OffsetRange {
@@ -121,7 +126,8 @@ impl Reader {
             unfinished.remove(&partition);
             self.client.pause(&self.list(&[partition]))?;
         }
-        Ok(tally)
+        self.client.unassign()?;
+        self.verify(&[]).map(|()| tally)
     }
 
     pub(super) fn committed(
@@ -130,6 +136,7 @@ impl Reader {
     ) -> KafkaResult<Vec<(i32, i64, CommitOrigin)>> {
         let partitions = self.list(partitions);
         let committed = (self.client).committed_offsets(partitions, PROGRESS_TIMEOUT)?;
+        self.verify(&[])?;
         let offsets = committed.elements().into_iter();
         let offsets = offsets.filter_map(|entry| match entry.offset() {
             Offset::Offset(next) => Some((entry.partition(), next, origin_of(entry.metadata()))),
@@ -139,8 +146,21 @@ impl Reader {
     }
 
     pub(super) fn log_start(&self, partition: i32) -> KafkaResult<i64> {
-        let watermarks = (self.client).fetch_watermarks(&self.topic, partition, PROGRESS_TIMEOUT);
-        Ok(watermarks?.0)
+        Ok(self.watermarks(partition, PROGRESS_TIMEOUT)?.0)
+    }
+
+    fn watermarks(&self, partition: i32, timeout: Duration) -> KafkaResult<(i64, i64)> {
+        let watermarks = self
+            .client
+            .fetch_watermarks(&self.topic, partition, timeout)?;
+        self.verify(&[partition]).map(|()| watermarks)
+    }
+
+    fn verify(&self, partitions: &[i32]) -> KafkaResult<()> {
+        let verified = self.client.verify(&self.topic, partitions);
+        verified
+            .map(drop)
+            .map_err(|failure| KafkaError::Subscription(failure.reason))
     }
 
     /// The first offset written at or after `time`, or `end` if there is none.
@@ -149,7 +169,9 @@ impl Reader {
         // Negative timestamps have special meanings, and no record is that old.
         let millis = Offset::Offset((time.epoch_micros() / 1_000).max(0));
         request.add_partition_offset(&self.topic, partition, millis)?;
-        let found = self.client.offsets_for_times(request, self.timeout)?;
+        let found = self
+            .client
+            .list_offsets(&self.topic, request, self.timeout)?;
         let offset = found.elements().first().map(|entry| entry.offset());
         Ok(match offset {
             Some(Offset::Offset(offset)) => offset,

@@ -41,7 +41,7 @@ impl BestEffortBroker for Kafka {
             let partitions = self.topics().remove(destination).ok_or_else(closed)?;
             sent.partition = Some(partitioner.partition_of(key, partitions));
         }
-        let outcome = producer.send_one(sent).outcome().await;
+        let outcome = parts.send_one(&producer, sent).await?;
         match (outcome.offsets.first(), outcome.record_error) {
             (Some(offset), _) => Ok(*offset),
             (None, Some(record_error)) => {

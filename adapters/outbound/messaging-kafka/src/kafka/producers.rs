@@ -36,13 +36,13 @@ impl Producers {
         self.running.values()
     }
 
-    /// Returns the role's producer. Starts one if there is none or it has had a fatal error.
+    /// Returns the role's producer. Starts one if there is no usable one.
     pub(super) fn get_or_start(
         &mut self,
         role: Role,
         start: impl FnOnce() -> Result<Arc<Producer>, Failure>,
     ) -> Result<Arc<Producer>, Failure> {
-        if let Some(producer) = self.get(role).filter(|producer| producer.fatal().is_none()) {
+        if let Some(producer) = self.get(role).filter(|producer| producer.is_usable()) {
             return Ok(Arc::clone(producer));
         }
         let producer = start()?;

@@ -1,0 +1,320 @@
+//! Tells the owner of a Kafka client when to distrust it, and when to replace it.
+//!
+//! Replacing a client is the only recovery that works after every outage. A running one can lose all of its brokers, keeps
+//! dialling its coordinator's old address, and follows another cluster that takes a broker's address.
+//!
+//! Invariant: a client is replaced only after the [`ClusterWatch`] has reached the cluster, so an outage creates no clients.
+
+use crate::cluster_watch::{ClusterWatch, lock};
+use crate::connection::Connection;
+use crate::ffi::cluster_id;
+use domain_core::failure::{Certainty, Failure, FailureClass};
+use rdkafka::client::{Client, ClientContext};
+use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
+use rdkafka::error::{KafkaError, KafkaResult};
+use rdkafka::metadata::MetadataBroker;
+use rdkafka::types::RDKafkaErrorCode as Code;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+
+/// The pause after a check that succeeded.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a client may fail while the cluster is reachable. After a plain outage, it reconnects in less.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// The limits for hearing from a leader. librdkafka sends each Metadata request to a random recently used broker.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+const LEADER_REQUESTS: usize = 200;
+
+/// The health of one client. The client's context must pass its log lines to [`Self::log`].
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct ClientWatch {
+    cluster: Arc<ClusterWatch>,
+    login: Arc<Connection>,
+    /// Keeps the clients of many processes from being replaced at once.
+    jitter: Duration,
+    state: Mutex<State>,
+    /// Lets concurrent batches share the requests of one confirmation.
+    confirming: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    answered_at: Option<Instant>,
+    /// The first and the latest of a series of failed checks.
+    failing: Option<(Instant, Instant)>,
+    /// The first address at which the client saw each broker.
+    addresses: BTreeMap<i32, String>,
+    moved_at: Option<Instant>,
+    foreign_at: Option<Instant>,
+    log_lines: u64,
+    connections: u64,
+    /// By topic, the partitions whose leader has named its cluster since the client's latest connection.
+    confirmed: BTreeMap<String, BTreeSet<i32>>,
+}
+
+impl ClientWatch {
+    /// Prepares the watch of a client that is about to be created from `config`.
+    ///
+    /// # Errors
+    /// The thread that watches the cluster could not be started.
+    pub fn new(connection: &Connection, config: &mut ClientConfig) -> KafkaResult<Arc<Self>> {
+        // Only its log shows that a client has opened a connection.
+        config
+            .set("debug", "broker")
+            .set_log_level(RDKafkaLogLevel::Debug);
+        let login = Arc::new(connection.clone());
+        Ok(Arc::new(Self {
+            cluster: ClusterWatch::of(&login)?,
+            login,
+            jitter: Duration::from_millis(RandomState::new().hash_one(()) % 1_000),
+            state: Mutex::default(),
+            confirming: tokio::sync::Mutex::default(),
+        }))
+    }
+
+    /// Handles a log line of the client. Debug lines are not passed on, because they can quote a login's messages.
+    pub fn log(&self, level: RDKafkaLogLevel, facility: &str, line: &str) {
+        let mut state = lock(&self.state);
+        state.log_lines += 1;
+        match (level, facility) {
+            (_, "CONNECTED") => {
+                state.connections += 1;
+                state.confirmed.clear();
+            }
+            // The id has changed, and may have changed back since.
+            (RDKafkaLogLevel::Warning, "CLUSTERID") => {
+                state.foreign_at = state.foreign_at.or(Some(Instant::now()))
+            }
+            (RDKafkaLogLevel::Debug, _) => {}
+            _ => tracing::debug!(facility, line, "kafka client"),
+        }
+    }
+
+    pub(crate) fn log_lines(&self) -> u64 {
+        lock(&self.state).log_lines
+    }
+
+    /// Whether the client has ever reached another cluster. It may then send nothing, and its results do not count.
+    pub fn is_foreign<C: ClientContext>(&self, client: &Client<C>) -> bool {
+        let ids = self
+            .cluster
+            .id(Duration::ZERO)
+            .flatten()
+            .zip(cluster_id(client, Duration::ZERO));
+        let mut state = lock(&self.state);
+        if ids.is_some_and(|(expected, actual)| expected != actual) {
+            state.foreign_at.get_or_insert_with(Instant::now);
+        }
+        state.foreign_at.is_some()
+    }
+
+    /// Whether the client has reached another cluster, or has failed its latest check.
+    pub fn is_lost(&self) -> bool {
+        let state = lock(&self.state);
+        state.foreign_at.is_some() || state.failing.is_some()
+    }
+
+    /// The cluster's id, for a client that has just had an answer. Blocks until the listed brokers have answered once.
+    ///
+    /// # Errors
+    /// They have not, or the client has reached another cluster.
+    pub fn verify<C: ClientContext>(&self, client: &Client<C>) -> Result<Option<String>, Failure> {
+        let id = self.cluster.id(Duration::ZERO).or_else(|| {
+            self.cluster.prefer(&self.login);
+            self.cluster.id(self.login.timeout)
+        });
+        let reason = match id {
+            Some(id) if !self.is_foreign(client) => return Ok(id),
+            Some(id) => {
+                self.cluster.alert();
+                format!(
+                    "a broker's address has led to another Kafka cluster than {}; reconnecting through the listed brokers",
+                    id.unwrap_or_default()
+                )
+            }
+            None => "no listed Kafka broker has named its cluster yet".to_owned(),
+        };
+        Err(Failure::new(
+            Certainty::NotAccepted,
+            FailureClass::BrokerUnavailable,
+            reason,
+        ))
+    }
+
+    /// Completes when the client must be replaced, or has been closed. The checks ask for `topic`, which need not exist.
+    /// Each holds the client for a second or two, and so may be the one that closes it.
+    pub async fn outdated<T: Send + Sync + 'static, C: ClientContext + 'static>(
+        self: &Arc<Self>,
+        owner: Weak<T>,
+        client: fn(&T) -> &Client<C>,
+        topic: &str,
+    ) {
+        let mut turn = tokio::time::interval(CHECK_TIMEOUT);
+        turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            turn.tick().await;
+            let (watch, owner, topic) = (Arc::clone(self), owner.clone(), topic.to_owned());
+            let check = move || {
+                owner
+                    .upgrade()
+                    .is_none_or(|owner| watch.is_outdated(client(&owner), &topic))
+            };
+            if self.is_due() && tokio::task::spawn_blocking(check).await.unwrap_or(false) {
+                return;
+            }
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        let state = lock(&self.state);
+        state.foreign_at.or(state.moved_at).is_some()
+            || state.failing.is_some()
+            || state
+                .answered_at
+                .is_none_or(|at| at.elapsed() >= CHECK_INTERVAL)
+    }
+
+    /// Checks the client, which blocks for a second or two, and returns whether it must be replaced.
+    pub(crate) fn is_outdated<C: ClientContext>(&self, client: &Client<C>, topic: &str) -> bool {
+        self.check(client, topic);
+        let state = lock(&self.state);
+        let (since, reason) = match (state.foreign_at, state.moved_at, state.failing) {
+            (Some(at), ..) => (at, "it has reached another cluster"),
+            (_, Some(at), _) => (at, "a broker has changed its address"),
+            (.., Some((at, _))) => (at, "it cannot fetch metadata, although the cluster answers"),
+            _ => return false,
+        };
+        let failed_at = state
+            .failing
+            .filter(|_| state.foreign_at.or(state.moved_at).is_none());
+        drop(state);
+        self.cluster.alert();
+        let reachable = self
+            .cluster
+            .reachable()
+            .filter(|series| series.asked_at >= since);
+        let is_outdated = reachable.is_some_and(|series| match failed_at {
+            Some((_, latest)) => latest >= since.max(series.since) + PATIENCE + self.jitter,
+            None => since.elapsed() >= self.jitter,
+        });
+        if is_outdated {
+            tracing::info!(topic, reason, "replacing a Kafka client");
+        }
+        is_outdated
+    }
+
+    fn check<C: ClientContext>(&self, client: &Client<C>, topic: &str) {
+        let start = Instant::now();
+        let metadata = client.fetch_metadata(Some(topic), CHECK_TIMEOUT);
+        let (is_foreign, now) = (self.is_foreign(client), Instant::now());
+        let brokers = metadata.as_ref().map_or(&[][..], |found| found.brokers());
+        let mut state = lock(&self.state);
+        if brokers.is_empty() {
+            // The request was sent, and may wait behind a fetch or a quota. librdkafka closes a connection that stays silent.
+            let is_slow = matches!(
+                metadata,
+                Err(KafkaError::MetadataFetch(Code::OperationTimedOut))
+            );
+            let first = state.failing.map_or(start, |(first, _)| first);
+            state.failing = (!is_slow).then_some((first, now));
+            return;
+        }
+        state.failing = None;
+        for broker in brokers {
+            if *state
+                .addresses
+                .entry(broker.id())
+                .or_insert_with(|| address(broker))
+                != address(broker)
+            {
+                state.moved_at.get_or_insert(now);
+            }
+        }
+        let is_first = state.answered_at.replace(now).is_none();
+        drop(state);
+        if !is_foreign {
+            self.cluster
+                .advertise(brokers.iter().map(address).collect());
+            if is_first {
+                self.cluster.prefer(&self.login);
+            }
+        }
+    }
+
+    /// Asks a partition's leader for its cluster if the connection may be new, so that [`Self::is_foreign`] covers the
+    /// acknowledgements so far. librdkafka writes to a new connection without asking.
+    pub async fn confirm_leader<T: Send + Sync + 'static, C: ClientContext + 'static>(
+        self: &Arc<Self>,
+        owner: &Arc<T>,
+        client: fn(&T) -> &Client<C>,
+        topic: &str,
+        partition: i32,
+    ) {
+        if self.is_confirmed(topic, &[partition]) {
+            return;
+        }
+        let start = Instant::now();
+        let _turn = self.confirming.lock().await;
+        let (watch, owner, topic) = (Arc::clone(self), Arc::clone(owner), topic.to_owned());
+        let confirm = move || watch.confirm_leaders(client(&owner), &topic, &[partition], start);
+        // It fails only if the runtime is shutting down.
+        let _ = tokio::task::spawn_blocking(confirm).await;
+    }
+
+    /// Blocks. A leader that does not answer in time is trusted, because a quota can delay it indefinitely.
+    pub(crate) fn confirm_leaders<C: ClientContext>(
+        &self,
+        client: &Client<C>,
+        topic: &str,
+        partitions: &[i32],
+        start: Instant,
+    ) {
+        let connections = || lock(&self.state).connections;
+        let mut before = connections();
+        for _ in 0..LEADER_REQUESTS {
+            let left = LEADER_TIMEOUT.saturating_sub(start.elapsed());
+            if self.is_foreign(client) || self.is_confirmed(topic, partitions) || left.is_zero() {
+                break;
+            }
+            before = connections();
+            if let Ok(found) = client.fetch_metadata(Some(topic), left)
+                && !self.is_foreign(client)
+            {
+                let all = found.topics().iter().flat_map(|topic| topic.partitions());
+                let led = all.filter(|one| one.leader() == found.orig_broker_id());
+                self.mark_confirmed(topic, led.map(|one| one.id()), before);
+            }
+        }
+        self.mark_confirmed(topic, partitions.iter().copied(), before);
+    }
+
+    fn mark_confirmed(&self, topic: &str, partitions: impl Iterator<Item = i32>, connections: u64) {
+        let mut state = lock(&self.state);
+        if state.connections == connections {
+            state
+                .confirmed
+                .entry(topic.to_owned())
+                .or_default()
+                .extend(partitions);
+        }
+    }
+
+    fn is_confirmed(&self, topic: &str, partitions: &[i32]) -> bool {
+        let state = lock(&self.state);
+        let confirmed = state.confirmed.get(topic);
+        partitions
+            .iter()
+            .all(|one| confirmed.is_some_and(|all| all.contains(one)))
+    }
+}
+
+fn address(broker: &MetadataBroker) -> String {
+    match broker.host().trim_matches(['[', ']']) {
+        host if host.contains(':') => format!("[{host}]:{}", broker.port()),
+        host => format!("{host}:{}", broker.port()),
+    }
+}

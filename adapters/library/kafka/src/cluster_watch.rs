@@ -1,0 +1,288 @@
+//! Finds out which cluster a list of brokers leads to, independently of the clients that use it.
+//!
+//! A running client follows whichever brokers answer it, so only a fresh one can tell. One thread per list asks through
+//! such a client: rarely while all is well, and every two seconds while any client fails.
+//!
+//! Invariant: only the listed addresses establish or change the cluster id, and they change it only if no advertised
+//! address still answers with the old one.
+
+use crate::connection::Connection;
+use crate::ffi::cluster_id;
+use crate::probe::Diagnostics;
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::error::{KafkaError, KafkaResult};
+use rdkafka::types::RDKafkaErrorCode as Code;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+const HEALTHY_INTERVAL: Duration = Duration::from_mins(1);
+const FAILING_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval while a connected client waits for the first answer.
+const AWAITED_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a client counts as failing after it has said so. It may be blocked in a request meanwhile.
+const ALERT: Duration = Duration::from_secs(15);
+/// How long the fresh client waits for metadata before its errors are read.
+const POLL: Duration = Duration::from_millis(100);
+
+/// By listed addresses. A watch outlives its last client for a minute, because clients are replaced.
+static WATCHES: Mutex<BTreeMap<Vec<String>, Arc<ClusterWatch>>> = Mutex::new(BTreeMap::new());
+
+#[derive(Debug)]
+pub(crate) struct ClusterWatch {
+    listed: Vec<String>,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+/// A cluster's id; `None` for a service that reports none.
+pub(crate) type ClusterId = Option<String>;
+
+/// An unbroken series of answers from the cluster.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reachable {
+    pub(crate) since: Instant,
+    /// When the latest answer was asked for.
+    pub(crate) asked_at: Instant,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    id: Option<ClusterId>,
+    reachable: Option<Reachable>,
+    /// The addresses through which the cluster answered last.
+    verified: Vec<String>,
+    /// The brokers that the cluster has named to a client. The first is tried next.
+    advertised: VecDeque<String>,
+    /// The clients' logins. The first is used next.
+    logins: VecDeque<Weak<Connection>>,
+    alerted_at: Option<Instant>,
+    is_awaited: bool,
+}
+
+struct Answer {
+    id: ClusterId,
+    through: Vec<String>,
+    /// Closed only after the answer is published.
+    _client: Arc<BaseConsumer<Diagnostics>>,
+}
+
+impl State {
+    fn is_failing(&self) -> bool {
+        self.reachable.is_none() || self.alerted_at.is_some_and(|at| at.elapsed() < ALERT)
+    }
+
+    fn interval(&self) -> Duration {
+        match (self.is_awaited && self.id.is_none(), self.is_failing()) {
+            (true, _) => AWAITED_INTERVAL,
+            (false, true) => FAILING_INTERVAL,
+            (false, false) => HEALTHY_INTERVAL,
+        }
+    }
+}
+
+impl ClusterWatch {
+    /// The watch of these brokers, which may use the login until it is dropped.
+    pub(crate) fn of(login: &Arc<Connection>) -> KafkaResult<Arc<Self>> {
+        let mut watches = lock(&WATCHES);
+        if !watches.contains_key(&login.brokers) {
+            let watch = Arc::new(Self {
+                listed: login.brokers.clone(),
+                state: Mutex::new(State {
+                    verified: login.brokers.clone(),
+                    ..State::default()
+                }),
+                changed: Condvar::new(),
+            });
+            let running = Arc::clone(&watch);
+            std::thread::Builder::new()
+                .name("kafka-cluster".to_owned())
+                .spawn(move || running.run())
+                .map_err(|error| KafkaError::ClientCreation(error.to_string()))?;
+            watches.insert(login.brokers.clone(), watch);
+        }
+        let watch = Arc::clone(&watches[&login.brokers]);
+        lock(&watch.state).logins.push_back(Arc::downgrade(login));
+        Ok(watch)
+    }
+
+    /// The addresses that a new client starts from. Advertised ones may be stale after a failure.
+    pub(crate) fn bootstrap(listed: &[String]) -> Vec<String> {
+        let Some(watch) = lock(&WATCHES).get(listed).cloned() else {
+            return listed.to_vec();
+        };
+        let state = lock(&watch.state);
+        let advertised = state
+            .advertised
+            .iter()
+            .filter(|address| !state.is_failing() && !state.verified.contains(address));
+        state.verified.iter().chain(advertised).cloned().collect()
+    }
+
+    /// Waits for the first answer of the listed addresses.
+    pub(crate) fn id(&self, within: Duration) -> Option<ClusterId> {
+        let mut state = lock(&self.state);
+        if state.id.is_none() && !within.is_zero() {
+            state.is_awaited = true;
+            self.changed.notify_all();
+            let answered = self
+                .changed
+                .wait_timeout_while(state, within, |state| state.id.is_none());
+            state = answered.unwrap_or_else(PoisonError::into_inner).0;
+        }
+        state.id.clone()
+    }
+
+    pub(crate) fn reachable(&self) -> Option<Reachable> {
+        lock(&self.state).reachable
+    }
+
+    /// Notes that a client fails.
+    pub(crate) fn alert(&self) {
+        lock(&self.state).alerted_at = Some(Instant::now());
+        self.changed.notify_all();
+    }
+
+    /// Notes that the brokers have just accepted this login.
+    pub(crate) fn prefer(&self, login: &Arc<Connection>) {
+        let (logins, login) = (&mut lock(&self.state).logins, Arc::downgrade(login));
+        logins.retain(|other| !other.ptr_eq(&login));
+        logins.push_front(login);
+    }
+
+    /// Remembers the brokers of the cluster.
+    pub(crate) fn advertise(&self, mut addresses: Vec<String>) {
+        let known = &mut lock(&self.state).advertised;
+        known.retain(|address| addresses.contains(address));
+        addresses.retain(|address| !known.contains(address));
+        known.extend(addresses);
+    }
+
+    fn run(&self) {
+        let mut used_at = Instant::now();
+        loop {
+            let asked_at = Instant::now();
+            let mut watches = lock(&WATCHES);
+            let login = self.login();
+            if login.is_none() && used_at.elapsed() > 2 * HEALTHY_INTERVAL {
+                watches.remove(&self.listed);
+                return;
+            }
+            drop(watches);
+            if let Some(login) = login {
+                used_at = asked_at;
+                self.publish(self.find(&login).as_ref(), &login, asked_at);
+            }
+            let mut state = lock(&self.state);
+            while let Some(left) = state.interval().checked_sub(asked_at.elapsed()) {
+                state = self
+                    .changed
+                    .wait_timeout(state, left)
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .0;
+            }
+            state.is_awaited = false;
+        }
+    }
+
+    fn login(&self) -> Option<Arc<Connection>> {
+        let logins = &mut lock(&self.state).logins;
+        logins.retain(|login| login.strong_count() > 0);
+        logins.iter().find_map(Weak::upgrade)
+    }
+
+    fn find(&self, login: &Connection) -> Option<Answer> {
+        let listed = ask(login, &self.listed);
+        let (known, advertised) = {
+            let state = lock(&self.state);
+            (state.id.clone(), state.advertised.clone())
+        };
+        let is_ours = |answer: &Answer| known.as_ref() == Some(&answer.id);
+        if known.is_none() || listed.as_ref().is_some_and(is_ours) {
+            return listed;
+        }
+        // One address a round limits the connections during an outage. Leaving the cluster takes all of them.
+        let tries = if listed.is_some() {
+            advertised.len()
+        } else {
+            1
+        };
+        let mut addresses = advertised.into_iter().take(tries);
+        addresses
+            .find_map(|address| ask(login, &[address]).filter(is_ours))
+            .or(listed)
+    }
+
+    fn publish(&self, answer: Option<&Answer>, login: &Arc<Connection>, asked_at: Instant) {
+        let mut state = lock(&self.state);
+        let Some(Answer { id, through, .. }) = answer else {
+            state.reachable = None;
+            // Either may be the cause, so the next round has another address and another login.
+            let tried = state.advertised.pop_front();
+            state.advertised.extend(tried);
+            let tried = state
+                .logins
+                .pop_front_if(|first| first.as_ptr() == Arc::as_ptr(login));
+            state.logins.extend(tried);
+            return;
+        };
+        if state.id.replace(id.clone()).is_some_and(|old| old != *id) {
+            state.advertised.clear();
+        }
+        if state.verified == self.listed && *through != self.listed {
+            tracing::info!(
+                cluster = id,
+                broker = through.concat(),
+                "the listed Kafka brokers do not lead to the cluster; connecting through an advertised broker"
+            );
+        }
+        state.verified.clone_from(through);
+        let since = state
+            .reachable
+            .map_or_else(Instant::now, |series| series.since);
+        state.reachable = Some(Reachable { since, asked_at });
+        self.changed.notify_all();
+    }
+}
+
+/// Connects to each address about once, and returns the first answer. A new client asks for the brokers by itself. A
+/// request of ours could go to an advertised address instead.
+fn ask(login: &Connection, addresses: &[String]) -> Option<Answer> {
+    let mut config = login.client_config();
+    config.set("reconnect.backoff.ms", "500");
+    let client = login
+        .create_at(
+            addresses,
+            &config,
+            Diagnostics::default(),
+            BaseConsumer::client,
+        )
+        .ok()?;
+    let start = Instant::now();
+    while start.elapsed() < login.timeout {
+        let asked_at = Instant::now();
+        let id = cluster_id(client.client(), POLL);
+        // It returns early without an id only if the metadata has none.
+        if id.is_some() || asked_at.elapsed() < POLL / 2 {
+            return Some(Answer {
+                id,
+                through: addresses.to_vec(),
+                _client: client,
+            });
+        }
+        let mut errors = std::iter::from_fn(|| client.poll(Duration::from_millis(1))?.err());
+        if errors.any(|error| {
+            matches!(
+                error.rdkafka_error_code(),
+                Some(Code::AllBrokersDown | Code::Authentication)
+            )
+        }) {
+            break;
+        }
+    }
+    None
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,96 @@
+//! A client that reads metadata, offsets or records without joining a group.
+
+use crate::client_watch::ClientWatch;
+use crate::connection::Connection;
+use crate::probe::Diagnostics;
+use domain_core::failure::Failure;
+use rdkafka::TopicPartitionList;
+use rdkafka::config::ClientConfig;
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::error::{KafkaError, KafkaResult};
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A consumer with its [`ClientWatch`]. An answer counts only once [`Self::verify`] has passed.
+#[doc(hidden)]
+pub struct WatchedConsumer {
+    consumer: Arc<BaseConsumer<Diagnostics>>,
+    watch: Arc<ClientWatch>,
+}
+
+impl WatchedConsumer {
+    /// `config` must come from [`Connection::client_config`].
+    ///
+    /// # Errors
+    /// The client or one of its threads could not be created.
+    pub fn new(connection: &Connection, config: &ClientConfig) -> KafkaResult<Self> {
+        let mut config = config.clone();
+        let watch = ClientWatch::new(connection, &mut config)?;
+        let context = Diagnostics::default().watched_by(&watch);
+        let consumer = connection.create(&config, context, BaseConsumer::client)?;
+        Ok(Self { consumer, watch })
+    }
+
+    /// Passes the queued events to the client's context, and returns the errors among them. It discards fetched records.
+    pub fn serve_events(&self) -> Vec<KafkaError> {
+        let mut errors = Vec::new();
+        loop {
+            let lines = self.watch.log_lines();
+            match self.consumer.poll(Duration::ZERO) {
+                Some(event) => errors.extend(event.err()),
+                None if self.watch.log_lines() == lines => return errors,
+                None => {}
+            }
+        }
+    }
+
+    /// Checks that the answers so far, including those of these partitions' leaders, came from the right cluster, and returns
+    /// its id. It blocks, and discards fetched records.
+    ///
+    /// # Errors
+    /// Those of [`ClientWatch::verify`].
+    pub fn verify(&self, topic: &str, partitions: &[i32]) -> Result<Option<String>, Failure> {
+        self.serve_events();
+        self.watch
+            .confirm_leaders(self.client(), topic, partitions, Instant::now());
+        self.watch.verify(self.client())
+    }
+
+    /// Resolves timestamps or logical offsets in one topic, and verifies the answer.
+    ///
+    /// # Errors
+    /// The request failed, or another cluster answered it.
+    pub fn list_offsets(
+        &self,
+        topic: &str,
+        request: TopicPartitionList,
+        timeout: Duration,
+    ) -> KafkaResult<TopicPartitionList> {
+        let response = self.consumer.offsets_for_times(request, timeout)?;
+        let partitions = Vec::from_iter(response.elements().iter().map(|one| one.partition()));
+        match self.verify(topic, &partitions) {
+            Ok(_) => Ok(response),
+            Err(failure) => Err(KafkaError::Subscription(failure.reason)),
+        }
+    }
+
+    /// See [`ClientWatch::is_foreign`].
+    pub fn is_foreign(&self) -> bool {
+        self.watch.is_foreign(self.client())
+    }
+
+    /// Whether the client must be replaced. Ask after each failed request. It blocks for a second or two.
+    pub fn is_outdated(&self, topic: &str) -> bool {
+        self.serve_events();
+        self.watch.is_outdated(self.client(), topic)
+    }
+}
+
+impl Deref for WatchedConsumer {
+    type Target = BaseConsumer<Diagnostics>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.consumer
+    }
+}

@@ -1,0 +1,353 @@
+//! Seeded faults of the brokers' addresses, under keyed traffic.
+//!
+//! Invariant: the oracles are the receiver's log and a plain consumer that bypasses the faults. Every event reaches the
+//! right cluster, and then the receiver in key order or the dead-letter topic. Only if another cluster takes every address
+//! may an event go there instead, and the product must then name it.
+
+mod network;
+
+use crate::scene::{LIMIT, PARTITIONS, Scene, Serving, consumer, eventually, leaders, within};
+use crate::server::Server;
+use crate::{Bounds, Choices, pass};
+use network::{Fault, LISTED, Network};
+use rdkafka::consumer::Consumer as _;
+use rdkafka::message::Message as _;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use testkit::kafka::brokers::{Brokers, Door, Turn};
+use testkit::kafka::gateway::Gateway;
+use testkit::kafka::topic::Topic;
+use testkit::service::billing::{rows, texts};
+use testkit::service::receiver::{Receiver, append};
+
+const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
+/// Enough to use every partition.
+const KEYS: usize = 18;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Listed,
+    /// A leader that is not the group's coordinator.
+    Leader,
+    Coordinator,
+    All,
+}
+
+/// A fault, its scope and its duration in seconds.
+type Step = (Fault, Scope, u64);
+
+fn draw(seed: u64, faults: usize, longest: u64) -> Vec<Step> {
+    let mut choices = Choices(seed);
+    let step = |_| {
+        let fault = Fault::ALL[choices.below(Fault::ALL.len())];
+        let scope =
+            [Scope::Listed, Scope::Leader, Scope::Coordinator, Scope::All][choices.below(4)];
+        (fault, scope, 1 + choices.next() % longest)
+    };
+    (0..faults).map(step).collect()
+}
+
+/// This seed moves the coordinator, from which only a new client recovers. It runs beside other tests, so it does not limit
+/// the time to resume.
+#[tokio::test(flavor = "multi_thread")]
+async fn recovers_in_a_short_seed() {
+    let steps = draw(35, 1, 3);
+    assert!(matches!(steps[..], [(Fault::Move, Scope::Coordinator, _)]));
+    run(&steps, |_| LIMIT).await;
+}
+
+mod release_tier {
+    use super::*;
+
+    fn time_to_resume(fault: Fault) -> Duration {
+        Duration::from_secs(if fault == Fault::Refuse { 10 } else { 45 })
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn recovers_from_each_fault() {
+        let mut steps = vec![
+            (Fault::OtherCluster, Scope::Leader, 8),
+            (Fault::OtherCluster, Scope::Listed, 3),
+        ];
+        steps.extend(Fault::ALL.map(|fault| (fault, Scope::All, 13)));
+        run(&steps, time_to_resume).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn recovers_in_five_seeds_of_five_faults() {
+        for seed in (Bounds::of_environment().seed..).take(5) {
+            println!("COUNTERSIGN_FAULT_SEED={seed}");
+            run(&draw(seed, 5, 40), time_to_resume).await;
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_relay_makes_at_most_five_connections_a_second() {
+        let mut world = World::start(false).await;
+        // A refused connection cannot be counted.
+        for fault in [
+            Fault::AcceptAndClose,
+            Fault::GoSilent,
+            Fault::EmptyMetadata,
+            Fault::RebootstrapRequired,
+        ] {
+            world.delivers(LIMIT).await;
+            let (before, start) = (world.network.connections(), Instant::now());
+            world.inject((fault, Scope::All, 20)).await;
+            let rate =
+                (world.network.connections() - before) as f64 / start.elapsed().as_secs_f64();
+            println!("{fault:?}: {rate:.1} connections a second");
+            assert!(rate > 0.0 && rate <= 5.0);
+        }
+        world.delivers(LIMIT).await;
+    }
+}
+
+async fn run(steps: &[Step], time_to_resume: fn(Fault) -> Duration) {
+    let mut world = World::start(true).await;
+    world.traffic(Duration::from_secs(2)).await;
+    world.delivers(LIMIT).await;
+    rows(&world.scene, "inbox_hold", 0).await;
+    let threads = world.threads();
+    for &step in steps {
+        println!("{step:?}");
+        world.inject(step).await;
+        let start = Instant::now();
+        if matches!(step, (Fault::OtherCluster, Scope::All, _)) {
+            world.await_return().await;
+        }
+        world
+            .delivers(time_to_resume(step.0).saturating_sub(start.elapsed()))
+            .await;
+        println!("resumed after {:.1?}", start.elapsed());
+        // A member that cannot reach its coordinator keeps fetching until its session times out.
+        world
+            .traffic((SESSION_TIMEOUT * 4 / 3).saturating_sub(start.elapsed()))
+            .await;
+        world.delivers(LIMIT).await;
+    }
+    world.check(steps).await;
+    eventually(&format!("at most {threads} Kafka threads"), async || {
+        (world.threads() <= threads).then_some(())
+    })
+    .await;
+    assert_eq!(world.serving.stop().await, Some(0));
+}
+
+struct World {
+    /// Dropped before the scene, which owns its log.
+    serving: Serving,
+    scene: Scene,
+    network: Network,
+    receiver: Option<Arc<Receiver>>,
+    rounds: usize,
+    _turn: Turn,
+}
+
+impl World {
+    async fn start(subscribes: bool) -> Self {
+        let other = Server::other_kafka();
+        let (brokers, turn) = Brokers::exclusive().await;
+        let brokers = brokers.addresses(Door::Plain);
+        let mut network = Network::new(brokers.clone(), other).await;
+        let mut scene = Scene::migrated().await;
+        scene.edit(&scene.brokers, &network.listed().to_string());
+        scene.brokers = brokers.join(",");
+        for topic in [scene.topic.clone(), dead_letters(&scene)] {
+            scene.create_topic(&topic, PARTITIONS).await;
+            Topic::new(&network.other.url().await, &topic)
+                .create(PARTITIONS, &[])
+                .await;
+        }
+        scene.run(&["contracts", "publish"]);
+        let receiver = subscribes.then(|| Receiver::start(Duration::ZERO));
+        if let Some(receiver) = &receiver {
+            let settings = format!(
+                "dead-letter-topic = '{}'\nretry-schedule = ['10ms']",
+                dead_letters(&scene)
+            );
+            receiver.subscribe(&scene, "billing", &settings);
+            receiver.answer(|aggregate, _| {
+                if is_rejected(aggregate) {
+                    "400 Bad Request"
+                } else {
+                    "200 OK"
+                }
+            });
+            scene.edit(
+                "[kafka]",
+                &format!("[kafka]\nsession-timeout = '{SESSION_TIMEOUT:?}'"),
+            );
+        }
+        Self {
+            serving: scene.serve(),
+            scene,
+            network,
+            receiver,
+            rounds: 0,
+            _turn: turn,
+        }
+    }
+
+    async fn inject(&mut self, (fault, scope, seconds): Step) {
+        let coordinator = || {
+            usize::try_from(leaders(&self.scene.admin(), "__consumer_offsets").unwrap()[0]).unwrap()
+        };
+        let addresses = match scope {
+            Scope::Listed => vec![LISTED],
+            Scope::Leader => vec![coordinator() % 3 + 1],
+            Scope::Coordinator => vec![coordinator()],
+            Scope::All => vec![1, 2, 3, LISTED],
+        };
+        for address in &addresses {
+            self.network.begin(fault, *address).await;
+        }
+        match fault {
+            Fault::Reload => self.serving.signal("-HUP"),
+            Fault::RebootstrapRequired => pass(Gateway::REBOOTSTRAP_DELAY).await,
+            _ => {}
+        }
+        self.traffic(Duration::from_secs(seconds)).await;
+        for address in addresses {
+            self.network.end(fault, address).await;
+        }
+    }
+
+    /// Appends to every key, and one event that the receiver rejects, every other second.
+    async fn traffic(&mut self, duration: Duration) {
+        let start = Instant::now();
+        while let Some(left) = duration.checked_sub(start.elapsed()) {
+            self.rounds += 1;
+            append(&self.scene, "order", KEYS, KEYS).await;
+            append(&self.scene, &format!("rejected-{}", self.rounds), 1, 1).await;
+            pass(left.min(Duration::from_secs(2))).await;
+        }
+    }
+
+    /// Waits until the relay has left the other cluster, if it went there.
+    async fn await_return(&self) {
+        let own = self.scene.admin().inner().fetch_cluster_id(LIMIT).unwrap();
+        rows(
+            &self.scene,
+            &format!("outbox_cluster WHERE cluster_id = '{own}'"),
+            1,
+        )
+        .await;
+    }
+
+    /// Appends to new keys, and waits for those events.
+    async fn delivers(&mut self, limit: Duration) {
+        self.rounds += 1;
+        let prefix = format!("round-{}-key", self.rounds);
+        append(&self.scene, &prefix, KEYS, KEYS).await;
+        let Some(receiver) = &self.receiver else {
+            return rows(&self.scene, "outbox_waiting", 0).await;
+        };
+        within(limit, "delivery resumes", async || {
+            let requests = receiver.requests();
+            let new = requests
+                .iter()
+                .filter(|it| it.aggregate.starts_with(&prefix));
+            (new.count() >= KEYS).then_some(())
+        })
+        .await;
+    }
+
+    async fn check(&self, steps: &[Step]) {
+        let (scene, receiver) = (&self.scene, self.receiver.as_ref().unwrap());
+        rows(scene, "outbox_waiting", 0).await;
+        let published = read(scene, &scene.topic);
+        eventually("every record is accepted or dead-lettered", async || {
+            let letters = read(scene, &dead_letters(scene));
+            let requests = receiver.requests();
+            let is_finished =
+                |event @ (_, aggregate, sequence): &Event| match is_rejected(aggregate) {
+                    true => letters.contains(event),
+                    false => requests
+                        .iter()
+                        .any(|it| it.aggregate == *aggregate && it.sequence == *sequence),
+                };
+            published.iter().all(is_finished).then_some(())
+        })
+        .await;
+        // A request whose partition was lost meanwhile is repeated.
+        let mut requests = Vec::from_iter(
+            receiver
+                .requests()
+                .iter()
+                .map(|it| (it.aggregate.clone(), it.sequence)),
+        );
+        requests.sort_by_key(|(aggregate, _)| aggregate.clone());
+        assert!(requests.is_sorted(), "{requests:?}");
+
+        let mut missing = texts(scene, "SELECT event_id::text FROM countersign.outbox_event").await;
+        missing.retain(|id| published.iter().all(|(other, ..)| other != id));
+        let is_healthy = || scene.output(&["status"]).status.success();
+        if !steps
+            .iter()
+            .any(|step| matches!(step, (Fault::OtherCluster, Scope::All, _)))
+        {
+            assert_eq!(missing, [""; 0]);
+            eventually("a healthy status", async || is_healthy().then_some(())).await;
+        } else if !missing.is_empty() {
+            assert!(!is_healthy());
+            let report = scene.output(&[
+                "outbox",
+                "verify",
+                "--destination=shop-events",
+                "--limit=1000",
+            ]);
+            let report =
+                String::from_utf8_lossy(&[report.stdout, report.stderr].concat()).into_owned();
+            missing.retain(|id| !report.contains(id));
+            assert_eq!(missing, [""; 0], "{report}");
+        }
+    }
+
+    /// The threads of librdkafka and of the Kafka adapters. The runtime's pool grows and shrinks by itself.
+    fn threads(&self) -> usize {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.serving.id())).unwrap();
+        let names = threads.filter_map(|it| std::fs::read(it.ok()?.path().join("comm")).ok());
+        names
+            .filter(|name| name.starts_with(b"rdk:") || name.starts_with(b"kafka-"))
+            .count()
+    }
+}
+
+fn dead_letters(scene: &Scene) -> String {
+    format!("{}.dead", scene.topic)
+}
+
+fn is_rejected(aggregate: &str) -> bool {
+    aggregate.starts_with("rejected")
+}
+
+/// An event's id, aggregate and sequence.
+type Event = (String, String, u64);
+
+/// The events in a topic of the right cluster.
+fn read(scene: &Scene, topic: &str) -> BTreeSet<Event> {
+    let consumer = consumer(&scene.brokers, topic, PARTITIONS);
+    let end = |partition| {
+        consumer
+            .fetch_watermarks(topic, partition, LIMIT)
+            .unwrap()
+            .1
+    };
+    let next = |_| {
+        let record = consumer.poll(LIMIT).unwrap().unwrap();
+        let event: Value = serde_json::from_slice(record.payload().unwrap()).unwrap();
+        let text = |value: &Value| value.as_str().unwrap().to_owned();
+        let aggregate = &event["aggregate"];
+        (
+            text(&event["eventId"]),
+            text(&aggregate["id"]),
+            aggregate["sequence"].as_u64().unwrap(),
+        )
+    };
+    (0..(0..PARTITIONS).map(end).sum::<i64>())
+        .map(next)
+        .collect()
+}

@@ -1,0 +1,116 @@
+//! The addresses of a three-broker cluster, and the faults that they can have.
+
+use crate::line::Line;
+use crate::server::Server;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use testkit::kafka::gateway::Gateway;
+
+/// The index of the address in the profile. A broker's advertised address has the broker's id.
+pub(super) const LISTED: usize = 0;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fault {
+    Refuse,
+    AcceptAndClose,
+    GoSilent,
+    /// A broker returns at a new address. The listed address returns in front of another broker.
+    Move,
+    OtherCluster,
+    EmptyMetadata,
+    RebootstrapRequired,
+    /// The process reloads its profile while the addresses refuse connections.
+    Reload,
+}
+
+impl Fault {
+    pub(super) const ALL: [Self; 8] = [
+        Self::Refuse,
+        Self::AcceptAndClose,
+        Self::GoSilent,
+        Self::Move,
+        Self::OtherCluster,
+        Self::EmptyMetadata,
+        Self::RebootstrapRequired,
+        Self::Reload,
+    ];
+}
+
+pub(super) struct Network {
+    addresses: Vec<(Line, Arc<Gateway>)>,
+    /// The broker behind the listed address is the first.
+    brokers: Vec<String>,
+    pub(super) other: Server,
+}
+
+impl Network {
+    pub(super) async fn new(brokers: Vec<String>, other: Server) -> Self {
+        let listed = Gateway::to(&brokers[0]).await;
+        let mut addresses = vec![(Line::to(listed.address).await, Arc::clone(&listed))];
+        for broker in &brokers {
+            let gateway = listed.sibling(broker).await;
+            let line = Line::to(gateway.address).await;
+            gateway.advertise(line.address);
+            addresses.push((line, gateway));
+        }
+        Self {
+            addresses,
+            brokers,
+            other,
+        }
+    }
+
+    pub(super) fn listed(&self) -> SocketAddr {
+        self.addresses[LISTED].0.address
+    }
+
+    pub(super) fn connections(&self) -> usize {
+        self.addresses
+            .iter()
+            .map(|(line, _)| line.connections())
+            .sum()
+    }
+
+    pub(super) async fn begin(&mut self, fault: Fault, index: usize) {
+        let (line, gateway) = &mut self.addresses[index];
+        match fault {
+            Fault::Refuse | Fault::Move | Fault::Reload => line.cut().await,
+            Fault::AcceptAndClose => {
+                let [unused] = testkit::ports::reserve();
+                line.cut().await;
+                line.lead_to((Ipv4Addr::LOCALHOST, unused).into()).await;
+            }
+            Fault::OtherCluster => {
+                let impostor = Gateway::to(&self.other.url().await).await;
+                impostor.advertise(line.address);
+                line.cut().await;
+                line.lead_to(impostor.address).await;
+            }
+            Fault::GoSilent => line.silence(true),
+            Fault::EmptyMetadata => gateway.hide_brokers(),
+            Fault::RebootstrapRequired => gateway.require_rebootstrap(),
+        }
+    }
+
+    pub(super) async fn end(&mut self, fault: Fault, index: usize) {
+        let (line, gateway) = &mut self.addresses[index];
+        match fault {
+            Fault::Refuse | Fault::Reload => line.mend().await,
+            Fault::Move if index == LISTED => {
+                self.brokers.rotate_left(1);
+                *gateway = gateway.sibling(&self.brokers[0]).await;
+                line.lead_to(gateway.address).await;
+            }
+            Fault::Move => {
+                *line = Line::to(gateway.address).await;
+                gateway.advertise(line.address);
+            }
+            Fault::AcceptAndClose | Fault::OtherCluster => {
+                line.cut().await;
+                line.lead_to(gateway.address).await;
+            }
+            Fault::GoSilent => line.silence(false),
+            Fault::EmptyMetadata | Fault::RebootstrapRequired => gateway.edit(|_, _| {}),
+        }
+    }
+}

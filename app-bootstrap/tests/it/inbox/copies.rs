@@ -32,7 +32,7 @@ async fn logical_copy(original: &Scene) -> Scene {
 }
 
 /// Waits until the scene's process reports a finding, and returns it.
-pub(super) async fn finding(scene: &Scene, code: &str) -> Value {
+pub(crate) async fn finding(scene: &Scene, code: &str) -> Value {
     eventually(code, async || {
         let described = scene.described();
         let mut reasons = described.first()?["reasons"].as_array()?.iter();
@@ -57,7 +57,7 @@ pub(super) fn rejected(scene: &Scene, command: &str) -> String {
 }
 
 /// The events that a relay of this database has handed to Kafka.
-async fn sent(scene: &Scene) -> Vec<String> {
+pub(crate) async fn sent(scene: &Scene) -> Vec<String> {
     let query = "SELECT DISTINCT event_id FROM countersign.outbox_window JOIN countersign.outbox_event \
                      ON position = ANY (countersign.numbers(positions)) ORDER BY 1";
     texts(scene, query).await

@@ -1,7 +1,7 @@
 //! The inbox: consuming, delivery by key and replays.
 
 mod consumer_only;
-mod copies;
+pub(crate) mod copies;
 mod deploys;
 mod erased;
 pub(crate) mod external;

@@ -38,10 +38,10 @@ impl Shell<'_> {
         shell.output().unwrap()
     }
 
-    /// Runs the commands of a section, and returns what they printed.
+    /// Runs the commands of a section, approves and applies its bulk action, and returns what they printed.
     fn follow(&mut self, heading: &str) -> String {
         let mut printed = String::new();
-        for line in commands(heading) {
+        for line in [heading, "Approve and apply"].map(commands).concat() {
             let output = self.output(line);
             let text = String::from_utf8(output.stdout.clone()).unwrap();
             println!("$ {line}\n{text}");
@@ -71,6 +71,7 @@ fn commands(heading: &str) -> Vec<&'static str> {
     let lines = section.lines().take_while(|line| !line.starts_with("## "));
     let commands: Vec<_> = lines
         .filter(|line| line.starts_with("countersign "))
+        .map(|line| line.trim_end_matches(" &&"))
         .collect();
     assert!(!commands.is_empty(), "{heading}");
     commands

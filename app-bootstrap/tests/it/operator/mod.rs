@@ -2,5 +2,6 @@
 
 pub(crate) mod actions;
 mod bad_deploy;
+mod procedures;
 mod runbooks;
 mod tokens;

@@ -1,0 +1,96 @@
+//! Reads a runbook's steps, and pastes its blocks into a shell.
+
+use crate::history::verify::use_least_privilege;
+use crate::scene::{LIMIT, Scene, eventually};
+use std::collections::BTreeMap;
+use std::process::{Command, Output};
+
+/// The shell has no terminal, and continues after a failed line as an interactive one does.
+const PRELUDE: &str = r#"exec < /dev/null
+countersign() { "$0" "$@"; }
+kafka-topics.sh() { java -XX:TieredStopAtLevel=1 -cp "$COUNTERSIGN_TEST_KAFKA_CLASSPATH" org.apache.kafka.tools.TopicCommand "$@"; }
+"#;
+
+/// A code block, with the text between it and the previous one.
+pub(super) struct Step {
+    pub(super) text: String,
+    pub(super) block: String,
+}
+
+pub(super) fn steps(page: &str, heading: &str) -> Vec<Step> {
+    let page = std::fs::read_to_string(format!("../runbooks/{page}")).unwrap();
+    let (_, rest) = page.split_once(&format!("\n## {heading}\n")).unwrap();
+    let parts: Vec<_> = rest.split("\n## ").next().unwrap().split("```").collect();
+    let step = |[text, block]: &[&str; 2]| Step {
+        text: text.replace('\n', " "),
+        block: block.split_once('\n').unwrap().1.to_owned(),
+    };
+    parts.as_chunks().0.iter().map(step).collect()
+}
+
+pub(super) struct Terminal<'s> {
+    scene: &'s Scene,
+    variables: BTreeMap<&'static str, String>,
+}
+
+impl<'s> Terminal<'s> {
+    /// Also gives the profile a relay's and an operator's user with only the documented roles.
+    pub(super) async fn open(scene: &'s Scene) -> Self {
+        use_least_privilege(scene).await;
+        let server = scene.url.split_once('@').unwrap().1;
+        let relay = format!("postgres://{}_relay:test@{server}", scene.topic);
+        let variables = [
+            ("DATABASE_URL", relay.as_str()),
+            ("OWNER_URL", &scene.url),
+            ("KAFKA", &scene.brokers),
+            ("INCIDENT", "INC-1"),
+            ("CHANGE", "CHG-1"),
+            ("APPROVAL", "CHG-2"),
+        ];
+        let variables = variables
+            .map(|(name, value)| (name, value.to_owned()))
+            .into();
+        Self { scene, variables }
+    }
+
+    pub(super) fn set(&mut self, name: &'static str, value: &str) {
+        self.variables.insert(name, value.to_owned());
+    }
+
+    /// Runs a whole block, for the scene's topic on a single broker.
+    pub(super) fn paste(&self, block: &str) -> Output {
+        let block = block
+            .replace("shop.events", &self.scene.topic)
+            .replace("--replication-factor 3", "--replication-factor 1")
+            .replace("min.insync.replicas=2", "min.insync.replicas=1");
+        let mut shell = Command::new("bash");
+        shell
+            .args(["-c", &format!("{PRELUDE}{block}")])
+            .arg(testkit::built("countersign"))
+            .current_dir(self.scene.path())
+            .envs(&self.variables);
+        let output = testkit::wait::output(LIMIT, &mut shell);
+        println!("$ {block}\n{output:?}");
+        output
+    }
+
+    /// Runs a block that must end with this exit code, and returns its standard output.
+    #[track_caller]
+    pub(super) fn expect(&self, code: i32, block: &str) -> String {
+        let output = self.paste(block);
+        assert_eq!(output.status.code(), Some(code), "{block}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Repeats each of the page's last checks until it passes.
+    pub(super) async fn verify_recovery(&self, page: &str) {
+        let checks = steps(page, "Verify recovery").remove(0).block;
+        assert!(checks.contains("countersign status"));
+        for line in checks.lines() {
+            eventually(line, async || {
+                self.paste(line).status.success().then_some(())
+            })
+            .await;
+        }
+    }
+}

@@ -60,7 +60,7 @@ pub(super) async fn run(
         no_lock: false,
     };
     divert_prose(json, contracts(publish, profile, super::Online)).await?;
-    preflight::preflight(profile, json).await
+    preflight::finish(profile, Stage::Prepared, json).await
 }
 
 async fn grant_roles(profile: &Profile, owner: &PostgresStore) -> anyhow::Result<()> {

@@ -4,11 +4,16 @@
 //! kind of Kafka login, on which the build's qualification depends.
 
 use super::{Profile, Setting, jetstream, keys};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The keys of a subscription that describe its receiver.
-const WEBHOOK_KEYS: [&str; 8] = [
+const WEBHOOK_KEYS: [&str; 12] = [
     "url",
+    "allow-http",
+    "ca",
+    "certificate",
+    "key",
     "secret",
     "headers",
     "basic-auth",
@@ -154,6 +159,28 @@ impl Profile {
         let taken = newer.settings.iter().filter(|setting| is_taken(setting));
         profile.settings.extend(taken.cloned());
         profile
+    }
+
+    /// The keys whose values differ in `other`. A subscription that only one of them has is named once.
+    pub(crate) fn differences(&self, other: &Self) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
+        for (this, that) in [(self, other), (other, self)] {
+            let own = this.subscriptions.iter().map(|one| one.consumer.as_str());
+            let own = own.filter(|name| that.subscription(name).is_none());
+            let tables = Vec::from_iter(own.map(|name| format!("subscriptions.{name}.")));
+            let values =
+                BTreeMap::from_iter(that.settings.iter().map(|one| (&one.name, &one.value)));
+            for Setting { name, value, .. } in &this.settings {
+                if value.is_some() && values.get(name) != Some(&value) {
+                    let table = tables.iter().find(|table| name.starts_with(*table));
+                    let name = table.map_or(keys::current_name(name), |table| {
+                        table.trim_end_matches('.')
+                    });
+                    names.insert(name.to_owned());
+                }
+            }
+        }
+        names
     }
 
     pub(crate) fn subscription(&self, name: &str) -> Option<&super::Subscription> {

@@ -14,6 +14,10 @@ impl Profile {
             .is_some()
     }
 
+    pub(crate) fn group_prefix(&self, subscription: &Subscription) -> Option<&str> {
+        self.find(keys::SUBSCRIPTION_GROUP_PREFIX.of(subscription.consumer.as_str()))
+    }
+
     pub(crate) fn start(&self, subscription: &Subscription) -> Start {
         let start = self.find(keys::SUBSCRIPTION_START.of(subscription.consumer.as_str()));
         start
@@ -75,15 +79,48 @@ pub(super) fn check(validation: &mut Validation<'_>) {
                 key,
                 "must be an http or https URL, such as https://billing.internal/events",
             );
-        } else if validation.is_production() && !url.starts_with("https://") {
-            validation.reject(key, "must be an https URL in production");
+        } else if validation.is_production()
+            && !url.starts_with("https://")
+            && values.find(keys::SUBSCRIPTION_ALLOW_HTTP.of(name)) != Some("true")
+        {
+            validation.reject(key, "must be an https URL in production; behind a sidecar or service mesh, set `allow-http = true`");
+        }
+        check_tls(validation, name, url);
+    }
+    for (name, prefix) in values.each(keys::SUBSCRIPTION_GROUP_PREFIX) {
+        if !prefix.bytes().all(is_legal) || prefix.ends_with('.') {
+            validation.reject(
+                keys::SUBSCRIPTION_GROUP_PREFIX.of(name),
+                "must be ASCII letters, digits, dots, underscores and hyphens, without a final dot",
+            );
+        }
+    }
+}
+
+/// Whether Kafka allows a byte in a topic's name.
+fn is_legal(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"._-".contains(&byte)
+}
+
+fn check_tls(validation: &mut Validation<'_>, name: &str, url: &str) {
+    let values = validation.values;
+    let (certificate, key) = (
+        keys::SUBSCRIPTION_CERTIFICATE.of(name),
+        keys::SUBSCRIPTION_KEY.of(name),
+    );
+    validation.require_together(
+        [&certificate.to_string(), &key.to_string()],
+        [values.is_written(certificate), values.is_written(key)],
+    );
+    for key in [keys::SUBSCRIPTION_CA.of(name), certificate] {
+        if values.is_written(key) && url.starts_with("http://") {
+            validation.reject(key, "needs an https `url`");
         }
     }
 }
 
 fn check_topic(validation: &mut Validation<'_>, name: &str) {
     let (values, key) = (validation.values, keys::SUBSCRIPTION_TOPIC.of(name));
-    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if values.is_written(keys::SUBSCRIPTION_DESTINATION.of(name)) {
         validation.reject(key, "not allowed with `destination`; remove one of them");
     } else if values

@@ -25,6 +25,16 @@ pub struct Webhook {
 }
 
 impl Profile {
+    /// A receiver's CA, and the client certificate and key for it, each with the name of its profile key.
+    pub(crate) fn webhook_tls(&self, name: &str) -> [Option<(String, &Secret)>; 3] {
+        [
+            keys::SUBSCRIPTION_CA.of(name),
+            keys::SUBSCRIPTION_CERTIFICATE.of(name),
+            keys::SUBSCRIPTION_KEY.of(name),
+        ]
+        .map(|key| Some((key.to_string(), self.find(key)?)))
+    }
+
     /// The request and retry settings of one of its subscriptions.
     pub fn webhook(&self, subscription: &Subscription) -> Webhook {
         let name = subscription.consumer.as_str();

@@ -53,6 +53,11 @@ impl Changes {
         (self.in_use, self.rejected) = (self.last_poll, None);
     }
 
+    /// Whether a value was rejected, and has been neither replaced by a working one nor reverted.
+    pub(super) fn is_rejected(&self) -> bool {
+        self.rejected.is_some()
+    }
+
     /// The value of the last poll does not work. Logs that once, or again if `repeat` is set.
     pub(super) fn reject(&mut self, part: &str, error: &anyhow::Error, repeat: bool) {
         if self.rejected.replace(self.last_poll) != Some(self.last_poll) || repeat {

@@ -38,6 +38,7 @@ pub(crate) async fn start(
     };
     let commands = Host::new(store.clone(), [sessions::operators()]);
     let (authenticator, token) = authenticator(profile)?;
+    let authenticator = authenticator.reporting_to(&runtime.health);
     let routes = inbound_operator_http::surface(
         operators,
         commands,

@@ -12,7 +12,7 @@ use super::live_profile::LiveProfile;
 use super::operator_endpoint::audit;
 use super::webhook::{callback, connect_client};
 use crate::config::{self, Part, Profile};
-use application_core::health::HealthMonitor;
+use application_core::health::{About, Finding, HealthMonitor};
 use domain_core::failure::FailureClass;
 use domain_core::hashing::Sha256Digest;
 use std::collections::BTreeSet;
@@ -31,6 +31,8 @@ pub(crate) struct Reloader {
     parts: Vec<(Part, Changes)>,
     /// The reason why the profile's file cannot be used; empty if it can.
     file_error: Changes,
+    /// The file's changes that no reload applies, as last logged.
+    needs_restart: BTreeSet<String>,
     triggers: Arc<Triggers>,
 }
 
@@ -54,6 +56,7 @@ impl Reloader {
             live: LiveProfile::new(profile.clone()),
             parts: profile.parts().into_iter().map(watched).collect(),
             file_error: Changes::new(Sha256Digest::of(b"")),
+            needs_restart: BTreeSet::new(),
             triggers: Arc::default(),
         }
     }
@@ -73,13 +76,14 @@ impl Reloader {
         stores: Stores,
         broker: Arc<dyn ManagedBroker>,
     ) {
-        let worker = runtime.worker.clone();
+        let (worker, health) = (runtime.worker.clone(), runtime.health.clone());
         runtime
             .supervisor
             .spawn_background("profile reload", async move {
                 let mut unannounced = BTreeSet::new();
                 loop {
                     let (changed, failing) = self.poll(&stores, broker.as_ref()).await;
+                    health.set_findings("reload", Vec::from_iter(self.rejection()));
                     let secrets = changed.iter().filter(|part| **part != Part::Destinations);
                     unannounced.extend(secrets.map(Part::to_string));
                     if changed.contains(&Part::Destinations) {
@@ -104,6 +108,28 @@ impl Reloader {
                     }
                 }
             });
+    }
+
+    fn rejection(&self) -> Option<Finding> {
+        let parts = self
+            .parts
+            .iter()
+            .filter(|(_, changes)| changes.is_rejected());
+        let mut names = Vec::from_iter(parts.map(|(part, _)| part.to_string()));
+        names.extend(
+            self.file_error
+                .is_rejected()
+                .then(|| "the profile".to_owned()),
+        );
+        (!names.is_empty()).then(|| Finding {
+            code: "SECRETS_REFUSED",
+            about: About::Whole("profile"),
+            stops: &[],
+            text: format!(
+                "the previous values stay in use for {}; the process's log has the cause. Keep the old credentials valid",
+                names.join(", ")
+            ),
+        })
     }
 
     /// Waits for the next poll. Returns the parts that it reloaded, and those whose current value is not in use.
@@ -158,7 +184,16 @@ impl Reloader {
         let change =
             (self.file_error).poll(Sha256Digest::of(reason.unwrap_or_default().as_bytes()));
         match file {
-            Ok(file) => in_use.with_parts(&file, &in_use.parts()),
+            Ok(file) => {
+                let newest = in_use.with_parts(&file, &in_use.parts());
+                let ignored = newest.differences(&file);
+                if !ignored.is_empty() && (is_forced || ignored != self.needs_restart) {
+                    let changes = Vec::from_iter(ignored.iter().cloned()).join(",");
+                    tracing::warn!(changes, "these changes to the profile need a restart");
+                }
+                self.needs_restart = ignored;
+                newest
+            }
             Err(error) => {
                 if change == Change::Stable || is_forced {
                     self.file_error.reject("profile", &error, is_forced);

@@ -5,7 +5,7 @@
 use crate::config::Profile;
 use crate::runtime::descriptor::Descriptor;
 use anyhow::Context as _;
-use application_core::health::{HealthMonitor, Role};
+use application_core::health::{About, Finding, HealthMonitor, Role};
 use inbound_operator_http::{Answer, Body, LocalServer, OperatorServer, Page, pages};
 use outbound_telemetry::Metrics;
 use std::sync::Arc;
@@ -37,22 +37,32 @@ impl StatusEndpoints {
             }
             None => None,
         };
-        let (descriptor, health) = (descriptor.clone(), Arc::clone(health));
+        let (descriptor, described) = (descriptor.clone(), Arc::clone(health));
         all.push((
             "/descriptor",
             Arc::new(move || {
-                let json = serde_json::to_string(&descriptor.with(health.report()));
+                let json = serde_json::to_string(&descriptor.with(described.report()));
                 answer(json.is_ok(), json.unwrap_or_default())
             }),
         ));
         let folder = &profile.runtime_directory;
         let local = LocalServer::start(folder, all);
         if let Err(error) = &local {
-            tracing::warn!(
-                code = "NO_SOCKET",
+            let text = format!(
                 "cannot create the status socket in {}, so `countersign describe` will not find this process: {error}; \
                  set runtime-directory to a writable directory",
                 folder.display()
+            );
+            let (code, about) = ("NO_SOCKET", About::Whole("status socket"));
+            tracing::warn!(code, "{text}");
+            health.set_findings(
+                "status socket",
+                vec![Finding {
+                    code,
+                    about,
+                    stops: &[],
+                    text,
+                }],
             );
         }
         Ok(Self {

@@ -13,13 +13,17 @@ pub(crate) fn callback(profile: &Profile, subscription: &Subscription) -> anyhow
     let name = subscription.consumer.as_str();
     let read = |key: String, secret: &Secret| secret.read().context(key);
     let webhook = profile.webhook(subscription);
-    let mut callback = Callback::new(
-        &subscription.url,
-        &read(
-            keys::SUBSCRIPTION_SECRET.of(name).to_string(),
-            &subscription.secret,
-        )?,
+    let secret = read(
+        keys::SUBSCRIPTION_SECRET.of(name).to_string(),
+        &subscription.secret,
     )?;
+    let [ca, certificate, key] = profile
+        .webhook_tls(name)
+        .map(|setting| setting.map(|(key, secret)| read(key, secret)).transpose());
+    let (ca, identity) = (ca?, certificate?.zip(key?));
+    let ca = ca.as_ref().map(|ca| ca.expose_secret());
+    let mut callback = Callback::with_tls(&subscription.url, &secret, ca, identity)
+        .map_err(anyhow::Error::from_boxed)?;
     if let Some(credentials) = &webhook.basic_auth {
         let key = keys::SUBSCRIPTION_BASIC_AUTH.of(name);
         let credentials = read(key.to_string(), credentials)?;

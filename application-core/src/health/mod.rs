@@ -16,6 +16,7 @@ pub(crate) mod routes;
 mod state;
 #[cfg(test)]
 mod state_tests;
+mod subscription;
 
 #[doc(hidden)]
 pub use append::AppendObstacle;
@@ -26,6 +27,8 @@ pub use progress::{DELIVERY_LIMIT, LaneHead};
 pub use readiness::Role;
 pub use report::{LaneReport, Level, Line, Reason, Report};
 pub use state::HealthState;
+#[doc(hidden)]
+pub use subscription::SubscriptionHealth;
 
 use crate::clock::Clock;
 use crate::relay::ports::{Broker, RouteProblem};

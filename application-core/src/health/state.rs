@@ -30,6 +30,14 @@ const LOGGED_SINGLY: usize = 3;
 /// The most causes that are logged for one database outage.
 const LOGGED_CAUSES: usize = 8;
 const STORE_AWAY: &str = "STORE_AWAY";
+/// The codes that their sources log, with more detail than the finding has.
+const LOGGED_AT_SOURCE: [&str; 5] = [
+    "DEAD_LETTER",
+    "INBOX_KEEPS_ALL",
+    "NO_SOCKET",
+    "SECRETS_REFUSED",
+    "TOKEN_KEYS_AWAY",
+];
 
 /// The health of one process.
 #[derive(Debug, Default)]
@@ -372,7 +380,7 @@ impl HealthState {
             // Events that failed in this process get their own lines below.
             let detailed = finding.code == TROUBLE && !self.unlogged.is_empty();
             let started = !before.contains_key(&key) && !detailed;
-            if started && since.until(now) < LOG_DELAY {
+            if started && since.until(now) < LOG_DELAY || LOGGED_AT_SOURCE.contains(&finding.code) {
                 continue;
             }
             let line = |level| Line {

@@ -6,7 +6,7 @@
 use crate::history::ports::erasure::{
     Erasure, ErasureOffset, ErasureRefusal, ErasureStepCommand, ErasureStore, ErasureSubject,
 };
-use crate::operator::access::may_read;
+use crate::operator::access::{may_read, narrowed};
 use crate::operator::action::{Action, Requirements};
 use crate::operator::approval::ApprovalClass;
 use crate::operator::ports::{ActionContext, ActionOutcome, OperatorStore, Refusal};
@@ -52,7 +52,7 @@ impl Operators {
         }
     }
 
-    /// Those of the latest erasures, of one aggregate id or of any, that the principal may see.
+    /// The latest erasures, of one aggregate id or of any, that the principal may see.
     ///
     /// # Errors
     /// [`Denial`].
@@ -65,7 +65,8 @@ impl Operators {
         let Some(store) = self.store.erasure_store() else {
             return Ok(Vec::new());
         };
-        let mut erasures = store.erasures(None, aggregate).await?;
+        let tenants = narrowed(&who.tenants, None);
+        let mut erasures = store.erasures_of(aggregate, tenants.as_deref()).await?;
         erasures.retain(|erasure| covers(who, erasure.tenant.as_ref()));
         Ok(erasures)
     }

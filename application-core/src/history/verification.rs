@@ -5,7 +5,7 @@
 use crate::history::ports::verification::{
     Verification, VerificationItem, VerificationReports, VerificationRequest,
 };
-use crate::operator::access::{covers_destination, may_read};
+use crate::operator::access::{covers_destination, may_read, narrowed};
 use crate::operator::action::{Action, Requirements};
 use crate::operator::ports::{ActionContext, ActionOutcome, OperatorStore, Refusal};
 use crate::operator::{Denial, Justification, Operators, Principal};
@@ -27,7 +27,7 @@ impl Operators {
         Ok(self.submit(who, id, why, request).await??)
     }
 
-    /// Those of the latest verifications that the principal may see.
+    /// The latest verifications that the principal may see.
     ///
     /// # Errors
     /// [`Denial`].
@@ -36,7 +36,8 @@ impl Operators {
         let Some(store) = self.store.verifications() else {
             return Ok(Vec::new());
         };
-        let mut reports = store.reports(None).await?;
+        let destinations = narrowed(&who.destinations, None);
+        let mut reports = store.reports_of(destinations.as_deref()).await?;
         reports.retain(|report| covers_destination(who, &report.destination));
         Ok(reports)
     }

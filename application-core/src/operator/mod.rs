@@ -22,6 +22,7 @@ mod payload;
 pub mod ports;
 mod principal;
 mod queries;
+mod records;
 mod replay_steps;
 mod scheduled;
 mod subscriptions;

@@ -143,9 +143,14 @@ impl Operators {
     /// [`Denial`].
     pub async fn bulks(&self, who: &Principal) -> Result<Vec<BulkStatus>, Denial> {
         may_read(who)?;
-        let mut bulks = self.view.bulks(BulkStatus::LISTED).await?;
-        bulks.retain(|bulk| is_visible(who, bulk));
-        Ok(bulks)
+        let destinations = narrowed(&who.destinations, None);
+        let tenants = narrowed(&who.tenants, None);
+        let bulks = self.view.bulks_within(
+            destinations.as_deref(),
+            tenants.as_deref(),
+            BulkStatus::LISTED,
+        );
+        Ok(bulks.await?)
     }
 
     /// A page of the audit log.

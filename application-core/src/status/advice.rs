@@ -48,6 +48,9 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         "BROKER_UNAVAILABLE" | "DEADLINE_EXCEEDED" => "Kafka is unavailable",
         "AUTHENTICATION_FAILED" => "Kafka rejects the relay's login",
         "TLS_FAILED" => "The TLS connection to Kafka fails",
+        "SECRETS_REFUSED" => "A relay has rejected changed secrets or settings",
+        "NO_SOCKET" => "A relay has no status socket",
+        "TOKEN_KEYS_AWAY" => "The keys for operator tokens cannot be loaded",
         "THROTTLED" => "A Kafka quota slows delivery",
         "TROUBLE" => "Failed events need an operator",
         "UNVERIFIED_EVENTS" => "Some events have no proof of publication",
@@ -82,7 +85,7 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         "CLUSTER_CHANGED" => format!("The Kafka cluster of {subject} has changed."),
         "HANDOVER_WAITS" => format!("The new partitions of {subject} wait for consumers."),
         "CONTRACT_FAILING" => format!("Many recent events of {subject} have failed."),
-        "FENCED" => format!("Delivery is paused for {subject}."),
+        "FENCED" | "SUBSCRIPTION_PAUSED" => format!("Delivery is paused for {subject}."),
         "EVENTS_MISSING" => format!("Events are missing from {subject}."),
         "UNEXPLAINED_RECORDS" => format!("The {topic} of {subject} has records without an event."),
         "VERIFICATION_PENDING" => format!("The {topic} of {subject} is not verified yet."),
@@ -90,6 +93,11 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         "JOB_STALLED" => format!("A background job is stalled: {}.", finding.about),
         "CONSUMER_WAITS" | "DELIVERY_STALLED" => format!("Delivery to {subject} is stalled."),
         "OPEN_TRANSACTION" => format!("An open Kafka transaction blocks {subject}."),
+        "SUBSCRIPTION_FAILING" => format!("Many deliveries to {subject} are failing."),
+        "DELIVERY_RETRIED" => format!("Some deliveries to {subject} keep failing."),
+        "DEAD_LETTER" => format!("Records of {subject} were dead-lettered."),
+        "INBOX_KEEPS_ALL" => format!("The inbox of {subject} is not cleaned up."),
+        "PAUSE_NEARS_RETENTION" => format!("Kafka may delete unread records of {subject}."),
         "RECORDS_HELD" => format!("Held records of {subject} need an operator."),
         "SUBSCRIPTION_UNSERVED" => format!("No process serves {subject}."),
         "LOG_TRUNCATED" => format!("Kafka deleted records before {subject} read them."),
@@ -104,6 +112,7 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
         (_, Some(name)) => format!("--subscription {name}"),
         _ => "--all".to_owned(),
     };
+    let name = finding.subscription.as_deref().unwrap_or_default();
     let subscriptions = || step("subscriptions list", "shows its state, lag and reason");
     let preflight = || {
         let purpose = match is_about_jetstream(finding, snapshot) {
@@ -165,7 +174,28 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
             "once the reason for the freeze is gone",
         )],
         "FROZEN" | "CUTOVER_STALLED" => vec![step("cutover status", "shows the remaining steps")],
-        "RECORDS_HELD" => vec![step("inbox list", "lists them with their reasons")],
+        "RECORDS_HELD" => vec![step(
+            format_args!("inbox list {only}"),
+            "lists them with their reasons",
+        )],
+        "DELIVERY_RETRIED" | "SUBSCRIPTION_FAILING" => vec![
+            step(
+                format_args!("inbox list --retrying {only} --counts"),
+                "counts them by contract and cause",
+            ),
+            step(
+                format_args!("subscriptions retry {name} {WHY}"),
+                "once the receiver is fixed",
+            ),
+        ],
+        "SUBSCRIPTION_PAUSED" | "PAUSE_NEARS_RETENTION" => vec![step(
+            format_args!("subscriptions unpause {name} {WHY}"),
+            "once the reason for the pause is gone",
+        )],
+        "DEAD_LETTER" => vec![step(
+            format_args!("replay count {name} --topic DEAD_LETTER_TOPIC {WHY}"),
+            "previews their replay",
+        )],
         "HANDOVER_WAITS" => vec![subscriptions()],
         "DATABASE_COPY" => vec![step(
             "config show",

@@ -72,6 +72,7 @@ impl Status {
         }
         snapshot.deployment.adopted_tables.clear();
         snapshot.subscriptions.clear();
+        snapshot.health.clear();
         snapshot.accounts.retain(|account| {
             (account.destination.as_ref()).is_some_and(|name| covers_destination(who, name))
         });

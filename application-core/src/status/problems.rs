@@ -2,7 +2,7 @@
 
 use super::advice::{self, Step};
 use super::snapshot::Snapshot;
-use crate::health::{About, Finding, progress, routes};
+use crate::health::{About, Finding, SubscriptionHealth, progress, routes};
 use crate::jobs::{backlog, reconciliation};
 use crate::operator::ports::SubscriptionStatus;
 use crate::operator::ports::reconciliation::Stall;
@@ -12,16 +12,22 @@ use domain_core::identity::LogicalDestinationId;
 use domain_core::severity::Severity;
 
 /// The codes that are always derived from the store. A relay's copy can be 15 seconds old, and only supplies the age.
-const DERIVED: [&str; 14] = [
+const DERIVED: [&str; 20] = [
     "ADOPTION_QUARANTINE",
     "ADOPTION_STALLED",
     "ADOPTION_TRIGGER",
     "CUTOVER_STALLED",
+    "DEAD_LETTER",
+    "DELIVERY_RETRIED",
     "EVENTS_MISSING",
     "FENCED",
     "FROZEN",
+    "INBOX_KEEPS_ALL",
+    "PAUSE_NEARS_RETENTION",
     "RECONCILIATION_STALLED",
     "RECORDS_HELD",
+    "SUBSCRIPTION_FAILING",
+    "SUBSCRIPTION_PAUSED",
     "SUBSCRIPTION_UNSERVED",
     "TROUBLE",
     "UNEXPLAINED_RECORDS",
@@ -119,6 +125,12 @@ fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
     }
     found.extend(deployment.adoption_findings.iter().cloned());
     found.extend(snapshot.subscriptions.iter().filter_map(of_subscription));
+    found.extend(
+        snapshot
+            .health
+            .iter()
+            .flat_map(SubscriptionHealth::findings),
+    );
     let held = snapshot.held.iter();
     found.extend(held.map(|(name, records)| Finding::records_held(name, *records)));
 
@@ -198,7 +210,7 @@ fn is_reconciled(destination: &str, snapshot: &Snapshot) -> bool {
 fn of_subscription(subscription: &SubscriptionStatus) -> Option<Finding> {
     let (name, reason) = (&subscription.consumer, subscription.reason.as_deref());
     let code = match subscription.state.as_str() {
-        "ACTIVE" => return None,
+        "ACTIVE" | "PAUSED" | "PAUSE_PENDING" => return None,
         "INACTIVE" if subscription.stored > 0 => {
             return Some(Finding::subscription_unserved(name, subscription.stored));
         }
@@ -219,6 +231,9 @@ fn is_repeated(finding: &ReportedFinding, all: &[ReportedFinding]) -> bool {
     all.iter().any(|other| match finding.code.as_str() {
         "CONSUMER_WAITS" => {
             other.about == finding.about && other.code != finding.code && other.text == finding.text
+        }
+        "DELIVERY_RETRIED" | "SUBSCRIPTION_FAILING" => {
+            other.about == finding.about && other.code == "CONSUMER_WAITS"
         }
         // Only the relay that owns a lane knows why it is stalled.
         "DELIVERY_STALLED" => other.about == finding.about && progress::explains_stall(&other.code),
@@ -255,7 +270,7 @@ fn is_harmless(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
 fn rank(finding: &ReportedFinding) -> u8 {
     match finding.code.as_str() {
         "DOWN" | "STORE_AWAY" | "DATABASE_COPY" => 0,
-        "FENCED" | "FROZEN" => 4,
+        "FENCED" | "FROZEN" | "SUBSCRIPTION_PAUSED" => 4,
         code if code.starts_with("BACKLOG_") => 3,
         _ if finding.subscription.is_some() => 2,
         _ => 1,

@@ -1,15 +1,12 @@
 //! Reads everything that the status is derived from.
 
-use crate::health::Finding;
+use crate::health::{Finding, SubscriptionHealth};
 use crate::operator::Operators;
 use crate::operator::ports::reconciliation::Account;
 use crate::operator::ports::status::{Deployment, LiveRelay};
 use crate::operator::ports::{Cutover, Fence, OutboxStatus, SubscriptionStatus};
 use crate::store::StoreError;
 use std::collections::BTreeMap;
-
-/// The most held records that are read. A subscription's own count covers all but those of its replays.
-const HELD_RECORDS: u32 = 1_000;
 
 /// The deployment as the store shows it. The parts are read in separate transactions.
 #[derive(Debug)]
@@ -20,6 +17,8 @@ pub struct Snapshot {
     pub deployment: Deployment,
     /// The subscriptions.
     pub subscriptions: Vec<SubscriptionStatus>,
+    /// Their failures and pauses.
+    pub health: Vec<SubscriptionHealth>,
     /// The progress of reconciliation.
     pub accounts: Vec<Account>,
     /// Held records by consumer.
@@ -41,20 +40,19 @@ impl Snapshot {
         if let Some(status) = view.status_store() {
             snapshot.deployment = status.deployment().await?;
             snapshot.knows_relays = true;
+            snapshot.health = status.subscription_health().await?;
+            let holding = snapshot.health.iter().filter(|one| one.held > 0);
+            snapshot.held = holding.map(|one| (one.name.clone(), one.held)).collect();
+        } else {
+            for hold in view.holds(None, u32::MAX).await? {
+                let consumer = hold.record.consumer.id.to_string();
+                *snapshot.held.entry(consumer).or_default() += 1;
+            }
         }
         snapshot.cutover = view.cutover().await?;
         snapshot.cdc_gap_seconds = view.cdc_gap_seconds().await?;
         if let Some(admin) = store.subscription_admin() {
             snapshot.subscriptions = snapshot.readable("subscriptions", admin.statuses().await)?;
-        }
-        for hold in snapshot.readable("held records", view.holds(None, HELD_RECORDS).await)? {
-            let consumer = hold.record.consumer.id.to_string();
-            *snapshot.held.entry(consumer).or_default() += 1;
-        }
-        for subscription in snapshot.subscriptions.iter().filter(|one| one.held > 0) {
-            let held = snapshot.held.entry(subscription.consumer.clone());
-            let held = held.or_default();
-            *held = subscription.held.max(*held);
         }
         // A verification that starts during the read is seen here, if the inventory did not show the replaced topic.
         if let Some(reconciliation) = store.reconciliation() {
@@ -68,6 +66,7 @@ impl Snapshot {
             outbox,
             deployment: Deployment::default(),
             subscriptions: Vec::new(),
+            health: Vec::new(),
             accounts: Vec::new(),
             held: BTreeMap::new(),
             cutover: None,

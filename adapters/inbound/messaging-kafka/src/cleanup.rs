@@ -2,6 +2,7 @@
 //!
 //! Invariant: a row is kept until its record has left the topics and no relay may send the event again.
 
+use crate::checkpoints::store_of;
 use crate::log::report;
 use crate::member::Member;
 use crate::membership::Client;
@@ -15,25 +16,56 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 
 const INTERVAL: Duration = Duration::from_mins(5);
+/// The delay after a first failure. It doubles up to the interval.
+const RETRY: Duration = Duration::from_secs(5);
 /// The most rows that one transaction deletes.
 const BATCH_ROWS: u32 = 10_000;
 
 impl Member {
     /// Runs the cleanup periodically until the future is dropped. A replay leaves it to the live consumer.
     pub(crate) async fn clean_up(&self, client: Weak<Client>) -> Infallible {
-        let mut turn = interval(INTERVAL);
+        let (mut turn, mut retry) = (interval(INTERVAL), RETRY);
         turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             turn.tick().await;
-            if self.replay.is_none()
-                && let Some(client) = client.upgrade()
-            {
-                self.delete_expired(client).await;
+            let Some(client) = client.upgrade().filter(|_| self.replay.is_none()) else {
+                continue;
+            };
+            let session = &client.context().shared.session;
+            if session.is_paused {
+                self.check_expiry(Arc::clone(&client), session).await;
             }
+            let Err(reason) = self.delete_expired(client).await else {
+                self.note_incident("INBOX_KEEPS_ALL", None).await;
+                retry = RETRY;
+                continue;
+            };
+            if retry == RETRY || retry == INTERVAL {
+                report!(
+                    self.status,
+                    warn,
+                    "INBOX_KEEPS_ALL",
+                    reason,
+                    "inbox cleanup skipped; the inbox table grows until this is fixed"
+                );
+            }
+            // A single failure needs no operator, and an outage has its own finding.
+            if retry > RETRY && self.status.stall_reasons().is_empty() {
+                self.note_incident("INBOX_KEEPS_ALL", Some(&reason)).await;
+            }
+            turn.reset_after(retry);
+            retry = INTERVAL.min(retry * 2);
         }
     }
 
-    async fn delete_expired(&self, client: Arc<Client>) {
+    /// Shows a problem in the deployment's status, or clears it. The next round repeats a note that was lost.
+    pub(crate) async fn note_incident(&self, code: &str, detail: Option<&str>) {
+        if let Some(store) = store_of(&*self.inbox) {
+            let _ = store.note_incident(code, detail).await;
+        }
+    }
+
+    async fn delete_expired(&self, client: Arc<Client>) -> Result<(), String> {
         let topics = [
             Some(self.configuration.topic.clone()),
             self.configuration.dead_letter_topic.clone(),
@@ -44,37 +76,18 @@ impl Member {
             let topics: Vec<_> = topics.iter().flatten().map(String::as_str).collect();
             retention(&client, &topics, &options, timeout)
         };
-        let kept = match tokio::task::spawn_blocking(fetch).await {
-            Ok(Ok(Some(kept))) => kept,
-            // Unlimited topic retention needs unlimited deduplication.
-            Ok(Ok(None)) | Err(_) => return,
-            Ok(Err(reason)) => {
-                report!(
-                    self.status,
-                    warn,
-                    "INBOX_KEEPS_ALL",
-                    reason,
-                    "inbox cleanup skipped; the inbox table grows until this is fixed"
-                );
-                return;
-            }
+        // Unlimited topic retention needs unlimited deduplication.
+        let Some(kept) = tokio::task::spawn_blocking(fetch)
+            .await
+            .unwrap_or(Ok(None))?
+        else {
+            return Ok(());
         };
         let age = kept.saturating_add(LONGEST_HORIZON);
         loop {
-            match self.inbox.forget(age, BATCH_ROWS).await {
-                Ok(forgotten) if forgotten == u64::from(BATCH_ROWS) => {}
-                Ok(_) => return,
-                Err(error) => {
-                    let reason = chain(&error);
-                    report!(
-                        self.status,
-                        warn,
-                        "INBOX_KEEPS_ALL",
-                        reason,
-                        "inbox cleanup skipped; the inbox table grows until this is fixed"
-                    );
-                    return;
-                }
+            let forgotten = self.inbox.forget(age, BATCH_ROWS).await;
+            if forgotten.map_err(|error| chain(&error))? < u64::from(BATCH_ROWS) {
+                return Ok(());
             }
         }
     }

@@ -16,6 +16,7 @@ mod consumer;
 mod dead_letters;
 mod deprecated;
 mod error;
+mod expiry;
 mod feed;
 mod filter;
 mod inspector;

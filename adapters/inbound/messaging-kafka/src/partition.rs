@@ -139,6 +139,10 @@ impl<C: ConsumerContext> Source for Partition<C> {
 impl<C: ConsumerContext> Partition<C> {
     async fn work(&self, more: &Notify) -> Result<(), StoreError> {
         let mut stopped = self.stopped.clone();
+        if self.shared.session.is_paused {
+            let _ = stopped.changed().await;
+            return Ok(());
+        }
         if let Mode::ByKey(keyed) = &self.shared.mode {
             let feed = KeyedFeed {
                 partition: self,

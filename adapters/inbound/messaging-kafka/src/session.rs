@@ -13,6 +13,9 @@ use tokio::sync::Notify;
 
 pub(crate) struct Session {
     pub(crate) stamp: OffsetStamp,
+    /// A paused session keeps its partitions and delivers nothing. A pause or an unpause ends the session, so a report
+    /// of the pause proves that no request is in flight.
+    pub(crate) is_paused: bool,
     /// The latest stored state with this stamp.
     pub(crate) state: Mutex<TopicState>,
     /// Notified when a batch waits for an identity check, and when the session ends.
@@ -47,6 +50,7 @@ impl Session {
     pub(crate) fn new(state: TopicState) -> Self {
         Self {
             stamp: state.stamp.clone(),
+            is_paused: false,
             state: Mutex::new(state),
             attention: Notify::new(),
             peers: Mutex::default(),

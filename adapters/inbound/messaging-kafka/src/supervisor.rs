@@ -13,7 +13,7 @@ use application_core::clock::Timer as _;
 use application_core::health::DELIVERY_LIMIT;
 use application_core::inbox::consume::chain;
 use application_core::inbox::ports::{
-    AttachOutcome, MemberReport, PartitionReport, TopicState, TopicStore,
+    AttachOutcome, MemberReport, PAUSED, PartitionReport, TopicState, TopicStore,
 };
 use application_core::inbox::replay::{Stage, pin_topic};
 use application_core::store::StoreError;
@@ -71,11 +71,18 @@ impl Member {
             .is_some_and(|store| store.checkpoints().is_some())
     }
 
+    /// Whether the subscription was paused at the last attach or report. The store withholds a paused one's replays.
+    fn is_paused(&self) -> bool {
+        let store = self.topic_store().and_then(TopicStore::checkpoints);
+        store.is_some_and(|store| store.is_paused())
+    }
+
     async fn attach(&self, inspector: &Inspector) -> Result<Session, StoreError> {
         let start = Instant::now();
         loop {
             let attach = async {
-                let session = Session::new(self.try_attach(inspector).await?);
+                let mut session = Session::new(self.try_attach(inspector).await?);
+                session.is_paused = self.is_paused();
                 self.read_peers(&session).await?;
                 Ok(session)
             };
@@ -254,6 +261,7 @@ impl Member {
                 };
                 match saved {
                     Ok(state) if state.stamp != session.stamp => return Ok(()),
+                    Ok(_) if self.is_paused() != session.is_paused => return Ok(()),
                     Ok(state) => {
                         self.status.checkpointed(&state);
                         // A renewal also closes the filters of stopped members, for which partitions may be waiting.
@@ -282,8 +290,11 @@ impl Member {
                         .unwrap_or(next);
                     // A wait for another member has its own reason and limit.
                     let waits = lock(&session.waiting_for_peer).contains(&one.partition);
-                    self.status
-                        .measured(one.partition, next, next < end && !waits);
+                    self.status.measured(
+                        one.partition,
+                        next,
+                        next < end && !waits && !session.is_paused,
+                    );
                     self.status.lags(
                         one.partition,
                         (end - next).max(0).saturating_add_unsigned(stored),
@@ -335,7 +346,8 @@ impl Member {
                 .into_iter()
                 .next()
                 .or(wait)
-                .or_else(|| self.status.without_progress(DELIVERY_LIMIT)),
+                .or_else(|| self.status.without_progress(DELIVERY_LIMIT))
+                .or_else(|| session.is_paused.then(|| PAUSED.to_owned())),
             partitions: owned.into_iter().map(report).collect(),
         }
     }

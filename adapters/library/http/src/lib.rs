@@ -22,13 +22,19 @@ use connector::Usage;
 use error::BoxError;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::client::legacy;
+use hyper_util::rt::TokioIo;
 use pool::{LoadTls, Pool};
 use proxies::Proxies;
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tls::TlsSource;
+use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
+use tower::ServiceExt as _;
+
+/// In TLS 1.3, a server rejects a client certificate only after the client has finished its handshake.
+const ALERT_WAIT: Duration = Duration::from_millis(500);
 
 /// A request extension: the server may safely receive this request twice, although its method does not say so.
 #[doc(hidden)]
@@ -98,6 +104,22 @@ impl Client {
         match self.proxies.select(url) {
             Some(proxy) => format!("{host} (through the proxy {}; see NO_PROXY)", proxy.uri()),
             None => host.to_owned(),
+        }
+    }
+
+    /// Connects to an HTTPS server and sends no request.
+    ///
+    /// # Errors
+    /// [`Error::Connect`] or [`Error::Timeout`].
+    #[doc(hidden)]
+    pub async fn handshake(&self, url: &Uri, time_limit: Duration) -> Result<(), Error> {
+        let connected = timeout(time_limit, self.pool.connector().oneshot(url.clone())).await;
+        let stream = connected
+            .map_err(|_| Error::Timeout(time_limit))?
+            .map_err(Error::Connect)?;
+        match timeout(ALERT_WAIT, TokioIo::new(stream).read_u8()).await {
+            Ok(Err(error)) if is_tls_error(&error) => Err(Error::Connect(error.into())),
+            _ => Ok(()),
         }
     }
 
@@ -198,6 +220,14 @@ fn was_reused(error: &legacy::Error, started: Instant) -> bool {
     }
     let usage = extensions.get::<Usage>();
     usage.is_some_and(|usage| usage.was_idle(started))
+}
+
+impl Error {
+    /// Whether either side rejected the other's certificate or TLS messages.
+    #[doc(hidden)]
+    pub fn is_tls(&self) -> bool {
+        is_tls_error(self)
+    }
 }
 
 fn is_tls_error(error: &(dyn std::error::Error + 'static)) -> bool {

@@ -109,6 +109,16 @@ impl Pool {
         connections(&self.state().tls.value, &self.proxies, 0)
     }
 
+    /// Opens a connection that no request uses.
+    pub(crate) fn connector(&self) -> HttpsConnector<Connector> {
+        let tls = Arc::clone(&self.state().tls.value);
+        (
+            Connector::new(Arc::clone(&tls), Arc::clone(&self.proxies)),
+            tls,
+        )
+            .into()
+    }
+
     pub(crate) fn request_failed(&self) {
         self.state().connections.has_failed = true;
     }

@@ -1,5 +1,6 @@
 //! Records in backoff, and the failed attempts of a stored record.
 
+use crate::records::RecordCounts;
 use crate::timestamp;
 use application_core::operator::ports::{PendingRetry, RetryDetails};
 use serde::{Deserialize, Serialize};
@@ -9,8 +10,14 @@ use utoipa::ToSchema;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct RetryList {
-    /// The oldest 1,000.
+    /// Oldest first.
     pub records: Vec<RetryLine>,
+    /// Pass this as `cursor` to get the next page. Absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_cursor: Option<String>,
+    /// The matching records of all pages.
+    #[serde(default)]
+    pub counts: RecordCounts,
 }
 
 /// A record in backoff.
@@ -26,7 +33,10 @@ pub struct RetryLine {
     pub attempts: u32,
     /// The time of the next attempt.
     pub retry_at: String,
-    /// Why it is retrying. Only the list of subscriptions has it.
+    /// Pass this as `rowVersion` to skip the record. Only the list of records in backoff has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub row_version: Option<i64>,
+    /// Why it is retrying. A list of several records in backoff has only each one's latest three attempts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<RecordDetails>,
 }
@@ -97,6 +107,7 @@ impl From<PendingRetry> for RetryLine {
             event_id: retry.event_id,
             attempts: retry.attempts,
             retry_at: timestamp::format(retry.retry_at),
+            row_version: None,
             details: None,
         }
     }
@@ -106,6 +117,8 @@ impl From<Vec<PendingRetry>> for RetryList {
     fn from(retries: Vec<PendingRetry>) -> Self {
         Self {
             records: retries.into_iter().map(RetryLine::from).collect(),
+            next_cursor: None,
+            counts: RecordCounts::default(),
         }
     }
 }

@@ -224,6 +224,9 @@ extended! {
 pub struct Timeline {
     /// The aggregate's id, without its type.
     pub aggregate_id: String,
+    /// The correlation id. Absent if the store cannot tell.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub correlation_id: Option<String>,
     /// Whether the event has a legal hold. Absent if the store cannot tell.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub legal_hold: Option<bool>,
@@ -478,6 +481,7 @@ impl EventTimeline {
         let (_, aggregate_id) = base.aggregate.split_once(' ').unwrap_or_default();
         let extra = Timeline {
             aggregate_id: aggregate_id.to_owned(),
+            correlation_id: notes.correlation_id,
             legal_hold: notes.legal_hold,
             subscriptions,
             timeline: steps.into_iter().map(|(_, step)| step).collect(),

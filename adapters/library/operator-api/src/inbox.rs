@@ -2,6 +2,7 @@
 
 use crate::attempts::RecordDetails;
 use crate::extended::extended;
+use crate::records::RecordCounts;
 use crate::timestamp;
 use application_core::operator::ports::Hold;
 use serde::{Deserialize, Serialize};
@@ -46,8 +47,14 @@ pub struct HeldLine {
 #[schema(as = HeldRecords)]
 #[non_exhaustive]
 pub struct HeldList {
-    /// The 1,000 that have been held longest.
+    /// Those that have been held longest come first.
     pub records: Vec<HeldDetails>,
+    /// Pass this as `cursor` to get the next page. Absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_cursor: Option<String>,
+    /// The matching records of all pages.
+    #[serde(default)]
+    pub counts: RecordCounts,
 }
 
 extended! {
@@ -85,7 +92,11 @@ impl From<Vec<HeldDetails>> for HeldList {
         {
             details.failures = Vec::from_iter(details.failures.pop());
         }
-        Self { records }
+        Self {
+            records,
+            next_cursor: None,
+            counts: RecordCounts::default(),
+        }
     }
 }
 

@@ -23,6 +23,8 @@ pub mod listed;
 pub mod payload;
 #[doc(hidden)]
 pub mod reconciliation;
+#[doc(hidden)]
+pub mod records;
 pub mod replay;
 pub mod republish;
 #[doc(hidden)]

@@ -5,6 +5,7 @@ use crate::timestamp;
 use crate::wire::{Reasons, requests};
 use application_core::history::ports::republish::RepublishStatus;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 use utoipa::ToSchema;
 
@@ -71,6 +72,10 @@ pub struct Republish {
     /// The number of aggregates that are partly resent. They are finished even after a pause or cancellation, and their
     /// new events wait until then.
     pub open_aggregates: u64,
+    /// By subscription, the number of aggregates for which it lacked a selected event at preview time, but had applied a later
+    /// one. It is a lower bound, or null, if the selection was too large to check completely.
+    #[serde(default)]
+    pub out_of_order: BTreeMap<String, Option<u64>>,
     /// Why it cannot make progress, if it cannot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked_by: Option<String>,
@@ -92,12 +97,25 @@ impl From<RepublishStatus> for Republish {
             past_horizon: status.past_horizon,
             needs_approval: status.needs_approval,
             open_aggregates: status.open_keys,
+            out_of_order: status.out_of_order,
             blocked_by: status.blocked_by.map(|reason| reason.to_string()),
         }
     }
 }
 
 impl Republish {
+    /// A warning for each subscription at which old state can overwrite new.
+    #[doc(hidden)]
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.out_of_order.iter().map(|(name, aggregates)| match aggregates {
+            Some(aggregates) => format!(
+                "events will arrive out of order at {name}, which lacks a selected event but has applied a later one \
+                 (aggregates affected: {aggregates})"
+            ),
+            None => format!("events may arrive out of order at {name}; the selection is too large to check, so narrow it to find out"),
+        })
+    }
+
     /// Explains in a phrase why the republish has `matched` events.
     pub fn scope(&self, matched: u64) -> String {
         // Only `cdc backfill` creates a republish without a filter.

@@ -76,7 +76,7 @@ pub struct StatusProblem {
 /// A suggested command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NextStep {
-    /// The command line. `INCIDENT`, `TEXT`, `REPORT` and `BROKERS` are placeholders.
+    /// The command line. `INCIDENT`, `TEXT`, `REPORT`, `BROKERS` and `DEAD_LETTER_TOPIC` are placeholders.
     pub command: String,
     /// Its effect, or the condition for running it.
     pub purpose: String,
@@ -184,10 +184,12 @@ impl From<Status> for DeploymentStatus {
             let mut retries = deployment.inventory.retries.iter();
             let oldest = retries
                 .find(|retry| retry.subscription == one.consumer && retry.topic == one.topic);
-            SubscriptionLine {
+            let mut line = SubscriptionLine {
                 oldest_retry_seconds: oldest.map(|retry| retry.seconds),
                 ..one.into()
-            }
+            };
+            line.add_health(&snapshot.health);
+            line
         });
         let pauses = outbox.fences.iter();
         Self {

@@ -2,6 +2,7 @@
 
 use crate::attempts::RetryLine;
 use crate::timestamp;
+use application_core::health::SubscriptionHealth;
 use application_core::operator::ports::{LatestReceipt, SubscriptionStatus};
 use domain_core::instant::DatabaseInstant;
 use serde::{Deserialize, Serialize};
@@ -60,7 +61,7 @@ pub struct SubscriptionLine {
     pub cluster_id: Option<String>,
     /// The topic incarnation that its offsets belong to.
     pub topic_id: Option<String>,
-    /// `ACTIVE`, `STALLED`, `INACTIVE`, `LOG_TRUNCATED` or `CLUSTER_CHANGED`.
+    /// `ACTIVE`, `STALLED`, `PAUSE_PENDING`, `PAUSED`, `INACTIVE`, `LOG_TRUNCATED` or `CLUSTER_CHANGED`.
     pub state: String,
     /// Why it is stalled or stopped.
     pub reason: Option<String>,
@@ -79,6 +80,12 @@ pub struct SubscriptionLine {
     /// The age of the oldest of them. Only the deployment's status has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_retry_seconds: Option<u64>,
+    /// The time since the first failure of any record that is held or in backoff.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oldest_failure_seconds: Option<u64>,
+    /// How long an operator has paused it, whatever its state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused_seconds: Option<u64>,
     /// Records that it read and filtered out, because it does not subscribe to their contract or type. The deployment's
     /// status does not have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -87,6 +94,17 @@ pub struct SubscriptionLine {
     pub reported_at: Option<String>,
     /// What may have been lost when the topic was last replaced.
     pub possible_loss: Option<String>,
+}
+
+impl SubscriptionLine {
+    /// Adds its pause and its oldest failure.
+    #[doc(hidden)]
+    pub fn add_health(&mut self, all: &[SubscriptionHealth]) {
+        if let Some(own) = all.iter().find(|one| one.name == self.name) {
+            self.oldest_failure_seconds = own.oldest_failure_seconds;
+            self.paused_seconds = own.paused_seconds;
+        }
+    }
 }
 
 impl From<SubscriptionStatus> for SubscriptionLine {
@@ -106,6 +124,8 @@ impl From<SubscriptionStatus> for SubscriptionLine {
             retrying: status.retrying,
             oldest_retries: status.oldest_retries.into_iter().map(Into::into).collect(),
             oldest_retry_seconds: None,
+            oldest_failure_seconds: None,
+            paused_seconds: None,
             filtered: None,
             reported_at: status.reported_at.map(timestamp::format),
             possible_loss: status.loss,

@@ -8,8 +8,11 @@
 
 mod headers;
 mod response;
+mod tls;
 
 pub use headers::HeaderError;
+#[doc(hidden)]
+pub use tls::HandshakeError;
 
 use application_core::Cause;
 use application_core::inbox::consume::chain;
@@ -63,11 +66,21 @@ impl Callback {
     /// # Errors
     /// [`CallbackError`].
     pub fn new(url: &str, secret: &SecretString) -> Result<Self, CallbackError> {
+        Self::with_client(url, secret, None)
+    }
+
+    fn with_client(
+        url: &str,
+        secret: &SecretString,
+        client: Option<Client>,
+    ) -> Result<Self, CallbackError> {
         let url: Uri = url.parse().map_err(|_| CallbackError::Url)?;
         if !matches!(url.scheme_str(), Some("http" | "https")) || url.host().is_none() {
             return Err(CallbackError::Url);
         }
-        let client = Client::from_environment().map_err(|_| CallbackError::Authorities)?;
+        let client = client
+            .map_or_else(Client::from_environment, Ok)
+            .map_err(|_| CallbackError::Authorities)?;
         let key = key(secret.expose_secret()).ok_or(CallbackError::Secret)?;
         let (url, headers) = headers::defaults(url).ok_or(CallbackError::Url)?;
         Ok(Self {
@@ -176,6 +189,7 @@ impl Endpoint for Callback {
                     }
                     (format!("responded with {status}"), failure)
                 }
+                Ok(Err(error)) if error.is_tls() => (tls::explain(&error), None),
                 Ok(Err(library_http::Error::Connect(error))) => {
                     (format!("cannot be reached: {}", chain(&*error)), None)
                 }

@@ -268,15 +268,17 @@ END $$;
 CREATE OR REPLACE TRIGGER remember_failure BEFORE UPDATE ON outbox_delivery FOR EACH ROW
     WHEN (old.failure_class IS NOT NULL AND new.row_version <> old.row_version) EXECUTE FUNCTION remember_failure();
 
--- Notes that a consumer moved an event to its dead-letter topic. An event of another outbox is ignored.
+-- Notes that a consumer moved a record to its dead-letter topic. Only an event of this outbox gets a row of its own.
 CREATE OR REPLACE FUNCTION record_dead_letter(consumer text, generation bigint, event text, class text) RETURNS void
-    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
+BEGIN
     INSERT INTO inbox_dead_letter (position, consumer_id, effect_generation, failure_class)
     SELECT position, consumer, generation, class FROM outbox_event WHERE event_id = event
         ON CONFLICT (position, consumer_id, effect_generation)
-        DO UPDATE SET failure_class = excluded.failure_class, sent_at = excluded.sent_at
-$$;
+        DO UPDATE SET failure_class = excluded.failure_class, sent_at = excluded.sent_at;
+    PERFORM note_incident(consumer, 'DEAD_LETTER', class);
+END $$;
 
 -- Everything that consumers have recorded in this database about these events: any number of rows per event and
 -- consumer, of which the one with the lowest `rank` is current.

@@ -100,8 +100,16 @@ AS $$
            CASE WHEN a.report_id IS NOT NULL AND v.state IS DISTINCT FROM 'DONE'
                 THEN CASE WHEN v.report_id IS NULL THEN 'the verification has expired' ELSE v.error END END,
            (extract(epoch FROM a.topic_checked_at) * 1000000)::bigint,
-           -- A consumer subscribes to a destination's new topic only once it has finished the old one.
-           CASE WHEN s.consumer_id <> '' AND a.in_transit <> '{}' AND NOT EXISTS (
+           -- A pause explains a backlog. So does one that has ended, while the subscription is catching up.
+           CASE WHEN EXISTS (
+                        SELECT FROM inbox_pause p
+                         WHERE p.consumer_id = s.consumer_id
+                           AND (coalesce(p.resumed_at, 'infinity') > statement_timestamp() - interval '10 minutes'
+                                OR a.advanced_at > statement_timestamp() - interval '10 minutes'
+                               AND (SELECT e.created_at FROM outbox_event e WHERE e.position >= a.checked_below ORDER BY e.position LIMIT 1)
+                                   < p.resumed_at + (p.resumed_at - p.paused_at))) THEN NULL
+                -- A consumer subscribes to a destination's new topic only once it has finished the old one.
+                WHEN s.consumer_id <> '' AND a.in_transit <> '{}' AND NOT EXISTS (
                         SELECT FROM outbox_destination d JOIN inbox_subscription i ON i.topic = d.topic COLLATE "C"
                          WHERE d.destination = s.destination AND i.consumer_id = s.consumer_id AND i.moved_to IS NULL)
                  AND EXISTS (SELECT FROM outbox_event e WHERE e.position = a.in_transit[1]

@@ -41,6 +41,47 @@ BEGIN
     RETURN CASE WHEN cardinality(positions) < 100000 THEN positions END;
 END $$;
 
+-- By subscription, the number of keys whose events it would get out of order: it lacks one of `events`, but has applied a
+-- later one with the same entry in `keys`. If `deadline` passes first, the subscriptions without a finding map to null.
+CREATE OR REPLACE FUNCTION republish_reordering(events bigint[], keys bigint[], deadline timestamptz) RETURNS jsonb
+    LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_nestloop = on SET enable_seqscan = off SET jit = off
+AS $$
+DECLARE
+    chunk  record;
+    counts jsonb := '{}';
+BEGIN
+    FOR chunk IN SELECT array_agg(event) AS events FROM unnest(events, keys) AS given (event, key)
+                  GROUP BY hashint8(key) % (cardinality(events) / 4000 + 1) LOOP
+        -- Only a key with that many events makes such a chunk, and it could outlast the preview's time limit.
+        IF clock_timestamp() > deadline OR cardinality(chunk.events) > 50000 THEN
+            RETURN (SELECT coalesce(jsonb_object_agg(consumer_id, NULL::bigint), '{}') FROM outbox_subscriber) || counts;
+        END IF;
+        WITH reader AS MATERIALIZED (
+            SELECT s.consumer_id, c.contract_id, c.payload_version,
+                   (SELECT bool_or(filter_accepts(f.contracts, c.contract_id)) FROM inbox_filter f
+                     WHERE f.consumer_id = s.consumer_id AND f.until_offsets IS NULL) IS NOT FALSE AS accepts
+              FROM outbox_subscriber s JOIN outbox_contract c USING (destination)
+        ), reordered AS (
+            SELECT r.consumer_id
+              FROM outbox_event e JOIN reader r USING (contract_id, payload_version)
+              LEFT JOIN LATERAL (
+                    SELECT c.skipped IS NOT TRUE AS applied FROM inbox_consumption c
+                     WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id)
+                         = (r.consumer_id, 0, coalesce(nullif(envelope_tenant(e.envelope_bytes), ''), 'system'), e.event_id)
+                     UNION ALL
+                    SELECT c.skipped IS NOT TRUE FROM inbox_consumption c
+                     WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id) = (r.consumer_id, 0, 'system', e.event_id)
+                     LIMIT 1) AS inbox ON true
+             WHERE e.position = ANY (chunk.events)
+             GROUP BY r.consumer_id, e.partition_key_text
+            HAVING min(e.position) FILTER (WHERE inbox.applied IS NULL AND r.accepts) < max(e.position) FILTER (WHERE inbox.applied)
+        )
+        SELECT counts || coalesce(jsonb_object_agg(consumer_id, number + coalesce((counts ->> consumer_id)::bigint, 0)), '{}') INTO counts
+          FROM (SELECT consumer_id, count(*) AS number FROM reordered GROUP BY consumer_id) AS counted;
+    END LOOP;
+    RETURN counts;
+END $$;
+
 -- Stores the ordering keys of the delivered events that match a new bulk action's filter, and counts what would be sent.
 -- `selected` is null for an unknown or unfinished report, and -1 if the statement timed out.
 CREATE OR REPLACE FUNCTION select_republish(
@@ -69,6 +110,9 @@ DECLARE
     sample       bigint[];
     earliest     bigint;
     horizon      timestamptz;
+    has_readers  boolean := EXISTS (SELECT FROM outbox_subscriber);
+    resent       bigint[];
+    resent_keys  bigint[];
 BEGIN
     IF wanted ? 'aggregate' THEN
         candidates := aggregate_positions(wanted ->> 'aggregate');
@@ -111,8 +155,9 @@ BEGIN
         SELECT k.partition_key_text, bulk, k.first_position, k.first_position FROM chosen k
     )
     SELECT (SELECT coalesce(sum(k.events), 0) FROM chosen k), (SELECT count(*) FROM chosen), min(e.position), count(*),
-           count(*) FILTER (WHERE e.created_at + c.requeue_horizon <= started), min(e.created_at + c.requeue_horizon)
-      INTO selected, scopes, earliest, matched, past_horizon, horizon
+           count(*) FILTER (WHERE e.created_at + c.requeue_horizon <= started), min(e.created_at + c.requeue_horizon),
+           array_agg(e.position) FILTER (WHERE has_readers), array_agg(k.first_position) FILTER (WHERE has_readers)
+      INTO selected, scopes, earliest, matched, past_horizon, horizon, resent, resent_keys
       FROM outbox_event e JOIN outbox_contract c USING (contract_id, payload_version)
       JOIN chosen k ON k.partition_key_text = e.partition_key_text AND e.position >= k.first_position
      WHERE e.position BETWEEN (SELECT min(k.first_position) FROM chosen k) AND latest
@@ -129,6 +174,9 @@ BEGIN
            CASE WHEN complete IS NULL THEN earliest - 1 ELSE latest END, started
       FROM outbox_gate g;
     PERFORM add_republish_items(bulk, complete);
+    IF matched > scopes THEN
+        UPDATE outbox_republish r SET out_of_order = republish_reordering(resent, resent_keys, started + interval '10 s') WHERE r.bulk_id = bulk;
+    END IF;
     UPDATE outbox_bulk b SET matched = matched, scopes = scopes WHERE b.bulk_id = bulk;
 EXCEPTION WHEN query_canceled THEN
     selected := -1;

@@ -166,6 +166,13 @@ GRANT UPDATE (truncated, next_offset, reason, reset_revision) ON inbox_partition
 GRANT EXECUTE ON FUNCTION failed_attempts TO countersign_operator;
 GRANT EXECUTE ON FUNCTION retry_details, receive_only_consumers TO countersign_reader, countersign_operator;
 
+-- The health and the controls of subscriptions. Only these functions change their tables.
+GRANT SELECT ON inbox_pause TO countersign_consumer, countersign_reader, countersign_operator;
+GRANT SELECT ON inbox_failed_record TO countersign_reader, countersign_operator;
+GRANT EXECUTE ON FUNCTION subscription_health TO countersign_relay, countersign_reader, countersign_operator;
+GRANT EXECUTE ON FUNCTION note_incident, change_group_prefix TO countersign_consumer;
+GRANT EXECUTE ON FUNCTION set_subscription_pause, hold_record TO countersign_operator;
+
 -- Cutovers. The relay reads them to report one whose runner has died.
 GRANT SELECT ON cutover TO countersign_relay, countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION cutover_runner_alive TO countersign_relay, countersign_reader, countersign_operator;

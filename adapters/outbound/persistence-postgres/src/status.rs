@@ -3,6 +3,7 @@
 use crate::PostgresStore;
 use crate::errors::Fault;
 use application_core::debezium::adopt::State;
+use application_core::health::SubscriptionHealth;
 use application_core::jobs::inspect_adoptions;
 use application_core::operator::ports::status::{
     AdoptedTable, Deployment, Process, ReportedFinding, StatusStore,
@@ -32,6 +33,21 @@ impl StatusStore for PostgresStore {
                 .bind(&json)
                 .bind(&ages);
             tx.fetch_and_commit(report).await.map(drop)
+        })
+        .await
+    }
+
+    async fn subscription_health(&self) -> Result<Vec<SubscriptionHealth>, StoreError> {
+        self.run(async |mut tx| {
+            let row = tx
+                .one(sqlx::query(
+                    "SELECT countersign.subscription_health()::text",
+                ))
+                .await?;
+            tx.commit().await?;
+            serde_json::from_str(row.try_get(0)?).map_err(|error| {
+                Fault::Refused(format!("cannot decode the subscriptions' health: {error}"))
+            })
         })
         .await
     }

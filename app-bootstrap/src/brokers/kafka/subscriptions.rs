@@ -11,9 +11,9 @@ use crate::runtime::process::ProcessTimer;
 use crate::runtime::webhook::{callback, unknown};
 use crate::runtime::{LiveProfile, Runtime};
 use application_core::clock::Timer as _;
-use application_core::health::{About, Finding, HealthMonitor, Role};
+use application_core::health::{About, Finding, HealthMonitor, Role, SubscriptionHealth};
 use application_core::inbox::ports::Consumer;
-use application_core::operator::ports::{Hold, OperatorView as _};
+use application_core::operator::ports::status::StatusStore as _;
 use futures_util::FutureExt as _;
 use inbound_messaging_kafka::{Configuration, ConsumerStatus, KafkaConsumer};
 use outbound_persistence_postgres::PostgresInbox;
@@ -28,10 +28,8 @@ use tokio::sync::watch;
 const RESTART_DELAY: Duration = Duration::from_secs(5);
 /// How long a restarted consumer must run before its earlier error is cleared.
 const STABLE_AFTER: Duration = Duration::from_secs(20);
-/// How often held records are counted.
-const HOLDS_INTERVAL: Duration = Duration::from_secs(15);
-/// The most held records that are counted.
-const HOLDS_LIMIT: u32 = 10_000;
+/// How often the failures of all subscriptions are read, including those of Rust consumers.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The running consumer's status, or the error that stopped it.
 type State = Arc<Mutex<Result<Arc<ConsumerStatus>, String>>>;
@@ -74,15 +72,13 @@ pub(super) fn spawn(
         supervisor.spawn_worker(&format!("subscription {name}"), consume.map(Ok));
         states.insert(name, state);
     }
-    if !states.is_empty() {
-        let monitor = monitor(
-            states,
-            stores.clone(),
-            runtime.health.clone(),
-            metrics.clone(),
-        );
-        supervisor.spawn_background("subscription monitor", monitor);
-    }
+    let monitor = monitor(
+        states,
+        stores.clone(),
+        runtime.health.clone(),
+        metrics.clone(),
+    );
+    supervisor.spawn_background("subscription monitor", monitor);
 }
 
 async fn monitor(
@@ -92,11 +88,17 @@ async fn monitor(
     metrics: Arc<Metrics>,
 ) {
     let (mut held, mut is_known, mut ticks) = (BTreeMap::new(), false, 0_u64);
+    let job = health.job("subscription check", None);
     loop {
-        if ticks.is_multiple_of(capped(HOLDS_INTERVAL).as_secs().max(1)) {
-            let holds = stores.relay.holds(None, HOLDS_LIMIT).await;
-            is_known = holds.is_ok();
-            held = holds.map_or(held, count);
+        if ticks.is_multiple_of(capped(HEALTH_INTERVAL).as_secs().max(1)) {
+            let all = job.check(stores.relay.subscription_health().await);
+            is_known = all.is_some();
+            if let Some(all) = all {
+                let findings = all.iter().flat_map(SubscriptionHealth::findings);
+                health.set_findings("subscription failures", findings.collect());
+                let holding = all.into_iter().filter(|one| one.held > 0);
+                held = holding.map(|one| (one.name, one.held)).collect();
+            }
         }
         ticks = ticks.wrapping_add(1);
         for (name, state) in &states {
@@ -136,15 +138,6 @@ async fn monitor(
         health.set_findings("subscriptions", found.collect());
         ProcessTimer.sleep(Duration::from_secs(1)).await;
     }
-}
-
-/// Records that are held, by the consumer's name.
-fn count(holds: Vec<Hold>) -> BTreeMap<String, u64> {
-    let mut held = BTreeMap::new();
-    for hold in holds {
-        *held.entry(hold.record.consumer.id.to_string()).or_default() += 1;
-    }
-    held
 }
 
 /// A subscription's topic incidents, as health findings.

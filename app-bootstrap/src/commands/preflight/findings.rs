@@ -6,6 +6,14 @@ pub(crate) enum Stage {
     BeforeMigration,
     BeforePublication,
     Prepared,
+    /// `preflight` runs by itself.
+    Standalone,
+}
+
+impl Stage {
+    pub(super) fn is_last(self) -> bool {
+        matches!(self, Self::Prepared | Self::Standalone)
+    }
 }
 
 pub(super) struct Findings {
@@ -33,7 +41,7 @@ impl Findings {
 
     /// A failure that `contracts publish` corrects.
     pub(super) fn unpublished(&mut self, what: impl Into<String>, why: impl Into<String>) {
-        if self.stage == Stage::Prepared {
+        if self.stage.is_last() {
             self.wrong(what, why);
         }
     }

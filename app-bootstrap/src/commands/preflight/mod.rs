@@ -8,6 +8,7 @@ mod appends;
 mod brokers;
 mod clusters;
 mod findings;
+mod receivers;
 mod registry;
 mod roles;
 mod streams;
@@ -18,7 +19,7 @@ use crate::config::{Environment, Profile, Secret, Value};
 use crate::release::cards::Tuple;
 use crate::runtime::database::{DATABASE, check_topics, open, operator_url};
 use crate::runtime::process::wall_clock;
-use crate::runtime::webhook::{callback, unknown};
+use crate::runtime::webhook::unknown;
 use application_core::relay::ports::PublishedContract;
 use application_core::store::StoreError;
 use contracts::load;
@@ -33,7 +34,16 @@ use std::process::ExitCode;
 const CLOCKS_DIFFER: i64 = 5_000_000;
 
 pub(crate) async fn preflight(profile: &Profile, json: bool) -> anyhow::Result<ExitCode> {
-    let ready = passes(profile, Stage::Prepared, json).await?;
+    finish(profile, Stage::Standalone, json).await
+}
+
+/// Runs the checks of a last stage, and returns the exit code.
+pub(super) async fn finish(
+    profile: &Profile,
+    stage: Stage,
+    json: bool,
+) -> anyhow::Result<ExitCode> {
+    let ready = passes(profile, stage, json).await?;
     Ok(if ready { Exit::Done } else { Exit::NotReady }.into())
 }
 
@@ -49,13 +59,7 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
     }
     production(profile, &mut findings);
     let bound = database(profile, &mut findings).await;
-    for subscription in &profile.subscriptions {
-        let what = format!("subscription {}", subscription.consumer);
-        match callback(profile, subscription) {
-            Ok(_) => findings.fine(what),
-            Err(error) => findings.wrong(what, format!("{error:#}")),
-        }
-    }
+    receivers::check(profile, &mut findings).await;
     if let Some(authenticator) = profile.authenticator() {
         for (key, result) in authenticator.preflight().await {
             findings.judge(key, result.err().as_slice());
@@ -72,7 +76,7 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
         .results
         .iter()
         .any(|(_, verdict)| matches!(verdict, Verdict::Failed(_)));
-    if ready && stage != Stage::Prepared {
+    if ready && !stage.is_last() {
         return Ok(true);
     }
     for (what, verdict) in findings.results {
@@ -379,7 +383,7 @@ fn subscriptions(
     local: &[contracts::Contract],
     findings: &mut Findings,
 ) {
-    if findings.stage != Stage::Prepared {
+    if !findings.stage.is_last() {
         known.extend(local.iter().map(PublishedContract::from));
     }
     for subscription in &profile.subscriptions {

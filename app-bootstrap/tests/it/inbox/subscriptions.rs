@@ -1,5 +1,10 @@
 //! A service in any language that is handed events.
 
+mod failing;
+mod networks;
+mod pause;
+mod records;
+
 use crate::health::watch;
 use crate::scene::{Scene, eventually, get};
 use std::sync::{Arc, Mutex};

@@ -5,7 +5,7 @@ mod headers;
 mod keys;
 mod partitioners;
 mod records;
-mod registry;
+pub(crate) mod registry;
 mod rejections;
 mod sdks;
 mod settings;

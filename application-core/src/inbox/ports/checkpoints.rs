@@ -59,6 +59,10 @@ pub enum CommitOrigin {
     OtherClient,
 }
 
+/// The reason in the reports of a member that has stopped for an operator's pause.
+#[doc(hidden)]
+pub const PAUSED: &str = "paused by an operator";
+
 /// A newly assigned partition.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -163,6 +167,12 @@ pub trait CheckpointStore: Send + Sync {
         group: &str,
         report: &MemberReport,
     ) -> Result<TopicState, StoreError>;
+
+    /// Whether an operator had paused the subscription when its state was last read. It makes no request.
+    fn is_paused(&self) -> bool;
+
+    /// Records a problem that does not stall the subscription, or without `detail` its end. It expires after 15 minutes.
+    async fn note_incident(&self, code: &str, detail: Option<&str>) -> Result<(), StoreError>;
 
     /// A replay's checkpoints by partition.
     async fn replay_checkpoints(

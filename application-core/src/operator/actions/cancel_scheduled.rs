@@ -5,7 +5,7 @@ use domain_core::permission::Permission;
 
 pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     name: "cancel_scheduled",
-    permissions: &[Permission::Destroy],
+    permissions: &[Permission::Read, Permission::Destroy],
     needs_approval: true,
     route: "/scheduled/{eventId}/cancel",
     command: ["scheduled", "cancel"],

@@ -9,7 +9,9 @@ mod compensate_bulk;
 mod descriptor;
 mod detach_outbox;
 mod force_handover;
+mod hold_record;
 mod invocation;
+mod pause_subscription;
 mod reconciliation;
 mod reset_subscription;
 mod retire_contract;
@@ -18,6 +20,7 @@ mod retry_now;
 mod send_scheduled_now;
 #[cfg(test)]
 mod tests;
+mod unpause_subscription;
 mod unretire_contract;
 
 pub use descriptor::{Descriptor, Format, Parameter};
@@ -49,6 +52,9 @@ macro_rules! actions {
 
 actions! {
     RetryNow => retry_now,
+    PauseSubscription => pause_subscription,
+    UnpauseSubscription => unpause_subscription,
+    HoldRecord => hold_record,
     ResetSubscription => reset_subscription,
     ForceHandover => force_handover,
     RepairMissingEvents => repair,

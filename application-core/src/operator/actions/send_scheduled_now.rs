@@ -5,7 +5,7 @@ use domain_core::permission::Permission;
 
 pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     name: "send_scheduled_now",
-    permissions: &[Permission::Dispose],
+    permissions: &[Permission::Read, Permission::Dispose],
     needs_approval: false,
     route: "/scheduled/{eventId}/send-now",
     command: ["scheduled", "send-now"],

@@ -42,6 +42,16 @@ pub trait ErasureStore: Send + Sync {
         aggregate: Option<&AggregateId>,
     ) -> Result<Vec<Erasure>, StoreError>;
 
+    /// The latest 100 erasures of the aggregate and the tenants, where these are given, and as many that have not started.
+    /// The default does not filter by tenant.
+    async fn erasures_of(
+        &self,
+        aggregate: Option<&AggregateId>,
+        _tenants: Option<&[TenantScope]>,
+    ) -> Result<Vec<Erasure>, StoreError> {
+        self.erasures(None, aggregate).await
+    }
+
     /// The topic records of an erasure after the one with this number.
     async fn offsets(
         &self,

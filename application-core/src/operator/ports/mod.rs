@@ -20,6 +20,8 @@ pub mod listed;
 pub mod notes;
 #[doc(hidden)]
 pub mod reconciliation;
+#[doc(hidden)]
+pub mod records;
 mod refusal;
 #[doc(hidden)]
 pub mod republish;

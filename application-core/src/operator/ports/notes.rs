@@ -10,6 +10,8 @@ use domain_core::trouble::State;
 pub struct EventNotes {
     /// Whether it has a legal hold; `None` if the store cannot tell.
     pub legal_hold: Option<bool>,
+    /// Its correlation id, if the store can tell.
+    pub correlation_id: Option<String>,
     /// Its latest 50 failures, oldest first, each with its time and the state that the event entered.
     pub failures: Vec<(DatabaseInstant, State, Failure)>,
 }

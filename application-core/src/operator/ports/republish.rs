@@ -51,6 +51,8 @@ pub struct RepublishStatus {
     pub needs_approval: bool,
     /// Keys that were started and are not finished. Their live events wait.
     pub open_keys: u64,
+    /// By subscription, the keys whose events arrive out of order; `None` if the preview had no time to check them all.
+    pub out_of_order: BTreeMap<String, Option<u64>>,
     /// Why it cannot make progress.
     pub blocked_by: Option<RepublishRefusal>,
 }
@@ -174,6 +176,7 @@ impl RepublishStatus {
             past_horizon: row.count("past_horizon")?,
             needs_approval: row.get("needs_approval")?,
             open_keys: row.count("open_keys")?,
+            out_of_order: serde_json::from_str(row.text("out_of_order")?).map_err(|_| invalid())?,
             blocked_by: blocked.then_some(RepublishRefusal::EpochChanged),
         })
     }

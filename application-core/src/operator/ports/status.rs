@@ -1,7 +1,7 @@
 //! The store's port for the status of the whole deployment.
 
 use crate::health::jobs::Depth;
-use crate::health::{About, Finding, RELAY_STARTING};
+use crate::health::{About, Finding, RELAY_STARTING, SubscriptionHealth};
 use crate::store::StoreError;
 use domain_core::identity::ClaimToken;
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,9 @@ pub trait StatusStore: Send + Sync {
 
     /// Reads the deployment. The cost MUST NOT grow with the number of events.
     async fn deployment(&self) -> Result<Deployment, StoreError>;
+
+    /// The failures and the pause of each subscription, by name.
+    async fn subscription_health(&self) -> Result<Vec<SubscriptionHealth>, StoreError>;
 }
 
 /// A process that runs a relay.

@@ -2,7 +2,8 @@
 //!
 //! Invariant: an action is an idempotent command, committed together with its audit row.
 
-use super::{ActionContext, ActionOutcome, HeldRecord, OperatorAction, Refusal};
+use super::records::{RecordPage, RecordSearch, VersionedRetry};
+use super::{ActionContext, ActionOutcome, HeldRecord, Hold, OperatorAction, Refusal};
 use crate::inbox::ports::{ContractFilter, ReplayRequest};
 use crate::store::StoreError;
 use domain_core::audit::AuditEntry;
@@ -65,7 +66,7 @@ pub struct SubscriptionStatus {
     pub group: String,
     /// The incarnation that its offsets belong to.
     pub identity: TopicIdentity,
-    /// `ACTIVE`, `STALLED`, `INACTIVE`, `LOG_TRUNCATED` or `CLUSTER_CHANGED`.
+    /// `ACTIVE`, `STALLED`, `PAUSE_PENDING`, `PAUSED`, `INACTIVE`, `LOG_TRUNCATED` or `CLUSTER_CHANGED`.
     pub state: String,
     /// Why it is stalled or stopped.
     pub reason: Option<String>,
@@ -151,6 +152,21 @@ pub trait SubscriptionAdmin: Send + Sync {
 
     /// Up to `limit` records in backoff, oldest first.
     async fn pending_retries(&self, limit: u32) -> Result<Vec<PendingRetry>, StoreError>;
+
+    /// A page of held records; `None` if the store cannot filter them.
+    #[doc(hidden)]
+    async fn search_held(&self, _: &RecordSearch) -> Result<Option<RecordPage<Hold>>, StoreError> {
+        Ok(None)
+    }
+
+    /// A page of records in backoff; `None` if the store cannot filter them.
+    #[doc(hidden)]
+    async fn search_retrying(
+        &self,
+        _: &RecordSearch,
+    ) -> Result<Option<RecordPage<VersionedRetry>>, StoreError> {
+        Ok(None)
+    }
 
     /// The details of each record, in order. They are empty for a record that is not stored.
     async fn retry_details(&self, records: &[HeldRecord]) -> Result<Vec<RetryDetails>, StoreError> {

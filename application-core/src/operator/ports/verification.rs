@@ -23,6 +23,14 @@ pub trait VerificationReports: Send + Sync {
     /// One verification, or the latest 100.
     async fn reports(&self, id: Option<&CommandId>) -> Result<Vec<Verification>, StoreError>;
 
+    /// The latest 100 verifications of these destinations, or of all. The default does not filter.
+    async fn reports_of(
+        &self,
+        _destinations: Option<&[LogicalDestinationId]>,
+    ) -> Result<Vec<Verification>, StoreError> {
+        self.reports(None).await
+    }
+
     /// A report's missing and different events after a position.
     async fn items(
         &self,

@@ -355,6 +355,37 @@ pub trait OperatorView: Send + Sync {
     /// Up to `limit` bulk actions, newest first, without their refusals.
     async fn bulks(&self, limit: u32) -> Result<Vec<BulkStatus>, StoreError>;
 
+    /// Like [`bulks`](Self::bulks), for those whose filters are within these destinations and tenants. A store MAY add older
+    /// ones that wait for a second operator.
+    #[doc(hidden)]
+    async fn bulks_within(
+        &self,
+        destinations: Option<&[LogicalDestinationId]>,
+        tenants: Option<&[TenantScope]>,
+        limit: u32,
+    ) -> Result<Vec<BulkStatus>, StoreError> {
+        fn is_within<T: PartialEq>(own: Option<&[T]>, allowed: Option<&[T]>) -> bool {
+            allowed.is_none_or(|allowed| {
+                own.is_some_and(|own| own.iter().all(|one| allowed.contains(one)))
+            })
+        }
+        let (mut bulks, mut listed) = (self.bulks(u32::MAX).await?, 0);
+        bulks.retain(|bulk| {
+            let is_visible = is_within(bulk.filter.destinations.as_deref(), destinations)
+                && is_within(bulk.filter.tenants.as_deref(), tenants);
+            listed += u32::from(is_visible);
+            let waits = bulk.state == BulkState::Previewed && bulk.disposition.is_destructive();
+            is_visible && (listed <= limit || waits)
+        });
+        Ok(bulks)
+    }
+
+    /// The latest `limit` replays that reprocess events and have not started.
+    #[doc(hidden)]
+    async fn unstarted_reprocessing(&self, _limit: u32) -> Result<Vec<ReplayStatus>, StoreError> {
+        Ok(Vec::new())
+    }
+
     /// A bulk action, if it exists.
     async fn bulk(&self, bulk: &CommandId) -> Result<Option<BulkStatus>, StoreError>;
 

@@ -1,5 +1,6 @@
 //! The inbox: consuming, delivery by key and replays.
 
+mod list;
 pub(crate) mod records;
 mod render;
 pub(crate) mod replay;

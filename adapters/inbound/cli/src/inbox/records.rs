@@ -1,29 +1,24 @@
 //! `countersign inbox`: records that consumers could not apply.
 
 use super::render;
+use crate::Exit;
 use crate::operator::action::{Justification, apply_to_each, with_retry_hint};
 use crate::operator::bulk;
 use crate::operator::session::{Session, segment};
-use crate::{Exit, complain};
 use application_core::operator::actions::ActionKind;
 use application_core::operator::ports::HeldRecord;
 use clap::{Args, Subcommand};
 use domain_core::inbox::Resume;
 use library_operator_api::CallError;
-use library_operator_api::attempts::{FailedAttempts, RetryList};
+use library_operator_api::attempts::{FailedAttempts, RetryLine, RetryList};
 use library_operator_api::bulk_records::RecordFilter;
-use library_operator_api::inbox::{HeldLine, HeldList, HeldRecords};
+use library_operator_api::inbox::HeldLine;
 use library_operator_api::wire::{ReasonRequest, RecordActionRequest, RecordSelectionRequest};
-use serde::Serialize;
 
 #[derive(Debug, Subcommand)]
 pub enum Inbox {
     /// List held records, oldest first; each blocks its key until it is retried or skipped
-    List {
-        /// List records in backoff instead, which are retried automatically
-        #[arg(long)]
-        retrying: bool,
-    },
+    List(super::list::List),
     /// Show a stored record's failed attempts with response excerpts. Audited; needs outbox:payload
     Attempts {
         /// Record ID from `inbox list` (CONSUMER:TOPIC:PARTITION:OFFSET)
@@ -31,7 +26,7 @@ pub enum Inbox {
         #[command(flatten)]
         why: Justification,
     },
-    /// Show why a record is held, and the next steps
+    /// Show why a record is held or retrying, and the next steps
     Show {
         /// Record ID from `inbox list` (CONSUMER:TOPIC:PARTITION:OFFSET)
         record: String,
@@ -39,7 +34,7 @@ pub enum Inbox {
     /// Retry held records or records in backoff, followed by the later records of their keys
     #[command(visible_alias = "requeue")]
     Retry(RecordAction),
-    /// Discard a held record, so that the later records of its key are applied. Needs approval
+    /// Discard a held or retrying record, so that the later records of its key are applied. Needs approval
     Skip(RecordAction),
 }
 
@@ -108,16 +103,14 @@ struct RecordRef {
 impl Inbox {
     pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
         match self {
-            Self::List { retrying: false } => {
-                let HeldList { records, .. } = session.get("inbox").await?;
-                print_capped(session, &records, render::held_record)
-            }
-            Self::List { retrying: true } => {
-                let list: RetryList = session.get("inbox/retries").await?;
-                print_capped(session, &list.records, render::retrying_record)
-            }
+            Self::List(list) => list.run(session).await,
             Self::Attempts { record, why } => attempts(session, &record, &why).await,
-            Self::Show { record } => session.show(&path(&record), render::held_details).await,
+            Self::Show { record } => match retrying(session, &record).await? {
+                Some(retry) => session
+                    .print(&retry, render::retrying_details)
+                    .map(|()| Exit::Done),
+                None => session.show(&path(&record), render::held_details).await,
+            },
             Self::Retry(action) => action.run(session, Resume::Retry).await,
             Self::Skip(action) => action.run(session, Resume::Skip).await,
         }
@@ -167,7 +160,13 @@ impl RecordAction {
         action: Resume,
     ) -> anyhow::Result<()> {
         let id = &record.id;
-        let row_version = match record.version {
+        let version = match (record.version, action) {
+            (None, Resume::Skip) => retrying(session, id)
+                .await?
+                .and_then(|retry| retry.row_version),
+            (version, _) => version,
+        };
+        let row_version = match version {
             Some(version) => version,
             None => match (session.get::<HeldLine>(&path(id)).await, id.parse()) {
                 (Err(CallError::Refused(problem)), Ok(record))
@@ -237,22 +236,16 @@ fn path(record: &str) -> String {
     format!("inbox/{record}")
 }
 
-/// Prints a list that the server truncates instead of paginating.
-fn print_capped<T: Serialize>(
-    session: &Session,
-    records: &[T],
-    render: fn(&T) -> String,
-) -> anyhow::Result<Exit> {
-    for record in records {
-        session.print(record, render)?;
+/// The record, if it is in backoff.
+async fn retrying(session: &Session, id: &str) -> Result<Option<RetryLine>, CallError> {
+    if id.parse::<HeldRecord>().is_err() {
+        return Ok(None);
     }
-    if records.len() >= HeldRecords::MOST as usize {
-        complain(format_args!(
-            "only the oldest {} records are listed; any others appear as these are resolved",
-            HeldRecords::MOST
-        ));
-    }
-    Ok(Exit::Done)
+    let list: RetryList = session
+        .get(&format!("inbox/retries?record={}", segment(id)))
+        .await?;
+    // An earlier release ignores the filter.
+    Ok(list.records.into_iter().find(|one| one.record == id))
 }
 
 async fn attempts(session: &Session, record: &str, why: &Justification) -> anyhow::Result<Exit> {

@@ -5,6 +5,7 @@ use crate::operator::suggestion::AUDIT_FLAGS;
 use domain_core::bulk::BulkState;
 use library_operator_api::attempts::{FailedAttempt, RetryLine};
 use library_operator_api::inbox::HeldDetails;
+use library_operator_api::records::RecordCounts;
 use library_operator_api::replay::ReplayLine;
 use library_operator_api::subscriptions::{ReceiveOnlyLine, SubscriptionLine};
 use std::fmt::Write as _;
@@ -88,10 +89,45 @@ pub(super) fn held_details(held: &HeldDetails) -> String {
 }
 
 pub(super) fn retrying_record(retry: &RetryLine) -> String {
-    format!(
+    let mut line = format!(
         "{}  {} failed attempts  next at {}",
         retry.record, retry.attempts, retry.retry_at
+    );
+    if let Some(details) = &retry.details {
+        let cause = details.failures.last().map(|latest| &latest.reason);
+        for text in details
+            .aggregate
+            .iter()
+            .chain(&details.contract)
+            .chain(cause)
+        {
+            let _ = write!(line, "  {}", one_line(text));
+        }
+    }
+    line
+}
+
+pub(super) fn retrying_details(retry: &RetryLine) -> String {
+    let record = &retry.record;
+    format!(
+        "{}\n  event ID: {}\n\n\
+         The record is retried automatically. To retry it now, stop its retries or abandon it:\n  \
+         countersign inbox retry {record} {AUDIT_FLAGS}\n  \
+         countersign inbox hold {record} {AUDIT_FLAGS}\n  \
+         countersign inbox skip {record} {AUDIT_FLAGS} --approval CHANGE",
+        retrying_record(retry),
+        one_line(retry.event_id.as_deref().unwrap_or("unknown"))
     )
+}
+
+pub(super) fn counts(counts: &RecordCounts) -> String {
+    let mut text = plural(counts.total, "record");
+    for (filter, values) in counts.by_filter() {
+        for (value, records) in values {
+            let _ = write!(text, "\n{records:>7}  --{filter} {}", one_line(value));
+        }
+    }
+    text
 }
 
 pub(super) fn failed_attempt(attempt: &FailedAttempt) -> String {
@@ -120,6 +156,10 @@ pub(super) fn subscription(one: &SubscriptionLine) -> String {
         one.reported_at.as_deref().unwrap_or("never")
     )];
     lines.extend(one.reason.clone());
+    lines.extend(
+        one.paused_seconds
+            .map(|seconds| format!("paused by an operator {seconds} s ago")),
+    );
     let filtered = one.filtered.filter(|count| *count > 0);
     lines.extend(filtered.map(|count| format!("records filtered out: {count}")));
     lines.extend(one.oldest_retries.iter().map(|retry| {

@@ -128,6 +128,9 @@ pub(crate) async fn create_and_apply(
             });
             return Ok(if dry_run { Exit::Done } else { Exit::Rejected });
         }
+        for warning in bulk.extra.republish.iter().flat_map(|one| one.warnings()) {
+            complain(format_args!("warning: {warning}"));
+        }
         if !no_input && !confirm(&render::bulk_summary(&bulk))? {
             session.print(&bulk, render::bulk)?;
             complain(format_args!(

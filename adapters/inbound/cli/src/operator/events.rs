@@ -47,8 +47,9 @@ pub enum Events {
     Requeue(ByIdOrFilter),
     /// Send delivered events again after a loss, with the same IDs and bytes, as a bulk action with a preview
     ///
-    /// Each aggregate is sent from its first matching event through its latest, so that old state does not overwrite
-    /// new. Past the requeue horizon, a second operator must approve.
+    /// Each aggregate is sent from its first matching event through its latest. An inbox discards the events that it
+    /// has applied, so one that it lacks arrives after them; the preview warns of that. Past the requeue horizon, a
+    /// second operator must approve.
     Republish(crate::history::republish::Republish),
     /// Put events in HOLD, which blocks their aggregates until they are requeued, skipped or compensated
     Hold(ByIdOrFilter),

@@ -339,6 +339,9 @@ pub(crate) fn bulk_summary(bulk: &BulkDetails) -> String {
 pub(crate) fn bulk(bulk: &BulkDetails) -> String {
     let (id, state, (_, done)) = (&bulk.bulk_id, &bulk.state, bulk_verb(bulk));
     let mut lines = vec![format!("{id}  {state}  {}", bulk_summary(bulk))];
+    if let Some(republish) = &bulk.extra.republish {
+        lines.extend(republish.warnings().map(|text| format!("warning: {text}")));
+    }
     // The summaries of the other kinds include their filters.
     if bulk.extra.records.is_none() && bulk.extra.republish.is_none() {
         lines.push(match bulk.filter() {

@@ -90,6 +90,41 @@ impl GroupSurvey {
         result
     }
 
+    /// Inspects one group, records its members in the store, and returns whether it has none.
+    ///
+    /// # Errors
+    /// [`SurveyError`], also if the login may not describe the group.
+    pub async fn is_vacant(
+        &self,
+        store: &dyn GroupStore,
+        group: &str,
+        login: Connection,
+    ) -> Result<bool, SurveyError> {
+        let probe = Probe::new(login, &self.topic, group);
+        match probe.view().await {
+            Ok(View {
+                cluster,
+                members: Members::Listed(members),
+            }) => {
+                let check = GroupCheck {
+                    group,
+                    cluster: &cluster,
+                    members: Some(&members),
+                    role: GroupRole::Observer,
+                };
+                store.check_group(check).await?;
+                Ok(members.is_empty())
+            }
+            Ok(View {
+                members: Members::Failed(reason) | Members::Unlistable(reason),
+                ..
+            })
+            | Err(ProbeError::Denied(reason) | ProbeError::Unavailable(reason)) => {
+                Err(SurveyError::Brokers(reason))
+            }
+        }
+    }
+
     fn skip(&mut self, group: String, reason: &str) {
         tracing::info!(
             group,

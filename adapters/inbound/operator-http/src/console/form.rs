@@ -14,12 +14,21 @@ use maud::{Markup, html};
 /// Each action's button with its effect, or with the reason why it is unavailable. `query` prefills the forms.
 pub(crate) fn buttons(below: &str, query: &str, actions: &[Action]) -> Markup {
     let mark = if query.is_empty() { "" } else { "?" };
+    let linked = actions
+        .iter()
+        .map(|action| (format!("{below}/{}{mark}{query}", action.word), action));
+    linked_buttons(linked)
+}
+
+/// Like [`buttons`], with the URL of each action's form.
+pub(crate) fn linked_buttons<'a>(actions: impl Iterator<Item = (String, &'a Action)>) -> Markup {
+    let actions = Vec::from_iter(actions);
     html! {
         @if !actions.is_empty() { ul.acts {
-            @for action in actions {
+            @for (form, action) in actions {
                 li {
                     @match &action.unavailable {
-                        None => a.button data-destructive[action.destructive] href={ (below) "/" (action.word) (mark) (query) } { (action.name) }
+                        None => a.button data-destructive[action.destructive] href=(form) { (action.name) }
                         Some(_) => span.button aria-disabled="true" role="link" { (action.name) }
                     }
                     p { @match &action.unavailable {

@@ -64,6 +64,11 @@ async fn direct(context: &Context, id: &str) -> Result<Vec<Match>, ErrorPage> {
             matches.push((*name, format!("{pages}/{}", segment(id))));
         }
     }
+    if record.is_some()
+        && probe(context, &url("/inbox/retries", &[("record", id)])).await?["counts"]["total"] == 1
+    {
+        matches.push(("Retrying record", format!("/console/inbox/{}", segment(id))));
+    }
     let list = probe(context, "/subscriptions").await?;
     let subscriptions = list["subscriptions"].as_array();
     if subscriptions.is_some_and(|all| all.iter().any(|one| one["name"] == id)) {
@@ -81,15 +86,29 @@ async fn direct(context: &Context, id: &str) -> Result<Vec<Match>, ErrorPage> {
 
 /// Matches an aggregate that is written with its type, an ordering key, or an object that only the audit log remembers.
 async fn indirect(context: &Context, text: &str) -> Result<Option<Match>, ErrorPage> {
-    let blocked: Events = context.get("/scopes?limit=1000").await?;
-    let blocked = blocked.events.iter().find(|one| one.record_key == text);
-    let typed = blocked.map_or(text, |first| &first.aggregate);
+    let blocked = blocked_aggregate(context, text).await?;
+    let typed = blocked.as_deref().unwrap_or(text);
     if let Some((_, id)) = typed.split_once(' ')
         && let Some(found) = aggregate(context, id).await?
     {
         return Ok(Some(found));
     }
     audited(context, "Audit subject", "subject", text).await
+}
+
+/// The blocked aggregate that has this ordering key.
+async fn blocked_aggregate(context: &Context, key: &str) -> Result<Option<String>, ErrorPage> {
+    let mut cursor = Some("0".to_owned());
+    while let Some(after) = cursor {
+        let page: Events = context
+            .get(&format!("/scopes?limit=1000&cursor={after}"))
+            .await?;
+        if let Some(first) = page.events.into_iter().find(|one| one.record_key == key) {
+            return Ok(Some(first.aggregate));
+        }
+        cursor = page.next_cursor;
+    }
+    Ok(None)
 }
 
 async fn aggregate(context: &Context, id: &str) -> Result<Option<Match>, ErrorPage> {

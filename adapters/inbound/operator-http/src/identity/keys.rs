@@ -5,12 +5,13 @@
 
 use super::signature::algorithms;
 use crate::remote;
+use application_core::health::{About, Finding, HealthMonitor};
 use application_core::inbox::consume::chain;
 use jsonwebtoken::DecodingKey;
 use jsonwebtoken::jwk::{Jwk, JwkSet, PublicKeyUse};
 use library_input::KEY_SET;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -37,6 +38,8 @@ pub(super) struct Keys {
     known: Mutex<Known>,
     /// Held during a reload. A request with a fresh cached key does not wait for it.
     reading: tokio::sync::Mutex<()>,
+    /// Receives the result of each reload.
+    pub(super) health: Weak<HealthMonitor>,
 }
 
 #[derive(Debug)]
@@ -65,6 +68,7 @@ impl Keys {
             source,
             known: Mutex::new(Known { set, read: None }),
             reading: tokio::sync::Mutex::default(),
+            health: Weak::new(),
         }
     }
 
@@ -80,6 +84,17 @@ impl Keys {
             return key;
         }
         let set = self.load().await;
+        if let Some(health) = self.health.upgrade() {
+            let finding = set.as_ref().err().map(|error| Finding {
+                code: "TOKEN_KEYS_AWAY",
+                about: About::Whole("operator API"),
+                stops: &[],
+                text: format!(
+                    "cannot load operators.keys: {error}. A later request with a token tries again"
+                ),
+            });
+            health.set_findings("token keys", Vec::from_iter(finding));
+        }
         let mut known = self.known();
         known.read = Some(Instant::now());
         match set {

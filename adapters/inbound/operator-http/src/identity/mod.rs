@@ -17,6 +17,7 @@ pub use sso::SsoClient;
 pub(crate) use sso::{Attempt, Sso, describe_error};
 pub(crate) use verified::{VerifiedToken, name_limiting_roles, record_identity};
 
+use application_core::health::HealthMonitor;
 use application_core::operator::{Principal, Role};
 use axum::http::HeaderName;
 use domain_core::hashing::Sha256Digest;
@@ -28,6 +29,7 @@ use keys::Keys;
 use rejection::excerpt;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// How far the issuer's clock may be ahead. There is no leeway for expiry.
 const CLOCK_SKEW_SECONDS: u64 = 60;
@@ -107,6 +109,16 @@ impl Authenticator {
                 .map(|client| Sso::new(issuer.name.clone(), client)),
             issuer,
         })
+    }
+
+    /// Reports unavailable keys as a finding.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reporting_to(mut self, health: &Arc<HealthMonitor>) -> Self {
+        if let Self::Tokens(tokens) = &mut self {
+            tokens.keys.health = Arc::downgrade(health);
+        }
+        self
     }
 
     /// Loads what authentication depends on. Returns each checked profile key with its result.

@@ -3,6 +3,7 @@
 use crate::console::context::url;
 use crate::console::page::{duration, prose};
 use crate::console::runbooks;
+use crate::inbox::console::filters::{HELD, RETRYING};
 use crate::operator::console::aggregates::pause_url;
 use library_operator_api::status::{DeploymentStatus, StatusProblem};
 use maud::{Markup, html};
@@ -52,6 +53,7 @@ fn problem(problem: &StatusProblem) -> Markup {
 fn list(problem: &StatusProblem) -> Option<(&'static str, String)> {
     let command = &problem.next.first()?.command;
     let group = command.split(' ').nth(1)?;
+    let subscription = problem.subscription.as_deref().unwrap_or_default();
     Some(match (problem.code.as_str(), group) {
         ("FENCED", _) => match &problem.destination {
             Some(name) => ("Unpause", pause_url("lift", "DESTINATION", name)),
@@ -70,11 +72,19 @@ fn list(problem: &StatusProblem) -> Option<(&'static str, String)> {
             "/console/deployment#destinations".to_owned(),
         ),
         (_, "events") => ("Show the failed events", "/console/events".to_owned()),
-        (_, "inbox") => {
-            let name = problem.subscription.as_deref().unwrap_or_default();
-            let list = url("/console/inbox", &[("subscription", name)]);
-            ("Show the held records", list + "#held")
-        }
+        ("DELIVERY_RETRIED" | "SUBSCRIPTION_FAILING", _) => (
+            "Show the retrying records",
+            RETRYING.of_subscription(subscription),
+        ),
+        ("SUBSCRIPTION_PAUSED" | "PAUSE_NEARS_RETENTION", _) => (
+            "Unpause",
+            url(
+                "/console/actions/unpause_subscription",
+                &[("name", subscription)],
+            ),
+        ),
+        (_, "inbox") => ("Show the held records", HELD.of_subscription(subscription)),
+        (_, "replay") => ("Start a replay", "/console/replays".to_owned()),
         (_, "subscriptions") => ("Show the subscriptions", "/console/inbox".to_owned()),
         (_, "reconciliation") => ("Show the reconciliation", "/console/recovery".to_owned()),
         _ => return None,

@@ -14,6 +14,7 @@ use domain_core::topic::TopicIdentity;
 use sqlx::Row as _;
 use sqlx::postgres::PgRow;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// A move rewrites every stored record of the old topic.
@@ -157,6 +158,22 @@ impl CheckpointStore for PostgresInbox {
         report: &MemberReport,
     ) -> Result<TopicState, StoreError> {
         self.save_report(topic, group, report, true).await
+    }
+
+    fn is_paused(&self) -> bool {
+        self.is_paused.load(Ordering::Relaxed)
+    }
+
+    async fn note_incident(&self, code: &str, detail: Option<&str>) -> Result<(), StoreError> {
+        self.store
+            .run(async |tx| {
+                let note = sqlx::query("SELECT countersign.note_incident($1, $2, $3)")
+                    .bind(self.consumer.id.as_str())
+                    .bind(code)
+                    .bind(detail);
+                tx.fetch_and_commit(note).await.map(drop)
+            })
+            .await
     }
 
     async fn replay_checkpoints(

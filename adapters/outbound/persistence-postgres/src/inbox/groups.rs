@@ -85,6 +85,32 @@ impl PostgresStore {
         .await
     }
 
+    /// Moves a subscription to `group` if its `group-prefix` has changed. Returns the former group instead, unless that is
+    /// `vacated`, its members have stopped reporting and this database is no copy.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn change_group_prefix(
+        &self,
+        subscription: &str,
+        prefix: Option<&str>,
+        group: &str,
+        vacated: Option<&str>,
+    ) -> Result<Option<String>, StoreError> {
+        self.run(async |mut tx| {
+            let change = sqlx::query("SELECT countersign.change_group_prefix($1, $2, $3, $4)")
+                .bind(subscription)
+                .bind(prefix)
+                .bind(group)
+                .bind(vacated);
+            let row = tx.one(change).await?;
+            tx.commit().await?;
+            Ok(row.try_get(0)?)
+        })
+        .await
+    }
+
     /// Whether there is a group that this database has not joined, and in which its original could appear.
     ///
     /// # Errors

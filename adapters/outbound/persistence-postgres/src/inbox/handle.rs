@@ -10,6 +10,7 @@ use sqlx::postgres::PgArguments;
 use sqlx::query::Query;
 use sqlx::{Postgres, Transaction};
 use std::collections::HashSet;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -42,6 +43,8 @@ pub struct PostgresInbox {
     pub(super) most_stored: i64,
     /// The epoch in which the consumer resumed its partitions. Writes in any other epoch are rejected.
     pub(super) epoch: Arc<Mutex<Option<DatabaseEpoch>>>,
+    /// Whether the subscription was paused when its state was last read.
+    pub(super) is_paused: Arc<AtomicBool>,
 }
 
 impl PostgresInbox {
@@ -127,6 +130,7 @@ impl PostgresStore {
             forwarder: None,
             most_stored: i64::from(most_stored),
             epoch: Arc::default(),
+            is_paused: Arc::default(),
         }
     }
 

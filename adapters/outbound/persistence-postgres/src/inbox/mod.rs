@@ -79,9 +79,7 @@ impl Inbox for PostgresInbox {
     }
 
     async fn dead_lettered(&self, record: &Record, trouble: &Trouble) -> Result<(), StoreError> {
-        let Some(event_id) = &record.headers.id else {
-            return Ok(());
-        };
+        let event_id = record.headers.id.as_deref();
         let note = async |tx| record_dead_letter(tx, &self.consumer, event_id, trouble).await;
         self.store.run(note).await
     }

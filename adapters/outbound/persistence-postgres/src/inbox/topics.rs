@@ -17,6 +17,7 @@ use sqlx::postgres::{PgArguments, PgRow};
 use sqlx::query::Query;
 use sqlx::{Postgres, Row as _};
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Attaching may rewrite every stored record of the topic.
@@ -320,6 +321,9 @@ impl Subscription<'_> {
         let Some(first) = rows.first() else {
             return Ok(TopicState::default());
         };
+        self.inbox
+            .is_paused
+            .store(first.try_get("paused")?, Ordering::Relaxed);
         let mut partitions = BTreeMap::new();
         for row in &rows {
             if let Some(partition) = row.try_get::<Option<i32>, _>("partition")? {

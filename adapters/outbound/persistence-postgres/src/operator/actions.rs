@@ -1,7 +1,7 @@
 //! The store call of each action that has a descriptor.
 
 use super::{
-    compensation, copies, retired_contracts, retirement, retries, scheduled, subscriptions,
+    compensation, copies, pauses, retired_contracts, retirement, retries, scheduled, subscriptions,
 };
 use crate::errors::Result;
 use crate::history::reconciliation;
@@ -39,6 +39,9 @@ impl Effect<Tx> for Invocation {
             }
             ActionKind::CompensateBulk => compensation::preview(tx, id, context, self).await?,
             ActionKind::RetryNow => retries::retry_now(tx, self).await?,
+            ActionKind::HoldRecord => retries::hold(tx, self.subject()).await?,
+            ActionKind::PauseSubscription => pauses::set(tx, self.subject(), true).await?,
+            ActionKind::UnpauseSubscription => pauses::set(tx, self.subject(), false).await?,
             ActionKind::CancelScheduled => scheduled::cancel(tx, self.subject()).await?,
             ActionKind::SendScheduledNow => scheduled::send_now(tx, self.subject()).await?,
             ActionKind::RetireContract => {

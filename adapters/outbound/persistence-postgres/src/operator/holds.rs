@@ -39,9 +39,10 @@ pub(super) async fn list(tx: Tx, only: Option<&HeldRecord>, limit: u32) -> Resul
 #[async_trait::async_trait]
 impl InboxTransaction for Tx {
     async fn resume(&mut self, request: &ResumeRequest, approved: bool) -> Result<Applied> {
-        let held = "SELECT scope, envelope_sha256, event_id, trouble, row_version FROM countersign.inbox_hold \
+        let held = "SELECT scope, envelope_sha256, event_id, coalesce(trouble, 'HANDLER_FAILED') AS trouble, row_version \
+                      FROM countersign.inbox_hold \
                      WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 AND record_offset = $5 \
-                       AND trouble IS NOT NULL AND (NOT released OR $6) FOR UPDATE";
+                       AND (trouble IS NOT NULL AND (NOT released OR $6) OR retry_at IS NOT NULL AND $6) FOR UPDATE";
         let held = named(held, &request.record)
             .bind(request.record.offset)
             .bind(request.how == Resume::Skip);
@@ -68,8 +69,8 @@ impl InboxTransaction for Tx {
                              RETURNING tenant_scope, event_id \
                             ) \
                             INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, \
-                                                                       envelope_sha256) \
-                            SELECT DISTINCT $1, $2, tenant_scope, event_id, $6 FROM gone WHERE event_id IS NOT NULL \
+                                                                       envelope_sha256, skipped) \
+                            SELECT DISTINCT $1, $2, tenant_scope, event_id, $6, true FROM gone WHERE event_id IS NOT NULL \
                                 ON CONFLICT DO NOTHING";
                 let scope: &[u8] = held.try_get("scope")?;
                 let event: Option<&str> = held.try_get("event_id")?;

@@ -15,6 +15,8 @@ pub(crate) mod gate;
 mod holds;
 pub(crate) mod identities;
 mod listed;
+mod pauses;
+mod records;
 mod replays;
 mod retention;
 mod retired_contracts;

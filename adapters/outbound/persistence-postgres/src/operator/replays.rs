@@ -41,6 +41,13 @@ pub(super) async fn list(
     Ok(replays)
 }
 
+pub(super) async fn unstarted_reprocessing(tx: Tx, limit: u32) -> Result<Vec<ReplayStatus>> {
+    let find = "SELECT * FROM countersign.inbox_replay WHERE state = 'PREVIEWED' AND effect_generation > 0 \
+                 ORDER BY asked_at DESC LIMIT $1";
+    let found = tx.fetch_and_commit(sqlx::query(find).bind(i64::from(limit)));
+    found.await?.0.iter().map(read).collect()
+}
+
 fn read(row: &PgRow) -> Result<ReplayStatus> {
     let matched: Option<i64> = row.try_get("matched")?;
     let counted = match matched {

@@ -1,5 +1,7 @@
-//! Ends the backoff of stored records. The consumer then reads them like any that are due, so each key keeps its order.
+//! Operator actions on records in backoff. Each key keeps its order.
 
+use super::holds::named;
+use super::subscriptions::json_of;
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::actions::{Invocation, Rejection};
@@ -7,14 +9,31 @@ use application_core::operator::ports::HeldRecord;
 use serde_json::{Value, json};
 use sqlx::FromRow as _;
 
+fn no_record() -> Rejection {
+    let text = "No such record is waiting for a retry. Check `countersign inbox list`, also with `--retrying`.";
+    Rejection::NotFound(text.to_owned())
+}
+
+pub(super) async fn hold(tx: &mut Tx, record: &str) -> Result<Result<Value, Rejection>> {
+    let Ok(record) = record.parse::<HeldRecord>() else {
+        return Ok(Err(no_record()));
+    };
+    let hold = named(
+        "SELECT countersign.hold_record($1, $2, $3, $4, $5)::text",
+        &record,
+    );
+    Ok(
+        match json_of(tx.all(hold.bind(record.offset)).await?.first())? {
+            Value::Null => Err(no_record()),
+            details => Ok(details),
+        },
+    )
+}
+
 pub(super) async fn retry_now(
     tx: &mut Tx,
     action: &Invocation,
 ) -> Result<Result<Value, Rejection>> {
-    let no_record = || {
-        let text = "No such record is waiting for a retry. Check `countersign inbox list`, also with `--retrying`.";
-        Rejection::NotFound(text.to_owned())
-    };
     let record = match action.option("record").map(str::parse::<HeldRecord>) {
         None => None,
         Some(Ok(record)) if record.consumer.id.as_str() == action.subject() => Some(record),

@@ -1,18 +1,19 @@
 //! Operator views and actions for subscriptions.
 
 use super::transaction::SELECTING;
-use super::{audit, bulk_holds, holds, replays};
+use super::{audit, bulk_holds, holds, records, replays};
 use crate::PostgresStore;
 use crate::columns::Columns;
 use crate::errors::{Fault, Result};
 use crate::jobs::topics::identity;
 use crate::store::Tx;
+use application_core::inbox::ports::PAUSED;
 use application_core::operator::execute::Effect;
-use application_core::operator::ports::rows;
-use application_core::operator::ports::rows::{Column as _, Row as _};
+use application_core::operator::ports::records::{RecordPage, RecordSearch, VersionedRetry};
+use application_core::operator::ports::rows::Row as _;
 use application_core::operator::ports::{
-    ActionContext, ActionOutcome, ControlTransaction as _, HeldRecord, LatestReceipt, PendingRetry,
-    Refusal, RetryDetails, SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
+    ActionContext, ActionOutcome, ControlTransaction as _, HeldRecord, Hold, LatestReceipt,
+    PendingRetry, Refusal, RetryDetails, SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
 };
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
@@ -38,7 +39,7 @@ impl SubscriptionAdmin for PostgresStore {
     async fn statuses(&self) -> Result<Vec<SubscriptionStatus>, StoreError> {
         self.run(async |mut tx| {
             let rows = tx
-                .all(sqlx::query(include_str!("sql/subscriptions.sql")))
+                .all(sqlx::query(include_str!("sql/subscriptions.sql")).bind(PAUSED))
                 .await?;
             let retries = retries(&mut tx, u32::MAX, 3).await?;
             tx.commit().await?;
@@ -79,6 +80,22 @@ impl SubscriptionAdmin for PostgresStore {
             Ok(retries)
         })
         .await
+    }
+
+    async fn search_held(
+        &self,
+        search: &RecordSearch,
+    ) -> Result<Option<RecordPage<Hold>>, StoreError> {
+        self.run(async |tx| records::held(tx, search).await.map(Some))
+            .await
+    }
+
+    async fn search_retrying(
+        &self,
+        search: &RecordSearch,
+    ) -> Result<Option<RecordPage<VersionedRetry>>, StoreError> {
+        self.run(async |tx| records::retrying(tx, search).await.map(Some))
+            .await
     }
 
     async fn retry_details(&self, records: &[HeldRecord]) -> Result<Vec<RetryDetails>, StoreError> {
@@ -216,14 +233,7 @@ async fn retries(tx: &mut Tx, limit: u32, per_subscription: u32) -> Result<Vec<P
     let query = sqlx::query(include_str!("sql/pending_retries.sql"))
         .bind(i64::from(limit))
         .bind(i64::from(per_subscription));
-    tx.fetch(query).await?.each(|row| {
-        Ok(PendingRetry {
-            record: rows::held_record(row)?,
-            event_id: row.get("event_id")?,
-            attempts: row.get("attempts").map(i32::unsigned_abs)?,
-            retry_at: row.instant("retry_micros")?,
-        })
-    })
+    tx.fetch(query).await?.each(records::pending_retry)
 }
 
 fn retry_details(row: &PgRow) -> Result<RetryDetails> {

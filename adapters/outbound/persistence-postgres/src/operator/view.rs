@@ -179,6 +179,29 @@ impl OperatorView for PostgresStore {
         .await
     }
 
+    async fn bulks_within(
+        &self,
+        destinations: Option<&[LogicalDestinationId]>,
+        tenants: Option<&[TenantScope]>,
+        limit: u32,
+    ) -> Result<Vec<BulkStatus>, StoreError> {
+        self.run(async |tx| {
+            let find = sqlx::query(include_str!("sql/listed_bulks.sql"))
+                .bind(destinations.map(|all| Vec::from_iter(all.iter().map(|one| one.as_str()))))
+                .bind(tenants.map(|all| Vec::from_iter(all.iter().map(|one| one.as_str()))))
+                .bind(i64::from(limit));
+            tx.fetch_and_commit(find)
+                .await?
+                .each(|row| rows::bulk_status(row, []))
+        })
+        .await
+    }
+
+    async fn unstarted_reprocessing(&self, limit: u32) -> Result<Vec<ReplayStatus>, StoreError> {
+        self.run(async |tx| replays::unstarted_reprocessing(tx, limit).await)
+            .await
+    }
+
     async fn bulk(&self, id: &CommandId) -> Result<Option<BulkStatus>, StoreError> {
         self.run(async |mut tx| {
             let bulk = "SELECT * FROM countersign.outbox_bulk WHERE bulk_id = $1";
@@ -288,6 +311,11 @@ async fn notes(mut tx: Tx, position: i64) -> Result<EventNotes> {
     let held = "SELECT FROM countersign.outbox_legal_hold WHERE position = $1";
     let mut notes = EventNotes::default();
     notes.legal_hold = Some(!tx.all(sqlx::query(held).bind(position)).await?.is_empty());
+    let correlation = "SELECT (SELECT head::json ->> 'correlationId' FROM countersign.outbox_head WHERE position = $1)";
+    notes.correlation_id = tx
+        .one(sqlx::query(correlation).bind(position))
+        .await?
+        .try_get(0)?;
     let failures = sqlx::query(include_str!("sql/event_failures.sql")).bind(position);
     for row in tx.fetch_and_commit(failures).await?.iter() {
         let (at, state) = (

@@ -2,7 +2,8 @@
 
 use crate::PostgresStore;
 use crate::columns::Columns;
-use crate::store::Statement;
+use crate::errors::Fault;
+use crate::store::{Statement, Tx};
 use application_core::operator::ports::rows::Row as _;
 use application_core::relay::ports::{Catalog, Destination, Publication, PublishedContract};
 use application_core::store::StoreError;
@@ -16,6 +17,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub(crate) const PUBLISH_CONTRACT: &str = "SELECT countersign.publish_contract_as($1, $2, $3, $4, $5, $6 * interval '1 second', $7, $8, $9, $10)";
+
+/// A handover that waits for a paused subscription would stop the destination for all consumers.
+async fn require_unpaused(tx: &mut Tx, destination: &str) -> Result<(), Fault> {
+    let paused = sqlx::query(include_str!("sql/paused_readers.sql")).bind(destination);
+    match tx.one(paused).await?.try_get::<Option<String>, _>(0)? {
+        None => Ok(()),
+        Some(names) => Err(Fault::Refused(format!(
+            "{destination} cannot use its new partitions while these subscriptions are paused: {names}. Nothing was \
+             published; run `countersign subscriptions unpause` first"
+        ))),
+    }
+}
 
 /// Binds a contract to a statement whose parameters are those of [`PUBLISH_CONTRACT`].
 pub(crate) fn with_contract<'q>(
@@ -125,7 +138,9 @@ impl PostgresStore {
                         .bind(before.try_get::<&str, _>("topic")?)
                         .bind(before.try_get::<i32, _>("partitions")?)
                         .bind(groups.get(&one.name).cloned().unwrap_or_default());
-                    tx.change(handover).await?;
+                    if tx.change(handover).await? > 0 {
+                        require_unpaused(&mut tx, &one.name).await?;
+                    }
                 }
             }
             for one in contracts {

@@ -3,7 +3,7 @@
 mod confluent;
 mod consuming;
 mod keys;
-mod mutual_tls;
+pub(crate) mod mutual_tls;
 mod publishing;
 mod release_tier;
 

@@ -19,7 +19,7 @@ use testkit::authority::Authority;
     deprecated,
     reason = "the alternative would link a third cryptography library"
 )]
-fn start(ca: &Authority) -> String {
+pub(crate) fn start(ca: &Authority) -> String {
     let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = RootCertStore::empty();

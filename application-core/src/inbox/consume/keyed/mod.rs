@@ -350,7 +350,7 @@ fn explain(pause: Pause, last_failure: &str) -> String {
         ),
         Pause::CircuitOpen => format!(
             "the circuit breaker is open ({last_failure}); \
-             fix the receiver and delivery resumes automatically"
+             delivery resumes automatically once that is fixed"
         ),
         Pause::StorageFull => "the limit of stored records is reached; \
                                fix the receiver or resolve held records \

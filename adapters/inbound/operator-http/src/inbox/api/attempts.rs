@@ -4,26 +4,45 @@
 
 pub use library_operator_api::attempts::*;
 
-use super::records::HeldRecords;
+use super::query::{cursor, search};
 use crate::api::Api;
 use crate::api::problem::ApiError;
-use crate::api::request::{Body, Key, PathId, Reasoned as _, Who};
+use crate::api::request::{Body, Key, PathId, Query, Reasoned as _, Who};
 use crate::api::wire::ReasonRequest;
 use application_core::operator::ports::HeldRecord;
 use axum::Json;
 use axum::extract::State;
 use axum::http::header::CACHE_CONTROL;
 use axum::response::IntoResponse;
+use library_operator_api::records::RecordQuery;
+
+/// The attempts of each record in a list, which bounds the size of the response.
+const LISTED_ATTEMPTS: usize = 3;
 
 /// List records in backoff
-#[utoipa::path(get, path = "/internal/operations/messaging/inbox/retries", tag = "inbox",
+#[utoipa::path(get, path = "/internal/operations/messaging/inbox/retries", tag = "inbox", params(RecordQuery),
     responses((status = OK, description = "The records", body = RetryList)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn retries(
     State(api): State<Api>,
     Who(who): Who,
+    Query(query): Query<RecordQuery>,
 ) -> Result<Json<RetryList>, ApiError> {
-    let retries = api.pending_retries(&who, HeldRecords::MOST).await?;
-    Ok(Json(retries.into()))
+    let search = search(query)?;
+    let page = api.search_retrying(&who, &search).await?;
+    let (retries, versions): (Vec<_>, Vec<_>) = page.records.into_iter().unzip();
+    let records = Vec::from_iter(retries.iter().map(|retry| retry.record.clone()));
+    let mut details = api.retry_details(&who, &records).await?;
+    for one in details.values_mut().filter(|_| search.record.is_none()) {
+        one.failures
+            .drain(..one.failures.len().saturating_sub(LISTED_ATTEMPTS));
+    }
+    let mut list = RetryList::from(retries);
+    for (line, version) in list.records.iter_mut().zip(versions) {
+        line.row_version = Some(version);
+        line.details = details.remove(&line.record).map(Into::into);
+    }
+    (list.next_cursor, list.counts) = (page.next.map(cursor), page.counts.into());
+    Ok(Json(list))
 }
 
 /// Read a stored record's failed attempts; each read is audited

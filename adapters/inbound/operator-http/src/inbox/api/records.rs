@@ -2,26 +2,32 @@
 
 pub use library_operator_api::inbox::*;
 
+use super::query::{cursor, search};
 use crate::api::Api;
 use crate::api::problem::{ApiError, Code};
-use crate::api::request::{Body, Key, PathId, Reasoned as _, Who, variant};
+use crate::api::request::{Body, Key, PathId, Query, Reasoned as _, Who, variant};
 use crate::api::wire::RecordActionRequest;
 use crate::operator::api::actions::perform;
 use application_core::operator::Principal;
-use application_core::operator::ports::{HeldRecord, OperatorAction, ResumeRequest};
+use application_core::operator::ports::{HeldRecord, Hold, OperatorAction, ResumeRequest};
 use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
 use domain_core::inbox::Resume;
+use library_operator_api::records::RecordQuery;
 
 /// List held records
-#[utoipa::path(get, path = "/internal/operations/messaging/inbox", tag = "inbox",
+#[utoipa::path(get, path = "/internal/operations/messaging/inbox", tag = "inbox", params(RecordQuery),
     responses((status = OK, description = "The held records", body = HeldList)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn held(
     State(api): State<Api>,
     Who(who): Who,
+    Query(query): Query<RecordQuery>,
 ) -> Result<Json<HeldList>, ApiError> {
-    Ok(Json(with_details(&api, &who, None).await?.into()))
+    let page = api.search_held(&who, &search(query)?).await?;
+    let mut list = HeldList::from(with_details(&api, &who, page.records).await?);
+    (list.next_cursor, list.counts) = (page.next.map(cursor), page.counts.into());
+    Ok(Json(list))
 }
 
 /// Get a held record
@@ -33,16 +39,16 @@ pub(crate) async fn record(
     Who(who): Who,
     PathId(record): PathId<HeldRecord>,
 ) -> Result<Json<HeldDetails>, ApiError> {
-    let held = with_details(&api, &who, Some(&record)).await?.pop();
+    let held = api.held(&who, Some(&record), 1).await?;
+    let held = with_details(&api, &who, held).await?.pop();
     held.map(Json).ok_or_else(|| Code::NOT_FOUND.into())
 }
 
 async fn with_details(
     api: &Api,
     who: &Principal,
-    only: Option<&HeldRecord>,
+    held: Vec<Hold>,
 ) -> Result<Vec<HeldDetails>, ApiError> {
-    let held = api.held(who, only, HeldRecords::MOST).await?;
     let records = Vec::from_iter(held.iter().map(|hold| hold.record.clone()));
     let mut details = api.retry_details(who, &records).await?;
     let held = held.into_iter().map(|hold| {
@@ -52,7 +58,7 @@ async fn with_details(
     Ok(held.collect())
 }
 
-/// Retry or skip a held record
+/// Retry or skip a held record, or skip a record in backoff
 #[utoipa::path(post, path = "/internal/operations/messaging/inbox/{record}/dispositions", tag = "inbox",
     params(("record" = String, Path, description = "The record's id, as `GET /inbox` lists it")), request_body = RecordActionRequest,
     responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),

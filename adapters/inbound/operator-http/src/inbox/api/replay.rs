@@ -8,6 +8,7 @@ use crate::api::request::{Body, Key, PathId, Reasoned as _, Who, field, instant,
 use crate::api::wire::StepRequest;
 use crate::operator::api::actions::{perform, respond};
 use application_core::inbox::ports::{ContractFilter, OffsetRange, ReplayRequest, ReplayScope};
+use application_core::operator::Denial;
 use application_core::operator::ports::{OperatorAction, SubscriptionAction};
 use axum::Json;
 use axum::extract::State;
@@ -18,14 +19,21 @@ use domain_core::identity::{CommandId, ConsumerId, ContractId, EventId};
 /// The maximum number of replays in a response.
 const MOST: u32 = 100;
 
-/// List the latest 100 replays
+/// List the latest 100 replays, and older ones that await approval
 #[utoipa::path(get, path = "/internal/operations/messaging/replays", tag = "inbox",
     responses((status = OK, description = "The replays", body = Replays)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn replays(
     State(api): State<Api>,
     Who(who): Who,
 ) -> Result<Json<Replays>, ApiError> {
-    let replays = api.replays(&who, None, MOST).await?;
+    let mut replays = api.replays(&who, None, MOST).await?;
+    let mut older = api
+        .view
+        .unstarted_reprocessing(MOST)
+        .await
+        .map_err(Denial::from)?;
+    older.retain(|one| replays.iter().all(|listed| listed.id != one.id));
+    replays.extend(older);
     let replays = replays.into_iter().map(ReplayLine::from).collect();
     Ok(Json(Replays { replays }))
 }

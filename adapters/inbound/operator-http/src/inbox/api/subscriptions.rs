@@ -5,6 +5,7 @@ pub use library_operator_api::subscriptions::*;
 use crate::api::Api;
 use crate::api::problem::ApiError;
 use crate::api::request::Who;
+use application_core::operator::Denial;
 use axum::Json;
 use axum::extract::State;
 
@@ -20,9 +21,14 @@ pub(crate) async fn subscriptions(
     let records: Vec<_> = retries.map(|retry| retry.record.clone()).collect();
     let mut details = api.retry_details(&who, &records).await?;
     let mut filtered = api.filtered_counts(&who).await?;
+    let health = match api.view.status_store() {
+        Some(store) => store.subscription_health().await.map_err(Denial::from)?,
+        None => Vec::new(),
+    };
     let mut list = SubscriptionList::from(statuses);
     for subscription in &mut list.subscriptions {
         let key = (subscription.name.clone(), subscription.topic.clone());
+        subscription.add_health(&health);
         subscription.filtered = filtered.remove(&key);
         for retry in &mut subscription.oldest_retries {
             retry.details = details.remove(&retry.record).map(Into::into);

@@ -1,5 +1,6 @@
 //! Console pages and their actions.
 
+pub(crate) mod filters;
 pub(crate) mod record_actions;
 pub(crate) mod records;
 pub(crate) mod replay_actions;

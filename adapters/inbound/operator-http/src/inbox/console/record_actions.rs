@@ -1,11 +1,15 @@
-//! Actions on a held record.
+//! Actions on a held or retrying record.
 
+use super::responses;
 use crate::console::action::{Action, missing};
 use crate::console::context::{Params, segment};
-use crate::inbox::api::records::HeldLine;
+use crate::operator::console::described::prefilled;
 use application_core::operator::Principal;
+use application_core::operator::actions::ActionKind;
+use application_core::operator::ports::HeldRecord;
 use domain_core::inbox::Resume;
 use domain_core::permission::Permission;
+use library_operator_api::attempts::RecordDetails;
 use serde_json::json;
 
 /// The permissions that an action on held records needs.
@@ -16,9 +20,63 @@ pub(crate) fn needed(how: Resume) -> &'static [Permission] {
     }
 }
 
-pub(crate) fn about_record(who: &Principal, held: &HeldLine, params: &Params) -> Vec<Action> {
+/// The state of a failed record, as far as its actions depend on it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RecordState {
+    Held,
+    /// An operator has retried it after a hold.
+    Released,
+    InBackoff,
+}
+
+/// The actions that suit a record's state, each with the URL of its form. Reading the responses returns to `event`'s page.
+pub(crate) fn remedies(
+    who: &Principal,
+    record: &str,
+    state: RecordState,
+    details: Option<&RecordDetails>,
+    event: Option<&str>,
+) -> Vec<(String, Action)> {
+    let mut all = Vec::new();
+    if details.is_some_and(responses::exist) {
+        all.push((
+            responses::form_url(record, event),
+            responses::action(who, record),
+        ));
+    }
+    if let Ok(parsed) = record.parse::<HeldRecord>()
+        && state != RecordState::Held
+    {
+        let query = [("name", parsed.consumer.id.as_str()), ("record", record)];
+        let (form, mut retry) = prefilled(who, ActionKind::RetryNow, &query);
+        "Retries this record now, then the later records with the same key."
+            .clone_into(&mut retry.effect);
+        all.extend([
+            (form, retry),
+            prefilled(who, ActionKind::HoldRecord, &query[1..]),
+        ]);
+    }
+    // A button needs no row version, because its form reads the current one.
+    let decisions = about_record(who, record, state, 0, &Params::default()).into_iter();
+    let decisions = decisions.filter(|action| action.destructive || state == RecordState::Held);
+    all.extend(decisions.map(|action| {
+        (
+            format!("/console/inbox/{}/{}", segment(record), action.word),
+            action,
+        )
+    }));
+    all
+}
+
+pub(crate) fn about_record(
+    who: &Principal,
+    record: &str,
+    state: RecordState,
+    row_version: i64,
+    params: &Params,
+) -> Vec<Action> {
     let seen = params.get("seen").and_then(|seen| seen.parse().ok());
-    let seen: i64 = seen.unwrap_or(held.row_version);
+    let seen: i64 = seen.unwrap_or(row_version);
     let action = |how: &Resume| {
         let (word, name, effect) = match how {
             Resume::Retry => (
@@ -36,17 +94,17 @@ pub(crate) fn about_record(who: &Principal, held: &HeldLine, params: &Params) ->
             word,
             name,
             effect: effect.to_owned(),
-            unavailable: match (how, held.released) {
+            unavailable: match (how, state != RecordState::Held) {
                 (Resume::Retry, true) => Some("the record is already being retried".to_owned()),
                 _ => missing(who, needed(*how)),
             },
             destructive: *how == Resume::Skip,
             approval: *how == Resume::Skip,
             seen: seen.to_string(),
-            path: format!("/inbox/{}/dispositions", segment(&held.record)),
+            path: format!("/inbox/{}/dispositions", segment(record)),
             body: json!({ "disposition": how.as_str(), "rowVersion": seen }),
             fields: Vec::new(),
-            command: format!("countersign inbox {word} {}@{seen}", held.record),
+            command: format!("countersign inbox {word} {record}@{seen}"),
         }
     };
     Resume::ALL.iter().map(action).collect()

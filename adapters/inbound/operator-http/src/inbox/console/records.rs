@@ -1,66 +1,54 @@
 //! The Consumers page, held records, and actions on those records.
 
-use super::{responses, retries, subscriptions};
-use crate::console::action::{about_all_records, about_record, about_selected_records};
-use crate::console::context::{Context, Form, Params, segment};
-use crate::console::form::{buttons, handle};
+use super::filters::{HELD, RECORD_FILTER, RETRYING, chosen};
+use super::record_actions::{RecordState, remedies};
+use super::{retries, subscriptions};
+use crate::console::action::{about_all_records, about_record, about_selected_records, options};
+use crate::console::context::{Context, Form, Params, segment, url};
+use crate::console::form::{handle, linked_buttons};
 use crate::console::page::{ErrorPage, badge, command, count, page, quantity, timestamp};
 use crate::console::runbooks;
-use crate::console::table::{MOST, checkbox, pagination, select_header, table, time, toolbar};
-use crate::inbox::api::records::{HeldDetails, HeldList, HeldRecords};
+use crate::console::table::{checkbox, select_header, table, time, toolbar};
+use crate::inbox::api::records::{HeldDetails, HeldList};
 use crate::inbox::api::subscriptions::SubscriptionList;
+use application_core::operator::ports::HeldRecord;
 use axum::extract::Path;
 use axum::response::Response;
+use library_operator_api::attempts::{RecordDetails, RetryList};
 use maud::{Markup, html};
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
-    let held: HeldList = context.get("/inbox").await?;
+    let held: HeldList = context.get(&HELD.path(&params)).await?;
+    let retrying: RetryList = context.get(&RETRYING.path(&params)).await?;
     let list: SubscriptionList = context.get("/subscriptions").await?;
     let body = html! {
         (subscriptions::section(&context.who, &list.subscriptions))
-        (retries::section(&context.who, &list.subscriptions))
+        @if let Some(filters) = chosen(&params) { p.notice { "Only records with " (filters) " · " a href="/console/inbox" { "Show all" } } }
+        (retries::section(&context.who, &params, &retrying))
         h2 #held { "Held records" }
-        (held_records(&context, &params, &held.records))
-        (command("countersign inbox list"))
+        (held_records(&context, &params, &held))
+        (command(&format!("countersign inbox list{}", options(&params, &RECORD_FILTER))))
         (subscriptions::receive_only(&list.receive_only))
     };
     Ok(page(&context, "Consumers", &body))
 }
 
-/// One page of the records. The API has neither a filter nor a cursor for them, so both are applied here.
-fn held_records(context: &Context, params: &Params, all: &[HeldDetails]) -> Markup {
-    let subscription = params.get("subscription");
-    let matching = all.iter().filter(|held| {
-        subscription.is_none_or(|name| {
-            let rest = held.record.strip_prefix(name);
-            rest.is_some_and(|rest| rest.starts_with([':', '@']))
-        })
-    });
-    let start = params.get("cursor").and_then(|cursor| cursor.parse().ok());
-    let start: usize = start.unwrap_or(0);
-    let mut rest = matching.skip(start);
-    let shown: Vec<_> = rest.by_ref().take(MOST).collect();
-    let next = rest.next().map(|_| (start + MOST).to_string());
+fn held_records(context: &Context, params: &Params, list: &HeldList) -> Markup {
     let selected = about_selected_records(&context.who);
     let every = about_all_records(&context.who, params);
     let head = html! {
         (select_header()) th { "Record" } th { "Event, aggregate and contract" } th { "Failure" } th.number { "Waiting" } th { "Since (UTC)" }
     };
     html! {
-        @if let Some(name) = subscription {
-            p.subject { "Subscription " strong { (name) } " · " a href="/console/inbox" { "Show all" } }
-        }
-        @if all.len() >= HeldRecords::MOST as usize {
-            p.fine { "Only the " (count(HeldRecords::MOST.into())) " oldest held records are listed. Retry all and Skip all include the others." }
-        }
-        @if shown.is_empty() { p.empty { "No records are held." } } @else {
+        @if list.counts.total == 0 { p.empty { "No records are held" @if let Some(filters) = chosen(params) { " with " (filters) } "." } } @else {
+            (HELD.counts(params, &list.counts))
             p.fine.runbooks { (runbooks::link("RECORDS_HELD")) }
             form.selectable action="/console/inbox" {
-                (toolbar(&params.only(&["subscription"]), ("/console/selected/records", &selected), ("/console/select-records", &every)))
-                (table("Held records", &head, &html! { @for held in &shown { (row(held)) } }))
+                (toolbar(&params.only(&RECORD_FILTER), ("/console/selected/records", &selected), ("/console/select-records", &every)))
+                (table("Held records", &head, &html! { @for held in &list.records { (row(held)) } }))
             }
         }
-        (pagination(params, shown.len(), "records", next.as_deref()))
+        (HELD.pagination(params, list.records.len(), list.counts.total, list.next_cursor.as_deref()))
     }
 }
 
@@ -91,18 +79,59 @@ fn line(held: &HeldDetails) -> Markup {
     }
 }
 
+/// A held or retrying record.
+struct Failed {
+    state: RecordState,
+    row_version: i64,
+    summary: Markup,
+    details: RecordDetails,
+}
+
+async fn find(context: &Context, id: &str) -> Result<Failed, ErrorPage> {
+    if id.parse::<HeldRecord>().is_ok() {
+        let mut list: RetryList = context
+            .get(&url("/inbox/retries", &[("record", id)]))
+            .await?;
+        if let Some(retry) = list.records.pop() {
+            let summary = html! { p.why {
+                (badge("RETRYING")) " "
+                @if let Some(event) = &retry.event_id { "event " (retries::event(event, retry.details.as_ref())) ", " }
+                "next attempt due " (timestamp(&retry.retry_at))
+            } };
+            return Ok(Failed {
+                state: RecordState::InBackoff,
+                row_version: retry.row_version.unwrap_or_default(),
+                summary,
+                details: retry.details.unwrap_or_default(),
+            });
+        }
+    }
+    let held: HeldDetails = context.get(&format!("/inbox/{}", segment(id))).await?;
+    Ok(Failed {
+        state: if held.released {
+            RecordState::Released
+        } else {
+            RecordState::Held
+        },
+        row_version: held.row_version,
+        summary: line(&held),
+        details: held.extra.details.unwrap_or_default(),
+    })
+}
+
 pub(crate) async fn record(
     context: Context,
     Path(id): Path<String>,
 ) -> Result<Response, ErrorPage> {
-    let held: HeldDetails = context.get(&format!("/inbox/{}", segment(&id))).await?;
-    let mut actions = about_record(&context.who, &held, &Params::default());
-    let details = held.extra.details.clone().unwrap_or_default();
-    if responses::exist(&details) {
-        actions.push(responses::action(&context.who, &held.record));
-    }
+    let Failed {
+        state,
+        summary,
+        details,
+        ..
+    } = find(&context, &id).await?;
+    let actions = remedies(&context.who, &id, state, Some(&details), None);
     let body = html! {
-        (line(&held))
+        (summary)
         @if details.aggregate.is_some() || details.contract.is_some() { dl.facts {
             @if details.aggregate.is_some() { dt { "Aggregate" } dd { (retries::aggregate(&details)) } }
             @if let Some(contract) = &details.contract { dt { "Contract" } dd { (contract) } }
@@ -113,11 +142,11 @@ pub(crate) async fn record(
         } }
         section aria-labelledby="acts" {
             h2 #acts { "Actions" }
-            (buttons(&format!("/console/inbox/{}", segment(&id)), "", &actions))
+            (linked_buttons(actions.iter().map(|(form, action)| (form.clone(), action))))
         }
         (command(&format!("countersign inbox show {id}")))
     };
-    Ok(page(&context, &held.record, &body))
+    Ok(page(&context, &id, &body))
 }
 
 pub(crate) async fn decide(
@@ -125,10 +154,16 @@ pub(crate) async fn decide(
     Path((id, word)): Path<(String, String)>,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let held: HeldDetails = context.get(&format!("/inbox/{}", segment(&id))).await?;
-    let actions = about_record(&context.who, &held, &form.params);
+    let failed = find(&context, &id).await?;
+    let actions = about_record(
+        &context.who,
+        &id,
+        failed.state,
+        failed.row_version,
+        &form.params,
+    );
     let back = format!("/console/inbox/{}", segment(&id));
-    let subject = html! { p.subject { a href=(back) { (held.record) } } (line(&held)) };
+    let subject = html! { p.subject { a href=(back) { (id) } } (failed.summary) };
     handle(
         &context,
         actions,

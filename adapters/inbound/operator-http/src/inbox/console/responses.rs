@@ -10,8 +10,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use domain_core::permission::Permission;
 use library_operator_api::attempts::RecordDetails;
-use library_operator_api::inbox::HeldLine;
-use maud::{Markup, html};
+use maud::html;
 use serde_json::json;
 
 /// Whether a receiver has answered one of the record's failed attempts.
@@ -37,17 +36,10 @@ pub(crate) fn action(who: &Principal, record: &str) -> Action {
     }
 }
 
-/// A link to the form, if there are responses and the principal may read them. The form returns to `event`'s page.
-pub(crate) fn link(
-    who: &Principal,
-    record: &str,
-    details: &RecordDetails,
-    event: Option<&str>,
-) -> Markup {
-    let action = action(who, record);
+/// The form's URL. It returns to `event`'s page, or else to the record's.
+pub(crate) fn form_url(record: &str, event: Option<&str>) -> String {
     let form = format!("/console/inbox/{}/{RESPONSES}", segment(record));
-    let form = event.map_or_else(|| form.clone(), |id| url(&form, &[("event", id)]));
-    html! { @if exist(details) && action.unavailable.is_none() { a href=(form) { (action.name) } } }
+    event.map_or_else(|| form.clone(), |id| url(&form, &[("event", id)]))
 }
 
 pub(crate) async fn form(
@@ -55,14 +47,9 @@ pub(crate) async fn form(
     Path(id): Path<String>,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let record = format!("/inbox/{}", segment(&id));
     let back = match form.params.get("event") {
         Some(event) => format!("/console/events/{}", segment(event)),
-        // A record in backoff has no page of its own.
-        None => match context.find::<HeldLine>(&record).await? {
-            Some(_) => format!("/console{record}"),
-            None => "/console/inbox".to_owned(),
-        },
+        None => format!("/console/inbox/{}", segment(&id)),
     };
     let subject = html! { p.subject { "Record " code { (id) } } };
     let actions = vec![action(&context.who, &id)];

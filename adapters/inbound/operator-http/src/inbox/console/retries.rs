@@ -1,53 +1,30 @@
 //! Records in backoff, and why their attempts failed.
 
-use super::responses;
-use crate::console::action::missing_or_limited;
-use crate::console::context::url;
+use super::filters::{RECORD_FILTER, RETRYING};
+use super::record_actions::{RecordState, remedies};
+use crate::console::action::options;
+use crate::console::context::{Params, segment};
 use crate::console::page::{command, quantity};
 use crate::console::table::{aggregate_link, event_link, table, time};
 use application_core::operator::Principal;
-use application_core::operator::actions::ActionKind;
-use library_operator_api::attempts::{FailedAttempt, RecordDetails, RetryLine};
-use library_operator_api::subscriptions::SubscriptionLine;
+use library_operator_api::attempts::{FailedAttempt, RecordDetails, RetryLine, RetryList};
 use maud::{Markup, html};
 
-pub(crate) const RETRY_NOW: &str = "/console/actions/retry_now";
-
-/// The attempts that a row of the list shows. The event's page has all the stored ones.
-const LATEST: usize = 3;
-
-/// The oldest retries of each subscription; nothing if there are none.
-pub(crate) fn section(who: &Principal, subscriptions: &[SubscriptionLine]) -> Markup {
-    let shown: usize = subscriptions
-        .iter()
-        .map(|one| one.oldest_retries.len())
-        .sum();
-    let total: u64 = subscriptions.iter().map(|one| one.retrying).sum();
-    let head = html! {
-        th { "Subscription" } th { "Event" } th { "Latest attempts (UTC)" } th { "Next attempt (UTC)" }
-    };
-    let rows = html! { @for one in subscriptions { @for retry in &one.oldest_retries { (row(who, &one.name, retry)) } } };
-    html! { @if shown > 0 {
+/// A page of the matching records in backoff; nothing if there are none.
+pub(crate) fn section(who: &Principal, params: &Params, list: &RetryList) -> Markup {
+    let head = html! { th { "Record and event" } th { "Latest attempts (UTC)" } th { "Actions" } };
+    html! { @if list.counts.total > 0 {
         h2 #retrying { "Retrying records" }
-        @if total > shown as u64 { p.fine { "Only the oldest of each subscription are listed." } }
-        (table("Retrying records", &head, &rows))
-        (command("countersign inbox list --retrying"))
+        (RETRYING.counts(params, &list.counts))
+        (table("Retrying records", &head, &html! { @for retry in &list.records { (row(who, retry)) } }))
+        (RETRYING.pagination(params, list.records.len(), list.counts.total, list.next_cursor.as_deref()))
+        (command(&format!("countersign inbox list --retrying{}", options(params, &RECORD_FILTER))))
     } }
 }
 
 /// Failed attempts, newest first, with their times in UTC. A webhook's reason includes the HTTP status.
 pub(crate) fn attempts(failures: &[FailedAttempt]) -> Markup {
     html! { @for failure in failures.iter().rev() { p.attempt { (time(&failure.at)) " " (failure.reason) } } }
-}
-
-/// Whether the principal may end a backoff.
-pub(crate) fn may_retry(who: &Principal) -> bool {
-    missing_or_limited(who, ActionKind::RetryNow.descriptor().permissions).is_none()
-}
-
-/// A link to the form that ends a record's backoff, if the principal may do that.
-pub(crate) fn retry_link(who: &Principal, subscription: &str, record: &str) -> Markup {
-    html! { @if may_retry(who) { a href=(url(RETRY_NOW, &[("name", subscription), ("record", record)])) { "Retry now" } } }
 }
 
 /// A stored record's event id. Another service's event has no page here, so it is not a link.
@@ -68,21 +45,28 @@ pub(crate) fn origin(details: &RecordDetails) -> Markup {
     }
 }
 
-fn row(who: &Principal, subscription: &str, retry: &RetryLine) -> Markup {
+fn row(who: &Principal, retry: &RetryLine) -> Markup {
     let details = retry.details.clone().unwrap_or_default();
-    let latest = &details.failures[details.failures.len().saturating_sub(LATEST)..];
+    let actions = remedies(
+        who,
+        &retry.record,
+        RecordState::InBackoff,
+        Some(&details),
+        None,
+    );
     html! { tr {
-        td.name { (subscription) }
-        td.event {
+        td.event.record {
+            p { a.id href={ "/console/inbox/" (segment(&retry.record)) } title=(retry.record) { (retry.record) } }
             @if let Some(id) = &retry.event_id { p { (event(id, Some(&details))) } }
             (origin(&details))
-            p.fine title=(retry.record) { code { (retry.record) } }
         }
         td.line.wrap {
-            (attempts(latest))
-            @if retry.attempts as usize > LATEST { p.fine { (quantity(&retry.attempts.to_string(), "failed attempts")) " so far" } }
-            p { (responses::link(who, &retry.record, &details, None)) }
+            (attempts(&details.failures))
+            p.fine {
+                @if retry.attempts as usize > details.failures.len() { (quantity(&retry.attempts.to_string(), "failed attempts")) " so far. " }
+                "Next attempt due " (time(&retry.retry_at))
+            }
         }
-        td.detail { "Due " (time(&retry.retry_at)) " " (retry_link(who, subscription, &retry.record)) }
+        td.actions { @for (form, action) in &actions { @if action.unavailable.is_none() { a href=(form) { (action.name) } } } }
     } }
 }

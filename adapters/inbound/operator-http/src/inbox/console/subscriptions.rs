@@ -1,11 +1,14 @@
 //! The tables of subscriptions, and of consumers that only record receipts.
 
-use super::retries::{RETRY_NOW, may_retry};
+use super::filters::{HELD, RETRYING};
 use crate::console::context::url;
-use crate::console::page::{badge, command, count};
+use crate::console::page::{badge, command, count, duration};
 use crate::console::runbooks;
 use crate::console::table::{table, time};
+use crate::operator::console::described::prefilled;
 use application_core::operator::Principal;
+use application_core::operator::actions::ActionKind;
+use library_operator_api::status::DeploymentStatus;
 use library_operator_api::subscriptions::{ReceiveOnlyLine, SubscriptionLine};
 use maud::{Markup, html};
 
@@ -25,14 +28,14 @@ pub(crate) fn section(who: &Principal, subscriptions: &[SubscriptionLine]) -> Ma
 }
 
 fn row(who: &Principal, one: &SubscriptionLine) -> Markup {
-    let held = url("/console/inbox", &[("subscription", &one.name)]);
     let runbook = match one.state.as_str() {
         "STALLED" => "CONSUMER_WAITS",
+        "PAUSED" | "PAUSE_PENDING" => "SUBSCRIPTION_PAUSED",
         state => state,
     };
     html! {
         tr {
-            td.name { a href={ (held) "#held" } { (one.name) } }
+            td.name { a href=(records_url(one)) { (one.name) } }
             td { (badge(&one.state)) }
             td.wide { (one.topic) }
             td.number data-label="lag" { strong { (count(one.lag)) } }
@@ -44,12 +47,70 @@ fn row(who: &Principal, one: &SubscriptionLine) -> Markup {
             td.line.wrap {
                 @if let Some(reason) = &one.reason { p { (reason) } }
                 @if let Some(loss) = &one.possible_loss { p { "Topic replaced: " (loss) } }
-                @if one.retrying > 0 && may_retry(who) { p { a href=(url(RETRY_NOW, &[("name", &one.name)])) { "Retry all now" } } }
+                (actions(who, one))
                 (runbooks::link(runbook))
             }
             td.wide { @if let Some(at) = &one.reported_at { (time(at)) } }
         }
     }
+}
+
+fn records_url(one: &SubscriptionLine) -> String {
+    let list = if one.retrying > 0 { RETRYING } else { HELD };
+    list.of_subscription(&one.name)
+}
+
+/// Links to the actions that suit a subscription's state and the principal's roles.
+fn actions(who: &Principal, one: &SubscriptionLine) -> Markup {
+    let is_paused = one.paused_seconds.is_some();
+    let offers = [
+        (
+            "Retry all now",
+            ActionKind::RetryNow,
+            one.retrying > 0 && !is_paused,
+        ),
+        ("Pause", ActionKind::PauseSubscription, !is_paused),
+        ("Unpause", ActionKind::UnpauseSubscription, is_paused),
+    ];
+    html! { p.links { @for (label, kind, suits) in offers {
+        @let (form, action) = prefilled(who, kind, &[("name", &one.name)]);
+        @if suits && action.unavailable.is_none() { a href=(form) { (label) } }
+    } } }
+}
+
+/// The overview's row for each subscription; nothing if there are none.
+pub(crate) fn overview(who: &Principal, status: &DeploymentStatus) -> Markup {
+    let is_failing = |name: &String| {
+        let mut own = status
+            .problems
+            .iter()
+            .filter(|one| one.subscription.as_ref() == Some(name));
+        own.any(|one| {
+            matches!(
+                one.code.as_str(),
+                "DELIVERY_RETRIED" | "SUBSCRIPTION_FAILING"
+            )
+        })
+    };
+    let records = |number: u64, what: &str, list: String| {
+        html! { td.number data-label=(what) {
+            @if number == 0 { "0" } @else { a.blocks href=(list) aria-label={ (count(number)) " " (what) } { (count(number)) } }
+        } }
+    };
+    let head = html! {
+        th { "Subscription" } th { "State" } th.number { "Lag" } th.number { "Retrying" } th.number { "Held" }
+        th.number { "Oldest failure" } th { "Actions" }
+    };
+    let rows = html! { @for one in &status.subscriptions { tr {
+        td.name { a href=(records_url(one)) title=(one.topic) { (one.name) } }
+        td { (badge(if is_failing(&one.name) { "FAILING" } else { &one.state })) }
+        td.number data-label="lag" { (count(one.lag)) }
+        (records(one.retrying, "retrying", RETRYING.of_subscription(&one.name)))
+        (records(one.held, "held", HELD.of_subscription(&one.name)))
+        td.number data-prefix="oldest failure" { @if let Some(seconds) = one.oldest_failure_seconds { (duration(seconds)) } }
+        td.wrap { (actions(who, one)) }
+    } } };
+    html! { @if !status.subscriptions.is_empty() { h2 { "Subscriptions" } (table("Subscriptions", &head, &rows)) } }
 }
 
 /// The consumers that only call `countersign.receive`; nothing if there are none.

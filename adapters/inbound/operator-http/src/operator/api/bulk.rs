@@ -86,7 +86,7 @@ pub(crate) async fn step(
     .await
 }
 
-/// List the latest 100 bulk actions, including those awaiting approval
+/// List the latest 100 bulk actions, and older ones that await approval
 #[utoipa::path(get, path = "/internal/operations/messaging/bulk", tag = "bulk",
     responses((status = OK, description = "The bulk actions", body = BulkList)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn list(

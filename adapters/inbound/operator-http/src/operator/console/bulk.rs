@@ -1,5 +1,6 @@
 //! Bulk actions: their list, preview and progress.
 
+use crate::api::view::OutboxStatus;
 use crate::console::action::{FILTER, about_all_records, about_bulk, about_selection};
 use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{buttons, handle};
@@ -7,9 +8,13 @@ use crate::console::page::{ErrorPage, badge, command, count, page, prose, quanti
 use crate::console::table::{event_link, table};
 use crate::console::words;
 use crate::inbox::api::bulk_records::{BulkDetails, BulkList};
+use crate::inbox::api::records::HeldList;
+use crate::inbox::console::filters::{HELD, RECORD_FILTER, chosen};
 use axum::extract::Path;
 use axum::response::Response;
+use domain_core::bulk::BulkStep;
 use maud::{Markup, html};
+use serde_json::json;
 
 pub(crate) async fn select(
     context: Context,
@@ -28,21 +33,52 @@ pub(crate) async fn select(
     handle(&context, actions, &word, form, &list, &done, &subject).await
 }
 
+/// The form is the preview: records that are held after it was shown are left out. A retry needs no second operator, so
+/// submitting the form also starts it.
 pub(crate) async fn select_records(
     context: Context,
     Path(word): Path<String>,
-    form: Form,
+    mut form: Form,
 ) -> Result<Response, ErrorPage> {
-    let actions = about_all_records(&context.who, &form.params);
+    if !form.sent {
+        let status: OutboxStatus = context.get("/standing").await?;
+        form.params = form.params.with("seen", Some(&status.at));
+    }
+    let filter = form.params.only(&RECORD_FILTER);
+    let HeldList { counts, .. } = context
+        .get(&format!("/inbox?limit=1&{}", filter.query()))
+        .await?;
     let subject = html! {
-        p.subject { "All held records" @if let Some(name) = form.params.get("subscription") { " of subscription " code { (name) } } }
+        p.subject {
+            strong { (quantity(&count(counts.total - counts.released), "held records")) }
+            @if let Some(filters) = chosen(&filter) { " with " (filters) }
+            @if counts.released > 0 { ", besides " (count(counts.released)) " being retried already" }
+        }
+        (HELD.counts(&filter, &counts))
     };
-    let list = format!(
-        "/console/inbox?{}",
-        form.params.only(&["subscription"]).query()
+    let actions = about_all_records(&context.who, &form.params);
+    let (id, params) = (form.key.clone(), form.params.clone());
+    let (list, done) = (
+        format!("/console/inbox?{}", filter.query()),
+        format!("/console/bulk/{id}?{}", params.reasons()),
     );
-    let done = format!("/console/bulk/{}?{}", form.key, form.params.reasons());
-    handle(&context, actions, &word, form, &list, &done, &subject).await
+    let response = handle(&context, actions, &word, form, &list, &done, &subject).await?;
+    if word == "retry" && response.status().is_redirection() {
+        let start = json!({
+            "step": BulkStep::Apply.as_str(),
+            "reasonCode": "OPERATOR",
+            "reference": params.get("reference"),
+            "reason": params.get("reason"),
+        });
+        context
+            .post(
+                &format!("/bulk/{}/steps", segment(&id)),
+                &format!("{id}.start"),
+                &start,
+            )
+            .await?;
+    }
+    Ok(response)
 }
 
 /// The latest bulk actions, including those awaiting approval.
@@ -57,10 +93,11 @@ pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
     Ok(page(&context, "Bulk actions", &body))
 }
 
-/// The action's name. The API reports a republish as a requeue.
+/// The action's name. The API reports a republish, and a retry of held records, as a requeue.
 pub(super) fn verb(bulk: &BulkDetails) -> String {
     match bulk.extra.republish {
         Some(_) => "Republish".to_owned(),
+        None if bulk.extra.records.is_some() && !bulk.needs_approval() => "Retry".to_owned(),
         None => words::verb(&bulk.disposition),
     }
 }
@@ -128,6 +165,7 @@ fn summary(bulk: &BulkDetails) -> Markup {
         p.subject { strong { (verb(bulk)) } " " (badge(&bulk.state))
             @if let Some(approver) = &bulk.approver { " approved by " strong { (approver) } } }
         @if let Some(why) = republish.and_then(|republish| republish.blocked_by.as_ref()) { p.notice { "Blocked: " (prose(why)) } }
+        @if let Some(republish) = republish { @for warning in republish.warnings() { p.notice { strong { "Warning: " } (warning) "." } } }
         progress max=(bulk.matched.max(1)) value=(done) aria-label="Progress" {}
         dl.facts {
             @if let Some(request) = &bulk.extra.requested {
@@ -139,7 +177,7 @@ fn summary(bulk: &BulkDetails) -> Markup {
                 @else if chosen.is_empty() { "all that needed an operator" } @else { (chosen) } }
             @if let Some(republish) = republish {
                 dt { "Matching the filter" } dd { (count(republish.selected))
-                    @if bulk.matched > republish.selected { "; later events of their aggregates follow, so that old state does not overwrite new" } }
+                    @if bulk.matched > republish.selected { "; later events of their aggregates follow" } }
                 dt { "Past the requeue horizon" } dd { (count(republish.past_horizon))
                     @if republish.needs_approval { "; inboxes may have forgotten these events, so a second operator must approve" } }
                 dt { "Queued for the relay" } dd { (count(bulk.applied)) }

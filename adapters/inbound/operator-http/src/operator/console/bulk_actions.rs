@@ -1,11 +1,12 @@
 //! Bulk actions: the preview, and the steps after it.
 
+use super::bulk::verb;
 use crate::console::action::steps::Steps;
 use crate::console::action::{Action, Field, missing, number, quoted};
 use crate::console::context::Params;
 use crate::console::page::{count, quantity};
-use crate::console::words::verb;
 use crate::inbox::api::bulk_records::BulkDetails;
+use crate::inbox::console::filters::RECORD_FILTER;
 use application_core::operator::Principal;
 use domain_core::failure::FailureClass;
 use domain_core::inbox::Resume;
@@ -116,33 +117,37 @@ pub(crate) fn about_selection(
     all.map(action).collect()
 }
 
-/// The bulk actions for all held records, or for those of the subscription in `params`.
+/// The bulk actions for the held records that match the filter, and that were held before the time in `seen`.
 pub(crate) fn about_all_records(who: &Principal, params: &Params) -> Vec<Action> {
-    let records = match params.get("subscription") {
-        Some(name) => json!({ "subscription": name }),
-        None => json!({}),
-    };
+    let filter = params
+        .only(&RECORD_FILTER)
+        .with("before", params.get("seen"));
+    let records = Map::from_iter(
+        filter
+            .with_prefix("")
+            .map(|(name, text)| (name.to_owned(), text.into())),
+    );
     let action = |(word, name, effect, how): (_, _, &str, Resume)| Action {
         word,
         name,
-        effect: format!("{effect} You see a preview before anything changes."),
+        effect: effect.to_owned(),
         unavailable: missing(who, crate::inbox::console::record_actions::needed(how)),
         destructive: how == Resume::Skip,
         approval: false,
-        seen: String::new(),
+        seen: params.get("seen").unwrap_or_default().to_owned(),
         path: "/inbox/selections".to_owned(),
         body: json!({ "disposition": how.as_str(), "records": records }),
         fields: pacing(),
         command: format!(
             "countersign inbox {word} --all{}",
-            options(params, &["subscription"])
+            options(params, &RECORD_FILTER)
         ),
     };
     let all = [
         (
             "retry",
             "Retry all",
-            "Retries the matching held records.",
+            "Retries the matching held records, then the later records with the same keys.",
             Resume::Retry,
         ),
         (
@@ -180,7 +185,7 @@ pub(crate) fn about_bulk(who: &Principal, id: &str, progress: &BulkDetails) -> V
             "Approves permanently abandoning the selected items, as requested by another operator.",
             format!(
                 "Applies {} to {items}, with {} more parked behind.",
-                verb(&progress.disposition),
+                verb(progress),
                 count(progress.waiting)
             ),
         ),

@@ -1,12 +1,11 @@
 //! What the broker and the consumers have done with one event.
 
+use crate::console::action::Action;
 use crate::console::banner;
-use crate::console::context::segment;
 use crate::console::page::{quantity, timestamp};
 use crate::console::table::table;
 use crate::history::console::search::{consumer, outcome};
-use crate::inbox::console::responses;
-use crate::inbox::console::retries::retry_link;
+use crate::inbox::console::record_actions::{RecordState, remedies};
 use application_core::operator::Principal;
 use domain_core::consumption::Consumption;
 use domain_core::trouble::State;
@@ -53,14 +52,14 @@ pub(crate) fn summary(event: &EventTimeline) -> Markup {
 }
 
 /// The event's state at each consumer; nothing if there are none. The timeline has their attempts.
-pub(crate) fn section(who: &Principal, event: &EventTimeline) -> Markup {
+pub(crate) fn section(event: &EventTimeline) -> Markup {
     let head = html! { th { "Subscription" } th { "State" } th { "Details" } };
     let deliveries = &event.extra.subscriptions;
-    let rows = html! { @for one in deliveries { (row(who, &event.event_id, one)) } };
+    let rows = html! { @for one in deliveries { (row(one)) } };
     html! { @if !deliveries.is_empty() { (table("Subscriptions", &head, &rows)) } }
 }
 
-fn row(who: &Principal, event: &str, one: &SubscriptionDelivery) -> Markup {
+fn row(one: &SubscriptionDelivery) -> Markup {
     html! { tr {
         td.name { (consumer(one)) }
         td { (outcome(one)) }
@@ -74,11 +73,20 @@ fn row(who: &Principal, event: &str, one: &SubscriptionDelivery) -> Markup {
             @if let Some(at) = &one.retry_at {
                 (quantity(&one.attempts.to_string(), "failed attempts")) "; the next is at " (timestamp(at))
             } @else if let Some(at) = &one.at { (timestamp(at)) }
-            @if let Some(record) = &one.record { p.links {
-                @if let Some(details) = &one.details { (responses::link(who, record, details, Some(event))) }
-                @if one.retry_at.is_some() { (retry_link(who, &one.consumer, record)) }
-                @if one.state == "HELD" { a href={ "/console/inbox/" (segment(record)) } { "Retry or skip the record" } }
-            } }
         }
     } }
+}
+
+/// The actions on the event's record at a subscription that holds or retries it, each with the URL of its form.
+pub(crate) fn actions(
+    who: &Principal,
+    event: &str,
+    one: &SubscriptionDelivery,
+) -> Vec<(String, Action)> {
+    let (record, state) = match (&one.record, Consumption::from_name(&one.state)) {
+        (Some(record), Some(Consumption::Held)) => (record, RecordState::Held),
+        (Some(record), Some(Consumption::Retrying)) => (record, RecordState::InBackoff),
+        _ => return Vec::new(),
+    };
+    remedies(who, record, state, one.details.as_ref(), Some(event))
 }

@@ -1,7 +1,7 @@
 //! The list and the forms of the actions that have a descriptor.
 
 use crate::console::action::{Action, FLAG, Field, field, missing, quoted};
-use crate::console::context::{Context, Form, Params, segment};
+use crate::console::context::{Context, Form, Params, segment, url};
 use crate::console::form::{buttons, confirmation, label_errors};
 use crate::console::page::{self, ErrorPage, page, prose};
 use application_core::operator::Principal;
@@ -21,6 +21,16 @@ pub(crate) fn buttons_of(who: &Principal, kinds: &[ActionKind]) -> Markup {
         .iter()
         .map(|kind| action(kind.descriptor(), who, &params));
     buttons(URL, "", &actions.collect::<Vec<_>>())
+}
+
+/// An action, and the URL of its form with these fields filled in.
+pub(crate) fn prefilled(
+    who: &Principal,
+    kind: ActionKind,
+    fields: &[(&str, &str)],
+) -> (String, Action) {
+    let action = action(kind.descriptor(), who, &Params::default());
+    (url(&format!("{URL}/{}", action.word), fields), action)
 }
 
 /// Executes a submitted form and shows the result. Otherwise, or if the action is rejected, shows the form.

@@ -6,7 +6,7 @@ use super::consumers;
 use crate::api::view::EventDetails;
 use crate::console::action::{Action, about_event, missing_or_limited};
 use crate::console::context::{Context, Form, Params, segment};
-use crate::console::form::{buttons, handle};
+use crate::console::form::{handle, linked_buttons};
 use crate::console::page::{ErrorPage, at_least, badge, command, page, prose, quantity, timestamp};
 use crate::console::runbooks;
 use crate::console::table::aggregate_link;
@@ -56,9 +56,11 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
         found => found?,
     };
     let actions = all_actions(&context, &event, &Params::default()).await?;
-    let timeline = &event.extra.timeline;
+    let timeline = grouped(&event.extra.timeline);
     // A form returns to `#latest`. The relay may have added entries after the operator's by then.
-    let latest = timeline.iter().rposition(|entry| entry.stage == "operator");
+    let latest = timeline
+        .iter()
+        .rposition(|group| group[0].stage == "operator");
     let body = html! {
         p.subject { (badge(&event.state)) (consumers::summary(&event)) @if let Some(failure) = &event.failure { " " (failure) } }
         @if let Some(advice) = &event.advice { p.advice { (prose(advice)) } }
@@ -73,25 +75,66 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
         @if let Some(event) = &event.compensating_event_id {
             p { "Compensated by " a href={ "/console/events/" (event) } { (event) } "." }
         }
-        (consumers::section(&context.who, &event))
+        (consumers::section(&event))
+        (action_sections(&context.who, &event, actions))
         div.columns {
-            div {
-                (facts(&context.who, &event))
-                section aria-labelledby="acts" {
-                    h2 #acts { "Actions" }
-                    (buttons(&format!("/console/events/{id}"), "", &actions))
-                }
-            }
+            section aria-labelledby="details" { h2 #details { "Details" } (facts(&context.who, &event)) }
             section aria-labelledby="happened" {
                 h2 #happened { "Timeline" }
                 ol.story {
-                    @for (place, entry) in timeline.iter().enumerate() { (timeline_entry(entry, Some(place) == latest)) }
+                    @for (place, group) in timeline.iter().enumerate() { (timeline_entry(group, Some(place) == latest)) }
                 }
             }
         }
         (command(&format!("countersign events show {id}")))
     };
     Ok(page(&context, &event.event_id, &body))
+}
+
+/// The actions that can help now, those at a failing subscription first. Legal holds and unavailable actions are folded away.
+fn action_sections(who: &Principal, event: &EventTimeline, own: Vec<Action>) -> Markup {
+    let id = &event.event_id;
+    let subscriptions = event.extra.subscriptions.iter();
+    let mut groups = Vec::from_iter(subscriptions.map(|one| {
+        (
+            format!("Actions at {}", one.name()),
+            consumers::actions(who, id, one),
+        )
+    }));
+    let own = own
+        .into_iter()
+        .map(|action| (format!("/console/events/{id}/{}", action.word), action));
+    groups.push(("Actions on the event".to_owned(), own.collect()));
+    let helps = |action: &Action| {
+        action.unavailable.is_none() && !matches!(action.word, "keep" | "release")
+    };
+    html! { @for (title, actions) in &groups { @if !actions.is_empty() {
+        @let all = || actions.iter().map(|(form, action)| (form.clone(), action));
+        section.remedies aria-label=(title) {
+            h2 { (title) }
+            (linked_buttons(all().filter(|(_, action)| helps(action))))
+            @if !all().all(|(_, action)| helps(action)) {
+                details.filter { summary { "Other actions" } (linked_buttons(all().filter(|(_, action)| !helps(action)))) }
+            }
+        }
+    } } }
+}
+
+/// Groups the repeated steps of the relay or of one subscription, also where those of several alternate. An operator
+/// action ends every group.
+fn grouped(timeline: &[TimelineEntry]) -> Vec<Vec<&TimelineEntry>> {
+    let mut groups: Vec<Vec<&TimelineEntry>> = Vec::new();
+    for entry in timeline {
+        let mut open = groups
+            .iter_mut()
+            .rev()
+            .take_while(|group| group[0].stage != "operator");
+        match open.find(|group| (&group[0].stage, &group[0].by) == (&entry.stage, &entry.by)) {
+            Some(group) if group[0].what == entry.what => group.push(entry),
+            _ => groups.push(vec![entry]),
+        }
+    }
+    groups
 }
 
 /// The actions on an event. The API says whether a requeue can succeed.
@@ -134,6 +177,7 @@ fn facts(who: &Principal, event: &EventTimeline) -> Markup {
         .kept_back
         .as_ref()
         .is_some_and(|pause| pause.kind == "SCOPE");
+    let has_tenant = event.tenant != "system";
     let can_pause = !is_paused && missing_or_limited(who, &[Permission::Control]).is_none();
     html! {
         dl.facts {
@@ -144,15 +188,20 @@ fn facts(who: &Principal, event: &EventTimeline) -> Markup {
                 @if let Some(offset) = event.offset { ", offset " (offset) } }
             dt { "Aggregate" } dd { (aggregate_link(&event.aggregate))
                 @if can_pause { " · " a href=(aggregate_pause_url("fence", &event.record_key)) { "Pause aggregate" } } }
-            dt { "Ordering key" } dd { code { (event.record_key) } }
-            dt { "Tenant" } dd { (event.tenant) }
+            @if let Some(id) = &event.extra.correlation_id { dt { "Correlation id" } dd { code { (id) } } }
+            @if has_tenant { dt { "Tenant" } dd { (event.tenant) } }
             @if event.extra.legal_hold == Some(true) { dt { "Legal hold" } dd { "Retention does not delete this event." } }
-            dt { "Delivery" } dd { "generation " (event.delivery_generation) ", version " (event.row_version) }
         }
+        details.filter { summary { "Internals" } dl.facts {
+            dt { "Ordering key" } dd { code { (event.record_key) } }
+            @if !has_tenant { dt { "Tenant" } dd { (event.tenant) } }
+            dt { "Delivery" } dd { "generation " (event.delivery_generation) ", version " (event.row_version) }
+        } }
     }
 }
 
-fn timeline_entry(entry: &TimelineEntry, latest: bool) -> Markup {
+fn timeline_entry(group: &[&TimelineEntry], latest: bool) -> Markup {
+    let entry = group[0];
     html! {
         li id=[latest.then_some("latest")] {
             (timestamp(&entry.at))
@@ -161,6 +210,7 @@ fn timeline_entry(entry: &TimelineEntry, latest: bool) -> Markup {
                 (_, Some(by)) => { (entry.what) " by " strong { (by) } }
                 (_, None) => (entry.what),
             } }
+            @if let [_, .., last] = group { p.fine { strong { (group.len()) " times" } ", last at " (timestamp(&last.at)) } }
             @if let Some(why) = &entry.why { p.fine { (why) } }
             @if let Some(approved) = &entry.approval { p { (approval(approved)) } }
         }

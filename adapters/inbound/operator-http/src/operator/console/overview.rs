@@ -11,12 +11,12 @@ use crate::console::page::{
     ErrorPage, age, at_least, badge, command, page, prose, quantity, timestamp,
 };
 use crate::console::runbooks;
-use crate::inbox::api::records::HeldRecords;
 use crate::operator::api::causes::{Cause, Causes};
 use crate::operator::api::throughput::Throughput;
 use axum::extract::Path;
 use axum::response::Response;
 use domain_core::failure::FailureClass;
+use library_operator_api::status::DeploymentStatus;
 use maud::{Markup, html};
 use url::form_urlencoded::Serializer;
 
@@ -24,10 +24,13 @@ pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
     let status: OutboxStatus = context.get("/standing").await?;
     let Causes { causes, more } = context.get("/causes").await?;
     let Throughput { minutes } = context.get("/throughput").await?;
+    let deployment: DeploymentStatus = context.get("/status").await?;
     let awaiting = super::awaiting::section(&context).await?;
     let body = html! {
-        (crate::status::problems::section(&context.get("/status").await?))
+        (crate::status::problems::section(&deployment))
         (awaiting)
+        (crate::inbox::console::subscriptions::overview(&context.who, &deployment))
+        h2 { "Outbox" }
         (figures(&status))
         (last_hour(&minutes))
         @if !causes.is_empty() {
@@ -37,7 +40,7 @@ pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
                 @if more { p.fine { "The scan reached its limit, so there may be more causes and more events than shown." } }
             }
         }
-        h2 { "Status" }
+        h2 { "Outbox status" }
         (facts(&status))
         section aria-labelledby="acts" {
             h2 #acts { "Outbox actions" }
@@ -46,7 +49,7 @@ pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
             (command("countersign outbox status"))
         }
     };
-    Ok(page(&context, "Outbox", &body))
+    Ok(page(&context, "Overview", &body))
 }
 
 /// The form of an action on the outbox.
@@ -79,9 +82,6 @@ fn figures(status: &OutboxStatus) -> Markup {
             (figure("Blocked aggregates", "/console/scopes", status.aggregates > 0, &html! { (at_least(status.aggregates, 1_000)) }))
             (figure("Exhausted events", "/console/events?state=EXHAUSTED", status.exhausted > 0, &html! { (at_least(status.exhausted, OutboxStatus::COUNTED)) }))
             (figure("Events on hold", "/console/events?state=HOLD", status.held > 0, &html! { (at_least(status.held, OutboxStatus::COUNTED)) }))
-            @if let Some(records) = status.records_held {
-                (figure("Held consumer records", "/console/inbox", records > 0, &html! { (at_least(records, HeldRecords::MOST.into())) }))
-            }
         }
         @if status.aggregates > 0 {
             p.fine.note { "An aggregate is blocked while its later events are parked behind a failed event (exhausted or on hold). Operator pauses are listed separately below." }

@@ -15,6 +15,7 @@ use crate::console::page::{ErrorPage, badge, missing, page, prose, quantity};
 use crate::console::table::{MOST, PREFIX, aggregate_link, event_link, table};
 use crate::console::words::label;
 use crate::inbox::api::records::HeldLine;
+use crate::inbox::console::filters::RECORD_FILTER;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
@@ -128,7 +129,7 @@ pub(crate) async fn records(
     let source = Source {
         url: format!(
             "/console/inbox?{}",
-            form.params.only(&["subscription"]).query()
+            form.params.only(&RECORD_FILTER).query()
         ),
         noun: "records",
         head: html! { th { "Record" } th { "Event" } },

@@ -84,7 +84,7 @@ pub(crate) async fn index(mut tx: Tx) -> Result<bool> {
 pub(crate) async fn record_dead_letter(
     tx: Tx,
     consumer: &Consumer,
-    event_id: &str,
+    event_id: Option<&str>,
     failure: &Trouble,
 ) -> Result<()> {
     let record = sqlx::query("SELECT countersign.record_dead_letter($1, $2, $3, $4)")

@@ -1,4 +1,4 @@
-SELECT r.bulk_id, b.filter, r.selected, r.past_horizon,
+SELECT r.bulk_id, b.filter, r.selected, r.past_horizon, r.out_of_order::text,
        CASE WHEN b.state IN ('DONE', 'CANCELLED') THEN r.past_horizon > 0 ELSE r.horizon_at <= clock_timestamp() END AS needs_approval,
        (SELECT count(*) FROM countersign.outbox_republish_key k
          WHERE k.bulk_id = r.bulk_id AND k.first_position <= b.done_to) AS open_keys,

@@ -15,7 +15,7 @@ use application_core::operator::ports::{
     ActionContext, ActionOutcome, ControlTransaction as _, Refusal,
 };
 use application_core::store::StoreError;
-use domain_core::identity::CommandId;
+use domain_core::identity::{CommandId, LogicalDestinationId};
 use domain_core::instant::DatabaseInstant;
 use domain_core::verification::{Absence, VerificationState};
 use serde_json::{Value, json};
@@ -36,7 +36,22 @@ impl VerificationReports for PostgresStore {
 
     async fn reports(&self, id: Option<&CommandId>) -> Result<Vec<Verification>, StoreError> {
         self.run(async |tx| {
-            let query = sqlx::query(include_str!("reports.sql")).bind(id.map(|id| id.as_str()));
+            let query = sqlx::query(include_str!("reports.sql"))
+                .bind(id.map(|id| id.as_str()))
+                .bind(None::<&[&str]>);
+            tx.fetch_and_commit(query).await?.each(report)
+        })
+        .await
+    }
+
+    async fn reports_of(
+        &self,
+        destinations: Option<&[LogicalDestinationId]>,
+    ) -> Result<Vec<Verification>, StoreError> {
+        self.run(async |tx| {
+            let query = sqlx::query(include_str!("reports.sql"))
+                .bind(None::<&str>)
+                .bind(destinations.map(|all| Vec::from_iter(all.iter().map(|one| one.as_str()))));
             tx.fetch_and_commit(query).await?.each(report)
         })
         .await

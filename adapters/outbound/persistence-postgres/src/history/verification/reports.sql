@@ -4,5 +4,5 @@ SELECT report_id, state, destination, topic, topic_exists, requested_by, error,
        (extract(epoch FROM finished_at) * 1000000)::bigint AS finished_at,
        events, records, found, missing, different, expired, compacted, other_topic
   FROM countersign.outbox_verification v
- WHERE $1::text IS NULL OR report_id = $1
+ WHERE ($1::text IS NULL OR report_id = $1) AND ($2::text[] IS NULL OR destination = ANY ($2))
  ORDER BY v.requested_at DESC LIMIT 100

@@ -2,6 +2,7 @@
 -- go first.
 SELECT r.* FROM countersign.inbox_replay r
  WHERE r.consumer_id = $1 AND r.topic = ANY ($2) AND r.state = 'RUNNING'
+   AND NOT EXISTS (SELECT FROM countersign.inbox_pause u WHERE u.consumer_id = $1 AND u.resumed_at IS NULL)
  ORDER BY r.records_left IS NOT DISTINCT FROM 0
           AND EXISTS (SELECT FROM countersign.inbox_replay_hold h WHERE h.replay_id = r.replay_id)
           AND NOT EXISTS (SELECT FROM countersign.inbox_replay_hold h WHERE h.replay_id = r.replay_id AND h.goes_on),

@@ -2,6 +2,7 @@
 -- unless the subscription has a start.
 SELECT s.cluster_id, s.topic_id, s.revision, s.reset_revision,
        CASE WHEN s.recreated_at > clock_timestamp() - interval '1 hour' THEN s.loss END AS recent_loss,
+       EXISTS (SELECT FROM countersign.inbox_pause u WHERE u.consumer_id = $1 AND u.resumed_at IS NULL) AS paused,
        p.partition, p.truncated, p.reset_revision AS partition_reset_revision,
        CASE WHEN p.group_id = $3 OR s.start_topic_id = s.topic_id THEN p.next_offset END AS checkpoint,
        (SELECT count(*) FROM countersign.inbox_hold h

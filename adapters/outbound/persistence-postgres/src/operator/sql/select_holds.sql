@@ -3,8 +3,8 @@
 WITH selected AS (
     INSERT INTO countersign.inbox_bulk_item (bulk_id, position, consumer_id, effect_generation, topic, scope, row_version)
     SELECT $1, came, consumer_id, effect_generation, topic, scope, row_version
-      FROM countersign.inbox_hold, CAST($2 AS jsonb) AS f
-     WHERE trouble IS NOT NULL AND NOT released
+      FROM countersign.inbox_failed_record, CAST($2 AS jsonb) AS f
+     WHERE is_held AND NOT released
        AND (f->>'subscription' IS NULL OR consumer_id = f->>'subscription')
        AND (f->>'topic' IS NULL OR topic = f->>'topic')
        AND (f->>'failure' IS NULL OR trouble = f->>'failure')

@@ -1,5 +1,5 @@
 -- Members report every 2 seconds, and less often while their requests to the brokers time out. A member without
--- partitions cannot report, so the findings of the relays that run webhook subscriptions count too.
+-- partitions cannot report, so the findings of the relays that run webhook subscriptions count too. Reason $1 confirms a pause.
 WITH stalled AS MATERIALIZED (
     SELECT finding ->> 'subscription' AS consumer_id, min(finding ->> 'text') AS reason
       FROM countersign.live_relays() AS r, jsonb_array_elements(r.findings) AS finding
@@ -11,6 +11,8 @@ SELECT s.consumer_id, s.topic, s.group_id, s.cluster_id, s.topic_id, s.loss, p.u
             WHEN stalled.reason IS NOT NULL THEN 'STALLED'
             WHEN p.live IS NOT TRUE THEN 'INACTIVE'
             WHEN p.reason IS NOT NULL THEN 'STALLED'
+            WHEN EXISTS (SELECT FROM countersign.inbox_pause u WHERE u.consumer_id = s.consumer_id AND u.resumed_at IS NULL)
+                THEN CASE WHEN p.paused THEN 'PAUSED' ELSE 'PAUSE_PENDING' END
             ELSE 'ACTIVE' END AS state,
        coalesce('the offsets belong to cluster ' || s.cluster_id || ', the brokers to ' || s.found_cluster_id,
                 (SELECT 'this database is refused as a copy (DATABASE_COPY)' FROM countersign.inbox_group
@@ -27,7 +29,7 @@ SELECT s.consumer_id, s.topic, s.group_id, s.cluster_id, s.topic_id, s.loss, p.u
                bool_or(truncated) AS truncated,
                max(reported_at) > clock_timestamp() - interval '1 minute' AS live,
                (extract(epoch FROM max(reported_at)) * 1000000)::bigint AS reported_at,
-               string_agg(DISTINCT reason, '; ') AS reason
+               string_agg(DISTINCT nullif(reason, $1), '; ') AS reason, bool_and(reason IS NOT DISTINCT FROM $1) AS paused
           FROM countersign.inbox_partition i
          -- Keys finish out of order, so records past the committed offset can be stored already.
          CROSS JOIN LATERAL (

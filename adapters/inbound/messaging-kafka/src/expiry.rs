@@ -1,0 +1,93 @@
+//! Warns before Kafka's retention reaches the position of a paused subscription.
+
+use crate::member::Member;
+use crate::membership::Client;
+use crate::session::Session;
+use crate::sync::lock;
+use rdkafka::consumer::Consumer as _;
+use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+/// Offsets by partition.
+type Offsets = BTreeMap<i32, i64>;
+
+impl Member {
+    /// Checks every partition, so that all members come to the same result. A failed check leaves the last result in place.
+    pub(crate) async fn check_expiry(&self, client: Arc<Client>, session: &Session) {
+        let partitions = lock(&session.state).partitions.clone().into_iter();
+        let positions: Offsets = partitions
+            .filter_map(|(partition, state)| Some((partition, state.checkpoint?)))
+            .collect();
+        let member = self.clone();
+        let check = tokio::task::spawn_blocking(move || member.expiring(&client, &positions));
+        if let Ok(Some(partitions)) = check.await {
+            let detail = partitions.first().map(|first| {
+                format!(
+                    "unread records have used over half of the retention of topic {}, in partition {first} and {} others",
+                    self.configuration.topic,
+                    partitions.len() - 1
+                )
+            });
+            self.note_incident("PAUSE_NEARS_RETENTION", detail.as_deref())
+                .await;
+        }
+    }
+
+    /// The partitions whose next record is older than half of `retention.ms`, or in the older half of a log that
+    /// `retention.bytes` may be shortening. `None` if the brokers did not answer.
+    fn expiring(&self, client: &Client, positions: &Offsets) -> Option<Vec<i32>> {
+        let (topic, timeout) = (
+            &self.configuration.topic,
+            self.configuration.connection.timeout,
+        );
+        let settings = self
+            .options
+            .inspect_settings(client.client(), topic, timeout)
+            .ok()?
+            .settings;
+        let deletes = settings
+            .get("cleanup.policy")
+            .is_none_or(|policy| policy.contains("delete"));
+        let limit = |name: &str| {
+            settings
+                .get(name)?
+                .parse::<i64>()
+                .ok()
+                .filter(|limit| deletes && *limit >= 0)
+        };
+        // A partition without a record after the given time is left out.
+        let list = |at: Offset| -> Option<Offsets> {
+            let mut request = TopicPartitionList::new();
+            for partition in positions.keys() {
+                request.add_partition_offset(topic, *partition, at).ok()?;
+            }
+            let mut offsets = Offsets::new();
+            for found in client.offsets_for_times(request, timeout).ok()?.elements() {
+                found.error().ok()?;
+                if let Offset::Offset(offset) = found.offset() {
+                    offsets.insert(found.partition(), offset);
+                }
+            }
+            Some(offsets)
+        };
+        let (starts, ends) = (list(Offset::Beginning)?, list(Offset::End)?);
+        let now = i64::try_from(UNIX_EPOCH.elapsed().ok()?.as_millis()).ok()?;
+        let young = match limit("retention.ms") {
+            Some(millis) => list(Offset::Offset((now - millis / 2).max(0)))?,
+            None => starts.clone(),
+        };
+        let mut expiring = Vec::new();
+        for (partition, next) in positions {
+            let (start, end) = (*starts.get(partition)?, *ends.get(partition)?);
+            let is_shortened = start > 0 && limit("retention.bytes").is_some();
+            if next < young.get(partition).unwrap_or(&end)
+                || is_shortened && *next < start.midpoint(end)
+            {
+                expiring.push(*partition);
+            }
+        }
+        Some(expiring)
+    }
+}

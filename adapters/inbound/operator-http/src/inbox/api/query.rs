@@ -1,0 +1,48 @@
+//! Validates the query of a list of held or retrying records.
+
+use crate::api::problem::ApiError;
+use crate::api::request::{optional, variant};
+use application_core::operator::ports::records::{RecordCursor, RecordSearch};
+use domain_core::identity::ConsumerId;
+use domain_core::inbox::TroubleClass;
+use library_operator_api::inbox::HeldRecords;
+use library_operator_api::records::RecordQuery;
+
+pub(super) fn search(query: RecordQuery) -> Result<RecordSearch, ApiError> {
+    optional(
+        "subscription",
+        query.subscription.clone().map(ConsumerId::parse),
+    )?;
+    for (name, text) in [("contract", &query.contract), ("record", &query.record)] {
+        if text.iter().any(|text| text.contains(char::is_control)) {
+            return Err(ApiError::invalid(format!(
+                "/{name}: must not contain control characters"
+            )));
+        }
+    }
+    if let Some(failure) = &query.failure
+        && failure
+            .strip_prefix("HTTP_")
+            .is_none_or(|status| status.parse::<u16>().is_err())
+    {
+        variant("failure", TroubleClass::ALL, failure)?;
+    }
+    let record = query.record.map(|id| id.parse()).transpose();
+    let after = query.cursor.and_then(|cursor| {
+        let (first, second) = cursor.split_once('-')?;
+        first.parse().ok().zip(second.parse().ok())
+    });
+    let mut search = RecordSearch::default();
+    search.record = record
+        .map_err(|_| ApiError::invalid("/record: must be CONSUMER:TOPIC:PARTITION:OFFSET"))?;
+    search.subscription = query.subscription;
+    search.contract = query.contract;
+    search.failure = query.failure;
+    search.after = after.unwrap_or_default();
+    search.limit = query.limit.unwrap_or(HeldRecords::MOST);
+    Ok(search)
+}
+
+pub(super) fn cursor((first, second): RecordCursor) -> String {
+    format!("{first}-{second}")
+}

@@ -1,0 +1,78 @@
+//! The filters and counts that the lists of held and retrying records share.
+
+use crate::schema::parameters;
+use application_core::operator::ports::records;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use utoipa::openapi::path::{Parameter, ParameterIn};
+use utoipa::{IntoParams, ToSchema};
+
+/// Selects a page of records. A record must match every filter that is present.
+#[derive(Debug, Clone, Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct RecordQuery {
+    /// Only records of this subscription.
+    #[schema(max_length = 128)]
+    pub subscription: Option<String>,
+    /// Only records of this contract, without its version.
+    #[schema(max_length = 1000)]
+    pub contract: Option<String>,
+    /// Only records with this cause: a failure class or, for records in backoff, a status such as `HTTP_500`.
+    #[schema(max_length = 32)]
+    pub failure: Option<String>,
+    /// Only the record with this id.
+    #[schema(max_length = 1000)]
+    pub record: Option<String>,
+    /// The `next_cursor` of the previous page.
+    #[schema(pattern = "^[0-9]{1,18}-[0-9]{1,18}$")]
+    pub cursor: Option<String>,
+    /// The maximum number of records. The default is 1,000.
+    #[schema(minimum = 1, maximum = 1000)]
+    pub limit: Option<u32>,
+}
+
+impl IntoParams for RecordQuery {
+    fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
+        parameters::<Self>()
+    }
+}
+
+/// The numbers of matching records on all pages.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct RecordCounts {
+    /// All of them.
+    pub total: u64,
+    /// Held ones that an operator has retried already.
+    pub released: u64,
+    /// By subscription.
+    pub subscriptions: BTreeMap<String, u64>,
+    /// By contract, for the 100 most frequent.
+    pub contracts: BTreeMap<String, u64>,
+    /// By cause.
+    pub failures: BTreeMap<String, u64>,
+}
+
+impl RecordCounts {
+    /// Each filter's name, with the counts for its values.
+    pub fn by_filter(&self) -> [(&'static str, &BTreeMap<String, u64>); 3] {
+        [
+            ("subscription", &self.subscriptions),
+            ("contract", &self.contracts),
+            ("failure", &self.failures),
+        ]
+    }
+}
+
+impl From<records::RecordCounts> for RecordCounts {
+    fn from(counts: records::RecordCounts) -> Self {
+        Self {
+            total: counts.total,
+            released: counts.released,
+            subscriptions: counts.subscriptions,
+            contracts: counts.contracts,
+            failures: counts.failures,
+        }
+    }
+}

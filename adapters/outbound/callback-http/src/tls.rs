@@ -1,0 +1,75 @@
+//! A receiver's private CA and client certificate, and a test of the handshake.
+
+use crate::Callback;
+use application_core::Cause;
+use application_core::inbox::consume::chain;
+use library_http::Client;
+use secrecy::{ExposeSecret as _, SecretString};
+use std::time::Duration;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why a TLS handshake with a receiver failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum HandshakeError {
+    /// One side rejected the other.
+    #[error("{0}")]
+    Rejected(String),
+    /// The receiver did not answer.
+    #[error("{0}")]
+    Unreachable(String),
+}
+
+impl Callback {
+    /// Like [`Self::new`]. `ca` replaces the system's CAs, and `identity` is a client certificate chain with its key. All are PEM.
+    ///
+    /// # Errors
+    /// Those of [`Self::new`], or a certificate or the key is unusable.
+    #[doc(hidden)]
+    pub fn with_tls(
+        url: &str,
+        secret: &SecretString,
+        ca: Option<&str>,
+        identity: Option<(SecretString, SecretString)>,
+    ) -> Result<Self, Cause> {
+        let client = match identity {
+            Some((certificate, key)) => Some(Client::presenting(ca, move || {
+                Ok((
+                    certificate.expose_secret().to_owned(),
+                    key.expose_secret().to_owned(),
+                ))
+            })),
+            None => ca.map(Client::trusting),
+        };
+        Ok(Self::with_client(url, secret, client.transpose()?)?)
+    }
+
+    /// Tries the TLS handshake of an https URL, without sending a request.
+    ///
+    /// # Errors
+    /// [`HandshakeError`].
+    #[doc(hidden)]
+    pub async fn handshake(&self) -> Result<(), HandshakeError> {
+        if self.url.scheme_str() != Some("https") {
+            return Ok(());
+        }
+        let result = self.client.handshake(&self.url, HANDSHAKE_TIMEOUT).await;
+        result.map_err(|error| match error.is_tls() {
+            true => HandshakeError::Rejected(format!("{} {}", self.host(), explain(&error))),
+            false => HandshakeError::Unreachable(format!(
+                "{} cannot be reached from here, so TLS was not checked: {}",
+                self.host(),
+                chain(&error)
+            )),
+        })
+    }
+}
+
+/// Describes a TLS error, after the receiver's host.
+pub(crate) fn explain(error: &library_http::Error) -> String {
+    format!(
+        "failed the TLS handshake: {}. Check the subscription's `ca`, `certificate` and `key`, and the receiver's certificate",
+        chain(error)
+    )
+}

@@ -1,0 +1,31 @@
+//! Checks each webhook's secrets, and tries its TLS handshake.
+
+use super::findings::{Findings, Stage};
+use crate::config::{Profile, Subscription};
+use crate::runtime::webhook::callback;
+use futures_util::future::join_all;
+use outbound_callback_http::HandshakeError;
+
+pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
+    let stage = findings.stage;
+    let try_one = async |subscription: &Subscription| {
+        let callback = callback(profile, subscription)?;
+        anyhow::Ok(match stage.is_last() {
+            true => callback.handshake().await,
+            false => Ok(()),
+        })
+    };
+    let results = join_all(profile.subscriptions.iter().map(|one| try_one(one))).await;
+    for (subscription, result) in profile.subscriptions.iter().zip(results) {
+        let what = format!("subscription {}", subscription.consumer);
+        match result {
+            Ok(Ok(())) => findings.fine(what),
+            // One receiver must not block a rollout of the relays, so `prepare` only warns.
+            Ok(Err(HandshakeError::Rejected(why))) if stage == Stage::Standalone => {
+                findings.wrong(what, why)
+            }
+            Ok(Err(error)) => findings.warn(what, error.to_string()),
+            Err(error) => findings.wrong(what, format!("{error:#}")),
+        }
+    }
+}

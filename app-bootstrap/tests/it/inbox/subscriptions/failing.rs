@@ -1,0 +1,138 @@
+//! The findings of a failing subscription, in `status` and in the process that the alerts watch.
+
+use crate::history::verify::use_least_privilege;
+use crate::inbox::topics::fixture::{listed, operate, rows};
+use crate::receiver::{Receiver, append};
+use crate::scene::{Scene, eventually};
+use crate::status::shows;
+use crate::wire::sql;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// Waits until `status` and the process both have exactly these findings, and the process is ready.
+pub(super) async fn reports(scene: &Scene, codes: &[&str]) -> Value {
+    eventually(&format!("the process reports {codes:?}"), async || {
+        let process = scene.described().pop()?;
+        let reasons = process["reasons"].as_array()?.iter();
+        let found = Vec::from_iter(reasons.filter_map(|one| one["code"].as_str()));
+        let is_same = found.len() == codes.len() && codes.iter().all(|code| found.contains(code));
+        (is_same && process["ready"] == true).then_some(())
+    })
+    .await;
+    shows(scene, codes).await
+}
+
+/// Gives every record in backoff one failure of this age and status.
+async fn failed(scene: &Scene, minutes: u32, status: u16) {
+    let update = format!(
+        "UPDATE countersign.inbox_hold SET failures = jsonb_build_array(
+             jsonb_build_object('at', now() - interval '{minutes} minutes', 'status', {status}, 'reason', 'failed'))"
+    );
+    sql(scene, &update).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
+    let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
+    use_least_privilege(&scene).await;
+    receiver.subscribe(
+        &scene,
+        "billing",
+        "concurrency = 1\nretry-schedule = ['10h']",
+    );
+    receiver.answer(|_, earlier| {
+        if earlier % 3 == 0 {
+            "500 Broken"
+        } else {
+            "200 OK"
+        }
+    });
+    append(&scene, "order", 36, 36).await;
+    let _serving = scene.serve_fast();
+    listed(&scene, json!({"retrying": 12, "unread": 0})).await;
+    // Time in a backlog does not count.
+    sql(&scene, "UPDATE countersign.inbox_hold SET stored_at = stored_at - interval '2 hours';
+                 UPDATE countersign.inbox_consumption SET applied_at = applied_at - interval '2 hours'").await;
+    reports(&scene, &[]).await;
+
+    failed(&scene, 11, 500).await;
+    let status = reports(&scene, &["DELIVERY_RETRIED"]).await;
+    assert_eq!(status["problems"][0]["severity"], "ticket");
+    assert!(status["subscriptions"][0]["oldestFailureSeconds"].as_u64() >= Some(660));
+    failed(&scene, 16, 429).await;
+    reports(&scene, &[]).await;
+    failed(&scene, 61, 429).await;
+    reports(&scene, &["DELIVERY_RETRIED"]).await;
+    failed(&scene, 16, 500).await;
+    let status = reports(&scene, &["SUBSCRIPTION_FAILING"]).await;
+    assert_eq!(status["problems"][0]["severity"], "page");
+
+    // The same keys are a small share of more traffic.
+    sql(
+        &scene,
+        "UPDATE countersign.inbox_hold SET stored_at = now()",
+    )
+    .await;
+    receiver.answer(|_, _| "200 OK");
+    append(&scene, "more", 37, 37).await;
+    reports(&scene, &["DELIVERY_RETRIED"]).await;
+
+    operate(&scene, "subscriptions pause billing");
+    listed(&scene, json!({"state": "PAUSED"})).await;
+    reports(&scene, &["SUBSCRIPTION_PAUSED"]).await;
+    // The records stay stored, but their periods start again.
+    receiver.stalled.send_replace(true);
+    operate(&scene, "subscriptions unpause billing");
+    listed(&scene, json!({"state": "ACTIVE", "retrying": 12})).await;
+    reports(&scene, &[]).await;
+    receiver.stalled.send_replace(false);
+    rows(&scene, "inbox_hold", 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reports_failed_cleanup_dead_letters_and_refused_secrets() {
+    let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
+    use_least_privilege(&scene).await;
+    let dead_letters = format!("{}.dead", scene.topic);
+    scene.create_topic(&dead_letters, 1).await;
+    receiver.subscribe(
+        &scene,
+        "billing",
+        &format!("dead-letter-topic = '{dead_letters}'"),
+    );
+    sql(
+        &scene,
+        "REVOKE DELETE ON countersign.inbox_consumption FROM countersign_consumer",
+    )
+    .await;
+    let serving = scene.serve_fast();
+    reports(&scene, &["INBOX_KEEPS_ALL"]).await;
+    sql(
+        &scene,
+        "GRANT DELETE ON countersign.inbox_consumption TO countersign_consumer",
+    )
+    .await;
+
+    receiver.answer(|_, _| "422 Unprocessable Content");
+    append(&scene, "order", 1, 1).await;
+    reports(&scene, &["DEAD_LETTER"]).await;
+    sql(
+        &scene,
+        "UPDATE countersign.inbox_incident SET noted_at = now() - interval '61 minutes'",
+    )
+    .await;
+
+    scene.edit("MfKQ9r8G", "not-base64!");
+    let status = reports(&scene, &["SECRETS_REFUSED"]).await;
+    assert!(!status.to_string().contains("not-base64"));
+    scene.edit("not-base64!", "MfKQ9r8G");
+    reports(&scene, &[]).await;
+
+    assert!(!serving.log().contains("need a restart"));
+    receiver.subscribe(&scene, "shipping", "");
+    scene.edit("[kafka]", "[relay]\nbatch-size = 7\n[kafka]");
+    serving.signal("-HUP");
+    serving
+        .logged("need a restart changes=\"relay.batch-size,subscriptions.shipping\"")
+        .await;
+}

@@ -1,0 +1,179 @@
+//! An operator lists, holds and skips stored records, and previews their republish.
+
+use super::pause::assert_rejected;
+use crate::history::verify::use_least_privilege;
+use crate::inbox::topics::fixture::{Billing, audited, listed, operate, rows, texts};
+use crate::operator::actions::door;
+use crate::receiver::{Receiver, append};
+use crate::relay::scale::look;
+use crate::scene::{Scene, eventually};
+use crate::wire::{assert_fails, sql};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+fn list(scene: &Scene, flags: &str) -> Vec<Value> {
+    let command = ["--json", "inbox", "list"]
+        .into_iter()
+        .chain(flags.split_whitespace());
+    let printed = scene.run(&Vec::from_iter(command));
+    printed
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hold_and_a_skip_survive_the_failure_of_requests_in_flight() {
+    let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
+    use_least_privilege(&scene).await;
+    receiver.subscribe(
+        &scene,
+        "billing",
+        "timeout = '60s'\nretry-schedule = ['10h']",
+    );
+    receiver.answer(|_, earlier| if earlier < 4 { "500 Broken" } else { "200 OK" });
+    append(&scene, "order", 4, 2).await;
+    let _serving = scene.serve();
+    rows(&scene, "inbox_hold", 4).await;
+    let retrying = list(&scene, "--retrying");
+    let [held, skipped] = [0, 1].map(|index| retrying[index]["record"].as_str().unwrap());
+    assert!(
+        scene
+            .run(&["inbox", "show", held])
+            .contains("countersign inbox hold")
+    );
+    receiver.stalled.send_replace(true);
+    operate(&scene, "subscriptions retry billing");
+    eventually("both are in flight", async || {
+        (receiver.requests().len() == 4).then_some(())
+    })
+    .await;
+
+    operate(&scene, &format!("inbox hold {held}"));
+    assert_rejected(&scene, &format!("inbox hold {held}"), "No such record");
+    assert_rejected(&scene, &format!("inbox skip {skipped}"), "approval");
+    operate(&scene, &format!("inbox skip {skipped} --approval CHG-1"));
+    receiver.stalled.send_replace(false);
+    receiver.accepts(1).await;
+    rows(
+        &scene,
+        "inbox_hold WHERE jsonb_array_length(failures) = 2",
+        1,
+    )
+    .await;
+    // The circuit breaker of any release ends holds in this way.
+    sql(&scene, "UPDATE countersign.inbox_hold SET trouble = NULL, reason = NULL WHERE trouble = 'HANDLER_FAILED'").await;
+    listed(&scene, json!({"held": 1, "retrying": 0, "stored": 2})).await;
+    assert_eq!(audited(&scene, "hold_record").await[0]["record"], held);
+    let timeline = scene.run(&["events", "show", retrying[1]["eventId"].as_str().unwrap()]);
+    assert!(timeline.contains("skipped by an operator"), "{timeline}");
+
+    operate(&scene, &format!("inbox retry {held}"));
+    rows(&scene, "inbox_hold", 0).await;
+    assert_eq!(receiver.requests().len(), 7);
+    receiver.assert_each_once_in_order();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn filters_and_counts_beyond_the_first_thousand() {
+    let scene = Scene::ready().await;
+    use_least_privilege(&scene).await;
+    let store = r#"
+        INSERT INTO countersign.inbox_hold (consumer_id, effect_generation, topic, partition, record_offset, scope, record_value,
+                                            envelope_sha256, tenant_scope, contract_id, trouble, reason, retry_at, failures, stored_at)
+        SELECT name, 0, 't', held::integer, n, (held::text || n)::bytea, '', sha256(''), 'system', contract, CASE WHEN held THEN class END, 'failed',
+               CASE WHEN NOT held THEN now() END, jsonb_build_array(jsonb_build_object('at', now(), 'status', status)), now()
+          FROM (VALUES ('billing', 1100, 'shop.order.placed', 'HANDLER_FAILED', 500), ('shipping', 1, 'shop.order.paid', 'UNREADABLE', 429))
+               AS given (name, records, contract, class, status), generate_series(1, records) AS n, unnest('{t,f}'::boolean[]) AS held
+         ORDER BY name"#;
+    sql(&scene, store).await;
+    for (kind, cause) in [("", "UNREADABLE"), ("--retrying", "HTTP_429")] {
+        for filter in [
+            "--subscription shipping",
+            "--contract shop.order.paid",
+            &format!("--failure {cause}"),
+        ] {
+            let found = list(&scene, &format!("{kind} {filter}"));
+            assert_eq!(found.len(), 1, "{kind} {filter}");
+            assert!(
+                found[0]["record"]
+                    .as_str()
+                    .unwrap()
+                    .starts_with("shipping:")
+            );
+        }
+        let all = list(&scene, &format!("{kind} --limit 5000"));
+        let distinct = BTreeSet::from_iter(all.iter().map(|one| one["record"].as_str()));
+        assert_eq!((all.len(), distinct.len()), (1_101, 1_101));
+        let counts = &list(&scene, &format!("{kind} --counts"))[0];
+        assert_eq!(
+            counts["subscriptions"],
+            json!({"billing": 1_100, "shipping": 1})
+        );
+        assert_eq!(
+            [
+                &counts["contracts"]["shop.order.paid"],
+                &counts["failures"][cause]
+            ],
+            [1, 1]
+        );
+    }
+    assert_fails(
+        &scene,
+        &["inbox", "list", "--failure", "BROKEN"],
+        "must be one of",
+    );
+    let serving = scene.serve();
+    let page = look(
+        &door(&serving).await,
+        "/console/inbox?subscription=shipping",
+    );
+    assert!(
+        page.contains("shipping:t:0:1")
+            && page.contains("shipping:t:1:1")
+            && !page.contains("billing:t"),
+        "{page}"
+    );
+    let status = crate::status::status(&scene).to_string();
+    assert!(
+        status.contains("Held records of subscription shipping"),
+        "{status}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_republish_warns_a_subscription_that_has_only_later_events() {
+    let scene = Scene::ready().await;
+    use_least_privilege(&scene).await;
+    Receiver::start(Duration::ZERO).subscribe(&scene, "complete", "");
+    let serving = scene.serve();
+    append(&scene, "order", 4, 4).await;
+    rows(&scene, "inbox_consumption", 4).await;
+    serving.stop().await;
+    Billing::subscribe(&scene, "start = 'latest'").await;
+    let serving = scene.serve();
+    rows(&scene, "inbox_subscription", 2).await;
+    append(&scene, "order", 3, 3).await;
+    rows(&scene, "inbox_consumption", 10).await;
+    rows(&scene, "outbox_waiting", 0).await;
+
+    let preview = operate(
+        &scene,
+        "events republish --destination shop-events --dry-run",
+    );
+    let id = &texts(&scene, "SELECT bulk_id FROM countersign.outbox_bulk").await[0];
+    for text in [
+        preview,
+        look(&door(&serving).await, &format!("/console/bulk/{id}")),
+    ] {
+        assert!(
+            text.contains("out of order at billing")
+                && text.contains("affected: 3")
+                && !text.contains("at complete"),
+            "{text}"
+        );
+    }
+    let preview = operate(&scene, "events republish --aggregate order-3 --dry-run");
+    assert!(!preview.contains("out of order"), "{preview}");
+}

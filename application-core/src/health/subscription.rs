@@ -1,0 +1,134 @@
+//! The findings about a subscription that follow from the store. `status` and the metrics share them.
+//!
+//! Invariant: none affects readiness, and none depends on the lag, so a slow receiver or a backlog raises none.
+
+use super::{About, Finding};
+use crate::inbox::ports::PAUSED;
+use serde::Deserialize;
+
+/// Fewer failing keys are poison messages rather than a failing receiver.
+const MANY_KEYS: u64 = 10;
+/// A single record is reported once it has been retried for this long.
+const LONG_RETRY_SECONDS: u64 = 3_600;
+
+/// What the store knows about a subscription's failures. `R__5_subscription_health.sql` defines the measurements.
+#[derive(Debug, Clone, Deserialize)]
+pub struct SubscriptionHealth {
+    /// The subscription's name.
+    pub name: String,
+    /// Its held records, including released ones and those of its replays.
+    pub held: u64,
+    /// The time since the first failure of any record that is still held or retrying.
+    pub oldest_failure_seconds: Option<u64>,
+    /// How long it has been paused.
+    pub paused_seconds: Option<u64>,
+    keys_failing_5m: u64,
+    keys_failing_15m: u64,
+    longest_retry_seconds: u64,
+    recent_failing: u64,
+    /// Counted only until it exceeds three times `recent_failing`.
+    recent_applied: u64,
+    /// The distinct reasons that its members have reported in the last minute; `None` from one that is not stalled.
+    reports: Vec<Option<String>>,
+    incidents: Vec<Incident>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+struct Incident {
+    code: String,
+    detail: String,
+    occurrences: u64,
+}
+
+impl SubscriptionHealth {
+    /// Its findings, except for held records and stalls.
+    pub fn findings(&self) -> Vec<Finding> {
+        let delivery = match self.paused_seconds {
+            Some(_) => Some(self.pause()),
+            None => self.failures(),
+        };
+        let incidents = self.incidents.iter().filter_map(|one| self.incident(one));
+        let finding = |(code, text)| Finding {
+            code,
+            about: About::Subscription(self.name.clone()),
+            stops: &[],
+            text,
+        };
+        delivery.into_iter().chain(incidents).map(finding).collect()
+    }
+
+    fn pause(&self) -> (&'static str, String) {
+        let is_confirmed = self
+            .reports
+            .iter()
+            .all(|one| one.as_deref() == Some(PAUSED));
+        let fact = match is_confirmed {
+            true => "an operator has paused this subscription",
+            false => {
+                "the pause is pending: a process is finishing its requests, or runs release 0.1.5 or earlier and ignores it"
+            }
+        };
+        let text = format!("{fact}. Unread records wait in Kafka, whose retention continues");
+        ("SUBSCRIPTION_PAUSED", text)
+    }
+
+    fn failures(&self) -> Option<(&'static str, String)> {
+        // A subscription that is stalled or not served has its own finding.
+        let mut reasons = self.reports.iter().flatten();
+        if self.reports.is_empty()
+            || reasons.any(|reason| Finding::stall_code(reason) == "CONSUMER_WAITS")
+        {
+            return None;
+        }
+        let is_widespread =
+            self.recent_failing > 0 && self.recent_failing * 3 >= self.recent_applied;
+        let (code, fact) = if self.keys_failing_15m >= MANY_KEYS && is_widespread {
+            let fact = format!(
+                "{} keys have been failing for over 15 minutes, and {} recent records are stuck while {} were applied",
+                self.keys_failing_15m, self.recent_failing, self.recent_applied
+            );
+            ("SUBSCRIPTION_FAILING", fact)
+        } else if self.keys_failing_5m >= MANY_KEYS {
+            let keys = self.keys_failing_5m;
+            (
+                "DELIVERY_RETRIED",
+                format!("{keys} keys have been failing for over 5 minutes"),
+            )
+        } else if self.longest_retry_seconds >= LONG_RETRY_SECONDS {
+            (
+                "DELIVERY_RETRIED",
+                "a record has been retried for over an hour".to_owned(),
+            )
+        } else {
+            return None;
+        };
+        let effect = "Retries continue, and later records with the same keys wait";
+        Some((code, format!("{fact}. {effect}")))
+    }
+
+    fn incident(&self, incident: &Incident) -> Option<(&'static str, String)> {
+        let Incident {
+            code,
+            detail,
+            occurrences,
+        } = incident;
+        Some(match code.as_str() {
+            "DEAD_LETTER" => (
+                "DEAD_LETTER",
+                format!(
+                    "records sent to the dead-letter topic: {occurrences}, the latest for {detail}. Fix the cause and replay \
+                     that topic. This is reported until an hour after the last one"
+                ),
+            ),
+            "INBOX_KEEPS_ALL" => (
+                "INBOX_KEEPS_ALL",
+                format!("inbox cleanup fails, so the table grows: {detail}"),
+            ),
+            "PAUSE_NEARS_RETENTION" if self.paused_seconds.is_some() => (
+                "PAUSE_NEARS_RETENTION",
+                format!("{detail}. Unpause the subscription, or raise the topic's retention"),
+            ),
+            _ => return None,
+        })
+    }
+}

@@ -1,0 +1,36 @@
+//! `subscriptions pause`: stops delivery to a webhook or a Rust consumer.
+
+use super::{Descriptor, Format, Parameter};
+use domain_core::permission::Permission;
+
+pub(super) static DESCRIPTOR: Descriptor = Descriptor {
+    name: "pause_subscription",
+    permissions: &[Permission::Control],
+    needs_approval: false,
+    route: "/subscriptions/{name}/pause",
+    command: ["subscriptions", "pause"],
+    title: "Pause subscription",
+    summary: "Stop delivery to a subscription after its requests in flight; new records wait in Kafka",
+    subject: Some(Parameter {
+        name: "name",
+        cli: "SUBSCRIPTION",
+        label: "Subscription",
+        help: "Subscription name",
+        format: Format::Id,
+        required: true,
+    }),
+    options: &[],
+    success: |subscription, outcome| {
+        let mut lines = vec![format!(
+            "{subscription}: pausing; `countersign subscriptions list` shows PAUSED once every process has stopped"
+        )];
+        let handovers = outcome["handovers"].as_array().into_iter().flatten();
+        lines.extend(handovers.filter_map(|name| name.as_str()).map(|name| {
+            format!(
+                "warning: a partition handover waits for this subscription, \
+                 so {name} may publish nothing until you unpause it"
+            )
+        }));
+        lines.join("\n")
+    },
+};

@@ -1,0 +1,27 @@
+//! `subscriptions unpause`: resumes delivery after a pause.
+
+use super::{Descriptor, Format, Parameter};
+use domain_core::permission::Permission;
+
+pub(super) static DESCRIPTOR: Descriptor = Descriptor {
+    name: "unpause_subscription",
+    permissions: &[Permission::Control],
+    needs_approval: false,
+    route: "/subscriptions/{name}/unpause",
+    command: ["subscriptions", "unpause"],
+    title: "Unpause subscription",
+    summary: "Resume delivery to a paused subscription, and retry its records in backoff now",
+    subject: Some(Parameter {
+        name: "name",
+        cli: "SUBSCRIPTION",
+        label: "Subscription",
+        help: "Subscription name",
+        format: Format::Id,
+        required: true,
+    }),
+    options: &[],
+    success: |subscription, outcome| {
+        let records = &outcome["records"];
+        format!("{subscription}: unpaused; records queued for retry: {records}")
+    },
+};

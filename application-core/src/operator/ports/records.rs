@@ -1,0 +1,67 @@
+//! Filtered pages of held and retrying records.
+
+use super::{HeldRecord, PendingRetry};
+use serde::Deserialize;
+use std::collections::BTreeMap;
+
+/// A position in a list. Its meaning is the store's, and the default is the start.
+pub type RecordCursor = (i64, i64);
+
+/// Selects a page of records, oldest first. An absent filter matches every record.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct RecordSearch {
+    /// The subscription, including its replays.
+    pub subscription: Option<String>,
+    /// The contract's name.
+    pub contract: Option<String>,
+    /// A key of [`RecordCounts::failures`].
+    pub failure: Option<String>,
+    /// One record.
+    pub record: Option<HeldRecord>,
+    /// The end of the previous page.
+    pub after: RecordCursor,
+    /// The page's size.
+    pub limit: u32,
+}
+
+/// A page of records.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct RecordPage<T> {
+    /// Oldest first.
+    pub records: Vec<T>,
+    /// Where the next page starts, if there is one.
+    pub next: Option<RecordCursor>,
+    /// The matching records of all pages.
+    pub counts: RecordCounts,
+}
+
+/// A record in backoff, with the row version that a skip must name.
+pub type VersionedRetry = (PendingRetry, i64);
+
+/// The numbers of matching records.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[non_exhaustive]
+pub struct RecordCounts {
+    /// All of them.
+    pub total: u64,
+    /// Held ones that an operator has retried already.
+    pub released: u64,
+    /// By subscription.
+    pub subscriptions: BTreeMap<String, u64>,
+    /// By contract, for the 100 most frequent.
+    pub contracts: BTreeMap<String, u64>,
+    /// By failure class or, for a record in backoff whose last attempt got a response, by `HTTP_STATUS`.
+    pub failures: BTreeMap<String, u64>,
+}
+
+impl<T> Default for RecordPage<T> {
+    fn default() -> Self {
+        Self {
+            records: Vec::new(),
+            next: None,
+            counts: RecordCounts::default(),
+        }
+    }
+}

@@ -31,7 +31,7 @@ spec:
             httpGet: {path: /livez, port: metrics}
           # A rollout waits until the new relay is ready.
           readinessProbe:
-            httpGet: {path: /readyz, port: metrics}
+            httpGet: {path: /readyz/relay, port: metrics}
           resources:
             requests: {cpu: 250m, memory: 256Mi}
             limits: {memory: 1Gi}

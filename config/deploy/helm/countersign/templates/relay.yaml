@@ -40,7 +40,7 @@ spec:
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
           readinessProbe:
-            httpGet: {path: /readyz, port: metrics}
+            httpGet: {path: /readyz/relay, port: metrics}
           {{- include "countersign.container" . | nindent 10 }}
         {{- if .Values.console.enabled }}
         - name: proxy

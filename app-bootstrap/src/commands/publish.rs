@@ -47,6 +47,9 @@ pub(crate) async fn publish(
     store
         .publish_catalog(&publication, &formats, &options)
         .await?;
+    if !profile.uses_jetstream() {
+        report_added_partitions(&before, &publication.destinations);
+    }
     store.publish_append_rules(&rules).await?;
     store.publish_retention(&retention).await?;
     // An offline publish assumed one partition.
@@ -68,6 +71,23 @@ pub(crate) async fn publish(
         partitions: one.partitions,
     });
     Ok(bindings.collect())
+}
+
+/// A rollout publishes too, so this step may be nobody's intention.
+fn report_added_partitions(before: &[Destination], after: &[Destination]) {
+    for new in after {
+        let is_same = |old: &&Destination| old.name == new.name && old.topic == new.topic;
+        if let Some(old) = before.iter().find(is_same)
+            && old.partitions < new.partitions
+        {
+            complain(format_args!(
+                "note: destination {} now uses {} partitions instead of {} in topic {}. This moves most keys and \
+                 cannot be undone. New events wait until its consumer groups have read the earlier ones; see \
+                 runbooks/HANDOVER_WAITS.md",
+                new.name, new.partitions, old.partitions, new.topic
+            ));
+        }
+    }
 }
 
 /// Lists the versions on which the files and the database disagree. Other services may share the outbox, so none is retired.

@@ -13,8 +13,8 @@ const TABLES_DROPPED: &str = "the tables of schema `countersign` were dropped, w
      schema tool does this unless the schema is excluded from it";
 const SCHEMA_DROPPED: &str = "schema `countersign` has vanished, with any pending events; it was dropped or renamed, \
      or the database was replaced by an empty one";
-const REMEDY: &str = "Restore the database from a backup. To start with an empty outbox instead, run `DROP SCHEMA IF \
-     EXISTS countersign CASCADE`, `countersign migrate` and `countersign contracts publish`, and restart the relay";
+const REMEDY: &str = "Restore the database from a backup. To start with an empty outbox instead, follow \
+     runbooks/SCHEMA_MISSING.md: dropping the schema also deletes the inboxes, so consumers could apply every event again";
 const RECREATED: &str = "schema `countersign` vanished and was created again, so the events that were pending are \
      lost. Restore the database from a backup, or restart the relay to accept the empty outbox";
 

@@ -64,6 +64,14 @@ fn refuses_every_endless_file_at_its_limit() {
             "8 MiB for a schema",
         ),
         (
+            "cs contracts add --name a.b.c --proto /dev/zero",
+            "1 MiB for a registry schema",
+        ),
+        (
+            "cs contracts add --name a.b.c --avro /dev/zero",
+            "1 MiB for a registry schema",
+        ),
+        (
             "cs contracts add /dev/zero Placed",
             "4 MiB for a Rust source file",
         ),

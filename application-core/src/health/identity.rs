@@ -23,7 +23,8 @@ impl Finding {
             stops: &[],
             text: format!(
                 "no process serves this subscription, so its stored records ({records}) are not delivered. Start its \
-                 consumer or, if it was renamed or removed, run `countersign subscriptions retire {name}`"
+                 consumer or, if it was removed, run `countersign subscriptions retire {name}`, which discards them. If it \
+                 was renamed, follow the runbook first"
             ),
         }
     }

@@ -1,9 +1,10 @@
 //! Reads schema files for `contracts add`, and derives their contracts.
 
-use crate::codec::{Codec, MAX_REFERENCES, admit};
+use crate::codec::{Codec, MAX_REFERENCES, MAX_SCHEMA_BYTES, admit};
 use crate::{avro, json_schema, protobuf};
 use application_core::wire::{Reference, RegistrySchema, SchemaType};
 use serde_json::Value;
+use std::io::ErrorKind;
 use std::path::{Component, Path, PathBuf};
 
 /// Reads one Avro record, with the types that it uses from any of the files.
@@ -161,8 +162,16 @@ pub fn ignored_logical_types(schema: &RegistrySchema) -> Vec<String> {
 
 /// A file's text, regardless of how it was checked out.
 fn read(file: &Path) -> Result<String, String> {
+    // A file may be larger than its schema, because comments and unused Avro types are dropped.
     let text = library_input::SCHEMA
         .read_to_string(file)
-        .map_err(|error| format!("{}: {error}", file.display()))?;
+        .map_err(|error| match error.kind() {
+            ErrorKind::FileTooLarge => format!(
+                "{}: exceeds the limit of {} MiB for a registry schema; remove unused types",
+                file.display(),
+                MAX_SCHEMA_BYTES >> 20
+            ),
+            _ => format!("{}: {error}", file.display()),
+        })?;
     Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n"))
 }

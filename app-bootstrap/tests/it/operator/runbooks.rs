@@ -3,52 +3,123 @@
 use crate::scene::{Scene, eventually};
 use app_bootstrap::cli::Cli;
 use clap::Parser as _;
-use std::path::Path;
+use clap::error::ErrorKind;
 
-/// Each command of a folder's pages, with what stands in for an operator's own values.
+const FOLDERS: [&str; 3] = ["../runbooks", "../docs/guides", "../docs/reference"];
+
+/// The text of each page in a folder, with its continued lines joined.
+fn pages(folder: &str) -> Vec<String> {
+    let files = std::fs::read_dir(folder).unwrap();
+    files
+        .map(|file| file.unwrap().path())
+        .filter(|file| file.extension().is_some_and(|name| name == "md"))
+        .map(|file| std::fs::read_to_string(file).unwrap().replace("\\\n", ""))
+        .collect()
+}
+
+fn without_comment(line: &str) -> &str {
+    line.split("  #").next().unwrap().trim_end()
+}
+
+/// The arguments of a line's first command.
+fn words(line: &str) -> Vec<String> {
+    let line = without_comment(line).split(['&', '>', '|']).next().unwrap();
+    // Every second part stood between quotes, and is one word.
+    let quote = line.chars().find(|one| "\"'".contains(*one)).unwrap_or('"');
+    let parts = line.split(quote).enumerate().flat_map(|(place, part)| {
+        let one = (place % 2 == 1).then(|| part.to_owned());
+        let many = part.split_whitespace().map(str::to_owned);
+        one.map_or_else(|| many.collect(), |one| vec![one])
+    });
+    parts.collect()
+}
+
+/// The commands in the code blocks of a folder's pages.
 fn commands(folder: &str) -> Vec<Vec<String>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
-    let pages = std::fs::read_dir(folder).unwrap();
-    let pages = pages.map(|page| page.unwrap().path());
-    let mut commands = Vec::new();
-    for page in pages.filter(|page| page.extension().is_some_and(|name| name == "md")) {
-        let text = std::fs::read_to_string(page).unwrap();
-        // Some go on in the next line.
-        let text = text.replace("\\\n", "");
-        let is_command = |line: &&str| line.starts_with("countersign ") && !line.contains(" = ");
-        for line in text.lines().filter(is_command) {
-            let line = line.split("  #").next().unwrap();
-            // What follows is for the shell.
-            let line = line.split(['&', '>', '|']).next().unwrap().trim_end();
-            // Every second part stood between quotes, and is one word.
-            let quote = line.chars().find(|one| "\"'".contains(*one)).unwrap_or('"');
-            let parts = line.split(quote).enumerate().flat_map(|(place, part)| {
-                let one = (place % 2 == 1).then(|| part.to_owned());
-                let many = part.split_whitespace().map(str::to_owned);
-                one.map_or_else(|| many.collect(), |one| vec![one])
-            });
-            commands.push(parts.collect());
-        }
-    }
-    commands
+    let is_command = |line: &&str| line.starts_with("countersign ") && !line.contains(" = ");
+    pages(folder)
+        .concat()
+        .lines()
+        .filter(is_command)
+        .map(words)
+        .collect()
+}
+
+/// Parses a command, with values for its placeholders.
+fn parse(command: &[String]) -> Result<Cli, clap::Error> {
+    Cli::try_parse_from(command.iter().map(|word| match word.as_str() {
+        "$EPOCH" | "$VERSION" | "$CUTOVER" | "$ROW" => "1",
+        "RECORD" => "billing:shop.events:0:7",
+        "COMMAND" => "status",
+        "TOOL" => "flyway",
+        "…" => "--help",
+        word if word.starts_with('$') => "INC-1",
+        word => word,
+    }))
 }
 
 #[test]
 fn every_command_is_one_that_the_program_takes() {
-    let folders = ["../runbooks", "../docs/guides", "../docs/reference"];
-    let all = folders.map(commands).concat();
+    let all = FOLDERS.map(commands).concat();
     assert!(all.len() > 75, "{all:?}");
     for command in all {
-        let values = command.iter().map(|word| match word.as_str() {
-            "$EPOCH" | "$VERSION" => "1",
-            "RECORD" => "billing:shop.events:0:7",
-            word if word.starts_with('$') => "INC-1",
-            word => word,
-        });
-        if let Err(error) = Cli::try_parse_from(values) {
+        if let Err(error) = parse(&command) {
             panic!("{command:?}: {error}");
         }
     }
+}
+
+/// A sentence may just name a command. One that has flags, or that the reader is told to run, must be complete.
+#[test]
+fn commands_in_sentences_are_complete() {
+    let (mut checked, mut errors) = (0, Vec::new());
+    for page in FOLDERS.map(pages).concat() {
+        let prose: String = page.split("```").step_by(2).collect();
+        let parts: Vec<_> = prose.split('`').collect();
+        for [before, code] in parts.as_chunks().0 {
+            if !code.starts_with("countersign ") {
+                continue;
+            }
+            checked += 1;
+            let is_name =
+                !code.contains(" --") && !before.trim_end().to_lowercase().ends_with("run");
+            let error = parse(&words(code))
+                .err()
+                .filter(|error| match error.kind() {
+                    ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => false,
+                    ErrorKind::MissingRequiredArgument
+                    | ErrorKind::MissingSubcommand
+                    | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => !is_name,
+                    _ => true,
+                });
+            errors.extend(error.map(|error| format!("{code}: {error}")));
+        }
+    }
+    assert!(checked > 100 && errors.is_empty(), "{}", errors.join("\n"));
+}
+
+/// A pasted block continues after a failure, and a confirmation prompt would take its next line as the answer.
+#[test]
+fn no_block_continues_after_a_failed_change() {
+    let changes = [
+        "--reference",
+        " migrate",
+        "contracts add",
+        "contracts lock",
+        "contracts publish",
+        "cdc remove",
+        "adopt plan",
+        "--alter",
+        "--create",
+        "DROP ",
+    ];
+    let text = pages("../runbooks").concat();
+    let blocks = text.split("```").filter_map(|it| it.strip_prefix("sh\n"));
+    let unguarded: Vec<_> = blocks
+        .flat_map(|block| block.lines().rev().skip(1).map(without_comment))
+        .filter(|line| changes.iter().any(|it| line.contains(it)) && !line.ends_with("&&"))
+        .collect();
+    assert!(unguarded.is_empty(), "{unguarded:#?}");
 }
 
 /// Those that need nothing of the incident run on any outbox, and say something.

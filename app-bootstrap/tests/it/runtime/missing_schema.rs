@@ -51,6 +51,7 @@ async fn reports_a_vanished_schema_until_the_same_outbox_is_back() {
         assert!(!output.status.success(), "{command}");
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(text.contains("were dropped"), "{command}: {text}");
+        assert!(text.contains("also deletes the inboxes"), "{text}");
     }
 
     apply(&scene, "DROP SCHEMA countersign CASCADE").await;

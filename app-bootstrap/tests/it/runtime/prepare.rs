@@ -67,3 +67,19 @@ async fn config_check_rejects_token_keys_at_a_plain_http_url() {
     scene.edit("http://id.invalid", "https://id.invalid");
     scene.run(&["config", "check"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn says_when_it_starts_using_added_partitions() {
+    let scene = Scene::ready().await;
+    scene.kafka().grow(8).await;
+    for is_change in [true, false] {
+        let output = prepare(&scene, &scene.url);
+        assert!(output.status.success(), "{output:?}");
+        let message = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(
+            message.contains("now uses 8 partitions instead of 6"),
+            is_change,
+            "{message}"
+        );
+    }
+}

@@ -85,7 +85,7 @@ impl Verify {
             };
             say(format_args!(
                 "To restore these events ahead of new ones:\n  countersign outbox pause {destination}{create}\n  \
-                 countersign events republish --report {id} {AUDIT_FLAGS}\n  countersign outbox unpause {destination}"
+                 countersign events republish --report {id} {AUDIT_FLAGS} &&\n  countersign outbox unpause {destination}"
             ))?;
         }
         Ok(Exit::NotReady)

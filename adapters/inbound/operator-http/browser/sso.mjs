@@ -9,6 +9,7 @@ import { after, before, test } from "node:test";
 import { checkBothWidths, eventually, launch, submit } from "./browser.mjs";
 import { listen, pass, signed, ssoProxy, startProvider } from "./provider.mjs";
 
+const guide = readFileSync(new URL("../../../../docs/guides/single-sign-on.md", import.meta.url), "utf8");
 const folder = process.env.DEPLOYMENT;
 const secret = "s3cr3t with: reserved+characters";
 const [profile, secretFile, cas] = ["countersign.toml", "sso-secret", "system-cas"].map((name) => join(folder, name));
@@ -92,17 +93,13 @@ before(async () => {
   mkdirSync(join(folder, "bin"));
   symlinkSync(process.env.COUNTERSIGN_TEST_DEPLOYABLE, join(folder, "bin/countersign"));
   writeFileSync(secretFile, secret);
-  writeFileSync(profile, `operators.listen = "127.0.0.1:0"
-operators.issuer = "${issuer}"
-operators.keys = "${issuer}/jwks"
-operators.roles-claim = "groups"
-operators.token-header = "Authorization"
-operators.sso.client-id = "countersign-console"
-operators.sso.client-secret = "secret://file${secretFile}"
-operators.sso.redirect-url = "${consoleUrl}/console/callback"
-operators.sso.scopes = ["groups"]
-operators.roles.on-call.permissions = ["outbox:read", "outbox:control", "outbox:audit"]
-${readFileSync(profile, "utf8")}`);
+  const example = /```toml\n(.*?)```/s.exec(guide)[1]
+    .replace(':8085"', ':0"\ntoken-header = "Authorization"')
+    .replaceAll("https://login.example.com", issuer)
+    .replace("https://countersign.example.com", consoleUrl)
+    .replace("/etc/countersign/operator.url", join(folder, "operator"))
+    .replace("/etc/countersign/sso-secret", secretFile);
+  writeFileSync(profile, readFileSync(profile, "utf8").replace(/^operators\..*\n/gm, "") + example);
   [browser] = await Promise.all([launch(), restart()]);
 });
 
@@ -228,7 +225,6 @@ test("the log tells a forwarded token's wrong issuer from its wrong audience", a
 });
 
 test("the guide's commands get a token for the CLI", async (context) => {
-  const guide = readFileSync(new URL("../../../../docs/guides/single-sign-on.md", import.meta.url), "utf8");
   const cli = shell(/```sh\n([^]*?)```/.exec(guide)[1], { ISSUER: issuer, COUNTERSIGN_SERVER: `https://localhost:${balancerPort}` });
   context.after(() => cli.child.kill());
   const [, url, code] = await eventually("it prints a user code", () => /Open (\S+), enter (\S+),/.exec(cli.output));

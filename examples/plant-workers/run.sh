@@ -40,7 +40,7 @@ fi
 echo "== Start a cluster in which each peer can publish only its own answers"
 declare -A password publish
 publish[admin]='"$JS.API.>"'
-publish[planner]='"crew.*.ask", "sites.inspected", "$JS.API.CONSUMER.INFO.CREW.*",
+publish[planner]='"crew.*.ask", "sites.inspected", "$JS.API.CONSUMER.INFO.CREW.*", "$JS.API.STREAM.INFO.CREW",
     "$JS.API.CONSUMER.MSG.NEXT.CREW.planner", "$JS.API.STREAM.MSG.GET.CREW", "$JS.ACK.CREW.planner.>"'
 for peer in north south east; do
     publish[$peer]="\"crew.$peer.answer\", \"\$JS.API.CONSUMER.INFO.CREW.worker-$peer\",

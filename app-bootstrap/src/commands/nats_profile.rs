@@ -76,25 +76,37 @@ pub(super) fn no_outbox(file: &Path) -> anyhow::Error {
     )
 }
 
-/// Checks what an executor needs in order to be ready, once or at an interval.
+/// Checks what an executor needs in order to be ready and to admit operations, once or at an interval.
 pub(super) async fn status(
     nats: &Nats,
     interval: impl Fn() -> Option<Duration>,
     json: bool,
 ) -> anyhow::Result<Exit> {
     loop {
-        let problem = executor::open_and_test(nats, &NatsMetrics::default())
-            .await
-            .err();
-        let problem = problem.map(|error| format!("{error:#}"));
+        let checked = async {
+            let (operations, _) = executor::open_and_test(nats, &NatsMetrics::default()).await?;
+            anyhow::Ok(operations.check_admission().await?)
+        };
+        let (problem, warnings) = match checked.await {
+            Ok(warnings) => (None, warnings),
+            Err(error) => (Some(format!("{error:#}")), Vec::new()),
+        };
         match &problem {
             _ if json => {
-                say(serde_json::json!({ "healthy": problem.is_none(), "reason": problem }))?
+                let mut line =
+                    serde_json::json!({ "healthy": problem.is_none(), "reason": problem });
+                if !warnings.is_empty() {
+                    line["warnings"] = warnings.clone().into();
+                }
+                say(line)?
             }
             Some(reason) => say(format_args!("! NATS operations cannot run: {reason}"))?,
             None => say(
                 "NATS operations can run: the store, the servers, the streams and the consumers are available.",
             )?,
+        }
+        for warning in warnings.iter().filter(|_| !json) {
+            say(format_args!("? {warning}"))?;
         }
         match interval() {
             Some(interval) => ProcessTimer.sleep(interval).await,

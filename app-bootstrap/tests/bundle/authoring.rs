@@ -1,15 +1,11 @@
 //! `bundle init` and `bundle lock --update-imports`.
 
 use crate::plant::Plant;
-use crate::server::{Nats, VERSIONS};
-use crate::{Ended, bundle, ended};
-use outbound_messaging_nats::{Connection, Settings, Worker};
-use serde_json::Value;
+use crate::{Ended, bundle};
 use std::fs::{read_to_string, write};
-use std::process::Command;
 
 #[track_caller]
-fn succeeded(ended: Ended) -> String {
+pub(crate) fn succeeded(ended: Ended) -> String {
     assert_eq!(ended.code, Some(0), "{}{}", ended.out, ended.err);
     ended.out
 }
@@ -35,44 +31,6 @@ fn init_writes_a_bundle_that_passes_and_never_overwrites() {
     let other = bundle(&plant, &["init", "code"]);
     assert_eq!(other.code, Some(2));
     assert!(other.err.contains("not empty"), "{}", other.err);
-}
-
-/// Runs the first blocks of the operations guide, with the worker that it describes.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_starter_interaction_runs_as_the_guide_shows() {
-    let (folder, nats) = (tempfile::tempdir().unwrap(), Nats::start(VERSIONS[1], 1));
-    let guide = include_str!("../../../docs/guides/nats-operations.md")
-        .replace("nats://127.0.0.1:4222", &nats.url());
-    let blocks: Vec<_> = guide.split("```").skip(1).step_by(2).collect();
-    let run = |block: &str| {
-        let script = block.strip_prefix("sh\n").unwrap();
-        let script = script.replace("countersign ", "\"$COUNTERSIGN\" ");
-        let mut shell = Command::new("sh");
-        shell.args(["-ec", &script]).current_dir(folder.path());
-        shell.env("COUNTERSIGN", env!("CARGO_BIN_EXE_countersign"));
-        succeeded(ended(shell.env_remove("COUNTERSIGN_PROFILE")))
-    };
-    run(blocks[0]);
-    let profile = blocks[1].strip_prefix("toml\n").unwrap();
-    write(folder.path().join("countersign.toml"), profile).unwrap();
-    let settings = Settings {
-        servers: vec![nats.url()],
-        ..Settings::default()
-    };
-    let worker = Worker {
-        connection: Connection::open(&settings).await.unwrap(),
-        stream: "CREDIT".to_owned(),
-        consumer: "billing-eu".to_owned(),
-        result_subject: "credit.eu.verdict".to_owned(),
-    };
-    let approve = |mut check: Value| async move {
-        let order = check.as_object_mut().unwrap().remove("order").unwrap();
-        check["approved"] = (order["totalCents"] == 4200).into();
-        Ok::<_, String>(check)
-    };
-    tokio::spawn(async move { worker.run(approve).await });
-    let out = run(blocks[2]);
-    assert!(out.contains(": SUCCEEDED, 1 of 1 succeeded"), "{out}");
 }
 
 const EXISTING: &str = "\
@@ -122,6 +80,11 @@ fn init_leaves_a_document_that_it_cannot_extend_unchanged() {
     for (text, remedy) in [
         (EXISTING.replace("3.0.0", "2.6.0"), "convert this one first"),
         (format!("{EXISTING}\n...\n"), "block style"),
+        (
+            EXISTING.replace("type: number", "prefixItems: []"),
+            "use other keywords",
+        ),
+        (EXISTING.replace("sku", "sku.id"), "`sku.id`"),
         (r#"{"asyncapi": "3.1.0"}"#.to_owned(), "block style"),
     ] {
         plant.edit(&["other/asyncapi.yaml", &text]);
@@ -133,6 +96,33 @@ fn init_leaves_a_document_that_it_cannot_extend_unchanged() {
             text
         );
     }
+}
+
+#[test]
+fn init_explains_the_ids_of_faststream_and_changes_nothing() {
+    let (plant, text) = (Plant::new(), include_str!("faststream.yaml"));
+    plant.edit(&["../parcels/asyncapi.yaml", text]);
+    let refused = bundle(&plant, &["init", "parcels"]);
+    assert_eq!(
+        (refused.code, refused.out.lines().count()),
+        (Some(1), 2),
+        "{}",
+        refused.out
+    );
+    for part in ["`parcels.lost:Lost`", "`title`"] {
+        assert!(refused.out.contains(part), "{}", refused.out);
+    }
+    assert_eq!(
+        read_to_string(plant.path("../parcels/asyncapi.yaml")).unwrap(),
+        text
+    );
+    assert_eq!(plant.path("../parcels").read_dir().unwrap().count(), 1);
+
+    let titled = text
+        .replace("parcels.lost:", "")
+        .replace("parcels.refunded:", "");
+    plant.edit(&["../parcels/asyncapi.yaml", &titled]);
+    succeeded(bundle(&plant, &["init", "parcels"]));
 }
 
 #[test]

@@ -27,7 +27,12 @@ fn the_worked_example_says_what_its_page_shows() {
         "2 contracts, 2 links, 1 interaction, 1 pipeline: verified offline\n\
          binding `plant` must enforce: only peer P may publish to crew.P.answer\n"
     );
-    assert_eq!((checked.code, checked.err.as_str()), (Some(0), ""));
+    assert_eq!((checked.code, checked.err.lines().count()), (Some(0), 2));
+    assert!(
+        checked
+            .err
+            .contains("Requests and results share stream CREW")
+    );
     longer_names(&plant);
     assert_eq!(
         bundle(&plant, &["check", "plant"]).out.lines().count(),
@@ -163,7 +168,7 @@ fn diff_lists_changed_streams_and_consumers() {
 fn check_warns_about_an_ack_wait_in_the_wrong_unit() {
     let plant = Plant::new();
     plant.lock().unwrap();
-    assert_eq!(bundle(&plant, &["check", "plant"]).err, "");
+    assert!(!bundle(&plant, &["check", "plant"]).err.contains("ack_wait"));
     plant.edit(&["P", "ack_wait: 30000000000", "ack_wait: 30"]);
     plant.lock().unwrap();
     let checked = bundle(&plant, &["check", "plant"]);
@@ -233,4 +238,33 @@ fn a_reader_that_has_seen_enough_changes_no_exit_code() {
         .stdout(writer)
         .status();
     assert_eq!(checked.unwrap().code(), Some(1));
+}
+
+#[test]
+fn link_payload_names_the_first_difference() {
+    let shared = std::fs::read_to_string(Plant::new().path("C")).unwrap();
+    for (old, new, expected) in [
+        (
+            "Site: {type: string}",
+            "Site: {type: integer}",
+            r#"/properties/site/type: the sender has "string", and the receiver has "integer""#,
+        ),
+        (
+            "Site: {type: string}",
+            "Site: {description: A hall, type: string, maxLength: 9}",
+            "/properties/site/maxLength: the sender has nothing, and the receiver has 9",
+        ),
+        ("fence, site]", "fence]", "/required: "),
+    ] {
+        let plant = Plant::new();
+        plant.edit(&["shared/other.yaml", &shared.replace(old, new)]);
+        plant.edit(&["W", "crew.yaml#/Ask", "other.yaml#/Ask"]);
+        plant.sign();
+        plant.lock().unwrap();
+        let out = bundle(&plant, &["check", "plant"]).out;
+        assert!(
+            out.contains("LINK_PAYLOAD") && out.contains(expected),
+            "{out}"
+        );
+    }
 }

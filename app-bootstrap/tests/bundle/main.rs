@@ -12,6 +12,7 @@ mod hostile;
 mod native;
 mod operations;
 mod provision;
+mod starter;
 
 use plant::Plant;
 use std::process::Command;

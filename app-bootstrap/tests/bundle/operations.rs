@@ -1,6 +1,8 @@
 //! `countersign operation` and `serve` with a profile that has only NATS.
 
+mod admission;
 mod connections;
+mod outcomes;
 mod server;
 
 use crate::plant::Plant;
@@ -62,7 +64,7 @@ struct Site {
     plant: Plant,
 }
 
-struct Serve(Child);
+pub(crate) struct Serve(pub(crate) Child);
 
 impl Drop for Serve {
     fn drop(&mut self) {
@@ -117,6 +119,32 @@ impl Site {
 
     fn json(&self, code: i32, arguments: &[&str]) -> Value {
         serde_json::from_str(&self.operation(code, &[arguments, &["--json"]].concat()).out).unwrap()
+    }
+
+    /// Admits an operation that takes [`INPUT`], and returns its id.
+    fn admit(&self, name: &str, key: &str) -> String {
+        let started = self.json(
+            0,
+            &["start", name, "--key", key, "--input", INPUT, "--no-wait"],
+        );
+        started["id"].as_str().unwrap().to_owned()
+    }
+
+    fn decided(&self, id: &str) -> Value {
+        until("the operation is decided", || {
+            Some(self.json(0, &["show", id])).filter(|it| it["state"] != "RUNNING")
+        })
+    }
+
+    /// Runs `countersign status`, and checks its exit code.
+    fn status(&self, code: i32) -> String {
+        let ended = ended(&mut self.command(&["status"]));
+        assert_eq!(ended.code, Some(code), "{}{}", ended.out, ended.err);
+        ended.out
+    }
+
+    fn stored(&self) -> Value {
+        self.nats.answer("STREAM.INFO.CREW", &json!({}))["state"].clone()
     }
 
     /// Starts a command whose standard error goes to [`Self::log`].

@@ -40,6 +40,8 @@ pub struct Adapters {
     pub state_stores: BTreeSet<String>,
     /// The time limit of each call of an asynchronous adapter; 30 seconds if unset.
     pub timeout: Option<Duration>,
+    /// Has the revoked principals, also for sending operations, which declare no authorization adapter.
+    pub(super) directory: Option<Arc<Directory>>,
 }
 
 /// The facts that every adapter call receives, and that `{context: …}` bindings read.
@@ -202,7 +204,10 @@ impl Adapters {
     /// `directory.v1`, `accept.v1`, `count.v1`, `list.v1`, `least.v1`, `pulling.v1`, `jetstream.v1`
     /// and `sql.v1`.
     pub fn shipped(directory: Arc<Directory>) -> Self {
-        let mut all = Self::default();
+        let mut all = Self {
+            directory: Some(directory.clone()),
+            ..Self::default()
+        };
         all.audiences.insert(DIRECTORY.into(), directory.clone());
         all.authorizers.insert(DIRECTORY.into(), directory);
         all.verifiers

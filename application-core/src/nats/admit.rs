@@ -4,9 +4,9 @@ use super::adapters::{Access, Context, DIRECTORY, PULLING, find, unsupported};
 use super::advance::Run;
 use super::cache::{Home, Key, Transaction};
 use super::contain::contain;
-use super::definition::{Dispatch, Input, Interaction, Token};
+use super::definition::{Action, Dispatch, Input, Interaction, Token};
 use super::ports::{Committed, Source};
-use super::record::{Admission, BranchRecord, MAX_DEPTH, is_shallow};
+use super::record::{Admission, Batches, BranchRecord, MAX_DEPTH, is_shallow};
 use super::signal::lock;
 use super::{Error, Executor};
 use domain_core::hashing::Sha256Digest;
@@ -281,6 +281,13 @@ impl Executor {
         let key = self.check_arguments(interaction, &mut draft)?;
         self.await_subscriptions(interaction).await?;
         self.check_key_elsewhere(&key, &draft).await?;
+        // A step of a pipeline is admitted work, which retries while its stream is full.
+        let action = Action::Interaction(draft.name.clone());
+        let actions = Vec::from_iter(draft.parent.is_none().then_some(&action));
+        let mut rejection = self
+            .check_preconditions(&draft.principal, &actions)
+            .await
+            .err();
         let mut conflict = None;
         loop {
             let mut transaction = self.begin(&key).await?;
@@ -291,6 +298,7 @@ impl Executor {
                 // The record did not change, so the conflict was with another record's key.
                 return Err(key_reused());
             }
+            rejection.take().map_or(Ok(()), Err)?;
             let run = self
                 .plan(interaction, &mut transaction, draft.clone())
                 .await?;
@@ -409,6 +417,7 @@ impl Executor {
         admission.deadline_ms = Some(now + interaction.deadline_ms);
         let admission = Arc::new(admission);
         transaction.record.admit(admission.clone(), branches);
+        transaction.record.progress.batches = Some(Batches::default());
         Ok(Run {
             interaction,
             context: self.context(&admission, now),

@@ -1,9 +1,9 @@
-//! Advances an interaction: timeouts, revocation, leases and the decision.
+//! Advances an interaction: timeouts, revocation and the decision.
 
-use super::adapters::{Accepted, Access, Claim, Context, PULLING, find};
+use super::adapters::{Accepted, Access, Claim, Context, find};
 use super::cache::{Confirmation, Key, Transaction};
 use super::contain::contain;
-use super::definition::{Cancellation, Interaction, Ownership};
+use super::definition::{Cancellation, Interaction};
 use super::ports::{Committed, Published};
 use super::record::{Admission, BranchRecord, Decision, MAX_DEPTH, Record, is_shallow, tally};
 use super::signal::lock;
@@ -185,12 +185,16 @@ impl Executor {
         let confirmations = lock(&slot.confirmations);
         *confirmed = confirmations.len();
         for Confirmation {
+            batch,
             branch,
             attempt,
             cancel,
             outcome,
         } in confirmations.iter()
         {
+            if !cancel {
+                record.count_publication(*batch, *branch, outcome);
+            }
             let published = BranchEvent::Published {
                 attempt: *attempt,
                 awaits_result,
@@ -337,7 +341,7 @@ impl Executor {
 
     /// Like [`has_passed`](Self::has_passed), for a limit that can change the outcome: the results
     /// that the consumer may have lost are judged first.
-    async fn has_expired(&self, run: &Run<'_>, key: &Key, limit_ms: u64) -> bool {
+    pub(super) async fn has_expired(&self, run: &Run<'_>, key: &Key, limit_ms: u64) -> bool {
         if !self.has_passed(run, limit_ms).await {
             return false;
         }
@@ -374,7 +378,7 @@ impl Executor {
             );
         }
         if run.context.now_ms >= run.deadline_ms() {
-            record.apply_to_all(BranchEvent::Deadline);
+            record.exhaust_unsent();
         }
         let decided_ms = record.decision().map_or(0, |decision| decision.at_ms);
         if self
@@ -384,7 +388,7 @@ impl Executor {
             )
             .await
         {
-            record.apply_to_all(BranchEvent::Deadline);
+            record.exhaust_unsent();
             record.apply_to_all(BranchEvent::Abandon);
         }
     }
@@ -435,70 +439,5 @@ impl Executor {
             keep
         });
         Ok(branches)
-    }
-
-    /// Renews the leases that peers still hold, and ends the attempts whose leases expired.
-    async fn renew(&self, run: &Run<'_>, ownership: &Ownership, transaction: &mut Transaction) {
-        let (record, now) = (&mut *transaction.record, run.context.now_ms);
-        let all = record.progress.renew_ms <= now;
-        let leased = record.select(|branch| {
-            branch.at.state.is_in_flight()
-                && branch.until_ms.is_some_and(|lease| all || lease <= now)
-        });
-        if leased.is_empty() || !run.is_active(record) {
-            return;
-        }
-        let claims: Vec<_> = leased
-            .iter()
-            .map(|index| run.claim_of(&record.branches()[*index]))
-            .collect();
-        let held = match self.are_held(run, ownership, &claims).await {
-            Ok(held) => held,
-            // An outage says nothing about the peers, so it must not use up their attempts.
-            Err(error) => return self.observe(Event::Failed(&error)),
-        };
-        if all {
-            record.progress.renew_ms = now + ownership.renew_every_ms;
-        }
-        let mut expired = Vec::new();
-        for (index, held) in leased.into_iter().zip(held) {
-            if held {
-                record.edit(index).until_ms = Some(now + ownership.lease_ms);
-            } else if let Some(lease) = record.branches()[index]
-                .until_ms
-                .filter(|lease| *lease <= now)
-            {
-                expired.push((lease, index));
-            }
-        }
-        if let Some((latest, _)) = expired.iter().max()
-            && self.has_expired(run, &transaction.key, *latest).await
-        {
-            expired
-                .into_iter()
-                .for_each(|(_, index)| run.retry(record, index));
-        }
-    }
-
-    async fn are_held(
-        &self,
-        run: &Run<'_>,
-        ownership: &Ownership,
-        claims: &[Claim<'_>],
-    ) -> Result<Vec<bool>, Error> {
-        let held = if ownership.adapter.version != PULLING {
-            let renewer = find(&self.setup.adapters.owners, &ownership.adapter)?;
-            self.call_adapter(renewer.are_held(&run.context, claims))
-                .await
-        } else if let Some(consumers) = claims
-            .iter()
-            .map(|claim| claim.consumer.clone())
-            .collect::<Option<Vec<_>>>()
-        {
-            self.setup.transport.are_pulling(&consumers).await
-        } else {
-            Ok(vec![true; claims.len()])
-        };
-        held.map_err(|cause| Error::Unavailable(format!("cannot renew leases: {cause}")))
     }
 }

@@ -10,7 +10,7 @@ use super::{Error, Event, Executor};
 use crate::store::StoreError;
 use futures_util::lock::{Mutex as AsyncMutex, OwnedMutexGuard};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 /// The number of polls after which an unused record leaves the cache.
@@ -40,11 +40,14 @@ pub(super) struct Slot {
     pub(super) publishing: Arc<()>,
     /// Raised when the operation reaches its `waitFor` point.
     pub(super) completed: Signal,
+    /// When renewing the leases last worked again after a failure; `u64::MAX` while it fails.
+    pub(super) recovered_ms: AtomicU64,
     idle: AtomicU32,
 }
 
 #[derive(Clone)]
 pub(super) struct Confirmation {
+    pub(super) batch: u64,
     pub(super) branch: usize,
     pub(super) attempt: u32,
     /// Whether the message was a cancel request.

@@ -46,6 +46,10 @@ impl Directory {
             .collect()
     }
 
+    pub(super) fn is_revoked(&self, id: &str) -> bool {
+        self.contents().revoked.contains(id)
+    }
+
     fn contents(&self) -> Arc<Contents> {
         self.0
             .read()

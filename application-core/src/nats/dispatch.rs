@@ -20,6 +20,8 @@ const RESEND_MS: u64 = 2_000;
 /// Messages to publish after the commit, each with its branch, its attempt and whether it cancels.
 #[derive(Default)]
 pub(super) struct Batch {
+    /// See [`Batches`](super::record::Batches).
+    number: u64,
     messages: Vec<Outgoing>,
     origins: Vec<(usize, u32, bool)>,
 }
@@ -48,6 +50,7 @@ impl Executor {
         let confirmations = batch.origins.into_iter().zip(outcomes);
         let confirmations =
             confirmations.map(|((branch, attempt, cancel), outcome)| Confirmation {
+                batch: batch.number,
                 branch,
                 attempt,
                 cancel,
@@ -100,6 +103,12 @@ impl Executor {
                 let message = outgoing(run, request, branch, subject, payload);
                 batch.messages.push(message);
             }
+        }
+        if let Some(batches) = &mut record.progress.batches
+            && !batch.messages.is_empty()
+        {
+            batches.begun += 1;
+            batch.number = batches.begun;
         }
         if resend && !batch.messages.is_empty() {
             record.progress.resend_ms = now + RESEND_MS;

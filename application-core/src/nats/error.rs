@@ -12,7 +12,7 @@ pub enum Error {
     /// The contract has nothing of this name.
     #[error("RUN_NAME: {0}")]
     Name(String),
-    /// A workflow, or an adapter version without an implementation.
+    /// A workflow, an adapter version without an implementation, or an aggregation that cannot fit its schema.
     #[error("RUN_UNSUPPORTED: {0}")]
     Unsupported(String),
     /// The key, the input or a message built from it is invalid.
@@ -21,7 +21,7 @@ pub enum Error {
     /// The key or the supplied operation id belongs to another invocation.
     #[error("RUN_KEY_REUSED: {0}")]
     KeyReused(String),
-    /// The audience is empty, too large, or lacks a peer of the manifest.
+    /// The audience is empty, too large, or lacks a peer of the manifest; or the principal is revoked.
     #[error("RUN_AUDIENCE: {0}")]
     Audience(String),
     /// The audience is smaller than the quorum.
@@ -42,7 +42,7 @@ pub enum Error {
         "RUN_CONTRACT_CHANGED: operation {0} was started with another version of the bundle; use that version to resume or cancel it"
     )]
     ContractChanged(String),
-    /// NATS or an adapter is unavailable. The same call may succeed later.
+    /// NATS or an adapter is unavailable, or a stream is full. The same call may succeed later.
     #[error("RUN_UNAVAILABLE: {0}")]
     Unavailable(String),
     /// The store failed. Repeating the call with the same key is safe.

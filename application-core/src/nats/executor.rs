@@ -4,6 +4,7 @@ use super::adapters::{Access, Allowed, Context, find};
 use super::cache::{Cache, Home, Key};
 use super::contain::{contain, contain_async};
 use super::definition::{Action, Contract, Interaction, SchemaId};
+use super::lease::Contact;
 use super::lifecycle::Lifecycle;
 use super::ports::{Evidence, InteractionStore, ListFilter, Schemas, Source, Summary, Transport};
 use super::record::Admission;
@@ -15,7 +16,7 @@ use crate::clock::Timer;
 use domain_core::interaction::Outcome;
 use futures_util::future::select;
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -36,6 +37,11 @@ pub struct Executor {
     pub(super) subscribed: Mutex<BTreeSet<Source>>,
     pub(super) lifecycle: Lifecycle,
     pub(super) rereads: Rereads,
+    /// The scheduled operations that only wait for a reply, and so need no slot.
+    pub(super) awaiting_reply: Mutex<BTreeSet<Key>>,
+    pub(super) contact: Mutex<Option<Contact>>,
+    /// The interactions that can only fail, each with the reason.
+    pub(super) unrunnable: BTreeMap<String, String>,
 }
 
 /// Everything that an executor needs.
@@ -134,6 +140,9 @@ impl Executor {
             subscribed: Mutex::default(),
             lifecycle: Lifecycle::default(),
             rereads: Rereads::default(),
+            awaiting_reply: Mutex::default(),
+            contact: Mutex::default(),
+            unrunnable: BTreeMap::new(),
         }
     }
 

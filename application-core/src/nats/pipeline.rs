@@ -42,6 +42,8 @@ struct Current {
     attempt: StepAttempt,
     /// Whether this call committed the step.
     first: bool,
+    /// Whether this call occupies one of the scheduler's slots.
+    scheduled: bool,
     now_ms: u64,
 }
 
@@ -95,6 +97,11 @@ impl Executor {
             self.lifecycle.add_own(&key.1);
         }
         let defers = self.awaits_response(&steps[0]) && (!waits || self.lifecycle.is_draining());
+        let actions = Vec::from_iter(steps.iter().map(|step| &step.action));
+        let mut rejection = self
+            .check_preconditions(&draft.principal, &actions)
+            .await
+            .err();
         let mut conflicts = 0;
         loop {
             let mut transaction = self.begin(&key).await?;
@@ -105,6 +112,7 @@ impl Executor {
             if conflicts > 0 {
                 return Err(key_reused());
             }
+            rejection.take().map_or(Ok(()), Err)?;
             draft.created_ms = transaction.now_ms;
             self.check_steps(&draft, &steps).await?;
             let admission = Arc::new(draft.clone());
@@ -343,14 +351,25 @@ impl Executor {
 
     async fn commit_pipeline(&self, transaction: &mut Transaction) -> Result<Committed, Error> {
         let record = &transaction.record;
-        let delay = record.progress.attempt.as_ref().map_or(0, |_| CHECK_MS);
-        let due = (!record.is_settled()).then_some(transaction.now_ms + delay);
+        let awaits_reply = record.decision().is_none()
+            && record.progress.steps.last().is_some_and(|step| {
+                step.operation.is_none()
+                    && self.sender(&step.name).is_ok_and(|it| it.reply.is_some())
+            });
+        let due = match &record.progress.attempt {
+            None => transaction.now_ms,
+            // Only this call can receive the reply, so polling earlier would just delay other operations.
+            Some(attempt) if awaits_reply => attempt.until_ms,
+            Some(_) => transaction.now_ms + CHECK_MS,
+        };
+        let due = (!record.is_settled()).then_some(due);
         self.commit(transaction, due).await
     }
 
     /// Runs steps until one has to wait. `begun` is the step that the caller has just committed.
     async fn run_steps(&self, key: &Key, mut begun: Option<usize>) -> Result<(), Error> {
         let _call = self.lifecycle.calls.clone();
+        let scheduled = begun.is_none();
         loop {
             let mut transaction = self.begin(key).await?;
             let record = &transaction.record;
@@ -377,6 +396,7 @@ impl Executor {
                 index,
                 attempt,
                 first: begun == Some(index),
+                scheduled,
                 now_ms: transaction.now_ms,
             };
             drop(transaction);
@@ -528,11 +548,21 @@ impl Executor {
         else {
             return Ok(current.overdue());
         };
+        if let Err(revoked) = self.check_principal(&current.admission.principal) {
+            // The stream may have stored an earlier publication of this step.
+            let outcome = if current.first {
+                Outcome::Failed
+            } else {
+                Outcome::Indeterminate
+            };
+            return Ok(Some(End::stopped(outcome, revoked)));
+        }
         let transport = &self.setup.transport;
         if let Some(reply) = &sender.reply {
             if let Err(why) = self.setup.evidence.request_reply(name, current.now_ms) {
                 return Ok(Some(End::stopped(Outcome::Failed, Error::Evidence(why))));
             }
+            let _released = current.scheduled.then(|| self.release_slot(key));
             let response = transport
                 .request(
                     &subject,

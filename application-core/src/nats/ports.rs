@@ -35,6 +35,17 @@ pub trait Transport: Send + Sync {
         true
     }
 
+    /// A number that changes with every reconnection, before the new connection answers a call.
+    /// Peers then get a whole lease to reconnect too.
+    fn connections(&self) -> u64 {
+        0
+    }
+
+    /// Whether the stream refuses messages for lack of room. It MUST answer `false` when unsure.
+    async fn is_full(&self, _stream: &str) -> bool {
+        false
+    }
+
     /// Checks a message against the server's size limit, if that is known.
     ///
     /// # Errors
@@ -112,7 +123,7 @@ pub enum Published {
 pub enum Response {
     /// The payload of the first response.
     Received(Vec<u8>),
-    /// No responder received the request.
+    /// No responder received the request, or the first one answered with an error.
     Refused(String),
     /// A responder may have received the request, and no response arrived in time.
     Unknown(String),

@@ -5,7 +5,7 @@
 //! commit is undone and a successful one costs only what it changed.
 
 use super::definition::Sender;
-use super::ports::Outgoing;
+use super::ports::{Outgoing, Published};
 use domain_core::interaction::{Branch, BranchEvent, BranchState, Ignored, Outcome, Rule, Tally};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -78,6 +78,9 @@ pub(super) struct Progress {
     /// When the results were stored that an executor acknowledged but could not judge.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) reread: Option<(u64, u64)>,
+    /// `None` once a version up to 0.1.5, which publishes without counting, has changed the operation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) batches: Option<Batches>,
     /// The steps of a pipeline that have begun.
     pub(super) steps: Vec<StepRecord>,
     /// The current step, until it ends. An undecided pipeline without one waits for an executor to begin the next.
@@ -86,6 +89,15 @@ pub(super) struct Progress {
     pub(super) stage: Option<Value>,
     /// The scope and policy revision of a pipeline's last interaction.
     pub(super) inherited: Option<(String, String)>,
+}
+
+/// Counts an interaction's batches of requests, to tell whether the outcome of every publication is known.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Batches {
+    /// The number of the latest batch, which is committed before it is published.
+    pub(super) begun: u64,
+    /// The outcomes of all batches up to this one are recorded. It never passes a batch whose executor crashed.
+    pub(super) recorded: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -123,6 +135,9 @@ pub(super) struct BranchRecord {
     /// The request, until its publication is confirmed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) payload: String,
+    /// Whether a publication of any attempt had another outcome than a refusal.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) sent: bool,
     /// Stored as text, so that numbers and nesting survive unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) result: Option<String>,
@@ -238,6 +253,7 @@ impl BranchRecord {
             tried: Vec::new(),
             subject: String::new(),
             payload: String::new(),
+            sent: false,
             result: None,
             cancellation: None,
         }
@@ -320,6 +336,38 @@ impl Record {
     pub(super) fn apply_to_all(&mut self, event: BranchEvent) {
         for index in 0..self.branches.len() {
             self.apply(index, event).ok();
+        }
+    }
+
+    /// Records the outcome of a request. A batch's outcomes must be recorded in one commit; repeating that is harmless.
+    pub(super) fn count_publication(&mut self, batch: u64, index: usize, outcome: &Published) {
+        let branch = &self.branches[index];
+        if branch.at.state.is_open() && !branch.sent && !matches!(outcome, Published::Refused(_)) {
+            self.edit(index).sent = true;
+        }
+        if let Some(batches) = self.progress.batches
+            && batch == batches.recorded + 1
+            && !self.is_settled()
+        {
+            self.progress.batches = Some(Batches {
+                recorded: batch,
+                ..batches
+            });
+        }
+    }
+
+    /// Ends the branches that no peer can be working on: those between attempts, and those whose every publication was refused.
+    pub(super) fn exhaust_unsent(&mut self) {
+        self.apply_to_all(BranchEvent::Deadline);
+        if self
+            .progress
+            .batches
+            .is_some_and(|it| it.recorded == it.begun)
+        {
+            for index in self.select(|it| it.at.state == BranchState::Claimed && !it.sent) {
+                self.apply(index, BranchEvent::Retry { max_attempts: 0 })
+                    .ok();
+            }
         }
     }
 

@@ -1,6 +1,6 @@
 //! The executor's background work: receiving results, polling the stores, and advancing operations.
 
-use super::cache::Home;
+use super::cache::{Home, Key};
 use super::contain::contain;
 use super::executor::POLL;
 use super::ports::{Disposition, ListFilter, Source};
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
-/// The operations that are advanced concurrently.
+/// The operations that are advanced concurrently, apart from those that wait for a reply.
 const CONCURRENCY: usize = 64;
 /// The largest batch of results.
 const BATCH: usize = 1024;
@@ -30,6 +30,15 @@ const POLLS_PER_PURGE: u64 = 600;
 const PAGE: u32 = 500;
 /// The longest time that a settled operation stays in memory.
 const MEMORY_RETENTION: Duration = Duration::from_secs(3600);
+
+/// Lets other operations use an operation's slot until it is dropped.
+pub(super) struct ReleasedSlot<'a>(&'a Executor, &'a Key);
+
+impl Drop for ReleasedSlot<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.awaiting_reply).remove(self.1);
+    }
+}
 
 impl Executor {
     /// Receives results and advances operations for ever. Failures go to the observer and are
@@ -77,6 +86,12 @@ impl Executor {
         self.schedule(join(readers, pollers).map(drop)).await;
     }
 
+    pub(super) fn release_slot<'a>(&'a self, key: &'a Key) -> ReleasedSlot<'a> {
+        lock(&self.awaiting_reply).insert(key.clone());
+        self.wakeup.raise();
+        ReleasedSlot(self, key)
+    }
+
     /// Advances woken operations until `producers` has ended and nothing is left.
     async fn schedule(&self, producers: impl Future<Output = ()>) {
         let mut producers = pin!(producers.fuse());
@@ -86,7 +101,13 @@ impl Executor {
         loop {
             let woken = self.wakeup.changed(self.wakeup.count());
             lock(&self.woken).retain(|key| {
-                let starts = active.len() < CONCURRENCY && active.insert(key.clone());
+                let awaiting = lock(&self.awaiting_reply);
+                if awaiting.contains(key) {
+                    // The operation reads its record again after the reply.
+                    return false;
+                }
+                let starts =
+                    active.len() < CONCURRENCY + awaiting.len() && active.insert(key.clone());
                 if starts {
                     let key = key.clone();
                     running.push(async move {

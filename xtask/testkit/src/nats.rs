@@ -184,6 +184,11 @@ impl Nats {
         self.restart_after("true");
     }
 
+    /// Kills all nodes, and starts each again after this many seconds.
+    pub fn interrupt(&mut self, seconds: u32) {
+        self.restart_after(&format!("sleep {seconds}"));
+    }
+
     /// Kills all nodes, deletes their data and starts them again.
     pub fn wipe(&mut self) {
         self.restart_after(r#"rm -r "$0""#);

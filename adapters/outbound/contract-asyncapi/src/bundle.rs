@@ -85,6 +85,23 @@ impl Bundle {
         let (mut findings, mut paths) = (Findings::default(), Findings::default());
         let unusable = |error| Refused::Folder(folder.to_owned(), error);
         let files = Files::open(folder, &mut findings, &mut paths).map_err(unusable)?;
+        Self::parse(folder, files, findings, paths)
+    }
+
+    /// Checks that files could be read and locked, before they are written.
+    pub(crate) fn check_lockable(files: Files, paths: Findings) -> Result<(), Refused> {
+        let bundle = Self::parse(Path::new(""), files, Findings::default(), paths)?;
+        let mut findings = Findings::default();
+        lock::contents(&bundle, None, &mut findings);
+        bundle.refuse(findings, true)
+    }
+
+    fn parse(
+        folder: &Path,
+        files: Files,
+        mut findings: Findings,
+        paths: Findings,
+    ) -> Result<Self, Refused> {
         let documents = Documents::parse(&files, &mut findings);
         let fits = size::check(&documents, &mut findings);
         let mut profiles = BTreeMap::new();
@@ -155,6 +172,7 @@ impl Bundle {
         let mut warnings = Findings::default();
         if let Ok(model) = self.draft() {
             crate::rules::native::warn(&model, &mut warnings);
+            crate::rules::runnable::warn(&model, &mut warnings);
         }
         warnings.located(|file| self.files.text(file))
     }

@@ -1,12 +1,13 @@
 //! `bundle init`: writes a starter bundle, or adds a starter profile to existing AsyncAPI documents.
 
-use crate::bundle::Refused;
+use crate::bundle::{Bundle, Refused};
 use crate::code::{READ_PROFILE, READ_SYNTAX};
 use crate::documents::{Documents, Spot, is_application};
 use crate::files::Files;
 use crate::finding::Findings;
 use crate::{edit, update_imports};
 use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
@@ -30,12 +31,12 @@ const STARTER: [(&str, &str); 4] = [
 /// `asyncapi.yaml` that lacks it. Returns the paths of the files written; it does not lock the bundle.
 ///
 /// # Errors
-/// If the folder cannot be used, or a document cannot be read or extended. In the second case nothing is written.
+/// If the folder cannot be used, or a document cannot be read, extended or locked. In the second case nothing is written.
 pub fn init(folder: &Path) -> Result<Vec<String>, Refused> {
     let unusable = |error| Refused::Folder(folder.to_owned(), error);
     std::fs::create_dir_all(folder).map_err(unusable)?;
-    let mut findings = Findings::default();
-    let files = Files::open(folder, &mut findings, &mut Findings::default()).map_err(unusable)?;
+    let (mut findings, mut paths) = (Findings::default(), Findings::default());
+    let files = Files::open(folder, &mut findings, &mut paths).map_err(unusable)?;
     let empty = files.0.is_empty() && findings.is_empty();
     let written = if empty {
         STARTER.map(|(path, text)| (path, text.to_owned())).into()
@@ -49,6 +50,15 @@ pub fn init(folder: &Path) -> Result<Vec<String>, Refused> {
     };
     if !findings.is_empty() {
         return Err(Refused::Findings(findings.located(|file| files.text(file))));
+    }
+    if !empty && !written.is_empty() {
+        let mut extended = files.0.clone();
+        extended.extend(
+            written
+                .iter()
+                .map(|(path, text)| ((*path).to_owned(), text.clone().into_bytes())),
+        );
+        Bundle::check_lockable(Files(extended), paths)?;
     }
     for (path, text) in &written {
         let target = folder.join(path);
@@ -78,6 +88,13 @@ fn extend<'a>(files: &'a Files, findings: &mut Findings) -> Vec<(&'a str, String
             let reason =
                 "Only AsyncAPI 3.0.0 and 3.1.0 documents can be extended; convert this one first.";
             findings.add(READ_PROFILE, (path, "/asyncapi"), reason);
+        } else if let Some(ids) = invalid_ids(&root) {
+            let reason = format!(
+                "No file was changed. The id of a channel, operation or parameter must be a letter followed by up to 63 \
+                 letters, digits, `_` or `-`. In FastStream, give each subscriber and publisher such a `title`. Otherwise \
+                 rename these ids and the references to them: {ids}."
+            );
+            findings.add(READ_PROFILE, (path, ""), reason);
         } else if let Some(text) = with_profile(&root, text) {
             extended.push((path.as_str(), text));
         } else {
@@ -87,6 +104,27 @@ fn extend<'a>(files: &'a Files, findings: &mut Findings) -> Vec<(&'a str, String
         }
     }
     extended
+}
+
+/// Lists the ids that cannot be keys of the profile.
+fn invalid_ids(root: &Spot<'_>) -> Option<String> {
+    let channels = root.get("channels");
+    let parameters = channels
+        .iter()
+        .flat_map(Spot::members)
+        .filter_map(|(_, channel)| channel.resolved().ok()?.get("parameters"));
+    let maps: Vec<_> = parameters
+        .chain(channels.clone())
+        .chain(root.get("operations"))
+        .collect();
+    let is_name = |id: &str| {
+        id.len() <= 64
+            && id.starts_with(|first: char| first.is_ascii_alphabetic())
+            && domain_core::subject::is_token(id)
+    };
+    let ids = maps.iter().flat_map(Spot::members).map(|(id, _)| id);
+    let invalid: BTreeSet<_> = ids.filter(|id| !is_name(id)).collect();
+    (!invalid.is_empty()).then(|| format!("`{}`", Vec::from_iter(invalid).join("`, `")))
 }
 
 fn with_profile(root: &Spot<'_>, text: &str) -> Option<String> {

@@ -107,14 +107,7 @@ impl<'a> Model<'a> {
 
     /// Equal for messages of which a receiver takes one for the other.
     pub(crate) fn message(&self, message: &Spot<'a>) -> Result<Vec<Identity>, Recursive> {
-        let mut parts = Vec::new();
-        parts.extend(schema::payload(message));
-        parts.extend(message.get("headers"));
-        // A trait may add headers.
-        for one in message.get("traits").iter().flat_map(|all| all.items()) {
-            parts.extend(one.resolved().ok().and_then(|one| one.get("headers")));
-        }
-        parts
+        schema::parts(message)
             .iter()
             .map(|part| self.schemas.identity(part))
             .collect()

@@ -103,6 +103,55 @@ impl Schemas {
         self.digest(schema, Role::Schema, 0)
     }
 
+    /// The first place at which two schemas differ, as a pointer that follows references, and the value of each there.
+    pub(crate) fn difference<'a>(
+        &self,
+        pair: [Option<Spot<'a>>; 2],
+        role: Role,
+    ) -> Option<(String, [Option<&'a Value>; 2])> {
+        let pair = pair.map(|spot| match role {
+            Role::Schema => spot?.resolved().ok(),
+            _ => spot,
+        });
+        let here = (
+            String::new(),
+            pair.each_ref().map(|spot| Some(spot.as_ref()?.value)),
+        );
+        let [Some(one), Some(other)] = &pair else {
+            return Some(here);
+        };
+        if self.digest(one, role, 0).ok()? == self.digest(other, role, 0).ok()? {
+            return None;
+        }
+        let below = |key: &str, pair, role| {
+            let (rest, values) = self.difference(pair, role)?;
+            Some((format!("/{key}{rest}"), values))
+        };
+        let inner = match (one.value, other.value) {
+            (Value::Object(_), Value::Object(_)) => {
+                one.members()
+                    .chain(other.members())
+                    .find_map(|(key, member)| {
+                        below(
+                            key,
+                            [one.member(key), other.member(key)],
+                            role.of_member(key, member.value)?,
+                        )
+                    })
+            }
+            _ if role == Role::Schemas => {
+                one.items()
+                    .zip(other.items())
+                    .enumerate()
+                    .find_map(|(index, (one, other))| {
+                        below(&index.to_string(), [Some(one), Some(other)], Role::Schema)
+                    })
+            }
+            _ => None,
+        };
+        inner.or(Some(here))
+    }
+
     fn digest(&self, spot: &Spot<'_>, role: Role, depth: usize) -> Result<Identity, Recursive> {
         if depth > DEEPEST {
             return Err(Recursive);
@@ -205,6 +254,24 @@ pub(crate) fn required_field<'a>(schema: &Spot<'a>, pointer: &str) -> Option<Spo
         here = next.resolved().ok()?;
     }
     Some(here)
+}
+
+/// The name of a schema's required property, if it has exactly one.
+pub(crate) fn sole_required<'a>(schema: &Spot<'a>) -> Option<&'a str> {
+    match schema.value.get("required")?.as_array()?.as_slice() {
+        [name] => name.as_str(),
+        _ => None,
+    }
+}
+
+/// The schemas of a message's payload and headers, including the headers that its traits add.
+pub(crate) fn parts<'a>(message: &Spot<'a>) -> Vec<Spot<'a>> {
+    let mut parts = Vec::from_iter(payload(message));
+    parts.extend(message.get("headers"));
+    for one in message.get("traits").iter().flat_map(|all| all.items()) {
+        parts.extend(one.resolved().ok().and_then(|one| one.get("headers")));
+    }
+    parts
 }
 
 /// The schema of a message's payload.

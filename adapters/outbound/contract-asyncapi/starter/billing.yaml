@@ -34,7 +34,7 @@ x-nats-contract:
   operations:
     onPlaced: {subscribe: {api: jetstream, consumer: billing}}
     onCheck: {subscribe: {api: jetstream, consumer: checks}}
-    sendVerdict: {publish: {api: jetstream, confirmation: stream-ack, stream: credit}}
+    sendVerdict: {publish: {api: jetstream, confirmation: stream-ack, stream: verdicts}}
   streams:
     orders:
       authority: external
@@ -44,6 +44,10 @@ x-nats-contract:
       authority: external
       artifact: {path: shared/streams.yaml, sha256: ''}
       pointer: /CREDIT
+    verdicts:
+      authority: external
+      artifact: {path: shared/streams.yaml, sha256: ''}
+      pointer: /VERDICTS
   consumers:
     billing:
       stream: orders

@@ -9,13 +9,14 @@ OrderPlaced:
 CreditCheck:
   type: object
   additionalProperties: false
-  required: [op, branch, attempt, peer, fence, order]
+  required: [op, branch, attempt, peer, fence, deadlineMs, order]
   properties:
     op: {type: string}
     branch: {type: string}
     attempt: {type: integer}
     peer: {type: string}
     fence: {type: integer}
+    deadlineMs: {type: integer} # since 1970; a later result does not count
     order: {$ref: '#/OrderPlaced'}
 CreditVerdict:
   type: object

@@ -71,7 +71,21 @@ x-nats-contract:
       # max_age and duplicate_window must cover the interaction's deadline and both graces.
       config:
         name: CREDIT
-        subjects: [credit.*.*]
+        subjects: [credit.*.check]
+        retention: limits
+        storage: file
+        num_replicas: 1
+        max_age: 3600000000000 # one hour, in nanoseconds
+        max_msgs: 1000000
+        max_bytes: 268435456
+        discard: new
+        duplicate_window: 3600000000000
+    verdicts:
+      authority: contract
+      # Results have their own stream, so that new requests cannot take the room that accepted ones need.
+      config:
+        name: VERDICTS
+        subjects: [credit.*.verdict]
         retention: limits
         storage: file
         num_replicas: 1
@@ -82,7 +96,7 @@ x-nats-contract:
         duplicate_window: 3600000000000
   consumers:
     verdicts:
-      stream: credit
+      stream: verdicts
       authority: contract
       config:
         durable_name: shop
@@ -119,6 +133,7 @@ x-nats-contract:
           /attempt: {branch: attempt}
           /peer: {branch: peerId}
           /fence: {branch: fence}
+          /deadlineMs: {context: deadlineMs}
           /order: {input: order}
       # Asks one peer. To ask a group, use `kind: group` and dispatch `mode: independent`.
       audience:

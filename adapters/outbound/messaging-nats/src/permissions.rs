@@ -21,7 +21,9 @@ impl ServerErrors {
         let error = error.to_string();
         self.0.send_modify(|recent| {
             recent.retain(|_, at| at.elapsed() < QUIET);
-            if !recent.contains_key(&error) && !error.contains(RESERVED_REPLY) {
+            // An executor can do without STREAM.INFO, and a relay reports that denial itself.
+            let is_probe = error.contains(RESERVED_REPLY) || error.contains(".STREAM.INFO.");
+            if !recent.contains_key(&error) && !is_probe {
                 tracing::warn!(%error, "the NATS server reported an error");
             }
             recent.insert(error, Instant::now());
@@ -30,6 +32,17 @@ impl ServerErrors {
 
     pub(crate) fn denied_publish(&self, subject: &str, since: Instant) -> bool {
         mentions(&self.0.borrow(), &denial(subject), since)
+    }
+
+    /// Completes once the server has denied a publish to the subject within the last minute.
+    pub(crate) async fn recent_denial(&self, subject: &str) {
+        let (denial, mut errors) = (denial(subject), self.0.subscribe());
+        let denied = errors.wait_for(|recent| {
+            recent
+                .iter()
+                .any(|(error, at)| at.elapsed() < QUIET && error.contains(&denial))
+        });
+        drop(denied.await);
     }
 
     /// Whether the server denies publishing to a subject. No subscriber or stream receives the probe.

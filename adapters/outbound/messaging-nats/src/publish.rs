@@ -4,7 +4,7 @@
 //! an acknowledgement is unknown.
 
 use crate::Connection;
-use async_nats::{Request, RequestErrorKind};
+use async_nats::{Message, Request, RequestErrorKind};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -51,13 +51,28 @@ impl Connection {
         limit: Duration,
         absent: &str,
     ) -> Result<Vec<u8>, Failure> {
+        Ok(self
+            .first_response(subject, request, limit, absent)
+            .await?
+            .payload
+            .into())
+    }
+
+    /// Like [`Self::exchange`], with the response's headers.
+    pub(crate) async fn first_response(
+        &self,
+        subject: &str,
+        request: Request,
+        limit: Duration,
+        absent: &str,
+    ) -> Result<Message, Failure> {
         self.require_connected().await?;
         // The client's own timeout does not cover the wait for room in its queue.
         let response = self
             .client
             .send_request(subject.to_owned(), request.timeout(None));
         match timeout(limit, response).await.map_err(|_| timed_out())? {
-            Ok(response) => Ok(response.payload.into()),
+            Ok(response) => Ok(response),
             Err(error) => Err(match error.kind() {
                 RequestErrorKind::NoResponders => Failure::Refused(absent.to_owned()),
                 RequestErrorKind::InvalidSubject | RequestErrorKind::MaxPayloadExceeded => {

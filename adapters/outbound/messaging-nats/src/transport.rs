@@ -9,7 +9,7 @@ use application_core::nats::definition::Consumer;
 use application_core::nats::ports::{
     History, Incoming, Outgoing, Page, Published, Response, Source, Subscription, Transport,
 };
-use async_nats::Request;
+use async_nats::{Message, Request};
 use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -17,6 +17,7 @@ use futures_util::future::join_all;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -95,7 +96,7 @@ impl Transport for Connection {
     async fn request(&self, subject: &str, payload: &[u8], timeout: Duration) -> Response {
         let request = Request::new().payload(payload.to_vec().into());
         match self
-            .exchange(
+            .first_response(
                 subject,
                 request,
                 timeout,
@@ -103,12 +104,7 @@ impl Transport for Connection {
             )
             .await
         {
-            Ok(payload) => match PublishAck::stream_of(&payload) {
-                Some(stream) => Response::Unknown(format!(
-                    "stream {stream} captures {subject} and answered before any responder; remove the subject from the stream"
-                )),
-                None => Response::Received(payload),
-            },
+            Ok(message) => response(subject, message),
             Err(Failure::Refused(reason)) => Response::Refused(reason),
             Err(Failure::Unknown(reason)) => Response::Unknown(reason),
         }
@@ -153,6 +149,21 @@ impl Transport for Connection {
 
     fn is_available(&self) -> bool {
         self.is_connected() && self.check_version().is_ok()
+    }
+
+    fn connections(&self) -> u64 {
+        self.client.statistics().connects.load(Ordering::Relaxed)
+    }
+
+    async fn is_full(&self, stream: &str) -> bool {
+        let call = format!("STREAM.INFO.{stream}");
+        let subject = format!("{}.{call}", self.api);
+        // The server does not answer a denied request.
+        tokio::select! {
+            biased;
+            () = self.errors.recent_denial(&subject) => false,
+            info = self.call::<Value>(&call, String::new(), &[]) => matches!(info, Ok(Ok(info)) if is_full(&info)),
+        }
     }
 
     fn check_size(&self, message: &Outgoing) -> Result<(), String> {
@@ -270,6 +281,40 @@ impl Connection {
             }
         }
     }
+}
+
+fn response(subject: &str, message: Message) -> Response {
+    // The NATS services API reports an error in these headers, with any payload.
+    let error = ["Nats-Service-Error-Code", "Nats-Service-Error"].map(|name| {
+        let value = message.headers.as_ref()?.get(name)?;
+        Some(value.as_str().replace(char::is_control, "\u{fffd}"))
+    });
+    if error.iter().any(Option::is_some) {
+        let [code, text] = error.map(Option::unwrap_or_default);
+        return Response::Refused(format!(
+            "the service answered with error {code:.32}: {text:.512}"
+        ));
+    }
+    match PublishAck::stream_of(&message.payload) {
+        Some(stream) => Response::Unknown(format!(
+            "stream {stream} captures {subject} and answered before any responder; remove the subject from the stream"
+        )),
+        None => Response::Received(message.payload.into()),
+    }
+}
+
+/// Whether a stream would refuse a message of its average size. It stops short of `max_bytes`, and -1 means no limit.
+fn is_full(info: &Value) -> bool {
+    let [messages, bytes] =
+        ["messages", "bytes"].map(|name| info["state"][name].as_u64().unwrap_or(0));
+    let exceeds = |limit: &str, needed: u64| {
+        info["config"][limit]
+            .as_u64()
+            .is_some_and(|limit| (1..needed).contains(&limit))
+    };
+    info["config"]["discard"] == "new"
+        && (exceeds("max_msgs", messages + 1)
+            || exceeds("max_bytes", bytes + bytes / messages.max(1)))
 }
 
 fn missing(Consumer { stream, name }: &Consumer) -> String {

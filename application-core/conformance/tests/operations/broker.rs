@@ -45,6 +45,9 @@ pub(crate) struct Broker {
     stored: BTreeSet<String>,
     pub(crate) offline: BTreeSet<String>,
     pub(crate) down: bool,
+    pub(crate) reconnections: u64,
+    /// No peer pulls before this time, because peers reconnect later than the executors.
+    pub(crate) peers_return_ms: u64,
     pub(crate) response: Option<Response>,
     pub(crate) publish_calls: usize,
 }
@@ -152,12 +155,17 @@ impl Transport for Client {
         Ok(drained || self.0.bug == Some(Bug::DeadlineIgnoresBacklog))
     }
 
+    fn connections(&self) -> u64 {
+        lock(&self.0.broker).reconnections
+    }
+
     async fn are_pulling(&self, consumers: &[Consumer]) -> Result<Vec<bool>, Cause> {
         self.0.reach_broker().await?;
         let broker = lock(&self.0.broker);
+        let have_returned = self.0.time.now_ms() >= broker.peers_return_ms;
         Ok(consumers
             .iter()
-            .map(|consumer| !broker.offline.contains(&consumer.name))
+            .map(|consumer| have_returned && !broker.offline.contains(&consumer.name))
             .collect())
     }
 }

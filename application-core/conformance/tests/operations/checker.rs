@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) struct Checker {
     rule: Rule,
+    /// Whether every peer pulls, except during an outage and for less than a lease after it.
+    pub(crate) has_reliable_peers: bool,
     /// Each operation as of its last commit.
     pub(crate) operations: BTreeMap<String, Operation>,
     decided: BTreeSet<String>,
@@ -21,6 +23,7 @@ impl Checker {
     pub(crate) fn new(rule: Rule) -> Self {
         Self {
             rule,
+            has_reliable_peers: false,
             operations: BTreeMap::new(),
             decided: BTreeSet::new(),
             violations: BTreeSet::new(),
@@ -64,6 +67,15 @@ impl Checker {
                 .and_then(|before| before.branches.get(index));
             if let Some(old) = old {
                 self.require(old.fence <= branch.fence, "fences only grow");
+                let lost_lease = old.state == BranchState::Dispatched
+                    && matches!(
+                        branch.state,
+                        BranchState::Waiting | BranchState::Claimed | BranchState::Exhausted
+                    );
+                self.require(
+                    !(lost_lease && self.has_reliable_peers),
+                    "a peer that returns within a lease keeps its job",
+                );
                 let same = (old.state, &old.result, old.fence)
                     == (branch.state, &branch.result, branch.fence);
                 self.require(

@@ -504,3 +504,30 @@ fn stored_bytes_grow_linearly_with_the_audience() {
     let (hundred, thousand) = (cost(100), cost(1000));
     assert!(thousand < 12 * hundred, "{hundred} and {thousand} bytes");
 }
+
+#[test]
+fn a_lease_survives_an_outage_that_only_the_connection_or_only_a_renewal_notices() {
+    for reconnects in [true, false] {
+        let mut world = World::new(
+            inspect(Mode::FirstSuccess)
+                .one_eligible()
+                .with(|it| it.deadline_ms = 60_000),
+        );
+        let id = world.start("inspect", site());
+        world.pass(2 * LEASE_MS);
+        match reconnects {
+            true => world.scheduler.freeze(0, 3 * LEASE_MS),
+            false => lock(&world.shared.broker).down = true,
+        }
+        world.pass(3 * LEASE_MS);
+        let mut broker = lock(&world.shared.broker);
+        (broker.down, broker.reconnections) = (false, reconnects.into());
+        broker.peers_return_ms = world.shared.time.now_ms() + LEASE_MS - 1;
+        drop(broker);
+        assert_eq!(
+            world.after(4 * LEASE_MS, &id).branches[0].attempt,
+            1,
+            "{reconnects}"
+        );
+    }
+}

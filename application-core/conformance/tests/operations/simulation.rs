@@ -6,7 +6,7 @@ use crate::scheduler::{Scheduler, Time, lock};
 use crate::world::{Bug, CREW, World, answer, site};
 use application_core::nats::definition::{Dispatch, Interaction};
 use application_core::nats::{Invocation, Operation};
-use domain_core::interaction::{CompletionMode as Mode, Quorum, Unit, operation_id};
+use domain_core::interaction::{BranchState, CompletionMode as Mode, Quorum, Unit, operation_id};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -75,11 +75,29 @@ impl History {
         };
         history.world.shared.faulty.store(true, Relaxed);
         (0..2).for_each(|process| history.world.restart(process));
+        if seed % 4 == 3 {
+            history.plan_outage();
+        }
         for tick in 0..FAULTY_TICKS {
             history.act(tick);
             history.tick();
         }
         history.recover()
+    }
+
+    /// NATS is down for longer than a lease, and the peers return less than a lease after the executors.
+    fn plan_outage(&mut self) {
+        let (shared, dice) = (self.world.shared.clone(), self.world.shared.time.clone());
+        lock(&shared.checker).has_reliable_peers = true;
+        self.world.scheduler.spawn(Scheduler::OUTSIDE, async move {
+            dice.pass(dice.below(2_000)).await;
+            lock(&shared.broker).down = true;
+            dice.pass(LEASE_MS + dice.below(DEADLINE_MS)).await;
+            let mut broker = lock(&shared.broker);
+            broker.down = false;
+            broker.reconnections += 1;
+            broker.peers_return_ms = dice.now_ms() + dice.below(LEASE_MS);
+        });
     }
 
     /// Clients repeat their calls on any executor, and processes and peers come and go.
@@ -96,10 +114,11 @@ impl History {
                 async move { drop(executor.start(&invocation).await) },
             );
         }
+        let has_reliable_peers = lock(&world.shared.checker).has_reliable_peers;
         match dice.below(200) {
             0..6 => world.restart(process),
             6..12 => world.scheduler.freeze(process, dice.below(3_000)),
-            12..20 => world.set_offline(&[peer, CREW[0]]),
+            12..20 if !has_reliable_peers => world.set_offline(&[peer, CREW[0]]),
             20..24 => world.set_offline(&[]),
             24 => world.set_crew(&CREW, &[peer]),
             25..28 => world.set_crew(&CREW, &[]),
@@ -169,6 +188,21 @@ impl History {
         }
         let (broker, mut checker) = (lock(&shared.broker), lock(&shared.checker));
         checker.finished(&broker.messages);
+        if self.world.setup.contract.interactions["inspect"]
+            .delivery
+            .ownership
+            .is_none()
+        {
+            let requests = broker.messages.iter().filter(|it| it.kind() == "ask");
+            for request in requests.map(|it| it.json()) {
+                let mut branches = checker.operations[request["op"].as_str().expect("an id")]
+                    .branches
+                    .iter();
+                let is_exhausted = branches
+                    .any(|it| request["branch"] == it.id && it.state == BranchState::Exhausted);
+                checker.require(!is_exhausted, "a stored request never counts as refused");
+            }
+        }
         (
             std::mem::take(&mut checker.violations),
             checker.operations.values().cloned().collect(),

@@ -1,8 +1,13 @@
 //! The evidence in force, which can be replaced while the executor runs.
 
+use application_core::nats::Error;
 use application_core::nats::ports::Evidence;
 use outbound_contract_asyncapi::runtime::{self, Runtime, Trust, WithoutEvidence};
 use std::sync::{PoisonError, RwLock};
+
+const HOUR_MS: u64 = 3_600_000;
+/// How long before its expiry evidence causes a warning.
+const WARNING_HOURS: u64 = 7 * 24;
 
 /// Why a result's subject can be trusted to name its publisher, and a reply to come from a
 /// permitted responder.
@@ -108,6 +113,22 @@ impl CurrentEvidence {
                 self.runtime.binding().to_owned(),
             ),
         }
+    }
+
+    /// Fails if the contract needs evidence that is not in force. Returns a warning if it expires soon.
+    pub(crate) fn status(&self, now_ms: u64) -> Result<Option<String>, Error> {
+        if !self.runtime.needs_evidence() {
+            return Ok(None);
+        }
+        self.request_reply("", now_ms).map_err(Error::Evidence)?;
+        let State::Verified(evidence) = &*self.state.read().unwrap_or_else(PoisonError::into_inner)
+        else {
+            return Ok(None);
+        };
+        let hours = evidence.expires_at_ms().saturating_sub(now_ms) / HOUR_MS;
+        Ok((hours < WARNING_HOURS).then(|| {
+            format!("the NATS evidence expires in {hours} hours, and operations are then refused; sign a new document")
+        }))
     }
 
     fn check(&self, check: impl FnOnce(&dyn Evidence) -> Result<(), String>) -> Result<(), String> {

@@ -101,7 +101,7 @@ pub enum Store {
 pub struct Policy {
     /// The peers of each group or scope, for `directory.v1`.
     pub groups: BTreeMap<String, Vec<String>>,
-    /// The peers and principals that `directory.v1` does not authorize.
+    /// The peers that `directory.v1` does not authorize, and the principals that may neither start nor send anything.
     pub revoked: BTreeSet<String>,
     /// Why a subject can be trusted to name its publisher.
     pub attestation: Attestation,
@@ -190,6 +190,7 @@ impl Operations {
                 .map_err(OpenError::ServerVersion)?;
         }
         let (contract, schemas) = (runtime.contract().clone(), runtime.schemas());
+        let mismatches = runtime.aggregation_mismatches().clone();
         let Policy {
             groups,
             revoked,
@@ -222,11 +223,25 @@ impl Operations {
             observer: Arc::new(Log::default()),
             retention: config.retention,
         };
+        let shipped = setup.adapters.aggregators.clone();
         customize(&mut setup);
+        let mut executor = Executor::new(setup.clone());
+        for (name, reason) in &mismatches {
+            // The application may have replaced the adapter with one that fits.
+            let adapter = setup
+                .contract
+                .interactions
+                .get(name)
+                .and_then(|it| it.aggregation.as_ref());
+            let used = adapter.and_then(|it| setup.adapters.aggregators.get(&it.version));
+            if used.is_some_and(|used| shipped.values().any(|it| Arc::ptr_eq(it, used))) {
+                executor.set_unrunnable(name, reason);
+            }
+        }
         Ok(Self {
-            store: setup.store.clone(),
-            contract: setup.contract.clone(),
-            executor: Executor::new(setup),
+            store: setup.store,
+            contract: setup.contract,
+            executor,
             connection,
             directory,
             evidence,
@@ -239,6 +254,18 @@ impl Operations {
         self.directory
             .replace(policy.groups.clone(), policy.revoked.clone());
         self.evidence.replace(&policy.attestation);
+    }
+
+    /// Checks that new operations are admitted, and returns warnings. An executor can be [ready](Self::is_ready)
+    /// without that, because it still has to finish admitted work.
+    ///
+    /// # Errors
+    /// The error with which [`Executor::start`] rejects an affected operation.
+    #[doc(hidden)]
+    pub async fn check_admission(&self) -> Result<Vec<String>, Error> {
+        let expiry = self.evidence.status(self.store.load("", 0).await?.now_ms)?;
+        self.executor.check_deployment().await?;
+        Ok(self.executor.unrunnable().cloned().chain(expiry).collect())
     }
 
     /// Whether the store answers, and NATS is connected, recent enough and has the streams and

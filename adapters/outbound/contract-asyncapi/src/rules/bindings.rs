@@ -313,8 +313,12 @@ fn adapters(model: &Model<'_>, parts: &Parts<'_, '_>, add: &mut Add<'_>) {
             adapter.and_then(|adapter| parts.contract.schema(adapter.input_schema.as_ref()?));
         let taken = schema.and_then(|schema| model.schemas.identity(&schema).ok());
         if adapter.is_some() && (taken != wanted || taken.is_none()) {
-            let reason = "The adapter's inputSchema must be the message's schema.".to_owned();
-            add(BINDING_TYPE, at.to_owned(), reason);
+            let reason = match (at == "/delivery/adapter", &parts.request, &parts.result) {
+                (true, None, _) => "The interaction sends no request; remove this adapter.",
+                (false, _, None) => "The interaction receives no results; remove this adapter.",
+                _ => "The adapter's inputSchema must be the message's schema.",
+            };
+            add(BINDING_TYPE, at.to_owned(), reason.to_owned());
         }
     }
 }

@@ -1,8 +1,10 @@
 //! LINK: two ends of a link say and take the same.
 
 use crate::code::{LINK_DIRECTION, LINK_PAYLOAD, LINK_SUBJECTS, LINK_UNPROVED};
+use crate::documents::Spot;
 use crate::finding::Findings;
 use crate::model::{Model, Of};
+use crate::schema::{self, Role};
 use domain_core::subject::{Domain, Segment};
 use std::collections::BTreeMap;
 
@@ -103,12 +105,44 @@ pub(crate) fn payloads<'a>(
     for message in &send.operation.messages {
         let count = known.get(&model.message(message)?).copied().unwrap_or(0);
         if count != 1 {
-            let name = message.pointer.rsplit('/').next().unwrap_or_default();
+            let difference = (count == 0)
+                .then(|| difference(model, message, receive))
+                .flatten();
             return Ok(Some(format!(
-                "{} sends `{name}`, which matches {count} messages of {}; it must match exactly one.",
-                send.name, receive.name
+                "{} sends `{}`, which matches {count} messages of {}; it must match exactly one.{}",
+                send.name,
+                name(message),
+                receive.name,
+                difference.unwrap_or_default()
             )));
         }
     }
     Ok(None)
+}
+
+fn name<'s>(message: &'s Spot<'_>) -> &'s str {
+    message.pointer.rsplit('/').next().unwrap_or_default()
+}
+
+/// Compares a sent message with the received one of the same name, or else with the first.
+fn difference<'a>(model: &Model<'a>, sent: &Spot<'a>, receive: &Of<'_, 'a>) -> Option<String> {
+    let messages = &receive.operation.messages;
+    let received = messages
+        .iter()
+        .find(|it| name(it) == name(sent))
+        .or(messages.first())?;
+    let has_payload = schema::payload(sent)
+        .or(schema::payload(received))
+        .is_some();
+    let parts = [sent, received].map(schema::parts);
+    (0..parts[0].len().max(parts[1].len())).find_map(|index| {
+        let pair = parts.each_ref().map(|parts| parts.get(index).cloned());
+        let (pointer, values) = model.schemas.difference(pair, Role::Schema)?;
+        let [ours, theirs] = values.map(|it| it.map_or("nothing".to_owned(), ToString::to_string));
+        let part = if index == 0 && has_payload { "payload" } else { "headers" };
+        Some(format!(
+            " It first differs from `{}` at /{part}{pointer}: the sender has {ours:.200}, and the receiver has {theirs:.200}.",
+            name(received)
+        ))
+    })
 }

@@ -10,6 +10,7 @@ pub(crate) mod native;
 mod operations;
 mod pipelines;
 mod resolve;
+pub(crate) mod runnable;
 mod subjects;
 mod workflows;
 

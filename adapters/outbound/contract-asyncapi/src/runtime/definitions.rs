@@ -14,7 +14,6 @@ use application_core::nats::definition::{
 };
 use domain_core::interaction::{CompletionMode, Quorum, Rule, Unit};
 use domain_core::subject::Domain;
-use serde_json::Value;
 use std::collections::BTreeMap;
 
 type Result<T> = std::result::Result<T, String>;
@@ -298,7 +297,6 @@ impl<'m, 'a> Converter<'m, 'a> {
             .output_schema
             .as_ref()
             .and_then(|pointer| self.contract.schema(pointer));
-        let fields = output.and_then(|schema| schema.value.get("required")?.as_array());
         Ok(Adapter {
             version: adapter.version.clone(),
             input_schema: adapter
@@ -311,10 +309,10 @@ impl<'m, 'a> Converter<'m, 'a> {
                 .as_ref()
                 .map(|pointer| self.schema(pointer))
                 .transpose()?,
-            output_field: match fields.map(Vec::as_slice) {
-                Some([Value::String(field)]) => Some(field.clone()),
-                _ => None,
-            },
+            output_field: output
+                .as_ref()
+                .and_then(schema::sole_required)
+                .map(str::to_owned),
         })
     }
 

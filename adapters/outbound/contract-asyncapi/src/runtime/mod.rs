@@ -13,6 +13,7 @@ use crate::bundle::{Bundle, Options, Refused};
 use crate::documents::reference;
 use crate::files::{LOCK, sha256};
 use crate::model::{self, Model};
+use crate::rules::runnable::aggregation_mismatch;
 use application_core::nats::definition::Contract;
 use application_core::nats::ports::Schemas;
 use definitions::Converter;
@@ -29,6 +30,7 @@ pub struct Runtime {
     binding: String,
     minimum_server_version: String,
     lock_sha256: String,
+    aggregation_mismatches: BTreeMap<String, String>,
 }
 
 /// Why an application cannot run.
@@ -70,7 +72,11 @@ impl Bundle {
             file: contract.file.to_owned(),
             reason,
         };
+        let interactions = contract.profile.interactions.iter();
         Ok(Runtime {
+            aggregation_mismatches: interactions
+                .filter_map(|(name, it)| Some((name.clone(), aggregation_mismatch(contract, it)?)))
+                .collect(),
             contract: converted.map_err(unsupported)?,
             boundary: Boundary::of(contract),
             schemas: Arc::new(converter.validators),
@@ -91,6 +97,12 @@ impl Runtime {
     /// Validators for the schemas that [`Self::contract`] names.
     pub fn schemas(&self) -> Arc<dyn Schemas> {
         self.schemas.clone()
+    }
+
+    /// The interactions whose shipped aggregation adapter cannot fit its output schema, each with the reason.
+    #[doc(hidden)]
+    pub fn aggregation_mismatches(&self) -> &BTreeMap<String, String> {
+        &self.aggregation_mismatches
     }
 
     /// The name of the contract's deployment binding.

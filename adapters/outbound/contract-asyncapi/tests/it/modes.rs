@@ -13,7 +13,7 @@ const SCHEMA: [&str; 3] = [
 const INDEPENDENT: &str =
     "dispatch: {mode: independent, branchKey: recipient, targetParameter: peer}";
 
-fn passes(edits: &[[&str; 3]]) {
+fn passes(edits: &[[&str; 3]]) -> Plant {
     let plant = Plant::new();
     edits.iter().for_each(|edit| plant.edit(edit));
     plant.lock().unwrap();
@@ -21,6 +21,7 @@ fn passes(edits: &[[&str; 3]]) {
         let findings: Vec<_> = findings.iter().map(ToString::to_string).collect();
         panic!("{}", findings.join("\n"));
     }
+    plant
 }
 
 #[test]
@@ -61,7 +62,7 @@ fn declared_branches_bring_their_own_input() {
 
 #[test]
 fn results_can_be_gathered_that_others_asked_for() {
-    passes(&[
+    let plant = passes(&[
         [
             "P",
             INDEPENDENT,
@@ -91,6 +92,13 @@ fn results_can_be_gathered_that_others_asked_for() {
         ],
         ["P", "adapter: outbox, ", ""],
     ]);
+    plant.edit(&["P", "stateStore:", "adapter: outbox, stateStore:"]);
+    plant.lock().unwrap();
+    let findings = plant.check(&Options::default()).unwrap_err();
+    assert!(
+        findings[0].message.contains("sends no request; remove"),
+        "{findings:?}"
+    );
 }
 
 #[test]

@@ -1,0 +1,102 @@
+//! Warnings about interactions that the profile allows, but that the executor cannot run, or not reliably.
+
+use super::{interactions, native};
+use crate::code::{BINDING_TYPE, INTERACTION_RETENTION};
+use crate::documents::Spot;
+use crate::finding::Findings;
+use crate::model::{Contract, Model};
+use crate::profile::Interaction;
+use crate::schema::sole_required;
+use serde_json::Value;
+
+pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
+    for parts in interactions::all(model) {
+        if let Some(reason) = aggregation_mismatch(parts.contract, parts.interaction) {
+            let reason = format!("The interaction will be rejected: {reason}.");
+            warnings.add(BINDING_TYPE, parts.at("/aggregation"), reason);
+        }
+        let requests = parts.request.and_then(|of| native::published(model, &of));
+        let cancel_result = parts
+            .interaction
+            .completion
+            .cancel_result_operation
+            .as_ref();
+        for (member, operation) in [
+            ("/resultOperation", parts.result),
+            (
+                "/completion/cancelResultOperation",
+                cancel_result.and_then(|name| parts.contract.own(name)),
+            ),
+        ] {
+            let Some(consumer) = operation.and_then(|of| native::consumer(model, &of)) else {
+                continue;
+            };
+            let (name, stream) = (consumer.name(), consumer.stream.text("name"));
+            if name.contains('{') {
+                let reason = format!(
+                    "The executor cannot run this application, because results need a single consumer; remove the \
+                     placeholder from {name}, and use `*` in its filter_subject."
+                );
+                warnings.add(INTERACTION_RETENTION, parts.at(member), reason);
+            }
+            if parts.interaction.delivery.state == "durable"
+                && requests
+                    .as_ref()
+                    .is_some_and(|it| it.text("name") == stream)
+            {
+                let reason = format!(
+                    "Requests and results share stream {stream}, so later requests can fill it and make accepted \
+                     operations fail. Give the results their own stream."
+                );
+                warnings.add(INTERACTION_RETENTION, parts.at(member), reason);
+            }
+        }
+    }
+}
+
+/// Why no output of a shipped aggregation adapter has the type that its `outputSchema` requires.
+pub(crate) fn aggregation_mismatch(
+    contract: &Contract<'_>,
+    interaction: &Interaction,
+) -> Option<String> {
+    let adapter = contract
+        .profile
+        .adapters
+        .get(interaction.aggregation.as_ref()?)?;
+    let schema = contract.schema(adapter.output_schema.as_ref()?)?;
+    let field = sole_required(&schema);
+    let value = match field {
+        Some(field) => schema.member("properties").and_then(|all| all.get(field)),
+        None => Some(schema.clone()),
+    };
+    let value = value.as_ref();
+    let (output, fits) = match adapter.version.as_str() {
+        "count.v1" => (
+            "an integer",
+            allows(value, "integer") || allows(value, "number"),
+        ),
+        "list.v1" => {
+            let items = value.and_then(|it| it.get("items"));
+            (
+                "an array of results",
+                allows(value, "array") && allows(items.as_ref(), "object"),
+            )
+        }
+        _ => return None,
+    };
+    let fits = fits && (field.is_none() || allows(Some(&schema), "object"));
+    (!fits).then(|| {
+        format!(
+            "{} returns {output}, which its outputSchema does not allow; declare that type, either directly or as the \
+             only required property of an object",
+            adapter.version
+        )
+    })
+}
+
+fn allows(schema: Option<&Spot<'_>>, kind: &str) -> bool {
+    match schema.and_then(|it| it.value.get("type")) {
+        Some(Value::Array(kinds)) => kinds.iter().any(|it| it == kind),
+        declared => declared.is_none_or(|it| it == kind),
+    }
+}

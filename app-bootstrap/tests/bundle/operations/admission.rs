@@ -1,0 +1,222 @@
+//! Operations that are rejected before any request is sent, and how `status` and `check` explain that.
+
+use super::{INPUT, REQUEST, Site};
+use crate::server::{Nats, VERSIONS};
+use crate::{bundle, ended};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use domain_core::hashing::Sha256Digest;
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
+use serde_json::json;
+use time::format_description::well_known::Rfc3339;
+
+const NOTICE: [&str; 4] = [
+    "start",
+    "sendNotice",
+    "--key=notice",
+    r#"--input={"approvals":1}"#,
+];
+
+fn limit(site: &Site, field: &str, value: u64) {
+    let mut config = site.nats.answer("STREAM.INFO.CREW", &json!({}))["config"].clone();
+    config[field] = value.into();
+    assert_eq!(
+        site.nats.answer("STREAM.UPDATE.CREW", &config)["config"][field],
+        value
+    );
+}
+
+/// Checks that the interaction and its pipeline are both rejected.
+#[track_caller]
+fn assert_rejected(site: &Site, code: i32, reason: &str) {
+    for name in ["inspect", "approveSite"] {
+        let error = site
+            .operation(
+                code,
+                &["start", name, "--key=new", "--no-wait", "--input", INPUT],
+            )
+            .err;
+        assert!(error.contains(reason), "{error}");
+    }
+}
+
+#[test]
+fn a_full_stream_rejects_new_operations_and_is_named_by_status() {
+    let site = Site::new(&[]);
+    site.provision();
+    let id = site.admit("inspect", "old");
+    let bytes = site.stored()["bytes"].as_u64().unwrap();
+    for (field, value) in [("max_msgs", 3), ("max_bytes", bytes + 100)] {
+        limit(&site, field, value);
+        assert_rejected(&site, 1, "RUN_UNAVAILABLE: stream CREW is full");
+        assert!(site.status(7).contains("stream CREW is full"));
+        assert_eq!(site.admit("inspect", "old"), id);
+        limit(&site, field, 100_000);
+    }
+    site.status(0);
+    site.admit("inspect", "new");
+    assert_eq!(site.stored()["messages"], 6);
+}
+
+#[test]
+fn without_stream_info_a_refused_request_is_admitted_and_ends_exhausted() {
+    let mut site = Site::new(&[
+        ["P", "deadlineMs: 1800000", "deadlineMs: 3000"],
+        ["P", "settlementGraceMs: 60000", "settlementGraceMs: 1000"],
+        ["P", "waitFor: decision", "waitFor: settled"],
+    ]);
+    let users = json!([
+        {"user": "admin", "password": "admin"},
+        {"user": "planner", "password": "planner", "permissions": {"publish": {"deny": ["$JS.API.STREAM.INFO.*"]}}},
+    ]);
+    site.nats = Nats::configured(
+        VERSIONS[1],
+        &format!("no_auth_user: admin\nauthorization {{ users: {users} }}"),
+    );
+    site.configure("user = 'planner'\npassword = 'planner'");
+    site.provision();
+    limit(&site, "max_msgs", 1);
+    // The first operation fills the stream with one request, which a peer may have received.
+    for (key, last) in [("a", "INDETERMINATE"), ("b", "EXHAUSTED")] {
+        let failed = site.json(1, &["start", "inspect", "--key", key, "--input", INPUT]);
+        let mut states =
+            [0, 1, 2].map(|index| failed["branches"][index]["state"].as_str().unwrap());
+        states.sort_unstable();
+        assert_eq!(states, ["EXHAUSTED", "EXHAUSTED", last], "{failed}");
+    }
+    let status = ended(&mut site.command(&["status"]));
+    assert!(
+        status.code == Some(0) && !status.err.contains("WARN"),
+        "{}",
+        status.err
+    );
+}
+
+#[test]
+fn a_revoked_principal_starts_nothing() {
+    let site = Site::new(&REQUEST);
+    site.provision();
+    site.configure("revoked = ['countersign']");
+    let request = [
+        "start",
+        "getPlan",
+        "--key=a",
+        "--input=\"hall\"",
+        "--parameter=peer=ada",
+    ];
+    for arguments in [&NOTICE[..], &request] {
+        assert!(site.operation(10, arguments).err.contains("nats.revoked"));
+    }
+    assert_rejected(&site, 10, "RUN_AUDIENCE");
+    assert_eq!(site.operation(0, &["list"]).out, "");
+}
+
+#[test]
+fn an_aggregation_that_cannot_fit_its_schema_is_rejected_before_any_request() {
+    let array = [
+        "P",
+        "approvals: {type: integer}",
+        "approvals: {type: array}",
+    ];
+    let list = ["P", "count.v1", "list.v1"];
+    for (edit, reason) in [
+        (array, "count.v1 returns an integer"),
+        (list, "list.v1 returns an array"),
+    ] {
+        let site = Site::new(&[edit]);
+        site.provision();
+        assert_rejected(&site, 10, reason);
+        assert_eq!(site.stored()["messages"], 0);
+        let checked = bundle(&site.plant, &["check", "plant"]);
+        assert!(
+            checked.code == Some(0) && checked.err.contains(reason),
+            "{}",
+            checked.err
+        );
+        assert!(site.status(0).contains(reason));
+        let input = format!(
+            "--input={}",
+            json!({"approvals": if edit == array { json!([]) } else { json!(1) }})
+        );
+        site.operation(0, &["start", "sendNotice", "--key=a", &input]);
+    }
+    let site = Site::new(&[array, list]);
+    site.provision();
+    site.admit("approveSite", "a");
+}
+
+#[test]
+fn check_warns_of_a_result_consumer_per_peer() {
+    let site = Site::new(&[[
+        "P",
+        "durable_name: planner, filter_subject: crew.*.answer",
+        "durable_name: 'planner-{peer}', filter_subject: 'crew.{peer}.answer'",
+    ]]);
+    let remedy = "remove the placeholder from planner-{peer}";
+    assert_rejected(&site, 1, remedy);
+    let checked = bundle(&site.plant, &["check", "plant"]);
+    assert!(
+        checked.code == Some(0) && checked.err.contains(remedy),
+        "{}",
+        checked.err
+    );
+}
+
+#[test]
+fn status_reports_missing_expired_and_expiring_evidence() {
+    let mut site = Site::new(&[]);
+    let home = site.plant.folder().parent().unwrap().to_owned();
+    let write = |name: &str, bytes: &[u8]| std::fs::write(home.join(name), bytes).unwrap();
+    let tls = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    write("server.pem", tls.cert.pem().as_bytes());
+    write("server.key", tls.signing_key.serialize_pem().as_bytes());
+    let tls = json!({"cert_file": home.join("server.pem"), "key_file": home.join("server.key"), "timeout": 30});
+    site.nats = Nats::configured(VERSIONS[1], &format!("tls: {tls}"));
+    let url = site.nats.url().replace("nats:", "tls:");
+    let provision = [
+        "provision",
+        "plant",
+        "--apply",
+        "--value=peer=ada",
+        "--tls-ca=server.pem",
+        "--server",
+        &url,
+    ];
+    assert_eq!(bundle(&site.plant, &provision).code, Some(0));
+    let profile = format!(
+        "environment = 'production'\n[nats]\nbundle = 'plant'\nservers = ['{url}']\nca-file = 'server.pem'\n\
+         groups.day.peers = ['ada']\n"
+    );
+    write("countersign.toml", profile.as_bytes());
+    assert_rejected(&site, 10, "RUN_EVIDENCE");
+    assert!(site.status(7).contains("set nats.evidence"));
+
+    let key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
+    let public = format!("MCowBQYDK2VwAyEA{}", STANDARD.encode(key.public_key()));
+    let profile = format!("{profile}evidence = 'evidence.json'\nevidence-keys = ['{public}']");
+    write("countersign.toml", profile.as_bytes());
+    assert!(site.status(7).contains("cannot read nats.evidence"));
+    let lock = std::fs::read(site.plant.path("bundle.lock.json")).unwrap();
+    let sign = |days: i64| {
+        let expiry = time::OffsetDateTime::now_utc() + time::Duration::days(days);
+        let document = json!({
+            "environment": "production", "binding": "plant", "bundleSha256": Sha256Digest::of(&lock).to_hex(),
+            "systemId": "hub", "accountId": "PLANT", "issuer": "test", "expiresAt": expiry.format(&Rfc3339).unwrap(),
+            "imports": [],
+            "users": [{"name": "ada", "peer": "ada", "allowResponses": false, "publish": {"allow": ["crew.ada.answer"]}}],
+        });
+        let document = document.to_string().into_bytes();
+        write("evidence.json", &document);
+        write("evidence.json.sig", key.sign(&document).as_ref());
+    };
+    sign(-1);
+    assert!(site.status(7).contains("evidence expired at"));
+    sign(2);
+    assert!(
+        site.status(0)
+            .contains("? the NATS evidence expires in 47 hours")
+    );
+    sign(60);
+    assert!(!site.status(0).contains('?'));
+    site.admit("inspect", "a");
+}

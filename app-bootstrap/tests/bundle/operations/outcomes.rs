@@ -1,0 +1,219 @@
+//! Admitted operations that meet a failing or hung service, an outage or a revocation.
+
+use super::{REQUEST, Site};
+use crate::server::until;
+use async_nats::{Client, HeaderMap, Message, Subscriber};
+use countersign_operations::{Attestation, Config, Invocation, Operations, Store};
+use futures_util::{FutureExt as _, StreamExt as _};
+use outbound_messaging_nats::{Connection, Settings, Worker};
+use serde_json::{Value, json};
+use std::time::Duration;
+use testkit::wait::{LIMIT, pass};
+
+/// More than the executor's slots and its queue together.
+const HUNG: usize = 400;
+
+async fn subscribe(site: &Site, filter: &'static str) -> (Client, Subscriber) {
+    let client = async_nats::connect(site.nats.url()).await.unwrap();
+    let messages = client.subscribe(filter).await.unwrap();
+    round_trip(&client).await;
+    (client, messages)
+}
+
+async fn round_trip(client: &Client) {
+    client.request("$JS.API.INFO", "".into()).await.unwrap();
+}
+
+async fn next(messages: &mut Subscriber) -> Message {
+    tokio::time::timeout(LIMIT, messages.next())
+        .await
+        .unwrap()
+        .unwrap()
+}
+
+/// Admits a request, which `serve` then sends.
+fn request(site: &Site, key: &str, peer: &str) -> String {
+    let peer = format!("--parameter=peer={peer}");
+    let started = site.json(
+        0,
+        &[
+            "start",
+            "getPlan",
+            "--key",
+            key,
+            "--input=\"hall\"",
+            &peer,
+            "--no-wait",
+        ],
+    );
+    started["id"].as_str().unwrap().to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_error_fails_a_request_but_not_a_result() {
+    let site = Site::new(&REQUEST);
+    site.provision();
+    let (client, mut requests) = subscribe(&site, "plans.ada").await;
+    let _serve = site.spawn(&["serve"]);
+    let mut headers = HeaderMap::new();
+    headers.insert("Nats-Service-Error-Code", "503");
+    headers.insert("Nats-Service-Error", "no tariff");
+    for (key, body) in [("valid", r#"{"approvals":0}"#), ("empty", "")] {
+        let id = request(&site, key, "ada");
+        let reply = next(&mut requests).await.reply.unwrap();
+        client
+            .publish_with_headers(reply, headers.clone(), body.into())
+            .await
+            .unwrap();
+        let failed = site.decided(&id);
+        assert_eq!(
+            (&failed["state"], &failed["output"]),
+            (&json!("FAILED"), &Value::Null)
+        );
+        assert!(
+            failed["reason"]
+                .to_string()
+                .contains("error 503: no tariff"),
+            "{failed}"
+        );
+    }
+    let id = site.admit("inspect", "interaction");
+    for peer in ["ada", "bob"] {
+        let answer = json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "approved": true});
+        let subject = format!("crew.{peer}.answer");
+        client
+            .publish_with_headers(subject, headers.clone(), answer.to_string().into())
+            .await
+            .unwrap();
+    }
+    assert_eq!(site.decided(&id)["state"], "SUCCEEDED");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_to_a_hung_service_delay_no_other_operation() {
+    let site = Site::new(&REQUEST);
+    site.provision();
+    let (_client, mut hung) = subscribe(&site, "plans.ada").await;
+    site.respond("plans.bob", |_, reply| {
+        Some((reply?, json!({"approvals": 1})))
+    });
+    let store = Store::Sqlite(site.plant.folder().with_file_name("operations.db"));
+    let mut config = Config::new(site.plant.folder(), store);
+    config.nats.servers = vec![site.nats.url()];
+    config.policy.attestation = Attestation::TrustSubjects;
+    let caller = Operations::open(config).await.unwrap();
+    for key in 0..HUNG {
+        let mut invocation = Invocation::new("getPlan", key.to_string(), json!("hall"));
+        invocation.parameters.insert("peer".into(), "ada".into());
+        caller.start_detached(&invocation).await.unwrap();
+    }
+    let _serve = site.spawn(&["serve"]);
+    for _ in 0..HUNG {
+        next(&mut hung).await;
+    }
+    assert_eq!(
+        site.decided(&request(&site, "other", "bob"))["state"],
+        "SUCCEEDED"
+    );
+    let waiting = site
+        .operation(0, &["list", "--unsettled", "--limit=500"])
+        .out;
+    assert_eq!(
+        waiting.lines().count(),
+        HUNG,
+        "no request had to time out first"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pipeline_sends_nothing_after_its_principal_is_revoked() {
+    let site = Site::new(&[[
+        "P",
+        "mode: quorum, unit: distinct-peers, quorum: {fraction: {numerator: 2, denominator: 3}}",
+        "mode: all-terminal, unit: distinct-peers",
+    ]]);
+    site.provision();
+    let (client, mut notices) = subscribe(&site, "sites.inspected").await;
+    let id = site.admit("approveSite", "a");
+    // The revocation ends every branch, which completes the first step.
+    site.configure("principal = 'another'\nrevoked = ['countersign']");
+    let _serve = site.spawn(&["serve"]);
+    let failed = site.decided(&id);
+    assert_eq!(failed["steps"][1]["state"], "FAILED", "{failed}");
+    assert!(
+        failed["reason"].to_string().contains("is revoked"),
+        "{failed}"
+    );
+    round_trip(&client).await;
+    assert!(notices.next().now_or_never().is_none());
+}
+
+/// Starts a worker for `ada` that pulls, and never finishes its job.
+async fn work(site: &Site) -> tokio::task::AbortHandle {
+    let settings = Settings {
+        servers: vec![site.nats.url()],
+        ..Settings::default()
+    };
+    let worker = Worker {
+        connection: Connection::open(&settings).await.unwrap(),
+        stream: "CREW".to_owned(),
+        consumer: "worker-ada".to_owned(),
+        result_subject: "crew.ada.answer".to_owned(),
+    };
+    let job = |_: Value| std::future::pending::<Result<Value, String>>();
+    tokio::spawn(async move { worker.run(job).await }).abort_handle()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_has_a_whole_lease_to_return_after_an_outage() {
+    let mut site = Site::new(&[
+        [
+            "P",
+            "mode: independent,",
+            "mode: one-eligible, selector: pick,",
+        ],
+        ["P", "unit: distinct-peers", "unit: distinct-branches"],
+        [
+            "P",
+            "maxAttempts: 1,",
+            "maxAttempts: 2, ownership: {adapter: lease, leaseMs: 6000, renewEveryMs: 500, onLoss: retry},",
+        ],
+        [
+            "P",
+            "  adapters:\n",
+            "  adapters:\n    pick: {kind: selection, version: least.v1, description: Lowest id}\n    \
+             lease: {kind: ownership, version: pulling.v1, description: While pulling}\n",
+        ],
+    ]);
+    site.provision();
+    let mut worker = work(&site).await;
+    let mut serve = Some(site.spawn(&["serve"]));
+    let id = site.admit("inspect", "a");
+    for (restarts, connections) in [(false, 2), (true, 1)] {
+        site.log("connected to NATS");
+        serve.take_if(|_| restarts);
+        worker.abort();
+        site.nats.interrupt(8);
+        serve.get_or_insert_with(|| site.spawn(&["serve"]));
+        until("the executor is connected", || {
+            let log = site.log("connected to NATS");
+            (log.lines()
+                .filter(|it| it.contains(" INFO ") && it.contains("connected to NATS"))
+                .count()
+                >= connections)
+                .then_some(())
+        });
+        pass(Duration::from_secs(2)).await;
+        worker = work(&site).await;
+        pass(Duration::from_secs(2)).await;
+        let branch = &site.json(0, &["show", &id])["branches"][0];
+        assert_eq!(
+            (&branch["peer"], &branch["attempt"]),
+            (&json!("ada"), &json!(1))
+        );
+    }
+    worker.abort();
+    until("a peer that stays away loses its job", || {
+        (site.json(0, &["show", &id])["branches"][0]["peer"] == "bob").then_some(())
+    });
+}

@@ -1,0 +1,117 @@
+//! Renews and expires the leases of attempts in flight.
+//!
+//! Invariant: an outage says nothing about the peers, so they get a whole lease after it. A new or reconnected
+//! executor only refrains from expiring leases. If it extended them, frequent short-lived executors would keep a dead
+//! peer's lease alive.
+
+use super::adapters::{Claim, PULLING, find};
+use super::advance::Run;
+use super::cache::Transaction;
+use super::definition::Ownership;
+use super::signal::lock;
+use super::{Error, Event, Executor};
+use std::sync::atomic::Ordering::Relaxed;
+
+/// When this executor first renewed leases over its current connection.
+#[derive(Clone, Copy)]
+pub(super) struct Contact {
+    connection: u64,
+    since_ms: u64,
+}
+
+impl Executor {
+    /// Renews the leases that peers still hold, and ends the attempts whose leases expired.
+    pub(super) async fn renew(
+        &self,
+        run: &Run<'_>,
+        ownership: &Ownership,
+        transaction: &mut Transaction,
+    ) {
+        let (record, now) = (&mut *transaction.record, run.context.now_ms);
+        let all = record.progress.renew_ms <= now;
+        let leased = record.select(|branch| {
+            branch.at.state.is_in_flight()
+                && branch.until_ms.is_some_and(|lease| all || lease <= now)
+        });
+        if leased.is_empty() || !run.is_active(record) {
+            return;
+        }
+        let claims: Vec<_> = leased
+            .iter()
+            .map(|index| run.claim_of(&record.branches()[*index]))
+            .collect();
+        let recovered_ms = &transaction.slot.recovered_ms;
+        let held = match self.are_held(run, ownership, &claims).await {
+            Ok(held) => held,
+            Err(error) => {
+                recovered_ms.store(u64::MAX, Relaxed);
+                return self.observe(Event::Failed(&error));
+            }
+        };
+        // JetStream or an adapter can be unavailable without a reconnection.
+        let recovered_ms = recovered_ms.fetch_min(now, Relaxed).min(now);
+        let may_expire = self.connected_ms(run).await >= ownership.lease_ms;
+        if all {
+            record.progress.renew_ms = now + ownership.renew_every_ms;
+        }
+        let mut expired = Vec::new();
+        for (index, held) in leased.into_iter().zip(held) {
+            let until_ms = Some(if held { now } else { recovered_ms } + ownership.lease_ms);
+            if held || record.branches()[index].until_ms < until_ms {
+                record.edit(index).until_ms = until_ms;
+            } else if let Some(lease) = record.branches()[index]
+                .until_ms
+                .filter(|lease| may_expire && *lease <= now)
+            {
+                expired.push((lease, index));
+            }
+        }
+        if let Some((latest, _)) = expired.iter().max()
+            && self.has_expired(run, &transaction.key, *latest).await
+        {
+            expired
+                .into_iter()
+                .for_each(|(_, index)| run.retry(record, index));
+        }
+    }
+
+    /// How long the current connection had been in use when the transaction began.
+    async fn connected_ms(&self, run: &Run<'_>) -> u64 {
+        let connection = self.setup.transport.connections();
+        let contact = lock(&self.contact).filter(|it| it.connection == connection);
+        if let Some(elapsed) = contact.and_then(|it| run.context.now_ms.checked_sub(it.since_ms)) {
+            return elapsed;
+        }
+        // The transaction's own time may precede the reconnection.
+        if let Ok(loaded) = self.store(run.interaction.home()).load("", 0).await {
+            let since_ms = contact.map_or(loaded.now_ms, |it| it.since_ms.min(loaded.now_ms));
+            *lock(&self.contact) = Some(Contact {
+                connection,
+                since_ms,
+            });
+        }
+        0
+    }
+
+    async fn are_held(
+        &self,
+        run: &Run<'_>,
+        ownership: &Ownership,
+        claims: &[Claim<'_>],
+    ) -> Result<Vec<bool>, Error> {
+        let held = if ownership.adapter.version != PULLING {
+            let renewer = find(&self.setup.adapters.owners, &ownership.adapter)?;
+            self.call_adapter(renewer.are_held(&run.context, claims))
+                .await
+        } else if let Some(consumers) = claims
+            .iter()
+            .map(|claim| claim.consumer.clone())
+            .collect::<Option<Vec<_>>>()
+        {
+            self.setup.transport.are_pulling(&consumers).await
+        } else {
+            Ok(vec![true; claims.len()])
+        };
+        held.map_err(|cause| Error::Unavailable(format!("cannot renew leases: {cause}")))
+    }
+}

@@ -150,7 +150,7 @@ impl DeadLetters for DeadLetterTopic {
             ..FutureRecord::to(&self.topic).headers(headers.clone())
         };
         self.producer
-            .send(letter)
+            .send(cluster, letter)
             .await
             .map_err(|reason| explain(&reason))
     }

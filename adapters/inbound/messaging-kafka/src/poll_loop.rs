@@ -79,6 +79,7 @@ impl Member {
         config.set("statistics.interval.ms", "5000");
         let connection = &self.configuration.connection;
         let watch = ClientWatch::new(connection, &mut config).map_err(client_error)?;
+        watch.pin(session.stamp.identity.cluster_id.as_deref());
         let (failed, mut failures) = mpsc::unbounded_channel();
         let consume = Arc::new(self.use_case(session));
         let by_key = self.by_key.as_ref();

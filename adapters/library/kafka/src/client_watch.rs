@@ -43,6 +43,7 @@ pub struct ClientWatch {
 
 #[derive(Debug, Default)]
 struct State {
+    pinned: Option<String>,
     answered_at: Option<Instant>,
     /// The first and the latest of a series of failed checks.
     failing: Option<(Instant, Instant)>,
@@ -98,15 +99,24 @@ impl ClientWatch {
         lock(&self.state).log_lines
     }
 
+    /// Ties the client to one cluster, even if the listed brokers lead to another one later.
+    pub fn pin(&self, cluster_id: Option<&str>) {
+        lock(&self.state).pinned = cluster_id.map(str::to_owned);
+    }
+
     /// Whether the client has ever reached another cluster. It may then send nothing, and its results do not count.
     pub fn is_foreign<C: ClientContext>(&self, client: &Client<C>) -> bool {
-        let ids = self
-            .cluster
-            .id(Duration::ZERO)
-            .flatten()
-            .zip(cluster_id(client, Duration::ZERO));
+        let (listed, actual) = (
+            self.cluster.id(Duration::ZERO).flatten(),
+            cluster_id(client, Duration::ZERO),
+        );
         let mut state = lock(&self.state);
-        if ids.is_some_and(|(expected, actual)| expected != actual) {
+        if actual.is_some_and(|actual| {
+            listed
+                .iter()
+                .chain(&state.pinned)
+                .any(|expected| *expected != actual)
+        }) {
             state.foreign_at.get_or_insert_with(Instant::now);
         }
         state.foreign_at.is_some()

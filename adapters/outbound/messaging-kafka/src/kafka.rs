@@ -409,16 +409,12 @@ impl Parts {
         routes: &Routes,
         certainty: Certainty,
     ) -> Result<(), Failure> {
-        let reason = match (&routes.cluster_id, producer.cluster_id()) {
-            (Some(expected), Some(actual)) if *expected != actual => {
-                format!("the brokers now belong to cluster {actual} instead of {expected}")
-            }
-            _ if producer.is_foreign() => {
-                "a broker's address has led to another Kafka cluster".to_owned()
-            }
-            _ => return Ok(()),
-        };
-        let failure = Failure::new(certainty, FailureClass::DestinationChanged, reason);
+        let ids = routes.cluster_id.as_ref().zip(producer.cluster_id());
+        if !producer.is_foreign() && ids.is_none_or(|(expected, actual)| *expected == actual) {
+            return Ok(());
+        }
+        let reason = "a broker's address has led to another Kafka cluster; reconnecting through the listed brokers";
+        let failure = Failure::new(certainty, FailureClass::BrokerUnavailable, reason);
         self.retire(producer);
         self.cluster.request_probe(Some(failure.clone()));
         Err(failure)

@@ -259,7 +259,11 @@ impl World {
         let (scene, receiver) = (&self.scene, self.receiver.as_ref().unwrap());
         rows(scene, "outbox_waiting", 0).await;
         let published = read(scene, &scene.topic);
+        let mut missing = texts(scene, "SELECT event_id::text FROM countersign.outbox_event").await;
+        missing.retain(|id| published.iter().all(|(other, ..)| other != id));
         eventually("every record is accepted or dead-lettered", async || {
+            // A run of rejections opens the circuit breaker, which only a success closes.
+            append(scene, "order", 1, 1).await;
             let letters = read(scene, &dead_letters(scene));
             let requests = receiver.requests();
             let is_finished =
@@ -282,27 +286,38 @@ impl World {
         requests.sort_by_key(|(aggregate, _)| aggregate.clone());
         assert!(requests.is_sorted(), "{requests:?}");
 
-        let mut missing = texts(scene, "SELECT event_id::text FROM countersign.outbox_event").await;
-        missing.retain(|id| published.iter().all(|(other, ..)| other != id));
-        let is_healthy = || scene.output(&["status"]).status.success();
+        let problems = || {
+            let status: Value =
+                serde_json::from_slice(&scene.output(&["status", "--json"]).stdout).unwrap();
+            Vec::from_iter(
+                status["problems"]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .map(|it| it["code"].clone()),
+            )
+        };
         if !steps
             .iter()
             .any(|step| matches!(step, (Fault::OtherCluster, Scope::All, _)))
         {
             assert_eq!(missing, [""; 0]);
-            eventually("a healthy status", async || is_healthy().then_some(())).await;
+            eventually("only the dead letters are reported", async || {
+                problems()
+                    .iter()
+                    .all(|code| code == "DEAD_LETTER")
+                    .then_some(())
+            })
+            .await;
         } else if !missing.is_empty() {
-            assert!(!is_healthy());
-            let report = scene.output(&[
-                "outbox",
-                "verify",
-                "--destination=shop-events",
-                "--limit=1000",
-            ]);
-            let report =
-                String::from_utf8_lossy(&[report.stdout, report.stderr].concat()).into_owned();
-            missing.retain(|id| !report.contains(id));
-            assert_eq!(missing, [""; 0], "{report}");
+            eventually("the missing events are named", async || {
+                let list = scene.output(&["reconciliation", "list", "--json", "--limit=100000"]);
+                let list = String::from_utf8(list.stdout).unwrap();
+                (missing.iter().all(|id| list.contains(id))
+                    && problems().contains(&"EVENTS_MISSING".into()))
+                .then_some(())
+            })
+            .await;
         }
     }
 

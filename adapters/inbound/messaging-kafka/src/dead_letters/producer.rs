@@ -42,8 +42,12 @@ impl Producer {
         }
     }
 
-    /// Returns once the right cluster has acknowledged the record.
-    pub(super) async fn send<'a>(&self, letter: impl Fn() -> Letter<'a>) -> Result<(), String> {
+    /// Returns once this cluster has acknowledged the record.
+    pub(super) async fn send<'a>(
+        &self,
+        cluster_id: &str,
+        letter: impl Fn() -> Letter<'a>,
+    ) -> Result<(), String> {
         let start = Instant::now();
         // A rejected login would otherwise read as a timeout.
         let rejection = || {
@@ -59,6 +63,7 @@ impl Producer {
                 let client = self
                     .client()
                     .map_err(|error| creation_failure(&error).reason)?;
+                client.watch.pin(Some(cluster_id));
                 let letter = letter();
                 let (owner, topic) = (Arc::downgrade(&client.producer), letter.topic);
                 let outdated = || client.watch.outdated(owner, FutureProducer::client, topic);

@@ -91,12 +91,7 @@ async fn throughput(report: &mut Report, concurrency: usize, rounds: usize, back
     receiver.accepts(events).await;
     // Idle connections stay open for longer than a run, so this is the peak.
     let connections = count("SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'countersign'").await;
-    let status = std::fs::read_to_string(format!("/proc/{}/status", relay.id())).unwrap();
-    let peak = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmHWM:"))
-        .unwrap();
-    let memory = peak.trim_end_matches("kB").trim().parse::<f64>().unwrap() / 1_024.0;
+    let memory = relay.peak_memory();
     receiver.assert_each_once_in_order();
     let requests = receiver.requests();
     let rate = events as f64 / (requests[events - 1].at - requests[0].at + LATENCY).as_secs_f64();

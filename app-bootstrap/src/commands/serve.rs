@@ -10,7 +10,7 @@ use crate::config::Profile;
 use crate::release::cards::Tuple;
 use crate::runtime::database::Stores;
 use crate::runtime::descriptor::Descriptor;
-use crate::runtime::process::worker_name;
+use crate::runtime::process::{raise_file_limit, worker_name};
 use crate::runtime::reload::{NewDestinations, Reloader};
 use crate::runtime::signals::Signals;
 use crate::runtime::status_endpoints::StatusEndpoints;
@@ -37,6 +37,7 @@ pub(super) async fn serve(profile: &Profile, nats: Option<&NatsMetrics>) -> anyh
         signals.idle().await;
         return Ok(());
     }
+    raise_file_limit();
     let mut runtime = Runtime::new(worker_name());
     if profile.uses_jetstream() {
         runtime

@@ -84,6 +84,8 @@ keys! {
         "The limit for one broker request. The relay's `request.timeout.ms` is 80% of it, and a batch is resent after three times as long."),
     KAFKA_SESSION_TIMEOUT = ("kafka.session-timeout", Kind::Span(seconds(6), seconds(120)), Default::Is("10s"),
         "The subscriptions' `session.timeout.ms`. The partitions of a process that has crashed are reassigned after this time."),
+    KAFKA_CONSUMER_MEMORY = ("kafka.consumer-memory", Kind::Count(1_024, 1 << 40), Default::Is("268435456"),
+        "The [memory budget](../guides/sizing.md#memory) for the records of all subscriptions, in bytes. Each subscription gets an equal share."),
     KAFKA_EVIDENCE = ("kafka.evidence", Kind::Path, Default::Nothing,
         "A [signed file](../guides/provisioning-evidence.md) in which the cluster's owner attests its identity and settings. Delivery stops while it is invalid or does not match the cluster."),
     KAFKA_EVIDENCE_KEYS = ("kafka.evidence-keys", Kind::Names, Default::Nothing,

@@ -1,9 +1,19 @@
-//! The process's clock, timer, randomness and name.
+//! The process's clock, timer, randomness, name and limits.
 
 use application_core::clock::{Clock, Timer};
 use domain_core::identity::ClaimToken;
 use domain_core::instant::{DatabaseInstant, MonotonicInstant};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// Raises the soft limit of open files to the hard one. The usual 1,024 do not cover the connections of many subscriptions.
+pub(crate) fn raise_file_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::info!(%error, "cannot raise the limit of open files");
+    }
+}
 
 /// Time since the process's start.
 #[derive(Debug, Clone, Copy)]

@@ -1,13 +1,13 @@
 //! A subscription to another team's topic, under seeded records and changes to the topic and the process.
 //!
 //! Invariant: the oracle is a plain consumer and the receiver's log. Each record is delivered once per id and in the order
-//! of its key, unless the product names it as held, erased or truncated.
+//! of its key, unless the product names it as held, dead-lettered, erased or truncated.
 
 use crate::scene::{LIMIT, Scene, Serving, consumer, eventually};
 use crate::{Bounds, Choices};
 use domain_core::hashing::Sha256Digest;
 use rdkafka::consumer::Consumer as _;
-use rdkafka::message::{Header, Message as _, OwnedHeaders};
+use rdkafka::message::{BorrowedMessage, Header, Headers as _, Message as _, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,10 +69,18 @@ impl Written {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Setup {
+    Default,
+    /// A dead-letter topic, and a memory budget that one record exceeds.
+    SmallBudget,
+}
+
 struct World {
     /// Dropped before the scene, which owns its log.
     serving: Option<Serving>,
     scene: Scene,
+    billing: Billing,
     choices: Choices,
     partitions: i32,
     written: Vec<Written>,
@@ -84,26 +92,40 @@ struct World {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn accounts_for_every_record_of_a_short_seed() {
-    run(Bounds::of_environment().seed).await;
+    run(Bounds::of_environment().seed, Setup::Default).await;
 }
 
 mod release_tier {
     #[tokio::test(flavor = "multi_thread")]
     async fn accounts_for_every_record_of_twenty_seeds() {
         for seed in 2..22 {
-            super::run(seed).await;
+            super::run(seed, super::Setup::Default).await;
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn accounts_for_every_record_of_twenty_seeds_with_a_small_budget() {
+        for seed in 2..22 {
+            super::run(seed, super::Setup::SmallBudget).await;
         }
     }
 }
 
-async fn run(seed: u64) {
+async fn run(seed: u64, setup: Setup) {
     println!("COUNTERSIGN_FAULT_SEED={seed}");
-    let mut world = World::with_late_topic(seed).await;
-    for action in world.choices.shuffled(["kill", "truncate", "erase"]) {
+    let mut world = World::with_late_topic(seed, setup).await;
+    // With a dead-letter topic, no record is held that could be erased.
+    let last = if setup == Setup::Default {
+        "erase"
+    } else {
+        "stall"
+    };
+    for action in world.choices.shuffled(["kill", "truncate", last]) {
         world.write(15, None).await;
         match action {
             "kill" => world.kill().await,
             "truncate" => world.truncate_new_partition().await,
+            "stall" => world.stall().await,
             _ => world.erase().await,
         }
     }
@@ -113,7 +135,7 @@ async fn run(seed: u64) {
 
 impl World {
     /// The topic is created and written after the subscription has missed it, while no process runs.
-    async fn with_late_topic(seed: u64) -> Self {
+    async fn with_late_topic(seed: u64, setup: Setup) -> Self {
         let scene = Scene::migrated().await;
         let billing = Billing::subscribe(&scene, SETTINGS).await;
         scene.edit("[destinations.shop-events]", "");
@@ -121,6 +143,15 @@ impl World {
         scene.edit(r#"contracts = ["shop.order.placed"]"#, CONTRACTS);
         // A killed process's partitions are reassigned after this time.
         scene.edit("[kafka]", "[kafka]\nsession-timeout = \"6s\"");
+        let dead_letters = format!("{}.dead", scene.topic);
+        scene.create_topic(&dead_letters, 1).await;
+        if setup == Setup::SmallBudget {
+            scene.edit("[kafka]", "[kafka]\nconsumer-memory = 1024");
+            scene.edit(
+                SETTINGS,
+                &format!("{SETTINGS}\ndead-letter-topic = '{dead_letters}'"),
+            );
+        }
         std::fs::remove_dir_all(scene.path().join("messaging")).unwrap();
         let requests = Arc::<Mutex<Vec<Value>>>::default();
         let log = Arc::clone(&requests);
@@ -139,6 +170,7 @@ impl World {
         scene.create_topic(&scene.topic, 2).await;
         let mut world = Self {
             scene,
+            billing,
             choices: Choices(seed),
             serving: None,
             partitions: 2,
@@ -147,8 +179,41 @@ impl World {
             truncated: BTreeSet::new(),
         };
         world.write(10, None).await;
-        world.serving = Some(world.scene.serve_fast());
+        world.serve();
         world
+    }
+
+    fn serve(&mut self) {
+        let log = ("RUST_LOG", "info,inbound_messaging_kafka::memory=debug");
+        self.serving = Some(
+            self.scene
+                .serve_with("countersign.toml", &[Scene::SHORT_INTERVALS, log]),
+        );
+    }
+
+    /// Withholds the responses until one partition has had to give its buffer to another.
+    async fn stall(&mut self) {
+        self.settle().await;
+        let rewinds = |world: &Self| {
+            world
+                .serving
+                .as_ref()
+                .unwrap()
+                .log()
+                .matches("rewinding")
+                .count()
+        };
+        let before = rewinds(self);
+        self.billing.stall(true);
+        self.write(10, Some(0)).await;
+        // The first partition fills its buffer meanwhile.
+        crate::pass(std::time::Duration::from_secs(3)).await;
+        self.write(10, Some(1)).await;
+        eventually("a partition is rewound", async || {
+            (rewinds(self) > before).then_some(())
+        })
+        .await;
+        self.billing.stall(false);
     }
 
     /// Writes records of random shapes, to one partition or to any. A key belongs to one partition.
@@ -265,7 +330,7 @@ impl World {
             report.contains("SUBSCRIPTION_UNSERVED") && !status.status.success(),
             "{report}"
         );
-        self.serving = Some(self.scene.serve_fast());
+        self.serve();
     }
 
     /// Adds a partition and deletes its first records while no process runs, and then does what the status asks for.
@@ -281,7 +346,7 @@ impl World {
         self.write(5, Some(partition)).await;
         let first = 1 + i64::try_from(self.choices.below(4)).unwrap();
         self.scene.kafka().delete_before(partition, first).await;
-        self.serving = Some(self.scene.serve_fast());
+        self.serve();
         let known = format!(
             "inbox_partition WHERE partition = {partition} AND (truncated OR next_offset = 5)"
         );
@@ -341,24 +406,37 @@ impl World {
         .await;
     }
 
-    /// The positions that a plain consumer can still read.
-    fn surviving(&self) -> BTreeSet<(i32, i64)> {
-        let (topic, mut found) = (&self.scene.topic, BTreeSet::new());
-        let consumer = consumer(&self.scene.brokers, topic, self.partitions);
+    /// One fact about each record that a plain consumer can still read.
+    fn read<T: Ord>(
+        &self,
+        topic: &str,
+        partitions: i32,
+        fact: fn(&BorrowedMessage<'_>) -> T,
+    ) -> BTreeSet<T> {
+        let consumer = consumer(&self.scene.brokers, topic, partitions);
         let bounds = |partition| consumer.fetch_watermarks(topic, partition, LIMIT).unwrap();
-        let count: i64 = (0..self.partitions)
+        let count: i64 = (0..partitions)
             .map(bounds)
             .map(|(start, end)| end - start)
             .sum();
-        while found.len() < count.try_into().unwrap() {
-            let record = consumer.poll(LIMIT).expect("a record").unwrap();
-            found.insert((record.partition(), record.offset()));
-        }
-        found
+        (0..count)
+            .map(|_| fact(&consumer.poll(LIMIT).expect("a record").unwrap()))
+            .collect()
     }
 
     async fn check(&self, seed: u64) {
-        let surviving = self.surviving();
+        let topic = &self.scene.topic;
+        let surviving = self.read(topic, self.partitions, |record| {
+            (record.partition(), record.offset())
+        });
+        let dead_letters = self.read(&format!("{topic}.dead"), 1, |letter| {
+            let source = letter
+                .headers()
+                .unwrap()
+                .iter()
+                .find(|header| header.key == "dead-letter-source");
+            source.unwrap().value.unwrap().to_vec()
+        });
         let position = "SELECT partition || '/' || record_offset FROM countersign";
         let held = texts(&self.scene, &format!("{position}.inbox_hold")).await;
         let erased = texts(&self.scene, &format!("{position}.outbox_erased_offset")).await;
@@ -383,7 +461,10 @@ impl World {
                     self.truncated.contains(&record.partition),
                     "deleted unread without a report: {about}"
                 );
-            } else if held.contains(&place) || erased.contains(&place) {
+            } else if held.contains(&place)
+                || erased.contains(&place)
+                || dead_letters.contains(format!("{topic}/{place}").as_bytes())
+            {
                 let may_be_held =
                     matches!(record.shape, Shape::NotJson | Shape::Rejected) || id_is_shared;
                 assert!(

@@ -104,6 +104,15 @@ impl ActiveLane {
         self.state.is_busy() || !self.in_flight.is_empty()
     }
 
+    /// The envelope bytes of its batches in flight.
+    pub(super) fn bytes_in_flight(&self) -> usize {
+        let events = self
+            .in_flight
+            .iter()
+            .flat_map(|(batch, _)| batch.events.iter());
+        events.map(|event| event.envelope.len()).sum()
+    }
+
     /// Whether more events are pending than one batch holds, and the lane can send them.
     pub(super) fn has_backlog(&self) -> bool {
         self.backlog && self.reported.is_none() && !self.state.is_lost()

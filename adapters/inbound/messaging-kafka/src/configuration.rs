@@ -104,7 +104,7 @@ impl Configuration {
             .set("heartbeat.interval.ms", "2000")
             // The polling thread runs no handlers, so exceeding this means that it has hung.
             .set("max.poll.interval.ms", "120000")
-            // Prefetch limits, per partition.
+            // These limit each queue. A member has one for each partition, and sets lower limits.
             .set("queued.min.messages", "5000")
             .set("queued.max.messages.kbytes", "8192")
             .set("fetch.queue.backoff.ms", "20")

@@ -47,6 +47,7 @@ impl KafkaConsumer {
             subscription: Arc::new(subscription),
             status,
             observer: None,
+            sessions: Arc::default(),
             moved_from: Vec::new(),
             start: Start::Earliest,
             replay: None,
@@ -87,7 +88,8 @@ impl KafkaConsumer {
         self
     }
 
-    /// Sets the compression of dead letters, the session timeout, and the `retention.ms` to assume for topics that report none.
+    /// Sets the compression of dead letters, the session timeout, the memory budget, and the `retention.ms` to assume for
+    /// topics that report none.
     #[must_use]
     pub fn with_options(mut self, options: Options) -> Self {
         self.member.options = options;
@@ -122,6 +124,7 @@ impl KafkaConsumer {
     /// # Errors
     /// [`ConsumerError`]; the group continues without this member.
     pub async fn run(&self, stop: impl Future<Output = ()>) -> Result<(), ConsumerError> {
+        let _running = crate::memory::Running::start();
         crate::ownership::run(&self.member, stop).await
     }
 }

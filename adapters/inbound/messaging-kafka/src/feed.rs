@@ -1,208 +1,181 @@
-//! One partition's records, released once they are known to come from the session's topic.
+//! One partition's records, released once they are known to come from the session's topic and there is memory for them.
 //!
-//! librdkafka follows a recreated topic at its old position and reports nothing. So each batch waits for an identity
-//! check that was sent after the batch was fetched. The next batch is checked while the current one is processed.
+//! librdkafka follows a recreated topic at its old position and reports nothing. So each record waits for an identity
+//! check that was sent after the record was fetched. The same check reads the contracts of the other members, if this one
+//! may filter the record out.
 //!
-//! The same check reads the contracts of the other members, if this one may filter out a record of the batch.
-//!
-//! Invariant: at most two batches are buffered, and nothing is released past a truncation, or from a record on that only
-//! another member accepts.
+//! Invariant: nothing is released past a truncation, or from a record on that only another member accepts. A released record
+//! is charged, with its decoded form, until the worker reports that it is gone.
 
-use crate::record::copy;
+use crate::memory::{Account, Buffer};
 use crate::shared::{Shared, Wait};
 use crate::sync::lock;
 use crate::time::Sleep;
 use application_core::clock::Timer as _;
 use application_core::inbox::ports::Record;
-use domain_core::inbox::Grant;
-use rdkafka::Offset;
-use rdkafka::consumer::base_consumer::{BaseConsumer, PartitionQueue};
-use rdkafka::consumer::{Consumer as _, ConsumerContext};
-use rdkafka::error::KafkaError;
-use rdkafka::types::RDKafkaErrorCode as Code;
-use std::collections::VecDeque;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// The records of a batch, unless the configured transaction size is larger.
-const BATCH_RECORDS: usize = 2_000;
 /// A batch ends with the record that reaches this size.
 const BATCH_BYTES: usize = 4 << 20;
-/// How often an idle partition checks for trailing transaction markers.
-const MARKER_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a partition checks whether a short wait is over.
 const SHORT_WAIT_POLL: Duration = Duration::from_millis(20);
 
-pub(crate) struct Feed<C: ConsumerContext> {
-    grant: Grant,
-    queue: PartitionQueue<C>,
-    batch_records: usize,
-    client: Weak<BaseConsumer<C>>,
+pub(crate) struct Feed {
+    partition: i32,
     shared: Arc<Shared>,
+    buffer: Arc<Mutex<Buffer>>,
     ready: Arc<Notify>,
-    verified: VecDeque<Record>,
-    unverified: Option<Batch>,
-    /// Whether the partition was assigned at a known offset rather than at the start of its log.
-    resumed: bool,
-    /// The offset after the last fetched record.
-    fetched_to: Option<i64>,
-    markers_checked: Instant,
+    fetched: Account,
+    stored: Account,
+    /// The size of the last stored record, as an estimate for the next ones.
+    stored_size: usize,
 }
 
-struct Batch {
-    records: VecDeque<Record>,
-    /// The offset after these records is not in the log.
-    out_of_range: bool,
-    ticket: u64,
-}
-
-impl<C: ConsumerContext> Feed<C> {
+impl Feed {
     /// `ready` is notified whenever [`Self::take`] may have something new.
     pub(crate) fn new(
         shared: Arc<Shared>,
-        grant: Grant,
-        client: Weak<BaseConsumer<C>>,
-        mut queue: PartitionQueue<C>,
+        partition: i32,
+        buffer: Arc<Mutex<Buffer>>,
         ready: &Arc<Notify>,
     ) -> Self {
-        let notify = Arc::clone(ready);
-        queue.set_nonempty_callback(move || notify.notify_one());
         Self {
-            grant,
-            queue,
-            batch_records: shared.batch_records.max(BATCH_RECORDS),
-            client,
+            partition,
+            buffer,
             ready: Arc::clone(ready),
-            verified: VecDeque::new(),
-            unverified: None,
-            resumed: shared.replay.is_some() || shared.session.was_resumed(grant.partition),
-            fetched_to: None,
-            markers_checked: Instant::now(),
+            fetched: Account::open(&shared.fetched, ready),
+            stored: Account::open(&shared.stored, ready),
+            stored_size: 1,
             shared,
         }
     }
 
     /// Returns up to `most` records without waiting.
     pub(crate) fn take(&mut self, most: usize) -> Vec<Record> {
-        // Neither the records nor the offset errors of another cluster count. The client is about to be replaced.
-        let is_foreign =
-            |client: Arc<BaseConsumer<C>>| self.shared.watch.is_foreign(client.client());
-        if self.shared.session.is_ended() || self.client.upgrade().is_some_and(is_foreign) {
-            return Vec::new();
-        }
-        if self.verified.is_empty()
-            && let Some(batch) = self
-                .unverified
-                .take_if(|batch| self.shared.session.is_verified(batch.ticket))
+        self.take_within(most, Account::request)
+    }
+
+    /// Like [`Self::take`], for a stuck batch that needs other keys as probes. It may use any memory that is free.
+    pub(crate) fn look_ahead(&mut self, most: usize) -> Vec<Record> {
+        self.take_within(most, Account::free)
+    }
+
+    fn take_within(&mut self, most: usize, room: fn(&Account, usize) -> usize) -> Vec<Record> {
+        let (shared, limit) = (&self.shared, self.shared.share.fetched());
+        let (mut records, mut bytes, mut granted) = (Vec::new(), 0, None);
+        let mut buffer = lock(&self.buffer);
+        while records.len() < most
+            && !shared.session.is_ended()
+            && let Some(next) = buffer
+                .front()
+                .filter(|next| shared.session.is_verified(next.ticket))
+            && bytes < *granted.get_or_insert_with(|| room(&self.fetched, limit).min(BATCH_BYTES))
+            && self.admit(&mut next.record)
         {
-            self.verified = batch.records;
-            match (
-                batch.out_of_range,
-                self.resumed || self.fetched_to.is_some(),
-            ) {
-                (false, _) => {}
-                (true, true) => self.shared.status.truncated(self.grant.partition),
-                // The lookup of the log's start failed. No offset was lost.
-                (true, false) => self.shared.session.end(),
-            }
+            bytes += next.record.memory();
+            records.extend(buffer.pop());
         }
-        if self.unverified.is_none() && !self.shared.status.is_truncated(self.grant.partition) {
-            self.unverified = self.fetch();
-        }
-        let (count, wait) = self.admit(most);
-        let mut waiting_for_peer = lock(&self.shared.session.waiting_for_peer);
-        match wait {
-            Some(Wait::Peer) => waiting_for_peer.insert(self.grant.partition),
-            _ => waiting_for_peer.remove(&self.grant.partition),
-        };
-        drop(waiting_for_peer);
-        let records: Vec<_> = self.verified.drain(..count).collect();
+        self.fetched.add(bytes);
         if let Some(last) = records.last() {
-            self.shared.status.queued(self.grant.partition, last.offset);
+            shared.status.queued(self.partition, last.offset);
         }
-        // The caller may take a short answer to mean that nothing else is ready.
-        if count < most
-            && wait.is_none()
-            && self
-                .unverified
-                .as_ref()
-                .is_some_and(|batch| self.shared.session.is_verified(batch.ticket))
+        let is_drained = buffer.front().is_none();
+        if is_drained
+            && buffer
+                .out_of_range
+                .take_if(|ticket| shared.session.is_verified(*ticket))
+                .is_some()
         {
-            self.ready.notify_one();
+            self.report_out_of_range(&buffer);
+        }
+        let needs_turn = self.fetched.is_empty() && is_drained && buffer.is_paused();
+        let was_refused = self.fetched.is_empty() && granted == Some(0);
+        shared
+            .status
+            .waits_for_memory(self.partition, needs_turn || was_refused);
+        let is_starving = needs_turn && self.fetched.room(limit) > 0;
+        buffer.starving_since =
+            is_starving.then(|| buffer.starving_since.unwrap_or_else(Instant::now));
+        if is_starving || buffer.has_freed_enough() {
+            shared.prefetcher.wake();
         }
         records
     }
 
-    /// Prepares up to `most` records. Returns how many are ready, and what the next one waits for.
-    fn admit(&mut self, most: usize) -> (usize, Option<Wait>) {
-        let mut next = self.verified.iter_mut().take(most).enumerate();
-        let waiting =
-            next.find_map(|(count, record)| Some((count, self.shared.admit(record).err()?)));
-        let Some((count, wait)) = waiting else {
-            return (most.min(self.verified.len()), None);
+    /// Prepares a fetched record, and returns whether it is ready.
+    fn admit(&self, record: &mut Record) -> bool {
+        let wait = self.shared.admit(record).err();
+        let mut waiting_for_peer = lock(&self.shared.session.waiting_for_peer);
+        match wait {
+            Some(Wait::Peer) => waiting_for_peer.insert(self.partition),
+            _ => waiting_for_peer.remove(&self.partition),
         };
-        if wait == Wait::Short {
+        if wait == Some(Wait::Short) {
             let ready = Arc::clone(&self.ready);
             tokio::spawn(async move {
                 Sleep.sleep(SHORT_WAIT_POLL).await;
                 ready.notify_one();
             });
         }
-        (count, Some(wait))
+        wait.is_none()
     }
 
-    fn fetch(&mut self) -> Option<Batch> {
-        let (mut records, mut bytes, mut error) = (VecDeque::new(), 0, None::<KafkaError>);
-        while error.is_none() && records.len() < self.batch_records && bytes < BATCH_BYTES {
-            match self.queue.poll(Duration::ZERO) {
-                Some(Ok(message)) => {
-                    let record = copy(&message, &self.shared.origin, &self.shared.subscription);
-                    bytes += record.value.len();
-                    self.fetched_to = Some(record.offset + 1);
-                    records.push_back(record);
-                }
-                Some(Err(found)) => error = Some(found),
-                None => break,
-            }
-        }
-        let out_of_range = error
-            .take_if(|error| error.rdkafka_error_code() == Some(Code::AutoOffsetReset))
-            .is_some();
-        if let Some(error) = error {
-            self.shared
-                .status
-                .fetch_failed(self.grant.partition, error.to_string());
-        } else if !records.is_empty() {
-            self.shared.status.fetched(self.grant.partition);
-        }
-        if records.is_empty() && !out_of_range {
-            self.pass_markers();
-            return None;
-        }
-        let may_filter = records.iter().any(|record| self.shared.may_filter(record));
-        Some(Batch {
-            records,
-            out_of_range,
-            ticket: self.shared.session.request_check(&self.ready, may_filter),
-        })
-    }
-
-    /// Commits past transaction markers and aborted records at the end of the log, which would count as lag forever.
-    fn pass_markers(&mut self) {
-        let partition = self.grant.partition;
-        if self.markers_checked.elapsed() < MARKER_INTERVAL
-            || self.shared.ownership().next(partition) < self.fetched_to
-        {
+    fn report_out_of_range(&self, buffer: &Buffer) {
+        let Shared {
+            session,
+            status,
+            replay,
+            ..
+        } = &*self.shared;
+        if session.is_ended() {
             return;
         }
-        self.markers_checked = Instant::now();
-        if let Some(Ok(positions)) = self.client.upgrade().map(|client| client.position())
-            && let Some(Offset::Offset(next)) = positions
-                .find_partition(&self.shared.topic, partition)
-                .map(|found| found.offset())
-        {
-            self.shared.ownership().pass(self.grant, next);
+        if replay.is_some() || session.was_resumed(self.partition) || buffer.has_fetched() {
+            status.truncated(self.partition);
+        } else {
+            // The lookup of the log's start failed. No offset was lost.
+            session.end();
         }
+    }
+
+    /// Sets the bytes of the fetched and the stored records that the worker still has.
+    pub(crate) fn holds(&mut self, fetched: usize, stored: usize) {
+        self.fetched.set(fetched);
+        self.stored.set(stored);
+    }
+
+    /// Whether further records wait in the buffer or in Kafka, and the worker has used at least half of its memory.
+    pub(crate) fn is_crowded(&self) -> bool {
+        let mut buffer = lock(&self.buffer);
+        (buffer.is_paused() || buffer.front().is_some())
+            && self.fetched.room(self.shared.share.fetched() / 2) == 0
+    }
+
+    /// About how many stored records would fit.
+    pub(crate) fn stored_room(&self) -> usize {
+        let records = self
+            .stored
+            .room(self.shared.share.stored())
+            .div_ceil(self.stored_size);
+        records.max(usize::from(self.stored.is_empty()))
+    }
+
+    /// Prepares and charges a stored record. Returns `false` if it has to stay stored for now.
+    pub(crate) fn admit_stored(&mut self, record: &mut Record) -> bool {
+        let is_admitted = self.stored.request(self.shared.share.stored()) > 0
+            && self.shared.admit(record).is_ok();
+        self.stored_size = record.memory();
+        if is_admitted {
+            self.stored.add(self.stored_size);
+        }
+        is_admitted
+    }
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        lock(&self.shared.session.waiting_for_peer).remove(&self.partition);
     }
 }

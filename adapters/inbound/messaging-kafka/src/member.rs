@@ -11,6 +11,7 @@ use application_core::inbox::replay::Plan;
 use contracts::Subscription;
 use library_kafka::{Options, Security};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 /// A member of the subscription's group, or of a replay's group.
@@ -27,6 +28,8 @@ pub(crate) struct Member {
     pub(crate) subscription: Arc<Subscription>,
     pub(crate) status: Arc<ConsumerStatus>,
     pub(crate) observer: Option<Arc<dyn Observer>>,
+    /// Counts the sessions that use the consumer's share of memory.
+    pub(crate) sessions: Arc<AtomicUsize>,
     /// The previous topics that the application has declared, oldest first.
     pub(crate) moved_from: Vec<String>,
     pub(crate) start: Start,

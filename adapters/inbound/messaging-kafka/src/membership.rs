@@ -58,13 +58,7 @@ impl Membership {
         };
         let grant = self.shared.ownership().assign(partition);
         self.shared.status.assigned(partition);
-        let worker = Worker::start(
-            &self.runtime,
-            Arc::clone(&self.shared),
-            grant,
-            client,
-            queue,
-        );
+        let worker = Worker::start(&self.runtime, Arc::clone(&self.shared), grant, queue);
         lock(&self.workers).insert(partition, worker);
     }
 
@@ -111,6 +105,7 @@ impl Membership {
             );
         }
         for (partition, _) in revoked {
+            self.shared.prefetcher.remove(client, partition);
             if let Some(checkpoints) = checkpoints {
                 checkpoints.revoke(partition);
             }

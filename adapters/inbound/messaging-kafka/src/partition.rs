@@ -1,10 +1,11 @@
 //! The task that processes one partition's records, in order and batch by batch.
 //!
-//! Invariant: the next batch is taken from the queue only after the previous one is finished, so buffering stays within
-//! the client's own limit. A stopped worker finishes its batch or rolls it back.
+//! Invariant: the next batch is taken from the queue only after the previous one is finished, which frees its memory.
+//! A stopped worker finishes its batch or rolls it back.
 
 use crate::error::ConsumerError;
 use crate::feed::Feed;
+use crate::membership::Membership;
 use crate::mode::Mode;
 use crate::shared::Shared;
 use crate::sync::lock;
@@ -13,23 +14,24 @@ use application_core::inbox::ports::Record;
 use application_core::inbox::replay::Plan;
 use application_core::store::StoreError;
 use domain_core::inbox::Grant;
-use rdkafka::consumer::ConsumerContext;
-use rdkafka::consumer::base_consumer::{BaseConsumer, PartitionQueue};
+use rdkafka::consumer::base_consumer::PartitionQueue;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::AbortHandle;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 /// How often to poll for stored records that an operator released.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest pause between those polls after a slow one.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// How long such a poll waits while other partitions retry their released records.
+const RELEASE_WAIT: Duration = Duration::from_millis(50);
 /// The records that are read ahead at once in search of a probe.
 const LOOKAHEAD: usize = 10;
-/// How long an aborted worker may take to drop its queue.
+/// How long an aborted worker may take to end.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A task that works on a partition.
@@ -47,7 +49,7 @@ pub(crate) struct Stopping {
 }
 
 /// Stops the consumer if a partition's task panics. Otherwise it would keep the partition without consuming it.
-struct FailOnPanic(mpsc::UnboundedSender<ConsumerError>);
+pub(crate) struct FailOnPanic(pub(crate) mpsc::UnboundedSender<ConsumerError>);
 
 impl Drop for FailOnPanic {
     fn drop(&mut self) {
@@ -59,20 +61,25 @@ impl Drop for FailOnPanic {
 }
 
 impl Worker {
-    pub(crate) fn start<C: ConsumerContext + 'static>(
+    pub(crate) fn start(
         runtime: &Handle,
         shared: Arc<Shared>,
         grant: Grant,
-        client: Weak<BaseConsumer<C>>,
-        queue: PartitionQueue<C>,
+        queue: PartitionQueue<Membership>,
     ) -> Self {
         let (stop, stopped) = watch::channel(());
         let (ending, ended) = channel();
         let more = Arc::new(Notify::new());
-        let feed = Mutex::new(Feed::new(Arc::clone(&shared), grant, client, queue, &more));
+        let buffer = shared.prefetcher.add(grant, queue, &more);
+        let feed = Mutex::new(Feed::new(
+            Arc::clone(&shared),
+            grant.partition,
+            buffer,
+            &more,
+        ));
         let failed = shared.failed.clone();
         let task = runtime.spawn(async move {
-            // Dropped last, when the queue is gone.
+            // Dropped last, when its records are gone.
             let _ending: Sender<()> = ending;
             let _on_panic = FailOnPanic(failed.clone());
             let partition = Partition {
@@ -111,20 +118,20 @@ impl Stopping {
     }
 }
 
-struct Partition<C: ConsumerContext> {
+struct Partition {
     shared: Arc<Shared>,
     grant: Grant,
-    feed: Mutex<Feed<C>>,
+    feed: Mutex<Feed>,
     stopped: watch::Receiver<()>,
 }
 
-impl<C: ConsumerContext> Source for Partition<C> {
+impl Source for Partition {
     fn passed(&self, next: i64) {
         self.shared.ownership().pass(self.grant, next);
     }
 
     fn more(&self) -> Vec<Record> {
-        self.receive(LOOKAHEAD)
+        lock(&self.feed).look_ahead(LOOKAHEAD)
     }
 
     fn admit(&self, record: &mut Record) -> bool {
@@ -136,7 +143,7 @@ impl<C: ConsumerContext> Source for Partition<C> {
     }
 }
 
-impl<C: ConsumerContext> Partition<C> {
+impl Partition {
     async fn work(&self, more: &Notify) -> Result<(), StoreError> {
         let mut stopped = self.stopped.clone();
         if self.shared.session.is_paused {
@@ -168,8 +175,10 @@ impl<C: ConsumerContext> Partition<C> {
                 None => self.shared.consume.take(records, self).await?,
                 Some(plan) => over |= plan.take(&self.shared.consume, records, self).await?,
             }
+            lock(&self.feed).holds(0, 0);
             if matches!(self.shared.mode, Mode::Batched)
                 && polled_at.is_none_or(|polled_at: Instant| polled_at.elapsed() >= pause)
+                && let Ok(_permit) = timeout(RELEASE_WAIT, self.shared.releases.acquire()).await
             {
                 let begun = Instant::now();
                 let Shared { consume, topic, .. } = &*self.shared;
@@ -203,20 +212,20 @@ impl<C: ConsumerContext> Partition<C> {
 }
 
 /// The partition as a source for the scheduler that delivers keys in parallel.
-struct KeyedFeed<'a, C: ConsumerContext> {
-    partition: &'a Partition<C>,
+struct KeyedFeed<'a> {
+    partition: &'a Partition,
     more: &'a Notify,
 }
 
 #[async_trait::async_trait]
-impl<C: ConsumerContext> consume::Feed for KeyedFeed<'_, C> {
+impl consume::Feed for KeyedFeed<'_> {
     async fn fetch(&self, limit: usize) -> Vec<Record> {
         loop {
             let records = self.partition.receive(limit);
             if !records.is_empty() {
                 return records;
             }
-            let _ = tokio::time::timeout(POLL_INTERVAL, self.more.notified()).await;
+            let _ = timeout(POLL_INTERVAL, self.more.notified()).await;
         }
     }
 
@@ -225,6 +234,16 @@ impl<C: ConsumerContext> consume::Feed for KeyedFeed<'_, C> {
     }
 
     fn admit(&self, record: &mut Record) -> bool {
-        self.partition.admit(record)
+        lock(&self.partition.feed).admit_stored(record)
+    }
+
+    fn stored_room(&self) -> usize {
+        lock(&self.partition.feed).stored_room()
+    }
+
+    fn holds(&self, fetched: usize, stored: usize) -> bool {
+        let mut feed = lock(&self.partition.feed);
+        feed.holds(fetched, stored);
+        feed.is_crowded()
     }
 }

@@ -5,7 +5,9 @@ use crate::dead_letters::DeadLetterTopic;
 use crate::error::ConsumerError;
 use crate::member::Member;
 use crate::membership::{Client, GRACE, Membership};
+use crate::memory::{Prefetcher, Share};
 use crate::mode::Mode;
+use crate::partition::FailOnPanic;
 use crate::record::Origin;
 use crate::session::Session;
 use crate::shared::Shared;
@@ -16,6 +18,7 @@ use application_core::inbox::consume::{Consume, DeadLetters, Reading};
 use application_core::inbox::ports::CheckpointOwner;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use library_kafka::{ClientWatch, Security, creation_failure};
+use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{CommitMode, Consumer as _};
 use rdkafka::error::KafkaError;
 use rdkafka::types::RDKafkaErrorCode as Code;
@@ -24,7 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 /// The timeout of one poll, and therefore the interval of offset commits.
 const POLL: Duration = Duration::from_millis(50);
@@ -32,6 +35,8 @@ const POLL: Duration = Duration::from_millis(50);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often unavailable brokers are probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// How many batched partitions retry released records at once.
+const CONCURRENT_RELEASES: usize = 4;
 
 impl Member {
     fn use_case(&self, session: &Arc<Session>) -> Consume {
@@ -61,13 +66,7 @@ impl Member {
         }
     }
 
-    pub(crate) async fn consume_session(
-        &self,
-        session: &Arc<Session>,
-        stop: impl Future<Output = ()>,
-    ) -> Result<(), ConsumerError> {
-        let client_error =
-            |error: KafkaError| ConsumerError::Client(creation_failure(&error).reason);
+    fn client_config(&self, share: &Share) -> ClientConfig {
         let mut config = self.configuration.consumer(&self.consumer.id);
         if let Some(client_id) = &self.client_id {
             config.set("client.id", client_id);
@@ -77,6 +76,35 @@ impl Member {
         }
         // Statistics show refused commits and quota delays.
         config.set("statistics.interval.ms", "5000");
+        // librdkafka requires that a fetch is no smaller than `message.max.bytes`, which limits only producers.
+        for limit in [
+            "fetch.max.bytes",
+            "fetch.message.max.bytes",
+            "message.max.bytes",
+        ] {
+            config.set(limit, share.fetch_bytes().to_string());
+        }
+        config.set(
+            "queued.max.messages.kbytes",
+            (2 * share.fetch_bytes() / 1_024).to_string(),
+        );
+        // A resumed partition waits for the fetch in progress, and batches empty a buffer sooner than single deliveries.
+        config.set(
+            "fetch.wait.max.ms",
+            if self.by_key.is_some() { "250" } else { "100" },
+        );
+        config
+    }
+
+    pub(crate) async fn consume_session(
+        &self,
+        session: &Arc<Session>,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), ConsumerError> {
+        let client_error =
+            |error: KafkaError| ConsumerError::Client(creation_failure(&error).reason);
+        let share = Share::new(self.options.consumer_memory, &self.sessions);
+        let mut config = self.client_config(&share);
         let connection = &self.configuration.connection;
         let watch = ClientWatch::new(connection, &mut config).map_err(client_error)?;
         watch.pin(session.stamp.identity.cluster_id.as_deref());
@@ -111,6 +139,11 @@ impl Member {
             replay: self.replay.clone(),
             session: Arc::clone(session),
             watch: Arc::clone(&watch),
+            share,
+            prefetcher: Prefetcher::default(),
+            fetched: Arc::default(),
+            stored: Arc::default(),
+            releases: Semaphore::new(CONCURRENT_RELEASES),
         });
         let grace = by_key.map_or(GRACE, |by_key| by_key.policy.drain_timeout);
         let membership = Membership {
@@ -146,7 +179,9 @@ impl Member {
                 let _span = tracing::info_span!("consumer", subscription = status.log.subscription)
                     .entered();
                 // This thread owns the client, because closing it blocks.
-                let end = keep_membership(&client, &security, &status, &flag);
+                let end = prefetching(&client, || {
+                    keep_membership(&client, &security, &status, &flag)
+                });
                 // The receiver is gone if the consumer's future was dropped.
                 let _ = ending.send(end);
                 close(client);
@@ -184,6 +219,30 @@ impl Member {
             None => end.map_err(ConsumerError::Client),
         }
     }
+}
+
+/// Runs the prefetcher on a second thread meanwhile, because a rebalance can block this one for many seconds.
+fn prefetching(client: &Client, work: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
+    let Membership {
+        shared, runtime, ..
+    } = &**client.context();
+    let span = tracing::Span::current();
+    std::thread::scope(|scope| {
+        let _stop = shared.prefetcher.stop_on_drop();
+        let prefetch = || {
+            let _context = (
+                runtime.enter(),
+                span.enter(),
+                FailOnPanic(shared.failed.clone()),
+            );
+            shared.prefetcher.run(client);
+        };
+        let thread = std::thread::Builder::new().name("kafka-prefetch".to_owned());
+        thread
+            .spawn_scoped(scope, prefetch)
+            .map_err(|error| error.to_string())?;
+        work()
+    })
 }
 
 /// Polls, which keeps the group membership alive, until `stop` is set.

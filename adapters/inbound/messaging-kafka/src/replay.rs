@@ -140,6 +140,7 @@ impl Session for KafkaSession<'_> {
             subscription: Arc::clone(&live.subscription),
             status: Arc::clone(&self.status),
             observer: live.observer.clone(),
+            sessions: Arc::clone(&live.sessions),
             moved_from: Vec::new(),
             start: crate::Start::Earliest,
             replay: Some(plan),

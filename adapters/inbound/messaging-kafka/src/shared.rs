@@ -2,6 +2,7 @@
 
 use crate::checkpoints::{CheckpointError, Checkpoints};
 use crate::error::ConsumerError;
+use crate::memory::{Pool, Prefetcher, Share};
 use crate::mode::Mode;
 use crate::record::Origin;
 use crate::session::Session;
@@ -19,7 +20,7 @@ use library_kafka::ClientWatch;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
 /// The interval of checkpoints, and therefore of commits, while records are being finished.
 const SAVE_INTERVAL: Duration = Duration::from_millis(250);
@@ -55,6 +56,13 @@ pub(crate) struct Shared {
     pub(crate) replay: Option<Arc<Plan>>,
     pub(crate) session: Arc<Session>,
     pub(crate) watch: Arc<ClientWatch>,
+    pub(crate) share: Share,
+    pub(crate) prefetcher: Prefetcher,
+    /// The memory of the records that the workers have, by their origin.
+    pub(crate) fetched: Arc<Mutex<Pool>>,
+    pub(crate) stored: Arc<Mutex<Pool>>,
+    /// Limits the batched partitions that have released records in memory.
+    pub(crate) releases: Semaphore,
 }
 
 impl Shared {

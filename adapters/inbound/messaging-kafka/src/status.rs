@@ -8,7 +8,7 @@ use application_core::health::Finding;
 use application_core::inbox::consume::{Observation, Observer};
 use domain_core::inbox::Answer;
 use library_kafka::Throttle;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -58,6 +58,8 @@ struct State {
     attempt_timeout: Option<Duration>,
     /// The last offset of each partition that is queued for the handler, or has been.
     queued_to: BTreeMap<i32, i64>,
+    /// The partitions that wait for memory which others use.
+    without_memory: BTreeSet<i32>,
     /// When the brokers last rejected the client.
     refused: Option<Instant>,
 }
@@ -66,7 +68,8 @@ impl State {
     /// Other keys can succeed while a slow one holds the offset back. The partitions also share the handler, so queued
     /// records only wait for their turn, unless an attempt can hang.
     fn progressed(&mut self, partition: i32) {
-        self.waiting.remove(&partition);
+        self.waiting
+            .retain(|other, _| *other != partition && !self.without_memory.contains(other));
         if self.attempt_timeout.is_some() {
             let is_queued = |partition: &i32, next| self.queued_to.get(partition) >= Some(&next);
             (self.waiting).retain(|partition, (next, _)| !is_queued(partition, *next));
@@ -218,6 +221,15 @@ impl ConsumerStatus {
         state.behind.remove(&partition);
         state.waiting.remove(&partition);
         state.queued_to.remove(&partition);
+        state.without_memory.remove(&partition);
+    }
+
+    pub(crate) fn waits_for_memory(&self, partition: i32, waits: bool) {
+        let waiting = &mut self.state().without_memory;
+        match waits {
+            true => waiting.insert(partition),
+            false => waiting.remove(&partition),
+        };
     }
 
     pub(crate) fn queued(&self, partition: i32, offset: i64) {

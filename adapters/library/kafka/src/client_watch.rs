@@ -276,7 +276,7 @@ impl ClientWatch {
     }
 
     /// Blocks. A leader that does not answer in time is trusted, because a quota can delay it indefinitely.
-    pub(crate) fn confirm_leaders<C: ClientContext>(
+    pub fn confirm_leaders<C: ClientContext>(
         &self,
         client: &Client<C>,
         topic: &str,

@@ -8,11 +8,13 @@
 mod acl;
 mod code;
 mod headers;
+mod position;
 pub(crate) mod sasl;
 mod topic_id;
 
 pub(crate) use acl::{WriteAcl, describe_acls};
 pub use headers::all_headers;
+pub use position::Position;
 pub(crate) use topic_id::describe_topic_id;
 
 use crate::metadata::{Access, Partition, Topic};

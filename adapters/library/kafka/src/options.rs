@@ -22,6 +22,9 @@ pub struct Options {
     pub write_optional: bool,
     /// A consumer's `session.timeout.ms`: 10 seconds if unset, and at most two minutes. The brokers set their own limits.
     pub session_timeout: Option<Duration>,
+    /// The bytes of records that all consumers of the process keep in memory together: 256 MiB if unset. Each running
+    /// consumer uses an equal share, so give all of them the same value.
+    pub consumer_memory: Option<usize>,
     /// The minimum retention and replication factor, by topic.
     #[doc(hidden)]
     pub durability: BTreeMap<String, Durability>,

@@ -173,7 +173,7 @@ pub(crate) fn describe(error: &sqlx::Error) -> String {
     let Some(answer) = database_error(error) else {
         return match error {
             sqlx::Error::PoolTimedOut => {
-                "timed out waiting for a free database connection; look for slow transactions"
+                "timed out waiting for a free database connection; look for slow transactions, or raise postgres.max-connections"
                     .to_owned()
             }
             sqlx::Error::Io(error) => {

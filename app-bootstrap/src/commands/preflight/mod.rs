@@ -8,6 +8,7 @@ mod appends;
 mod brokers;
 mod clusters;
 mod findings;
+mod memory;
 mod receivers;
 mod registry;
 mod roles;
@@ -58,6 +59,7 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
         Err(refused) => findings.wrong("cards", refused.to_string()),
     }
     production(profile, &mut findings);
+    memory::check(profile, &mut findings);
     let bound = database(profile, &mut findings).await;
     receivers::check(profile, &mut findings).await;
     if let Some(authenticator) = profile.authenticator() {

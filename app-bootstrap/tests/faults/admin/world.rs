@@ -213,6 +213,9 @@ consumer-groups = ["{}.{LEDGER}"]
             site.topic,
             self.database_name,
         );
+        if let Ok(bytes) = std::env::var("COUNTERSIGN_ADMIN_MEMORY") {
+            text.insert_str(0, &format!("kafka.consumer-memory = {bytes}\n"));
+        }
         for webhook in self.webhooks.iter().filter(|_| site.has_subscriptions) {
             let receiver = site.receiver.unwrap_or(&webhook.receiver);
             text += &webhook.table(self.scene.path(), receiver);

@@ -7,6 +7,7 @@ mod erased;
 pub(crate) mod external;
 mod external_records;
 mod external_topics;
+mod memory;
 mod retirement;
 mod retry_now;
 pub(crate) mod rust_consumer;

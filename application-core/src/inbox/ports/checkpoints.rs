@@ -110,6 +110,14 @@ pub enum SaveOutcome {
 #[doc(hidden)]
 #[async_trait::async_trait]
 pub trait CheckpointStore: Send + Sync {
+    /// A value that changes, within about a second, whenever anything that an idle consumer polls for does: its
+    /// checkpoints, stored records, group, peers, topics or replays. `None` if that is not known now. It does not block.
+    ///
+    /// While it is called regularly, the inbox MAY be as late in finding stored records and replays.
+    fn heartbeat(&self) -> Option<String> {
+        None
+    }
+
     /// Whether the consumer has begun to read this topic.
     async fn start_state(&self, topic: &str) -> Result<StartState, StoreError>;
 

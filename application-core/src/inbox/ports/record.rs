@@ -55,6 +55,27 @@ impl Record {
         }
     }
 
+    /// About how many bytes the record takes in memory, with the event that is decoded from it.
+    #[doc(hidden)]
+    pub fn memory(&self) -> usize {
+        /// The structs, the event's identifiers and the entries in queues.
+        const OVERHEAD: usize = 768;
+        let Headers {
+            id,
+            contract_id,
+            payload_version,
+            traceparent,
+            tracestate,
+        } = &self.headers;
+        let headers = [id, contract_id, payload_version, traceparent, tracestate]
+            .into_iter()
+            .flatten();
+        OVERHEAD
+            + self.key.as_ref().map_or(0, Vec::len)
+            + self.value.capacity()
+            + headers.map(String::len).sum::<usize>()
+    }
+
     /// The tenant id in a record value, or `system` if the value has none or is malformed.
     pub fn tenant_of(value: &[u8]) -> String {
         let value = match Captured::unpack(value).map(|captured| captured.content) {

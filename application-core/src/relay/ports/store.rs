@@ -50,6 +50,7 @@ pub trait RelayStore: Send + Sync {
     ///
     /// A fetch MUST start at the head of the lane and not at a cursor, because transactions commit out of position
     /// order. The one exception is [`FetchRequest::rest`]. It MUST limit the bytes per lane, but return at least one event.
+    /// If large events exhaust a limit for all lanes, it MAY return the other lanes with only [`FetchedLane::rest`].
     ///
     /// # Errors
     /// [`StoreError`]; never `OutcomeUnknown`.

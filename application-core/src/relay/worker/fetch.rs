@@ -21,6 +21,9 @@ const MAX_FAILURES: usize = 500;
 /// The most events that all busy lanes prefetch together. It bounds memory use.
 const PREFETCH_BUDGET: usize = 1 << 16;
 
+/// The envelope bytes in flight from which the workers of a process fetch nothing more.
+const MAX_BYTES_IN_FLIGHT: usize = 48 << 20;
+
 /// The longest time for which a cycle validates whole batches, unless a sixth of the lease is shorter.
 const VALIDATION_TIME: Duration = Duration::from_secs(1);
 
@@ -39,6 +42,10 @@ impl Worker<'_> {
     pub(super) async fn fetch(&mut self) {
         let now = self.now();
         let relay = self.relay;
+        let in_flight: usize = self.lanes.values().map(ActiveLane::bytes_in_flight).sum();
+        if in_flight * usize::from(relay.workers.unsigned_abs()) >= MAX_BYTES_IN_FLIGHT {
+            return;
+        }
         let busy = self.lanes.values().filter(|lane| lane.is_busy()).count();
         let budget = u32::try_from(PREFETCH_BUDGET / busy.max(1)).unwrap_or_default();
         let mut requests = Vec::new();

@@ -73,6 +73,8 @@ struct Partition {
     overflow: BTreeSet<i64>,
     /// Records and bytes, by [`Origin`].
     buffered: [(usize, usize); 2],
+    /// Its caller has little memory left for further fetched records.
+    is_crowded: bool,
     /// By [`Class`].
     in_flight: [usize; 2],
 }
@@ -151,6 +153,18 @@ impl<T> Scheduler<T> {
         } else {
             BUFFER.0.saturating_sub(records)
         }
+    }
+
+    /// The bytes of the partition's records from this origin that are queued or in flight.
+    #[doc(hidden)]
+    pub fn bytes(&self, assignment: Assignment, origin: Origin) -> usize {
+        self.partitions[&assignment].buffered[origin as usize].1
+    }
+
+    /// Notes whether a limit of the caller's keeps further fetched records out of the partition's buffer.
+    #[doc(hidden)]
+    pub fn set_crowded(&mut self, assignment: Assignment, is_crowded: bool) {
+        self.partition(assignment).is_crowded = is_crowded;
     }
 
     /// The keys that have stored records buffered or in flight. Reading those again would return stale copies.
@@ -369,7 +383,8 @@ impl<T> Scheduler<T> {
     fn probes(&self, class: Class) -> Option<Probes> {
         let crowded = |partition: &Partition| {
             let (records, bytes) = partition.buffered[Origin::Fetched as usize];
-            partition.overflow.is_empty() && (records > BUFFER.0 / 2 || bytes > BUFFER.1 / 2)
+            partition.overflow.is_empty()
+                && (partition.is_crowded || records > BUFFER.0 / 2 || bytes > BUFFER.1 / 2)
         };
         self.breaker.probes(class).filter(|_| {
             class == Class::Retry

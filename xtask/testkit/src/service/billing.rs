@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 
 /// The profile without the subscription.
 pub const RELAY_ONLY: &str = "relay.toml";
 pub const REASON: [&str; 4] = ["--reference", "INC-1", "--reason", "a test"];
 
 #[derive(Clone)]
-pub struct Billing(Arc<Mutex<State>>);
+pub struct Billing(Arc<Mutex<State>>, watch::Sender<bool>);
 
 struct State {
     status: Box<dyn FnMut(&Value) -> u16 + Send>,
@@ -34,10 +35,13 @@ impl Billing {
             listener.local_addr().unwrap()
         );
         scene.edit("[destinations.shop-events]", &table);
-        let billing = Self(Arc::new(Mutex::new(State {
-            status: Box::new(|_| 200),
-            accepted: Vec::new(),
-        })));
+        let billing = Self(
+            Arc::new(Mutex::new(State {
+                status: Box::new(|_| 200),
+                accepted: Vec::new(),
+            })),
+            watch::Sender::new(false),
+        );
         let receiver = billing.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -63,6 +67,7 @@ impl Billing {
             }
             stream.read_exact(&mut body).await.ok()?;
             let status = self.handle(serde_json::from_slice(&body).unwrap());
+            self.1.subscribe().wait_for(|stalled| !stalled).await.ok()?;
             let response =
                 format!("HTTP/1.1 {status} Any\r\ncontent-length: 12\r\n\r\nbilling body");
             stream.write_all(response.as_bytes()).await.ok()?;
@@ -76,6 +81,11 @@ impl Billing {
             state.accepted.push(event);
         }
         status
+    }
+
+    /// Withholds the responses, or sends them.
+    pub fn stall(&self, stalled: bool) {
+        self.1.send_replace(stalled);
     }
 
     pub fn respond(&self, status: impl FnMut(&Value) -> u16 + Send + 'static) {

@@ -1,5 +1,6 @@
 //! A service that runs the `countersign` binary, and the programs around it.
 
+pub mod backlog;
 pub mod billing;
 pub(crate) mod cleanup;
 pub mod jetstream;

@@ -290,7 +290,8 @@ impl Pool {
                 return Err(primary_changed());
             }
             return Err(Fault::Unavailable(unavailable(format!(
-                "none of the pool's {} connections became available within {:.1?}; look for slow transactions",
+                "none of the pool's {} connections became available within {:.1?}; look for slow transactions, or raise \
+                 postgres.max-connections (in a Rust service, its number of connections)",
                 pool.pool.options().get_max_connections(),
                 pool.pool.options().get_acquire_timeout(),
             ))));

@@ -28,6 +28,9 @@ use std::time::Duration;
 /// The envelope bytes that all lanes of one fetch share.
 const MAX_FETCH_BYTES: usize = 16 << 20;
 
+/// Each lane's last event may exceed its part of those. From this total on, the remaining lanes wait for the next fetch.
+const MAX_TOTAL_BYTES: usize = 20 << 20;
+
 /// The envelope bytes of one lane. Larger batches use more memory and drain no faster.
 const MAX_LANE_BYTES: usize = 256 << 10;
 
@@ -105,12 +108,19 @@ fn scan_statement(requests: &[FetchRequest]) -> String {
 async fn load_batches(
     mut tx: Tx,
     encoders: Option<Encoders>,
-    heads: Vec<LaneHead<'_>>,
+    mut heads: Vec<LaneHead<'_>>,
 ) -> Result<(Vec<FetchedLane>, EventFormats), Fault> {
     let max_bytes = MAX_LANE_BYTES.min(MAX_FETCH_BYTES / heads.len().max(1));
-    let (mut lanes, mut selected) = (Vec::new(), Vec::new());
+    let (mut lanes, mut selected, mut total) = (Vec::new(), Vec::new(), 0);
+    // The lanes with the oldest events go first, so that none waits forever.
+    heads.sort_by_key(|head| head.events.first().map(|event| event.position));
     for (index, mut head) in heads.into_iter().enumerate() {
+        let max_bytes = max_bytes.min(MAX_TOTAL_BYTES.saturating_sub(total));
         let length = batch_length(&head.events, head.request.records, max_bytes);
+        total += head.events[..length]
+            .iter()
+            .map(|event| event.bytes)
+            .sum::<usize>();
         selected.extend(head.events.drain(..length).map(|event| (event, index)));
         lanes.push(FetchedLane {
             lane: head.request.lane,
@@ -121,7 +131,10 @@ async fn load_batches(
     }
     let formats = load_events(&mut tx, encoders, selected, &mut lanes).await?;
     tx.commit().await?;
-    lanes.retain(|lane| !lane.events.is_empty());
+    lanes.retain(|lane| {
+        !lane.events.is_empty() || (total >= MAX_TOTAL_BYTES && !lane.rest.is_empty())
+    });
+    lanes.sort_by_key(|lane| lane.lane);
     for lane in &mut lanes {
         // The statement has no ORDER BY, although today's plan returns the rows in order.
         lane.events.sort_by_key(|pending| pending.event.position);

@@ -39,6 +39,19 @@ pub trait Feed: Send + Sync {
     fn admit(&self, _record: &mut Record) -> bool {
         true
     }
+
+    /// About how many stored records the memory budget has room for.
+    #[doc(hidden)]
+    fn stored_room(&self) -> usize {
+        usize::MAX
+    }
+
+    /// Reports the bytes of the unfinished fetched and stored records. Returns whether the memory budget keeps further
+    /// fetched records waiting.
+    #[doc(hidden)]
+    fn holds(&self, _fetched: usize, _stored: usize) -> bool {
+        false
+    }
 }
 
 /// Delivers one subscription's keys in parallel, across all partitions that the process owns.
@@ -165,10 +178,15 @@ impl Run<'_> {
         while let Poll::Ready(Some(ended)) = self.tasks.poll_next_unpin(context) {
             self.next_load = self.next_load.min(keyed.now() + ended?);
         }
+        let bytes = |origin| keyed.shared().scheduler.bytes(self.assignment, origin);
+        let is_crowded = self
+            .feed
+            .holds(bytes(Origin::Fetched), bytes(Origin::Stored));
         let mut progressed =
             !self.draining && self.poll_fetch(context) | self.poll_load(context)?;
 
         let (mut shared, now) = (keyed.shared(), keyed.now());
+        shared.scheduler.set_crowded(self.assignment, is_crowded);
         while let Some(task) = shared.scheduler.dispatch(now) {
             if let Some((mailbox, waker)) = shared.mailboxes.get_mut(&task.assignment()) {
                 mailbox.push(task);
@@ -263,9 +281,10 @@ impl Run<'_> {
         let (keyed, topic, partition) = (self.keyed, self.topic, self.partition);
         if self.load.is_none() && self.next_load <= keyed.now() {
             self.next_load = keyed.now() + IDLE_POLL;
+            let budget = self.feed.stored_room();
             let scheduler = &keyed.shared().scheduler;
             let (room, except) = (
-                scheduler.room(self.assignment, Origin::Stored),
+                scheduler.room(self.assignment, Origin::Stored).min(budget),
                 scheduler.stored_keys(self.assignment),
             );
             self.load = (room > 0).then(|| {
@@ -303,7 +322,7 @@ impl Run<'_> {
             failing_for,
             released,
         } = due;
-        let (key, offset, bytes) = (record.scope(), record.offset, record.value.len());
+        let (key, offset, bytes) = (record.scope(), record.offset, record.memory());
         let reading = (self.keyed.consume.reader)(record);
         let scheduler = &mut self.keyed.shared().scheduler;
         if origin == Origin::Fetched && matches!(reading, Reading::NotSubscribed(_)) {

@@ -1,0 +1,84 @@
+//! Keeps a backlog in Kafka instead of in memory.
+//!
+//! The process has one budget, of which each consumer gets an equal [`Share`]. Half of a share holds prefetched records,
+//! which `prefetch` can drop and fetch again. The rest holds the records that the partitions' workers have taken, and is
+//! divided by `pool`. A part of it is reserved for stored records, because delivering those frees storage.
+//!
+//! Invariant: a worker never gives a record back, so a rewind repeats no record that is finished or in flight.
+
+mod buffer;
+mod pool;
+mod prefetch;
+mod turns;
+
+pub(crate) use buffer::Buffer;
+pub(crate) use pool::{Account, Pool};
+pub(crate) use prefetch::Prefetcher;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+const DEFAULT_BUDGET: usize = 256 << 20;
+
+/// The consumers of this process that are running.
+static CONSUMERS: AtomicUsize = AtomicUsize::new(0);
+
+/// Counts a consumer as running until it is dropped.
+pub(crate) struct Running(());
+
+impl Running {
+    pub(crate) fn start() -> Self {
+        CONSUMERS.fetch_add(1, Relaxed);
+        Self(())
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        CONSUMERS.fetch_sub(1, Relaxed);
+    }
+}
+
+/// One session's part of the budget. A consumer has a second session while it replays.
+pub(crate) struct Share {
+    budget: usize,
+    sessions: Arc<AtomicUsize>,
+}
+
+impl Share {
+    pub(crate) fn new(budget: Option<usize>, sessions: &Arc<AtomicUsize>) -> Self {
+        sessions.fetch_add(1, Relaxed);
+        Self {
+            budget: budget.unwrap_or(DEFAULT_BUDGET),
+            sessions: Arc::clone(sessions),
+        }
+    }
+
+    fn eighths(&self, count: usize) -> usize {
+        let parts = CONSUMERS.load(Relaxed).max(1) * self.sessions.load(Relaxed);
+        (self.budget / parts / 8).max(1) * count
+    }
+
+    fn prefetched(&self) -> usize {
+        self.eighths(4)
+    }
+
+    pub(crate) fn fetched(&self) -> usize {
+        self.eighths(3)
+    }
+
+    pub(crate) fn stored(&self) -> usize {
+        self.eighths(1)
+    }
+
+    /// The size of one fetch, which is wasted when a partition is paused. A broker always returns at least one batch.
+    pub(crate) fn fetch_bytes(&self) -> usize {
+        (self.eighths(1) / 2).clamp(64 << 10, 1 << 20)
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.sessions.fetch_sub(1, Relaxed);
+    }
+}

@@ -1,0 +1,166 @@
+//! Divides memory among the workers of a subscription's partitions.
+//!
+//! Half of the limit is split evenly, so that stuck partitions cannot take a healthy one's part. The other half goes to the
+//! partitions that are busy. If single records exhaust the limit, the partitions take turns.
+//!
+//! Invariant: the limit is exceeded only by the last record of a grant, and by one record each for [`MIN_HOLDERS`] partitions.
+
+use crate::sync::lock;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// This many partitions can always hold a record, whatever its size.
+const MIN_HOLDERS: usize = 4;
+/// A waiting partition asks every second. One that has stopped asking loses its place.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+#[derive(Default)]
+pub(crate) struct Pool {
+    bytes: usize,
+    accounts: usize,
+    /// The accounts that hold any bytes.
+    holders: usize,
+    /// The accounts that hold nothing and were refused, with the time at which they last asked.
+    waiting: VecDeque<(Arc<Notify>, Instant)>,
+}
+
+/// One partition's use of a pool.
+pub(crate) struct Account {
+    pool: Arc<Mutex<Pool>>,
+    ready: Arc<Notify>,
+    bytes: usize,
+}
+
+impl Pool {
+    fn wake_next(&self) {
+        if let Some((next, _)) = self.waiting.front() {
+            next.notify_one();
+        }
+    }
+}
+
+impl Account {
+    /// `ready` is notified when the account may have room again.
+    pub(crate) fn open(pool: &Arc<Mutex<Pool>>, ready: &Arc<Notify>) -> Self {
+        lock(pool).accounts += 1;
+        Self {
+            pool: Arc::clone(pool),
+            ready: Arc::clone(ready),
+            bytes: 0,
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
+    /// The bytes that all accounts together may still take.
+    pub(crate) fn free(&self, limit: usize) -> usize {
+        limit.saturating_sub(lock(&self.pool).bytes)
+    }
+
+    /// The bytes that this account could take if no other were waiting.
+    pub(crate) fn room(&self, limit: usize) -> usize {
+        let pool = lock(&self.pool);
+        let (half, free) = (limit / 2, limit.saturating_sub(pool.bytes));
+        let even = half
+            .div_ceil(pool.accounts)
+            .saturating_sub(self.bytes)
+            .min(free);
+        // A busy partition holds at most half as much as it leaves free.
+        let busy = half.saturating_sub(pool.bytes + 2 * self.bytes) / 3;
+        even.max(busy)
+            .max(usize::from(self.is_empty() && pool.holders < MIN_HOLDERS))
+    }
+
+    /// The bytes that it may take now. An empty account that gets none joins the queue.
+    pub(crate) fn request(&self, limit: usize) -> usize {
+        let room = self.room(limit);
+        let mut pool = lock(&self.pool);
+        pool.waiting
+            .retain(|(_, asked_at)| asked_at.elapsed() < PATIENCE);
+        let place = pool
+            .waiting
+            .iter()
+            .position(|(other, _)| Arc::ptr_eq(other, &self.ready));
+        if room > 0 && place.unwrap_or(pool.waiting.len()) == 0 {
+            pool.waiting.pop_front();
+            return room;
+        }
+        match place {
+            Some(place) => pool.waiting[place].1 = Instant::now(),
+            None if self.is_empty() => pool
+                .waiting
+                .push_back((Arc::clone(&self.ready), Instant::now())),
+            None => {}
+        }
+        0
+    }
+
+    pub(crate) fn add(&mut self, bytes: usize) {
+        self.set(self.bytes + bytes);
+    }
+
+    pub(crate) fn set(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        if before == bytes {
+            return;
+        }
+        let mut pool = lock(&self.pool);
+        pool.bytes = pool.bytes + bytes - before;
+        pool.holders = pool.holders + usize::from(bytes > 0) - usize::from(before > 0);
+        pool.wake_next();
+        if bytes < before {
+            self.ready.notify_one();
+        }
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        self.set(0);
+        lock(&self.pool).accounts -= 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: usize = 1_200_000;
+
+    fn accounts(count: usize) -> Vec<Account> {
+        let pool = Arc::default();
+        (0..count)
+            .map(|_| Account::open(&pool, &Arc::default()))
+            .collect()
+    }
+
+    fn fill(account: &mut Account, record: usize) {
+        while account.request(LIMIT) > 0 {
+            account.add(record);
+        }
+    }
+
+    #[test]
+    fn stuck_partitions_leave_the_last_one_its_even_part() {
+        let mut all = accounts(60);
+        all.iter_mut().for_each(|account| fill(account, 100));
+        assert_eq!((all[0].bytes, all[59].bytes), (LIMIT / 6, LIMIT / 120));
+        assert!(all[0].free(LIMIT) > 0);
+    }
+
+    #[test]
+    fn partitions_take_turns_with_records_larger_than_the_limit() {
+        let mut all = accounts(6);
+        all.iter_mut().for_each(|account| fill(account, 2 * LIMIT));
+        assert_eq!(
+            all.iter().filter(|account| !account.is_empty()).count(),
+            MIN_HOLDERS
+        );
+        all[0].set(0);
+        assert_eq!([0, 5, 4].map(|index| all[index].request(LIMIT)), [0, 0, 1]);
+    }
+}

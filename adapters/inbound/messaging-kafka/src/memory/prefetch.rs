@@ -1,0 +1,294 @@
+//! Empties the Kafka client's partition queues into bounded buffers, and pauses the partitions that have no room.
+//!
+//! librdkafka limits only each partition's queue, and one queued record keeps its whole fetch response in memory.
+//!
+//! Invariant: one thread reads all queues, and never waits for a handler. A paused partition resumes with a seek to the first
+//! record that was dropped, and the client's own position means nothing until then.
+
+use super::buffer::Buffer;
+use super::turns::{self, Usage};
+use crate::membership::{Client, Membership};
+use crate::record::copy;
+use crate::shared::Shared;
+use crate::sync::lock;
+use domain_core::inbox::Grant;
+use library_kafka::Position;
+use rdkafka::consumer::Consumer as _;
+use rdkafka::consumer::base_consumer::PartitionQueue;
+use rdkafka::error::{KafkaError, KafkaResult};
+use rdkafka::types::RDKafkaErrorCode as Code;
+use rdkafka::{Offset, TopicPartitionList};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::Thread;
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// How often every queue is read, and idle partitions are checked for trailing transaction markers.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// A buffer from which no record was taken for this long may be dropped.
+const STUCK_AFTER: Duration = Duration::from_secs(3);
+/// How long a resumed partition has to fill its turn, before the others may use the rest.
+const RESERVATION: Duration = Duration::from_secs(1);
+/// The most records that are copied from one partition before the next is served.
+const CHUNK: usize = 1_000;
+
+#[derive(Default)]
+pub(crate) struct Prefetcher {
+    partitions: Mutex<Vec<Partition>>,
+    /// Lets the workers and the client's callbacks wake the thread.
+    thread: Arc<OnceLock<Thread>>,
+    stopped: AtomicBool,
+}
+
+struct Partition {
+    grant: Grant,
+    queue: PartitionQueue<Membership>,
+    has_events: Arc<AtomicBool>,
+    buffer: Arc<Mutex<Buffer>>,
+    /// Wakes its worker.
+    ready: Arc<Notify>,
+    resumed_at: Option<Instant>,
+}
+
+/// Stops the prefetcher when it is dropped.
+pub(crate) struct Stop<'a>(&'a Prefetcher);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.stopped.store(true, Ordering::Release);
+        self.0.wake();
+    }
+}
+
+fn wake(thread: &OnceLock<Thread>) {
+    if let Some(thread) = thread.get() {
+        thread.unpark();
+    }
+}
+
+impl Prefetcher {
+    /// Starts to fill a buffer from the queue. `ready` is notified when its records may be used.
+    pub(crate) fn add(
+        &self,
+        grant: Grant,
+        mut queue: PartitionQueue<Membership>,
+        ready: &Arc<Notify>,
+    ) -> Arc<Mutex<Buffer>> {
+        let (has_events, buffer) = (Arc::new(AtomicBool::new(true)), Arc::default());
+        let (flag, thread) = (Arc::clone(&has_events), Arc::clone(&self.thread));
+        queue.set_nonempty_callback(move || {
+            flag.store(true, Ordering::Release);
+            wake(&thread);
+        });
+        lock(&self.partitions).push(Partition {
+            grant,
+            queue,
+            has_events,
+            buffer: Arc::clone(&buffer),
+            ready: Arc::clone(ready),
+            resumed_at: None,
+        });
+        buffer
+    }
+
+    pub(crate) fn remove(&self, client: &Client, number: i32) {
+        let shared = &client.context().shared;
+        for partition in lock(&self.partitions).extract_if(.., |one| one.grant.partition == number)
+        {
+            // A pause would outlast the assignment.
+            if lock(&partition.buffer).is_paused()
+                && !shared.session.is_ended()
+                && client.resume(&partition.list(shared)).is_err()
+            {
+                shared.session.end();
+            }
+        }
+    }
+
+    pub(crate) fn wake(&self) {
+        wake(&self.thread);
+    }
+
+    pub(crate) fn stop_on_drop(&self) -> Stop<'_> {
+        Stop(self)
+    }
+
+    /// Blocks until it is stopped.
+    pub(crate) fn run(&self, client: &Client) {
+        let (shared, mut swept_at) = (&client.context().shared, Instant::now());
+        self.thread.get_or_init(std::thread::current);
+        while !self.stopped.load(Ordering::Acquire) {
+            let mut partitions = lock(&self.partitions);
+            if swept_at.elapsed() >= SWEEP_INTERVAL {
+                swept_at = Instant::now();
+                pass_markers(client, &partitions);
+                for partition in &*partitions {
+                    partition.has_events.store(true, Ordering::Release);
+                }
+            }
+            if let Err(error) = serve(client, &mut partitions)
+                && !shared.session.is_ended()
+            {
+                tracing::info!(%error, "cannot pause or rewind a partition; resuming from the saved offsets");
+                shared.session.end();
+            }
+            drop(partitions);
+            std::thread::park_timeout(SWEEP_INTERVAL.saturating_sub(swept_at.elapsed()));
+        }
+    }
+}
+
+fn serve(client: &Client, partitions: &mut [Partition]) -> KafkaResult<()> {
+    let limit = client.context().shared.share.prefetched();
+    let turn = turns::size(limit, partitions.len());
+    let usage: Vec<_> = partitions.iter_mut().map(|one| one.usage(turn)).collect();
+    let mut changes = turns::plan(limit, turn, &usage);
+    for index in changes.rewind {
+        let partition = &mut partitions[index];
+        let first = lock(&partition.buffer).clear();
+        if let Some(first) = first {
+            tracing::debug!(
+                partition = partition.grant.partition,
+                "rewinding a stuck partition to free its buffer"
+            );
+            partition.pause(client, first)?;
+        }
+    }
+    for index in changes.resume {
+        partitions[index].resume(client)?;
+    }
+    for partition in partitions {
+        if partition.has_events.swap(false, Ordering::AcqRel)
+            && !lock(&partition.buffer).is_paused()
+        {
+            let room = turn.saturating_sub(lock(&partition.buffer).bytes);
+            if partition.resumed_at.is_some() {
+                partition.fill(client, room)?;
+            } else {
+                let added = partition.fill(client, room.min(changes.free))?;
+                changes.free = changes.free.saturating_sub(added);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Commits past transaction markers and aborted records at the end of the log, which would count as lag forever.
+fn pass_markers(client: &Client, partitions: &[Partition]) {
+    let shared = &client.context().shared;
+    let Ok(positions) = client.position() else {
+        return;
+    };
+    if shared.session.is_ended() || shared.watch.is_foreign(client.client()) {
+        return;
+    }
+    for Partition { grant, buffer, .. } in partitions {
+        let buffer = lock(buffer);
+        if buffer.records.is_empty()
+            && !buffer.is_paused()
+            && shared.ownership().next(grant.partition) >= buffer.taken_to
+            && let Some(found) = positions.find_partition(&shared.topic, grant.partition)
+            && let Offset::Offset(next) = found.offset()
+        {
+            shared.ownership().pass(*grant, next);
+        }
+    }
+}
+
+impl Partition {
+    fn usage(&mut self, turn: usize) -> Usage {
+        self.resumed_at.take_if(|at| at.elapsed() > RESERVATION);
+        let buffer = lock(&self.buffer);
+        let is_unused = buffer.used_at.is_some_and(|at| at.elapsed() > STUCK_AFTER);
+        Usage {
+            bytes: buffer.bytes.max(self.resumed_at.map_or(0, |_| turn)),
+            is_paused: buffer.is_paused(),
+            is_stuck: is_unused && buffer.bytes > 0 && buffer.out_of_range.is_none(),
+            starving_since: buffer.starving_since,
+        }
+    }
+
+    /// Copies records until `room` is used up, and returns their bytes. The last one may exceed it.
+    fn fill(&mut self, client: &Client, room: usize) -> KafkaResult<usize> {
+        let (shared, number) = (&client.context().shared, self.grant.partition);
+        let (mut records, mut bytes, mut dropped, mut error) =
+            (Vec::new(), 0, None, None::<KafkaError>);
+        while records.len() < CHUNK && dropped.is_none() && error.is_none() {
+            match self.queue.poll(Duration::ZERO) {
+                Some(Ok(message)) if bytes >= room => dropped = Some(Position::of(&message)),
+                Some(Ok(message)) => {
+                    let mut record = copy(&message, &shared.origin, &shared.subscription);
+                    record.value.shrink_to_fit();
+                    bytes += record.memory();
+                    records.push((record, Position::of(&message)));
+                }
+                Some(Err(found)) => error = Some(found),
+                None => break,
+            }
+        }
+        if let Some(position) = dropped {
+            self.pause(client, position)?;
+        } else if records.len() == CHUNK || error.is_some() {
+            self.has_events.store(true, Ordering::Release);
+            shared.prefetcher.wake();
+        }
+        let is_out_of_range = error
+            .take_if(|error| error.rdkafka_error_code() == Some(Code::AutoOffsetReset))
+            .is_some();
+        if is_out_of_range {
+            shared
+                .watch
+                .confirm_leaders(client.client(), &shared.topic, &[number], Instant::now());
+        }
+        // Neither the records nor the offset errors of another cluster count. The client is about to be replaced.
+        if shared.watch.is_foreign(client.client()) {
+            return Ok(0);
+        }
+        if let Some(error) = error {
+            shared.status.fetch_failed(number, error.to_string());
+        } else if !records.is_empty() || dropped.is_some() {
+            shared.status.fetched(number);
+        }
+        if is_out_of_range || !records.is_empty() {
+            let may_filter = records.iter().any(|(record, _)| shared.may_filter(record));
+            let mut buffer = lock(&self.buffer);
+            let ticket = shared.session.request_check(&self.ready, may_filter);
+            buffer.out_of_range = buffer.out_of_range.or(is_out_of_range.then_some(ticket));
+            for (record, position) in records {
+                buffer.push(record, position, ticket);
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// The client discards the partition's queue.
+    fn pause(&mut self, client: &Client, next: Position) -> KafkaResult<()> {
+        lock(&self.buffer).pause(next);
+        self.resumed_at = None;
+        // An idle worker then asks for a turn.
+        self.ready.notify_one();
+        client.pause(&self.list(&client.context().shared))
+    }
+
+    fn resume(&mut self, client: &Client) -> KafkaResult<()> {
+        let (shared, next) = (&client.context().shared, lock(&self.buffer).paused_at);
+        let Some(next) = next.filter(|_| !shared.session.is_ended()) else {
+            return Ok(());
+        };
+        client.resume(&self.list(shared))?;
+        next.seek(client, &shared.topic, self.grant.partition)?;
+        let mut buffer = lock(&self.buffer);
+        (buffer.paused_at, buffer.starving_since, self.resumed_at) =
+            (None, None, Some(Instant::now()));
+        // An error may be left in the queue, and the callback fires only when an empty one fills.
+        self.has_events.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    fn list(&self, shared: &Shared) -> TopicPartitionList {
+        let mut list = TopicPartitionList::new();
+        list.add_partition(&shared.topic, self.grant.partition);
+        list
+    }
+}

@@ -1,0 +1,101 @@
+//! Decides which paused partitions may fetch again, and which stuck ones must give their buffers back.
+//!
+//! A turn is the most that one partition prefetches. Pausing wastes a fetch, so a few partitions get whole turns instead of
+//! all getting a little.
+//!
+//! Invariant: a buffer is dropped only for a worker that has nothing to do, so a dead receiver causes no traffic.
+
+use std::time::Instant;
+
+/// A partition's use of the memory for prefetched records.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Usage {
+    pub(super) bytes: usize,
+    pub(super) is_paused: bool,
+    pub(super) is_stuck: bool,
+    pub(super) starving_since: Option<Instant>,
+}
+
+/// Indices of partitions.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Changes {
+    pub(super) rewind: Vec<usize>,
+    pub(super) resume: Vec<usize>,
+    /// The bytes that the other partitions may add.
+    pub(super) free: usize,
+}
+
+pub(super) fn size(limit: usize, partitions: usize) -> usize {
+    (limit / (partitions + 1))
+        .clamp(2 << 20, 8 << 20)
+        .min(limit / 4)
+}
+
+pub(super) fn plan(limit: usize, turn: usize, usage: &[Usage]) -> Changes {
+    let mut used: usize = usage.iter().map(|one| one.bytes).sum();
+    let mut stuck = usage.iter().enumerate().filter(|(_, one)| one.is_stuck);
+    let wants_turn =
+        |(_, one): &(usize, &Usage)| one.is_paused && !one.is_stuck && one.bytes <= turn / 2;
+    let mut waiting: Vec<_> = usage.iter().enumerate().filter(wants_turn).collect();
+    waiting.sort_by_key(|(_, one)| (one.starving_since.is_none(), one.starving_since));
+    let mut changes = Changes::default();
+    for (index, one) in waiting {
+        let (needed, is_starving) = (turn - one.bytes, one.starving_since.is_some());
+        while is_starving
+            && used + needed > limit
+            && let Some((index, one)) = stuck.next()
+        {
+            changes.rewind.push(index);
+            used -= one.bytes;
+        }
+        let fits = used + needed <= limit;
+        // The running partitions must not take what a starving one waits for.
+        if fits || is_starving {
+            used += needed;
+        }
+        if !fits {
+            break;
+        }
+        changes.resume.push(index);
+    }
+    changes.free = limit.saturating_sub(used);
+    changes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn paused(bytes: usize) -> Usage {
+        Usage {
+            bytes,
+            is_paused: true,
+            ..Usage::default()
+        }
+    }
+
+    #[test]
+    fn rewinds_only_a_stuck_partition_and_only_for_a_starving_one() {
+        let stuck = Usage {
+            is_stuck: true,
+            ..paused(10)
+        };
+        let starving = Usage {
+            starving_since: Some(Instant::now()),
+            ..paused(0)
+        };
+        assert_eq!(plan(20, 10, &[stuck, stuck, paused(0)]), Changes::default());
+        assert_eq!(
+            plan(20, 10, &[paused(10), paused(6), starving]),
+            Changes::default()
+        );
+        let changes = plan(20, 10, &[stuck, stuck, paused(0), starving]);
+        assert_eq!((changes.rewind, changes.resume), (vec![0], vec![3]));
+    }
+
+    #[test]
+    fn resumes_a_partition_that_has_used_half_of_its_turn() {
+        let changes = plan(40, 10, &[paused(6), paused(5)]);
+        assert_eq!((changes.resume, changes.free), (vec![1], 24));
+    }
+}

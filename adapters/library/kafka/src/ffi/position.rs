@@ -1,0 +1,52 @@
+//! Leader epochs, which the Rust wrapper does not expose.
+
+use rdkafka::bindings::{rd_kafka_message_leader_epoch, rd_kafka_topic_partition_set_leader_epoch};
+use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
+use rdkafka::error::KafkaResult;
+use rdkafka::message::{BorrowedMessage, Message as _};
+use rdkafka::{Offset, TopicPartitionList};
+use std::time::Duration;
+
+/// A seek waits only for the client's own thread.
+const SEEK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A record's offset and leader epoch. With the epoch, the client detects that the log was truncated meanwhile.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub struct Position {
+    offset: i64,
+    epoch: i32,
+}
+
+impl Position {
+    /// The position of a fetched record.
+    pub fn of(message: &BorrowedMessage<'_>) -> Self {
+        // SAFETY: the message is borrowed for the call, which only reads it.
+        let epoch = unsafe { rd_kafka_message_leader_epoch(message.ptr()) };
+        Self {
+            offset: message.offset(),
+            epoch,
+        }
+    }
+
+    /// Makes this the next record that the consumer returns for a partition.
+    ///
+    /// # Errors
+    /// The consumer is not fetching the partition.
+    pub fn seek<C: ConsumerContext>(
+        self,
+        consumer: &BaseConsumer<C>,
+        topic: &str,
+        partition: i32,
+    ) -> KafkaResult<()> {
+        let mut list = TopicPartitionList::new();
+        list.add_partition_offset(topic, partition, Offset::Offset(self.offset))?;
+        // SAFETY: the list is alive, is not shared, and has one element.
+        unsafe { rd_kafka_topic_partition_set_leader_epoch((*list.ptr()).elems, self.epoch) };
+        let results = consumer.seek_partitions(list, SEEK_TIMEOUT)?;
+        results
+            .elements()
+            .iter()
+            .try_for_each(|result| result.error())
+    }
+}

@@ -1,0 +1,182 @@
+//! The memory of `countersign serve` during a backlog, and its cost while idle. `cargo xtask bench memory` runs it; name any
+//! of `backlog`, `relay`, `drain`, `idle` and `blocked` after `--` to run only those.
+#![forbid(unsafe_code)]
+#![expect(
+    clippy::unwrap_used,
+    reason = "a benchmark that cannot continue ends here"
+)]
+
+use std::net::SocketAddr;
+use std::time::Duration;
+use testkit::report::Report;
+use testkit::service::backlog::{Backlog, database_load, scene};
+use testkit::service::billing::{rows, texts};
+use testkit::service::receiver::Receiver;
+use testkit::service::scene::{Scene, Serving};
+use testkit::wait::pass;
+
+const BACKLOG_BYTES: usize = 148 << 20;
+const IDLE_TIME: Duration = Duration::from_secs(60);
+
+#[tokio::main]
+async fn main() {
+    let named: Vec<_> = std::env::args()
+        .skip(1)
+        .filter(|word| !word.starts_with('-'))
+        .collect();
+    let runs = |part: &str| named.is_empty() || named.iter().any(|word| word == part);
+    let mut report = Report::default();
+    if std::env::args().any(|argument| argument == "--quick") {
+        drain(&mut report, "drain", 0, 100).await;
+        return report.write("memory");
+    }
+    if runs("backlog") {
+        for (name, subscriptions, partitions, bytes, compression) in [
+            ("backlog", 6, 12, 2_000, "none"),
+            ("backlog_60_partitions", 6, 60, 2_000, "none"),
+            ("backlog_30_subscriptions", 30, 12, 2_000, "none"),
+            ("backlog_200_kb_records", 6, 12, 200_000, "none"),
+            ("backlog_zstd", 6, 12, 2_000, "zstd"),
+        ] {
+            let (scene, serving) = serve(subscriptions, partitions).await;
+            let records = BACKLOG_BYTES / bytes / (0..partitions).len();
+            Backlog {
+                bytes,
+                compression,
+                ..Backlog::new("key", 0..partitions, records)
+            }
+            .write(&scene);
+            report.value(name, settled_memory(&serving).await, "MiB");
+        }
+    }
+    if runs("relay") {
+        report.value("relay_1_mb_events_300_partitions", relay().await, "MiB");
+    }
+    if runs("drain") {
+        let alone = drain(&mut report, "drain", 0, 3_000).await;
+        let beside = drain(&mut report, "drain_beside_5_dead_receivers", 5, 3_000).await;
+        report.ratio("drain_beside_vs_alone", beside / alone);
+    }
+    if runs("idle") {
+        idle(&mut report).await;
+    }
+    if runs("blocked") {
+        let (few, many) = tokio::join!(blocked(200), blocked(20_000));
+        report.value("idle_with_200_blocked_records", few, "buffers/s");
+        report.value("idle_with_20000_blocked_records", many, "buffers/s");
+    }
+    report.write("memory");
+}
+
+fn dead_receivers(count: usize) -> Vec<SocketAddr> {
+    let [port] = testkit::ports::reserve();
+    vec![([127, 0, 0, 1], port).into(); count]
+}
+
+/// Returns once each subscription has its partitions. No receiver is running.
+async fn serve(subscriptions: usize, partitions: i32) -> (Scene, Serving) {
+    let scene = scene(partitions, &dead_receivers(subscriptions), "", "").await;
+    let serving = scene.serve();
+    rows(
+        &scene,
+        "inbox_partition WHERE end_offset = 0",
+        subscriptions * (0..partitions).len(),
+    )
+    .await;
+    (scene, serving)
+}
+
+/// The peak, once it has grown by less than 1% in ten seconds.
+async fn settled_memory(serving: &Serving) -> f64 {
+    loop {
+        let before = serving.peak_memory();
+        pass(Duration::from_secs(10)).await;
+        if serving.peak_memory() < before * 1.01 {
+            return serving.peak_memory();
+        }
+    }
+}
+
+async fn relay() -> f64 {
+    let scene = Scene::new().await;
+    scene.kafka().grow(300).await;
+    scene.prepare();
+    let append = "SELECT count(countersign.append('shop.order.placed', 'order-' || n,
+                      json_build_object('customer', repeat('x', 1000000), 'total', '1', 'lines', '[]'::json)::text))::text
+                    FROM generate_series(1, 600) AS n";
+    texts(&scene, append).await;
+    let serving = scene.serve();
+    rows(&scene, "outbox_waiting", 0).await;
+    rows(&scene, "outbox_parked", 0).await;
+    serving.peak_memory()
+}
+
+/// Starts on a backlog of so many records in each of 12 partitions. Returns the healthy receiver's rate.
+async fn drain(report: &mut Report, name: &str, dead: usize, records: usize) -> f64 {
+    let (receiver, mut addresses) = (Receiver::start(Duration::ZERO), dead_receivers(dead));
+    addresses.push(receiver.address);
+    let scene = scene(12, &addresses, "", "").await;
+    Backlog::new("key", 0..12, records).write(&scene);
+    let serving = scene.serve();
+    receiver.accepts(12 * records).await;
+    receiver.assert_each_once_in_order();
+    let requests = receiver.requests();
+    let rate =
+        requests.len() as f64 / (requests[requests.len() - 1].at - requests[0].at).as_secs_f64();
+    report.value(name, rate, "events/s");
+    report.value(&format!("{name}_memory"), serving.peak_memory(), "MiB");
+    rate
+}
+
+async fn idle(report: &mut Report) {
+    let measure = async |subscriptions, partitions| {
+        let (scene, serving) = serve(subscriptions, partitions).await;
+        let [transactions, _] = database_load(&scene, IDLE_TIME).await;
+        let count = |folder| {
+            std::fs::read_dir(format!("/proc/{}/{folder}", serving.id()))
+                .unwrap()
+                .count() as f64
+        };
+        (transactions, count("task"), count("fd"))
+    };
+    let (one, few, many, (_, threads, files)) = tokio::join!(
+        measure(1, 12),
+        measure(20, 12),
+        measure(20, 60),
+        measure(30, 12)
+    );
+    report.value("idle_1_subscription", one.0, "transactions/s");
+    report.value(
+        "idle_20_subscriptions_12_partitions",
+        few.0,
+        "transactions/s",
+    );
+    report.value(
+        "idle_20_subscriptions_60_partitions",
+        many.0,
+        "transactions/s",
+    );
+    report.value("idle_30_subscriptions_threads", threads, "");
+    report.value("idle_30_subscriptions_files", files, "");
+}
+
+/// The buffer accesses a second while records wait behind one held record in each of four partitions.
+async fn blocked(records: usize) -> f64 {
+    let scene = scene(4, &dead_receivers(1), "", "record-bytes = 8192").await;
+    let blocked = Backlog {
+        keys: 1,
+        bytes: 100,
+        ..Backlog::new("key", 0..4, records / 4)
+    };
+    Backlog {
+        records: 1,
+        bytes: 10_000,
+        ..blocked.clone()
+    }
+    .write(&scene);
+    blocked.write(&scene);
+    let _serving = scene.serve();
+    rows(&scene, "inbox_hold", records + 4).await;
+    texts(&scene, "VACUUM ANALYZE").await;
+    database_load(&scene, IDLE_TIME).await[1]
+}

@@ -1,0 +1,143 @@
+//! Subscriptions whose backlog is much larger than their memory budget.
+
+use crate::receiver::Receiver;
+use crate::scene::Scene;
+use crate::status::shows;
+use std::time::Duration;
+use testkit::service::backlog::{Backlog, scene};
+use testkit::service::billing::{rows, texts};
+
+/// About 100 records.
+const SMALL_BUDGET: &str = "consumer-memory = 500000";
+
+fn rejecting_bad_keys() -> std::sync::Arc<Receiver> {
+    let receiver = Receiver::start(Duration::ZERO);
+    receiver.answer(|key, _| {
+        if key.starts_with("bad") {
+            "422 Rejected"
+        } else {
+            "200 OK"
+        }
+    });
+    receiver
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delivers_each_record_once_after_stuck_partitions_were_rewound() {
+    let receiver = Receiver::start(Duration::ZERO);
+    let scene = scene(12, &[receiver.address], SMALL_BUDGET, "timeout = '1m'").await;
+    receiver.stalled.send_replace(true);
+    Backlog {
+        keys: 2,
+        ..Backlog::new("key", 0..12, 50)
+    }
+    .write(&scene);
+    let serving = scene.serve_with(
+        "countersign.toml",
+        &[("RUST_LOG", "info,inbound_messaging_kafka::memory=debug")],
+    );
+    serving.logged("rewinding a stuck partition").await;
+    receiver.stalled.send_replace(false);
+    rows(&scene, "inbox_partition WHERE next_offset = 50", 12).await;
+    receiver.assert_each_once_in_order();
+    assert_eq!(receiver.requests().len(), 600);
+
+    let report = scene.run(&["preflight"]);
+    assert!(
+        report.contains("? kafka.consumer-memory: each subscription's share is 500000 bytes"),
+        "{report}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delivers_and_retries_records_that_exceed_the_whole_budget() {
+    let receiver = Receiver::start(Duration::ZERO);
+    receiver.answer(|_, earlier| {
+        if earlier == 3 {
+            "503 Unavailable"
+        } else {
+            "200 OK"
+        }
+    });
+    let scene = scene(6, &[receiver.address], "consumer-memory = 1024", "").await;
+    Backlog {
+        keys: 1,
+        bytes: 200_000,
+        ..Backlog::new("key", 0..6, 3)
+    }
+    .write(&scene);
+    let _serving = scene.serve();
+    receiver.accepts(18).await;
+    receiver.assert_each_once_in_order();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn passes_a_run_of_poison_messages_that_exceeds_the_budget() {
+    let receiver = rejecting_bad_keys();
+    let scene = scene(1, &[receiver.address], SMALL_BUDGET, "").await;
+    Backlog {
+        keys: 200,
+        ..Backlog::new("bad", 0..1, 200)
+    }
+    .write(&scene);
+    Backlog::new("good", 0..1, 30).write(&scene);
+    let _serving = scene.serve();
+    receiver.accepts(30).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_receiver_with_sixty_partitions_pages_nobody() {
+    let receiver = Receiver::start(Duration::ZERO);
+    let scene = scene(
+        60,
+        &[receiver.address],
+        SMALL_BUDGET,
+        "rate-limit = 10\ntimeout = '2s'",
+    )
+    .await;
+    Backlog::new("key", 0..60, 100).write(&scene);
+    let variables = [
+        Scene::SHORT_INTERVALS,
+        ("COUNTERSIGN_TEST_STALL_LIMIT_MS", "8000"),
+    ];
+    let serving = scene.serve_with("countersign.toml", &variables);
+    receiver.accepts(200).await;
+    let unread = texts(
+        &scene,
+        "SELECT topic FROM countersign.inbox_partition WHERE next_offset = 0",
+    )
+    .await;
+    assert!(
+        !unread.is_empty(),
+        "no partition has waited for longer than the stall limit"
+    );
+    assert_eq!(serving.complaints(), "");
+    shows(&scene, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn raises_the_soft_limit_of_open_files() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let scene = Scene::ready().await;
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: Some(1_000),
+            ..limit
+        },
+    )
+    .unwrap();
+    let serving = scene.serve();
+    setrlimit(Resource::Nofile, limit).unwrap();
+    serving.logged("relay started").await;
+    let limits = std::fs::read_to_string(format!("/proc/{}/limits", serving.id())).unwrap();
+    let files = limits
+        .lines()
+        .find_map(|line| line.strip_prefix("Max open files"))
+        .unwrap();
+    assert_eq!(
+        files.split_whitespace().next().unwrap().parse().ok(),
+        limit.maximum
+    );
+}

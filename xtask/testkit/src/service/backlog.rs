@@ -1,0 +1,105 @@
+//! A profile that only consumes a plain topic, and backlogs in that topic.
+
+use super::billing::texts;
+use super::scene::{LIMIT, Scene};
+use crate::wait::pass;
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+/// Subscribes `s0`, `s1` and so on, one for each receiver. `kafka` and `each` are further settings of those tables.
+pub async fn scene(partitions: i32, receivers: &[SocketAddr], kafka: &str, each: &str) -> Scene {
+    // The binary under test installs its own schema, so that another build can be measured too.
+    let mut scene = Scene::new().await;
+    scene.topic += ".plain";
+    scene.create_topic(&scene.topic, partitions).await;
+    let mut profile = format!(
+        "environment = 'development'\ndatabase = 'secret://env/DATABASE_URL'\n[kafka]\nbrokers = ['{}']\n{kafka}\n",
+        scene.brokers
+    );
+    for (number, address) in receivers.iter().enumerate() {
+        profile += &format!(
+            "[subscriptions.s{number}]\ntopic = '{}'\ncontracts = ['plain.record']\ndefault-contract = 'plain.record'\n\
+             id = 'offset'\nurl = 'http://{address}/events'\nsecret = 'MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw'\n{each}\n",
+            scene.topic
+        );
+    }
+    crate::replace_file(scene.path().join("countersign.toml"), profile);
+    std::fs::remove_dir_all(scene.path().join("messaging")).unwrap();
+    scene.run(&["migrate"]);
+    scene
+}
+
+/// Records for each of some partitions. Their keys are `PREFIX-PARTITION-N`.
+#[derive(Clone)]
+pub struct Backlog {
+    pub prefix: &'static str,
+    pub partitions: Range<i32>,
+    pub records: usize,
+    pub keys: usize,
+    pub bytes: usize,
+    pub compression: &'static str,
+}
+
+impl Backlog {
+    /// Records of 2 kB, with up to 100 keys in each partition.
+    pub fn new(prefix: &'static str, partitions: Range<i32>, records: usize) -> Self {
+        Self {
+            prefix,
+            partitions,
+            records,
+            keys: 100,
+            bytes: 2_000,
+            compression: "none",
+        }
+    }
+
+    /// A fifth of each value is random hexadecimal digits, so it compresses to about a tenth.
+    pub fn write(&self, scene: &Scene) {
+        let mut config = rdkafka::ClientConfig::new();
+        config
+            .set("bootstrap.servers", &scene.brokers)
+            .set("enable.idempotence", "true");
+        let producer: BaseProducer = config
+            .set("compression.type", self.compression)
+            .create()
+            .unwrap();
+        let (padding, mut random) = ("x".repeat(self.bytes * 4 / 5), 1_u64);
+        for number in 0..self.records {
+            let digits = (0..self.bytes / 80).map(|_| {
+                random = random
+                    .wrapping_mul(6_364_136_223_846_793_005)
+                    .wrapping_add(1);
+                format!("{random:016x}")
+            });
+            let value = format!(r#"{{"text":"{}{padding}"}}"#, String::from_iter(digits));
+            for partition in self.partitions.clone() {
+                let key = format!("{}-{partition}-{}", self.prefix, number % self.keys);
+                let record = BaseRecord::to(&scene.topic)
+                    .partition(partition)
+                    .key(&key)
+                    .payload(&value);
+                producer.send(record).map_err(|(error, _)| error).unwrap();
+            }
+            producer.poll(Duration::ZERO);
+        }
+        producer.flush(LIMIT).unwrap();
+    }
+}
+
+/// The database's transactions and buffer accesses a second.
+pub async fn database_load(scene: &Scene, time: Duration) -> [f64; 2] {
+    let totals = async || {
+        let query = "SELECT unnest(ARRAY[xact_commit + xact_rollback, blks_hit + blks_read])::text
+                       FROM pg_stat_database WHERE datname = current_database()";
+        let totals = texts(scene, query).await;
+        [0, 1].map(|index| totals[index].parse::<f64>().unwrap())
+    };
+    // An idle session reports its statistics up to ten seconds late.
+    pass(Duration::from_secs(15)).await;
+    let (before, start) = (totals().await, Instant::now());
+    pass(time).await;
+    let after = totals().await;
+    [0, 1].map(|index| (after[index] - before[index]) / start.elapsed().as_secs_f64())
+}

@@ -12,8 +12,9 @@ use application_core::inbox::ports::{TopicState, TopicStore};
 use application_core::store::StoreError;
 use std::time::Duration;
 
-/// The store closes a filter that no member has recorded for a minute.
-pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
+/// The store closes a filter that no member has recorded for a minute. A renewal waits for the next report, and one after
+/// more than 30 seconds counts as a restart.
+pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
 
 impl Member {
     /// Updates the contracts that only other members accept.
@@ -53,19 +54,22 @@ impl Member {
     ) -> Result<(), StoreError> {
         let unavailable = |reason: String| StoreError::Unavailable(reason.into());
         let (_, partitions) = inspector.identify().await.map_err(unavailable)?;
+        // A commit that disagrees with the checkpoint is a rewind or a skip, and the filter covers both.
+        let checkpoint = |partition| state.partitions.get(&partition)?.checkpoint;
+        let others = (0..partitions).filter(|partition| checkpoint(*partition).is_none());
         let offsets = inspector
-            .offsets((0..partitions).collect())
+            .offsets(others.collect())
             .await
             .map_err(unavailable)?;
         let next = |partition| {
-            let found = offsets.get(&partition)?;
-            let checkpoint = state
-                .partitions
-                .get(&partition)
-                .and_then(|one| one.checkpoint);
-            // A commit that disagrees with the checkpoint is a rewind or a skip, and the filter covers both.
-            let next = checkpoint.or_else(|| state.resume_at(partition, found.commit.as_ref()));
-            Some(next.unwrap_or(found.start))
+            checkpoint(partition).or_else(|| {
+                let found = offsets.get(&partition)?;
+                Some(
+                    state
+                        .resume_at(partition, found.commit.as_ref())
+                        .unwrap_or(found.start),
+                )
+            })
         };
         let next: Vec<i64> = (0..partitions)
             .map(|partition| next(partition).unwrap_or(0))

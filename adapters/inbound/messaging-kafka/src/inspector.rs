@@ -1,41 +1,37 @@
 //! Reads a topic's identity and a group's offsets without joining the group.
 //!
-//! Invariant: the client has its own connections and threads, so a request waits neither behind a consumer's long poll
-//! nor on the async runtime.
+//! Invariant: its clients fetch no records, and each request has a thread of its own. A request therefore waits neither
+//! behind a consumer's long poll, nor for another subscription, nor on the async runtime.
 
-use crate::sync::lock;
+mod client;
+
+use crate::sync::{DropOffThread, lock};
+use client::SharedClient;
 use domain_core::topic::{Commit, OffsetStamp, TopicIdentity};
-use library_kafka::{Connection, WatchedConsumer, creation_failure, identify};
-use rdkafka::config::ClientConfig;
+use library_kafka::{Connection, WatchedConsumer, creation_failure, identify, on_thread};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList, TopicPartitionListElem};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tokio::sync::oneshot;
-
-/// The timeout after a success, so that one unresponsive broker delays little. A retry gets the full timeout.
-const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A read-only client for one topic and one consumer group. Its errors are messages for operators.
-pub struct Inspector {
-    /// Separate threads, because records wait for identity checks and must not wait for an offset request.
-    identity_jobs: mpsc::Sender<Job>,
-    offset_jobs: mpsc::Sender<Job>,
-}
 
 pub use application_core::jobs::ports::PartitionOffsets;
 
-type Job = Box<dyn FnOnce(&Blocking) + Send>;
+/// The timeout after a success, so that one unresponsive broker delays little. A retry gets the full timeout.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
+const NO_THREAD: &str = "cannot start a thread for a Kafka request";
 
-struct Blocking {
-    client: Mutex<Arc<WatchedConsumer>>,
-    config: ClientConfig,
-    connection: Connection,
-    topic: String,
+/// A read-only client for one topic and one consumer group. Its errors are messages for operators.
+pub struct Inspector {
+    shared: Arc<SharedClient>,
+    topic: Arc<str>,
+    group: String,
+    /// Reads the group's commits, and starts on first use. The admin request for them shares the code path on which
+    /// `DescribeConsumerGroups` aborts the process.
+    group_client: Mutex<Option<DropOffThread<WatchedConsumer>>>,
     /// Whether the last identity request succeeded.
     connected: AtomicBool,
 }
@@ -46,34 +42,13 @@ impl Inspector {
     /// # Errors
     /// The client or its threads could not be created.
     pub fn new(connection: &Connection, topic: &str, group: &str) -> Result<Self, String> {
-        let explain = |error: KafkaError| creation_failure(&error).reason;
-        let mut config = connection.client_config();
-        config
-            .set("group.id", group)
-            .set("enable.auto.commit", "false")
-            // Another producer's open transaction must not hide the records behind it.
-            .set("isolation.level", "read_uncommitted");
-        let blocking = Arc::new(Blocking {
-            client: Mutex::new(Arc::new(
-                WatchedConsumer::new(connection, &config).map_err(explain)?,
-            )),
-            config,
-            connection: connection.clone(),
-            topic: topic.to_owned(),
-            connected: AtomicBool::new(false),
-        });
-        let spawn = || {
-            let (sender, jobs) = mpsc::channel::<Job>();
-            let blocking = Arc::clone(&blocking);
-            std::thread::Builder::new()
-                .name("kafka-inspector".to_owned())
-                .spawn(move || jobs.iter().for_each(|job| job(&blocking)))
-                .map(|_| sender)
-                .map_err(|error| error.to_string())
-        };
         Ok(Self {
-            identity_jobs: spawn()?,
-            offset_jobs: spawn()?,
+            shared: SharedClient::of(connection)
+                .map_err(|error| creation_failure(&error).reason)?,
+            topic: topic.into(),
+            group: group.to_owned(),
+            group_client: Mutex::default(),
+            connected: AtomicBool::new(false),
         })
     }
 
@@ -82,22 +57,44 @@ impl Inspector {
     /// # Errors
     /// The brokers are unavailable, reject the login or do not have the topic.
     pub async fn identify(&self) -> Result<(TopicIdentity, i32), String> {
-        run(&self.identity_jobs, Blocking::identify).await
+        let (shared, is_connected) = (
+            Arc::clone(&self.shared),
+            self.connected.load(Ordering::Relaxed),
+        );
+        let request = self.ask(move |client, topic, timeout| {
+            if !is_connected {
+                let metadata = client.fetch_metadata(Some(topic), timeout);
+                metadata.map_err(|error| format!("no Kafka broker answered: {error}"))?;
+            }
+            let found = identify(
+                client.client(),
+                topic,
+                if is_connected { SHORT_TIMEOUT } else { timeout },
+            )
+            .and_then(|found| client.verify(topic, &[]).map(|_| found))
+            .map_err(|failure| failure.to_string())?;
+            if let Some(id) = &found.0.topic_id {
+                shared.note_topic_id(client, topic, id);
+            }
+            Ok(found)
+        });
+        let result = request.await;
+        self.connected.store(result.is_ok(), Ordering::Relaxed);
+        result
     }
 
     /// Whether a broker answers that the topic does not exist.
     pub(crate) async fn is_missing(&self) -> bool {
-        let ask =
-            |blocking: &Blocking| {
-                let client = blocking.client();
-                let metadata = client.fetch_metadata(Some(&blocking.topic), SHORT_TIMEOUT);
+        let request =
+            self.ask(|client, topic, _| {
+                let metadata = client.fetch_metadata(Some(topic), SHORT_TIMEOUT);
                 let error = metadata
                     .ok()
                     .and_then(|found| found.topics().first()?.error());
                 Ok(error.map(Code::from) == Some(Code::UnknownTopicOrPartition)
                     && !client.is_foreign())
-            };
-        run(&self.identity_jobs, ask).await == Ok(true)
+            });
+        request.await == Ok(true)
     }
 
     /// The offsets of these partitions.
@@ -108,121 +105,153 @@ impl Inspector {
         &self,
         partitions: Vec<i32>,
     ) -> Result<BTreeMap<i32, PartitionOffsets>, String> {
-        run(&self.offset_jobs, move |blocking| {
-            let client = blocking.client();
-            blocking.offsets(&client, &partitions).map_err(|error| {
-                blocking.replace_if_outdated(&client);
-                format!(
-                    "cannot read the offsets of topic {}: {error}",
-                    blocking.topic
-                )
-            })
-        })
-        .await
-    }
-}
-
-async fn run<T: Send + 'static>(
-    jobs: &mpsc::Sender<Job>,
-    job: impl FnOnce(&Blocking) -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    let (reply, replied) = oneshot::channel();
-    // A failed send drops `reply`, which is reported below.
-    let _ = jobs.send(Box::new(move |blocking| {
-        if !reply.is_closed() {
-            drop(reply.send(job(blocking)));
-        }
-    }));
-    replied
-        .await
-        .unwrap_or_else(|_| Err("the Kafka inspector thread has stopped".to_owned()))
-}
-
-impl Blocking {
-    fn client(&self) -> Arc<WatchedConsumer> {
-        Arc::clone(&lock(&self.client))
-    }
-
-    fn replace_if_outdated(&self, client: &Arc<WatchedConsumer>) {
-        if client.is_outdated(&self.topic)
-            && Arc::ptr_eq(client, &self.client())
-            && let Ok(new) = WatchedConsumer::new(&self.connection, &self.config)
-        {
-            *lock(&self.client) = Arc::new(new);
-        }
-    }
-
-    fn identify(&self) -> Result<(TopicIdentity, i32), String> {
-        let (start, client) = (Instant::now(), self.client());
-        let request = || {
-            let mut timeout = SHORT_TIMEOUT;
-            if !self.connected.load(Ordering::Relaxed) {
-                timeout = self.connection.timeout;
-                let metadata = client.fetch_metadata(Some(&self.topic), timeout);
-                metadata.map_err(|error| format!("no Kafka broker answered: {error}"))?;
-            }
-            identify(client.client(), &self.topic, timeout)
-                .and_then(|found| client.verify(&self.topic, &[]).map(|_| found))
-                .map_err(|failure| failure.to_string())
-        };
-        let result = request();
-        self.connected.store(result.is_ok(), Ordering::Relaxed);
-        result.map_err(|reason| {
-            self.replace_if_outdated(&client);
-            let rejection = self
-                .connection
-                .security
-                .token_failure()
-                .or_else(|| client.context().rejection(start));
-            rejection.map_or(reason, |failure| failure.to_string())
-        })
-    }
-
-    fn offsets(
-        &self,
-        client: &WatchedConsumer,
-        partitions: &[i32],
-    ) -> KafkaResult<BTreeMap<i32, PartitionOffsets>> {
         if partitions.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let list = |offset| {
-            let mut list = TopicPartitionList::with_capacity(partitions.len());
-            for partition in partitions {
-                list.add_partition_offset(&self.topic, *partition, offset)?;
-            }
-            KafkaResult::Ok(list)
-        };
-        let timeout = self.connection.timeout;
-        let commits = client.committed_offsets(list(Offset::Invalid)?, timeout)?;
-        // ListOffsets takes the two logical offsets in place of a timestamp.
-        let starts = client.list_offsets(&self.topic, list(Offset::Beginning)?, timeout)?;
-        let ends = client.list_offsets(&self.topic, list(Offset::End)?, timeout)?;
-        let bound =
-            |found: TopicPartitionListElem<'_>| match found.error().map(|()| found.offset())? {
-                Offset::Offset(offset) => Ok(offset),
-                _ => Err(KafkaError::OffsetFetch(Code::OffsetNotAvailable)),
-            };
-        let mut offsets = BTreeMap::new();
-        for found in commits.elements() {
-            found.error()?;
-            let partition = found.partition();
-            if let Some((start, end)) = starts
-                .find_partition(&self.topic, partition)
-                .zip(ends.find_partition(&self.topic, partition))
-            {
-                offsets.insert(
-                    partition,
-                    PartitionOffsets {
-                        start: bound(start)?,
-                        end: bound(end)?,
-                        commit: commit_of(&found),
-                    },
-                );
-            }
+        let client = self
+            .group_client()
+            .map_err(|error| creation_failure(&error).reason)?;
+        let (topic, timeout, asked) = (
+            Arc::clone(&self.topic),
+            self.shared.connection.timeout,
+            partitions.clone(),
+        );
+        let request = on_thread(move || {
+            let found = commits(&client, &topic, &asked, timeout)
+                .map_err(|error| unreadable(&topic, &error))?;
+            client
+                .verify(&topic, &[])
+                .map(|_| found)
+                .map_err(|failure| failure.reason)
+        });
+        let mut commits = request
+            .await
+            .ok_or(NO_THREAD)?
+            .inspect_err(|_| self.close_group_client())?;
+        let mut offsets = self.bounds(partitions).await?;
+        for (partition, found) in &mut offsets {
+            found.commit = commits.remove(partition).flatten();
         }
         Ok(offsets)
     }
+
+    /// Like [`Self::offsets`], without the commits.
+    pub(crate) async fn bounds(
+        &self,
+        partitions: Vec<i32>,
+    ) -> Result<BTreeMap<i32, PartitionOffsets>, String> {
+        if partitions.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let (shared, is_connected) = (
+            Arc::clone(&self.shared),
+            self.connected.load(Ordering::Relaxed),
+        );
+        let request = self.ask(move |client, topic, timeout| {
+            bounds(client, topic, &partitions, timeout).map_err(|error| {
+                if is_connected && client.fetch_metadata(Some(topic), SHORT_TIMEOUT).is_ok() {
+                    shared.note_leader_failure(client);
+                }
+                unreadable(topic, &error)
+            })
+        });
+        request.await
+    }
+
+    /// Runs a blocking request with the shared client, the topic and the timeout.
+    pub(crate) async fn ask<T: Send + 'static>(
+        &self,
+        request: impl FnOnce(&WatchedConsumer, &str, Duration) -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
+        let (shared, topic) = (Arc::clone(&self.shared), Arc::clone(&self.topic));
+        let answer = on_thread(move || {
+            let (start, client) = (Instant::now(), shared.get());
+            request(&client, &topic, shared.connection.timeout).map_err(|reason| {
+                shared.note_failure(&client, &topic);
+                let rejection = shared
+                    .connection
+                    .security
+                    .token_failure()
+                    .or_else(|| client.context().rejection(start));
+                rejection.map_or(reason, |failure| failure.to_string())
+            })
+        });
+        answer.await.ok_or(NO_THREAD)?
+    }
+
+    pub(crate) fn close_group_client(&self) {
+        lock(&self.group_client).take();
+    }
+
+    fn group_client(&self) -> KafkaResult<Arc<WatchedConsumer>> {
+        let mut open = lock(&self.group_client);
+        if let Some(client) = &*open {
+            return Ok(Arc::clone(client));
+        }
+        let mut config = self.shared.connection.client_config();
+        config
+            .set("group.id", &self.group)
+            .set("enable.auto.commit", "false")
+            .set("isolation.level", "read_uncommitted");
+        let client = Arc::new(WatchedConsumer::new(&self.shared.connection, &config)?);
+        *open = Some(DropOffThread::new(Arc::clone(&client)));
+        Ok(client)
+    }
+}
+
+fn unreadable(topic: &str, error: &KafkaError) -> String {
+    format!("cannot read the offsets of topic {topic}: {error}")
+}
+
+fn list(topic: &str, partitions: &[i32], offset: Offset) -> KafkaResult<TopicPartitionList> {
+    let mut list = TopicPartitionList::with_capacity(partitions.len());
+    for partition in partitions {
+        list.add_partition_offset(topic, *partition, offset)?;
+    }
+    Ok(list)
+}
+
+fn commits(
+    client: &WatchedConsumer,
+    topic: &str,
+    partitions: &[i32],
+    timeout: Duration,
+) -> KafkaResult<BTreeMap<i32, Option<Commit>>> {
+    let found = client.committed_offsets(list(topic, partitions, Offset::Invalid)?, timeout)?;
+    found
+        .elements()
+        .iter()
+        .map(|one| one.error().map(|()| (one.partition(), commit_of(one))))
+        .collect()
+}
+
+fn bounds(
+    client: &WatchedConsumer,
+    topic: &str,
+    partitions: &[i32],
+    timeout: Duration,
+) -> KafkaResult<BTreeMap<i32, PartitionOffsets>> {
+    // ListOffsets takes the two logical offsets in place of a timestamp.
+    let look_up = |end| client.list_offsets(topic, list(topic, partitions, end)?, timeout);
+    let (starts, ends) = (look_up(Offset::Beginning)?, look_up(Offset::End)?);
+    let bound = |found: &TopicPartitionListElem<'_>| match found.error().map(|()| found.offset())? {
+        Offset::Offset(offset) => Ok(offset),
+        _ => Err(KafkaError::OffsetFetch(Code::OffsetNotAvailable)),
+    };
+    let mut offsets = BTreeMap::new();
+    for start in starts.elements() {
+        if let Some(end) = ends.find_partition(topic, start.partition()) {
+            offsets.insert(
+                start.partition(),
+                PartitionOffsets {
+                    start: bound(&start)?,
+                    end: bound(&end)?,
+                    commit: None,
+                },
+            );
+        }
+    }
+    Ok(offsets)
 }
 
 pub(crate) fn commit_of(found: &TopicPartitionListElem<'_>) -> Option<Commit> {

@@ -10,6 +10,7 @@
 //! or acknowledged by the dead-letter topic, and only while the partition is owned.
 #![forbid(unsafe_code)]
 
+mod changes;
 mod checkpoints;
 mod cleanup;
 mod configuration;

@@ -3,6 +3,7 @@
 //! Invariant: a previous topic is finished only when the checkpoints of all its partitions, whichever members own them,
 //! have reached the end of the log, or when an operator has accepted that the topic is gone.
 
+use crate::changes::Changes;
 use crate::configuration::Configuration;
 use crate::error::ConsumerError;
 use crate::inspector::Inspector;
@@ -102,11 +103,18 @@ impl Member {
 
     /// Completes when the configured topic has an unfinished predecessor. The sessions report store errors.
     async fn moved(&self, moves: &dyn TopicMoveStore) {
+        let mut changes = Changes::of(&*self.inbox);
         loop {
             Sleep.sleep(WATCH_INTERVAL).await;
-            let previous = moves.previous_topics(&self.configuration.topic, &self.moved_from);
-            if previous.await.is_ok_and(|previous| !previous.is_empty()) {
-                return;
+            if changes.any()
+                && let Ok(previous) = moves
+                    .previous_topics(&self.configuration.topic, &self.moved_from)
+                    .await
+            {
+                if !previous.is_empty() {
+                    return;
+                }
+                changes.polled();
             }
         }
     }
@@ -213,7 +221,7 @@ impl TopicEnd {
         identity: TopicIdentity,
         partitions: i32,
     ) -> Option<Self> {
-        let found = inspector.offsets((0..partitions).collect()).await.ok()?;
+        let found = inspector.bounds((0..partitions).collect()).await.ok()?;
         let end = |partition| Some((partition, found.get(&partition)?.end));
         let offsets = (0..partitions)
             .map(end)

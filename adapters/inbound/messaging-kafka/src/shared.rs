@@ -1,5 +1,6 @@
 //! The state that the polling thread shares with the partitions' tasks.
 
+use crate::changes::Changes;
 use crate::checkpoints::{CheckpointError, Checkpoints};
 use crate::error::ConsumerError;
 use crate::memory::{Pool, Prefetcher, Share};
@@ -24,7 +25,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 /// The interval of checkpoints, and therefore of commits, while records are being finished.
 const SAVE_INTERVAL: Duration = Duration::from_millis(250);
-/// How often an idle member verifies that the database still has its checkpoints.
+/// How often, at most, an idle member verifies that the database still has its checkpoints.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What a record waits for before it can be read.
@@ -134,24 +135,28 @@ impl Shared {
         let Some(checkpoints) = &self.checkpoints else {
             return std::future::pending().await;
         };
-        let mut saved_at = Instant::now();
+        let (mut saved_at, mut changes) = (Instant::now(), Changes::of(&*self.consume.inbox));
         loop {
             Sleep.sleep(SAVE_INTERVAL).await;
-            if checkpoints.is_behind(&self.ownership) || saved_at.elapsed() >= VERIFY_INTERVAL {
-                self.save_checkpoints().await;
+            let must_verify = changes.any() && saved_at.elapsed() >= VERIFY_INTERVAL;
+            if must_verify || checkpoints.is_behind(&self.ownership) {
+                if self.save_checkpoints().await {
+                    changes.polled();
+                }
                 saved_at = Instant::now();
             }
         }
     }
 
-    pub(crate) async fn save_checkpoints(&self) {
-        if let Some(checkpoints) = &self.checkpoints
-            && let Err(error) = checkpoints
-                .save(&self.ownership, &self.session.filtered)
-                .await
-        {
-            self.checkpoint_failed(error);
-        }
+    /// Returns whether that succeeded.
+    pub(crate) async fn save_checkpoints(&self) -> bool {
+        let Some(checkpoints) = &self.checkpoints else {
+            return true;
+        };
+        let saved = checkpoints
+            .save(&self.ownership, &self.session.filtered)
+            .await;
+        saved.map_err(|error| self.checkpoint_failed(error)).is_ok()
     }
 
     pub(crate) fn checkpoint_failed(&self, error: CheckpointError) {

@@ -2,6 +2,7 @@
 //!
 //! Invariant: the consumer joins its group only after the store has accepted the topic's identity.
 
+use crate::changes::Changes;
 use crate::error::{AttachError, ConsumerError};
 use crate::filter::RENEWAL_INTERVAL;
 use crate::inspector::Inspector;
@@ -27,6 +28,8 @@ use std::time::{Duration, Instant};
 const RETRY: Duration = Duration::from_millis(500);
 /// The interval of status reports, and of identity checks while no records arrive.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a report is repeated while nothing changes. A subscription without one for a minute counts as unserved.
+const IDLE_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest interval between identity checks, which bounds the load on the brokers.
 const CHECK_SPACING: Duration = Duration::from_millis(10);
 /// Failures shorter than this, such as a leader election, are not reported.
@@ -40,7 +43,6 @@ impl Member {
     ) -> Result<(), ConsumerError> {
         let mut stop = pin!(stop);
         loop {
-            // A client keeps the old topic's leader epochs and would ignore the new topic's leaders.
             let inspector = self
                 .inspector(&self.configuration.topic)
                 .map_err(ConsumerError::Client)?;
@@ -249,11 +251,17 @@ impl Member {
 
     /// Measures lag and reports it to the store. Returns when an operator or another member has reset the subscription.
     async fn monitor(&self, session: &Session, inspector: &Inspector) -> Result<(), StoreError> {
-        let mut filter_recorded = Instant::now();
+        let (mut filter_recorded, mut changes) = (Instant::now(), Changes::of(&*self.inbox));
+        let mut reported = None::<(MemberReport, Instant)>;
         loop {
             Sleep.sleep(REPORT_INTERVAL).await;
             let report = self.measure(session, inspector).await;
-            if let Some(store) = self.topic_store() {
+            // Whether a wait for other members is overdue changes with time alone.
+            let has_changed = changes.any() || !lock(&session.peers).contracts.is_empty();
+            reported.take_if(|(last, at)| {
+                has_changed || *last != report || at.elapsed() >= IDLE_REPORT_INTERVAL
+            });
+            if let Some(store) = self.topic_store().filter(|_| reported.is_none()) {
                 let (topic, group) = (&self.configuration.topic, self.group());
                 let saved = match store.checkpoints() {
                     Some(checkpoints) => checkpoints.report_status(topic, group, &report).await,
@@ -271,7 +279,10 @@ impl Member {
                             filter_recorded = Instant::now();
                         }
                         // The next report is the retry.
-                        let _ = self.read_peers(session).await;
+                        if has_changed && self.read_peers(session).await.is_ok() {
+                            changes.polled();
+                        }
+                        reported = Some((report.clone(), Instant::now()));
                         *lock(&session.state) = state;
                     }
                     Err(error @ StoreError::Refused { .. }) => return Err(error),
@@ -313,8 +324,14 @@ impl Member {
         {
             owned = lock(&session.state).partitions.keys().copied().collect();
         }
+        let offsets = if self.has_checkpoints() {
+            inspector.close_group_client();
+            inspector.bounds(owned.clone()).await
+        } else {
+            inspector.offsets(owned.clone()).await
+        };
         // Offsets count only if the topic is still the same after they were read.
-        let offsets = match inspector.offsets(owned.clone()).await {
+        let offsets = match offsets {
             Ok(offsets)
                 if inspector
                     .identify()

@@ -8,6 +8,7 @@
 use crate::cluster_watch::{ClusterWatch, lock};
 use crate::connection::Connection;
 use crate::ffi::cluster_id;
+use crate::thread::on_thread;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
@@ -173,7 +174,7 @@ impl ClientWatch {
                     .upgrade()
                     .is_none_or(|owner| watch.is_outdated(client(&owner), &topic))
             };
-            if self.is_due() && tokio::task::spawn_blocking(check).await.unwrap_or(false) {
+            if self.is_due() && on_thread(check).await.unwrap_or(false) {
                 return;
             }
         }
@@ -271,8 +272,7 @@ impl ClientWatch {
         let _turn = self.confirming.lock().await;
         let (watch, owner, topic) = (Arc::clone(self), Arc::clone(owner), topic.to_owned());
         let confirm = move || watch.confirm_leaders(client(&owner), &topic, &[partition], start);
-        // It fails only if the runtime is shutting down.
-        let _ = tokio::task::spawn_blocking(confirm).await;
+        on_thread(confirm).await;
     }
 
     /// Blocks. A leader that does not answer in time is trusted, because a quota can delay it indefinitely.

@@ -59,6 +59,19 @@ impl Connection {
         findings
     }
 
+    /// Whether both have the same brokers, timeout and login, so that they can share a client.
+    #[doc(hidden)]
+    pub fn is_same(&self, other: &Self) -> bool {
+        let (one, two) = (self.client_config(), other.client_config());
+        // The map masks secrets, so only its keys are used.
+        let mut keys = one
+            .config_map()
+            .into_keys()
+            .chain(two.config_map().into_keys());
+        keys.all(|key| one.get(key) == two.get(key))
+            && self.security.has_same_tokens(&other.security)
+    }
+
     /// The base librdkafka settings: client id, brokers, security and timeouts.
     pub fn client_config(&self) -> ClientConfig {
         let timeout = self.timeout.as_millis().to_string();

@@ -23,6 +23,7 @@ mod options;
 mod probe;
 mod read_back;
 mod security;
+mod thread;
 mod throttle;
 mod tls;
 mod token;
@@ -47,6 +48,8 @@ pub use options::{Compression, Options};
 pub use probe::Diagnostics;
 pub use read_back::{ReadBackError, ReadBackRecord, read_back_topic};
 pub use security::{Authorities, Credentials, MaterialError, Security};
+#[doc(hidden)]
+pub use thread::on_thread;
 pub use throttle::Throttle;
 pub use tls::{ClientCertificate, Sasl, Tls};
 pub use token::{ClientCredentials, MskIam};

@@ -6,6 +6,12 @@ SET LOCAL search_path = countersign, pg_temp;
 CREATE OR REPLACE FUNCTION free_reused_offset() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 BEGIN
+    -- BETWEEN with ORDER BY forces the primary key. A plan that was made while the table was empty would read the whole topic.
+    IF (SELECT h.record_value <> new.record_value FROM inbox_hold h
+         WHERE (h.consumer_id, h.effect_generation, h.topic, h.partition) = (new.consumer_id, new.effect_generation, new.topic, new.partition)
+           AND h.record_offset BETWEEN new.record_offset AND new.record_offset ORDER BY h.record_offset LIMIT 1) IS NOT TRUE THEN
+        RETURN new;
+    END IF;
     UPDATE inbox_hold h
        SET record_offset = -came, original_partition = partition, original_offset = record_offset,
            scope = CASE WHEN record_key IS NULL THEN convert_to(partition || '/' || -came, 'UTF8') ELSE scope END

@@ -13,6 +13,7 @@ mod errors;
 mod fitness;
 #[doc(hidden)]
 pub mod guard;
+mod heartbeat;
 mod history;
 mod inbox;
 mod jobs;

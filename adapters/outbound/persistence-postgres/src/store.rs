@@ -6,6 +6,7 @@
 use crate::columns::Rows;
 use crate::connection::{Application, Hosts, Pool, RecentFirst, Turn};
 use crate::errors::Fault;
+use crate::heartbeat::Heartbeat;
 use application_core::store::StoreError;
 use sqlx::pool::PoolConnection;
 use sqlx::postgres::{PgArguments, PgConnectOptions, PgRow};
@@ -38,6 +39,7 @@ pub struct PostgresStore {
     pub(crate) deadline: Duration,
     privilege_advice: &'static str,
     pub(crate) encoders: Option<application_core::wire::Encoders>,
+    pub(crate) heartbeat: Arc<Heartbeat>,
 }
 
 impl PostgresStore {
@@ -74,6 +76,7 @@ impl PostgresStore {
             deadline,
             privilege_advice: crate::errors::ANY_ROLE,
             encoders: None,
+            heartbeat: Arc::default(),
         }
     }
 

@@ -87,6 +87,8 @@ impl Watch {
         let has_groups = !self.profile.get().uses_jetstream();
         if has_groups && (inspect || self.store.has_unjoined_group().await?) {
             self.inspect_groups().await?;
+        } else {
+            self.survey.disconnect();
         }
         let refusal = self.store.enter_service().await?;
         let findings = refusal.iter().map(ToString::to_string);

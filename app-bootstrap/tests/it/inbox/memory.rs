@@ -1,10 +1,10 @@
-//! Subscriptions whose backlog is much larger than their memory budget.
+//! Subscriptions whose backlog is much larger than their memory budget, and the cost of idle ones.
 
 use crate::receiver::Receiver;
 use crate::scene::Scene;
 use crate::status::shows;
 use std::time::Duration;
-use testkit::service::backlog::{Backlog, scene};
+use testkit::service::backlog::{Backlog, database_load, scene};
 use testkit::service::billing::{rows, texts};
 
 /// About 100 records.
@@ -140,4 +140,24 @@ async fn raises_the_soft_limit_of_open_files() {
         files.split_whitespace().next().unwrap().parse().ok(),
         limit.maximum
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_subscriptions_share_one_query_and_one_inspector() {
+    let receiver = Receiver::start(Duration::ZERO);
+    let scene = scene(30, &[receiver.address; 10], "", "").await;
+    let serving = scene.serve();
+    rows(&scene, "inbox_partition WHERE end_offset = 0", 300).await;
+    // Without the heartbeat, each partition would add one.
+    let [transactions, _] = database_load(&scene, Duration::from_secs(10)).await;
+    assert!(transactions < 30.0, "{transactions}");
+    crate::scene::eventually(
+        "a client for each subscription, and one for all",
+        async || {
+            let threads = std::fs::read_dir(format!("/proc/{}/task", serving.id())).unwrap();
+            let names = threads.filter_map(|it| std::fs::read(it.ok()?.path().join("comm")).ok());
+            (names.filter(|name| name == b"rdk:main\n").count() == 11).then_some(())
+        },
+    )
+    .await;
 }

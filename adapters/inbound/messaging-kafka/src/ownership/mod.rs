@@ -7,7 +7,9 @@ mod survey;
 
 pub use survey::{GroupSurvey, SurveyError};
 
+use crate::changes::Changes;
 use crate::error::ConsumerError;
+use crate::inspector::Inspector;
 use crate::log::report;
 use crate::member::Member;
 use crate::time::Sleep;
@@ -101,11 +103,15 @@ pub(crate) async fn run(
         let mut admitted = member.clone();
         admitted.configuration.group = Some(admission.group.clone());
         admitted.client_id = Some(probe::client_id(admission.rank));
+        ownership.probe = None;
+        let inspector = admitted
+            .inspector(&member.configuration.topic)
+            .map_err(ConsumerError::Client)?;
         let leave = async {
             tokio::select! {
                 () = &mut stop => stopped = true,
                 () = ownership.confirm(&admission) => {}
-                () = ownership.inspect(&admission) => {}
+                () = ownership.inspect(&admission, &inspector) => {}
             }
         };
         consume(&admitted, leave).await?;
@@ -198,36 +204,47 @@ impl Ownership<'_> {
 
     /// Returns when the database has lost the admission's rank, or has a better one.
     async fn confirm(&self, admission: &Admission) {
+        let mut changes = Changes::of(&*self.member.inbox);
         loop {
             Sleep.sleep(CONFIRM_INTERVAL).await;
-            if self.is_revoked(admission, None).await {
-                return;
+            if changes.any() {
+                match self.is_revoked(admission, None).await {
+                    Some(true) => return,
+                    Some(false) => changes.polled(),
+                    None => {}
+                }
             }
         }
     }
 
     /// Returns when a database with precedence has joined the group. A new member usually changes the assignment.
-    async fn inspect(&self, admission: &Admission) {
+    async fn inspect(&self, admission: &Admission, inspector: &Inspector) {
         let (mut assignment, mut inspected) = (Vec::new(), Instant::now());
-        while let Some((_, probe)) = &self.probe {
+        loop {
             Sleep.sleep(RETRY).await;
             let previous = std::mem::replace(&mut assignment, self.member.status.partitions());
             if previous == assignment && inspected.elapsed() < INSPECT_INTERVAL {
                 continue;
             }
             // The consumer's own client reports unavailable brokers.
-            if let Ok(view) = probe.view().await
-                && (view.cluster != admission.cluster
-                    || self.is_revoked(admission, view.members.listed()).await)
-            {
-                return;
+            if let Ok((cluster, members)) = probe::members(inspector, &admission.group).await {
+                let has_others = members.iter().any(|member| member.rank != admission.rank);
+                if cluster != admission.cluster
+                    || has_others && self.is_revoked(admission, Some(&members)).await == Some(true)
+                {
+                    return;
+                }
             }
             inspected = Instant::now();
         }
     }
 
-    /// A failed request revokes nothing: the partitions report an unavailable database.
-    async fn is_revoked(&self, admission: &Admission, members: Option<&[RankedMember]>) -> bool {
+    /// `None` if the request failed, which revokes nothing: the partitions report an unavailable database.
+    async fn is_revoked(
+        &self,
+        admission: &Admission,
+        members: Option<&[RankedMember]>,
+    ) -> Option<bool> {
         let check = GroupCheck {
             group: &admission.group,
             cluster: &admission.cluster,
@@ -235,6 +252,6 @@ impl Ownership<'_> {
             role: GroupRole::Member(admission.rank),
         };
         let rank = self.store.check_group(check).await;
-        rank.is_ok_and(|rank| rank != Some(admission.rank))
+        rank.ok().map(|rank| rank != Some(admission.rank))
     }
 }

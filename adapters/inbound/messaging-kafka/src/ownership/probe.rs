@@ -6,6 +6,7 @@
 //! Invariant: a group counts as empty only if its coordinator has answered this principal. `list_groups` alone omits a
 //! group that the principal may not describe.
 
+use crate::inspector::Inspector;
 use application_core::inbox::ports::RankedMember;
 use library_kafka::{Connection, WatchedConsumer as Client, creation_failure};
 use rdkafka::consumer::Consumer as _;
@@ -145,7 +146,7 @@ impl Blocking {
         }
         let listed = self
             .reach_coordinator(client)
-            .and_then(|()| self.list(client));
+            .and_then(|()| list(client, &self.group, timeout));
         let group = &self.group;
         let members = match listed {
             Ok(members) => {
@@ -190,24 +191,44 @@ impl Blocking {
             result => result,
         }
     }
+}
 
-    fn list(&self, client: &Client) -> KafkaResult<Vec<RankedMember>> {
-        let list = client.fetch_group_list(Some(&self.group), self.connection.timeout)?;
-        let mut ranked = Vec::new();
-        for group in list.groups() {
-            // The wrapper hides a group's error code, but a group with an error has no state.
-            if group.state().is_empty() {
-                return Err(KafkaError::GroupListFetch(Code::CoordinatorNotAvailable));
-            }
-            ranked.extend(group.members().iter().filter_map(|member| {
-                Some(RankedMember {
-                    rank: rank_in(member.client_id())?,
-                    host: member.client_host().to_owned(),
-                })
-            }));
+/// The cluster id and the visible members of a group that this process has joined. It needs no client of the group's own,
+/// because the caller concludes nothing from an empty list.
+pub(super) async fn members(
+    inspector: &Inspector,
+    group: &str,
+) -> Result<(String, Vec<RankedMember>), String> {
+    let group = group.to_owned();
+    let ask = inspector.ask(move |client, topic, timeout| {
+        client
+            .fetch_metadata(Some(topic), timeout)
+            .map_err(|error| error.to_string())?;
+        let members = list(client, &group, timeout).unwrap_or_default();
+        let cluster = client
+            .verify(topic, &[])
+            .map_err(|failure| failure.reason)?;
+        Ok((cluster.unwrap_or_default(), members))
+    });
+    ask.await
+}
+
+fn list(client: &Client, group: &str, timeout: Duration) -> KafkaResult<Vec<RankedMember>> {
+    let list = client.fetch_group_list(Some(group), timeout)?;
+    let mut ranked = Vec::new();
+    for group in list.groups() {
+        // The wrapper hides a group's error code, but a group with an error has no state.
+        if group.state().is_empty() {
+            return Err(KafkaError::GroupListFetch(Code::CoordinatorNotAvailable));
         }
-        Ok(ranked)
+        ranked.extend(group.members().iter().filter_map(|member| {
+            Some(RankedMember {
+                rank: rank_in(member.client_id())?,
+                host: member.client_host().to_owned(),
+            })
+        }));
     }
+    Ok(ranked)
 }
 
 fn is_denial(error: &KafkaError) -> bool {

@@ -125,6 +125,11 @@ impl GroupSurvey {
         }
     }
 
+    /// Closes its Kafka clients, when no group is left to inspect.
+    pub fn disconnect(&mut self) {
+        self.probes.clear();
+    }
+
     fn skip(&mut self, group: String, reason: &str) {
         tracing::info!(
             group,

@@ -111,6 +111,20 @@ impl Security {
         ))
     }
 
+    /// Whether both get their tokens in the same way, or neither uses any.
+    pub(crate) fn has_same_tokens(&self, other: &Self) -> bool {
+        match [self, other].map(|login| login.token_source().map(|source| &source.provider)) {
+            [None, None] => true,
+            [Some(Provider::OAuth(one)), Some(Provider::OAuth(other))] => {
+                one.settings() == other.settings()
+            }
+            [Some(Provider::Msk(one)), Some(Provider::Msk(other))] => {
+                one.settings() == other.settings()
+            }
+            _ => false,
+        }
+    }
+
     fn token_source(&self) -> Option<&Arc<TokenSource>> {
         match self {
             Self::Scram(credentials) => credentials.0.token_source(),

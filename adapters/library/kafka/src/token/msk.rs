@@ -31,6 +31,11 @@ pub struct MskIam {
 }
 
 impl MskIam {
+    pub(super) fn settings(&self) -> impl PartialEq {
+        let Self { region, role_arn } = self;
+        (region, role_arn)
+    }
+
     /// Signs for a cluster in `region`.
     ///
     /// # Errors

@@ -37,6 +37,23 @@ pub struct ClientCredentials {
 }
 
 impl ClientCredentials {
+    pub(super) fn settings(&self) -> impl PartialEq {
+        let Self {
+            token_url,
+            client_id,
+            client_secret,
+            scopes,
+            extensions,
+        } = self;
+        (
+            token_url,
+            client_id.expose_secret(),
+            client_secret.expose_secret(),
+            scopes,
+            extensions,
+        )
+    }
+
     /// Describes the client. The endpoint is verified with the system CAs and reached through `HTTPS_PROXY` if set.
     ///
     /// # Errors

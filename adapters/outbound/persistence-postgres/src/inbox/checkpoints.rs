@@ -22,6 +22,10 @@ const MOVE_DEADLINE: Duration = Duration::from_secs(60);
 
 #[async_trait::async_trait]
 impl CheckpointStore for PostgresInbox {
+    fn heartbeat(&self) -> Option<String> {
+        self.digest()
+    }
+
     async fn start_state(&self, topic: &str) -> Result<StartState, StoreError> {
         // A webhook subscription has exactly one topic, so any other is a predecessor.
         let find = "SELECT EXISTS (SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1 AND (topic = $2 OR $3)), \

@@ -13,6 +13,7 @@ mod forgotten;
 mod groups;
 mod handle;
 mod holds;
+mod idle;
 mod replays;
 mod retries;
 mod topics;
@@ -58,9 +59,10 @@ impl Inbox for PostgresInbox {
     }
 
     async fn released(&self, topic: &str, partition: i32) -> Result<Vec<Record>, StoreError> {
-        self.store
-            .run(async |tx| holds::released(tx, self, topic, partition).await)
-            .await
+        let read = self
+            .store
+            .run(async |tx| holds::released(tx, self, topic, partition).await);
+        self.unless_idle(topic, partition, read).await
     }
 
     async fn forget(&self, older_than: Duration, most: u32) -> Result<u64, StoreError> {
@@ -98,6 +100,9 @@ impl Inbox for PostgresInbox {
     }
 
     async fn uncounted(&self, topics: &[&str]) -> Result<Option<Replay>, StoreError> {
+        if !self.may_have_replays() {
+            return Ok(None);
+        }
         self.store
             .run(async |tx| replays::uncounted(tx, self, topics).await)
             .await
@@ -107,6 +112,9 @@ impl Inbox for PostgresInbox {
         &self,
         topics: &[&str],
     ) -> Result<Option<(Replay, Arc<dyn Inbox>)>, StoreError> {
+        if !self.may_have_replays() {
+            return Ok(None);
+        }
         let next = self
             .store
             .run(async |tx| replays::running(tx, self, topics).await);

@@ -51,6 +51,7 @@ impl RetryStore for PostgresInbox {
                     tx.change(note).await?;
                 }
                 tx.commit().await?;
+                self.retry_scheduled(&record.topic, record.partition);
                 Ok(if stored == 0 {
                     HoldOutcome::Full
                 } else {
@@ -67,30 +68,33 @@ impl RetryStore for PostgresInbox {
         except: &[Vec<u8>],
         limit: usize,
     ) -> Result<Vec<DueRecord>, StoreError> {
-        self.store
-            .run(async |mut tx| {
-                let due = self
-                    .query(include_str!("sql/due.sql"))
-                    .bind(topic)
-                    .bind(partition)
-                    .bind(except)
-                    .bind(i64::try_from(limit).unwrap_or(i64::MAX));
-                let rows = tx.all(due).await?;
-                tx.commit().await?;
-                let topic: Arc<str> = topic.into();
-                let due = |row: &PgRow| {
-                    Ok(DueRecord {
-                        record: holds::record(&topic, row)?,
-                        attempts: row
-                            .try_get::<Option<i32>, _>("attempts")?
-                            .map(i32::unsigned_abs),
-                        failing_for: Duration::from_secs_f64(row.try_get("failing_for")?),
-                        released: row.try_get("released")?,
-                    })
-                };
-                rows.iter().map(due).collect()
-            })
-            .await
+        let read = self.store.run(async |mut tx| {
+            let due = self
+                .query(include_str!("sql/due.sql"))
+                .bind(topic)
+                .bind(partition)
+                .bind(except)
+                .bind(i64::try_from(limit).unwrap_or(i64::MAX));
+            let rows = tx.all(due).await?;
+            tx.commit().await?;
+            let topic: Arc<str> = topic.into();
+            let due = |row: &PgRow| {
+                Ok(DueRecord {
+                    record: holds::record(&topic, row)?,
+                    attempts: row
+                        .try_get::<Option<i32>, _>("attempts")?
+                        .map(i32::unsigned_abs),
+                    failing_for: Duration::from_secs_f64(row.try_get("failing_for")?),
+                    released: row.try_get("released")?,
+                })
+            };
+            rows.iter().map(due).collect()
+        });
+        match except {
+            [] => self.unless_idle(topic, partition, read).await,
+            // An empty result says nothing about those keys.
+            _ => read.await,
+        }
     }
 
     async fn discard(&self, record: &Record) -> Result<(), StoreError> {

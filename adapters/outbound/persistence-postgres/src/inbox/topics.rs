@@ -283,6 +283,8 @@ impl Subscription<'_> {
             .bind(origin.cluster_id)
             .bind(origin.topic_id);
         tx.change(rekey).await?;
+        tx.change(self.query("SELECT countersign.recount_holds($1, $2)"))
+            .await?;
         if let Some(action) = action {
             let replace = self.query(include_str!("sql/replace_topic.sql"));
             tx.change(

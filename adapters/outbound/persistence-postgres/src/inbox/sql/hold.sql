@@ -4,7 +4,10 @@ INSERT INTO countersign.inbox_hold AS h (consumer_id, effect_generation, topic, 
     record_value, envelope_sha256, tenant_scope, event_id, contract_id, payload_version, traceparent, tracestate, trouble, reason)
 SELECT $1, $2, $3, $4, $5, $6, $7, $8, $17, $18, $9, $10, $11, $12, $13, $14, $15
  WHERE (SELECT countersign.require_inbox_epoch($19))
-   AND ((SELECT count(*) FROM countersign.inbox_hold
+   AND ((SELECT coalesce(sum(records), 0) FROM countersign.inbox_hold_count
+         WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4) < $16
+    -- A count that is too high, as after a TRUNCATE, must not stop the partition.
+    OR (SELECT count(*) FROM countersign.inbox_hold
          WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4) < $16
     OR EXISTS (SELECT FROM countersign.inbox_hold
                 WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 AND record_offset = $5))

@@ -5,8 +5,11 @@ SELECT s.cluster_id, s.topic_id, s.revision, s.reset_revision,
        EXISTS (SELECT FROM countersign.inbox_pause u WHERE u.consumer_id = $1 AND u.resumed_at IS NULL) AS paused,
        p.partition, p.truncated, p.reset_revision AS partition_reset_revision,
        CASE WHEN p.group_id = $3 OR s.start_topic_id = s.topic_id THEN p.next_offset END AS checkpoint,
-       (SELECT count(*) FROM countersign.inbox_hold h
-         WHERE h.consumer_id = $1 AND h.effect_generation = $4 AND h.topic = $2 AND h.partition = p.partition
-           AND coalesce(h.record_offset < p.next_offset, true)) AS stored
+       greatest((SELECT sum(records)::bigint FROM countersign.inbox_hold_count c
+                  WHERE c.consumer_id = $1 AND c.effect_generation = $4 AND c.topic = $2 AND c.partition = p.partition)
+                - (SELECT count(*) FROM (
+                        SELECT FROM countersign.inbox_hold h
+                         WHERE h.consumer_id = $1 AND h.effect_generation = $4 AND h.topic = $2 AND h.partition = p.partition
+                           AND h.record_offset >= p.next_offset ORDER BY h.record_offset) AS ahead), 0) AS stored
   FROM countersign.inbox_subscription s LEFT JOIN countersign.inbox_partition p USING (consumer_id, topic)
  WHERE s.consumer_id = $1 AND s.topic = $2

@@ -1,5 +1,7 @@
 //! A step costs what it does, not what is stored.
 
+mod blocked;
+
 use crate::place::{Login, Place, run};
 use application_core::operator::ports::{OperatorStore as _, Retention};
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};

@@ -1,0 +1,135 @@
+//! The result of the one query a second that a store's consumers share, instead of polling one by one.
+//!
+//! Invariant: it only saves polls that would find nothing. Without a recent result, every poll runs.
+
+use crate::columns::from_row;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::task::JoinHandle;
+
+/// An older result is not used.
+const MAX_AGE: Duration = Duration::from_secs(3);
+/// A consumer that has not asked for this long is left out.
+const INTEREST: Duration = Duration::from_secs(5);
+
+/// A row of `inbox_heartbeat()`.
+pub(crate) struct Beat {
+    consumer: String,
+    epoch: String,
+    digest: String,
+    has_replays: bool,
+    partitions: Vec<String>,
+    versions: Vec<String>,
+    due: Vec<String>,
+}
+from_row!(Beat: consumer, epoch, digest, has_replays, partitions, versions, due);
+
+#[derive(Default)]
+pub(crate) struct Heartbeat {
+    consumers: Mutex<BTreeMap<String, Consumer>>,
+    task: Mutex<Option<JoinHandle<()>>>,
+}
+
+#[derive(Default)]
+struct Consumer {
+    asked_at: Option<Instant>,
+    /// With the time at which its query began.
+    beat: Option<(Beat, Instant)>,
+    /// When this process last scheduled a retry in each partition.
+    written_at: BTreeMap<String, Instant>,
+    /// The version at which each partition had no record to deliver.
+    drained: BTreeMap<String, String>,
+}
+
+impl Consumer {
+    fn beat(&self) -> Option<&(Beat, Instant)> {
+        self.beat.as_ref().filter(|(_, at)| at.elapsed() < MAX_AGE)
+    }
+
+    /// `None` if the partition must be read in any case.
+    fn version(&self, partition: &String) -> Option<String> {
+        let (beat, at) = self.beat()?;
+        let index = beat.partitions.iter().position(|name| name == partition);
+        let version = index.map_or("", |index| &beat.versions[index]);
+        (self.written_at.get(partition) < Some(at) && !beat.due.contains(partition))
+            .then(|| format!("{}/{version}", beat.epoch))
+    }
+}
+
+impl Heartbeat {
+    /// A consumer's digest. Calls `start` unless the task that queries is running.
+    pub(crate) fn digest(
+        &self,
+        consumer: &str,
+        start: impl FnOnce() -> JoinHandle<()>,
+    ) -> Option<String> {
+        let digest = self.with(consumer, |one| {
+            one.asked_at = Some(Instant::now());
+            Some(one.beat()?.0.digest.clone())
+        });
+        let mut task = lock(&self.task);
+        if task.as_ref().is_none_or(JoinHandle::is_finished) {
+            *task = Some(start());
+        }
+        digest
+    }
+
+    /// The consumers to query for.
+    pub(crate) fn consumers(&self) -> Vec<String> {
+        let mut consumers = lock(&self.consumers);
+        consumers.retain(|_, one| one.asked_at.is_some_and(|at| at.elapsed() < INTEREST));
+        consumers.keys().cloned().collect()
+    }
+
+    pub(crate) fn record(&self, beat: Beat, began_at: Instant) {
+        self.with(&beat.consumer.clone(), |one| {
+            one.beat = Some((beat, began_at))
+        });
+    }
+
+    pub(crate) fn may_have_replays(&self, consumer: &str) -> bool {
+        self.with(consumer, |one| {
+            one.beat().is_none_or(|(beat, _)| beat.has_replays)
+        })
+    }
+
+    /// Makes the next polls of a partition run, because a retry may be due before the next query.
+    pub(crate) fn written(&self, consumer: &str, partition: String) {
+        self.with(consumer, |one| {
+            one.written_at.insert(partition, Instant::now())
+        });
+    }
+
+    /// Reads a partition's deliverable records, unless it had none and nothing has changed since.
+    pub(crate) async fn poll<T, E>(
+        &self,
+        consumer: &str,
+        partition: String,
+        read: impl Future<Output = Result<Vec<T>, E>>,
+    ) -> Result<Vec<T>, E> {
+        let (version, drained) = self.with(consumer, |one| {
+            (one.version(&partition), one.drained.remove(&partition))
+        });
+        let records = match version.is_some() && version == drained {
+            true => Vec::new(),
+            false => read.await?,
+        };
+        if let Some(version) = version.filter(|_| records.is_empty()) {
+            self.with(consumer, |one| one.drained.insert(partition, version));
+        }
+        Ok(records)
+    }
+
+    fn with<T>(&self, consumer: &str, work: impl FnOnce(&mut Consumer) -> T) -> T {
+        work(
+            lock(&self.consumers)
+                .entry(consumer.to_owned())
+                .or_default(),
+        )
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

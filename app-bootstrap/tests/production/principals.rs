@@ -2,7 +2,7 @@
 
 use crate::deployment::Deployment;
 use crate::rights::Operation::{Describe, DescribeConfigs, Read};
-use crate::rights::{PRODUCER, grant};
+use crate::rights::{PRODUCER, grant, grant_group};
 use crate::services::{BROKER, POSTGRES, SECRET, execute};
 use crate::wait_until;
 
@@ -128,4 +128,24 @@ fn reports_a_verification_without_the_read_acl_until_it_is_acknowledged() {
         deployment.output("status").0 == Some(0)
     });
     relay.stop();
+}
+
+#[test]
+fn preflight_warns_of_a_consumer_group_that_the_relay_cannot_describe() {
+    let deployment = Deployment::new("handover");
+    grant_group(BROKER.admin, "reader", "handover.denied");
+    grant_group(BROKER.admin, "relay", "handover.allowed");
+    BROKER.create_topic("handover.barrier", "delete");
+    deployment.configure(&deployment.oauth(), "");
+    let groups = "topic = 'handover'\nconsumer-groups = ['handover.allowed', 'handover.denied']";
+    deployment.edit_profile("topic = 'handover'", groups);
+    deployment.run("contracts publish");
+    let printed = deployment.run("preflight");
+    for line in [
+        "  consumer group handover.allowed\n",
+        "? consumer group handover.denied: ",
+        "Describe on the group",
+    ] {
+        assert!(printed.contains(line), "{printed}");
+    }
 }

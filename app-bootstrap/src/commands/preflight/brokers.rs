@@ -4,7 +4,7 @@
 
 use super::Findings;
 use crate::brokers::kafka::{self, login};
-use crate::config::{Login, Profile};
+use crate::config::{self, Login, Profile};
 use crate::runtime::database::{self, DATABASE};
 use application_core::BrokerKind;
 use application_core::debezium::ports::cdc::CdcStore as _;
@@ -14,6 +14,7 @@ use domain_core::cdc::ConnectorRole;
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;
 use domain_core::lane::Lane;
+use inbound_messaging_kafka::Inspector;
 use outbound_messaging_kafka::{Access, Configuration, Kafka, TopicBinding};
 use outbound_persistence_postgres::Destination;
 use std::collections::BTreeSet;
@@ -121,6 +122,10 @@ async fn destinations(
         let lane = first_lane(&destination.id);
         if !under_cdc && kafka.ready(&lane).is_ok() {
             verifiable(profile, &destination.topic, findings).await;
+            // Earlier stages print no warnings.
+            if findings.stage.is_last() {
+                consumer_groups(profile, destination, findings).await;
+            }
         }
         let known = bound
             .iter()
@@ -139,7 +144,7 @@ async fn destinations(
                     known.partitions
                 );
                 if known.partitions < *found {
-                    findings.warn(what, format!("{counts}. Delivery continues; to use the added partitions, run `countersign contracts publish`"));
+                    findings.warn(what, format!("{counts}. Delivery continues; to use the added partitions, run `countersign contracts publish`. The next `countersign prepare` or Helm upgrade does so too, and it cannot be undone"));
                 } else {
                     findings.wrong(
                         what,
@@ -159,6 +164,34 @@ async fn verifiable(profile: &Profile, topic: &str, findings: &mut Findings) {
         let why = "the relay's principal lacks the Read ACL, so it cannot find lost events after a restart or restore of the \
                    database. Grant Read on the topic";
         findings.warn(format!("verification of topic {topic}"), why);
+    }
+}
+
+/// Reads each declared group's offsets, as a handover does. Only a handover needs them, so a failure is a warning.
+async fn consumer_groups(
+    profile: &Profile,
+    destination: &config::Destination,
+    findings: &mut Findings,
+) {
+    for group in profile.consumer_groups(destination.id.as_str()) {
+        let read = async {
+            let connection = login::connection(profile, &profile.relay_login())?;
+            let inspector = Inspector::new(&connection, &destination.topic, &group)
+                .map_err(anyhow::Error::msg)?;
+            inspector.identify().await.map_err(anyhow::Error::msg)?;
+            inspector.offsets(vec![0]).await.map_err(anyhow::Error::msg)
+        };
+        let what = format!("consumer group {group}");
+        match read.await {
+            Ok(_) => findings.fine(what),
+            Err(error) => findings.warn(
+                what,
+                format!(
+                    "{error:#}. Delivery would stall after partitions are added; check that the relay's principal has \
+                     Describe on the group"
+                ),
+            ),
+        }
     }
 }
 

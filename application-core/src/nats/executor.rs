@@ -4,7 +4,6 @@ use super::adapters::{Access, Allowed, Context, find};
 use super::cache::{Cache, Home, Key};
 use super::contain::{contain, contain_async};
 use super::definition::{Action, Contract, Interaction, SchemaId};
-use super::lease::Contact;
 use super::lifecycle::Lifecycle;
 use super::ports::{Evidence, InteractionStore, ListFilter, Schemas, Source, Summary, Transport};
 use super::record::Admission;
@@ -42,6 +41,13 @@ pub struct Executor {
     pub(super) contact: Mutex<Option<Contact>>,
     /// The interactions that can only fail, each with the reason.
     pub(super) unrunnable: BTreeMap<String, String>,
+}
+
+/// When an executor first renewed leases over its current connection.
+#[derive(Clone, Copy)]
+pub(super) struct Contact {
+    pub(super) connection: u64,
+    pub(super) since_ms: u64,
 }
 
 /// Everything that an executor needs.

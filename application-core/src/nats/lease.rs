@@ -8,16 +8,10 @@ use super::adapters::{Claim, PULLING, find};
 use super::advance::Run;
 use super::cache::Transaction;
 use super::definition::Ownership;
+use super::executor::Contact;
 use super::signal::lock;
 use super::{Error, Event, Executor};
 use std::sync::atomic::Ordering::Relaxed;
-
-/// When this executor first renewed leases over its current connection.
-#[derive(Clone, Copy)]
-pub(super) struct Contact {
-    connection: u64,
-    since_ms: u64,
-}
 
 impl Executor {
     /// Renews the leases that peers still hold, and ends the attempts whose leases expired.

@@ -276,7 +276,7 @@ fn restore_topic(finding: &ReportedFinding, snapshot: &Snapshot) -> Option<Vec<S
         ),
         step(
             format_args!("outbox unpause {only} {WHY}"),
-            "resumes delivery",
+            "only after the republish has succeeded",
         ),
     ];
     Some(pause.into_iter().chain(restore).collect())

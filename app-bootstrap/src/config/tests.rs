@@ -380,3 +380,27 @@ secret = "secret://env/BILLING"
         assert!(keys.contains(&key), "{key}: {keys:?}");
     }
 }
+
+#[test]
+fn plain_http_in_production_is_allowed_for_one_url_only() {
+    let subscription = |name: &str, more: &str| {
+        format!(
+            "[subscriptions.{name}]\ndestination = 'shop-events'\ncontracts = ['shop.order.placed']\n\
+             url = 'http://127.0.0.1:8080'\nsecret = 'secret://env/BILLING'\n{more}\n"
+        )
+    };
+    let meshed = format!("{DOZEN}{}", subscription("billing", "allow-http = true"));
+    read(&meshed).unwrap();
+    for (more, key) in [
+        (&*subscription("other", ""), "subscriptions.other.url"),
+        ("[registry]\nurl = 'http://127.0.0.1:8081'", "registry.url"),
+        ("ca = 'secret://env/CA'", "subscriptions.billing.ca"),
+        (
+            "group-prefix = 'team/a'",
+            "subscriptions.billing.group-prefix",
+        ),
+    ] {
+        let problems = wrong(&format!("{meshed}{more}"));
+        assert_eq!(Vec::from_iter(problems.iter().map(|one| &one.1)), [key]);
+    }
+}

@@ -102,7 +102,7 @@ impl Watch {
         let profile = &*self.profile.get();
         let mut groups = Vec::new();
         for subscription in &profile.subscriptions {
-            groups.push(group(&self.store, subscription).await?);
+            groups.push(group(profile, &self.store, subscription).await?);
         }
         let login = |name: &str| {
             let mut subscriptions = groups.iter().zip(&profile.subscriptions);

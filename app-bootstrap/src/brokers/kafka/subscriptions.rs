@@ -232,7 +232,8 @@ async fn consumer(shared: &Shared, profile: &Profile, name: &str) -> anyhow::Res
     if let Some(unknown) = unknown(profile, subscription, &published) {
         anyhow::bail!(unknown);
     }
-    configuration.group = Some(super::topics::group(&stores.relay, subscription).await?);
+    configuration.group =
+        Some(super::topics::group_to_join(profile, &stores.relay, subscription).await?);
     configuration.dead_letter_topic = subscription.dead_letter_topic.clone();
     configuration.record_bytes = subscription.record_bytes;
     // Replays post one event at a time.

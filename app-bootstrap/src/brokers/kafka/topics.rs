@@ -5,13 +5,14 @@ use crate::brokers::kafka::producer::{KafkaBroker, configuration};
 use crate::config::{Profile, Subscription};
 use crate::runtime::LiveProfile;
 use crate::runtime::database::Stores;
+use anyhow::Context as _;
 use application_core::jobs::TopicWatch;
 use application_core::jobs::ports::{PartitionOffsets, TopicInspector};
 use application_core::operator::ports::reconciliation::LogBounds;
 use application_core::relay::ports::Broker as _;
 use application_core::store::StoreError;
 use domain_core::topic::TopicIdentity;
-use inbound_messaging_kafka::Inspector;
+use inbound_messaging_kafka::{GroupSurvey, Inspector};
 use outbound_messaging_kafka::{Kafka, LogWatch};
 use outbound_persistence_postgres::PostgresStore;
 use std::collections::BTreeMap;
@@ -33,15 +34,55 @@ pub(crate) fn watch(profile: &LiveProfile, stores: &Stores, broker: &KafkaBroker
 
 /// A subscription's Kafka group. The store id separates databases that have the same name.
 pub(crate) async fn group(
+    profile: &Profile,
     store: &PostgresStore,
     subscription: &Subscription,
 ) -> Result<String, StoreError> {
     let id = store.store_id().await?;
     Ok(format!(
         "{}.{}.{id}",
-        store.database(),
+        profile
+            .group_prefix(subscription)
+            .map_or_else(|| store.database(), str::to_owned),
         subscription.consumer
     ))
+}
+
+/// The group that a subscription joins. After a change of `group-prefix`, its position moves to that group first.
+///
+/// # Errors
+/// Also while the former group is in use, because both groups would deliver every record.
+pub(super) async fn group_to_join(
+    profile: &Profile,
+    store: &PostgresStore,
+    subscription: &Subscription,
+) -> anyhow::Result<String> {
+    let (name, prefix) = (
+        subscription.consumer.as_str(),
+        profile.group_prefix(subscription),
+    );
+    let group = group(profile, store, subscription).await?;
+    let Some(former) = store
+        .change_group_prefix(name, prefix, &group, None)
+        .await?
+    else {
+        return Ok(group);
+    };
+    let login = connection(profile, &profile.subscription_login(subscription))?;
+    let is_vacant = GroupSurvey::new(&subscription.topic)
+        .is_vacant(store, &former, login)
+        .await;
+    let is_vacant = is_vacant
+        .context("`group-prefix` has changed, and the former group cannot be inspected")?;
+    let vacated = is_vacant.then_some(former.as_str());
+    let remaining = store
+        .change_group_prefix(name, prefix, &group, vacated)
+        .await?;
+    anyhow::ensure!(
+        remaining.is_none(),
+        "`group-prefix` has changed; this process joins {group} once no process has used {former} for 10 seconds"
+    );
+    Ok(group)
 }
 
 /// The groups that a handover waits for, by destination.
@@ -54,7 +95,7 @@ pub(crate) async fn handover_groups(
         let mut groups = profile.consumer_groups(destination.id.as_str());
         for subscription in &profile.subscriptions {
             if subscription.topic == destination.topic {
-                groups.push(group(store, subscription).await?);
+                groups.push(group(profile, store, subscription).await?);
             }
         }
         all.insert(destination.id.to_string(), groups);
@@ -84,7 +125,7 @@ impl KafkaInspector {
         let profile = &*self.profile.get();
         let mut login = configuration(profile)?.connection;
         for subscription in &profile.subscriptions {
-            if group(&self.store, subscription).await? == name {
+            if group(profile, &self.store, subscription).await? == name {
                 login = connection(profile, &profile.subscription_login(subscription))?;
             }
         }

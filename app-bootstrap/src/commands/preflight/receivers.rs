@@ -1,21 +1,21 @@
 //! Checks each webhook's secrets, and tries its TLS handshake.
 
 use super::findings::{Findings, Stage};
-use crate::config::{Profile, Subscription};
+use crate::config::Profile;
 use crate::runtime::webhook::callback;
 use futures_util::future::join_all;
 use outbound_callback_http::HandshakeError;
 
 pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
     let stage = findings.stage;
-    let try_one = async |subscription: &Subscription| {
+    let try_one = |subscription| async move {
         let callback = callback(profile, subscription)?;
         anyhow::Ok(match stage.is_last() {
             true => callback.handshake().await,
             false => Ok(()),
         })
     };
-    let results = join_all(profile.subscriptions.iter().map(|one| try_one(one))).await;
+    let results = join_all(profile.subscriptions.iter().map(try_one)).await;
     for (subscription, result) in profile.subscriptions.iter().zip(results) {
         let what = format!("subscription {}", subscription.consumer);
         match result {

@@ -19,6 +19,7 @@ const SPEAKERS: &[&str] = &[
     "adapters/outbound/telemetry/src/log.rs",
     "app-bootstrap/src/runtime/database.rs",
     "app-bootstrap/src/runtime/changes.rs",
+    "app-bootstrap/src/runtime/reload.rs",
     "app-bootstrap/src/runtime/schema_watch.rs",
     "app-bootstrap/src/runtime/supervisor.rs",
     "app-bootstrap/src/commands/serve.rs",
@@ -180,6 +181,52 @@ fn every_code_has_one_severity_and_the_alerts_follow_it() {
     assert!(
         read(FILE) == expected,
         "set COUNTERSIGN_UPDATE=1 to update {FILE}"
+    );
+}
+
+/// Source code without its log statements.
+fn without_logging(source: &str) -> String {
+    let mut is_logging = false;
+    let lines = source.lines().filter(|line| {
+        let is_logged = is_logging || line.contains("report!(") || line.contains("tracing::");
+        let ends = line.ends_with(");") || line.trim_start().starts_with(')');
+        is_logging = is_logged && !ends;
+        !is_logged
+    });
+    lines.collect()
+}
+
+/// The test above gives every code a rule. Most rules watch findings, so a code that is only logged would never fire one.
+#[test]
+fn every_ticket_and_page_can_fire_a_rule() {
+    // A process exits when a task fails, and a job stalls if its statement keeps being refused.
+    const FIRES_AS: [(&str, &str); 2] = [("TASK_FAILED", "DOWN"), ("STORE_REFUSED", "JOB_STALLED")];
+    let mut raised: String = SPEAKERS.iter().map(|path| read(path)).collect();
+    // This file's findings are those of `countersign status`, unless a job calls their constructor.
+    raised = raised.replace(&read("application-core/src/health/deployment.rs"), "");
+    let (before, list) = raised.split_once("const LOGGED_AT_SOURCE").unwrap();
+    let raised = without_logging(&[before, list.split_once("];").unwrap().1].concat());
+    let alerts = read("config/deploy/prometheus/alerts.yml");
+    let mut silent = Vec::new();
+    for &(code, severity) in SEVERITIES
+        .iter()
+        .filter(|(_, severity)| *severity != Severity::Notice)
+    {
+        let fired = FIRES_AS
+            .iter()
+            .find(|(logged, _)| *logged == code)
+            .map_or(code, |(_, fired)| fired);
+        assert_eq!(Severity::of(fired), severity, "{code}");
+        let is_finding = FailureClass::from_name(fired).is_some()
+            || raised.contains(&format!("\"{fired}\""))
+            || raised.contains(&format!("Finding::{}(", fired.to_lowercase()));
+        if !is_finding && !alerts.contains(&format!("code: {fired}}}")) {
+            silent.push(code);
+        }
+    }
+    assert!(
+        silent.is_empty(),
+        "only logged, so no alert fires: {silent:?}"
     );
 }
 

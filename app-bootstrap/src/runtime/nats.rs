@@ -217,7 +217,10 @@ async fn replacement(
                 changes.accept();
                 return executor;
             }
-            Err(error) => changes.reject("nats", &error, false),
+            Err(error) => {
+                changes.reject("nats", &error, false);
+                metrics.secrets_refused();
+            }
         }
     }
 }

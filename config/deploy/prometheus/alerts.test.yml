@@ -325,3 +325,39 @@ tests:
               summary: A topic cannot be compared with the outbox
               impact: Events or transactions may have been lost without being reported. Delivery continues.
               runbook: runbooks/VERIFICATION_PENDING.md
+
+  - name: the findings of subscriptions fire one alert each, but not for a moment or a short pause
+    interval: 15s
+    input_series:
+      - {series: 'countersign_reason_seconds{code="SUBSCRIPTION_FAILING"}', values: '0+15x40'}
+      - {series: 'countersign_reason_seconds{code="DELIVERY_RETRIED"}', values: '0+15x40'}
+      - {series: 'countersign_reason_seconds{code="DEAD_LETTER"}', values: '0+15x40'}
+      - {series: 'countersign_reason_seconds{code="SECRETS_REFUSED"}', values: '0+15x40'}
+      - {series: 'countersign_reason_seconds{code="INBOX_KEEPS_ALL"}', values: '0+15x40'}
+      - {series: 'countersign_reason_seconds{code="PAUSE_NEARS_RETENTION"}', values: '0+15x40'}
+      - {series: 'countersign_reason_seconds{code="SUBSCRIPTION_PAUSED"}', values: '0+15x260'}
+      - {series: 'countersign_reason_seconds{code="SUBSCRIPTION_FAILING",job="recovering"}', values: '_x7 0 15 stale'}
+    promql_expr_test:
+      - expr: count by (code, severity) (ALERTS{code!="DOWN",alertstate="firing"})
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{code="SUBSCRIPTION_FAILING", severity="page"}', value: 1}
+          - {labels: '{code="DELIVERY_RETRIED", severity="ticket"}', value: 1}
+          - {labels: '{code="DEAD_LETTER", severity="ticket"}', value: 1}
+          - {labels: '{code="SECRETS_REFUSED", severity="ticket"}', value: 1}
+          - {labels: '{code="INBOX_KEEPS_ALL", severity="ticket"}', value: 1}
+          - {labels: '{code="PAUSE_NEARS_RETENTION", severity="ticket"}', value: 1}
+      - expr: count by (code, severity) (ALERTS{code!="DOWN",alertstate="firing"})
+        eval_time: 62m
+        exp_samples:
+          - {labels: '{code="SUBSCRIPTION_PAUSED", severity="ticket"}', value: 1}
+
+  - name: a NATS executor that keeps rejecting its secrets raises a ticket
+    interval: 15s
+    input_series:
+      - {series: 'countersign_nats_errors_total{code="SECRETS_REFUSED"}', values: '1+3x40'}
+    promql_expr_test:
+      - expr: count by (code, severity) (ALERTS{code!="DOWN",alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{code="SECRETS_REFUSED", severity="ticket"}', value: 1}

@@ -55,6 +55,36 @@ groups:
           impact: These events and the later ones of their aggregates are not delivered until an operator acts. None is lost.
           runbook: runbooks/CONTRACT_FAILING.md
 
+      # The finding itself waits 15 minutes. The range bridges brief stalls, and `for` ignores the recovery after an outage.
+      - alert: CountersignSubscriptionFailing
+        expr: max by (job, code) (max_over_time(countersign_reason_seconds{code="SUBSCRIPTION_FAILING"}[1m])) >= 0
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: A large share of a subscription's deliveries is failing, probably after a deploy of its receiver
+          impact: These records and the later ones of their keys wait for their retries. None is lost.
+          runbook: runbooks/SUBSCRIPTION_FAILING.md
+
+      - alert: CountersignSubscriptionRecords
+        expr: max by (job, code) (max_over_time(countersign_reason_seconds{code=~"DEAD_LETTER|DELIVERY_RETRIED"}[1m])) >= 0
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'A subscription cannot apply some records: {{ $labels.code }}'
+          impact: A retrying record blocks later ones with its key. A dead letter is not applied until its topic is replayed.
+          runbook: 'runbooks/{{ $labels.code }}.md'
+
+      # A pause is deliberate, but may have been forgotten.
+      - alert: CountersignSubscriptionPaused
+        expr: |
+          max by (job, code) (countersign_reason_seconds{code="SUBSCRIPTION_PAUSED"}) > 3600
+            or max by (job, code) (countersign_reason_seconds{code="PAUSE_NEARS_RETENTION"})
+        labels: {severity: ticket}
+        annotations:
+          summary: 'A subscription is still paused: {{ $labels.code }}'
+          impact: It receives no events, and unread ones are lost when the topic's retention passes.
+          runbook: 'runbooks/{{ $labels.code }}.md'
+
       # The finding itself waits ten minutes.
       - alert: CountersignJobStalled
         expr: max by (job, code) (countersign_reason_seconds{code="JOB_STALLED"}) >= 0
@@ -111,6 +141,18 @@ groups:
           summary: Another copy of this database is using its consumer groups
           impact: This database neither publishes nor consumes. Its events wait in PostgreSQL.
           runbook: runbooks/DATABASE_COPY.md
+
+      # A NATS executor has no findings, so it counts each retry of the changed values.
+      - alert: CountersignSecretsRefused
+        expr: |
+          max by (job, code) (countersign_reason_seconds{code="SECRETS_REFUSED"})
+            or sum by (job, code) (rate(countersign_nats_errors_total{code="SECRETS_REFUSED"}[2m])) > 0
+        for: 3m
+        labels: {severity: ticket}
+        annotations:
+          summary: A process has rejected changed secrets or settings, and keeps the previous ones
+          impact: Delivery stops if the old credentials are revoked or the process restarts.
+          runbook: runbooks/SECRETS_REFUSED.md
 
       # The threshold ignores a deployment.
       - alert: CountersignSubscriptionUnserved
@@ -177,7 +219,7 @@ groups:
 
       # Every remaining code except the notices, including those of a later release.
       - alert: CountersignOtherProblem
-        expr: max by (job, code) (countersign_reason_seconds{code!~"ADOPTION_QUARANTINE|ADOPTION_STALLED|ADOPTION_TRIGGER|AUTHENTICATION_FAILED|BACKLOG_AGE|BACKLOG_BYTES|BACKLOG_EVENTS|BACKLOG_GROWTH|BROKER_UNAVAILABLE|CDC_CONNECTOR_DOWN|CDC_DRIFT|CDC_LAG|CDC_SHADOW_FAILED|CDC_WAL_RETAINED|CLIENT_CLOSED|CLUSTER_CHANGED|CONSUMER_LAG|CONSUMER_WAITS|CONTRACT_FAILING|CUTOVER_STALLED|DATABASE_COPY|DATABASE_READ_ONLY|DATA_GAP_SUSPECTED|DEADLINE_EXCEEDED|DELIVERY_STALLED|DESTINATION_CHANGED|DESTINATION_MISMATCH|DESTINATION_MISSING|DOWN|EVENTS_MISSING|EVIDENCE_REFUSED|FENCED|FROZEN|HANDOVER_WAITS|INDETERMINATE|INVALID_CONTRACT|INVALID_PAYLOAD|JOB_STALLED|LEASE_LAPSED|LOG_TRUNCATED|NOTHING_PUBLISHED|RECONCILIATION_STALLED|RECORDS_HELD|RECORD_INTEGRITY|RECORD_REFUSED|RECORD_TOO_LARGE|RELAY_STARTING|SCHEMA_MISSING|SILENT|STORE_AWAY|SUBSCRIPTION_UNSERVED|TASK_FAILED|THROTTLED|TLS_FAILED|TOO_OLD|TOPIC_NOT_DURABLE|TOPIC_RECREATED|TROUBLE|UNAUTHORIZED|UNEXPLAINED_RECORDS|UNKNOWN_PROVIDER_FAILURE|UNVERIFIED_EVENTS|VERIFICATION_PENDING"}) > 60
+        expr: max by (job, code) (countersign_reason_seconds{code!~"ADOPTION_QUARANTINE|ADOPTION_STALLED|ADOPTION_TRIGGER|AUTHENTICATION_FAILED|BACKLOG_AGE|BACKLOG_BYTES|BACKLOG_EVENTS|BACKLOG_GROWTH|BROKER_UNAVAILABLE|CDC_CONNECTOR_DOWN|CDC_DRIFT|CDC_LAG|CDC_SHADOW_FAILED|CDC_WAL_RETAINED|CLIENT_CLOSED|CLUSTER_CHANGED|CONSUMER_LAG|CONSUMER_WAITS|CONTRACT_FAILING|CUTOVER_STALLED|DATABASE_COPY|DATABASE_READ_ONLY|DATA_GAP_SUSPECTED|DEADLINE_EXCEEDED|DEAD_LETTER|DELIVERY_RETRIED|DELIVERY_STALLED|DESTINATION_CHANGED|DESTINATION_MISMATCH|DESTINATION_MISSING|DOWN|EVENTS_MISSING|EVIDENCE_REFUSED|FENCED|FROZEN|HANDOVER_WAITS|INDETERMINATE|INVALID_CONTRACT|INVALID_PAYLOAD|JOB_STALLED|LEASE_LAPSED|LOG_TRUNCATED|NOTHING_PUBLISHED|NO_TOKEN|PAUSE_NEARS_RETENTION|RECONCILIATION_STALLED|RECORDS_HELD|RECORD_INTEGRITY|RECORD_REFUSED|RECORD_TOO_LARGE|RELAY_STARTING|SCHEMA_MISSING|SECRETS_REFUSED|SILENT|STORE_AWAY|SUBSCRIPTION_FAILING|SUBSCRIPTION_PAUSED|SUBSCRIPTION_UNSERVED|TASK_FAILED|THROTTLED|TLS_FAILED|TOO_OLD|TOPIC_NOT_DURABLE|TOPIC_RECREATED|TROUBLE|UNAUTHORIZED|UNEXPLAINED_RECORDS|UNKNOWN_PROVIDER_FAILURE|UNVERIFIED_EVENTS|VERIFICATION_PENDING"}) > 60
         labels: {severity: ticket}
         annotations:
           summary: 'A relay reports {{ $labels.code }}'

@@ -29,6 +29,14 @@ impl NatsMetrics {
         self.ready.get() == 1
     }
 
+    /// Counts a failed attempt to use changed secrets or settings.
+    #[doc(hidden)]
+    pub fn secrets_refused(&self) {
+        self.errors
+            .get_or_create(&own([(CODE, "SECRETS_REFUSED")]))
+            .inc();
+    }
+
     /// The response to a scrape of a process that runs no relay.
     pub fn encode(&self) -> String {
         let (mut registry, mut page) = (Registry::default(), String::new());

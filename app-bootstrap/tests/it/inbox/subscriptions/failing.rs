@@ -136,3 +136,27 @@ async fn reports_failed_cleanup_dead_letters_and_refused_secrets() {
         .logged("need a restart changes=\"relay.batch-size,subscriptions.shipping\"")
         .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reports_a_missing_socket_and_missing_token_keys() {
+    let (scene, [port]) = (Scene::ready().await, testkit::ports::reserve());
+    let operators = format!(
+        "runtime-directory = 'countersign.toml/run'\n[operators]\nlisten = '127.0.0.1:{port}'\nissuer = 'https://login.test/'\n\
+         audience = 'outbox'\nkeys = 'missing.json'\nroles.viewer.permissions = ['outbox:read']\n[kafka]"
+    );
+    scene.edit("[kafka]", &operators);
+    let _serving = scene.serve_fast();
+    shows(&scene, &["NO_SOCKET"]).await;
+    // Its header is {"alg":"ES256","kid":"a"}.
+    let token = "eyJhbGciOiJFUzI1NiIsImtpZCI6ImEifQ.e30.AA";
+    let mut request = scene.command(&["status", "--server", &format!("http://127.0.0.1:{port}")]);
+    assert!(
+        !request
+            .env("COUNTERSIGN_TOKEN", token)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    shows(&scene, &["NO_SOCKET", "TOKEN_KEYS_AWAY"]).await;
+}

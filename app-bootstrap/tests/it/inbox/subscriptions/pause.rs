@@ -49,6 +49,12 @@ async fn finishes_its_requests_and_stays_paused_across_a_restart() {
         ],
     );
     listed(&scene, json!({"state": "PAUSED", "lag": 12})).await;
+    operate(
+        &scene,
+        &format!("replay count billing --topic {} --key again", scene.topic),
+    );
+    rows(&scene, "inbox_replay WHERE matched = 13", 1).await;
+    operate(&scene, "replay begin again");
     // Longer than a partition may go without progress.
     testkit::wait::pass(Duration::from_secs(6)).await;
     reports(&scene, &["SUBSCRIPTION_PAUSED"]).await;
@@ -56,6 +62,7 @@ async fn finishes_its_requests_and_stays_paused_across_a_restart() {
     assert_fails(&scene, &["contracts", "publish"], "are paused: billing");
     rows(&scene, "outbox_destination WHERE partitions = 6", 1).await;
     assert_eq!(receiver.requests().len(), 1);
+    operate(&scene, "replay cancel again");
 
     operate(&scene, "subscriptions unpause billing");
     scene.run(&["contracts", "publish"]);

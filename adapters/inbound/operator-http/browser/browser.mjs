@@ -45,7 +45,7 @@ export async function signIn(browser, link, { live = false, ...options } = {}) {
 }
 
 /**
- * Checks that the current page fits a phone, a tablet and a desktop. axe checks the phone in dark mode and the desktop
+ * Checks that the current page fits a phone, a tablet and two desktops. axe checks the phone in dark mode and the desktop
  * in light mode. A failed page is saved as a screenshot, and so is every page if `SCREENSHOTS` is set.
  *
  * @param {import("playwright-core").Page} page
@@ -53,13 +53,16 @@ export async function signIn(browser, link, { live = false, ...options } = {}) {
  */
 export async function checkBothWidths(page, name) {
   await page.evaluate(axe);
-  for (const [width, colorScheme] of [[390, "dark"], [820], [1440, "light"]]) {
+  for (const [width, colorScheme] of [[390, "dark"], [820], [1280], [1440, "light"]]) {
     await page.setViewportSize({ width, height: 900 });
     if (colorScheme) await page.emulateMedia({ colorScheme, reducedMotion: "reduce" });
     const problems = await page.evaluate(async (audit) => {
       const excess = document.documentElement.scrollWidth - innerWidth;
       const { violations } = audit ? await axe.run({ resultTypes: ["violations"] }) : { violations: [] };
       const found = violations.map((one) => `${one.id}: ${one.nodes.slice(0, 3).map((node) => node.html)}`);
+      for (const link of document.querySelectorAll("td.actions a, td .links a")) {
+        if (link.getBoundingClientRect().right > link.closest("td").getBoundingClientRect().right + 1) found.push(`clipped: ${link.textContent}`);
+      }
       return excess > 0 ? [`${excess} px too wide`, ...found] : found;
     }, Boolean(colorScheme));
     if (problems.length || process.env.SCREENSHOTS) await page.screenshot({ path: `${pictures}${name}-${width}.png`, fullPage: true });

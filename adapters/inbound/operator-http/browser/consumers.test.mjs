@@ -28,7 +28,7 @@ before(async () => {
   event = append("order-1");
   browser = await launch();
   page = await signIn(browser, service.link);
-  await shows(`/console/events/${event}`, "Retry or skip the record");
+  await shows(`/console/events/${event}`, "billing holds it");
 });
 
 after(async () => {
@@ -44,7 +44,7 @@ test("an operator follows an event from a 422 to its retry and delivery", async 
   assert.match(await table("Held records").innerText(), /order order-1\s+shop\.order\.placed\.v1[^]*422/);
   await table("Held records").getByRole("link", { name: event }).click();
   assert.equal(await heading(), "Published Kafka has this event. billing holds it.");
-  assert.match((await timeline()).join("\n"), /^appended.*\nsent; acknowledged.*\n(billing: attempt failed: .*422.*\n){5}billing: held.*$/);
+  assert.match((await timeline()).join("\n"), /^appended.*\nsent; acknowledged.*\nbilling: attempt failed: .*422.*\nbilling: held.*$/);
   assert.doesNotMatch(await page.content(), /hunter2/);
 
   await link("Read responses").click();
@@ -53,8 +53,6 @@ test("an operator follows an event from a 422 to its retry and delivery", async 
   assert.equal(await page.locator("main img").count(), 0);
 
   await link("Go back").click();
-  await link("Retry or skip the record").click();
-  assert.match(await page.locator(".facts").innerText(), /Aggregate\s+order order-1\s+Contract\s+shop\.order\.placed\.v1/);
   failing.delete("order-1");
   await link("Retry").click();
   await submit(page, "Retry", "INC-422", "the account exists now");
@@ -82,7 +80,9 @@ test("the pages of a held event fit a phone and a desktop", async () => {
   await page.goto("/console/inbox");
   await table("Held records").locator(".event a").first().click();
   await checkBothWidths(page, "held-event");
-  await link("Retry or skip the record").click();
+  await page.goBack();
+  await table("Held records").locator(".name a").click();
+  assert.match(await page.locator(".facts").innerText(), /Aggregate\s+order order-2\s+Contract\s+shop\.order\.placed\.v1/);
   await checkBothWidths(page, "held-record");
   await link("Read responses").click();
   await submit(page, "Read responses");
@@ -100,8 +100,9 @@ test("the timeline of an invalid payload has its failure", async () => {
 
 test("a legal hold can be removed only while there is one", async () => {
   await page.goto(`/console/events/${event}`);
-  const enabled = () => page.locator(".acts a", { hasText: "legal hold" }).allInnerTexts();
+  const enabled = () => page.locator(".acts a", { hasText: "legal hold" }).allTextContents();
   assert.deepEqual(await enabled(), ["Place legal hold"]);
+  await page.getByText("Other actions").click();
   await link("Place legal hold").click();
   await submit(page, "Place legal hold");
   await page.waitForURL("**#latest");

@@ -64,6 +64,7 @@ test("requeue is not offered for invalid payloads", async () => {
   await page.getByRole("link", { name: "INVALID_PAYLOAD", exact: true }).click();
   assert.deepEqual(await page.locator(".toolbar :is(a, button)").allInnerTexts(), ["Skip selected", "Skip all"]);
   await page.locator("tbody .event a").first().click();
+  await page.getByText("Other actions").click();
   await page.getByText("Unavailable: a requeue sends the same bytes").waitFor();
   assert.equal(await page.locator('a[href$="/requeue"]').count(), 0);
   await page.context().close();

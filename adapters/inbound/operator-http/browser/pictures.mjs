@@ -6,8 +6,8 @@ const folder = new URL("../../../../docs/images/", import.meta.url).pathname;
 const why = ["--reference", "INC-1041", "--reason"];
 const topic = `shop.events.${process.pid}`;
 await topics("--create", "--topic", topic, "--partitions", "3");
-const rejects = (event) => event.aggregate.id === "order-1007" && event.payload.total === "0";
-const receiver = await receive(rejects, 422, '{"error":"invalid_amount","message":"total must be greater than 0"}');
+const rejects = (event) => event.payload.total === "0";
+const receiver = await receive(rejects, (event) => (event.aggregate.id === "order-1007" ? 422 : 500), '{"error":"invalid_amount","message":"total must be greater than 0"}');
 const service = await start({ topic, webhook: receiver.url, environment: "staging" });
 const browser = await launch();
 try {
@@ -24,6 +24,7 @@ try {
     if (left > 44 || left <= 38) await eventually("all is sent", allSent);
   }
   const [, received, held] = ["1", "2", "0", "3"].map((total) => appendPayload("order-1007", { customer: "Ada", total, lines: [] }));
+  appendPayload("order-1012", { customer: "Grace", total: "0", lines: [] });
   recordReceipt("search-index", received);
   const pages = [
     ["console-history", "/console/history?aggregate=order-1007", { width: 1440, height: 520 }, "light"],

@@ -59,7 +59,8 @@ test("the search box leads from an order to the subscription that holds its even
   await search(events["order-2"][0]);
   assert.match(await page.locator(".story").innerText(), /appended[^]*acknowledged[^]*billing: held/);
   await checkBothWidths(page, "timeline");
-  await link("Retry or skip the record").click();
+  await link("Skip").first().click();
+  await link("Go back").click();
   await checkBothWidths(page, "record");
 
   await search("billing");

@@ -6,6 +6,7 @@ import { append, eventually, forget, receive, run, start, topics } from "./servi
 
 const topic = `retries.${process.pid}.${Date.now()}`;
 const ORDER = "<b>order-1</b>";
+const ACTIONS = ["Read responses", "Retry now", "Hold record", "Skip"];
 let browser, service, receiver, page, event, foreign;
 let failing = true;
 
@@ -43,7 +44,7 @@ after(async () => {
 test("Consumers shows the event, its aggregate and its latest attempts", async () => {
   await page.goto("/console/inbox");
   await assertAttempts(row(event), 3);
-  assert.deepEqual(await row(event).getByRole("link").allInnerTexts(), [event, ORDER, "Read responses", "Retry now"]);
+  assert.deepEqual(await row(event).getByRole("link").allInnerTexts(), [`billing:${topic}:0:0`, event, ORDER, ...ACTIONS]);
   assert.match(await row(event).innerText(), /4 failed attempts/);
   await checkBothWidths(page, "retrying");
 });
@@ -53,7 +54,7 @@ test("an event that this outbox lacks is shown without dead links", async () => 
   await page.goto("/console/inbox");
   await assertAttempts(row(foreign), 3);
   assert.match(await row(foreign).innerText(), /order order-2/);
-  assert.deepEqual(await row(foreign).getByRole("link").allInnerTexts(), ["Read responses", "Retry now"]);
+  assert.deepEqual(await row(foreign).getByRole("link").allInnerTexts(), [`billing:${topic}:0:1`, ...ACTIONS]);
 });
 
 test("the commands and their JSON have the cause, but no response body", () => {
@@ -65,9 +66,9 @@ test("the commands and their JSON have the cause, but no response body", () => {
   }
 });
 
-test("the event's page has every attempt and ends the backoff", async () => {
+test("the event's page groups the attempts and ends the backoff", async () => {
   await page.goto(`/console/events/${event}`);
-  assert.match(await page.locator(".story").innerText(), /acknowledged([^]*billing: attempt failed: .*502 Bad Gateway){4}[^]*billing: retrying/);
+  assert.match(await page.locator(".story").innerText(), /acknowledged[^]*billing: attempt failed: .*502 Bad Gateway\s+4 times[^]*billing: retrying/);
   await checkBothWidths(page, "retrying-event");
   failing = false;
   await page.getByRole("link", { name: "Retry now" }).click();

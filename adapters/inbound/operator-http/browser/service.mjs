@@ -74,6 +74,14 @@ export function minute(events) {
 export const age = (events, interval) =>
   sql(url, `UPDATE countersign.outbox_event SET created_at = created_at - interval '${interval}' WHERE event_id = ANY ('{${events}}')`);
 
+/**
+ * Moves the first failure of every record in backoff back by a PostgreSQL interval.
+ *
+ * @param {string} interval
+ */
+export const ageFailures = (interval) =>
+  sql(url, `UPDATE countersign.inbox_hold SET failures = jsonb_set(failures, '{0,at}', to_jsonb(now() - interval '${interval}')) WHERE retry_at IS NOT NULL`);
+
 /** Publishes version 2 of the order contract, whose total is a number. */
 export function publishNumericTotals() {
   const schema = JSON.parse(readFileSync(join(folder, "messaging/contracts/shop.order.placed.v1.schema.json"), "utf8"));
@@ -99,10 +107,11 @@ export const forget = (event) => sql(url, `DELETE FROM countersign.outbox_event 
 /** Whether nothing waits to be sent. */
 export const allSent = () => sql(url, "SELECT NOT EXISTS (SELECT FROM countersign.outbox_waiting)") === "t";
 
-/** Starts a webhook receiver on loopback that answers `status` and `body` to the events for which `rejects(envelope)` holds. */
+/** Starts a webhook receiver on loopback that answers `status`, or `status(envelope)`, and `body` to the events for which `rejects(envelope)` holds. */
 export async function receive(rejects, status = 422, body = "private response") {
   const receiver = createServer(async (request, response) => {
-    response.statusCode = rejects(await json(request)) ? status : 200;
+    const envelope = await json(request);
+    if (rejects(envelope)) response.statusCode = typeof status === "function" ? status(envelope) : status;
     response.end(body);
   });
   await once(receiver.listen(0, "127.0.0.1"), "listening");

@@ -86,6 +86,9 @@ pub struct SubscriptionLine {
     /// How long an operator has paused it, whatever its state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused_seconds: Option<u64>,
+    /// Whether it has the problem `DELIVERY_RETRIED` or `SUBSCRIPTION_FAILING`.
+    #[serde(default)]
+    pub failing: bool,
     /// Records that it read and filtered out, because it does not subscribe to their contract or type. The deployment's
     /// status does not have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -97,12 +100,15 @@ pub struct SubscriptionLine {
 }
 
 impl SubscriptionLine {
-    /// Adds its pause and its oldest failure.
+    /// Adds its pause and its failures.
     #[doc(hidden)]
     pub fn add_health(&mut self, all: &[SubscriptionHealth]) {
         if let Some(own) = all.iter().find(|one| one.name == self.name) {
             self.oldest_failure_seconds = own.oldest_failure_seconds;
             self.paused_seconds = own.paused_seconds;
+            let mut codes = own.findings().into_iter().map(|finding| finding.code);
+            self.failing = self.state == "ACTIVE"
+                && codes.any(|code| matches!(code, "DELIVERY_RETRIED" | "SUBSCRIPTION_FAILING"));
         }
     }
 }
@@ -126,6 +132,7 @@ impl From<SubscriptionStatus> for SubscriptionLine {
             oldest_retry_seconds: None,
             oldest_failure_seconds: None,
             paused_seconds: None,
+            failing: false,
             filtered: None,
             reported_at: status.reported_at.map(timestamp::format),
             possible_loss: status.loss,

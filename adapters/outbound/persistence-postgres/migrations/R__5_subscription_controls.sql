@@ -35,15 +35,16 @@ BEGIN
     RETURN json_build_object('records', due);
 END $$;
 
--- Holds a record that is in backoff, and returns the audit details, or null if there is none.
+-- Holds a record that is in backoff or was released, and returns the audit details, or null if there is none.
 CREATE OR REPLACE FUNCTION hold_record(consumer text, generation bigint, topic_name text, part integer, at bigint) RETURNS json
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
     UPDATE inbox_hold
-       SET trouble = 'HANDLER_FAILED', reason = concat_ws(': ', 'held by an operator', failures -> -1 ->> 'reason'), released = false,
+       SET trouble = coalesce(trouble, 'HANDLER_FAILED'), released = false,
+           reason = coalesce('held by an operator: ' || (failures -> -1 ->> 'reason'), reason, 'held by an operator'),
            held_by_operator = true, retry_at = NULL, attempts = 0, row_version = row_version + 1, stored_at = clock_timestamp()
      WHERE (consumer_id, effect_generation, topic, partition, record_offset) = (consumer, generation, topic_name, part, at)
-       AND retry_at IS NOT NULL AND (trouble IS NULL OR released)
+       AND (retry_at IS NOT NULL AND trouble IS NULL OR released)
     RETURNING json_build_object('record', concat_ws(':', concat_ws('@', consumer, nullif(generation, 0)), topic_name, part, at),
                                 'eventId', event_id, 'rowVersion', row_version)
 $$;

@@ -24,9 +24,8 @@ pub(crate) fn needed(how: Resume) -> &'static [Permission] {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RecordState {
     Held,
-    /// An operator has retried it after a hold.
-    Released,
-    InBackoff,
+    /// It is in backoff, or an operator has retried it after a hold.
+    Retrying,
 }
 
 /// The actions that suit a record's state, each with the URL of its form. Reading the responses returns to `event`'s page.
@@ -48,13 +47,19 @@ pub(crate) fn remedies(
         && state != RecordState::Held
     {
         let query = [("name", parsed.consumer.id.as_str()), ("record", record)];
-        let (form, mut retry) = prefilled(who, ActionKind::RetryNow, &query);
-        "Retries this record now, then the later records with the same key."
-            .clone_into(&mut retry.effect);
-        all.extend([
-            (form, retry),
-            prefilled(who, ActionKind::HoldRecord, &query[1..]),
-        ]);
+        for (kind, effect) in [
+            (
+                ActionKind::RetryNow,
+                "Retries this record now, then the later records with the same key.",
+            ),
+            (
+                ActionKind::HoldRecord,
+                "Stops the retries. The record blocks its key until you retry or skip it.",
+            ),
+        ] {
+            let ((form, action), effect) = (prefilled(who, kind, &query), effect.to_owned());
+            all.push((form, Action { effect, ..action }));
+        }
     }
     // A button needs no row version, because its form reads the current one.
     let decisions = about_record(who, record, state, 0, &Params::default()).into_iter();

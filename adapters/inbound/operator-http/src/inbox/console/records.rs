@@ -99,7 +99,7 @@ async fn find(context: &Context, id: &str) -> Result<Failed, ErrorPage> {
                 "next attempt due " (timestamp(&retry.retry_at))
             } };
             return Ok(Failed {
-                state: RecordState::InBackoff,
+                state: RecordState::Retrying,
                 row_version: retry.row_version.unwrap_or_default(),
                 summary,
                 details: retry.details.unwrap_or_default(),
@@ -109,7 +109,7 @@ async fn find(context: &Context, id: &str) -> Result<Failed, ErrorPage> {
     let held: HeldDetails = context.get(&format!("/inbox/{}", segment(id))).await?;
     Ok(Failed {
         state: if held.released {
-            RecordState::Released
+            RecordState::Retrying
         } else {
             RecordState::Held
         },

@@ -50,7 +50,7 @@ fn row(who: &Principal, retry: &RetryLine) -> Markup {
     let actions = remedies(
         who,
         &retry.record,
-        RecordState::InBackoff,
+        RecordState::Retrying,
         Some(&details),
         None,
     );

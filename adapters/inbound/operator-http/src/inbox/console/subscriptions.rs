@@ -36,7 +36,7 @@ fn row(who: &Principal, one: &SubscriptionLine) -> Markup {
     html! {
         tr {
             td.name { a href=(records_url(one)) { (one.name) } }
-            td { (badge(&one.state)) }
+            td { (state(one)) }
             td.wide { (one.topic) }
             td.number data-label="lag" { strong { (count(one.lag)) } }
             td.number data-label="unread" { (count(one.unread)) }
@@ -53,6 +53,10 @@ fn row(who: &Principal, one: &SubscriptionLine) -> Markup {
             td.wide { @if let Some(at) = &one.reported_at { (time(at)) } }
         }
     }
+}
+
+fn state(one: &SubscriptionLine) -> Markup {
+    badge(if one.failing { "FAILING" } else { &one.state })
 }
 
 fn records_url(one: &SubscriptionLine) -> String {
@@ -80,18 +84,6 @@ fn actions(who: &Principal, one: &SubscriptionLine) -> Markup {
 
 /// The overview's row for each subscription; nothing if there are none.
 pub(crate) fn overview(who: &Principal, status: &DeploymentStatus) -> Markup {
-    let is_failing = |name: &String| {
-        let mut own = status
-            .problems
-            .iter()
-            .filter(|one| one.subscription.as_ref() == Some(name));
-        own.any(|one| {
-            matches!(
-                one.code.as_str(),
-                "DELIVERY_RETRIED" | "SUBSCRIPTION_FAILING"
-            )
-        })
-    };
     let records = |number: u64, what: &str, list: String| {
         html! { td.number data-label=(what) {
             @if number == 0 { "0" } @else { a.blocks href=(list) aria-label={ (count(number)) " " (what) } { (count(number)) } }
@@ -103,7 +95,7 @@ pub(crate) fn overview(who: &Principal, status: &DeploymentStatus) -> Markup {
     };
     let rows = html! { @for one in &status.subscriptions { tr {
         td.name { a href=(records_url(one)) title=(one.topic) { (one.name) } }
-        td { (badge(if is_failing(&one.name) { "FAILING" } else { &one.state })) }
+        td { (state(one)) }
         td.number data-label="lag" { (count(one.lag)) }
         (records(one.retrying, "retrying", RETRYING.of_subscription(&one.name)))
         (records(one.held, "held", HELD.of_subscription(&one.name)))

@@ -85,7 +85,7 @@ pub(crate) fn actions(
 ) -> Vec<(String, Action)> {
     let (record, state) = match (&one.record, Consumption::from_name(&one.state)) {
         (Some(record), Some(Consumption::Held)) => (record, RecordState::Held),
-        (Some(record), Some(Consumption::Retrying)) => (record, RecordState::InBackoff),
+        (Some(record), Some(Consumption::Retrying)) => (record, RecordState::Retrying),
         _ => return Vec::new(),
     };
     remedies(who, record, state, one.details.as_ref(), Some(event))

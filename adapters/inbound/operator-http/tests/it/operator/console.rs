@@ -55,7 +55,7 @@ async fn every_page_shows_what_the_api_says() {
                 "href=\"/console/runbooks/RECORD_TOO_LARGE\"",
                 "Blocked aggregates</span><strong>1<",
                 "<dt>Operator pauses</dt><dd>none<",
-                "Held consumer records",
+                "<h2>Outbox</h2>",
             ],
         ),
         (

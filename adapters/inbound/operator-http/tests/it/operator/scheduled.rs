@@ -45,6 +45,10 @@ async fn a_key_and_a_payload_are_visible_only_within_a_role_and_never_audited() 
         for (action, permission) in [("payload", "outbox:payload"), ("send-now", "outbox:disposition")] {
             assert_eq!(act(&reader, &own, action).await["permission"], permission);
         }
+        let blind = database.role(&[Permission::Dispose, Permission::Destroy], None);
+        for action in ["send-now", "cancel"] {
+            assert_eq!(act(&blind, &own, action).await["permission"], "outbox:read");
+        }
         assert_eq!(act(&acme, &own, "payload").await["payload"], PAYLOAD);
         let audited = database.audited("read_payload").await;
         assert!(matches!(&audited[..], [row] if row.starts_with(&format!("grace {own} "))), "{audited:?}");

@@ -119,7 +119,7 @@ async fn pages_held_records_and_retries_the_selected_ones() {
     }
     for (query, rows) in [
         ("", 100),
-        ("cursor=100", 1),
+        ("cursor=0-100", 1),
         ("subscription=revenue", 100),
         ("subscription=rev", 0),
     ] {
@@ -133,7 +133,7 @@ async fn pages_held_records_and_retries_the_selected_ones() {
         "{page:?}"
     );
     let mut released = 0;
-    for query in ["", "cursor=100"] {
+    for query in ["", "cursor=0-100"] {
         let page = see(&router, &format!("/console/inbox?{query}")).await;
         released += page.matches("data-state=\"RETRYING\"").count();
     }

@@ -23,7 +23,7 @@ use world::World;
 /// another one with these if a change to [`ACTIONS`] alters that.
 #[tokio::test(flavor = "multi_thread")]
 async fn accounts_for_every_event_after_a_short_seed() {
-    run_seed(30_125, 7).await;
+    run_seed(277_026, 7).await;
 }
 
 /// Runs `count` generated actions.

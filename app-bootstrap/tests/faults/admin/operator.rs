@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use testkit::service::billing::REASON;
 
 /// Notices that stay for a fixed time after an incident and ask for nothing.
-const NOTICES: [&str; 1] = ["TOPIC_RECREATED"];
+const NOTICES: [&str; 2] = ["DEAD_LETTER", "TOPIC_RECREATED"];
 
 /// How long resent events have to arrive before the repair is repeated.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(15);

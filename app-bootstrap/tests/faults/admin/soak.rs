@@ -42,6 +42,7 @@ mod survives {
         a_rename_with_stored_records: "reject_aggregate, rename_subscription";
         an_added_and_a_removed_contract: "add_subscription:1, add_contract, settle, remove_contract";
         an_erased_dead_letter: "erase_dead_letter";
+        pauses_holds_and_skips: "hold_retrying, pause_subscription:3, skip_retrying:1, pause_subscription:2";
     }
 }
 

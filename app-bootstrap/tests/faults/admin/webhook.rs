@@ -16,6 +16,8 @@ pub(super) enum Behaviour {
     Throttle,
     /// Rejects the events of one aggregate.
     Reject(String),
+    /// Fails on the events of one aggregate, which are retried.
+    FailOn(String),
 }
 
 pub(super) struct Webhook {
@@ -57,6 +59,7 @@ impl Webhook {
                 Behaviour::Fail => "503 Service Unavailable",
                 Behaviour::Throttle if earlier.is_multiple_of(12) => "429 Too Many Requests",
                 Behaviour::Reject(poison) if poison == aggregate => "422 Unprocessable Content",
+                Behaviour::FailOn(broken) if broken == aggregate => "500 Internal Server Error",
                 _ => "200 OK",
             });
     }

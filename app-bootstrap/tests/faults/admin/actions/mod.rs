@@ -6,6 +6,7 @@
 //! Invariant: an action returns only after it has seen its effect, and it updates the model in [`World`].
 
 mod consumers;
+mod controls;
 mod database;
 mod deploy;
 mod events;
@@ -67,6 +68,9 @@ pub(super) const ACTIONS: &[Action] = actions! {
     consumers::throttle_receiver, 3, World::is_delivering;
     consumers::reject_aggregate, 6, World::is_delivering;
     consumers::heal_receivers, 12, World::has_failing_receiver;
+    controls::pause_subscription, 5, World::is_delivering;
+    controls::hold_retrying, 5, World::is_delivering;
+    controls::skip_retrying, 5, World::is_delivering;
     events::erase, 3, |_| true;
     events::erase_dead_letter, 2, World::is_delivering;
     events::republish, 3, World::is_publishing;

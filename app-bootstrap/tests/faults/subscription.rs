@@ -166,6 +166,7 @@ impl World {
         scene.kafka().delete().await;
         let serving = scene.serve_fast();
         serving.logged("CONSUMER_WAITS").await;
+        rows(&scene, "inbox_awaited_topic", 1).await;
         assert_eq!(serving.stop().await, Some(0));
         scene.create_topic(&scene.topic, 2).await;
         let mut world = Self {

@@ -5,6 +5,7 @@
 
 use crate::checkpoints::{Checkpoints, checkpointed_stamp, origin_of};
 use crate::inspector::commit_of;
+use crate::memory::{Context, Prefetcher};
 use crate::partition::Worker;
 use crate::shared::Shared;
 use crate::sync::lock;
@@ -44,6 +45,13 @@ pub(crate) struct Membership {
     pub(crate) runtime: Handle,
     pub(crate) client: OnceLock<Weak<Client>>,
     pub(crate) workers: Mutex<BTreeMap<i32, Worker>>,
+    pub(crate) prefetcher: Prefetcher<Self>,
+}
+
+impl Context for Membership {
+    fn shared(&self) -> &Shared {
+        &self.shared
+    }
 }
 
 impl Membership {
@@ -58,7 +66,15 @@ impl Membership {
         };
         let grant = self.shared.ownership().assign(partition);
         self.shared.status.assigned(partition);
-        let worker = Worker::start(&self.runtime, Arc::clone(&self.shared), grant, queue);
+        let ready = Arc::default();
+        let buffer = self.prefetcher.add(grant, queue, &ready);
+        let worker = Worker::start(
+            &self.runtime,
+            Arc::clone(&self.shared),
+            grant,
+            buffer,
+            ready,
+        );
         lock(&self.workers).insert(partition, worker);
     }
 
@@ -105,7 +121,7 @@ impl Membership {
             );
         }
         for (partition, _) in revoked {
-            self.shared.prefetcher.remove(client, partition);
+            self.prefetcher.remove(client, partition);
             if let Some(checkpoints) = checkpoints {
                 checkpoints.revoke(partition);
             }

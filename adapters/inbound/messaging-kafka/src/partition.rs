@@ -5,7 +5,7 @@
 
 use crate::error::ConsumerError;
 use crate::feed::Feed;
-use crate::membership::Membership;
+use crate::memory::Buffer;
 use crate::mode::Mode;
 use crate::shared::Shared;
 use crate::sync::lock;
@@ -14,7 +14,6 @@ use application_core::inbox::ports::Record;
 use application_core::inbox::replay::Plan;
 use application_core::store::StoreError;
 use domain_core::inbox::Grant;
-use rdkafka::consumer::base_consumer::PartitionQueue;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -65,12 +64,11 @@ impl Worker {
         runtime: &Handle,
         shared: Arc<Shared>,
         grant: Grant,
-        queue: PartitionQueue<Membership>,
+        buffer: Arc<Mutex<Buffer>>,
+        more: Arc<Notify>,
     ) -> Self {
         let (stop, stopped) = watch::channel(());
         let (ending, ended) = channel();
-        let more = Arc::new(Notify::new());
-        let buffer = shared.prefetcher.add(grant, queue, &more);
         let feed = Mutex::new(Feed::new(
             Arc::clone(&shared),
             grant.partition,

@@ -5,7 +5,7 @@ use crate::dead_letters::DeadLetterTopic;
 use crate::error::ConsumerError;
 use crate::member::Member;
 use crate::membership::{Client, GRACE, Membership};
-use crate::memory::{Prefetcher, Share};
+use crate::memory::{Prefetcher, Share, Wakeup};
 use crate::mode::Mode;
 use crate::partition::FailOnPanic;
 use crate::record::Origin;
@@ -140,7 +140,7 @@ impl Member {
             session: Arc::clone(session),
             watch: Arc::clone(&watch),
             share,
-            prefetcher: Prefetcher::default(),
+            prefetcher: Wakeup::default(),
             fetched: Arc::default(),
             stored: Arc::default(),
             releases: Semaphore::new(CONCURRENT_RELEASES),
@@ -151,6 +151,7 @@ impl Member {
             grace: self.drain_timeout.unwrap_or(grace),
             runtime: Handle::current(),
             client: OnceLock::new(),
+            prefetcher: Prefetcher::new(shared.prefetcher.clone()),
             workers: std::sync::Mutex::default(),
         };
         let client = connection
@@ -224,18 +225,21 @@ impl Member {
 /// Runs the prefetcher on a second thread meanwhile, because a rebalance can block this one for many seconds.
 fn prefetching(client: &Client, work: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
     let Membership {
-        shared, runtime, ..
+        shared,
+        runtime,
+        prefetcher,
+        ..
     } = &**client.context();
     let span = tracing::Span::current();
     std::thread::scope(|scope| {
-        let _stop = shared.prefetcher.stop_on_drop();
+        let _stop = prefetcher.stop_on_drop();
         let prefetch = || {
             let _context = (
                 runtime.enter(),
                 span.enter(),
                 FailOnPanic(shared.failed.clone()),
             );
-            shared.prefetcher.run(client);
+            prefetcher.run(client);
         };
         let thread = std::thread::Builder::new().name("kafka-prefetch".to_owned());
         thread

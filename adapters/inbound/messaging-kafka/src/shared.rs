@@ -3,7 +3,7 @@
 use crate::changes::Changes;
 use crate::checkpoints::{CheckpointError, Checkpoints};
 use crate::error::ConsumerError;
-use crate::memory::{Pool, Prefetcher, Share};
+use crate::memory::{Pool, Share, Wakeup};
 use crate::mode::Mode;
 use crate::record::Origin;
 use crate::session::Session;
@@ -58,7 +58,7 @@ pub(crate) struct Shared {
     pub(crate) session: Arc<Session>,
     pub(crate) watch: Arc<ClientWatch>,
     pub(crate) share: Share,
-    pub(crate) prefetcher: Prefetcher,
+    pub(crate) prefetcher: Wakeup,
     /// The memory of the records that the workers have, by their origin.
     pub(crate) fetched: Arc<Mutex<Pool>>,
     pub(crate) stored: Arc<Mutex<Pool>>,

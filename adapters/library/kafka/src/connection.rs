@@ -3,13 +3,10 @@
 //! Invariant: raw client properties cannot be configured, so no setting can weaken TLS verification or
 //! acknowledgements. Every property that a guarantee depends on is set explicitly, even if it equals the default.
 
-use crate::cluster_watch::ClusterWatch;
 use crate::security::Security;
 use domain_core::failure::{Certainty, Failure, FailureClass};
-use rdkafka::client::{Client, ClientContext};
-use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel};
-use rdkafka::error::{KafkaError, KafkaResult};
-use std::sync::Arc;
+use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
+use rdkafka::error::KafkaError;
 use std::time::Duration;
 
 /// How to connect to a Kafka cluster.
@@ -91,54 +88,6 @@ impl Connection {
             .set("enable.metrics.push", "false");
         self.security.configure(&mut config);
         config
-    }
-
-    /// Creates a client that is supplied with tokens until it is dropped. `config` must come from [`Self::client_config`],
-    /// and `client` returns the librdkafka client inside the result. One that is kept needs a
-    /// [`ClientWatch`](crate::ClientWatch).
-    ///
-    /// # Errors
-    /// The client or one of its threads could not be created.
-    #[doc(hidden)]
-    pub fn create<T, Context, Inner>(
-        &self,
-        config: &ClientConfig,
-        context: Context,
-        client: fn(&T) -> &Client<Inner>,
-    ) -> KafkaResult<Arc<T>>
-    where
-        T: FromClientConfigAndContext<Context> + Send + Sync + 'static,
-        Context: ClientContext,
-        Inner: ClientContext + 'static,
-    {
-        self.create_at(
-            &ClusterWatch::bootstrap(&self.brokers),
-            config,
-            context,
-            client,
-        )
-    }
-
-    pub(crate) fn create_at<T, Context, Inner>(
-        &self,
-        addresses: &[String],
-        config: &ClientConfig,
-        context: Context,
-        client: fn(&T) -> &Client<Inner>,
-    ) -> KafkaResult<Arc<T>>
-    where
-        T: FromClientConfigAndContext<Context> + Send + Sync + 'static,
-        Context: ClientContext,
-        Inner: ClientContext + 'static,
-    {
-        let mut config = config.clone();
-        // librdkafka's own recovery forgets the advertised brokers, and dials the listed ones without backoff.
-        config
-            .set("metadata.recovery.strategy", "none")
-            .set("bootstrap.servers", addresses.join(","));
-        let owner = Arc::new(config.create_with_context(context)?);
-        self.security.supply_tokens(&owner, client)?;
-        Ok(owner)
     }
 }
 

@@ -8,6 +8,7 @@ mod classify;
 mod client_watch;
 mod cluster_watch;
 mod connection;
+mod create;
 mod durability;
 mod evidence;
 #[expect(

@@ -13,15 +13,28 @@ mod turns;
 
 pub(crate) use buffer::Buffer;
 pub(crate) use pool::{Account, Pool};
-pub(crate) use prefetch::Prefetcher;
+pub(crate) use prefetch::{Context, Prefetcher};
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::thread::Thread;
 
 const DEFAULT_BUDGET: usize = 256 << 20;
 
 /// The consumers of this process that are running.
 static CONSUMERS: AtomicUsize = AtomicUsize::new(0);
+
+/// Wakes the prefetcher's thread, once that runs.
+#[derive(Clone, Default)]
+pub(crate) struct Wakeup(Arc<OnceLock<Thread>>);
+
+impl Wakeup {
+    pub(crate) fn wake(&self) {
+        if let Some(thread) = self.0.get() {
+            thread.unpark();
+        }
+    }
+}
 
 /// Counts a consumer as running until it is dropped.
 pub(crate) struct Running(());

@@ -5,22 +5,21 @@
 //! Invariant: one thread reads all queues, and never waits for a handler. A paused partition resumes with a seek to the first
 //! record that was dropped, and the client's own position means nothing until then.
 
+use super::Wakeup;
 use super::buffer::Buffer;
 use super::turns::{self, Usage};
-use crate::membership::{Client, Membership};
 use crate::record::copy;
 use crate::shared::Shared;
 use crate::sync::lock;
 use domain_core::inbox::Grant;
 use library_kafka::Position;
-use rdkafka::consumer::Consumer as _;
 use rdkafka::consumer::base_consumer::PartitionQueue;
+use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use rdkafka::{Offset, TopicPartitionList};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
-use std::thread::Thread;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -33,17 +32,20 @@ const RESERVATION: Duration = Duration::from_secs(1);
 /// The most records that are copied from one partition before the next is served.
 const CHUNK: usize = 1_000;
 
-#[derive(Default)]
-pub(crate) struct Prefetcher {
-    partitions: Mutex<Vec<Partition>>,
-    /// Lets the workers and the client's callbacks wake the thread.
-    thread: Arc<OnceLock<Thread>>,
+/// The context of a group member's client.
+pub(crate) trait Context: ConsumerContext {
+    fn shared(&self) -> &Shared;
+}
+
+pub(crate) struct Prefetcher<C: Context> {
+    partitions: Mutex<Vec<Partition<C>>>,
+    wakeup: Wakeup,
     stopped: AtomicBool,
 }
 
-struct Partition {
+struct Partition<C: Context> {
     grant: Grant,
-    queue: PartitionQueue<Membership>,
+    queue: PartitionQueue<C>,
     has_events: Arc<AtomicBool>,
     buffer: Arc<Mutex<Buffer>>,
     /// Wakes its worker.
@@ -52,34 +54,36 @@ struct Partition {
 }
 
 /// Stops the prefetcher when it is dropped.
-pub(crate) struct Stop<'a>(&'a Prefetcher);
+pub(crate) struct Stop<'a>(&'a AtomicBool, &'a Wakeup);
 
 impl Drop for Stop<'_> {
     fn drop(&mut self) {
-        self.0.stopped.store(true, Ordering::Release);
-        self.0.wake();
+        self.0.store(true, Ordering::Release);
+        self.1.wake();
     }
 }
 
-fn wake(thread: &OnceLock<Thread>) {
-    if let Some(thread) = thread.get() {
-        thread.unpark();
+impl<C: Context> Prefetcher<C> {
+    pub(crate) fn new(wakeup: Wakeup) -> Self {
+        Self {
+            partitions: Mutex::default(),
+            wakeup,
+            stopped: AtomicBool::new(false),
+        }
     }
-}
 
-impl Prefetcher {
     /// Starts to fill a buffer from the queue. `ready` is notified when its records may be used.
     pub(crate) fn add(
         &self,
         grant: Grant,
-        mut queue: PartitionQueue<Membership>,
+        mut queue: PartitionQueue<C>,
         ready: &Arc<Notify>,
     ) -> Arc<Mutex<Buffer>> {
         let (has_events, buffer) = (Arc::new(AtomicBool::new(true)), Arc::default());
-        let (flag, thread) = (Arc::clone(&has_events), Arc::clone(&self.thread));
+        let (flag, wakeup) = (Arc::clone(&has_events), self.wakeup.clone());
         queue.set_nonempty_callback(move || {
             flag.store(true, Ordering::Release);
-            wake(&thread);
+            wakeup.wake();
         });
         lock(&self.partitions).push(Partition {
             grant,
@@ -92,8 +96,8 @@ impl Prefetcher {
         buffer
     }
 
-    pub(crate) fn remove(&self, client: &Client, number: i32) {
-        let shared = &client.context().shared;
+    pub(crate) fn remove(&self, client: &BaseConsumer<C>, number: i32) {
+        let shared = client.context().shared();
         for partition in lock(&self.partitions).extract_if(.., |one| one.grant.partition == number)
         {
             // A pause would outlast the assignment.
@@ -106,18 +110,14 @@ impl Prefetcher {
         }
     }
 
-    pub(crate) fn wake(&self) {
-        wake(&self.thread);
-    }
-
     pub(crate) fn stop_on_drop(&self) -> Stop<'_> {
-        Stop(self)
+        Stop(&self.stopped, &self.wakeup)
     }
 
     /// Blocks until it is stopped.
-    pub(crate) fn run(&self, client: &Client) {
-        let (shared, mut swept_at) = (&client.context().shared, Instant::now());
-        self.thread.get_or_init(std::thread::current);
+    pub(crate) fn run(&self, client: &BaseConsumer<C>) {
+        let (shared, mut swept_at) = (client.context().shared(), Instant::now());
+        self.wakeup.0.get_or_init(std::thread::current);
         while !self.stopped.load(Ordering::Acquire) {
             let mut partitions = lock(&self.partitions);
             if swept_at.elapsed() >= SWEEP_INTERVAL {
@@ -139,8 +139,8 @@ impl Prefetcher {
     }
 }
 
-fn serve(client: &Client, partitions: &mut [Partition]) -> KafkaResult<()> {
-    let limit = client.context().shared.share.prefetched();
+fn serve<C: Context>(client: &BaseConsumer<C>, partitions: &mut [Partition<C>]) -> KafkaResult<()> {
+    let limit = client.context().shared().share.prefetched();
     let turn = turns::size(limit, partitions.len());
     let usage: Vec<_> = partitions.iter_mut().map(|one| one.usage(turn)).collect();
     let mut changes = turns::plan(limit, turn, &usage);
@@ -175,8 +175,8 @@ fn serve(client: &Client, partitions: &mut [Partition]) -> KafkaResult<()> {
 }
 
 /// Commits past transaction markers and aborted records at the end of the log, which would count as lag forever.
-fn pass_markers(client: &Client, partitions: &[Partition]) {
-    let shared = &client.context().shared;
+fn pass_markers<C: Context>(client: &BaseConsumer<C>, partitions: &[Partition<C>]) {
+    let shared = client.context().shared();
     let Ok(positions) = client.position() else {
         return;
     };
@@ -196,7 +196,7 @@ fn pass_markers(client: &Client, partitions: &[Partition]) {
     }
 }
 
-impl Partition {
+impl<C: Context> Partition<C> {
     fn usage(&mut self, turn: usize) -> Usage {
         self.resumed_at.take_if(|at| at.elapsed() > RESERVATION);
         let buffer = lock(&self.buffer);
@@ -210,8 +210,8 @@ impl Partition {
     }
 
     /// Copies records until `room` is used up, and returns their bytes. The last one may exceed it.
-    fn fill(&mut self, client: &Client, room: usize) -> KafkaResult<usize> {
-        let (shared, number) = (&client.context().shared, self.grant.partition);
+    fn fill(&mut self, client: &BaseConsumer<C>, room: usize) -> KafkaResult<usize> {
+        let (shared, number) = (client.context().shared(), self.grant.partition);
         let (mut records, mut bytes, mut dropped, mut error) =
             (Vec::new(), 0, None, None::<KafkaError>);
         while records.len() < CHUNK && dropped.is_none() && error.is_none() {
@@ -263,16 +263,16 @@ impl Partition {
     }
 
     /// The client discards the partition's queue.
-    fn pause(&mut self, client: &Client, next: Position) -> KafkaResult<()> {
+    fn pause(&mut self, client: &BaseConsumer<C>, next: Position) -> KafkaResult<()> {
         lock(&self.buffer).pause(next);
         self.resumed_at = None;
         // An idle worker then asks for a turn.
         self.ready.notify_one();
-        client.pause(&self.list(&client.context().shared))
+        client.pause(&self.list(client.context().shared()))
     }
 
-    fn resume(&mut self, client: &Client) -> KafkaResult<()> {
-        let (shared, next) = (&client.context().shared, lock(&self.buffer).paused_at);
+    fn resume(&mut self, client: &BaseConsumer<C>) -> KafkaResult<()> {
+        let (shared, next) = (client.context().shared(), lock(&self.buffer).paused_at);
         let Some(next) = next.filter(|_| !shared.session.is_ended()) else {
             return Ok(());
         };

@@ -11,6 +11,7 @@ mod memory;
 mod retirement;
 mod retry_now;
 pub(crate) mod rust_consumer;
+mod stalls;
 mod start;
 mod subscriptions;
 pub(crate) mod topics;

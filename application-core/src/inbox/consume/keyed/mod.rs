@@ -177,6 +177,8 @@ impl Run<'_> {
             .clone_from(context.waker());
         while let Poll::Ready(Some(ended)) = self.tasks.poll_next_unpin(context) {
             self.next_load = self.next_load.min(keyed.now() + ended?);
+            // A task may have reported a stall after its outcome, and no later one is left to clear it.
+            self.paused |= self.tasks.is_empty();
         }
         let bytes = |origin| keyed.shared().scheduler.bytes(self.assignment, origin);
         let is_crowded = self

@@ -236,6 +236,10 @@ AS $$
                 THEN coalesce(p.next_offset >= p.end_offset AND is_measured_after(p.measured_at, a.acknowledged_at), false)
                 ELSE false END,
            (accepted.by_all IS TRUE OR accepted.last_seen_tick IS NOT NULL)
+           -- If the batch may be in the next incarnation, its offset says nothing here, and only the last filters can apply.
+           AND (i.replaced_tick IS NULL OR a.acknowledged_tick <= i.last_seen_tick
+                OR (SELECT bool_or(filter_accepts(f.contracts, e.contract_id)) FROM own_filter f
+                     WHERE f.incarnation = i.incarnation AND (f.until_offsets IS NULL OR f.last_seen_tick > a.sent_tick)) IS NOT FALSE)
            -- A batch that may be in the previous incarnation is not owed to a consumer that began with this one.
            AND (a.sent_tick >= i.first_seen_tick OR i.incarnation = 1
                 OR EXISTS (SELECT FROM own_filter f WHERE f.incarnation < i.incarnation)),

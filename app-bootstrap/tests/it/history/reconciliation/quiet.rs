@@ -186,3 +186,37 @@ async fn shows_subscriptions_that_cannot_be_checked() {
         assert!(text.contains(line), "{text}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_contract_is_not_owed_after_the_topic_is_recreated() {
+    let scene = Scene::new().await;
+    scene.prepare();
+    let serving = scene.serve_fast();
+    scene.append(0..1).await;
+    rows(&scene, "outbox_waiting", 0).await;
+    rows(&scene, "outbox_topic", 1).await;
+    serving.stop().await;
+    // The event got offset 0 between the last sighting of the old topic and the first of the new one. In the old one, that
+    // offset was read while the subscription still had the contract.
+    let history = "SET search_path = countersign;
+        UPDATE outbox_topic SET topic_id = 'old', first_seen_tick = 1, last_seen_tick = 3;
+        INSERT INTO outbox_topic (destination, incarnation, topic, topic_id) SELECT destination, 2, topic, 'new' FROM outbox_topic;
+        INSERT INTO inbox_subscription (consumer_id, topic, group_id, topic_id) SELECT 'billing', topic, 'g', 'new' FROM outbox_destination;
+        INSERT INTO inbox_partition (consumer_id, topic, group_id, partition, next_offset, truncated)
+        SELECT consumer_id, topic, group_id, generate_series(0, 5), 1, false FROM inbox_subscription;
+        INSERT INTO inbox_filter (consumer_id, topic, number, topic_id, contracts, from_offsets, until_offsets, first_seen_tick, last_seen_tick)
+        SELECT consumer_id, topic, number, id, ARRAY[contract], array_fill(first, '{6}'), until::bigint[], 1, 2
+          FROM inbox_subscription, (VALUES (1, 'old', 'shop.order.placed', 0, '{9,9,9,9,9,9}'), (2, 'old', 'other', 9, NULL),
+                                           (3, 'new', 'other', 0, NULL)) AS f (number, id, contract, first, until)";
+    sql(&scene, history).await;
+    let verdicts = "SELECT verdict FROM countersign.judge_consumption('shop-events', 'billing', false,
+                                                                     ARRAY(SELECT position FROM countersign.outbox_event))";
+    assert_eq!(texts(&scene, verdicts).await, [""; 0]);
+
+    texts(
+        &scene,
+        "UPDATE countersign.inbox_filter SET contracts = '{shop.order.placed}' WHERE number = 2",
+    )
+    .await;
+    assert_eq!(texts(&scene, verdicts).await, ["MISSING"]);
+}

@@ -65,23 +65,35 @@ impl Feed {
     fn take_within(&mut self, most: usize, room: fn(&Account, usize) -> usize) -> Vec<Record> {
         let (shared, limit) = (&self.shared, self.shared.share.fetched());
         let (mut records, mut bytes, mut granted) = (Vec::new(), 0, None);
-        let mut buffer = lock(&self.buffer);
-        while records.len() < most
-            && !shared.session.is_ended()
-            && let Some(next) = buffer
-                .front()
-                .filter(|next| shared.session.is_verified(next.ticket))
-            && bytes < *granted.get_or_insert_with(|| room(&self.fetched, limit).min(BATCH_BYTES))
-            && self.admit(&mut next.record)
-        {
-            bytes += next.record.memory();
-            records.extend(buffer.pop());
+        while records.len() < most && !shared.session.is_ended() {
+            // The prefetcher must not wait while a record is decoded, so the record leaves the buffer meanwhile.
+            let Some(mut next) = lock(&self.buffer).lend(|next| {
+                shared.session.is_verified(next.ticket)
+                    && bytes
+                        < *granted
+                            .get_or_insert_with(|| room(&self.fetched, limit).min(BATCH_BYTES))
+            }) else {
+                break;
+            };
+            let record = next.record.decode(&shared.subscription);
+            let needs_peers = !next.checks_peers && shared.may_filter(record);
+            if needs_peers || !self.admit(record) {
+                let mut buffer = lock(&self.buffer);
+                buffer.put_back(next);
+                if needs_peers {
+                    buffer.await_peers(shared.session.request_check(&self.ready, true));
+                }
+                break;
+            }
+            bytes += record.memory();
+            records.push(lock(&self.buffer).release(next, &shared.subscription));
         }
+        let mut buffer = lock(&self.buffer);
         self.fetched.add(bytes);
         if let Some(last) = records.last() {
             shared.status.queued(self.partition, last.offset);
         }
-        let is_drained = buffer.front().is_none();
+        let is_drained = buffer.is_empty();
         if is_drained
             && buffer
                 .out_of_range
@@ -148,8 +160,8 @@ impl Feed {
 
     /// Whether further records wait in the buffer or in Kafka, and the worker has used at least half of its memory.
     pub(crate) fn is_crowded(&self) -> bool {
-        let mut buffer = lock(&self.buffer);
-        (buffer.is_paused() || buffer.front().is_some())
+        let buffer = lock(&self.buffer);
+        (buffer.is_paused() || !buffer.is_empty())
             && self.fetched.room(self.shared.share.fetched() / 2) == 0
     }
 

@@ -86,7 +86,7 @@ impl Member {
         }
         config.set(
             "queued.max.messages.kbytes",
-            (2 * share.fetch_bytes() / 1_024).to_string(),
+            (share.fetch_bytes() / 1_024).to_string(),
         );
         // A resumed partition waits for the fetch in progress, and batches empty a buffer sooner than single deliveries.
         config.set(

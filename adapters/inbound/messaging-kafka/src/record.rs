@@ -19,11 +19,57 @@ pub(crate) struct Origin {
     pub(crate) consumer: ConsumerId,
 }
 
-pub(crate) fn copy(
-    message: &BorrowedMessage<'_>,
-    origin: &Origin,
-    subscription: &Subscription,
-) -> Record {
+/// A copied message. Copying must keep up with the network, so the slower decoding is a separate step.
+pub(crate) struct Copied {
+    record: Record,
+    /// Until a record that is not the relay's envelope has been decoded.
+    raw: Option<Raw>,
+}
+
+struct Raw {
+    headers: Vec<(String, Option<Vec<u8>>)>,
+    is_null: bool,
+}
+
+impl Copied {
+    pub(crate) fn memory(&self) -> usize {
+        let headers = self.raw.iter().flat_map(|raw| &raw.headers);
+        let sizes = headers.map(|header| {
+            size_of_val(header) + header.0.len() + header.1.as_ref().map_or(0, Vec::len)
+        });
+        self.record.memory() + sizes.sum::<usize>()
+    }
+
+    pub(crate) fn decoded(&self) -> Option<&Record> {
+        self.raw.is_none().then_some(&self.record)
+    }
+
+    pub(crate) fn decode(&mut self, subscription: &Subscription) -> &mut Record {
+        if let Some(Raw { headers, is_null }) = self.raw.take() {
+            let headers = headers
+                .iter()
+                .map(|(name, value)| (name.as_bytes(), value.as_deref()));
+            let value = std::mem::take(&mut self.record.value);
+            self.record = subscription.capture(
+                Record {
+                    value,
+                    ..self.record.clone()
+                },
+                headers.collect(),
+                is_null,
+            );
+            self.record.value.shrink_to_fit();
+        }
+        &mut self.record
+    }
+
+    pub(crate) fn into_record(mut self, subscription: &Subscription) -> Record {
+        self.decode(subscription);
+        self.record
+    }
+}
+
+pub(crate) fn copy(message: &BorrowedMessage<'_>, origin: &Origin) -> Copied {
     // Invalid UTF-8 and NUL become U+FFFD, so a malformed header can be stored and matches no event.
     let text = |name| {
         let value = last_header(message, name)?;
@@ -50,7 +96,7 @@ pub(crate) fn copy(
         && record.headers.payload_version.is_some()
         && last_header(message, metadata::SEQUENCE.header).is_none();
     if is_envelope && !Captured::is_packed(&record.value) {
-        return record;
+        return Copied { record, raw: None };
     }
     let mut headers = all_headers(message);
     // A consumer's own dead letter keeps the position at which it was first read.
@@ -61,8 +107,9 @@ pub(crate) fn copy(
         let position = format!("{topic}/{}/{}", record.partition, record.offset);
         headers.push((ORIGIN_HEADER.to_owned(), Some(position.into_bytes())));
     }
-    let headers = headers
-        .iter()
-        .map(|(name, value)| (name.as_bytes(), value.as_deref()));
-    subscription.capture(record, headers.collect(), message.payload().is_none())
+    let is_null = message.payload().is_none();
+    Copied {
+        record,
+        raw: Some(Raw { headers, is_null }),
+    }
 }

@@ -1,21 +1,26 @@
 //! The records of one partition that are copied out of the Kafka client, and that its worker has not taken yet.
 
+use crate::record::Copied;
 use application_core::inbox::ports::Record;
+use contracts::Subscription;
 use library_kafka::Position;
 use std::collections::VecDeque;
 use std::time::Instant;
 
 pub(crate) struct Prefetched {
-    pub(crate) record: Record,
+    pub(crate) record: Copied,
     /// The identity check that must pass before the record is used.
     pub(crate) ticket: u64,
+    /// Whether that check also reads the other members' contracts.
+    pub(crate) checks_peers: bool,
     pub(super) position: Position,
     pub(super) bytes: usize,
 }
 
 #[derive(Default)]
 pub(crate) struct Buffer {
-    pub(super) records: VecDeque<Prefetched>,
+    records: VecDeque<Prefetched>,
+    is_lent: bool,
     pub(super) bytes: usize,
     /// Set, with its ticket, if the offset after these records is not in the log.
     pub(crate) out_of_range: Option<u64>,
@@ -46,23 +51,54 @@ impl Buffer {
         self.freed > self.bytes / 8 && std::mem::take(&mut self.freed) > 0
     }
 
-    pub(crate) fn front(&mut self) -> Option<&mut Prefetched> {
-        self.records.front_mut()
+    /// A record that is lent still counts.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.bytes == 0
     }
 
-    pub(crate) fn pop(&mut self) -> Option<Record> {
-        let Prefetched { record, bytes, .. } = self.records.pop_front()?;
+    /// Takes the first record out if it is `ready`, until it is put back or released.
+    pub(crate) fn lend(
+        &mut self,
+        ready: impl FnOnce(&mut Prefetched) -> bool,
+    ) -> Option<Prefetched> {
+        let first = self.records.pop_front_if(ready)?;
+        self.is_lent = true;
+        Some(first)
+    }
+
+    pub(crate) fn put_back(&mut self, first: Prefetched) {
+        self.is_lent = false;
+        self.records.push_front(first);
+    }
+
+    /// Makes every record wait for a later check, which reads the other members' contracts.
+    pub(crate) fn await_peers(&mut self, ticket: u64) {
+        for record in &mut self.records {
+            (record.ticket, record.checks_peers) = (ticket, true);
+        }
+    }
+
+    pub(crate) fn release(&mut self, first: Prefetched, subscription: &Subscription) -> Record {
+        let Prefetched { record, bytes, .. } = first;
+        self.is_lent = false;
+        let record = record.into_record(subscription);
         self.bytes -= bytes;
         self.freed += bytes;
         (self.taken_to, self.used_at) = (Some(record.offset + 1), Some(Instant::now()));
         if self.records.is_empty() {
             self.records.shrink_to_fit();
         }
-        Some(record)
+        record
     }
 
-    pub(super) fn push(&mut self, record: Record, position: Position, ticket: u64) {
-        if self.records.is_empty() {
+    pub(super) fn push(
+        &mut self,
+        record: Copied,
+        position: Position,
+        ticket: u64,
+        checks_peers: bool,
+    ) {
+        if self.is_empty() {
             (self.used_at, self.starving_since) = (Some(Instant::now()), None);
         }
         let bytes = record.memory();
@@ -70,6 +106,7 @@ impl Buffer {
         self.records.push_back(Prefetched {
             record,
             ticket,
+            checks_peers,
             position,
             bytes,
         });
@@ -80,8 +117,11 @@ impl Buffer {
         self.used_at.get_or_insert_with(Instant::now);
     }
 
-    /// Drops the records, and returns the position of the first.
+    /// Drops the records, and returns the position of the first. It drops nothing while that one is lent.
     pub(super) fn clear(&mut self) -> Option<Position> {
+        if self.is_lent {
+            return None;
+        }
         self.bytes = 0;
         Some(std::mem::take(&mut self.records).front()?.position)
     }

@@ -51,6 +51,8 @@ struct Partition<C: Context> {
     /// Wakes its worker.
     ready: Arc<Notify>,
     resumed_at: Option<Instant>,
+    /// An error that arrived during a pause.
+    deferred_error: Option<KafkaError>,
 }
 
 /// Stops the prefetcher when it is dropped.
@@ -92,6 +94,7 @@ impl<C: Context> Prefetcher<C> {
             buffer: Arc::clone(&buffer),
             ready: Arc::clone(ready),
             resumed_at: None,
+            deferred_error: None,
         });
         buffer
     }
@@ -159,9 +162,12 @@ fn serve<C: Context>(client: &BaseConsumer<C>, partitions: &mut [Partition<C>]) 
         partitions[index].resume(client)?;
     }
     for partition in partitions {
-        if partition.has_events.swap(false, Ordering::AcqRel)
-            && !lock(&partition.buffer).is_paused()
-        {
+        if !partition.has_events.swap(false, Ordering::AcqRel) {
+            continue;
+        }
+        if lock(&partition.buffer).is_paused() {
+            partition.discard();
+        } else {
             let room = turn.saturating_sub(lock(&partition.buffer).bytes);
             if partition.resumed_at.is_some() {
                 partition.fill(client, room)?;
@@ -185,7 +191,7 @@ fn pass_markers<C: Context>(client: &BaseConsumer<C>, partitions: &[Partition<C>
     }
     for Partition { grant, buffer, .. } in partitions {
         let buffer = lock(buffer);
-        if buffer.records.is_empty()
+        if buffer.is_empty()
             && !buffer.is_paused()
             && shared.ownership().next(grant.partition) >= buffer.taken_to
             && let Some(found) = positions.find_partition(&shared.topic, grant.partition)
@@ -213,13 +219,12 @@ impl<C: Context> Partition<C> {
     fn fill(&mut self, client: &BaseConsumer<C>, room: usize) -> KafkaResult<usize> {
         let (shared, number) = (client.context().shared(), self.grant.partition);
         let (mut records, mut bytes, mut dropped, mut error) =
-            (Vec::new(), 0, None, None::<KafkaError>);
+            (Vec::new(), 0, None, self.deferred_error.take());
         while records.len() < CHUNK && dropped.is_none() && error.is_none() {
             match self.queue.poll(Duration::ZERO) {
                 Some(Ok(message)) if bytes >= room => dropped = Some(Position::of(&message)),
                 Some(Ok(message)) => {
-                    let mut record = copy(&message, &shared.origin, &shared.subscription);
-                    record.value.shrink_to_fit();
+                    let record = copy(&message, &shared.origin);
                     bytes += record.memory();
                     records.push((record, Position::of(&message)));
                 }
@@ -251,12 +256,15 @@ impl<C: Context> Partition<C> {
             shared.status.fetched(number);
         }
         if is_out_of_range || !records.is_empty() {
-            let may_filter = records.iter().any(|(record, _)| shared.may_filter(record));
+            let may_filter = records
+                .iter()
+                .filter_map(|(record, _)| record.decoded())
+                .any(|record| shared.may_filter(record));
             let mut buffer = lock(&self.buffer);
             let ticket = shared.session.request_check(&self.ready, may_filter);
             buffer.out_of_range = buffer.out_of_range.or(is_out_of_range.then_some(ticket));
             for (record, position) in records {
-                buffer.push(record, position, ticket);
+                buffer.push(record, position, ticket, may_filter);
             }
         }
         Ok(bytes)
@@ -269,6 +277,15 @@ impl<C: Context> Partition<C> {
         // An idle worker then asks for a turn.
         self.ready.notify_one();
         client.pause(&self.list(client.context().shared()))
+    }
+
+    /// Frees the response to a fetch that was in flight at the pause. The client keeps it until the queue is polled.
+    fn discard(&mut self) {
+        while self.deferred_error.is_none()
+            && let Some(result) = self.queue.poll(Duration::ZERO)
+        {
+            self.deferred_error = result.err();
+        }
     }
 
     fn resume(&mut self, client: &BaseConsumer<C>) -> KafkaResult<()> {

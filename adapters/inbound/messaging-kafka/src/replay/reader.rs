@@ -111,7 +111,7 @@ impl Reader {
                 Some(Err(KafkaError::PartitionEOF(partition))) => partition,
                 Some(Err(error)) => return Err(error),
                 Some(Ok(message)) => {
-                    let record = copy(&message, &origin, subscription);
+                    let record = copy(&message, &origin).into_record(subscription);
                     let (partition, offset) = (record.partition, record.offset);
                     let end = ends.get(&partition).copied().unwrap_or(0);
                     if offset < end {

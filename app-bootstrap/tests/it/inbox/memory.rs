@@ -149,8 +149,11 @@ async fn idle_subscriptions_share_one_query_and_one_inspector() {
     let serving = scene.serve();
     rows(&scene, "inbox_partition WHERE end_offset = 0", 300).await;
     // Without the heartbeat, each partition would add one.
-    let [transactions, _] = database_load(&scene, Duration::from_secs(10)).await;
-    assert!(transactions < 30.0, "{transactions}");
+    crate::scene::eventually("few transactions once the start is over", async || {
+        let [transactions, _] = database_load(&scene, Duration::from_secs(10)).await;
+        (transactions < 30.0).then_some(())
+    })
+    .await;
     crate::scene::eventually(
         "a client for each subscription, and one for all",
         async || {

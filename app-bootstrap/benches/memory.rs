@@ -129,8 +129,7 @@ async fn drain(report: &mut Report, name: &str, dead: usize, records: usize) -> 
 }
 
 async fn idle(report: &mut Report) {
-    let measure = async |subscriptions, partitions| {
-        let (scene, serving) = serve(subscriptions, partitions).await;
+    let measure = async |(scene, serving): (Scene, Serving)| {
         let [transactions, _] = database_load(&scene, IDLE_TIME).await;
         let count = |folder| {
             std::fs::read_dir(format!("/proc/{}/{folder}", serving.id()))
@@ -139,12 +138,15 @@ async fn idle(report: &mut Report) {
         };
         (transactions, count("task"), count("fd"))
     };
-    let (one, few, many, (_, threads, files)) = tokio::join!(
-        measure(1, 12),
-        measure(20, 12),
-        measure(20, 60),
-        measure(30, 12)
-    );
+    // They start one at a time, because 71 subscriptions that start together overload a small machine.
+    let [one, few, many, most] = [
+        serve(1, 12).await,
+        serve(20, 12).await,
+        serve(20, 60).await,
+        serve(30, 12).await,
+    ]
+    .map(measure);
+    let (one, few, many, (_, threads, files)) = tokio::join!(one, few, many, most);
     report.value("idle_1_subscription", one.0, "transactions/s");
     report.value(
         "idle_20_subscriptions_12_partitions",

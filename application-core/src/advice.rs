@@ -49,7 +49,8 @@ pub fn advice(class: FailureClass) -> &'static str {
             "Create the topic, or correct its name in the profile. Delivery then resumes automatically."
         }
         FailureClass::DestinationChanged => {
-            "Restore the topic's previous settings and partition count. To keep the new ones, match `destinations.*` in the \
+            "Give the topic the setting or partition count that the error names: `kafka-configs.sh --alter --topic TOPIC \
+             --add-config NAME=VALUE` changes a setting. To keep its current ones, match `destinations.*` in the \
              profile to them and run `countersign contracts publish`; events that are then too large will fail."
         }
         FailureClass::Unauthorized => {

@@ -28,15 +28,32 @@ pub(super) async fn run(file: &Path, options: Migrate<Secret>) -> anyhow::Result
     inbound_cli::migrate(async |_| Ok(())).await
 }
 
+/// Runs `migrate --only receipts`.
+pub(super) async fn receipts(file: &Path, user: &Database<Secret>) -> anyhow::Result<()> {
+    let profile = &config::load_for_database(file, user.database.as_ref())?;
+    let access = match open_as_owner(profile, user)?.migrate_receipts().await? {
+        true => {
+            "If the service connects as another user, run:\n  GRANT countersign_consumer TO service_user"
+        }
+        false => "This user may not create roles, so the service must connect as this user.",
+    };
+    Ok(say(format_args!(
+        "Schema `countersign` is ready to store receipts. {access}"
+    ))?)
+}
+
 /// Connects with `--database`, or else as the profile's user.
 pub(super) fn open_as_owner(
     profile: &Profile,
     user: &Database<Secret>,
 ) -> anyhow::Result<PostgresStore> {
-    match &user.database {
+    let store = match &user.database {
         Some(url) => database::open(profile, "--database", url),
         None => database::open(profile, database::DATABASE, &profile.database),
-    }
+    };
+    Ok(store?.with_privilege_advice(
+        "this step needs the schema's owner, with the ADMIN option on any role that it grants",
+    ))
 }
 
 pub(super) async fn apply(

@@ -31,7 +31,7 @@ use inbound_cli::{
     say,
 };
 use inbound_operator_http::{fetch, sockets};
-use outbound_persistence_postgres::{SCHEMA_VERSION, migration_script};
+use outbound_persistence_postgres::{SCHEMA_VERSION, migration_script, receipts_script};
 use registry::PublishMode::{self, Offline, Online, Register};
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
@@ -141,7 +141,15 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     };
     match command {
         RootCommand::Outbox(Command::Migrate(options)) if options.script.is_requested() => {
-            options.script.print(&migration_script(), SCHEMA_VERSION)?;
+            let statement = match options.script.is_receipts_only() {
+                true => receipts_script(),
+                false => migration_script(),
+            };
+            options.script.print(&statement, SCHEMA_VERSION)?;
+            Ok(ExitCode::SUCCESS)
+        }
+        RootCommand::Outbox(Command::Migrate(options)) if options.script.is_receipts_only() => {
+            migrate::receipts(profile, &options.user).await?;
             Ok(ExitCode::SUCCESS)
         }
         RootCommand::Outbox(Command::Contracts(ContractsCommand::Check)) => {
@@ -255,18 +263,15 @@ async fn contracts(
             no_lock,
         } => {
             let store = async |contracts: &[contracts::Contract]| {
-                publish::publish(
-                    profile,
-                    &operator::store(profile, &user)?,
-                    contracts,
-                    if offline { Offline } else { mode },
-                )
-                .await
+                let store = operator::store(profile, &user)?;
+                let existing = store.contract_retirements().await?;
+                let mode = if offline { Offline } else { mode };
+                Ok((
+                    publish::publish(profile, &store, contracts, mode).await?,
+                    existing,
+                ))
             };
-            match no_lock {
-                true => project.publish_without_locking(store).await,
-                false => project.publish(store).await,
-            }
+            project.publish_changes(!no_lock, store).await
         }
     }
 }

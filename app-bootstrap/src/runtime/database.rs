@@ -45,7 +45,11 @@ impl Stores {
             operators: Arc::new(open_for_operators(profile)?.with_idle_connections(1)),
             // The second connection keeps one slow job from delaying an event or the lease renewal.
             relay: Arc::new(open(profile, DATABASE, url)?.with_idle_connections(2)),
-            inboxes: Arc::new(inboxes?.with_idle_connections(1)),
+            inboxes: Arc::new(
+                inboxes?
+                    .with_required_role("countersign_consumer")
+                    .with_idle_connections(1),
+            ),
         })
     }
 
@@ -131,18 +135,18 @@ pub(crate) fn open(
     key: &'static str,
     url: &Secret,
 ) -> anyhow::Result<PostgresStore> {
-    pool(
-        profile,
-        key,
-        url,
-        profile.max_connections() - 2 * quarter(profile),
-    )
+    let role = match key {
+        DATABASE => "countersign_relay",
+        _ => "countersign_operator",
+    };
+    let connections = profile.max_connections() - 2 * quarter(profile);
+    Ok(pool(profile, key, url, connections)?.with_required_role(role))
 }
 
 /// A pool for operator actions.
 pub(crate) fn open_for_operators(profile: &Profile) -> anyhow::Result<PostgresStore> {
     let (key, url) = operator_url(profile);
-    pool(profile, key, url, quarter(profile))
+    Ok(pool(profile, key, url, quarter(profile))?.with_required_role("countersign_operator"))
 }
 
 /// The URL for operator actions, and its profile key.

@@ -282,7 +282,7 @@ pub(crate) fn postgres(
     for warning in store.url_warnings() {
         tracing::warn!("{key} URL: {warning}");
     }
-    Ok(store)
+    Ok(store.with_required_role("countersign_executor"))
 }
 
 /// Runs the executor, and follows changes of the profile, until the sender of `stop` is dropped and the executor has

@@ -142,7 +142,7 @@ fn preflight_warns_of_a_consumer_group_that_the_relay_cannot_describe() {
     deployment.run("contracts publish");
     let printed = deployment.run("preflight");
     for line in [
-        "  consumer group handover.allowed\n",
+        "  consumer group handover.allowed: ok",
         "? consumer group handover.denied: ",
         "Describe on the group",
     ] {

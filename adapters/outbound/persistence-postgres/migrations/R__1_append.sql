@@ -146,9 +146,10 @@ AS $$
         (sequence IS NULL AND r.requires_sequence, 'sequence: missing; this contract requires the aggregate''s version'),
         (event_index >= 0 IS NOT TRUE, 'event_index: must be 0 or more'),
         (NOT is_token(event_id, 96), 'event_id: must be 1 to 96 characters of A-Z a-z 0-9 . _ : -, starting with a letter or digit'),
-        (NOT is_token(correlation_id, 128) AND r.normalizes_request_ids IS NOT TRUE,
+        -- Without a route, it is unknown whether these two ids would be normalized.
+        (NOT is_token(correlation_id, 128) AND NOT r.normalizes_request_ids,
             'correlation_id: must be 1 to 128 characters of A-Z a-z 0-9 . _ : -, starting with a letter or digit'),
-        (NOT is_token(causation_id, 128) AND r.normalizes_request_ids IS NOT TRUE,
+        (NOT is_token(causation_id, 128) AND NOT r.normalizes_request_ids,
             'causation_id: must be 1 to 128 characters of A-Z a-z 0-9 . _ : -, starting with a letter or digit'),
         (NOT is_token(tenant_id, 96) OR lower(tenant_id) = 'system',
             'tenant_id: must be 1 to 96 characters of A-Z a-z 0-9 . _ : -, starting with a letter or digit, and not "system"'),
@@ -161,6 +162,23 @@ AS $$
             'schema_sha256: does not match the published schema')
     ) AS checked (wrong, finding)
     WHERE wrong
+$$;
+
+-- Lists the contract versions that `append` would reject whatever the event, one per line, for an application to check at
+-- start-up. `schemas` maps names such as `shop.order.placed.v1` to a schema's hash, or to null. A retired version is not
+-- listed if the caller has a later one, so that a leftover file cannot keep an application from restarting.
+CREATE OR REPLACE FUNCTION check_contracts(schemas json) RETURNS text
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    SELECT coalesce(string_agg(key || ': ' || finding, E'\n' ORDER BY key COLLATE "C"), '')
+      FROM (SELECT key, CASE
+                WHEN contract_id IS NULL THEN 'not published in this database; run `countersign contracts publish`'
+                WHEN value <> schema_sha256 AND value IS DISTINCT FROM schema_json_sha256
+                    THEN 'does not match the published schema; revert the file and put the change in a new version'
+                WHEN retired_reason IS NOT NULL AND payload_version = max(payload_version) OVER (PARTITION BY contract_id)
+                    THEN 'retired by an operator; remove it from the application, or run `countersign contracts unretire`'
+                END AS finding
+              FROM json_each_text(schemas) LEFT JOIN outbox_route ON contract_id || '.v' || payload_version = key) AS checked
 $$;
 
 -- Validates an event, draws its position and computes its row, for `append` and `append_many` to insert. It runs with

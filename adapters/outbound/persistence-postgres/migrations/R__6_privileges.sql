@@ -21,7 +21,7 @@ GRANT USAGE ON SCHEMA countersign
    TO countersign_business, countersign_relay, countersign_consumer, countersign_operator, countersign_reader;
 
 -- Applications append and read nothing.
-GRANT EXECUTE ON FUNCTION refuse,
+GRANT EXECUTE ON FUNCTION refuse, check_contracts,
     append(text, text, text, bigint, integer, integer, text, timestamptz, text, text, text, text, text, text),
     append(text, text, jsonb, bigint, integer, integer, text, timestamptz, text, text, text, text, text, text)
    TO countersign_business;

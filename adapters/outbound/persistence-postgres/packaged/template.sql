@@ -37,6 +37,12 @@ BEGIN
             END IF;
             -- The schema exists, and this statement would demand CREATE on the database.
             step.sql := replace(step.sql, 'CREATE SCHEMA IF NOT EXISTS countersign;', '');
+            -- A receipts-only schema has these objects already.
+            IF step.version = 2 THEN
+                step.sql := replace(step.sql, 'CREATE FUNCTION refuse', 'CREATE OR REPLACE FUNCTION refuse');
+            ELSIF step.version = 21 THEN
+                step.sql := regexp_replace(step.sql, '(?<=ADD COLUMN|CREATE TABLE|CREATE INDEX) ', ' IF NOT EXISTS ', 'g');
+            END IF;
             EXECUTE regexp_replace(step.sql, missing_grantee, ' CURRENT_USER', 'g');
             INSERT INTO countersign.migration (version, description, success, checksum, execution_time)
             VALUES (step.version, substr(step.name, 6), true, step.checksum, 0);

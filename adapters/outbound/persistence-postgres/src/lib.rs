@@ -20,6 +20,7 @@ mod jobs;
 mod migrate;
 mod nats;
 mod operator;
+mod privileges;
 mod relay;
 mod sessions;
 mod status;
@@ -30,9 +31,9 @@ pub use application_core::relay::ports::Destination;
 pub use connection::url::UrlError;
 pub use fitness::Fitness;
 pub use inbox::PostgresInbox;
-#[doc(hidden)]
-pub use migrate::SchemaPresence;
 pub use migrate::{Layout1, Layout1Import, Platform, SCHEMA_VERSION, migration_script};
+#[doc(hidden)]
+pub use migrate::{SchemaPresence, receipts_script};
 #[doc(hidden)]
 #[doc(hidden)]
 pub use relay::append_rules::AppendRules;

@@ -7,11 +7,13 @@ use crate::columns::Rows;
 use crate::connection::{Application, Hosts, Pool, RecentFirst, Turn};
 use crate::errors::Fault;
 use crate::heartbeat::Heartbeat;
+use crate::privileges::PrivilegeAdvice;
 use application_core::store::StoreError;
 use sqlx::pool::PoolConnection;
 use sqlx::postgres::{PgArguments, PgConnectOptions, PgRow};
 use sqlx::query::Query;
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection, PgPool, Postgres, SqlStr, Transaction};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -37,7 +39,7 @@ const PLANS: &str = "SET LOCAL enable_seqscan = off; SET LOCAL enable_hashjoin =
 pub struct PostgresStore {
     pub(crate) pool: Arc<Pool>,
     pub(crate) deadline: Duration,
-    privilege_advice: &'static str,
+    pub(crate) privilege_advice: PrivilegeAdvice,
     pub(crate) encoders: Option<application_core::wire::Encoders>,
     pub(crate) heartbeat: Arc<Heartbeat>,
 }
@@ -74,7 +76,7 @@ impl PostgresStore {
         Self {
             pool,
             deadline,
-            privilege_advice: crate::errors::ANY_ROLE,
+            privilege_advice: PrivilegeAdvice::Text(crate::errors::ANY_ROLE),
             encoders: None,
             heartbeat: Arc::default(),
         }
@@ -83,7 +85,7 @@ impl PostgresStore {
     /// Replaces the list of all roles that follows a "permission denied" error with advice for one command.
     #[must_use]
     pub fn with_privilege_advice(mut self, advice: &'static str) -> Self {
-        self.privilege_advice = advice;
+        self.privilege_advice = PrivilegeAdvice::Text(advice);
         self
     }
 
@@ -151,18 +153,23 @@ impl PostgresStore {
         F: Future<Output = Result<T, Fault>>,
     {
         let mut left = REPEATS;
-        loop {
+        let fault = loop {
             let result = match self.begin(deadline, first).await {
                 Ok((tx, rows)) => work(tx, rows).await,
                 Err(fault) => Err(fault),
             };
             match result {
+                Ok(value) => return Ok(value),
                 Err(Fault::Again(_)) if left > 0 => {}
                 Err(Fault::Pooled(_)) if left > 0 => self.pool.hosts().statements.stop_reusing(),
-                result => return result.map_err(|fault| fault.into_error(self.privilege_advice)),
+                Err(fault) => break fault,
             }
             left -= 1;
-        }
+        };
+        // Boxed, to keep this rare path out of every caller's future.
+        let explained: Pin<Box<dyn Future<Output = StoreError> + Send + '_>> =
+            Box::pin(self.explain(fault));
+        Err(explained.await)
     }
 
     /// Whether any event is pending. Usually none is, and this check is several times cheaper than a full fetch. The
@@ -178,7 +185,11 @@ impl PostgresStore {
         }
     }
 
-    async fn begin(&self, deadline: Duration, first: &str) -> Result<(Tx, Vec<PgRow>), Fault> {
+    pub(crate) async fn begin(
+        &self,
+        deadline: Duration,
+        first: &str,
+    ) -> Result<(Tx, Vec<PgRow>), Fault> {
         let (limits, idle) = (limits(deadline), server_timeout_millis(deadline));
         let settings =
             format!("{limits}; SET LOCAL idle_in_transaction_session_timeout = {idle}; {PLANS}");

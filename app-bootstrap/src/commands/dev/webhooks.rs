@@ -8,9 +8,12 @@ use crate::runtime::process::{ProcessClock, ProcessTimer};
 use crate::runtime::webhook::callback;
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::{Consume, Feed, Keyed, Observation, Observer};
-use application_core::inbox::ports::{Consumer, Headers, Record};
-use domain_core::inbox::{Answer, Tries};
+use application_core::inbox::ports::{
+    Consumer, Endpoint, FailedAttempt, Headers, Received, Record,
+};
+use domain_core::inbox::Tries;
 use inbound_cli::complain;
+use outbound_callback_http::Callback;
 use outbound_persistence_postgres::{PostgresInbox, PostgresStore};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -30,8 +33,13 @@ pub(super) fn start<Stop: Future<Output = ()> + Send + 'static>(
         id: subscription.consumer.clone(),
         effect_generation: 0,
     };
-    let callback = Arc::new(callback(profile, subscription)?);
-    let inbox = Arc::new(store.forwarding_inbox(consumer, callback, PostgresInbox::MOST_STORED));
+    let printer = Arc::new(Printer {
+        name,
+        callback: callback(profile, subscription)?,
+        stall: Mutex::default(),
+    });
+    let inbox =
+        Arc::new(store.forwarding_inbox(consumer, printer.clone(), PostgresInbox::MOST_STORED));
     let mut contracts = contracts::Subscription::new(usize::MAX);
     for contract in &subscription.contracts {
         contracts.add_unchecked(contract);
@@ -42,10 +50,7 @@ pub(super) fn start<Stop: Future<Output = ()> + Send + 'static>(
         dead_letters: None,
         tries: Tries::DEFAULT,
         timer: Arc::new(ProcessTimer),
-        observer: Arc::new(Printer {
-            name,
-            stall: Mutex::default(),
-        }),
+        observer: printer,
     };
     let (clock, policy) = (
         Arc::new(ProcessClock::start()),
@@ -126,6 +131,7 @@ impl Feed for JournalFeed {
 /// Reports a subscription's deliveries and failures on standard error.
 struct Printer {
     name: String,
+    callback: Callback,
     /// The last reason for a stall, which the scheduler repeats on every poll.
     stall: Mutex<String>,
 }
@@ -134,10 +140,6 @@ impl Observer for Printer {
     fn observe(&self, observation: Observation<'_>) {
         let mut stall = self.stall.lock().unwrap_or_else(PoisonError::into_inner);
         let message = match observation {
-            Observation::Applied(_, answers) if answers.contains(&Answer::Applied) => {
-                stall.clear();
-                "delivered an event".to_owned()
-            }
             Observation::Waits(_, reason) if *stall != reason => {
                 reason.clone_into(&mut stall);
                 format!("stalled: {reason}")
@@ -148,10 +150,34 @@ impl Observer for Printer {
             }
             _ => return,
         };
+        self.print(&message);
+    }
+}
+
+#[async_trait::async_trait]
+impl Endpoint for Printer {
+    async fn send(&self, event: &Received) -> Result<(), FailedAttempt> {
+        self.callback.send(event).await?;
+        self.stall
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clear();
+        self.print(&format!(
+            "delivered {} v{}, event {}",
+            event.contract_id,
+            event.payload_version.value(),
+            event.event_id
+        ));
+        Ok(())
+    }
+}
+
+impl Printer {
+    fn print(&self, message: &str) {
         complain(format_args!(
             "subscription {}: {}",
             self.name,
-            super::printable(&message)
+            super::printable(message)
         ));
     }
 }

@@ -16,7 +16,7 @@ pub(super) async fn check(store: &PostgresStore, findings: &mut Findings) {
     };
     let problems = adoption_findings(&statuses);
     if problems.is_empty() && !statuses.is_empty() {
-        findings.fine(SUBJECT);
+        findings.fine(SUBJECT, "their rows are captured");
     }
     for problem in problems {
         match problem.stops {

@@ -77,7 +77,7 @@ fn record(
         what = format!("{what} as {}", login.table);
     }
     match result {
-        Ok(Ok(())) => findings.fine(what),
+        Ok(Ok(())) => findings.fine(what, "exists, and the principal has access"),
         Ok(Err(failure)) => findings.wrong(
             what,
             format!("{failure}. {}", BrokerKind::Kafka.advice(&failure)),
@@ -152,7 +152,7 @@ async fn destinations(
                     );
                 }
             }
-            _ => findings.fine(what),
+            _ => findings.fine(what, "exists with the required settings"),
         }
     }
 }
@@ -183,7 +183,7 @@ async fn consumer_groups(
         };
         let what = format!("consumer group {group}");
         match read.await {
-            Ok(_) => findings.fine(what),
+            Ok(_) => findings.fine(what, "its offsets are readable"),
             Err(error) => findings.warn(
                 what,
                 format!(

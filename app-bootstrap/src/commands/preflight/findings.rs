@@ -24,14 +24,14 @@ pub(super) struct Findings {
 
 /// The result of one check. A warning does not change the exit code.
 pub(super) enum Verdict {
-    Passed,
+    Passed(&'static str),
     Warning(String),
     Failed(String),
 }
 
 impl Findings {
-    pub(super) fn fine(&mut self, what: impl Into<String>) {
-        self.results.push((what.into(), Verdict::Passed));
+    pub(super) fn fine(&mut self, what: impl Into<String>, result: &'static str) {
+        self.results.push((what.into(), Verdict::Passed(result)));
     }
 
     pub(super) fn wrong(&mut self, what: impl Into<String>, why: impl Into<String>) {
@@ -51,9 +51,9 @@ impl Findings {
             .push((what.into(), Verdict::Warning(why.into())));
     }
 
-    pub(super) fn judge(&mut self, what: &str, wrong: &[String]) {
+    pub(super) fn judge(&mut self, what: &str, result: &'static str, wrong: &[String]) {
         match wrong {
-            [] => self.fine(what),
+            [] => self.fine(what, result),
             wrong => self.wrong(what, wrong.join("; ")),
         }
     }

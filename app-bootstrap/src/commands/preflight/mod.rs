@@ -55,7 +55,7 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
         results: Vec::new(),
     };
     match Tuple::of(profile).admit(profile.environment) {
-        Ok(()) => findings.fine("cards"),
+        Ok(()) => findings.fine("cards", "this build supports the profile"),
         Err(refused) => findings.wrong("cards", refused.to_string()),
     }
     production(profile, &mut findings);
@@ -64,7 +64,7 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
     receivers::check(profile, &mut findings).await;
     if let Some(authenticator) = profile.authenticator() {
         for (key, result) in authenticator.preflight().await {
-            findings.judge(key, result.err().as_slice());
+            findings.judge(key, "usable for authentication", result.err().as_slice());
         }
         if let Some(warning) = authenticator.approval_warning().await {
             findings.warn("operators.person-claim", warning);
@@ -83,12 +83,12 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
     }
     for (what, verdict) in findings.results {
         match (json, verdict) {
-            (true, Verdict::Passed) => say(json!({ "looked-at": what, "wrong": null }))?,
+            (true, Verdict::Passed(_)) => say(json!({ "looked-at": what, "wrong": null }))?,
             (true, Verdict::Warning(why)) => {
                 say(json!({ "looked-at": what, "wrong": null, "warning": why }))?
             }
             (true, Verdict::Failed(why)) => say(json!({ "looked-at": what, "wrong": why }))?,
-            (false, Verdict::Passed) => say(format_args!("  {what}"))?,
+            (false, Verdict::Passed(result)) => say(format_args!("  {what}: ok, {result}"))?,
             (false, Verdict::Warning(why)) => say(format_args!("? {what}: {why}"))?,
             (false, Verdict::Failed(why)) => say(format_args!("! {what}: {why}"))?,
         }
@@ -197,7 +197,10 @@ async fn reach(
         );
     }
     fitness.durable |= profile.durable_storage() && !platform.asynchronous_commit;
-    findings.judge(key, &unfit(&fitness, roles, wall_clock()));
+    let now = wall_clock();
+    let user = store.quoted_user().await;
+    let failures = unfit(&fitness, roles, user.as_deref().unwrap_or("the user"), now);
+    findings.judge(key, "connected to a durable primary", &failures);
     for warning in store.url_warnings().into_iter().chain(platform.warning) {
         findings.warn(key, warning);
     }
@@ -205,7 +208,7 @@ async fn reach(
 }
 
 /// What keeps an outbox from working there, or from being safe.
-fn unfit(fitness: &Fitness, roles: &[&str], now: DatabaseInstant) -> Vec<String> {
+fn unfit(fitness: &Fitness, roles: &[&str], user: &str, now: DatabaseInstant) -> Vec<String> {
     let apart = fitness.clock.epoch_micros().abs_diff(now.epoch_micros());
     let checks = [
         (
@@ -235,7 +238,7 @@ fn unfit(fitness: &Fitness, roles: &[&str], now: DatabaseInstant) -> Vec<String>
         };
         format!(
             "the database user lacks a role: run `countersign migrate`, then \
-                 GRANT {role} to the user{alternative}"
+                 GRANT {role} TO {user}{alternative}"
         )
     });
     wrong.chain(missing).collect()
@@ -264,7 +267,7 @@ async fn schema(
     let drift = "functions or privileges differ from the installed ones, as after a restore with --no-acl; run \
                  `countersign migrate`";
     if !store.has_drifted().await? {
-        findings.fine("schema");
+        findings.fine("schema", "up to date");
     } else if store.platform().await?.missing_roles.is_empty() {
         findings.warn("schema", drift);
     } else {
@@ -366,7 +369,7 @@ async fn published(
             "contracts",
             "no contracts are published; run `countersign contracts publish`",
         ),
-        [] => findings.fine("contracts"),
+        [] => findings.fine("contracts", "all are published"),
         missing => findings.unpublished(
             "contracts",
             format!(
@@ -410,8 +413,10 @@ mod tests {
             roles: vec!["countersign_relay".to_owned()],
         };
         let roles = ["countersign_relay", "countersign_operator"];
-        assert!(unfit(&fit, &roles[..1], at(14_000_000)).is_empty());
-        assert!(unfit(&fit, &roles, at(14_000_000))[0].contains("GRANT countersign_operator"));
+        assert!(unfit(&fit, &roles[..1], "relay", at(14_000_000)).is_empty());
+        assert!(
+            unfit(&fit, &roles, "relay", at(14_000_000))[0].contains("GRANT countersign_operator")
+        );
         let unfit_one = Fitness {
             version: 160_014,
             clock: at(0),
@@ -419,6 +424,6 @@ mod tests {
             durable: false,
             roles: Vec::new(),
         };
-        assert_eq!(unfit(&unfit_one, &roles, at(6_000_000)).len(), 5);
+        assert_eq!(unfit(&unfit_one, &roles, "relay", at(6_000_000)).len(), 5);
     }
 }

@@ -19,7 +19,7 @@ pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
     for (subscription, result) in profile.subscriptions.iter().zip(results) {
         let what = format!("subscription {}", subscription.consumer);
         match result {
-            Ok(Ok(())) => findings.fine(what),
+            Ok(Ok(())) => findings.fine(what, "its secrets and TLS settings are usable"),
             // One receiver must not block a rollout of the relays, so `prepare` only warns.
             Ok(Err(HandshakeError::Rejected(why))) if stage == Stage::Standalone => {
                 findings.wrong(what, why)

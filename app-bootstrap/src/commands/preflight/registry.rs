@@ -82,6 +82,6 @@ async fn run(
             Some(None) => {}
         }
     }
-    findings.judge(CHECK, &wrong);
+    findings.judge(CHECK, "reachable, with every pinned schema", &wrong);
     Ok(())
 }

@@ -22,7 +22,7 @@ pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
                     let finding = Finding::topic_not_durable(destination.id.clone(), warning);
                     findings.warn(format!("durability of {subject}"), finding.text);
                 }
-                findings.fine(subject);
+                findings.fine(subject, "exists with the required settings");
             }
             Err(failure) => findings.wrong(
                 subject,

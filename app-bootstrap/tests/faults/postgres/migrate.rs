@@ -10,7 +10,7 @@ use sqlx::Executor as _;
 use std::process::Stdio;
 
 /// Definitions and privileges as `pg_dump` prints them, sorted because grants have no fixed order.
-fn schema(url: &str) -> Vec<String> {
+pub(super) fn schema(url: &str) -> Vec<String> {
     let dump = tool("pg_dump")
         .args(["--schema-only", url])
         .output()

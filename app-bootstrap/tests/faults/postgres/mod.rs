@@ -1,8 +1,10 @@
 //! PostgreSQL as teams deploy it: replicated, restored, upgraded and migrated by automation.
 
 mod authority;
+mod messages;
 mod migrate;
 mod preflight;
+mod receipts;
 mod replication;
 mod session_role;
 mod single_user;

@@ -67,7 +67,7 @@ async fn a_plain_owner_installs_upgrades_serves_and_operates() {
     let report = preflight(&scene);
     assert!(
         report.contains("? database roles: single-user installation")
-            && report.contains("  schema\n"),
+            && report.contains("  schema: ok"),
         "{report}"
     );
     assert!(!report.contains("lacks a role"), "{report}");

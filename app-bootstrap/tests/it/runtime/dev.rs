@@ -283,6 +283,14 @@ async fn delivers_webhooks_of_any_size_across_restarts() {
         eventually("the deliveries are recorded", all).await;
     };
     recorded(31).await;
+    let ids = sqlx::query_scalar::<_, String>("SELECT event_id FROM countersign.inbox_consumption");
+    for id in ids.fetch_all(&mut scene.connect().await).await.unwrap() {
+        dev.logs(
+            &format!("billing: delivered shop.order.placed v1, event {id}"),
+            1,
+        )
+        .await;
+    }
 
     receiver.answer(|_, _| "503 Service Unavailable");
     append(&scene, "late", &order(&large)).await;

@@ -144,7 +144,7 @@ impl Consumer {
     fn with_store(name: &str, store: PostgresStore) -> Self {
         Self {
             name: name.to_owned(),
-            store,
+            store: store.with_required_role("countersign_consumer"),
             subscription: Subscription::new(usize::MAX),
             handlers: Handlers::default(),
             findings: Vec::new(),

@@ -28,6 +28,8 @@
 //! the business write and its append in one savepoint, and roll that back.
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "postgres")]
+mod check;
 mod contract;
 mod error;
 mod outbox;
@@ -38,6 +40,8 @@ mod schedule;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 
+#[cfg(feature = "postgres")]
+pub use check::CheckError;
 pub use contract::{Contract, Event};
 pub use countersign_derive::Event;
 pub use error::Error;

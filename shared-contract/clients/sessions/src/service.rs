@@ -49,7 +49,8 @@ pub struct Builder {
 impl Builder {
     fn new(pool: &PgPool, runs_handlers: bool) -> Self {
         Self {
-            database: PostgresStore::beside(pool, CONNECTIONS, runs_handlers),
+            database: PostgresStore::beside(pool, CONNECTIONS, runs_handlers)
+                .with_required_role("countersign_session"),
             actors: Vec::new(),
             concurrency: 8,
             timeout: Duration::from_secs(30),

@@ -8,7 +8,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use contracts::command::Origin;
 use contracts::{Contract, Findings, command, load, locked, retention_periods};
 use domain_core::identity::LogicalDestinationId;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -210,12 +210,10 @@ impl Project<'_> {
         &self,
         store: impl AsyncFnOnce(&[Contract]) -> anyhow::Result<Vec<Binding>>,
     ) -> anyhow::Result<()> {
-        self.publish_without_locking(store).await?;
-        // Locking comes last, so that a version the database rejected stays editable.
-        if self.development {
-            self.lock()?;
-        }
-        Ok(())
+        self.publish_changes(true, async |contracts| {
+            Ok((store(contracts).await?, Vec::new()))
+        })
+        .await
     }
 
     /// Runs `contracts publish --no-lock`.
@@ -226,9 +224,28 @@ impl Project<'_> {
         &self,
         store: impl AsyncFnOnce(&[Contract]) -> anyhow::Result<Vec<Binding>>,
     ) -> anyhow::Result<()> {
+        self.publish_changes(false, async |contracts| {
+            Ok((store(contracts).await?, Vec::new()))
+        })
+        .await
+    }
+
+    /// Runs `contracts publish`, and reports which versions are new. `store` also returns the versions that the database
+    /// had before, each with whether it is retired.
+    ///
+    /// # Errors
+    /// The same as for [`Self::publish`].
+    #[doc(hidden)]
+    pub async fn publish_changes(
+        &self,
+        lock: bool,
+        store: impl AsyncFnOnce(&[Contract]) -> anyhow::Result<(Vec<Binding>, Vec<(String, bool)>)>,
+    ) -> anyhow::Result<()> {
         let read = if self.development { load } else { locked };
         let contracts = read(self.contracts).map_err(one_per_line)?;
-        for binding in store(&contracts).await? {
+        let (bindings, existing) = store(&contracts).await?;
+        let is_retired: HashMap<_, _> = existing.into_iter().collect();
+        for binding in bindings {
             say(format_args!(
                 "bound destination {} to topic {} with {} partitions",
                 binding.destination, binding.topic, binding.partitions
@@ -243,11 +260,20 @@ impl Project<'_> {
                 .map_or_else(String::new, |period| {
                     format!(", with a retention period of {}", largest_unit(period))
                 });
+            let (action, state) = match is_retired.get(&contract.stem()) {
+                None => ("published", ""),
+                Some(false) => ("kept", "; its schema is unchanged"),
+                Some(true) => ("kept", "; it is still retired"),
+            };
             say(format_args!(
-                "published contract {} for destination {}{retention}",
+                "{action} contract {} for destination {}{retention}{state}",
                 contract.stem(),
                 contract.destination
             ))?;
+        }
+        // Locking comes last, so that a version the database rejected stays editable.
+        if lock && self.development {
+            self.lock()?;
         }
         Ok(())
     }

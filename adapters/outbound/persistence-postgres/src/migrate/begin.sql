@@ -32,8 +32,11 @@ BEGIN
         CREATE SCHEMA countersign;
     END IF;
     -- SECURITY DEFINER functions need all objects to have one owner, whichever administrator runs this.
-    PERFORM set_config('role', pg_get_userbyid(relowner), true) FROM pg_class
-      WHERE relnamespace = to_regnamespace('countersign') AND relname = 'outbox_event' AND pg_has_role(relowner, 'SET');
+    PERFORM set_config('role', pg_get_userbyid(relowner), true)
+       FROM (SELECT relowner FROM pg_class
+              WHERE relnamespace = to_regnamespace('countersign') AND relname IN ('outbox_event', 'inbox_receipt')
+              ORDER BY relname DESC LIMIT 1) AS installed
+      WHERE pg_has_role(relowner, 'SET');
 
     -- The layout of sqlx's migrator, which earlier releases read this table with.
     IF to_regclass('countersign.migration') IS NULL THEN
@@ -45,5 +48,9 @@ BEGIN
             checksum       bytea NOT NULL,
             execution_time bigint NOT NULL
         );
+    END IF;
+    -- A receipts-only schema has this row, which stops the releases that cannot extend it.
+    IF EXISTS (SELECT FROM countersign.migration WHERE version = 1 AND checksum = 'receipts 1') THEN
+        DELETE FROM countersign.migration WHERE version = 1;
     END IF;
 END $$

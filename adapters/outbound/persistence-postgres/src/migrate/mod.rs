@@ -7,12 +7,14 @@
 mod blockers;
 mod inspect;
 mod layout1;
+mod receipts;
 mod roles;
 mod script;
 mod source;
 
 pub use inspect::{Platform, SchemaPresence};
 pub use layout1::{Layout1, Layout1Import};
+pub use receipts::receipts_script;
 pub use script::{SCHEMA_VERSION, migration_script};
 
 use crate::PostgresStore;
@@ -79,21 +81,32 @@ impl PostgresStore {
         &self,
         mut report: impl FnMut(String) + Send,
     ) -> Result<(), StoreError> {
-        if let Some(reason) = self.platform().await?.unsupported {
-            return Err(Fault::Unready(reason).into());
-        }
-        let mut connection = self.dedicated_connection().await?;
+        let mut connection = self.connect_to_migrate().await?;
         loop {
-            match step_with_retries(self, &mut connection, Task::Schema, &mut report).await? {
-                Step::More(changes) => changes.into_iter().for_each(&mut report),
-                Step::Last(changes) => break changes.into_iter().for_each(report),
-                Step::Rejected(reason) | Step::NeedsContracts(reason) | Step::Waiting(reason) => {
+            match step_with_retries(self, &mut connection, Task::Schema, &mut report).await {
+                Ok(Step::More(changes)) => changes.into_iter().for_each(&mut report),
+                Ok(Step::Last(changes)) => break changes.into_iter().for_each(report),
+                Ok(
+                    Step::Rejected(reason) | Step::NeedsContracts(reason) | Step::Waiting(reason),
+                ) => {
                     return Err(Fault::Refused(reason).into());
+                }
+                Err(fault) => {
+                    drop(connection);
+                    return Err(self.explain_to_owner(fault).await);
                 }
             }
         }
         drop(connection.close().await);
         Ok(())
+    }
+
+    /// Rejects an unsupported server before anything is changed.
+    async fn connect_to_migrate(&self) -> Result<PgConnection, StoreError> {
+        if let Some(reason) = self.platform().await?.unsupported {
+            return Err(Fault::Unready(reason).into());
+        }
+        Ok(self.dedicated_connection().await?)
     }
 }
 
@@ -166,12 +179,18 @@ async fn step(
         .iter()
         .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)));
     let history: Vec<(i64, String)> = history.collect::<sqlx::Result<_>>()?;
+    // A receipts-only schema loses its guard row in this transaction, which must therefore also record the migration
+    // of its tables. An earlier release would take them for proof that the migration was applied.
+    let has_receipts = "SELECT WHERE to_regclass('countersign.inbox_receipt') IS NOT NULL";
+    let extends_receipts = history.is_empty() && !run(connection, has_receipts).await?.is_empty();
+    let mut changes = Vec::new();
     for (migration, version) in VERSIONED.iter().zip(1..) {
         match history.iter().find(|(applied, _)| *applied == version) {
             None => {
-                return Ok(Step::More(vec![
-                    apply(connection, migration, version).await?,
-                ]));
+                changes.push(apply(connection, migration, version).await?);
+                if !extends_receipts || version >= receipts::VERSION {
+                    return Ok(Step::More(changes));
+                }
             }
             Some((_, checksum)) if *checksum == migration.checksum() => {}
             Some(_) => {
@@ -182,7 +201,6 @@ async fn step(
             }
         }
     }
-    let mut changes = Vec::new();
     if history
         .iter()
         .all(|(version, _)| *version <= LATEST_VERSION)
@@ -206,11 +224,7 @@ async fn apply(
          SELECT FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace AND proname = '{marker}'"
     );
     let action = if run(connection, &exists).await?.is_empty() {
-        // The schema exists by now, and this statement would demand CREATE on the database regardless.
-        let sql = migration
-            .sql
-            .replace("CREATE SCHEMA IF NOT EXISTS countersign;", "");
-        run_file(connection, &sql).await?;
+        run_file(connection, &migration.statements()).await?;
         "applied"
     } else {
         "recorded existing"

@@ -11,20 +11,11 @@ pub const SCHEMA_VERSION: i64 = LATEST_VERSION;
 
 /// A `DO` statement that brings an empty database, or the schema of any earlier release, up to date.
 pub fn migration_script() -> String {
-    let prelude = include_str!("begin.sql").lines();
-    let prelude: Vec<_> = prelude
-        .skip_while(|line| !line.starts_with("SET LOCAL"))
-        .collect();
-    let mut steps = execute(&prelude.join("\n"));
+    let mut steps = prelude();
     for (migration, version) in VERSIONED.iter().zip(1..) {
         let (name, description) = (migration.name, migration.description());
         let (marker, checksum) = (migration.marker().unwrap_or_default(), migration.checksum());
-        // As in `migrate`: the schema exists, and this statement would demand CREATE on the database.
-        let apply = roles::execute(
-            &migration
-                .sql
-                .replace("CREATE SCHEMA IF NOT EXISTS countersign;", ""),
-        );
+        let apply = roles::execute(&migration.statements());
         steps += &format!(
             "
 IF NOT EXISTS (SELECT FROM countersign.migration WHERE version = {version}) THEN
@@ -45,6 +36,30 @@ END IF;
         execute(include_str!("seed.sql")),
     );
     let digest = repeatable_digest();
+    statement(&format!(
+        "{steps}
+-- A later release keeps its own functions and privileges.
+IF NOT EXISTS (SELECT FROM countersign.migration WHERE version > {LATEST_VERSION}) THEN
+{definitions}
+    INSERT INTO countersign.installation (source_digest, catalog_digest) VALUES ('{digest}', (
+{CATALOG_DIGEST}
+    )) ON CONFLICT (only_row) DO UPDATE SET source_digest = excluded.source_digest, catalog_digest = excluded.catalog_digest;
+END IF;
+{seed}"
+    ))
+}
+
+/// `begin.sql` for a transaction that is already open.
+pub(super) fn prelude() -> String {
+    let lines = include_str!("begin.sql").lines();
+    let lines: Vec<_> = lines
+        .skip_while(|line| !line.starts_with("SET LOCAL"))
+        .collect();
+    execute(&lines.join("\n"))
+}
+
+/// A `DO` statement that checks the server, runs the PL/pgSQL `body` and restores the caller's settings.
+pub(super) fn statement(body: &str) -> String {
     format!(
         "DO $countersign$
 DECLARE
@@ -59,15 +74,7 @@ END IF;
 IF to_regclass('countersign.outbox_delivery_attempt_observation') IS NOT NULL THEN
     RAISE EXCEPTION 'schema countersign holds a layout 1 outbox; run `countersign migrate` for the next step';
 END IF;
-{steps}
--- A later release keeps its own functions and privileges.
-IF NOT EXISTS (SELECT FROM countersign.migration WHERE version > {LATEST_VERSION}) THEN
-{definitions}
-    INSERT INTO countersign.installation (source_digest, catalog_digest) VALUES ('{digest}', (
-{CATALOG_DIGEST}
-    )) ON CONFLICT (only_row) DO UPDATE SET source_digest = excluded.source_digest, catalog_digest = excluded.catalog_digest;
-END IF;
-{seed}
+{body}
 PERFORM set_config(key, value, true) FROM jsonb_each_text(caller_settings) WHERE value IS NOT NULL;
 END $countersign$"
     )

@@ -24,7 +24,7 @@ pub(super) const REPEATABLE: &str = include!(concat!(env!("OUT_DIR"), "/repeatab
 /// The markers that were released before [`Versioned::marker`] derived them. A new migration needs no entry.
 const RELEASED_MARKERS: &[(&str, Option<&str>)] = &[
     ("0001_outbox", Some("outbox_waiting")),
-    ("0002_append", Some("refuse")),
+    ("0002_append", Some("is_token")),
     ("0003_publish", Some("publish_contract")),
     ("0004_relay", Some("outbox_part")),
     ("0005_operator", Some("outbox_release")),
@@ -44,7 +44,8 @@ const RELEASED_MARKERS: &[(&str, Option<&str>)] = &[
     ("0018_session_hosts", Some("command_host")),
     ("0019_layout1_import", Some("layout1_import")),
     ("0020_adoption", Some("outbox_adoption")),
-    ("0021_client_support", Some("inbox_receipt")),
+    // A receipts-only schema has its tables, so `Versioned::statements` makes it safe to repeat.
+    ("0021_client_support", None),
     ("0022_polled_tables", Some("outbox_polled_row")),
     ("0023_development", Some("outbox_development")),
     ("0024_history", None),
@@ -72,6 +73,27 @@ impl Versioned {
             Some((_, marker)) => *marker,
             None => created_tables(self.sql).next(),
         }
+    }
+
+    /// The SQL to run, which tolerates the objects of a receipts-only schema. `packaged/template.sql` makes the same edits.
+    pub(super) fn statements(&self) -> String {
+        let edits: &[(&str, &str)] = match self.name {
+            // The schema exists by now, and this statement would demand CREATE on the database regardless.
+            "0001_outbox" => &[("CREATE SCHEMA IF NOT EXISTS countersign;", "")],
+            "0002_append" => &[(
+                "CREATE FUNCTION refuse",
+                "CREATE OR REPLACE FUNCTION refuse",
+            )],
+            "0021_client_support" => &[
+                ("ADD COLUMN", "ADD COLUMN IF NOT EXISTS"),
+                ("CREATE TABLE", "CREATE TABLE IF NOT EXISTS"),
+                ("CREATE INDEX", "CREATE INDEX IF NOT EXISTS"),
+            ],
+            _ => &[],
+        };
+        edits
+            .iter()
+            .fold(self.sql.to_owned(), |sql, (old, new)| sql.replace(old, new))
     }
 
     /// The checksum that sqlx's migrator stores, in hexadecimal.

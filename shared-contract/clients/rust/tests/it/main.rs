@@ -2,6 +2,7 @@
 
 mod append;
 mod autocommit;
+mod check;
 mod database;
 mod everything;
 mod golden;

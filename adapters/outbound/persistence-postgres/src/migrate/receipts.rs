@@ -1,0 +1,82 @@
+//! The part of the schema that a receiving service deduplicates with.
+//!
+//! Invariant: its tables and functions are cut from the migration files, so that a full migration can keep them.
+
+use super::script::{prelude, statement};
+use super::source::{REPEATABLE, VERSIONED};
+use crate::PostgresStore;
+use application_core::store::StoreError;
+use sqlx::Connection as _;
+
+/// The migration that ends with the receipt tables.
+pub(super) const VERSION: i64 = 21;
+
+const FUNCTIONS: [&str; 5] = [
+    "purge_receipts",
+    "receive",
+    "refuse",
+    "fail_commit",
+    "try_receive",
+];
+
+/// A `DO` statement that installs or repairs the receipts. It leaves a full schema, or that of a later release, alone.
+#[doc(hidden)]
+pub fn receipts_script() -> String {
+    let prelude = prelude().replace(
+        "'business', 'relay', 'consumer', 'operator', 'reader', 'session', 'executor'",
+        "'consumer'",
+    );
+    let (_, tables) = VERSIONED[VERSION as usize - 1]
+        .sql
+        .split_once("CREATE TABLE ")
+        .expect("a released migration does not change");
+    let functions = FUNCTIONS.map(definition).join("\n\n");
+    let rest = include_str!("receipts.sql");
+    statement(&format!(
+        "{prelude}
+
+IF to_regclass('countersign.outbox_event') IS NULL AND NOT EXISTS (TABLE countersign.migration) THEN
+
+IF to_regclass('countersign.inbox_receipt') IS NULL THEN
+CREATE TABLE {tables}END IF;
+
+{functions}
+
+{rest}
+ELSIF to_regproc('countersign.try_receive') IS NULL OR to_regclass('countersign.inbox_receipt') IS NULL THEN
+    RAISE EXCEPTION 'schema countersign holds an outbox without receipts; run `countersign migrate` without --only'
+        USING ERRCODE = 'CS001';
+END IF;"
+    ))
+}
+
+fn definition(name: &str) -> String {
+    let (start, end) = (format!("CREATE OR REPLACE FUNCTION {name}("), "\nEND $$;");
+    let (body, _) = REPEATABLE
+        .split_once(&start)
+        .and_then(|(_, rest)| rest.split_once(end))
+        .expect("a repeatable migration defines the function");
+    format!("{start}{body}{end}")
+}
+
+impl PostgresStore {
+    /// Runs [`receipts_script`], and returns whether the role `countersign_consumer` exists.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn migrate_receipts(&self) -> Result<bool, StoreError> {
+        let mut connection = self.connect_to_migrate().await?;
+        let install = format!(
+            "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; {}; \
+             SELECT WHERE to_regrole('countersign_consumer') IS NOT NULL; COMMIT",
+            receipts_script()
+        );
+        let result = super::run(&mut connection, &install).await;
+        drop(connection.close().await);
+        match result {
+            Ok(role) => Ok(!role.is_empty()),
+            Err(error) => Err(self.explain_to_owner(error.into()).await),
+        }
+    }
+}

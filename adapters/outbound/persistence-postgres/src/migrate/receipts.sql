@@ -1,0 +1,20 @@
+-- The client libraries' test helpers call this as the schema's owner. Without an outbox, there is nothing to publish.
+CREATE OR REPLACE FUNCTION prepare_test_database(files json) RETURNS integer LANGUAGE sql SET search_path FROM CURRENT
+AS $$
+    DELETE FROM inbox_receipt;
+    DELETE FROM inbox_receipt_horizon;
+    SELECT 0
+$$;
+
+REVOKE ALL ON ALL FUNCTIONS IN SCHEMA countersign FROM PUBLIC;
+REVOKE ALL ON ALL TABLES IN SCHEMA countersign FROM PUBLIC;
+-- On a server without the role, the application connects as the schema's owner.
+IF to_regrole('countersign_consumer') IS NOT NULL THEN
+    GRANT USAGE ON SCHEMA countersign TO countersign_consumer;
+    GRANT SELECT, INSERT, DELETE ON inbox_receipt TO countersign_consumer;
+    GRANT SELECT, INSERT, UPDATE ON inbox_receipt_horizon TO countersign_consumer;
+    GRANT EXECUTE ON FUNCTION receive, purge_receipts, try_receive, fail_commit, refuse TO countersign_consumer;
+END IF;
+
+-- This is not the checksum of migration 1, so a release that does not know the row refuses before it changes anything.
+INSERT INTO migration (version, description, success, checksum, execution_time) VALUES (1, 'receipts only', true, 'receipts 1', 0);

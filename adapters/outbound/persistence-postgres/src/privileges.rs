@@ -1,0 +1,70 @@
+//! Adds the `GRANT` statement that the database user needs to a "permission denied" error.
+//!
+//! Invariant: the server names the user, because a pooler or the setting `role` can make it differ from the URL's.
+
+use crate::PostgresStore;
+use crate::errors::{ANY_ROLE, Fault};
+use application_core::store::StoreError;
+use sqlx::Row as _;
+
+/// The source of the advice for a missing privilege.
+#[derive(Clone, Copy)]
+pub(crate) enum PrivilegeAdvice {
+    Text(&'static str),
+    Role(&'static str),
+}
+
+impl PostgresStore {
+    /// Names the role that this store's work needs, for the advice in a "permission denied" error.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_required_role(mut self, role: &'static str) -> Self {
+        self.privilege_advice = PrivilegeAdvice::Role(role);
+        self
+    }
+
+    /// The user's name as a SQL identifier, or `None` if the database is unavailable.
+    #[doc(hidden)]
+    pub async fn quoted_user(&self) -> Option<String> {
+        self.read_text("SELECT quote_ident(current_user)").await
+    }
+
+    /// Converts to the port's error.
+    pub(crate) async fn explain(&self, fault: Fault) -> StoreError {
+        let role = match (self.privilege_advice, &fault) {
+            (PrivilegeAdvice::Role(role), Fault::Denied(_)) => role,
+            (PrivilegeAdvice::Role(_), _) => return fault.into(),
+            (PrivilegeAdvice::Text(advice), _) => return fault.into_error(advice),
+        };
+        // If the user has the role, or the server lacks it, the cause is another one.
+        let grant = format!(
+            "SELECT format('GRANT {role} TO %I%s', rolname, CASE WHEN NOT rolinherit THEN ' WITH INHERIT TRUE' END) \
+               FROM pg_roles WHERE rolname = current_user AND NOT pg_has_role(to_regrole('{role}'), 'USAGE')"
+        );
+        match self.read_text(&grant).await {
+            Some(grant) => fault.into_error(&format!(
+                "the database user lacks a role: have an administrator run `{grant}`, or connect as a user that has it"
+            )),
+            None => fault.into_error(ANY_ROLE),
+        }
+    }
+
+    /// Like [`Self::explain`], for a migration.
+    pub(crate) async fn explain_to_owner(&self, fault: Fault) -> StoreError {
+        if !matches!(fault, Fault::Denied(_)) {
+            return fault.into();
+        }
+        let advice = "SELECT coalesce( \
+            (SELECT format('`migrate` must run as the owner of schema countersign and its tables; the schema belongs to %s', \
+                           nspowner::regrole) FROM pg_namespace WHERE nspname = 'countersign'), \
+            format('run `migrate` as the database owner, or have the owner run `GRANT CREATE ON DATABASE %I TO %I`', \
+                   current_database(), current_user))";
+        fault.into_error(self.read_text(advice).await.as_deref().unwrap_or(ANY_ROLE))
+    }
+
+    async fn read_text(&self, query: &str) -> Option<String> {
+        let (tx, rows) = self.begin(self.deadline, query).await.ok()?;
+        tx.rollback().await.ok()?;
+        rows.first()?.try_get(0).ok()
+    }
+}

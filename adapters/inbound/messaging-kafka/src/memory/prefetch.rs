@@ -193,6 +193,7 @@ fn pass_markers<C: Context>(client: &BaseConsumer<C>, partitions: &[Partition<C>
         let buffer = lock(buffer);
         if buffer.is_empty()
             && !buffer.is_paused()
+            && !shared.status.is_truncated(grant.partition)
             && shared.ownership().next(grant.partition) >= buffer.taken_to
             && let Some(found) = positions.find_partition(&shared.topic, grant.partition)
             && let Offset::Offset(next) = found.offset()

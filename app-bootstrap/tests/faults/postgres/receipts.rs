@@ -1,6 +1,6 @@
 //! `migrate --only receipts`, and the full migration that may follow it.
 
-use super::migrate::{apply_files, schema};
+use super::migrate::apply_files;
 use super::{
     assert_fails, create_database, create_user, dump_and_restore, execute, scene_on, value,
 };
@@ -11,6 +11,16 @@ use sqlx::Executor as _;
 const INSTALL: [&str; 3] = ["migrate", "--only", "receipts"];
 const RECEIVE: &str = "countersign.receive('billing', 'e-1', 'body')";
 const TABLES: &str = "SELECT string_agg(tablename, ' ' ORDER BY tablename) FROM pg_tables WHERE schemaname = 'countersign'";
+
+/// Migration 10 sets a TOAST option on all tables that exist by then, and so on receipts that were installed first.
+fn schema(url: &str) -> Vec<String> {
+    let mut lines = super::migrate::schema(url);
+    for line in &mut lines {
+        *line = line.replace(", toast.vacuum_truncate=off", "");
+    }
+    lines.sort();
+    lines
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_migration_keeps_the_receipts_and_gives_the_usual_schema() {

@@ -66,7 +66,7 @@ func (o *Outbox) appendMany(ctx context.Context, tx transaction, events []Outgoi
 			if o.recorder == nil && !isDryRun(tx) {
 				abort(ctx, tx)
 			}
-			return nil, &BatchError{index, &Refused{event.contract, findings}}
+			return nil, &BatchError{index, newRefused(batch[index], findings)}
 		}
 	}
 	ids := make([]string, len(events))
@@ -84,7 +84,7 @@ func (o *Outbox) appendMany(ctx context.Context, tx transaction, events []Outgoi
 	if SQLState(err) == "CS001" {
 		if match := rejectedIndex.FindStringSubmatch(err.Error()); match != nil {
 			index, _ := strconv.Atoi(match[1])
-			return nil, &BatchError{index, &Refused{events[index].contract, strings.Split(detail(err), "\n")}}
+			return nil, &BatchError{index, newRefused(batch[index], strings.Split(detail(err), "\n"))}
 		}
 	}
 	if err != nil || joined == "" {

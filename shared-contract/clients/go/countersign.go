@@ -41,6 +41,26 @@ type Refused struct {
 	Contract string
 	// Each offending field and rule, without payload values.
 	Findings []string
+	// If the payload has undeclared fields, names them and the contract version.
+	Hint string
+}
+
+// The validator reports a field that unevaluatedProperties forbids as "not allowed".
+var undeclared = regexp.MustCompile(`^(.*): (?:additionalProperties|not allowed)$`)
+
+func newRefused(event pgx.NamedArgs, findings []string) *Refused {
+	refused := &Refused{Contract: fmt.Sprint(event["contract"]), Findings: findings}
+	var fields []string
+	for _, finding := range findings {
+		if match := undeclared.FindStringSubmatch(finding); match != nil {
+			fields = append(fields, match[1])
+		}
+	}
+	if fields != nil {
+		refused.Hint = fmt.Sprintf("version %d of %s does not declare %s; remove each undeclared field, or append with a version that declares it",
+			event["version"], refused.Contract, strings.Join(fields, ", "))
+	}
+	return refused
 }
 
 func (r *Refused) Error() string {
@@ -56,10 +76,15 @@ type Outbox struct {
 	injectTrace     func(context.Context, map[string]string)
 }
 
-// Load reads the contracts of a folder: os.DirFS("messaging/contracts"), or one that is embedded.
+// Load reads the contracts of a folder: os.DirFS("messaging/contracts"), or one that is embedded. If the folder has
+// no contracts, as the root of an embed.FS has not, it reads the one folder below it that has.
 func Load(contracts fs.FS) (*Outbox, error) {
-	files, err := fs.ReadDir(contracts, ".")
 	outbox := &Outbox{schemas: map[string]*schema{}}
+	contracts, err := contractsDirectory(contracts)
+	if err != nil {
+		return outbox, err
+	}
+	files, err := fs.ReadDir(contracts, ".")
 	for _, file := range files {
 		if stem, found := strings.CutSuffix(file.Name(), ending); found {
 			text, failed := fs.ReadFile(contracts, file.Name())
@@ -176,7 +201,7 @@ func (o *Outbox) append(
 	}
 	switch {
 	case len(findings) > 0 && (o.recorder != nil || isDryRun(tx)):
-		return "", &Refused{contract, findings}
+		return "", newRefused(event, findings)
 	case o.recorder != nil:
 		return o.recorder.record(event), nil
 	case isDryRun(tx):
@@ -199,7 +224,7 @@ func (o *Outbox) append(
 	}
 	id, err := run(ctx, tx, query, arguments...)
 	if SQLState(err) == "CS001" {
-		return "", &Refused{contract, strings.Split(detail(err), "\n")}
+		return "", newRefused(event, strings.Split(detail(err), "\n"))
 	}
 	return id, err
 }

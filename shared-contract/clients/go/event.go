@@ -22,6 +22,13 @@ type Event struct {
 	AggregateID string
 	// Nil for a tombstone record.
 	Payload json.RawMessage
+	// These and the following fields are also zero if the record has them in another syntax.
+	CorrelationID, CausationID string
+	OccurredAt                 time.Time
+	// The aggregate's version.
+	Sequence int64
+	// Orders events that share a sequence.
+	EventIndex int
 }
 
 // String leaves out the payload and the tenant, so that an event can be logged.
@@ -65,9 +72,13 @@ func EventFromKafka[H KafkaHeader](value []byte, headers []H, timestamp time.Tim
 	case named["ce_id"] != "":
 		event, ok = fromHeaders(value,
 			named["ce_id"], named["ce_tenantid"], named["ce_contractid"], named["ce_payloadversion"], named["ce_subject"])
+		event = event.withContext(
+			named["ce_correlationid"], named["ce_causationid"], named["ce_time"], named["ce_aggregatesequence"], named["ce_eventindex"])
 	case named["id"] != "" && (named["aggregate-id"] != "" || named["contract-id"] == ""):
 		event, ok = fromHeaders(value,
 			named["id"], named["tenant-id"], named["contract-id"], named["payload-version"], named["aggregate-id"])
+		event = event.withContext(
+			named["correlation-id"], named["causation-id"], named["occurred-at"], named["aggregate-sequence"], named["event-index"])
 	default:
 		event, ok = fromEnvelope(value)
 	}
@@ -88,14 +99,20 @@ func fromEnvelope(content []byte) (Event, bool) {
 	var envelope struct {
 		EventID, TenantID, ContractID string
 		PayloadVersion                int
-		Aggregate                     struct{ ID string }
-		Payload                       json.RawMessage
+		Aggregate                     struct {
+			ID                   string
+			Sequence, EventIndex lenientText
+		}
+		CorrelationID, CausationID, OccurredAt lenientText
+		Payload                                json.RawMessage
 	}
 	err := json.Unmarshal(content, &envelope)
-	return Event{
+	event := Event{
 		ID: envelope.EventID, TenantID: envelope.TenantID, Contract: envelope.ContractID,
 		Version: envelope.PayloadVersion, AggregateID: envelope.Aggregate.ID, Payload: envelope.Payload,
-	}, err == nil && envelope.Payload != nil
+	}
+	return event.withContext(envelope.CorrelationID.text, envelope.CausationID.text, envelope.OccurredAt.text,
+		envelope.Aggregate.Sequence.digits, envelope.Aggregate.EventIndex.digits), err == nil && envelope.Payload != nil
 }
 
 func fromCloudEvent(content []byte) (Event, bool) {
@@ -103,12 +120,16 @@ func fromCloudEvent(content []byte) (Event, bool) {
 		ID, TenantID, ContractID, Subject string
 		PayloadVersion                    json.Number
 		Data                              json.RawMessage
+		CorrelationID, CausationID, Time  lenientText
+		AggregateSequence, EventIndex     lenientText
 	}
 	if json.Unmarshal(content, &document) != nil {
 		return Event{}, false
 	}
-	return fromHeaders(document.Data,
+	event, ok := fromHeaders(document.Data,
 		document.ID, document.TenantID, document.ContractID, document.PayloadVersion.String(), document.Subject)
+	return event.withContext(document.CorrelationID.text, document.CausationID.text, document.Time.text,
+		document.AggregateSequence.digits, document.EventIndex.digits), ok
 }
 
 func fromHeaders(payload []byte, id, tenantID, contract, version, aggregateID string) (Event, bool) {
@@ -121,4 +142,28 @@ func fromHeaders(payload []byte, id, tenantID, contract, version, aggregateID st
 		event.Version, err = strconv.Atoi(version)
 	}
 	return event, err == nil && (event.Payload == nil || json.Valid(payload))
+}
+
+// lenientText accepts any JSON value, because another producer's use of a name must not make its record malformed.
+type lenientText struct {
+	text   string // empty unless the value is a string
+	digits string // the value without quotes
+}
+
+func (l *lenientText) UnmarshalJSON(value []byte) error {
+	_ = json.Unmarshal(value, &l.text)
+	l.digits = strings.Trim(string(value), `"`)
+	return nil
+}
+
+func (e Event) withContext(correlationID, causationID, occurredAt, sequence, eventIndex string) Event {
+	e.CorrelationID, e.CausationID = correlationID, causationID
+	e.OccurredAt, _ = time.Parse(time.RFC3339, strings.ToUpper(occurredAt))
+	if number, err := strconv.ParseUint(sequence, 10, 63); err == nil {
+		e.Sequence = int64(number)
+	}
+	if number, err := strconv.ParseUint(eventIndex, 10, 31); err == nil {
+		e.EventIndex = int(number)
+	}
+	return e
 }

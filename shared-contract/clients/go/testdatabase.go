@@ -2,6 +2,7 @@ package countersign
 
 import (
 	"context"
+	"embed"
 	"encoding/json"
 	"io/fs"
 	"strings"
@@ -11,7 +12,7 @@ import (
 
 // PrepareTestDatabase deletes a migrated test database's events and receipts, and publishes the contracts that it
 // lacks. Call it as the schema's owner. It fails on a database on which a relay has run. Destinations get default
-// settings, because the profile is not read.
+// settings, because the profile is not read. A receiver passes nil as the contracts.
 func PrepareTestDatabase(ctx context.Context, tx pgx.Tx, contracts fs.FS) error {
 	return prepareTestDatabase(ctx, pgxTransaction{tx}, contracts)
 }
@@ -22,6 +23,13 @@ func PrepareTestDatabaseSQL(ctx context.Context, tx SQLTx, contracts fs.FS) erro
 }
 
 func prepareTestDatabase(ctx context.Context, tx transaction, contracts fs.FS) error {
+	if contracts == nil {
+		contracts = embed.FS{} // an empty directory
+	}
+	contracts, err := contractsDirectory(contracts)
+	if err != nil {
+		return err
+	}
 	entries, err := fs.ReadDir(contracts, ".")
 	if err != nil {
 		return err

@@ -13,24 +13,25 @@ from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
 from os import PathLike
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypedDict, Union
 from uuid import UUID
 
+from ._contracts import ContractMismatch, check_published, check_published_async, contracts_directory
 from ._guard import AlreadyInTransaction, TransactionAborted, TransactionEnded
 from ._inbox import Event, IdentityCollision, Inbox, InboxError, MalformedEvent, TooOld
 from ._metadata import request_id, trace_context
 from ._misuse import TransactionWarning
-from ._schema import Schema
+from ._record_metadata import RecordMetadata
+from ._schema import Schema, undeclared_hint
 from ._transactions import AsyncHandle, Handle, detail, run, run_async, sqlstate
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 __all__ = [
-    "AlreadyInTransaction", "AsyncHandle", "Event", "Handle", "Id", "IdentityCollision", "Inbox", "InboxError",
-    "MalformedEvent", "NewEvent", "Options", "Outbox", "Payload", "Refused", "TooOld", "TransactionAborted",
-    "TransactionEnded", "TransactionWarning", "sqlstate",
+    "AlreadyInTransaction", "AsyncHandle", "ContractMismatch", "Event", "Handle", "Id", "IdentityCollision", "Inbox",
+    "InboxError", "MalformedEvent", "NewEvent", "Options", "Outbox", "Payload", "RecordMetadata", "Refused", "TooOld",
+    "TransactionAborted", "TransactionEnded", "TransactionWarning", "sqlstate",
 ]
 
 # The parameters of `countersign.append`, in order.
@@ -93,26 +94,29 @@ class NewEvent:
 class Refused(ValueError):
     """The event failed validation. `findings` lists up to 20 offending fields and rules, without payload values.
 
-    After `append_many`, `index` is the event's position in the batch.
+    After `append_many`, `index` is the event's position in the batch. If the payload has undeclared fields, `hint`
+    names them and the contract version.
     """
 
-    def __init__(self, contract: str, findings: list[str], index: int | None = None) -> None:
+    def __init__(self, contract: str, findings: list[str], index: int | None = None, hint: str | None = None) -> None:
         position = "" if index is None else f" at index {index}"
         super().__init__(f"{contract}{position} is refused: {'; '.join(findings)}")
         self.findings = findings
         self.index = index
+        self.hint = hint
 
 
 class Outbox:
     """Appends events for the contracts in a directory. Create one at startup; it is thread-safe.
 
+    If the directory has no contracts, the one directory below it that has is used.
     With `newest_version`, an append without a `version` uses its contract's highest version in the directory.
     """
 
     def __init__(self, contracts: str | PathLike[str], *, newest_version: bool = False) -> None:
         self._schemas: dict[str, Schema] = {}
         self._default_versions: dict[str, int] = {}
-        for file in Path(contracts).iterdir():
+        for file in contracts_directory(contracts).iterdir():
             if not file.name.endswith(".schema.json"):
                 continue
             try:
@@ -122,6 +126,17 @@ class Outbox:
             self._schemas[file.name.removesuffix(".schema.json")] = schema
             if newest_version and (name := re.fullmatch(r"(.+)\.v([0-9]+)\.schema\.json", file.name)):
                 self._default_versions[name[1]] = max(int(name[2]), self._default_versions.get(name[1], 1))
+
+    def check_contracts(self, connection: Handle) -> None:
+        """Raises `ContractMismatch` if a contract is not published, has another schema there, or is retired.
+
+        Call it at startup, with a handle that `append` takes, in a transaction or not. It changes nothing.
+        """
+        check_published(connection, self._schemas)
+
+    async def check_contracts_async(self, connection: AsyncHandle) -> None:
+        """`check_contracts` on the handles of `append_async`."""
+        await check_published_async(connection, self._schemas)
 
     def append(
         self, connection: Handle, contract: str, aggregate_id: Id, sequence: int | None,
@@ -249,7 +264,7 @@ class Outbox:
             try:
                 _, values = self._call(event.contract, event.aggregate_id, event.sequence, event.payload, **event.options)
             except Refused as refused:
-                raise Refused(event.contract, refused.findings, index) from None
+                raise Refused(event.contract, refused.findings, index, refused.hint) from None
             members.append({name: value for name, value in zip(_ARGUMENTS, values) if value is not None})
         text = _to_json(members)
         # PostgreSQL's error for this character would quote part of the batch.
@@ -281,7 +296,7 @@ class Outbox:
         if isinstance(occurred_at, datetime) and occurred_at.utcoffset() is None:
             findings.append("occurred_at: must be timezone-aware")  # the session's would be taken
         if findings:
-            raise Refused(contract, findings)
+            raise Refused(contract, findings, hint=undeclared_hint(contract, version, findings))
         return (
             "SELECT countersign.append(%s, %s::text, %s, %s::bigint, %s::integer, %s::integer, %s::text,"
             " %s::timestamptz, %s::text, %s::text, %s, %s, %s::text, %s)",

@@ -3,7 +3,7 @@
 import json
 import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from inspect import isasyncgen, isawaitable, isgenerator
@@ -63,6 +63,12 @@ class Event:
     version: int | None = None
     aggregate_id: str | None = None
     payload: Any = field(default=None, repr=False)  # parsed JSON, or None for a tombstone record
+    # Each of these is None if the record lacks it or has it in another syntax.
+    correlation_id: str | None = field(default=None, repr=False, compare=False)
+    causation_id: str | None = field(default=None, repr=False, compare=False)
+    occurred_at: datetime | None = field(default=None, repr=False, compare=False)
+    sequence: int | None = field(default=None, repr=False, compare=False)  # the aggregate's version
+    event_index: int | None = field(default=None, repr=False, compare=False)  # orders events that share a sequence
 
     @classmethod
     def from_webhook(cls, body: bytes | str) -> "Event":
@@ -153,9 +159,13 @@ class Inbox:
         )
 
 
-_HEADERS = ("id", "tenant-id", "contract-id", "payload-version", "aggregate-id")
-_ATTRIBUTES = ("id", "tenantid", "contractid", "payloadversion", "subject")
-_MEMBERS = ("eventId", "tenantId", "contractId", "payloadVersion", "aggregateId")
+_HEADERS = ("id", "tenant-id", "contract-id", "payload-version", "aggregate-id",
+            "correlation-id", "causation-id", "occurred-at", "aggregate-sequence", "event-index")
+_ATTRIBUTES = ("id", "tenantid", "contractid", "payloadversion", "subject",
+               "correlationid", "causationid", "time", "aggregatesequence", "eventindex")
+_MEMBERS = ("eventId", "tenantId", "contractId", "payloadVersion", "aggregateId",
+            "correlationId", "causationId", "occurredAt", "sequence", "eventIndex")
+_RFC_3339 = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d+))?(?:Z|([+-]\d\d:\d\d))", re.IGNORECASE)
 
 
 def _unpack(message: Any) -> tuple[bytes, dict[str, str], int]:
@@ -186,20 +196,40 @@ def _raw(value: object, subject: str, fix: str) -> bytes:
 
 def _from_envelope(content: bytes, written_at: datetime | None) -> Event:
     envelope = json.loads(content)
-    members = {**envelope, "aggregateId": envelope["aggregate"]["id"]}
+    aggregate = envelope["aggregate"]
+    members = {**envelope, "aggregateId": aggregate["id"], "sequence": aggregate.get("sequence"),
+               "eventIndex": aggregate.get("eventIndex")}
     return _from_fields(members, _MEMBERS, content, written_at, envelope["payload"])
 
 
 def _from_fields(
     fields: Mapping[str, Any], names: tuple[str, ...], content: bytes, written_at: datetime | None, payload: object,
 ) -> Event:
-    event_id, tenant_id, contract, version, aggregate_id = map(fields.get, names)
+    event_id, tenant_id, contract, version, aggregate_id = map(fields.get, names[:5])
+    correlation_id, causation_id, occurred_at, sequence, event_index = map(fields.get, names[5:])
     if not isinstance(event_id, str) or not isinstance(tenant_id, str | None):
         raise TypeError("ids must be strings")
     if isinstance(contract, dict | list) or isinstance(aggregate_id, dict | list):
         raise TypeError("the contract and the aggregate id must be scalars")
     version = None if version is None else int(version)
-    return Event(event_id, content, tenant_id, written_at, contract, version, aggregate_id, payload)
+    return Event(
+        event_id, content, tenant_id, written_at, contract, version, aggregate_id, payload,
+        _string(correlation_id), _string(causation_id), _time(occurred_at), _count(sequence), _count(event_index))
+
+
+def _string(value: object) -> str | None:
+    return value if isinstance(value, str) else None
+
+
+def _count(value: object) -> int | None:
+    return int(value) if isinstance(value, str | int) and re.fullmatch("[0-9]{1,18}", str(value)) else None
+
+
+def _time(value: object) -> datetime | None:
+    if parts := _RFC_3339.fullmatch(_string(value) or ""):
+        with suppress(ValueError):  # Python 3.10 reads neither Z nor every length of fraction
+            return datetime.fromisoformat(f"{parts[1]}.{parts[2] or '':0<6.6}{parts[3] or '+00:00'}")
+    return None
 
 
 @contextmanager

@@ -1,20 +1,22 @@
-"""Support for an application's tests: outboxes that need no database, and the setup of a test database."""
+"""Support for an application's tests: outboxes that need no database, test databases and signed webhooks."""
 
 from __future__ import annotations
 
+import hmac
 import json
+from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timezone
 from os import PathLike
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 from uuid import uuid4
 
-from . import Handle, Id, NewEvent, Options, Outbox, Payload, _text
-from ._transactions import require_atomic_block, run, sqlstate
+from . import AsyncHandle, Handle, Id, NewEvent, Options, Outbox, Payload, _pydantic_json, _text, _to_json
+from ._contracts import contracts_directory
+from ._transactions import Prepare, require_atomic_block, run, run_async, sqlstate
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -43,6 +45,12 @@ class RecordingOutbox(Outbox):
     def __init__(self, contracts: str | PathLike[str], *, newest_version: bool = False) -> None:
         super().__init__(contracts, newest_version=newest_version)
         self.events: list[RecordedEvent] = []
+
+    def check_contracts(self, connection: object) -> None:
+        """Does nothing."""
+
+    async def check_contracts_async(self, connection: object) -> None:
+        """Does nothing."""
 
     def append(
         self, connection: object, contract: str, aggregate_id: Id, sequence: int | None, payload: Payload,
@@ -157,19 +165,69 @@ def recording(outbox: Outbox) -> Iterator[list[RecordedEvent]]:
     It suits tests on SQLite. A Django connection must still be in an atomic block.
     """
     recorder = _Recorder(outbox)
-    names = "append", "append_many", "schedule", "cancel_scheduled", "schedule_by_key", "cancel_by_key"
+    names = (
+        "append", "append_many", "schedule", "cancel_scheduled", "schedule_by_key", "cancel_by_key", "check_contracts")
     methods = [name + suffix for name in names for suffix in ("", "_async")]
     with patch.multiple(outbox, **{name: getattr(recorder, name) for name in methods}):
         yield recorder.events
 
 
-def prepare_database(connection: Handle, contracts: str | PathLike[str]) -> None:
+def prepare_database(connection: Handle, contracts: str | PathLike[str] | None = None) -> None:
     """Deletes a migrated test database's events and receipts, and publishes the contracts that it lacks.
 
     Call it in a transaction, as the schema's owner. It raises `ValueError` for a database on which a relay has run.
-    Destinations get default settings, because the profile is not read.
+    Destinations get default settings, because the profile is not read. A receiver needs no contracts.
     """
-    files = {file.name: file.read_bytes().decode() for file in Path(contracts).iterdir()
-             if file.name.endswith((".schema.json", ".toml"))}
-    run(connection, lambda: ("SELECT countersign.prepare_test_database(%s::text::json)", [json.dumps(files)]),
-        lambda error: ValueError(str(error).splitlines()[0]) if sqlstate(error) == "CS001" else None)
+    run(connection, _prepare_statement(contracts), _prepare_error)
+
+
+async def prepare_database_async(connection: AsyncHandle, contracts: str | PathLike[str] | None = None) -> None:
+    """`prepare_database` on the handles of `Outbox.append_async`."""
+    await run_async(connection, _prepare_statement(contracts), _prepare_error)
+
+
+def _prepare_statement(contracts: str | PathLike[str] | None) -> Prepare:
+    paths = () if contracts is None else contracts_directory(contracts).iterdir()
+    files = {file.name: file.read_bytes().decode() for file in paths if file.name.endswith((".schema.json", ".toml"))}
+    return lambda: ("SELECT countersign.prepare_test_database(%s::text::json)", [json.dumps(files)])
+
+
+def _prepare_error(error: BaseException) -> Exception | None:
+    return ValueError(str(error).splitlines()[0]) if sqlstate(error) == "CS001" else None
+
+
+def signed_webhook(secret: str, event: NewEvent) -> tuple[bytes, dict[str, str]]:
+    """The body and headers with which a subscription would post the event. The payload is not validated.
+
+    `secret` is the subscription's. Post the result twice to test a redelivery.
+    """
+    try:
+        key = b64decode(secret.removeprefix("whsec_"), validate=True)
+    except ValueError:
+        key = b""
+    if not 24 <= len(key) <= 64:
+        raise ValueError("the secret must be 24 to 64 bytes in base64, with or without the prefix whsec_")
+    if unknown := event.options.keys() - Options.__annotations__.keys():
+        raise TypeError(f"no such option: {', '.join(sorted(unknown))}")
+    now = datetime.now(timezone.utc)
+    options: dict[str, Any] = {name: value for name, value in event.options.items() if value is not None}
+    event_id, occurred_at = str(options.get("event_id", uuid4())), options.get("occurred_at", now)
+    envelope = {
+        "envelopeVersion": 1, "eventId": event_id, "contractId": event.contract,
+        "payloadVersion": options.get("version", 1), "logicalDestination": "test",
+        "aggregate": {
+            "type": "test", "id": str(event.aggregate_id), "sequence": 1 if event.sequence is None else event.sequence,
+            "eventIndex": options.get("event_index", 0)},
+        "occurredAt": occurred_at.astimezone(timezone.utc).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
+        "correlationId": _text(options.get("correlation_id", event_id)),
+        "causationId": _text(options.get("causation_id")), "tenantId": _text(options.get("tenant_id")),
+        "contentType": "application/json",
+    }
+    head, payload = _to_json({name: value for name, value in envelope.items() if value is not None}), event.payload
+    text = payload if isinstance(payload, str) else _pydantic_json(payload) or _to_json(payload)
+    body, timestamp = f'{head[:-1]},"payload":{text}}}'.encode(), str(int(now.timestamp()))
+    signature = b64encode(hmac.digest(key, f"{event_id}.{timestamp}.".encode() + body, "sha256")).decode()
+    trace: dict[str, str] = {name: options[name] for name in ("traceparent", "tracestate") if name in options}
+    return body, {
+        "content-type": "application/json", "webhook-id": event_id, "webhook-timestamp": timestamp,
+        "webhook-signature": f"v1,{signature}", **trace}

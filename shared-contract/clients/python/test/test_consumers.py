@@ -217,6 +217,7 @@ def test_relayed_events_are_applied_once(empty_url: str, topic: Callable[[], str
         events = [Event.from_kafka(message) for message in messages]
         assert {e.id: (e.contract, e.version, e.aggregate_id, e.tenant_id, e.payload) for e in events} == expected
         assert all(abs(datetime.now(timezone.utc) - event.written_at) < timedelta(hours=1) for event in events)
+        assert all((e.correlation_id, e.sequence, e.event_index) == (e.id, 1, 0) and e.occurred_at for e in events)
         for read_records in (read_with_kafka_python, read_with_aiokafka):
             records = read_records(list(topics.values()), len(expected))
             assert {e.id: e for e in map(Event.from_kafka, records)} == {e.id: e for e in events}

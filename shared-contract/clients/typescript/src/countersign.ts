@@ -7,12 +7,15 @@
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { types } from "node:util";
+import { checkPublished, contractsDirectory } from "./contracts.js";
 import { requestId, traceContext } from "./metadata.js";
-import { Schema } from "./schema.js";
+import { Schema, undeclaredHint } from "./schema.js";
 import { type Call, diagnostics, type Handle, invoke, parameter, preventCommit, transactionOf } from "./transactions.js";
 
+export { ContractMismatch } from "./contracts.js";
 export { AlreadyInTransaction, TransactionAborted, TransactionEnded, type TransactionOf } from "./guard.js";
 export * from "./inbox.js";
+export * from "./record-metadata.js";
 export { type Handle, sqlstate } from "./transactions.js";
 
 const APPEND: Call = {
@@ -82,6 +85,8 @@ export class Refused extends Error {
     readonly findings: readonly string[],
     /** The event's position in the argument of `appendMany`. */
     readonly index?: number,
+    /** If the payload has undeclared fields, names them and the contract version. */
+    readonly hint?: string,
   ) {
     super(`${contract}${index === undefined ? "" : ` at index ${index}`} is refused: ${findings.join("; ")}`);
   }
@@ -92,8 +97,12 @@ export class Outbox {
   readonly #schemas = new Map<string, Schema>();
   readonly #defaultVersions = new Map<string, number>();
 
-  /** With `newestVersion`, an append without a `version` uses its contract's highest version in the directory. */
-  constructor(contracts: string, { newestVersion = false }: { newestVersion?: boolean } = {}) {
+  /**
+   * If the directory has no contracts, the one directory below it that has is used. With `newestVersion`, an append
+   * without a `version` uses its contract's highest version in the directory.
+   */
+  constructor(directory: string, { newestVersion = false }: { newestVersion?: boolean } = {}) {
+    const contracts = contractsDirectory(directory);
     for (const file of readdirSync(contracts).filter((name) => name.endsWith(SCHEMA))) {
       const schema = readFileSync(join(contracts, file), "utf8").replace(/^\uFEFF/, "");
       try {
@@ -106,6 +115,15 @@ export class Outbox {
         this.#defaultVersions.set(contract, Math.max(Number(version), this.#defaultVersions.get(contract) ?? 1));
       }
     }
+  }
+
+  /**
+   * Throws `ContractMismatch` if a contract is not published, has another schema there, or is retired.
+   *
+   * Call it at startup, with a pool, a framework's root object or a transaction. It changes nothing.
+   */
+  async checkContracts(database: object): Promise<void> {
+    await checkPublished(database, Object.fromEntries([...this.#schemas].map(([name, schema]) => [name, schema.sha256])));
   }
 
   /**
@@ -126,7 +144,7 @@ export class Outbox {
     payload: object | string,
     options: Options = {},
   ): Promise<string> {
-    return store(handle, APPEND, contract, this.#call(contract, aggregateId, sequence, payload, options ?? {}));
+    return store(handle, APPEND, this.#refusal(contract, options), this.#call(contract, aggregateId, sequence, payload, options ?? {}));
   }
 
   /**
@@ -142,7 +160,7 @@ export class Outbox {
     payload: object | string,
     options: Omit<Options, "eventIndex"> = {},
   ): Promise<string> {
-    return store(handle, SCHEDULE, contract, this.#scheduleCall(deliverAt, contract, aggregateId, payload, options ?? {}));
+    return store(handle, SCHEDULE, this.#refusal(contract, options), this.#scheduleCall(deliverAt, contract, aggregateId, payload, options ?? {}));
   }
 
   /** Cancels a scheduled event in the handle's transaction. Returns false if it is unknown or has entered the outbox. */
@@ -168,7 +186,7 @@ export class Outbox {
     if (typeof call !== "string") {
       call = (call[5] ?? null) === null ? [scheduleKey(key), ...call.slice(0, 5), ...call.slice(6)] : "event_id: not allowed for an event with a key";
     }
-    return store(handle, SCHEDULE_BY_KEY, contract, call);
+    return store(handle, SCHEDULE_BY_KEY, this.#refusal(contract, options), call);
   }
 
   /** Cancels the event that is pending under the tenant's `key`, in the handle's transaction. Returns false if there is none. */
@@ -185,7 +203,7 @@ export class Outbox {
     const transaction = transactionOf(handle);
     const calls = events.map(({ contract, aggregateId, sequence = null, payload, ...options }) =>
       this.#call(contract, aggregateId, sequence, payload, options));
-    const refused = (index: number, findings: string): Refused => new Refused(events[index]!.contract, findings.split("\n"), index);
+    const refused = (index: number, findings: string): Refused => this.#refusal(events[index]!.contract, events[index], index)(findings);
     const invalid = calls.findIndex((call) => typeof call === "string");
     try {
       if (invalid < 0) {
@@ -200,6 +218,12 @@ export class Outbox {
       throw code === "CS001" && index >= 0 ? refused(index, detail) : error;
     }
     throw refused(invalid, calls[invalid] as string);
+  }
+
+  /** Builds an event's error from its findings, one per line. */
+  #refusal(contract: string, options?: Options, index?: number): (findings: string) => Refused {
+    const version = options?.version ?? this.#defaultVersions.get(contract) ?? 1;
+    return (findings) => new Refused(contract, findings.split("\n"), index, undeclaredHint(contract, version, findings.split("\n")));
   }
 
   /** The arguments of `SCHEDULE`, or the findings that reject the event. */
@@ -262,7 +286,7 @@ export class Outbox {
 }
 
 /** Runs a statement that stores one event. If `call` has findings instead of arguments, keeps the transaction from committing. */
-async function store(handle: Handle, statement: Call, contract: string, call: unknown[] | string): Promise<string> {
+async function store(handle: Handle, statement: Call, refused: (findings: string) => Refused, call: unknown[] | string): Promise<string> {
   const transaction = transactionOf(handle);
   try {
     if (typeof call !== "string") {
@@ -271,9 +295,9 @@ async function store(handle: Handle, statement: Call, contract: string, call: un
     await preventCommit(transaction, call);
   } catch (error) {
     const { code, detail } = diagnostics(error);
-    throw code === "CS001" ? new Refused(contract, detail.split("\n")) : error;
+    throw code === "CS001" ? refused(detail) : error;
   }
-  throw new Refused(contract, call.split("\n"));
+  throw refused(call);
 }
 
 /** A key that PostgreSQL would not receive unchanged becomes the empty one, which it rejects. */

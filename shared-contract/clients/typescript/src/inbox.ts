@@ -35,6 +35,14 @@ export interface ReceivedEvent {
   aggregateId?: string;
   /** Parsed JSON, or null for a tombstone record. */
   payload?: unknown;
+  /** This and the following members are undefined if the record lacks them or has them in another syntax. */
+  correlationId?: string;
+  causationId?: string;
+  occurredAt?: Date;
+  /** The aggregate's version. */
+  sequence?: number;
+  /** Orders events that share a sequence. */
+  eventIndex?: number;
 }
 
 type HeaderValue = Uint8Array | string;
@@ -149,9 +157,19 @@ export function fromKafka(message: KafkaMessage): ReceivedEvent {
 
 type Fields = Record<string, unknown>;
 
-const HEADERS = ["id", "tenant-id", "contract-id", "payload-version", "aggregate-id"];
-const ATTRIBUTES = ["id", "tenantid", "contractid", "payloadversion", "subject"];
-const MEMBERS = ["eventId", "tenantId", "contractId", "payloadVersion", "aggregateId"];
+const HEADERS = [
+  "id", "tenant-id", "contract-id", "payload-version", "aggregate-id",
+  "correlation-id", "causation-id", "occurred-at", "aggregate-sequence", "event-index",
+];
+const ATTRIBUTES = [
+  "id", "tenantid", "contractid", "payloadversion", "subject",
+  "correlationid", "causationid", "time", "aggregatesequence", "eventindex",
+];
+const MEMBERS = [
+  "eventId", "tenantId", "contractId", "payloadVersion", "aggregateId",
+  "correlationId", "causationId", "occurredAt", "sequence", "eventIndex",
+];
+const RFC_3339 = /^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)$/i;
 
 /** It avoids `instanceof`, which fails across realms such as Jest's. */
 function isRaw(value: unknown): boolean {
@@ -178,12 +196,12 @@ function fromRecord(headers: Record<string, string | undefined>, content: Buffer
 
 function fromEnvelope(content: Buffer): ReceivedEvent {
   const envelope = parse(content);
-  const aggregateId = (envelope["aggregate"] as Fields)["id"];
-  return fromFields({ ...envelope, aggregateId }, MEMBERS, content, envelope["payload"]);
+  const { id: aggregateId, sequence, eventIndex } = envelope["aggregate"] as Fields;
+  return fromFields({ ...envelope, aggregateId, sequence, eventIndex }, MEMBERS, content, envelope["payload"]);
 }
 
 function fromFields(fields: Fields, names: string[], content: Buffer, payload: unknown): ReceivedEvent {
-  const [id, tenantId, contract, version, aggregateId] = names.map((name) => fields[name] ?? undefined);
+  const [id, tenantId, contract, version, aggregateId, ...context] = names.map((name) => fields[name] ?? undefined);
   const event = {
     id: text(id), content, tenantId: text(tenantId), contract: text(contract),
     version: version === undefined ? undefined : Number(version), aggregateId: text(aggregateId), payload,
@@ -191,7 +209,19 @@ function fromFields(fields: Fields, names: string[], content: Buffer, payload: u
   if (event.id === undefined || payload === undefined || Number.isNaN(event.version)) {
     throw new TypeError("a field is missing or invalid");
   }
-  return { ...event, id: event.id };
+  return { ...event, id: event.id, ...readContext(context) };
+}
+
+/** Another producer may use these names differently, which must not make its record malformed. */
+function readContext([correlationId, causationId, occurredAt, sequence, eventIndex]: unknown[]): Partial<ReceivedEvent> {
+  const string = (value: unknown): string | undefined => (typeof value === "string" ? value : undefined);
+  const count = (value: unknown): number | undefined =>
+    /^\d+$/.test(typeof value === "number" ? String(value) : string(value) ?? "") && Number.isSafeInteger(Number(value)) ? Number(value) : undefined;
+  const millis = Date.parse(RFC_3339.exec(string(occurredAt) ?? "")?.[0] ?? "");
+  return {
+    correlationId: string(correlationId), causationId: string(causationId), occurredAt: Number.isNaN(millis) ? undefined : new Date(millis),
+    sequence: count(sequence), eventIndex: count(eventIndex),
+  };
 }
 
 function text(value: unknown): string | undefined {

@@ -1,8 +1,9 @@
-/** Support for an application's tests: an outbox that needs no database, and the setup of a test database. */
+/** Support for an application's tests: an outbox that needs no database, test databases and signed webhooks. */
 
-import { randomUUID } from "node:crypto";
+import { createHmac, randomUUID } from "node:crypto";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
+import { contractsDirectory } from "./contracts.js";
 import { type NewEvent, type Options, Outbox } from "./countersign.js";
 import { evaluate, type Handle, REFUSE, transactionOf } from "./transactions.js";
 
@@ -27,6 +28,12 @@ export interface RecordedEvent {
  */
 export class RecordingOutbox extends Outbox {
   readonly events: RecordedEvent[] = [];
+
+  /** Does nothing. */
+  override checkContracts(database?: unknown): Promise<void>;
+  override checkContracts(): Promise<void> {
+    return Promise.resolve();
+  }
 
   /** Records the event and returns its id. Throws `Refused`. */
   override append(
@@ -105,12 +112,43 @@ export class RecordingOutbox extends Outbox {
  * Deletes a migrated test database's events and receipts, and publishes the contracts that it lacks.
  *
  * Call it in a transaction, as the schema's owner. It throws for a database on which a relay has run. Destinations get
- * default settings, because the profile is not read.
+ * default settings, because the profile is not read. A receiver needs no contracts.
  */
-export async function prepareDatabase(handle: Handle, contracts: string): Promise<void> {
-  const names = readdirSync(contracts).filter((name) => /\.(schema\.json|toml)$/.test(name));
-  const files = Object.fromEntries(names.map((name) => [name, readFileSync(join(contracts, name), "utf8")]));
+export async function prepareDatabase(handle: Handle, contracts?: string): Promise<void> {
+  const files = contracts === undefined ? {} : readContracts(contractsDirectory(contracts));
   await evaluate(transactionOf(handle), "countersign.prepare_test_database($1::text::json)", [JSON.stringify(files)]);
+}
+
+function readContracts(directory: string): Record<string, string> {
+  const names = readdirSync(directory).filter((name) => /\.(schema\.json|toml)$/.test(name));
+  return Object.fromEntries(names.map((name) => [name, readFileSync(join(directory, name), "utf8")]));
+}
+
+/**
+ * The request with which a subscription would post the event, in the form that `fetch` takes. The payload is not validated.
+ *
+ * `secret` is the subscription's. Post the result twice to test a redelivery.
+ */
+export function signedWebhook(secret: string, event: NewEvent): { method: "POST"; headers: Record<string, string>; body: string } {
+  const key = Buffer.from(/^(?:whsec_)?([A-Za-z0-9+/]*=*)$/.exec(secret)?.[1] ?? "", "base64");
+  if (key.length < 24 || key.length > 64) {
+    throw new RangeError("the secret must be 24 to 64 bytes in base64, with or without the prefix whsec_");
+  }
+  const { eventId = randomUUID(), payload, causationId, tenantId, traceparent, tracestate } = event;
+  const head = JSON.stringify({
+    envelopeVersion: 1, eventId, contractId: event.contract, payloadVersion: event.version ?? 1, logicalDestination: "test",
+    aggregate: { type: "test", id: event.aggregateId, sequence: Number(event.sequence ?? 1), eventIndex: event.eventIndex ?? 0 },
+    occurredAt: event.occurredAt ?? new Date(), correlationId: event.correlationId ?? eventId, causationId, tenantId,
+    contentType: "application/json",
+  });
+  const body = `${head.slice(0, -1)},"payload":${typeof payload === "string" ? payload : JSON.stringify(payload)}}`;
+  const timestamp = String(Math.floor(Date.now() / 1000));
+  const signature = createHmac("sha256", key).update(`${eventId}.${timestamp}.${body}`).digest("base64");
+  const headers = {
+    "content-type": "application/json", "webhook-id": eventId, "webhook-timestamp": timestamp, "webhook-signature": `v1,${signature}`,
+    ...(traceparent ? { traceparent } : {}), ...(tracestate ? { tracestate } : {}),
+  };
+  return { method: "POST", headers, body };
 }
 
 /** An open transaction in which `accept` takes the place of the database. */

@@ -19,6 +19,11 @@ public final class KafkaEvents {
      * @throws InboxException.MalformedEvent if the record has no event id or its value is not JSON
      */
     public static Event from(ConsumerRecord<?, ?> record) {
+        return received(record).event();
+    }
+
+    /** Like {@link #from}, with the event's request ids, time and sequence. */
+    public static ReceivedEvent received(ConsumerRecord<?, ?> record) {
         Map<String, String> headers = new HashMap<>();
         for (Header header : record.headers()) {
             if (header.value() != null) {

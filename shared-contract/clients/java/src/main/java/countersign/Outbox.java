@@ -27,7 +27,8 @@ import tools.jackson.databind.json.JsonMapper;
  * cannot commit, even if the caller ignores the error.
  *
  * <p>Create one at startup from the contracts directory; it is immutable and thread-safe. Each metadata method
- * returns a copy: {@code outbox.tenantId("acme").append(…)}.
+ * returns a copy: {@code outbox.tenantId("acme").append(…)}. If the directory has no contracts, the one directory
+ * below it that has is used.
  */
 public final class Outbox {
     static final String REFUSED = "CS001";
@@ -166,6 +167,32 @@ public final class Outbox {
         return new Outbox(contracts, serializer, more, recorded);
     }
 
+    /**
+     * Compares the contracts with the published ones. Call it at startup; it changes nothing, and needs no transaction.
+     *
+     * @throws ContractMismatch if a contract is not published, has another schema there, or is retired
+     */
+    public void checkContracts(Connection connection) throws SQLException {
+        if (recorded != null) {
+            return;
+        }
+        var hashes = Json.MAPPER.createObjectNode();
+        contracts.forEach((name, contract) -> hashes.put(name, contract.sha256));
+        String findings = Transactions.query(connection, "SELECT countersign.check_contracts(?::json)", hashes.toString());
+        if (!findings.isEmpty()) {
+            throw new ContractMismatch(findings);
+        }
+    }
+
+    /** {@link #checkContracts(Connection)} on a connection of its own. It does not need Spring. */
+    public void checkContracts(DataSource dataSource) throws SQLException {
+        if (recorded == null) {
+            try (Connection connection = dataSource.getConnection()) {
+                checkContracts(connection);
+            }
+        }
+    }
+
     /** Appends an event and leaves its order to the outbox. */
     public String append(Connection connection, String contract, String aggregateId, Object payload)
             throws SQLException {
@@ -220,7 +247,8 @@ public final class Outbox {
                 return Transactions.query(open, call.sql, call.values);
             } catch (PSQLException error) {
                 if (REFUSED.equals(error.getSQLState())) {
-                    throw new Refused(contract, error.getServerErrorMessage().getDetail().lines().toList());
+                    List<String> findings = error.getServerErrorMessage().getDetail().lines().toList();
+                    throw new Refused(contract, findings, -1, versionOf(contract));
                 }
                 throw error;
             }
@@ -350,7 +378,7 @@ public final class Outbox {
                 if (REFUSED.equals(error.getSQLState()) && position.find()) {
                     int index = Integer.parseInt(position.group(1));
                     List<String> findings = error.getServerErrorMessage().getDetail().lines().toList();
-                    throw new Refused(events.get(index).contract, findings, index);
+                    throw new Refused(events.get(index).contract, findings, index, null);
                 }
                 throw error;
             }
@@ -373,7 +401,7 @@ public final class Outbox {
                     : members(call).entrySet().stream().filter(member -> member.getValue().toString().contains("\0"))
                             .map(member -> member.getKey() + ": must not contain a NUL character").toList();
             if (!findings.isEmpty()) {
-                throw new Refused(event.contract, findings, calls.size());
+                throw new Refused(event.contract, findings, calls.size(), event.outbox.versionOf(event.contract));
             }
             calls.add(call);
         }
@@ -393,7 +421,7 @@ public final class Outbox {
     private String record(List<RecordingOutbox.RecordedEvent> into, String contract, String aggregateId, Long sequence,
             Call call) throws Refused {
         if (call.sql.equals(REFUSE)) {
-            throw new Refused(contract, call.values[0].toString().lines().toList());
+            throw new Refused(contract, call.values[0].toString().lines().toList(), -1, versionOf(contract));
         }
         Map<String, Object> options = new HashMap<>(said);
         options.put("version", call.values[ARGUMENTS.indexOf("version")]);
@@ -449,7 +477,7 @@ public final class Outbox {
 
     private static Map<String, Contract> read(Path folder) throws IOException {
         Map<String, Contract> contracts = new HashMap<>();
-        try (var files = Files.newDirectoryStream(folder, "*" + ENDING)) {
+        try (var files = Files.newDirectoryStream(ContractsDirectory.find(folder), "*" + ENDING)) {
             for (Path file : files) {
                 String text = Files.readString(file).replaceFirst("^\uFEFF", "");
                 try {

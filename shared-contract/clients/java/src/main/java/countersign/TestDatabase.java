@@ -19,12 +19,17 @@ public final class TestDatabase {
      */
     public static void prepare(Connection connection, Path contracts) throws IOException, SQLException {
         var files = new HashMap<String, String>();
-        try (var paths = Files.newDirectoryStream(contracts, "*.{schema.json,toml}")) {
+        try (var paths = Files.newDirectoryStream(ContractsDirectory.find(contracts), "*.{schema.json,toml}")) {
             for (Path path : paths) {
                 files.put(path.getFileName().toString(), Files.readString(path));
             }
         }
         Transactions.query(
                 connection, "SELECT countersign.prepare_test_database(?::json)", Json.MAPPER.writeValueAsString(files));
+    }
+
+    /** {@link #prepare(Connection, Path)} for a receiver, which needs no contracts. */
+    public static void prepare(Connection connection) throws SQLException {
+        Transactions.query(connection, "SELECT countersign.prepare_test_database('{}')");
     }
 }

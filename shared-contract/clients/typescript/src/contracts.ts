@@ -1,0 +1,60 @@
+/** Finds an application's contract files, and compares them with the published contracts. */
+
+import { readdirSync } from "node:fs";
+import { join } from "node:path";
+import { AlreadyInTransaction, runGuarded } from "./guard.js";
+import { evaluate, type Handle, transactionOf } from "./transactions.js";
+
+const MAX_DEPTH = 6;
+
+/** The database would reject appends. Each of the `findings` names a contract version, the cause and the fix. */
+export class ContractMismatch extends Error {
+  override readonly name = "ContractMismatch";
+
+  constructor(readonly findings: readonly string[]) {
+    super(["the contracts do not match the database:", ...findings].join("\n"));
+  }
+}
+
+/** `root`, or if it has no contracts, the one directory below it that has. */
+export function contractsDirectory(root: string): string {
+  const found = search(root, MAX_DEPTH).sort();
+  if (found.length > 1) {
+    throw new Error(`several directories have contracts; pass one of them: ${found.join(", ")}`);
+  }
+  return found[0] ?? root;
+}
+
+function search(directory: string, depth: number): string[] {
+  let names: string[];
+  try {
+    names = readdirSync(directory);
+  } catch {
+    return []; // a file, or an unreadable directory
+  }
+  if (names.some((name) => /\.v\d+\.schema\.json$/.test(name))) {
+    return [directory];
+  }
+  return names.filter((name) => depth > 0 && !name.startsWith(".") && name !== "node_modules")
+    .flatMap((name) => search(join(directory, name), depth - 1));
+}
+
+/** Throws `ContractMismatch`. It begins a transaction unless `database` is one. */
+export async function checkPublished(database: object, hashes: Record<string, string>): Promise<void> {
+  let findings = "";
+  const read = async (tx: Handle): Promise<boolean> => {
+    findings = await evaluate(transactionOf(tx), "countersign.check_contracts($1::text::json)", [JSON.stringify(hashes)]);
+    return false; // nothing was written
+  };
+  try {
+    await runGuarded(database, read, () => Promise.resolve(true));
+  } catch (error) {
+    if (!(error instanceof AlreadyInTransaction)) {
+      throw error;
+    }
+    await read(database as Handle);
+  }
+  if (findings) {
+    throw new ContractMismatch(findings.split("\n"));
+  }
+}

@@ -1,0 +1,53 @@
+/** Reads a Kafka record's metadata from the HTTP headers of a webhook request. */
+
+/** The request headers of Node.js, Express or Fastify, or the `Headers` of the Fetch API. */
+export type HttpHeaders = Record<string, string | string[] | undefined> | { forEach(visit: (value: string, name: string) => void): void };
+
+/** The metadata that a subscription forwards with a record. The webhook's signature does not cover it. */
+export interface RecordMetadata {
+  /** The forwarded headers, by lower-case name. */
+  headers: ReadonlyMap<string, Uint8Array>;
+  /** A forwarded header as UTF-8 text. The name's case does not matter. */
+  header(name: string): string | undefined;
+  /** A CloudEvent's attributes and listed extensions. */
+  cloudEvent: ReadonlyMap<string, string>;
+  /** The schema's type name, such as an Avro record's full name. */
+  schemaType?: string;
+  traceparent?: string;
+  tracestate?: string;
+  /** The number of values that exceeded the request's size limit. */
+  omitted: number;
+}
+
+/** Decodes the request's headers. */
+export function metadataFromWebhook(request: HttpHeaders): RecordMetadata {
+  const named = new Map<string, string>();
+  const add = (values: unknown, name: string): void => {
+    const [value] = [values].flat();
+    if (typeof value === "string") {
+      named.set(name.toLowerCase(), value);
+    }
+  };
+  if (typeof request.forEach === "function") {
+    request.forEach(add);
+  } else {
+    Object.entries(request).forEach(([name, values]) => add(values, name));
+  }
+  const decode = (prefix: string): Map<string, Buffer> =>
+    new Map([...named].filter(([name]) => name.startsWith(prefix)).map(([name, value]) => [name.slice(prefix.length), percentDecode(value)]));
+  const headers = decode("countersign-header-");
+  return {
+    headers,
+    header: (name) => headers.get(name.toLowerCase())?.toString(),
+    cloudEvent: new Map([...decode("countersign-ce-")].map(([name, value]) => [name, value.toString()])),
+    schemaType: decode("countersign-schema-").get("type")?.toString(),
+    traceparent: named.get("traceparent"),
+    tracestate: named.get("tracestate"),
+    omitted: Number(named.get("countersign-omitted-headers")) || 0,
+  };
+}
+
+/** `decodeURIComponent` would throw for bytes that are not UTF-8. */
+function percentDecode(value: string): Buffer {
+  return Buffer.from(value.replaceAll(/%([0-9a-f]{2})/gi, (_, hex: string) => String.fromCharCode(parseInt(hex, 16))), "latin1");
+}

@@ -21,9 +21,12 @@ mod publish;
 mod registry;
 mod serve;
 
+pub use serve::serve_in_service;
+
 use crate::config::{self, Profile, Secret};
 use crate::release::cards::{QUALIFICATION, Tuple, cards, scenarios};
 use crate::release::evidence::{Identity, SOURCES, Status};
+use crate::runtime::Host;
 use anyhow::Context as _;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use inbound_cli::{
@@ -32,6 +35,7 @@ use inbound_cli::{
 };
 use inbound_operator_http::{fetch, sockets};
 use outbound_persistence_postgres::{SCHEMA_VERSION, migration_script, receipts_script};
+use outbound_schema_registry::incompatibilities;
 use registry::PublishMode::{self, Offline, Online, Register};
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
@@ -155,7 +159,8 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         RootCommand::Outbox(Command::Contracts(ContractsCommand::Check)) => {
             let profile = config::load(profile)?;
             contracts(ContractsCommand::Check, &profile, Online).await?;
-            cli.compatibility.enforce(&profile.contracts)?;
+            cli.compatibility
+                .enforce_with(&profile.contracts, Some(incompatibilities))?;
             Ok(ExitCode::SUCCESS)
         }
         RootCommand::Outbox(Command::Contracts(command)) if cli.compatibility.registers() => {
@@ -217,7 +222,7 @@ async fn dispatch(
         Command::Init { folder } => inbound_cli::init(&folder)?,
         Command::Migrate(options) => migrate::run(profile, options).await?,
         Command::Preflight => return preflight::preflight(&load()?, json).await,
-        Command::Serve => serve::serve(&load()?, None).await?,
+        Command::Serve => serve::run(profile, &Host::Binary).await?,
         Command::Config(ConfigCommand::Show) if json => say(load()?.as_json())?,
         Command::Config(ConfigCommand::Show) => write!(io::stdout(), "{}", load()?.as_text())?,
         Command::Config(ConfigCommand::Check) => {
@@ -253,7 +258,7 @@ async fn contracts(
         ContractsCommand::Lock => project.lock(),
         // A profile that only reads has nothing to check or publish.
         _ if profile.destinations.is_empty() => Ok(Tuple::of(profile).admit(profile.environment)?),
-        ContractsCommand::Check => project.check(|| {
+        ContractsCommand::Check => project.check_with(Some(incompatibilities), || {
             registry::registrations(profile, &contracts::load(&profile.contracts)?)?;
             Ok(Tuple::of(profile).admit(profile.environment)?)
         }),

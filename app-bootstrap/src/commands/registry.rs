@@ -8,11 +8,12 @@ use application_core::wire::{
     DestinationOptions, Format, RegistrySchema, SchemaId, SchemaPin, SchemaType,
 };
 use contracts::Contract;
+use contracts::command::withdrawal_advice;
 use inbound_cli::{AddContract, complain, say};
 use outbound_persistence_postgres::PostgresStore;
 use outbound_schema_registry::{
-    Registry, RegistryError, RuleSet, contract_of, encoder, ignored_logical_types, read_avro,
-    read_protobuf,
+    Registry, RegistryError, RuleSet, contract_of, encoder, ignored_logical_types, is_union,
+    read_avro, read_protobuf,
 };
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -144,9 +145,18 @@ pub(super) async fn options(
         }
         let registry = client(profile)?;
         let found = registry.id_and_rules(&one.subject, &one.schema, registers);
-        let (id, rules) = found.await.map_err(|error| one.failure(&error))?;
+        let advise = |error: Error| match withdrawal_advice(&profile.contracts, one.contract) {
+            Some(advice) if pin.is_none() => anyhow!("{error:#}\n{advice}"),
+            _ => error,
+        };
+        let (id, rules) = found.await.map_err(|error| match error {
+            RegistryError::Rejected(_) => advise(one.failure(&error)),
+            _ => one.failure(&error),
+        })?;
         match pin {
-            None => refuse_rules(&one.subject, &rules).context("nothing was published")?,
+            None => refuse_rules(&one.subject, &rules)
+                .context("nothing was published")
+                .map_err(advise)?,
             Some(pin) => ensure!(
                 pin.id == id || pinned_rules(&registry, pin).await?.is_some(),
                 "nothing was published. {} is sent with schema id {}, but this registry has its schema as id {id}. \
@@ -251,11 +261,13 @@ pub(super) fn registrations<'c>(
                     _ => format!("{topic}-value"),
                 }
             });
-            let first = names.entry(subject.clone()).or_insert_with(|| name.clone());
-            ensure!(
-                *first == name,
-                "the record types {first} and {name} would share subject {subject}; set destinations.{id}.subjects to \"record\" or \"topic-record\""
-            );
+            if !is_union(&schema) {
+                let first = names.entry(subject.clone()).or_insert_with(|| name.clone());
+                ensure!(
+                    *first == name,
+                    "the record types {first} and {name} would share subject {subject}; set destinations.{id}.subjects to \"record\" or \"topic-record\""
+                );
+            }
             all.push(Registration {
                 contract,
                 subject,

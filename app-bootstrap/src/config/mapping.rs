@@ -27,7 +27,18 @@ impl Profile {
         if values.find(keys::SUBSCRIPTION_KEY_FORMAT.of(name)) == Some("registry") {
             mapping = mapping.decode_keys();
         }
-        mapping
+        if reads_schema_type(values, name) {
+            mapping = mapping.type_from_schema();
+        }
+        if values.find(keys::SUBSCRIPTION_UNIONS.of(name)) == Some("unwrap") {
+            mapping = mapping.unwrap_unions();
+        }
+        forward(mapping, self.forwarded_headers(subscription))
+    }
+
+    pub(crate) fn forwarded_headers(&self, subscription: &Subscription) -> &[String] {
+        Values(&self.settings)
+            .list(keys::SUBSCRIPTION_FORWARD_HEADERS.of(subscription.consumer.as_str()))
     }
 }
 
@@ -50,6 +61,20 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             }
         };
         check(types.to_string(), event_types(values, name));
+        let forwarded = keys::SUBSCRIPTION_FORWARD_HEADERS.of(name);
+        check(
+            forwarded.to_string(),
+            forward(Mapping::default(), values.list(forwarded)),
+        );
+        let type_header = keys::SUBSCRIPTION_TYPE_HEADER.of(name);
+        if let Some(header) = values.find(type_header)
+            && reads_schema_type(values, name)
+        {
+            check(
+                type_header.to_string(),
+                Mapping::default().type_header(header).type_from_schema(),
+            );
+        }
         let id = keys::SUBSCRIPTION_ID.of(name);
         if let Some(rule) = values.find(id) {
             check(id.to_string(), Mapping::default().id(rule));
@@ -71,6 +96,16 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             );
         }
     }
+}
+
+fn forward(mapping: Mapping, headers: &[String]) -> Mapping {
+    headers
+        .iter()
+        .fold(mapping, |mapping, name| mapping.forward_header(name))
+}
+
+fn reads_schema_type(values: Values<'_>, subscription: &str) -> bool {
+    values.find(keys::SUBSCRIPTION_TYPE_FROM.of(subscription)) == Some("schema")
 }
 
 fn ignores_id_header(values: Values<'_>, subscription: &str) -> bool {

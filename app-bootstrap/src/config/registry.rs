@@ -84,10 +84,15 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     if values.is_written(certificate) && values.find(key).is_some_and(is_plain) {
         validation.reject(certificate, "needs an https URL in registry.url");
     }
-    for (name, _) in values.each(keys::SUBSCRIPTION_KEY_FORMAT) {
-        let format = keys::SUBSCRIPTION_KEY_FORMAT.of(name);
-        if values.find(format) == Some("registry") && !values.is_written(key) {
-            validation.reject(format, "needs registry.url");
+    for name in values.subscriptions() {
+        for (setting, value) in [
+            (keys::SUBSCRIPTION_KEY_FORMAT.of(name), "registry"),
+            (keys::SUBSCRIPTION_TYPE_FROM.of(name), "schema"),
+            (keys::SUBSCRIPTION_UNIONS.of(name), "unwrap"),
+        ] {
+            if values.find(setting) == Some(value) && !values.is_written(key) {
+                validation.reject(setting, "needs registry.url");
+            }
         }
     }
     for (name, _) in values.each(keys::DESTINATION_SUBJECTS) {

@@ -41,6 +41,7 @@ pub(crate) fn callback(profile: &Profile, subscription: &Subscription) -> anyhow
     }
     Ok(callback
         .with_timeout(webhook.timeout)
+        .with_forwarded_headers(profile.forwarded_headers(subscription))
         .with_destination(&subscription.destination))
 }
 

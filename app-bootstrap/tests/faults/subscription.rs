@@ -1,24 +1,30 @@
 //! A subscription to another team's topic, under seeded records and changes to the topic and the process.
 //!
 //! Invariant: the oracle is a plain consumer and the receiver's log. Each record is delivered once per id and in the order
-//! of its key, unless the product names it as held, dead-lettered, erased or truncated.
+//! of its key, unless the product names it as held, dead-lettered, erased or truncated. Every request has
+//! its record's metadata.
+
+mod records;
 
 use crate::scene::{LIMIT, Scene, Serving, consumer, eventually};
 use crate::{Bounds, Choices};
-use domain_core::hashing::Sha256Digest;
 use rdkafka::consumer::Consumer as _;
 use rdkafka::message::{BorrowedMessage, Header, Headers as _, Message as _, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
+use records::{Shape, Written};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
+use testkit::line::Line;
 use testkit::service::billing::{Billing, listed, operate, rows, texts};
+use testkit::service::mock_registry::use_mock_with;
 use testkit::service::second_operator::approve_erasure;
 
 const SETTINGS: &str = r#"start = "latest"
 id = "json:/id"
-types = ["Paid=payment.paid"]
-default-contract = "payment.other"
+types = ["Paid=payment.paid", "Other=payment.other", "Twin=payment.other"]
+forward-headers = ["X-Tenant"]
+unions = "unwrap"
 retry-schedule = ["10ms"]"#;
 const CONTRACTS: &str = r#"contracts = ["payment.paid", "payment.other"]"#;
 /// Keys as text, in binary, and as Kafka Connect's `JsonConverter` writes them.
@@ -27,47 +33,6 @@ const KEYS: [&[u8]; 3] = [
     b"\0\xff#",
     br#"{"schema": {"type": "string", "optional": false}, "payload": "w#"}"#,
 ];
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Shape {
-    Plain,
-    /// The value has `\u0000`.
-    Nul,
-    /// A binary CloudEvent with a `type` header and a `contractid` attribute of its producer's own.
-    CloudEvent,
-    StructuredCloudEvent,
-    Tombstone,
-    /// The previous record again.
-    Duplicate,
-    /// The previous record's id, with another key and value.
-    Collision,
-    NotJson,
-    /// The receiver answers 400.
-    Rejected,
-}
-
-/// A record as the producer wrote it. Its value has its `number` as `n`.
-#[derive(Debug, Clone)]
-struct Written {
-    shape: Shape,
-    number: usize,
-    id: usize,
-    key: Vec<u8>,
-    partition: i32,
-    offset: i64,
-}
-
-impl Written {
-    /// The aggregate that the manual promises.
-    fn aggregate(&self) -> Value {
-        let wrapped = serde_json::from_slice::<Value>(&self.key).map(|key| key["payload"].clone());
-        let id = wrapped.unwrap_or_else(|_| match str::from_utf8(&self.key) {
-            Ok(text) => json!(text),
-            Err(_) => json!(Sha256Digest::of(&self.key).to_hex()),
-        });
-        json!({ "type": "external", "id": id, "sequence": self.offset, "eventIndex": 0 })
-    }
-}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Setup {
@@ -84,7 +49,8 @@ struct World {
     choices: Choices,
     partitions: i32,
     written: Vec<Written>,
-    /// Every request's body.
+    _registry: Line,
+    /// Every request's body, with its headers as `metadata`.
     requests: Arc<Mutex<Vec<Value>>>,
     /// The partitions that the product has reported as truncated.
     truncated: BTreeSet<i32>,
@@ -143,6 +109,7 @@ impl World {
         scene.edit(r#"contracts = ["shop.order.placed"]"#, CONTRACTS);
         // A killed process's partitions are reassigned after this time.
         scene.edit("[kafka]", "[kafka]\nsession-timeout = \"6s\"");
+        let registry = use_mock_with(&scene, records::schema).await;
         let dead_letters = format!("{}.dead", scene.topic);
         scene.create_topic(&dead_letters, 1).await;
         if setup == Setup::SmallBudget {
@@ -155,12 +122,16 @@ impl World {
         std::fs::remove_dir_all(scene.path().join("messaging")).unwrap();
         let requests = Arc::<Mutex<Vec<Value>>>::default();
         let log = Arc::clone(&requests);
-        billing.respond(move |body| {
-            log.lock().unwrap().push(body.clone());
-            if body["payload"]["rejected"] == true {
-                400
-            } else {
-                200
+        let mut failed = BTreeSet::new();
+        billing.respond_with_metadata(move |body, metadata| {
+            let mut request = body.clone();
+            request["metadata"] = metadata.clone();
+            log.lock().unwrap().push(request);
+            match body["payload"]["n"].as_u64() {
+                _ if body["payload"]["rejected"] == true => 400,
+                // Every third record is stored for a retry.
+                Some(n) if n % 3 == 0 && failed.insert(n) => 503,
+                _ => 200,
             }
         });
         scene.kafka().delete().await;
@@ -172,6 +143,7 @@ impl World {
         let mut world = Self {
             scene,
             billing,
+            _registry: registry,
             choices: Choices(seed),
             serving: None,
             partitions: 2,
@@ -220,10 +192,10 @@ impl World {
     /// Writes records of random shapes, to one partition or to any. A key belongs to one partition.
     async fn write(&mut self, count: usize, only: Option<i32>) {
         use Shape::{
-            CloudEvent, Collision, Duplicate, NotJson, Nul, Plain, Rejected, StructuredCloudEvent,
-            Tombstone,
+            Apicurio, AvroUnion, CloudEvent, Collision, Duplicate, Lookalike, NotJson, Nul, Plain,
+            ProtobufAny, Rejected, StructuredCloudEvent, Tombstone, Twin, Unlisted,
         };
-        const SHAPES: [Shape; 11] = [
+        const SHAPES: [Shape; 17] = [
             Plain,
             Plain,
             Plain,
@@ -235,6 +207,12 @@ impl World {
             Collision,
             NotJson,
             Rejected,
+            Twin,
+            Unlisted,
+            Lookalike,
+            AvroUnion,
+            ProtobufAny,
+            Apicurio,
         ];
         let mut config = rdkafka::ClientConfig::new();
         config.set("bootstrap.servers", &self.scene.brokers);
@@ -255,6 +233,10 @@ impl World {
                     }
                 }
                 (Collision, Some(previous)) => record.id = previous.id,
+                (Twin, _) => {
+                    let original = self.draw(Plain, record.partition);
+                    self.send(&producer, original).await;
+                }
                 (Duplicate | Collision, None) => record.shape = Plain,
                 _ => {}
             }
@@ -266,7 +248,9 @@ impl World {
         let number = self.written.len();
         // A record that is held has its own key, so that it blocks few others.
         let name = match shape {
-            Shape::NotJson | Shape::Rejected | Shape::Collision => format!("held-{number}"),
+            Shape::NotJson | Shape::Apicurio | Shape::Rejected | Shape::Collision | Shape::Twin => {
+                format!("held-{number}")
+            }
             _ => format!("{partition}-{}", self.choices.below(2)),
         };
         let parts = KEYS[self.choices.below(KEYS.len())].split(|byte| *byte == b'#');
@@ -281,34 +265,16 @@ impl World {
     }
 
     async fn send(&mut self, producer: &FutureProducer, mut written: Written) {
-        let (n, id) = (written.number, format!("id-{}", written.id));
-        let value = match written.shape {
-            Shape::Plain | Shape::Duplicate | Shape::Collision => Some(json!({ "n": n, "id": id })),
-            Shape::Nul => Some(json!({ "n": n, "id": id, "text": "a\0b" })),
-            Shape::Rejected => Some(json!({ "n": n, "id": id, "rejected": true })),
-            Shape::CloudEvent => Some(json!({ "n": n })),
-            Shape::StructuredCloudEvent => Some(json!({
-                "specversion": "1.0", "id": id, "source": "/pay", "type": "Paid", "data": { "n": n },
-            })),
-            Shape::NotJson | Shape::Tombstone => None,
-        };
-        let value = value.map(|value| value.to_string());
-        let value = value.or((written.shape == Shape::NotJson).then(|| "<a/>".to_owned()));
-        let cloud = [
-            ("ce_specversion", "1.0"),
-            ("ce_id", &id),
-            ("ce_source", "/pay"),
-            ("ce_type", "Paid"),
-            ("ce_contractid", "C-7"),
-            ("type", "json"),
-        ];
-        let headers = cloud.iter().filter(|_| written.shape == Shape::CloudEvent);
-        let headers = headers.fold(OwnedHeaders::new(), |all, &(key, value)| {
-            all.insert(Header {
-                key,
-                value: Some(value),
-            })
-        });
+        let value = written.value();
+        let headers = written
+            .headers()
+            .iter()
+            .fold(OwnedHeaders::new(), |all, (key, value)| {
+                all.insert(Header {
+                    key,
+                    value: Some(value),
+                })
+            });
         let record = FutureRecord::to(&self.scene.topic).partition(written.partition);
         let mut record = record.key(&written.key).headers(headers);
         record.payload = value.as_ref();
@@ -392,14 +358,15 @@ impl World {
         );
     }
 
-    /// Waits until the subscription has passed every record, and nothing is being retried.
+    /// Waits until the subscription has passed every record, and each stored one is held or behind a held one.
     async fn settle(&self) {
         let ends = BTreeMap::from_iter(self.written.iter().map(|it| (it.partition, it.offset + 1)));
         let total: i64 = ends.values().sum();
         let settled = format!(
             "SELECT topic FROM countersign.inbox_subscription
               WHERE (SELECT sum(next_offset) FROM countersign.inbox_partition) = {total}
-                AND NOT EXISTS (SELECT FROM countersign.inbox_hold WHERE trouble IS NULL AND retry_at IS NOT NULL)"
+                AND NOT EXISTS (SELECT FROM countersign.inbox_hold h WHERE NOT EXISTS (
+                        SELECT FROM countersign.inbox_hold WHERE scope = h.scope AND came <= h.came AND trouble IS NOT NULL))"
         );
         eventually("the subscription has passed every record", async || {
             texts(&self.scene, &settled).await.pop()
@@ -450,13 +417,19 @@ impl World {
             // A tombstone has no number, so it is found by its offset and aggregate.
             let is_its = |body: &Value| match record.shape {
                 Shape::Tombstone => body["aggregate"] == record.aggregate(),
-                _ => body["payload"]["n"] == record.number,
+                _ => {
+                    body["payload"]["n"] == record.number
+                        && body["aggregate"]["id"] == record.aggregate()["id"]
+                }
             };
+            for request in requests.iter().filter(|request| is_its(request)) {
+                assert_eq!(request["metadata"], record.metadata(), "{about}");
+            }
             let request = requests.iter().position(is_its);
             let id_is_shared = self
                 .written
                 .iter()
-                .any(|it| it.id == record.id && it.number != record.number);
+                .any(|it| it.id == record.id && it.key != record.key);
             if !surviving.contains(&(record.partition, record.offset)) {
                 assert!(
                     self.truncated.contains(&record.partition),
@@ -466,20 +439,18 @@ impl World {
                 || erased.contains(&place)
                 || dead_letters.contains(format!("{topic}/{place}").as_bytes())
             {
-                let may_be_held =
-                    matches!(record.shape, Shape::NotJson | Shape::Rejected) || id_is_shared;
+                let may_be_held = matches!(
+                    record.shape,
+                    Shape::NotJson | Shape::Apicurio | Shape::Rejected
+                ) || id_is_shared;
                 assert!(
                     may_be_held || blocked_keys.contains(&record.key),
                     "held without a cause: {about}"
                 );
                 blocked_keys.insert(&record.key);
-            } else {
+            } else if record.shape != Shape::Unlisted {
                 let request = request.unwrap_or_else(|| panic!("lost: {about}"));
-                let is_cloud_event = matches!(
-                    record.shape,
-                    Shape::CloudEvent | Shape::StructuredCloudEvent
-                );
-                let contract = if is_cloud_event {
+                let contract = if record.is_cloud_event() {
                     "payment.paid"
                 } else {
                     "payment.other"

@@ -1,11 +1,12 @@
 //! Accessors that hide whether a consumed record is a plain envelope or a [`Captured`] one.
 
 use crate::inbox::ports::{Received, Record};
-use crate::wire::{Captured, Content, ORIGIN_HEADER, metadata};
+use crate::wire::{Captured, Content, ORIGIN_HEADER, TWIN_HASH_HEADER, metadata};
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{Sha256Digest, envelope_sha256};
 use domain_core::inbox::{Trouble, TroubleClass};
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 impl Record {
     /// The hash that an inbox stores for a record with this value. It equals [`Received::envelope_sha256`].
@@ -17,9 +18,35 @@ impl Record {
     pub fn captured(&self) -> Option<Captured<'_>> {
         Captured::unpack(&self.value)
     }
+
+    /// Tells twins apart: records with the same value and the same id from a rule, but another key or event type. Two hashes
+    /// are comparable only if their first four bytes, which stand for the configured type header, are equal.
+    #[doc(hidden)]
+    pub fn twin_hash(&self) -> Option<&[u8]> {
+        self.captured()?.header(TWIN_HASH_HEADER)
+    }
 }
 
 impl Received {
+    /// The value of a Kafka header, whose name may be in any ASCII case. A record in the `envelope` format keeps its
+    /// headers only if the consumer lists them with `Mapping::forward_header`.
+    pub fn header(&self, name: &str) -> Option<&[u8]> {
+        self.record.captured()?.header_in_any_case(name)
+    }
+
+    /// The attributes of a `CloudEvent` by name, such as `source`, including its extensions. Any other record has none.
+    pub fn cloud_event_attributes(&self) -> BTreeMap<String, String> {
+        self.record
+            .captured()
+            .map(|captured| captured.cloud_event_attributes())
+            .unwrap_or_default()
+    }
+
+    /// The full name of the payload's Avro record or Protobuf message, or the title of its registered JSON Schema.
+    pub fn schema_type(&self) -> Option<&str> {
+        self.record.captured()?.schema_type()
+    }
+
     /// Whether the record had a null value. Its payload is then `{}`.
     pub fn is_tombstone(&self) -> bool {
         self.record
@@ -53,6 +80,8 @@ impl Received {
         }) {
             reason += ". If the `id` header names an entity and not an event, set the subscription's `id` and \
                        `id-header = \"ignore\"`, and retry the record";
+        } else if self.record.twin_hash().is_some() {
+            reason += ". The content includes the record's key and event type";
         }
         Trouble::new(TroubleClass::IdentityCollision, reason)
     }

@@ -21,6 +21,27 @@ pub const ORIGIN_HEADER: &str = "dead-letter-origin";
 #[doc(hidden)]
 pub const DECODED_KEY_HEADER: &str = "countersign-decoded-key";
 
+/// The full name of the value's type in its registry schema. It is empty if the type has no name.
+#[doc(hidden)]
+pub const SCHEMA_TYPE_HEADER: &str = "countersign-schema-type";
+
+/// Present if the decoded value is a union's branch, in the form `{"TYPE": record}`.
+#[doc(hidden)]
+pub const UNION_HEADER: &str = "countersign-union";
+
+/// See [`Record::twin_hash`](crate::inbox::ports::Record::twin_hash).
+#[doc(hidden)]
+pub const TWIN_HASH_HEADER: &str = "countersign-twin-hash";
+
+/// The headers in which a consumer stores its own results. They are never read from a topic or written to one.
+#[doc(hidden)]
+pub const DERIVED_HEADERS: [&str; 4] = [
+    DECODED_KEY_HEADER,
+    SCHEMA_TYPE_HEADER,
+    UNION_HEADER,
+    TWIN_HASH_HEADER,
+];
+
 /// A header's name and value. The value may be null.
 pub type RawHeader<'a> = (&'a [u8], Option<&'a [u8]>);
 
@@ -123,6 +144,25 @@ impl<'a> Captured<'a> {
     pub fn header(&self, name: &str) -> Option<&'a [u8]> {
         let mut headers = self.headers.iter();
         headers.rfind(|(other, _)| *other == name.as_bytes())?.1
+    }
+
+    /// Like [`Self::header`], but falls back to a name that differs only in ASCII case.
+    #[doc(hidden)]
+    pub fn header_in_any_case(&self, name: &str) -> Option<&'a [u8]> {
+        let mut headers = self.headers.iter();
+        self.header(name).or_else(|| {
+            headers
+                .rfind(|(other, _)| other.eq_ignore_ascii_case(name.as_bytes()))?
+                .1
+        })
+    }
+
+    /// The name of the value's type in its registry schema, once that has been looked up.
+    #[doc(hidden)]
+    pub fn schema_type(&self) -> Option<&'a str> {
+        std::str::from_utf8(self.header(SCHEMA_TYPE_HEADER)?)
+            .ok()
+            .filter(|name| !name.is_empty())
     }
 }
 

@@ -4,6 +4,8 @@
 //! immutable contract. Every attempt and every resend therefore has the same key, value and headers.
 
 mod captured;
+mod cloud_event;
+mod converter;
 mod encoding;
 mod headers;
 mod layout;
@@ -15,17 +17,21 @@ mod registry;
 
 pub use captured::{Captured, Content, RawHeader};
 #[doc(hidden)]
-pub use captured::{DECODED_KEY_HEADER, ORIGIN_HEADER};
+pub use captured::{
+    DECODED_KEY_HEADER, DERIVED_HEADERS, ORIGIN_HEADER, SCHEMA_TYPE_HEADER, TWIN_HASH_HEADER,
+    UNION_HEADER,
+};
 pub(crate) use encoding::quote;
 #[doc(hidden)]
 pub use {
+    converter::{key_text, unwrap_converter},
     headers::HeaderSet,
     layout::Layout,
     options::{CAPABILITY_LEVEL, DestinationOptions},
     pointer::{NotScalar, Pointer},
     registry::{
-        DecodeError, Decoder, Encoder, Encoders, Reference, RegistrySchema, SchemaId, SchemaPin,
-        SchemaType,
+        DecodeError, Decoder, Encoder, Encoders, RecordType, Reference, RegistrySchema, SchemaId,
+        SchemaPin, SchemaType,
     },
 };
 

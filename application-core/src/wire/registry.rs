@@ -121,6 +121,29 @@ pub trait Decoder: Send + Sync {
     fn decode_key(&self, _topic: &str, id: SchemaId, body: &[u8]) -> Result<String, DecodeError> {
         self.decode(id, body)
     }
+
+    /// The type of the value that [`Self::decode_from`] would return. It MUST NOT block.
+    ///
+    /// # Errors
+    /// [`DecodeError`].
+    fn record_type(
+        &self,
+        _topic: &str,
+        _id: SchemaId,
+        _body: &[u8],
+    ) -> Result<RecordType, DecodeError> {
+        Ok(RecordType::default())
+    }
+}
+
+/// The type that a registry schema gives one record.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecordType {
+    /// The full name of the Avro record or Protobuf message, or the JSON Schema's title. It is empty if there is none.
+    pub name: String,
+    /// Whether the record is a union's branch, and is decoded as `{"NAME": record}`.
+    pub is_wrapped: bool,
 }
 
 /// Why a record was not decoded.

@@ -10,7 +10,7 @@ use crate::session::Session;
 use crate::sync::lock;
 use application_core::inbox::consume::DeadLetters;
 use application_core::inbox::ports::{Consumer, Record};
-use application_core::wire::DECODED_KEY_HEADER;
+use application_core::wire::DERIVED_HEADERS;
 use domain_core::hashing::Sha256Digest;
 use domain_core::inbox::Trouble;
 use library_kafka::Diagnostics;
@@ -131,7 +131,7 @@ impl DeadLetters for DeadLetterTopic {
         let kept = original.iter().flat_map(|original| &original.headers);
         let kept = kept
             .filter_map(|(name, value)| Some((std::str::from_utf8(name).ok()?, *value)))
-            .filter(|(name, _)| *name != DECODED_KEY_HEADER)
+            .filter(|(name, _)| !DERIVED_HEADERS.contains(name))
             .filter(|(name, _)| added.iter().all(|(other, _)| other != name));
         let known = known.into_iter().filter(|_| original.is_none());
         let own = known

@@ -129,6 +129,7 @@ impl Member {
                 topic: self.configuration.topic.as_str().into(),
                 topic_id: session.stamp.identity.topic_id.clone(),
                 consumer: self.consumer.id.clone(),
+                forwards_headers: self.subscription.forwards_headers(),
             },
             batch_records: self.configuration.window_records,
             consume,

@@ -2,7 +2,7 @@
 
 use application_core::inbox::ports::{Headers, Record};
 use application_core::wire::{Captured, ORIGIN_HEADER, metadata};
-use contracts::Subscription;
+use contracts::{Subscription, names_contract};
 use domain_core::identity::ConsumerId;
 use library_kafka::{all_headers, last_header};
 use rdkafka::message::{BorrowedMessage, Message as _};
@@ -17,6 +17,8 @@ pub(crate) struct Origin {
     pub(crate) topic: Arc<str>,
     pub(crate) topic_id: Option<String>,
     pub(crate) consumer: ConsumerId,
+    /// Whether the headers of envelopes are needed too.
+    pub(crate) forwards_headers: bool,
 }
 
 /// A copied message. Copying must keep up with the network, so the slower decoding is a separate step.
@@ -92,10 +94,9 @@ pub(crate) fn copy(message: &BorrowedMessage<'_>, origin: &Origin) -> Copied {
         timestamp: message.timestamp().to_millis(),
     };
     // The relay's envelopes need no further inspection.
-    let is_envelope = record.headers.contract_id.is_some()
-        && record.headers.payload_version.is_some()
+    let is_envelope = names_contract(&record.headers)
         && last_header(message, metadata::SEQUENCE.header).is_none();
-    if is_envelope && !Captured::is_packed(&record.value) {
+    if is_envelope && !origin.forwards_headers && !Captured::is_packed(&record.value) {
         return Copied { record, raw: None };
     }
     let mut headers = all_headers(message);

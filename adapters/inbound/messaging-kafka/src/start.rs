@@ -1,4 +1,4 @@
-//! The settings that a subscription fixes when it first reads a topic: its first offsets and its id rule.
+//! The settings that a subscription fixes when it first reads a topic: its first offsets, id rule and union format.
 //!
 //! Invariant: the first offsets are resolved once. They are stored as checkpoints and then committed, so that the group
 //! shows a start that the database has lost.
@@ -24,6 +24,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 const ID_HEADER_CHANGED: &str = "the subscription's `id-header` cannot change back from \"ignore\", because records would \
                                  get the ids of earlier ones; restore it, or use a new subscription name";
+const UNIONS_CHANGED: &str = "the subscription's `unions` cannot change back from \"unwrap\", because redelivered records \
+                              would get other bodies; restore it, or use a new subscription name";
 
 /// Where a new subscription begins. Added partitions, and recreated or moved topics, are read from their first record.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -172,6 +174,18 @@ impl Member {
             ))),
             _ => Ok(()),
         }
+    }
+
+    /// Refuses to wrap the records of a union once the subscription has unwrapped them.
+    pub(crate) async fn pin_union_format(&self) -> Result<(), StoreError> {
+        let unwraps = self.subscription.unwraps_unions();
+        if let Some(store) = store_of(&*self.inbox)
+            && store.pin_union_format(unwraps).await?
+            && !unwraps
+        {
+            return Err(refused(UNIONS_CHANGED.to_owned()));
+        }
+        Ok(())
     }
 
     fn settings_store(&self) -> Result<&dyn CheckpointStore, StoreError> {

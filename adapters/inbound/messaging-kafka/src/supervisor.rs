@@ -128,6 +128,7 @@ impl Member {
         {
             AttachOutcome::Ready(state) => {
                 self.pin_id_rule(false).await?;
+                self.pin_union_format().await?;
                 self.record_filter(store, inspector, &state).await?;
                 self.adopt_moved_offsets(store, inspector, state).await
             }

@@ -4,10 +4,12 @@
 //! one event, such as the offset, the timestamp or the trace context.
 
 use crate::external::{NOT_JSON, header_id, unwrap_payload};
-use crate::foreign::{TYPE_HEADERS, key_text};
-use application_core::inbox::ports::Record;
+use crate::foreign::{Mapping, TYPE_HEADERS};
+use application_core::inbox::ports::{Headers, Record};
 use application_core::wire::metadata::{self, ATTRIBUTE_PREFIX, CONTENT_TYPE, Field, STRUCTURED};
-use application_core::wire::{Captured, Content, ORIGIN_HEADER, RawHeader, SchemaId};
+use application_core::wire::{
+    Captured, Content, DERIVED_HEADERS, ORIGIN_HEADER, RawHeader, SchemaId, key_text,
+};
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{CanonicalHasher, Sha256Digest, envelope_sha256};
 use domain_core::identity::{ContractId, EventId};
@@ -25,16 +27,22 @@ const NOT_READ: &str = "the record was not written by an outbox; upgrade the con
 
 /// Completes a record that was copied from the broker with its original `headers`. An envelope is returned unchanged.
 pub fn capture(record: Record, headers: Vec<RawHeader<'_>>, is_null: bool) -> Record {
-    pack(record, headers, is_null, false)
+    pack(record, headers, is_null, &Mapping::default())
 }
 
-/// The origin header is dropped from a record that has its own id. `ignores_id_header` says that an `id` header is none.
+/// The mapping decides only which headers are kept. A record with its own id loses the origin header, and an envelope is
+/// packed only if it has a header to forward.
 pub(crate) fn pack(
     mut record: Record,
-    headers: Vec<RawHeader<'_>>,
+    mut headers: Vec<RawHeader<'_>>,
     is_null: bool,
-    ignores_id_header: bool,
+    mapping: &Mapping,
 ) -> Record {
+    headers.retain(|(name, _)| {
+        DERIVED_HEADERS
+            .iter()
+            .all(|derived| derived.as_bytes() != *name)
+    });
     let mut keeps_origin = false;
     let mut captured = Captured {
         sha256: Sha256Digest::OF_NOTHING,
@@ -80,7 +88,15 @@ pub(crate) fn pack(
             record.headers.payload_version = Some(envelope.payload_version.to_string());
         }
     } else if is_envelope(&record) && !Captured::is_packed(&record.value) {
-        return record;
+        let mut forwarded = mapping.forwarded_headers.iter();
+        // Erasure expects a packed envelope in the relay's layout.
+        if !forwarded.any(|name| captured.header_in_any_case(name).is_some())
+            || !std::str::from_utf8(&record.value).is_ok_and(|text| Envelope::read(text).is_ok())
+        {
+            return record;
+        }
+        captured.sha256 = envelope_sha256(&record.value);
+        captured.content = Content::Envelope(&record.value);
     } else if let Some((id, unwrapped)) = foreign(&captured) {
         payload = unwrapped;
         let kind = TYPE_HEADERS.iter().find_map(|name| captured.header(name));
@@ -91,7 +107,7 @@ pub(crate) fn pack(
             .finish();
         captured.content = Content::Foreign(payload.as_bytes());
         record.headers.id = Some(id);
-        keeps_origin = ignores_id_header;
+        keeps_origin = mapping.ignores_id_header;
     } else {
         keeps_origin = true;
         captured.sha256 = envelope_sha256(&record.value);
@@ -107,10 +123,48 @@ pub(crate) fn pack(
 
 /// Whether a record's value is meant as an envelope, valid or not.
 pub(crate) fn is_envelope(record: &Record) -> bool {
-    record.headers.contract_id.is_some() && record.headers.payload_version.is_some()
-        || record.value.starts_with(br#"{"envelopeVersion""#)
-        || serde_json::from_slice::<Members<'_>>(&record.value)
-            .is_ok_and(|members| members.contains_key("envelopeVersion"))
+    let marked = record.value.strip_prefix(br#"{"envelopeVersion""#);
+    if names_contract(&record.headers) || marked.is_some_and(|rest| rest.starts_with(b":1,")) {
+        return true;
+    }
+    let Ok(members) = serde_json::from_slice::<Members<'_>>(&record.value) else {
+        return marked.is_some();
+    };
+    // Other producers have envelopes with versions such as "2.0". Our other members identify one whose version is damaged.
+    members.get("envelopeVersion").is_some_and(|version| {
+        is_integer(version.get())
+            || ["contractId", "payloadVersion", "logicalDestination"]
+                .iter()
+                .all(|name| members.contains_key(*name))
+    })
+}
+
+/// Whether the headers name a contract version in an outbox's syntax.
+pub fn names_contract(headers: &Headers) -> bool {
+    headers.contract_id.as_deref().is_some_and(is_contract_id)
+        && headers.payload_version.as_deref().is_some_and(is_integer)
+}
+
+fn is_contract_id(text: &str) -> bool {
+    ContractId::parse(text).is_ok()
+}
+
+fn is_integer(text: &str) -> bool {
+    text.parse::<i64>().is_ok()
+}
+
+/// Whether the fields have an outbox's syntax. One damaged field does not make the record another producer's.
+fn has_outbox_syntax(get: impl Fn(Field) -> Option<String>) -> bool {
+    let integers = [
+        metadata::PAYLOAD_VERSION,
+        metadata::SEQUENCE,
+        metadata::EVENT_INDEX,
+    ]
+    .map(|field| get(field).is_some_and(|text| is_integer(&text)));
+    match get(metadata::CONTRACT_ID).is_some_and(|id| is_contract_id(&id)) {
+        true => integers.contains(&true),
+        false => !integers.contains(&false),
+    }
 }
 
 /// The envelope of a record in the `payload` or a `CloudEvents` format; `None` for any other record.
@@ -121,13 +175,14 @@ pub(crate) fn rebuild(
     let text = |name: &str| Some(String::from_utf8_lossy(record.header(name)?).into_owned());
     let attribute = |field: Field| text(&format!("{ATTRIBUTE_PREFIX}{}", field.attribute));
     let header = |field: Field| text(field.header);
-    if is_outbox_event(|field| attribute(field).is_some()) {
+    if is_outbox_event(attribute) {
         return Some(envelope(attribute, |field| field.attribute, value));
     }
     // An adopted table may have headers of its own with some of these names.
     if [metadata::CONTRACT_ID, metadata::SEQUENCE]
         .into_iter()
         .all(|field| header(field).is_some())
+        && has_outbox_syntax(header)
     {
         return Some(envelope(header, |field| field.header, value));
     }
@@ -136,7 +191,7 @@ pub(crate) fn rebuild(
     let member = |field: Field| -> Option<String> {
         serde_json::from_str(members.get(field.attribute)?.get()).ok()
     };
-    if !is_outbox_event(|field| member(field).is_some()) {
+    if !is_outbox_event(member) {
         return None;
     }
     let data = members.get("data").map(|data| data.get().as_bytes());
@@ -144,8 +199,11 @@ pub(crate) fn rebuild(
 }
 
 /// Another producer's `CloudEvent` may have a `contractid` attribute of its own, so one more of ours is required.
-fn is_outbox_event(has: impl Fn(Field) -> bool) -> bool {
-    has(metadata::CONTRACT_ID) && (has(metadata::PAYLOAD_VERSION) || has(metadata::EVENT_INDEX))
+fn is_outbox_event(get: impl Fn(Field) -> Option<String>) -> bool {
+    let has = |field| get(field).is_some();
+    has(metadata::CONTRACT_ID)
+        && (has(metadata::PAYLOAD_VERSION) || has(metadata::EVENT_INDEX))
+        && has_outbox_syntax(&get)
 }
 
 /// Writes the envelope. Its fields are validated later, when it is decoded.

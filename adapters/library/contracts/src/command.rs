@@ -7,14 +7,14 @@ use crate::add::{Draft, admit, from_samples, from_schema, from_source};
 use crate::contract::parse_stem;
 use crate::folder::{REGISTRY, SCHEMA, TERMS, read};
 use crate::lock::Lock;
-use crate::{Findings, load, versions};
+use crate::{Contract, Findings, load, versions};
 use application_core::wire::RegistrySchema;
 use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 #[doc(hidden)]
-pub use crate::compatibility::Direction;
+pub use crate::{compatibility::Direction, versions::EncodingRules};
 
 /// What a contract's schema is generated from. With `open`, objects accept undeclared fields.
 #[doc(hidden)]
@@ -143,8 +143,41 @@ pub fn add_registered(
         },
         None => from_schema(stem, &file, registry.schema.as_bytes(), open)?,
     };
+    let (lock, stem) = (Lock::read(folder)?, &draft.stem);
+    let changes_openness = || {
+        derived.is_none()
+            && from_schema(stem.clone(), &file, registry.schema.as_bytes(), !open)
+                .is_ok_and(|other| lock.has_schema(stem, &other.schema))
+    };
+    // An earlier release may have derived another JSON Schema from the same source. The locked one stays.
+    if lock.has_registry_schema(stem, Some(registry))
+        && !lock.has_schema(stem, &draft.schema)
+        && !changes_openness()
+    {
+        return match read(folder, stem, SCHEMA).is_ok_and(|kept| lock.has_schema(stem, &kept)) && file.exists() {
+            true => Ok(format!("{stem} is already locked with this schema; its files are unchanged")),
+            false => Err(format!(
+                "{stem} was locked by another release, so its files cannot be generated again; restore them from version control"
+            ).into()),
+        };
+    }
     (draft.destination, draft.aggregate) = (to, aggregate);
     write(folder, &draft, Some(registry))
+}
+
+/// Says how to withdraw a version that cannot be published, unless it is unlocked and can simply be added again.
+#[doc(hidden)]
+pub fn withdrawal_advice(folder: &Path, contract: &Contract) -> Option<String> {
+    let (lock, stem) = (Lock::read(folder).ok()?, contract.stem());
+    let next = (contract.version.value()..u32::MAX)
+        .find(|number| !lock.has(&format!("{}.v{number}", contract.id)))?;
+    lock.has(&stem).then(|| {
+        format!(
+            "{stem} is locked. If no environment has published it, withdraw it: delete {}.*, leave contracts.lock as it is, \
+             and add the corrected schema with --version {next}",
+            folder.join(&stem).display()
+        )
+    })
 }
 
 /// Reads every contract of the folder and says how they stand.
@@ -152,13 +185,22 @@ pub fn add_registered(
 /// # Errors
 /// Everything that is wrong, in all of them.
 pub fn check(folder: &Path) -> Result<String, Findings> {
+    check_with(folder, None)
+}
+
+/// Like [`check`], and compares registry schemas by `rules`.
+///
+/// # Errors
+/// Those of [`check`].
+#[doc(hidden)]
+pub fn check_with(folder: &Path, rules: Option<EncodingRules>) -> Result<String, Findings> {
     let contracts = load(folder)?;
     let lock = Lock::read(folder)?;
     let changed = contracts
         .iter()
         .flat_map(|contract| lock.differences(folder, contract))
         .collect();
-    let verdicts = versions::compare(&contracts);
+    let verdicts = versions::compare(folder, &contracts, rules)?;
     let report = contracts.iter().map(|contract| {
         let stem = contract.stem();
         let standing = if lock.has(&stem) {
@@ -194,6 +236,20 @@ pub fn require_compatibility(
     directions: &[Direction],
     allowed: &[String],
 ) -> Result<(), Findings> {
+    require_compatibility_with(folder, directions, allowed, None)
+}
+
+/// Like [`require_compatibility`], and compares registry schemas by `rules`.
+///
+/// # Errors
+/// Those of [`require_compatibility`].
+#[doc(hidden)]
+pub fn require_compatibility_with(
+    folder: &Path,
+    directions: &[Direction],
+    allowed: &[String],
+    rules: Option<EncodingRules>,
+) -> Result<(), Findings> {
     let contracts = load(folder)?;
     let unknown = allowed
         .iter()
@@ -206,7 +262,7 @@ pub fn require_compatibility(
             )
         })
         .collect();
-    for (stem, verdicts) in versions::compare(&contracts) {
+    for (stem, verdicts) in versions::compare(folder, &contracts, rules)? {
         for verdict in verdicts {
             if !verdict.is_compatible()
                 && directions.contains(&verdict.direction)
@@ -300,7 +356,15 @@ fn write(
     let registry = registry.map(|registry| format!("{:#}\n", serde_json::json!(registry)));
     let file = folder.join(format!("{stem}{REGISTRY}"));
     said.extend(replace(&file, registry.as_deref())?);
-    said.extend(draft.notes.iter().map(|note| format!("Review {note}")));
+    said.extend(
+        draft
+            .notes
+            .iter()
+            .map(|note| match note.starts_with(crate::add::WARNING) {
+                true => note.clone(),
+                false => format!("Review {note}"),
+            }),
+    );
     let json = |schema: &str| serde_json::from_str(schema).unwrap_or_default();
     if let Some(earlier) = earlier_schema {
         newly_required(&json(&earlier), &json(&draft.schema), "", &mut said);

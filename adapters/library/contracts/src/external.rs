@@ -3,14 +3,16 @@
 //! Invariant: an id that a record carries itself takes precedence over a subscription's rule, so adding a rule changes
 //! no identity. Only an explicit setting lets the rule outrank an `id` header.
 
-use crate::foreign::{key_text, unwrap_converter};
 use application_core::inbox::ports::Record;
-use application_core::wire::{Captured, ORIGIN_HEADER, Pointer, metadata};
+use application_core::wire::{
+    Captured, ORIGIN_HEADER, Pointer, UNION_HEADER, key_text, metadata, unwrap_converter,
+};
 use domain_core::hashing::{CanonicalHasher, Sha256Digest};
 use domain_core::identity::EventId;
 use domain_core::inbox::{Trouble, TroubleClass};
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use std::collections::BTreeMap;
 use std::fmt;
 
 pub(crate) const NOT_JSON: &str = "the record's value is not JSON";
@@ -55,7 +57,10 @@ impl IdRule {
         payload: &str,
     ) -> Option<String> {
         match self {
-            Self::Json(pointer) => event_id(pointer.scalar_in(payload).ok()??.as_bytes()),
+            Self::Json(pointer) => {
+                let id_in = |json: &str| event_id(pointer.scalar_in(json).ok()??.as_bytes());
+                id_in(payload).or_else(|| id_in(union_branch(captured, payload)?))
+            }
             Self::Header(name) => event_id(&key_text(captured.header(name)?)),
             Self::Offset => match captured.header(ORIGIN_HEADER) {
                 Some(origin) => event_id(origin),
@@ -87,6 +92,13 @@ impl<'a> CloudEvent<'a> {
 
     pub(crate) fn is_structured(record: &Captured<'a>) -> bool {
         Self::binary(record).is_none() && Self::of(record).is_some()
+    }
+
+    /// Whether the content type announces the structured mode, but the value is not JSON.
+    pub(crate) fn is_damaged(record: &Captured<'_>) -> bool {
+        let content_type = record.header(metadata::CONTENT_TYPE).unwrap_or_default();
+        content_type.starts_with(metadata::STRUCTURED.as_bytes())
+            && payload(record) == Err(NOT_JSON)
     }
 
     fn binary(record: &Captured<'_>) -> Option<Self> {
@@ -137,6 +149,13 @@ pub(crate) fn unwrap_payload(value: &RawValue) -> String {
         .and_then(|text| serde_json::from_str::<&RawValue>(text).ok());
     let payload = Some(inner.map_or(value, RawValue::get)).filter(|payload| *payload != "null");
     payload.unwrap_or_default().to_owned()
+}
+
+/// The record inside a payload that was decoded from an Avro union.
+pub(crate) fn union_branch<'p>(record: &Captured<'_>, payload: &'p str) -> Option<&'p str> {
+    record.header(UNION_HEADER)?;
+    let mut wrapper: BTreeMap<String, &RawValue> = serde_json::from_str(payload).ok()?;
+    wrapper.remove(record.schema_type()?).map(RawValue::get)
 }
 
 pub(crate) fn header_id(record: &Captured<'_>) -> Option<String> {

@@ -4,18 +4,17 @@
 
 use crate::contract::parse_stem;
 use crate::external::{CloudEvent, IdRule, cloud_event_id, header_id, missing_id, unreadable};
+use crate::forwarding;
 use crate::{Event, Findings};
 use application_core::inbox::ports::Record;
-use application_core::wire::{Captured, DECODED_KEY_HEADER, SchemaId};
-use domain_core::hashing::Sha256Digest;
+use application_core::wire::{Captured, DECODED_KEY_HEADER, ORIGIN_HEADER, SchemaId, key_text};
+use domain_core::hashing::{CanonicalHasher, Sha256Digest};
 use domain_core::identity::{
     AggregateId, AggregateIdentity, AggregateOrder, AggregateSequence, AggregateType, ContractId,
     CorrelationId, EventId, EventIndex, IdentityError, LogicalDestinationId, PayloadVersion,
 };
 use domain_core::inbox::{Trouble, TroubleClass};
 use domain_core::instant::OccurredAt;
-use serde::Deserialize;
-use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -39,6 +38,9 @@ pub struct Mapping {
     pub(crate) id_rule: Option<IdRule>,
     pub(crate) ignores_id_header: bool,
     pub(crate) decodes_keys: bool,
+    pub(crate) reads_schema_type: bool,
+    pub(crate) unwraps_unions: bool,
+    pub(crate) forwarded_headers: Vec<String>,
     findings: Vec<String>,
 }
 
@@ -47,6 +49,34 @@ impl Mapping {
     #[must_use]
     pub fn type_header(mut self, name: &str) -> Self {
         self.type_header = Some(name.to_owned());
+        self
+    }
+
+    /// Uses the type's name in the record's registry schema as the event type, instead of a header. The consumer needs a
+    /// registry.
+    #[must_use]
+    pub fn type_from_schema(mut self) -> Self {
+        self.reads_schema_type = true;
+        self
+    }
+
+    /// Delivers a record of an Avro union as its fields, instead of as `{"TYPE": fields}`. The inbox stores this, and
+    /// refuses to go back.
+    #[must_use]
+    pub fn unwrap_unions(mut self) -> Self {
+        self.unwraps_unions = true;
+        self
+    }
+
+    /// Keeps this Kafka header for the handler, in every wire format. Wildcards and credentials are refused.
+    #[must_use]
+    pub fn forward_header(mut self, name: &str) -> Self {
+        match forwarding::check_name(name, &self.forwarded_headers) {
+            Ok(()) => self.forwarded_headers.push(name.to_owned()),
+            Err(rule) => self
+                .findings
+                .push(format!("cannot forward the header {name:?}: {rule}")),
+        }
         self
     }
 
@@ -136,7 +166,15 @@ impl Mapping {
         });
         let no_rule = (self.ignores_id_header && self.id_rule.is_none())
             .then(|| "ignoring the `id` header needs an `id` rule; set one".to_owned());
-        let findings = self.findings.iter().cloned().chain(missing).chain(no_rule);
+        let two_sources = (self.reads_schema_type && self.type_header.is_some())
+            .then(|| "the event type cannot come from both the schema and a type header; remove one setting".to_owned());
+        let findings = self
+            .findings
+            .iter()
+            .cloned()
+            .chain(missing)
+            .chain(no_rule)
+            .chain(two_sources);
         Findings(findings.collect()).or(())
     }
 
@@ -179,6 +217,33 @@ impl Mapping {
         (id.flatten(), false)
     }
 
+    /// The [`Record::twin_hash`] of a record that the id rule has identified. It does not depend on the mapped types.
+    pub(crate) fn twin_hash(&self, record: &Record, captured: &Captured<'_>) -> Option<Vec<u8>> {
+        // Offsets are unique, and a record without an origin may have been stored without its headers.
+        if self.id_rule == Some(IdRule::Offset) || captured.header(ORIGIN_HEADER).is_none() {
+            return None;
+        }
+        let text = |name: &str| key_text(captured.header(name).unwrap_or_default());
+        let configured = self.type_header.as_deref().unwrap_or_default();
+        let hash = CanonicalHasher::new("countersign.twin.v1")
+            .part(&key_text(record.key.as_deref().unwrap_or_default()))
+            .part(&text(configured))
+            .part(&text(TYPE_HEADERS[0]))
+            .part(&text(TYPE_HEADERS[1]))
+            .part(&text("ce_type"))
+            .part(captured.schema_type().unwrap_or_default().as_bytes())
+            // The hash outlives an erasure, and a key alone would be easy to guess.
+            .part(captured.value.unwrap_or_default())
+            .finish();
+        Some(
+            [
+                &Sha256Digest::of(configured.as_bytes()).as_bytes()[..4],
+                &hash.as_bytes()[..],
+            ]
+            .concat(),
+        )
+    }
+
     /// Whether a structured `CloudEvent` with an `id` header has its `data` as the payload. It does if the subscription
     /// reads its type or its id from its attributes, and is otherwise delivered whole, like a row of an outbox table.
     pub(crate) fn unwraps_data(&self, captured: &Captured<'_>) -> bool {
@@ -208,9 +273,23 @@ impl Mapping {
         if self.types.is_empty() {
             return None;
         }
+        if self.reads_schema_type {
+            return Some(captured.schema_type()?.as_bytes().into());
+        }
+        let attribute = || {
+            let raw = CloudEvent::of(captured)?.kind.into_bytes();
+            // A mapping may spell out the quotes.
+            let kind = match self.mapped(Some(&raw)) {
+                Some(_) => raw,
+                None => key_text(&raw).into_owned(),
+            };
+            Some(Cow::Owned(kind))
+        };
+        // The unreadable attribute of a damaged `CloudEvent` may be a mapped type.
+        let is_conclusive = || self.type_header.is_none() && !CloudEvent::is_damaged(captured);
         self.header_type(captured)
-            .or_else(|| Some(CloudEvent::of(captured)?.kind.into_bytes().into()))
-            .or_else(|| usual_types(captured).find(|_| self.type_header.is_none()))
+            .or_else(attribute)
+            .or_else(|| usual_types(captured).next().filter(|_| is_conclusive()))
     }
 
     /// The contract of a record, or `None` if its type is not mapped.
@@ -225,6 +304,9 @@ impl Mapping {
         let Some(target) = tombstone.or(by_type).or(self.default.as_ref()) else {
             let reason = match (self.types.is_empty(), kind) {
                 (false, Some(_)) => return Ok(None),
+                (false, None) if self.reads_schema_type => {
+                    "the record has no schema that names its type; set the subscription's default contract or tombstone contract"
+                }
                 (false, None) => {
                     "the record has no event type header; correct the subscription's type header or set its default contract"
                 }
@@ -301,33 +383,4 @@ pub(crate) fn decoded_key<'a>(captured: &Captured<'a>) -> Option<&'a [u8]> {
 fn usual_types<'a>(captured: &Captured<'a>) -> impl Iterator<Item = Cow<'a, [u8]>> {
     let headers = TYPE_HEADERS.iter().filter_map(|name| captured.header(name));
     headers.map(key_text)
-}
-
-/// The `payload` of a document that Kafka Connect's `JsonConverter` wrote with `schemas.enable=true`; any other
-/// document unchanged.
-pub(crate) fn unwrap_converter(document: &RawValue) -> &RawValue {
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Wrapper<'a> {
-        schema: serde_json::Value,
-        #[serde(borrow)]
-        payload: &'a RawValue,
-    }
-    let wrapper = serde_json::from_str::<Wrapper<'_>>(document.get()).ok();
-    // Serde would also read a struct from an array.
-    let wrapper = wrapper.filter(|_| document.get().starts_with('{'));
-    let wrapper = wrapper.filter(|Wrapper { schema, .. }| {
-        schema.is_null() || schema["type"].is_string() && schema["optional"].is_boolean()
-    });
-    wrapper.map_or(document, |wrapper| wrapper.payload)
-}
-
-/// A key or header without the quotes and schema that `JsonConverter` adds.
-pub(crate) fn key_text(bytes: &[u8]) -> Cow<'_, [u8]> {
-    let Ok(document) = serde_json::from_slice(bytes) else {
-        return bytes.into();
-    };
-    let json = unwrap_converter(document).get();
-    serde_json::from_str::<String>(json)
-        .map_or(json.as_bytes().into(), |text| text.into_bytes().into())
 }

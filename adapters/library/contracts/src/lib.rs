@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 mod add;
+mod apicurio;
 mod capture;
 pub mod command;
 mod compatibility;
@@ -14,6 +15,7 @@ mod envelope;
 mod external;
 mod folder;
 mod foreign;
+mod forwarding;
 mod lock;
 mod published;
 mod reading;
@@ -23,6 +25,8 @@ mod subscription;
 mod versions;
 
 pub use capture::capture;
+#[doc(hidden)]
+pub use capture::names_contract;
 pub use contract::{Contract, Sensitivity};
 pub use encoding::to_utf8;
 pub use envelope::{Event, decode};

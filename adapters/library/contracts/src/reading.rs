@@ -1,16 +1,18 @@
-//! Reads a record in one pass: classify it, decode it, identify it, and route it to a contract.
+//! Reads a record in one pass: classify it, filter it, decode it, identify it, and route it to a contract.
 //!
 //! Invariant: the record's original bytes and its hash never change, and a prepared record needs no registry again.
 
 use crate::capture::{ENCODED_PAYLOAD, capture, is_envelope, rebuild};
 use crate::envelope::decode_with_payload;
-use crate::external::{self, unreadable};
-use crate::foreign::{aggregate_id, decoded_key, key_text};
-use crate::{Event, Subscription};
+use crate::external::{self, NOT_JSON, union_branch, unreadable};
+use crate::foreign::{aggregate_id, decoded_key};
+use crate::forwarding::adopt_trace_context;
+use crate::{Event, Subscription, apicurio};
 use application_core::inbox::consume::Reading;
 use application_core::inbox::ports::{Headers, Received, Record};
 use application_core::wire::{
-    Captured, Content, DECODED_KEY_HEADER, DecodeError, Decoder, SchemaId,
+    Captured, Content, DECODED_KEY_HEADER, DecodeError, Decoder, SCHEMA_TYPE_HEADER, SchemaId,
+    TWIN_HASH_HEADER, UNION_HEADER, key_text,
 };
 use domain_core::inbox::{Trouble, TroubleClass};
 use serde_json::Value;
@@ -36,7 +38,7 @@ impl Subscription {
     #[doc(hidden)]
     pub fn prepare(&self, record: &mut Record) -> Preparation {
         match self.resolve(record) {
-            Ok(preparation) => preparation,
+            Ok(preparation) => preparation.unwrap_or(Preparation::Ready),
             Err(DecodeError::Loading) => Preparation::Loading,
             Err(DecodeError::Unavailable(reason)) => Preparation::Unavailable(reason),
             Err(_) => Preparation::Ready,
@@ -45,23 +47,98 @@ impl Subscription {
 
     /// Reads a record. It does not wait for a schema registry.
     pub fn read(&self, mut record: Record) -> Reading {
-        let resolved = self.resolve(&mut record).map_err(unreadable);
-        match resolved.and_then(|_| self.route(&mut record)) {
+        let routed = match self.resolve(&mut record) {
+            Ok(Some(_)) => self.route(&mut record),
+            Ok(None) => Ok(None),
+            Err(error) => Err(unreadable(error)),
+        };
+        match routed {
             Ok(None) => Reading::NotSubscribed(record),
-            Ok(Some(event)) => Reading::Event(Arc::new(event(record))),
+            Ok(Some(event)) => {
+                adopt_trace_context(&mut record);
+                Reading::Event(Arc::new(event(record)))
+            }
             Err(trouble) => Reading::Unreadable(record, trouble),
         }
     }
 
-    /// Gives a record its final content and id. Repeating it changes nothing.
-    fn resolve(&self, record: &mut Record) -> Result<Preparation, DecodeError> {
-        // Releases up to 0.1.3 held other producers' records without packing them.
+    /// Gives a record its final content and id, or returns `None` if its type is filtered out. Repeating it changes nothing.
+    fn resolve(&self, record: &mut Record) -> Result<Option<Preparation>, DecodeError> {
+        // Releases up to 0.1.5 held some records of other producers without packing them.
         if !Captured::is_packed(&record.value) && !is_envelope(record) && !record.value.is_empty() {
             *record = capture(record.clone(), Vec::new(), false);
+            if let Some(id) = record.headers.id.clone() {
+                add_header(record, header::ID, id.as_bytes());
+            }
+        }
+        if self.mapping.reads_schema_type
+            && let Err(wait @ (DecodeError::Loading | DecodeError::Unavailable(_))) =
+                self.look_up_type(record)
+        {
+            return Err(wait);
+        }
+        if record
+            .captured()
+            .is_some_and(|captured| self.filters_out(&captured))
+        {
+            return Ok(None);
         }
         // The key comes first, so that erasure also finds a record that is held for its value.
         self.decode_key(record)?;
         self.check_size(record)?;
+        self.look_up_type(record)?;
+        self.resolve_content(record).map(Some)
+    }
+
+    /// Whether another producer's record has a type that the subscription does not take, whatever its content.
+    fn filters_out(&self, captured: &Captured<'_>) -> bool {
+        let is_unwanted = |is_tombstone| {
+            let target = self.mapping.contract_of(captured, is_tombstone);
+            target.is_ok_and(|target| target.is_none_or(|(id, _)| !self.accepts(id.as_str())))
+        };
+        let is_tombstone = || external::payload(captured).is_ok_and(|payload| payload.is_empty());
+        !matches!(captured.content, Content::Envelope(_))
+            && is_unwanted(false)
+            && (is_unwanted(true) || !is_tombstone())
+            && rebuild(captured, captured.value).is_none()
+    }
+
+    /// Stores the schema type of a record in a registry's framing.
+    fn look_up_type(&self, record: &mut Record) -> Result<(), DecodeError> {
+        let Some(captured) = record
+            .captured()
+            .filter(|captured| captured.header(SCHEMA_TYPE_HEADER).is_none())
+        else {
+            return Ok(());
+        };
+        // A record that an earlier release decoded needs the registry again only if its type changes the result.
+        let is_needed = self.mapping.reads_schema_type
+            || self.mapping.unwraps_unions
+            || self.mapping.ignores_id_header
+            || record.headers.id.is_none();
+        let framed = match captured.content {
+            Content::Foreign(_) if is_needed && self.decoder.is_some() => {
+                SchemaId::split(&captured)
+            }
+            _ => self.body_to_decode(record, &captured),
+        };
+        let Some((id, body)) = framed else {
+            return Ok(());
+        };
+        let found = self
+            .decoder()
+            .and_then(|decoder| {
+                decoder.record_type(source_topic(record, &captured), id, &body.concat())
+            })
+            .map_err(|error| explain_value(error, &captured))?;
+        add_header(record, SCHEMA_TYPE_HEADER, found.name.as_bytes());
+        if found.is_wrapped {
+            add_header(record, UNION_HEADER, b"");
+        }
+        Ok(())
+    }
+
+    fn resolve_content(&self, record: &mut Record) -> Result<Preparation, DecodeError> {
         let Some(mut captured) = Captured::unpack(&record.value) else {
             return Ok(Preparation::Ready);
         };
@@ -69,20 +146,27 @@ impl Subscription {
         let (stored, text) = (captured.content, self.decode(record, &captured)?);
         let (envelope, payload);
         captured.content = match (&text, stored) {
-            (Some(json), _) => match rebuild(&captured, Some(json.as_bytes())) {
-                Some(rebuilt) => {
-                    envelope = rebuilt.map_err(DecodeError::Unreadable)?;
-                    Content::Envelope(envelope.as_bytes())
+            (Some(json), _) => {
+                // An outbox's event was appended without its union's wrapper.
+                let appended = union_branch(&captured, json).unwrap_or(json);
+                match rebuild(&captured, Some(appended.as_bytes())) {
+                    Some(rebuilt) => {
+                        envelope = rebuilt.map_err(DecodeError::Unreadable)?;
+                        Content::Envelope(envelope.as_bytes())
+                    }
+                    None => Content::Foreign(json.as_bytes()),
                 }
-                None => Content::Foreign(json.as_bytes()),
-            },
+            }
             (None, Content::Malformed(reason)) if rebuild(&captured, captured.value).is_some() => {
                 return Err(malformed(reason));
             }
             (None, Content::Envelope(_)) => stored,
             (None, Content::Foreign(_)) if !self.mapping.unwraps_data(&captured) => stored,
             (None, _) => {
-                payload = external::payload(&captured).map_err(malformed)?;
+                payload = external::payload(&captured).map_err(|reason| match reason {
+                    NOT_JSON => explain_value(malformed(reason), &captured),
+                    _ => malformed(reason),
+                })?;
                 Content::Foreign(payload.as_bytes())
             }
         };
@@ -93,8 +177,15 @@ impl Subscription {
             let payload = String::from_utf8_lossy(payload);
             (record.headers.id, is_by_rule) = self.mapping.identify(record, &captured, &payload);
         }
+        let lacks_twin_hash = is_by_rule && captured.header(TWIN_HASH_HEADER).is_none();
+        let twin_hash = lacks_twin_hash
+            .then(|| self.mapping.twin_hash(record, &captured))
+            .flatten();
         if is_changed {
             record.value = captured.pack();
+        }
+        if let Some(hash) = twin_hash {
+            add_header(record, TWIN_HASH_HEADER, &hash);
         }
         Ok(match is_by_rule {
             true => Preparation::IdentifiedByRule,
@@ -115,20 +206,32 @@ impl Subscription {
         }
     }
 
-    /// The JSON of a record that is still in a schema registry's framing. Events of other contracts stay encoded.
+    /// The schema id and body of a record that is still encoded. Events of other contracts stay encoded.
+    fn body_to_decode<'a>(
+        &self,
+        record: &Record,
+        captured: &Captured<'a>,
+    ) -> Option<(SchemaId, [&'a [u8]; 2])> {
+        let contract = record.headers.contract_id.as_deref();
+        let is_unwanted = matches!(captured.content, Content::Envelope(_))
+            && contract.is_some_and(|contract| !self.accepts(contract));
+        encoded_body(captured).filter(|_| !is_unwanted)
+    }
+
+    /// The JSON of a record that is still in a schema registry's framing.
     fn decode(
         &self,
         record: &Record,
         captured: &Captured<'_>,
     ) -> Result<Option<String>, DecodeError> {
-        let contract = record.headers.contract_id.as_deref();
-        let is_unwanted = matches!(captured.content, Content::Envelope(_))
-            && contract.is_some_and(|contract| !self.accepts(contract));
-        let Some((id, body)) = encoded_body(captured).filter(|_| !is_unwanted) else {
+        let Some((id, body)) = self.body_to_decode(record, captured) else {
             return Ok(None);
         };
         let topic = source_topic(record, captured);
-        let json = self.decoder()?.decode_from(topic, id, &body.concat())?;
+        let json = self
+            .decoder()?
+            .decode_from(topic, id, &body.concat())
+            .map_err(|error| explain_value(error, captured))?;
         match json.trim_start().starts_with('{') {
             true => Ok(Some(json)),
             false => Err(DecodeError::Unreadable(
@@ -153,7 +256,9 @@ impl Subscription {
         let in_key = |reason| DecodeError::Unreadable(format!("cannot decode the key: {reason}"));
         let topic = source_topic(record, &captured);
         let json = match self.decoder()?.decode_key(topic, id, &body.concat()) {
-            Err(DecodeError::Unreadable(reason)) => Err(in_key(reason)),
+            Err(DecodeError::Unreadable(reason)) => {
+                Err(apicurio::explain(in_key(reason), &captured, "key", key))
+            }
             other => other,
         }?;
         let id =
@@ -195,7 +300,10 @@ impl Subscription {
                     let Some(target) = target.transpose() else {
                         return Ok(None);
                     };
-                    let payload = std::str::from_utf8(payload).map_err(unreadable)?;
+                    let mut payload = std::str::from_utf8(payload).map_err(unreadable)?;
+                    if self.mapping.unwraps_unions {
+                        payload = union_branch(&captured, payload).unwrap_or(payload);
+                    }
                     (
                         self.mapping.event(record, &captured, target, payload)?,
                         None,
@@ -263,6 +371,18 @@ impl Subscription {
         check(&payload)
             .map_err(|findings| Trouble::new(TroubleClass::InvalidPayload, findings.to_string()))
     }
+}
+
+/// Adds a header to a captured record. It goes first, because erasure expects the decoded key last.
+fn add_header(record: &mut Record, name: &str, value: &[u8]) {
+    if let Some(mut captured) = record.captured() {
+        captured.headers.insert(0, (name.as_bytes(), Some(value)));
+        record.value = captured.pack();
+    }
+}
+
+fn explain_value(error: DecodeError, captured: &Captured<'_>) -> DecodeError {
+    apicurio::explain(error, captured, "value", captured.value.unwrap_or_default())
 }
 
 /// The topic that a record's schema ids belong to. For a dead letter, it is the topic that the record came from.

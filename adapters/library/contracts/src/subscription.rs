@@ -96,6 +96,18 @@ impl Subscription {
         })
     }
 
+    /// Whether [`Mapping::unwrap_unions`] is set.
+    #[doc(hidden)]
+    pub fn unwraps_unions(&self) -> bool {
+        self.mapping.unwraps_unions
+    }
+
+    /// Whether [`Mapping::forward_header`] lists any header.
+    #[doc(hidden)]
+    pub fn forwards_headers(&self) -> bool {
+        !self.mapping.forwarded_headers.is_empty()
+    }
+
     pub(crate) fn versions(&self, contract_id: &str) -> Option<&BTreeMap<u32, Check>> {
         self.contracts
             .get(contract_id)
@@ -108,10 +120,10 @@ impl Subscription {
         self.decoder = Some(decoder);
     }
 
-    /// Like [`capture`](crate::capture), but keeps a record's origin if this subscription may need it for an id.
+    /// Like [`capture`](crate::capture), but keeps the headers that this subscription forwards or may need for an id.
     #[doc(hidden)]
     pub fn capture(&self, record: Record, headers: Vec<RawHeader<'_>>, is_null: bool) -> Record {
-        pack(record, headers, is_null, self.mapping.ignores_id_header)
+        pack(record, headers, is_null, &self.mapping)
     }
 }
 

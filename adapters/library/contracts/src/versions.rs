@@ -1,9 +1,14 @@
 //! Compares each contract version with the previous one, in both directions.
 
-use crate::Contract;
 use crate::compatibility::{Direction, incompatibilities};
+use crate::{Contract, Findings, registry_schema};
+use application_core::wire::RegistrySchema;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::path::Path;
+
+/// Lists the reasons why a record that was encoded with one registry schema would be misread with another.
+pub type EncodingRules = fn(writer: &RegistrySchema, reader: &RegistrySchema) -> Vec<String>;
 
 /// The comparison of a version with its predecessor in one direction.
 pub(crate) struct Verdict {
@@ -33,7 +38,11 @@ impl std::fmt::Display for Verdict {
 }
 
 /// Both verdicts on every version that has a predecessor, by `NAME.vN`.
-pub(crate) fn compare(contracts: &[Contract]) -> BTreeMap<String, [Verdict; 2]> {
+pub(crate) fn compare(
+    folder: &Path,
+    contracts: &[Contract],
+    rules: Option<EncodingRules>,
+) -> Result<BTreeMap<String, [Verdict; 2]>, Findings> {
     let mut sorted: Vec<&Contract> = contracts.iter().collect();
     sorted.sort_by_key(|one| (one.id.as_str(), one.version.value()));
     let parse = |one: &Contract| -> Value {
@@ -42,15 +51,25 @@ pub(crate) fn compare(contracts: &[Contract]) -> BTreeMap<String, [Verdict; 2]> 
     let pairs = sorted.windows(2).filter(|pair| pair[0].id == pair[1].id);
     let verdicts = pairs.map(|pair| {
         let (previous, next) = (parse(pair[0]), parse(pair[1]));
-        let verdict = |direction| Verdict {
-            direction,
-            previous: pair[0].version.value(),
-            reasons: incompatibilities(&previous, &next, direction),
+        let encodings = registry_schema(folder, pair[0])?.zip(registry_schema(folder, pair[1])?);
+        let verdict = |direction| {
+            let mut reasons = incompatibilities(&previous, &next, direction);
+            if let Some((rules, (old, new))) = rules.zip(encodings.as_ref()) {
+                reasons.extend(match direction {
+                    Direction::Backward => rules(old, new),
+                    Direction::Forward => rules(new, old),
+                });
+            }
+            Verdict {
+                direction,
+                previous: pair[0].version.value(),
+                reasons,
+            }
         };
-        (
+        Ok((
             pair[1].stem(),
             [Direction::Backward, Direction::Forward].map(verdict),
-        )
+        ))
     });
     verdicts.collect()
 }

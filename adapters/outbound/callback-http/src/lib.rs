@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod headers;
+mod metadata;
 mod response;
 mod tls;
 
@@ -58,6 +59,7 @@ pub struct Callback {
     headers: HeaderMap,
     timeout: Duration,
     destination: String,
+    forwarded: Vec<String>,
 }
 
 impl Callback {
@@ -90,6 +92,7 @@ impl Callback {
             headers,
             timeout: TIMEOUT,
             destination: "external".to_owned(),
+            forwarded: Vec::new(),
         })
     }
 
@@ -103,6 +106,14 @@ impl Callback {
     #[must_use]
     pub fn with_destination(mut self, destination: &str) -> Self {
         destination.clone_into(&mut self.destination);
+        self
+    }
+
+    /// Passes these record headers and `CloudEvents` extensions to the receiver.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_forwarded_headers(mut self, names: &[String]) -> Self {
+        self.forwarded = names.to_vec();
         self
     }
 
@@ -153,6 +164,7 @@ impl Callback {
             .body(body.to_vec())
             .expect("the URL is valid");
         request.headers_mut().clone_from(&self.headers);
+        metadata::add(request.headers_mut(), event, &self.forwarded);
         for (name, value) in [
             ("content-type", Some("application/json")),
             ("webhook-id", Some(id)),

@@ -133,8 +133,8 @@ AS $$
     DELETE FROM inbox_hold
      WHERE (consumer_id, effect_generation, topic, partition, record_offset)
          = (h.consumer_id, h.effect_generation, h.topic, h.partition, h.record_offset);
-    INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256)
-    SELECT h.consumer_id, h.effect_generation, h.tenant_scope, h.event_id, h.envelope_sha256 WHERE h.event_id IS NOT NULL
+    INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash)
+    SELECT h.consumer_id, h.effect_generation, h.tenant_scope, h.event_id, h.envelope_sha256, h.twin_hash WHERE h.event_id IS NOT NULL
         ON CONFLICT DO NOTHING;
 $$;
 

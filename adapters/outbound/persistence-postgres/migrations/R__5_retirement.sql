@@ -34,8 +34,8 @@ DECLARE
     discarded   bigint;
     replays     text[];
 BEGIN
-    INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256)
-    SELECT consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256 FROM inbox_hold
+    INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash)
+    SELECT consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash FROM inbox_hold
      WHERE consumer_id = consumer AND event_id IS NOT NULL
         ON CONFLICT DO NOTHING;
     DELETE FROM inbox_hold h

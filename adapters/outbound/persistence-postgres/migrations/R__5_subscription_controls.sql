@@ -70,7 +70,7 @@ CREATE OR REPLACE FUNCTION discard_skipped_record() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off
 AS $$
 BEGIN
-    IF (SELECT c.skipped AND c.envelope_sha256 = new.envelope_sha256 FROM inbox_consumption c
+    IF (SELECT c.skipped AND c.envelope_sha256 = new.envelope_sha256 AND NOT are_twins(c.twin_hash, new.twin_hash) FROM inbox_consumption c
          WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id)
              = (new.consumer_id, new.effect_generation, new.tenant_scope, new.event_id)) THEN
         PERFORM discard_record(new);

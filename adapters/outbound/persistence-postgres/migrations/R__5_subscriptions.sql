@@ -1,6 +1,13 @@
 -- Current definitions of the functions behind subscriptions.
 SET LOCAL search_path = countersign, pg_temp;
 
+-- Whether two records with the same id and value are known to differ in their key or event type. A twin hash starts with
+-- four bytes that stand for the subscription's type header, so changing that setting turns no duplicate into a collision.
+CREATE OR REPLACE FUNCTION are_twins(one bytea, other bytea) RETURNS boolean LANGUAGE sql IMMUTABLE
+AS $$
+    SELECT (one <> other AND substring(one FOR 4) = substring(other FOR 4)) IS TRUE
+$$;
+
 -- Frees an offset for a different record. This protects stored records where no topic id shows the change: a truncated
 -- log, a broker without ids, or a member that has not noticed a recreation yet.
 CREATE OR REPLACE FUNCTION free_reused_offset() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT

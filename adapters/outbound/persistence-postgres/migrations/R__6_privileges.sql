@@ -40,6 +40,8 @@ GRANT EXECUTE ON FUNCTION remove_old, retention_step, forget_selections, check_c
 GRANT SELECT ON outbox_gate, inbox_replay_hold TO countersign_consumer;
 GRANT SELECT, INSERT, DELETE ON inbox_consumption TO countersign_consumer;
 GRANT SELECT, INSERT, UPDATE, DELETE ON inbox_hold TO countersign_consumer;
+GRANT SELECT (twin_hash) ON inbox_hold TO countersign_operator;
+GRANT EXECUTE ON FUNCTION are_twins TO countersign_consumer, countersign_operator;
 GRANT SELECT ON inbox_hold_count TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION recount_holds, inbox_heartbeat TO countersign_consumer;
 GRANT SELECT, INSERT, UPDATE ON inbox_forgotten TO countersign_consumer;

@@ -5,7 +5,7 @@
 use crate::client::despite_lag;
 use crate::codec::Codec;
 use crate::{Registry, RegistryError};
-use application_core::wire::{DecodeError, Decoder, SchemaId};
+use application_core::wire::{DecodeError, Decoder, RecordType, SchemaId};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -52,6 +52,17 @@ impl Decoder for Cache {
 
     fn decode_key(&self, topic: &str, id: SchemaId, body: &[u8]) -> Result<String, DecodeError> {
         self.decode_with((id, Some(format!("{topic}-key"))), body)
+    }
+
+    fn record_type(
+        &self,
+        topic: &str,
+        id: SchemaId,
+        body: &[u8],
+    ) -> Result<RecordType, DecodeError> {
+        Ok(self
+            .codec((id, Some(format!("{topic}-value"))))?
+            .record_type(body))
     }
 }
 

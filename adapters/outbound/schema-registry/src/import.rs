@@ -134,7 +134,7 @@ pub fn contract_of(schema: &mut RegistrySchema) -> Result<Option<(Value, Value)>
     let contract = match Codec::compile(schema)? {
         Codec::Avro(avro) => avro.contract()?,
         Codec::Protobuf(protobuf) => protobuf.contract()?,
-        Codec::Json => return Ok(None),
+        Codec::Json { .. } => return Ok(None),
     };
     contract["title"]
         .as_str()

@@ -27,6 +27,15 @@ impl Output {
         serde_json::to_writer(self, &value).map_err(|error| error.to_string())
     }
 
+    /// Starts the next member of an open object.
+    pub(crate) fn member(&mut self, name: &str) -> Result<(), String> {
+        if !self.json.ends_with(b"{") {
+            self.raw(",")?;
+        }
+        self.value(name)?;
+        self.raw(":")
+    }
+
     pub(crate) fn finish(self) -> String {
         String::from_utf8(self.json).expect("JSON is UTF-8")
     }

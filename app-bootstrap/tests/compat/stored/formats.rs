@@ -10,6 +10,7 @@ use crate::postgres::{execute, until};
 use crate::release::read;
 use crate::scene::{PARTITIONS, Scene};
 use crate::service::{REGISTRY_URL, words};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use testkit::server::Server;
@@ -110,6 +111,7 @@ async fn resume(fixture: &Path) {
     scene.edit(REGISTRY_URL, &format!("http://127.0.0.1:{closed}"));
     let lock = scene.path().join("messaging/contracts/contracts.lock");
     let released_lock = read(&lock);
+    assert_adding_again_changes_nothing(&scene);
     words(&scene, "contracts lock");
     assert_eq!(read(&lock), released_lock);
     words(&scene, "contracts publish");
@@ -141,16 +143,37 @@ async fn resume(fixture: &Path) {
 
 /// Adds the format's topic, destination and contract.
 async fn add(scene: &Scene, format: &Format) {
+    let name = format.name;
+    let topic = format!("{}.{name}", scene.topic);
+    scene.create_topic(&topic, PARTITIONS).await;
+    let destination = format!("[destinations.{name}]\ntopic = '{topic}'\nformat = '{name}'");
+    scene.edit("[kafka]", &format!("{destination}\n\n[kafka]"));
+    add_contract(scene, format);
+}
+
+fn assert_adding_again_changes_nothing(scene: &Scene) {
+    let files = || {
+        let entries = fs::read_dir(scene.path().join("messaging/contracts")).unwrap();
+        BTreeMap::from_iter(
+            entries
+                .map(|entry| entry.unwrap().path())
+                .map(|path| (path.clone(), read(path))),
+        )
+    };
+    let released = files();
+    for format in &FORMATS {
+        add_contract(scene, format);
+    }
+    assert_eq!(files(), released);
+}
+
+fn add_contract(scene: &Scene, format: &Format) {
     let Format {
         name,
         contract,
         source,
         ..
     } = format;
-    let topic = format!("{}.{name}", scene.topic);
-    scene.create_topic(&topic, PARTITIONS).await;
-    let destination = format!("[destinations.{name}]\ntopic = '{topic}'\nformat = '{name}'");
-    scene.edit("[kafka]", &format!("{destination}\n\n[kafka]"));
     let (_, file) = source.rsplit_once(' ').unwrap();
     fs::write(scene.path().join(file), format.schema).unwrap();
     let add = format!("contracts add --name {contract} --to {name} --aggregate order {source}");

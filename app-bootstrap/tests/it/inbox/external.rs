@@ -346,7 +346,8 @@ async fn needs_only_a_principal_that_can_read() {
     reader.send_number(0, 1).await;
     reader.billing.receives(1).await;
     scene.run(&["preflight"]);
-    shows(scene, &[]).await;
+    // Without DescribeConfigs, the inbox cannot tell when an id may be deleted.
+    shows(scene, &["INBOX_KEEPS_ALL"]).await;
     eventually("the process is ready", async || {
         scene.output(&["describe"]).status.success().then_some(())
     })

@@ -143,6 +143,11 @@ pub trait CheckpointStore: Send + Sync {
         is_used: bool,
     ) -> Result<Option<String>, StoreError>;
 
+    /// Stores that the consumer unwraps Avro unions, if it does. Returns whether it ever has.
+    async fn pin_union_format(&self, unwraps: bool) -> Result<bool, StoreError> {
+        Ok(unwraps)
+    }
+
     /// Chooses where partitions resume, and saves those offsets as their checkpoints.
     ///
     /// A consumer's commit beyond the checkpoint means a restore: the partition is rewound to the checkpoint. Another

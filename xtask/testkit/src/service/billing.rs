@@ -15,8 +15,10 @@ pub const REASON: [&str; 4] = ["--reference", "INC-1", "--reason", "a test"];
 #[derive(Clone)]
 pub struct Billing(Arc<Mutex<State>>, watch::Sender<bool>);
 
+type Script = Box<dyn FnMut(&Value, &Value) -> u16 + Send>;
+
 struct State {
-    status: Box<dyn FnMut(&Value) -> u16 + Send>,
+    status: Script,
     accepted: Vec<Value>,
 }
 
@@ -37,7 +39,7 @@ impl Billing {
         scene.edit("[destinations.shop-events]", &table);
         let billing = Self(
             Arc::new(Mutex::new(State {
-                status: Box::new(|_| 200),
+                status: Box::new(|_, _| 200),
                 accepted: Vec::new(),
             })),
             watch::Sender::new(false),
@@ -54,6 +56,7 @@ impl Billing {
     async fn serve(self, mut stream: BufReader<TcpStream>) -> Option<()> {
         loop {
             let (mut line, mut body) = (String::new(), Vec::new());
+            let mut metadata = Value::Null;
             while line != "\r\n" {
                 line.clear();
                 stream
@@ -63,10 +66,14 @@ impl Billing {
                     .filter(|read| *read > 0)?;
                 if let Some(length) = line.strip_prefix("content-length:") {
                     body.resize(length.trim().parse().unwrap(), 0);
+                } else if let Some((name, value)) = line.split_once(':')
+                    && (name.starts_with("countersign-") || name.starts_with("trace"))
+                {
+                    metadata[name] = value.trim().into();
                 }
             }
             stream.read_exact(&mut body).await.ok()?;
-            let status = self.handle(serde_json::from_slice(&body).unwrap());
+            let status = self.handle(serde_json::from_slice(&body).unwrap(), &metadata);
             self.1.subscribe().wait_for(|stalled| !stalled).await.ok()?;
             let response =
                 format!("HTTP/1.1 {status} Any\r\ncontent-length: 12\r\n\r\nbilling body");
@@ -74,9 +81,9 @@ impl Billing {
         }
     }
 
-    fn handle(&self, event: Value) -> u16 {
+    fn handle(&self, event: Value, metadata: &Value) -> u16 {
         let mut state = self.0.lock().unwrap();
-        let status = (state.status)(&event);
+        let status = (state.status)(&event, metadata);
         if status == 200 {
             state.accepted.push(event);
         }
@@ -88,7 +95,15 @@ impl Billing {
         self.1.send_replace(stalled);
     }
 
-    pub fn respond(&self, status: impl FnMut(&Value) -> u16 + Send + 'static) {
+    pub fn respond(&self, mut status: impl FnMut(&Value) -> u16 + Send + 'static) {
+        self.respond_with_metadata(move |body, _| status(body));
+    }
+
+    /// `status` also gets the request's trace and metadata headers as an object, or null if there are none.
+    pub fn respond_with_metadata(
+        &self,
+        status: impl FnMut(&Value, &Value) -> u16 + Send + 'static,
+    ) {
         self.0.lock().unwrap().status = Box::new(status);
     }
 

@@ -4,6 +4,7 @@ pub mod backlog;
 pub mod billing;
 pub(crate) mod cleanup;
 pub mod jetstream;
+pub mod mock_registry;
 pub mod receiver;
 pub mod registry;
 pub mod scene;

@@ -4,7 +4,7 @@
 //! `contracts publish --register` for the same reason.
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches, ValueEnum};
-use contracts::command::{Direction, require_compatibility};
+use contracts::command::{Direction, EncodingRules, require_compatibility_with};
 use std::path::Path;
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -57,13 +57,22 @@ impl RequiredCompatibility {
     /// # Errors
     /// One line for each version and direction that is not compatible.
     pub fn enforce(&self, folder: &Path) -> anyhow::Result<()> {
+        self.enforce_with(folder, None)
+    }
+
+    /// Like [`Self::enforce`], and compares registry schemas by `rules`.
+    ///
+    /// # Errors
+    /// Those of [`Self::enforce`].
+    #[doc(hidden)]
+    pub fn enforce_with(&self, folder: &Path, rules: Option<EncodingRules>) -> anyhow::Result<()> {
         let directions: &[Direction] = match self.options.require {
             None => return Ok(()),
             Some(Level::Backward) => &[Direction::Backward],
             Some(Level::Forward) => &[Direction::Forward],
             Some(Level::Full) => &[Direction::Backward, Direction::Forward],
         };
-        require_compatibility(folder, directions, &self.options.allow_breaking)
+        require_compatibility_with(folder, directions, &self.options.allow_breaking, rules)
             .map_err(super::contract::one_per_line)
     }
 }

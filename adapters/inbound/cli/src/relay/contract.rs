@@ -5,7 +5,7 @@ use crate::say;
 use anyhow::ensure;
 use application_core::wire::RegistrySchema;
 use clap::{ArgGroup, Args, Subcommand};
-use contracts::command::Origin;
+use contracts::command::{EncodingRules, Origin};
 use contracts::{Contract, Findings, command, load, locked, retention_periods};
 use domain_core::identity::LogicalDestinationId;
 use std::collections::{HashMap, HashSet};
@@ -195,7 +195,20 @@ impl Project<'_> {
     /// # Errors
     /// The problems found by the first check that fails.
     pub fn check(&self, check_build: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let report = command::check(self.contracts).map_err(one_per_line)?;
+        self.check_with(None, check_build)
+    }
+
+    /// Like [`Self::check`], and compares registry schemas by `rules`.
+    ///
+    /// # Errors
+    /// Those of [`Self::check`].
+    #[doc(hidden)]
+    pub fn check_with(
+        &self,
+        rules: Option<EncodingRules>,
+        check_build: impl FnOnce() -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let report = command::check_with(self.contracts, rules).map_err(one_per_line)?;
         self.check_destinations(&load(self.contracts).map_err(one_per_line)?)?;
         say(report)?;
         check_build()?;

@@ -102,6 +102,7 @@ impl Reader {
             topic: Arc::clone(&self.topic),
             topic_id: identity.topic_id,
             consumer: self.consumer.clone(),
+            forwards_headers: subscription.forwards_headers(),
         };
         let ends: BTreeMap<_, _> = ranges.iter().map(|one| (one.partition, one.end)).collect();
         let mut unfinished: BTreeSet<_> = ends.keys().copied().collect();

@@ -200,6 +200,8 @@ impl<'e> Batch<'e> {
             .bind(record.scope())
             .bind(event.tenant_scope())
             .bind(event.event_id.as_str())
+            .bind(&event.envelope_sha256[..])
+            .bind(record.twin_hash())
             .fetch_one(&mut *tx)
             .await?;
         let first: Option<i32> = status.try_get("partition")?;
@@ -236,18 +238,19 @@ impl<'e> Batch<'e> {
                 .execute(&mut *tx)
                 .await?;
         }
-        let answer = match status.try_get::<Option<&[u8]>, _>("applied")? {
-            Some(applied) if applied == event.envelope_sha256 => Answer::Duplicate,
-            Some(_) => return Err(BatchError::Event(event.collision())),
+        let answer = match status.try_get::<Option<bool>, _>("is_duplicate")? {
+            Some(true) => Answer::Duplicate,
+            Some(false) => return Err(BatchError::Event(event.collision())),
             None => {
                 let take = "INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, \
-                            envelope_sha256) VALUES ($1, $2, $3, $4, $5) ON CONFLICT DO NOTHING";
+                            envelope_sha256, twin_hash) VALUES ($1, $2, $3, $4, $5, $6) ON CONFLICT DO NOTHING";
                 let taken = sqlx::query(take)
                     .bind(inbox.consumer.id.as_str())
                     .bind(inbox.consumer.effect_generation)
                     .bind(event.tenant_scope())
                     .bind(event.event_id.as_str())
                     .bind(&event.envelope_sha256[..])
+                    .bind(record.twin_hash())
                     .execute(&mut *tx)
                     .await?;
                 if taken.rows_affected() == 0 {
@@ -306,7 +309,10 @@ async fn insert_new<'e>(
         .bind(&ids)
         .bind(hashes)
         .bind(scopes)
-        .bind(inbox.epoch());
+        .bind(inbox.epoch())
+        .bind(Vec::from_iter(
+            events.iter().map(|event| event.record.twin_hash()),
+        ));
     let rows = tx.all(insert).await?;
     let mut new = HashSet::with_capacity(rows.len());
     if rows.len() == events.len() {

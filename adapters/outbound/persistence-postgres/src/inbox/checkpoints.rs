@@ -102,6 +102,22 @@ impl CheckpointStore for PostgresInbox {
             .await
     }
 
+    async fn pin_union_format(&self, unwraps: bool) -> Result<bool, StoreError> {
+        let pin = "WITH pinned AS (UPDATE countersign.inbox_subscription SET unwraps_unions = true \
+                                    WHERE consumer_id = $1 AND $2 AND unwraps_unions IS NULL) \
+                   SELECT $2 OR EXISTS (SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1 AND unwraps_unions)";
+        self.store
+            .run(async |mut tx| {
+                let pin = sqlx::query(pin)
+                    .bind(self.consumer.id.as_str())
+                    .bind(unwraps);
+                let stored = tx.one(pin).await?.try_get(0)?;
+                tx.commit().await?;
+                Ok(stored)
+            })
+            .await
+    }
+
     async fn resume(
         &self,
         owner: &CheckpointOwner,

@@ -22,7 +22,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 const GROUP: usize = 256;
 
 /// The hash alone is not enough: outside an envelope, different events can have equal values.
-type Identity = (Option<TenantId>, EventId, [u8; 32]);
+type Identity = (Option<TenantId>, EventId, [u8; 32], Option<Vec<u8>>);
 
 pub(super) struct Forwarder {
     pub(super) endpoint: Arc<dyn Endpoint>,
@@ -92,6 +92,7 @@ impl Forwarder {
             event.tenant_id.clone(),
             event.event_id.clone(),
             event.envelope_sha256,
+            event.record.twin_hash().map(<[u8]>::to_vec),
         );
         if !lock(&self.unrecorded).contains(&identity) {
             match self.submit(inbox, event, Step::Screen).await? {
@@ -264,4 +265,7 @@ fn with_events(
         .bind(Vec::from_iter(events().map(|event| event.record.partition)))
         .bind(Vec::from_iter(events().map(|event| event.record.offset)))
         .bind(Vec::from_iter(events().map(|event| event.record.scope())))
+        .bind(Vec::from_iter(
+            events().map(|event| event.record.twin_hash()),
+        ))
 }

@@ -43,6 +43,7 @@ pub(super) fn store<'q>(
         .bind(Record::sha256_of(&record.value).as_bytes().to_vec())
         .bind(Record::tenant_of(&record.value))
         .bind(inbox.epoch())
+        .bind(record.twin_hash())
 }
 
 pub(super) async fn hold(

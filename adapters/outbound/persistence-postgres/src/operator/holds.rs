@@ -39,7 +39,7 @@ pub(super) async fn list(tx: Tx, only: Option<&HeldRecord>, limit: u32) -> Resul
 #[async_trait::async_trait]
 impl InboxTransaction for Tx {
     async fn resume(&mut self, request: &ResumeRequest, approved: bool) -> Result<Applied> {
-        let held = "SELECT scope, envelope_sha256, event_id, coalesce(trouble, 'HANDLER_FAILED') AS trouble, row_version \
+        let held = "SELECT scope, envelope_sha256, twin_hash, event_id, coalesce(trouble, 'HANDLER_FAILED') AS trouble, row_version \
                       FROM countersign.inbox_hold \
                      WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 AND record_offset = $5 \
                        AND (trouble IS NOT NULL AND (NOT released OR $6) OR retry_at IS NOT NULL AND $6) FOR UPDATE";
@@ -66,11 +66,12 @@ impl InboxTransaction for Tx {
                                 DELETE FROM countersign.inbox_hold \
                                  WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 \
                                    AND scope = $5 AND envelope_sha256 = $6 AND event_id IS NOT DISTINCT FROM $7 \
+                                   AND NOT countersign.are_twins(twin_hash, $8) \
                              RETURNING tenant_scope, event_id \
                             ) \
                             INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, \
-                                                                       envelope_sha256, skipped) \
-                            SELECT DISTINCT $1, $2, tenant_scope, event_id, $6, true FROM gone WHERE event_id IS NOT NULL \
+                                                                       envelope_sha256, twin_hash, skipped) \
+                            SELECT DISTINCT $1, $2, tenant_scope, event_id, $6, $8, true FROM gone WHERE event_id IS NOT NULL \
                                 ON CONFLICT DO NOTHING";
                 let scope: &[u8] = held.try_get("scope")?;
                 let event: Option<&str> = held.try_get("event_id")?;
@@ -78,6 +79,7 @@ impl InboxTransaction for Tx {
                     .bind(scope)
                     .bind(sha256)
                     .bind(event)
+                    .bind(held.try_get::<Option<&[u8]>, _>("twin_hash")?)
             }
         };
         self.change(change).await?;

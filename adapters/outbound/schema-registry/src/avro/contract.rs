@@ -3,21 +3,34 @@
 use super::{Field, Kind, Schema};
 use crate::json_schema::{base64, document, float, integer, nullable, object, reference};
 use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
 
 impl Schema {
     pub(crate) fn contract(&self) -> Result<Value, String> {
-        let root = &self.types[0];
-        if !matches!(root.kind, Kind::Record(_)) {
-            return Err(format!(
-                "an event must be an Avro record, but the schema's type is {}",
-                root.name
-            ));
-        }
+        let root = self.event()?.index;
+        let used = self.reachable(root);
         let definitions = self
             .named
             .iter()
+            .filter(|(_, index)| used.contains(*index))
             .map(|(name, index)| (name.clone(), self.definition(*index)));
-        Ok(document(&root.name, definitions.collect()))
+        Ok(document(&self.types[root].name, definitions.collect()))
+    }
+
+    /// A type and all that it contains.
+    fn reachable(&self, root: usize) -> BTreeSet<usize> {
+        let (mut found, mut pending) = (BTreeSet::new(), vec![root]);
+        while let Some(index) = pending.pop() {
+            if found.insert(index) {
+                match &self.types[index].kind {
+                    Kind::Array(inner) | Kind::Map(inner) => pending.push(*inner),
+                    Kind::Union { branches, .. } => pending.extend(branches),
+                    Kind::Record(fields) => pending.extend(fields.iter().map(|field| field.index)),
+                    _ => {}
+                }
+            }
+        }
+        found
     }
 
     fn use_of(&self, index: usize) -> Value {

@@ -28,13 +28,21 @@ impl Schema {
     pub(crate) fn encode(&self, payload: &str, body: &mut Vec<u8>) -> Written {
         let value = serde_json::from_str(payload)
             .map_err(|error| format!("the payload is not JSON: {error}"))?;
-        self.writer(body, false).value(0, &value).map_err(|error| {
-            if error.starts_with('/') {
-                error
-            } else {
-                format!("payload{error}")
-            }
-        })
+        // Without a chosen record, the payload is a value of the root type.
+        let event = self.event().ok().filter(|_| !self.message.is_empty());
+        let (index, branch) = event.map_or((0, None), |event| (event.index, event.branch));
+        if let Some(branch) = branch {
+            write_long(body, branch);
+        }
+        self.writer(body, false)
+            .value(index, &value)
+            .map_err(|error| {
+                if error.starts_with('/') {
+                    error
+                } else {
+                    format!("payload{error}")
+                }
+            })
     }
 
     /// A registry accepts a default that does not fit its field's type.

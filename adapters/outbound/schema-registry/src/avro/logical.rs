@@ -24,7 +24,7 @@ const EPOCH_DATE: &str = "1970-01-01T";
 const MIDNIGHT: &str = "T00:00:00Z";
 
 /// The number in a variant is that of the fractional digits of a second.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Logical {
     Decimal(Decimal),
     Uuid,
@@ -34,7 +34,7 @@ pub(super) enum Logical {
     LocalTimestamp(u32),
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Decimal {
     precision: usize,
     scale: usize,
@@ -68,6 +68,18 @@ fn time_pattern(digits: u32) -> String {
 }
 
 impl Logical {
+    /// Whether every stored value of the `writer`'s logical type means the same under the `reader`'s.
+    pub(super) fn is_read_as(writer: Option<Self>, reader: Option<Self>) -> bool {
+        match (writer, reader) {
+            (Some(Self::Decimal(writer)), Some(Self::Decimal(reader))) => {
+                (writer.scale, writer.zeros) == (reader.scale, reader.zeros)
+                    && writer.precision <= reader.precision
+            }
+            (Some(Self::Uuid), None) => true,
+            _ => writer == reader,
+        }
+    }
+
     /// `None` also for an unknown or invalid logical type, which Avro's specification says to ignore.
     pub(super) fn of(definition: &Value, kind: &Kind) -> Option<Self> {
         Some(match (definition["logicalType"].as_str()?, kind) {

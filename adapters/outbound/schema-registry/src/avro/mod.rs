@@ -5,12 +5,15 @@
 mod contract;
 mod decode;
 mod encode;
+mod evolution;
 mod logical;
 mod names;
+mod root;
 mod text;
 
 pub(crate) use decode::read_long;
 pub(crate) use encode::write_long;
+pub(crate) use evolution::incompatibilities;
 pub(crate) use logical::timestamp_schema;
 pub(crate) use names::{full_name, inline};
 pub(crate) use text::{read, without_comments};
@@ -26,6 +29,8 @@ const MAX_FIXED_BYTES: u64 = 64 << 10;
 pub(crate) struct Schema {
     types: Vec<Type>,
     named: BTreeMap<String, usize>,
+    /// Names the event's record, if the root is a union.
+    message: String,
     /// The unknown and invalid logical types, each with the field that has it.
     pub(crate) ignored: Vec<(String, String)>,
 }
@@ -34,6 +39,7 @@ pub(crate) struct Schema {
 struct Type {
     /// The full name, or that of the unnamed type, such as `long` or `map`.
     name: String,
+    aliases: Vec<String>,
     kind: Kind,
     logical: Option<Logical>,
 }
@@ -64,14 +70,18 @@ enum Kind {
 #[derive(Debug)]
 struct Field {
     name: String,
+    aliases: Vec<String>,
     index: usize,
     default: Option<Value>,
 }
 
 impl Schema {
     /// Compiles the result of [`inline`].
-    pub(crate) fn parse(document: &Value) -> Result<Self, String> {
-        let mut schema = Self::default();
+    pub(crate) fn parse(document: &Value, message: &str) -> Result<Self, String> {
+        let mut schema = Self {
+            message: message.to_owned(),
+            ..Self::default()
+        };
         schema.add(document, "")?;
         Ok(schema)
     }
@@ -131,6 +141,7 @@ impl Schema {
                         Ok(Field {
                             index: self.add(&field["type"], &format!("{name}.{own}"))?,
                             name: own,
+                            aliases: names::aliases(field, ""),
                             default: field.get("default").cloned(),
                         })
                     });
@@ -150,6 +161,7 @@ impl Schema {
         }
         self.types[index] = Type {
             logical,
+            aliases: names::aliases(definition, names::split(&name).0),
             name,
             kind,
         };

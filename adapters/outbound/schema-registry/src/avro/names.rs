@@ -62,6 +62,14 @@ pub(crate) fn full_name(definition: &Value, namespace: &str) -> Option<String> {
     ))
 }
 
+/// The former names of a type or field, within `namespace`.
+pub(super) fn aliases(definition: &Value, namespace: &str) -> Vec<String> {
+    let aliases = definition["aliases"].as_array().into_iter().flatten();
+    aliases
+        .filter_map(|alias| Some(qualify(alias.as_str()?, namespace)))
+        .collect()
+}
+
 fn qualify(name: &str, namespace: &str) -> String {
     match name.contains('.') || namespace.is_empty() {
         true => name.to_owned(),
@@ -69,7 +77,7 @@ fn qualify(name: &str, namespace: &str) -> String {
     }
 }
 
-fn split(full_name: &str) -> (&str, &str) {
+pub(super) fn split(full_name: &str) -> (&str, &str) {
     full_name.rsplit_once('.').unwrap_or(("", full_name))
 }
 

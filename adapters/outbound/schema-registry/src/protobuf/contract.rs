@@ -107,7 +107,7 @@ fn value(kind: &Kind) -> Value {
 }
 
 /// The messages that have a JSON form of their own.
-fn well_known(message: &MessageDescriptor) -> Option<Value> {
+pub(super) fn well_known(message: &MessageDescriptor) -> Option<Value> {
     Some(
         match message.full_name().strip_prefix("google.protobuf.")? {
             "Timestamp" => {

@@ -4,17 +4,19 @@
 
 mod built_in;
 mod contract;
+mod evolution;
+mod json;
 mod source;
 
 pub(crate) use built_in::built_in;
+pub(crate) use evolution::incompatibilities;
 pub(crate) use source::imports;
 
 use crate::avro::{read_long, write_long};
-use crate::output::Output;
 use application_core::wire::RegistrySchema;
 use prost_reflect::prost::Message as _;
 use prost_reflect::prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
-use prost_reflect::{DynamicMessage, FileDescriptor, Kind, MessageDescriptor, SerializeOptions};
+use prost_reflect::{DynamicMessage, FileDescriptor, Kind, MessageDescriptor};
 use std::collections::{BTreeMap, BTreeSet};
 
 const ANY: &str = "google.protobuf.Any";
@@ -83,32 +85,10 @@ impl Schema {
         let descriptor = self
             .indexed_message(&mut body)
             .ok_or("its message indexes name no message of the schema")?;
-        // Each `Any` restarts the library's depth limit.
-        if self.file.parent_pool().get_message_by_name(ANY).is_some() {
-            reachable(&descriptor)?;
-        }
-        let message =
-            DynamicMessage::decode(descriptor, body).map_err(|error| error.to_string())?;
-        let write = |skips_defaults| {
-            let mut output = Output::for_body(body);
-            let options = SerializeOptions::new().skip_default_fields(skips_defaults);
-            let written = message
-                .serialize_with_options(&mut serde_json::Serializer::new(&mut output), &options);
-            written.map(|()| output.finish())
-        };
-        // Filled-in defaults can be many times larger than the record, and the standard mapping lets us omit them.
-        write(false)
-            .or_else(|_| write(true))
-            .map_err(|error| match error.is_io() {
-                true => error.to_string(),
-                false => {
-                    "it has a value without a JSON form, such as a timestamp that is out of range"
-                        .to_owned()
-                }
-            })
+        json::decode(descriptor, body)
     }
 
-    fn indexed_message(&self, body: &mut &[u8]) -> Option<MessageDescriptor> {
+    pub(crate) fn indexed_message(&self, body: &mut &[u8]) -> Option<MessageDescriptor> {
         let mut next = || usize::try_from(read_long(body).ok()?).ok();
         let length = next()?;
         let outermost = self
@@ -130,7 +110,7 @@ fn reachable(root: &MessageDescriptor) -> Result<BTreeMap<String, MessageDescrip
     while let Some(message) = pending.pop() {
         if message.full_name() == ANY || message.fields().any(|field| field.is_group()) {
             return Err(format!(
-                "{} uses {ANY} or a group, which are not supported; use a oneof or a message field",
+                "{} uses {ANY} or a group, which are not supported in a contract; use a oneof or a message field",
                 root.full_name()
             ));
         }

@@ -2,26 +2,22 @@
 
 mod confluent;
 mod consuming;
+mod evolution;
 mod keys;
 pub(crate) mod mutual_tls;
 mod publishing;
 mod release_tier;
+mod types;
 
 use crate::scene::{LIMIT, Scene, consumer};
 use rdkafka::Message as _;
-use serde_json::{Value, json};
-use std::sync::Arc;
+use serde_json::json;
 use testkit::line::Line;
+use testkit::service::mock_registry::{use_mock_with, use_registry};
 use testkit::service::registry::write_schema;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::{TcpListener, TcpStream};
 
 const PUBLISH: [&str; 2] = ["contracts", "publish"];
 const REGISTER: [&str; 3] = ["contracts", "publish", "--register"];
-
-fn use_registry(scene: &Scene, url: &str) {
-    scene.edit("[kafka]", &format!("[registry]\nurl = '{url}'\n[kafka]"));
-}
 
 /// Adds a destination that is named after its format, and returns its topic, which has one partition.
 async fn add_destination(scene: &Scene, format: &str) -> String {
@@ -86,52 +82,4 @@ async fn use_mock(scene: &Scene) -> Line {
         _ => None,
     })
     .await
-}
-
-/// Configures a mock registry that requires a login. `respond` gets a request's target and body, and `None` is a 404.
-async fn use_mock_with(
-    scene: &Scene,
-    respond: impl Fn(&str, &Value) -> Option<Value> + Send + Sync + 'static,
-) -> Line {
-    let respond = Arc::new(respond);
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let line = Line::to(listener.local_addr().unwrap()).await;
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(answer(BufReader::new(stream), Arc::clone(&respond)));
-        }
-    });
-    use_registry(scene, &format!("http://{}", line.address));
-    scene.edit("[registry]", "[registry]\nbasic-auth = 'ada:sesame'");
-    line
-}
-
-async fn answer(
-    mut stream: BufReader<TcpStream>,
-    respond: Arc<impl Fn(&str, &Value) -> Option<Value>>,
-) -> Option<()> {
-    let mut head = String::new();
-    while !head.ends_with("\r\n\r\n") {
-        stream
-            .read_line(&mut head)
-            .await
-            .ok()
-            .filter(|read| *read > 0)?;
-    }
-    let length = head
-        .lines()
-        .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-    let mut request = vec![0; length.unwrap_or(0)];
-    stream.read_exact(&mut request).await.ok()?;
-    let request = serde_json::from_slice(&request).unwrap_or_default();
-    let (status, body) = match respond(head.split(' ').nth(1)?, &request) {
-        _ if !head.contains("authorization: Basic YWRhOnNlc2FtZQ==\r") => (401, json!({})),
-        Some(body) => (200, body),
-        None => (404, json!({ "error_code": 40403 })),
-    };
-    let response = format!(
-        "HTTP/1.1 {status} \r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
-        body.to_string().len()
-    );
-    stream.write_all(response.as_bytes()).await.ok()
 }

@@ -1,18 +1,19 @@
 -- Records that an endpoint accepted these events, and deletes their stored copies. Returns the 1-based places of the
 -- events whose id belongs to other content, or to a row that this statement cannot see yet.
 WITH given AS MATERIALIZED (
-    SELECT * FROM unnest($3::text[], $4::text[], $5::bytea[], $6::text[], $7::integer[], $8::bigint[], $9::bytea[])
-        WITH ORDINALITY AS one (tenant, event, sha256, topic, partition, record_offset, scope, place)
+    SELECT * FROM unnest($3::text[], $4::text[], $5::bytea[], $6::text[], $7::integer[], $8::bigint[], $9::bytea[], $10::bytea[])
+        WITH ORDINALITY AS one (tenant, event, sha256, topic, partition, record_offset, scope, twin, place)
 ), consumed AS (
-    INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256)
-    SELECT $1, $2, tenant, event, sha256 FROM given ON CONFLICT DO NOTHING
+    INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash)
+    SELECT $1, $2, tenant, event, sha256, twin FROM given ON CONFLICT DO NOTHING
     RETURNING tenant_scope, event_id, envelope_sha256
 ), contested AS MATERIALIZED (
     SELECT place FROM given
      WHERE CASE WHEN (tenant, event, sha256) IN (SELECT * FROM consumed) THEN false
                 ELSE sha256 IS DISTINCT FROM (SELECT envelope_sha256 FROM countersign.inbox_consumption
                                                WHERE consumer_id = $1 AND effect_generation = $2
-                                                 AND tenant_scope = given.tenant AND event_id = given.event) END
+                                                 AND tenant_scope = given.tenant AND event_id = given.event
+                                                 AND NOT countersign.are_twins(twin_hash, given.twin)) END
 ), deleted AS (
     DELETE FROM countersign.inbox_hold WHERE ctid = ANY (ARRAY(
         -- A subquery per event, so that a plan made while the table was empty still probes the index.

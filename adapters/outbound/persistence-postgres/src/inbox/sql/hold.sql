@@ -1,8 +1,8 @@
 -- Stores a record if there is room. One that is there already keeps its place; a new trouble replaces the old one.
 -- `stored_at` restarts when a retrying or blocked record becomes held, because operators read it as "held since".
 INSERT INTO countersign.inbox_hold AS h (consumer_id, effect_generation, topic, partition, record_offset, scope, record_key,
-    record_value, envelope_sha256, tenant_scope, event_id, contract_id, payload_version, traceparent, tracestate, trouble, reason)
-SELECT $1, $2, $3, $4, $5, $6, $7, $8, $17, $18, $9, $10, $11, $12, $13, $14, $15
+    record_value, envelope_sha256, tenant_scope, event_id, contract_id, payload_version, traceparent, tracestate, trouble, reason, twin_hash)
+SELECT $1, $2, $3, $4, $5, $6, $7, $8, $17, $18, $9, $10, $11, $12, $13, $14, $15, $20
  WHERE (SELECT countersign.require_inbox_epoch($19))
    AND ((SELECT coalesce(sum(records), 0) FROM countersign.inbox_hold_count
          WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4) < $16

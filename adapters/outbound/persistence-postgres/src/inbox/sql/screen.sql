@@ -1,5 +1,5 @@
 -- What the inbox knows about each event before it is sent to an endpoint, in the order given.
-SELECT (SELECT envelope_sha256 = given.sha256 FROM countersign.inbox_consumption
+SELECT (SELECT envelope_sha256 = given.sha256 AND NOT countersign.are_twins(twin_hash, given.twin) FROM countersign.inbox_consumption
          WHERE consumer_id = $1 AND effect_generation = $2 AND tenant_scope = given.tenant AND event_id = given.event
        ) AS same_document,
        -- Null if nothing is stored for its key.
@@ -12,7 +12,7 @@ SELECT (SELECT envelope_sha256 = given.sha256 FROM countersign.inbox_consumption
        (SELECT (extract(epoch FROM before) * 1000)::bigint FROM countersign.inbox_forgotten
          WHERE consumer_id = $1 AND effect_generation = $2
        ) AS forgotten_before
-  FROM unnest($3::text[], $4::text[], $5::bytea[], $6::text[], $7::integer[], $8::bigint[], $9::bytea[])
-       WITH ORDINALITY AS given (tenant, event, sha256, topic, partition, record_offset, scope, place)
- WHERE (SELECT countersign.require_inbox_epoch($10))
+  FROM unnest($3::text[], $4::text[], $5::bytea[], $6::text[], $7::integer[], $8::bigint[], $9::bytea[], $10::bytea[])
+       WITH ORDINALITY AS given (tenant, event, sha256, topic, partition, record_offset, scope, twin, place)
+ WHERE (SELECT countersign.require_inbox_epoch($11))
  ORDER BY place

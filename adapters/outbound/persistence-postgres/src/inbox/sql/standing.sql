@@ -1,7 +1,7 @@
--- How an event stands that was not taken in: the first stored record of its scope, and the document that was applied.
+-- How an event stands that was not taken in: the first stored record of its scope, and whether the same content was applied.
 SELECT first.partition, first.record_offset, first.envelope_sha256, first.trouble IS NOT NULL AND NOT first.released AS troubled,
-       (SELECT envelope_sha256 FROM countersign.inbox_consumption
-         WHERE consumer_id = $1 AND effect_generation = $2 AND tenant_scope = $5 AND event_id = $6) AS applied
+       (SELECT envelope_sha256 = $7 AND NOT countersign.are_twins(twin_hash, $8) FROM countersign.inbox_consumption
+         WHERE consumer_id = $1 AND effect_generation = $2 AND tenant_scope = $5 AND event_id = $6) AS is_duplicate
   FROM (SELECT) AS one
   LEFT JOIN LATERAL (
         SELECT partition, record_offset, envelope_sha256, trouble, released FROM countersign.inbox_hold

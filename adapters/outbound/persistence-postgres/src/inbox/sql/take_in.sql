@@ -1,7 +1,7 @@
 -- Inserted before anything is known, so that two transactions which see an event for the first time meet here.
-INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256)
-SELECT $1, $2, given.tenant, given.event, given.sha256
-  FROM unnest($4::text[], $5::text[], $6::bytea[], $7::bytea[]) WITH ORDINALITY AS given (tenant, event, sha256, scope, place)
+INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash)
+SELECT $1, $2, given.tenant, given.event, given.sha256, given.twin
+  FROM unnest($4::text[], $5::text[], $6::bytea[], $7::bytea[], $9::bytea[]) WITH ORDINALITY AS given (tenant, event, sha256, scope, twin, place)
  WHERE (SELECT countersign.require_inbox_epoch($8))
    AND NOT EXISTS (SELECT FROM countersign.inbox_hold h
                     WHERE h.consumer_id = $1 AND h.effect_generation = $2 AND h.topic = $3 AND h.scope = given.scope)

@@ -1,0 +1,28 @@
+//! Recognizes the default framings of Apicurio Registry's serializers, which differ from Confluent's.
+
+use application_core::wire::{Captured, DecodeError};
+
+/// Explains why `bytes` are unreadable, if Apicurio's framing is the cause. `part` is `key` or `value`.
+pub(crate) fn explain(
+    error: DecodeError,
+    record: &Captured<'_>,
+    part: &str,
+    bytes: &[u8],
+) -> DecodeError {
+    let mut headers = ["globalId", "contentId"]
+        .into_iter()
+        .map(|id| format!("apicurio.{part}.{id}"));
+    let place = match (&error, headers.find(|name| record.header(name).is_some())) {
+        (DecodeError::Unreadable(_), Some(name)) => format!("in the header {name}"),
+        // After the magic byte, the upper half of the id reads as Confluent's schema id 0.
+        (DecodeError::Unreadable(_), None) if bytes.len() >= 9 && bytes.starts_with(&[0; 5]) => {
+            "in eight bytes".to_owned()
+        }
+        _ => return error,
+    };
+    DecodeError::Unreadable(format!(
+        "the record's {part} has Apicurio's framing, with its schema id {place}; set \
+         apicurio.registry.headers.enabled=false, apicurio.registry.as-confluent=true and \
+         apicurio.registry.use-id=contentId on the producer, have it resend the record, and skip this one"
+    ))
+}

@@ -1,0 +1,212 @@
+//! Writes a message in Protobuf's JSON mapping.
+//!
+//! Invariant: the library never serializes an `Any`. It would fail on an unknown packed type, and restart its depth limit.
+
+use super::ANY;
+use super::contract::well_known;
+use crate::output::Output;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use prost_reflect::{
+    DynamicMessage, MapKey, MessageDescriptor, ReflectMessage as _, SerializeOptions, Value,
+};
+use serde_json::value::RawValue;
+use shared_contract::json::MAXIMUM_DEPTH;
+use std::collections::BTreeMap;
+
+struct Writer<'a> {
+    body: &'a [u8],
+    options: SerializeOptions,
+    output: Output,
+}
+
+type Written = Result<(), String>;
+
+pub(super) fn decode(descriptor: MessageDescriptor, body: &[u8]) -> Result<String, String> {
+    let may_have_any = descriptor.parent_pool().get_message_by_name(ANY).is_some();
+    let write = |skips_defaults| {
+        let message =
+            DynamicMessage::decode(descriptor.clone(), body).map_err(|error| error.to_string())?;
+        let mut writer = Writer {
+            body,
+            options: SerializeOptions::new().skip_default_fields(skips_defaults),
+            output: Output::for_body(body),
+        };
+        if !may_have_any || !has_any(&message) {
+            return writer.serialize(&message);
+        }
+        check_depth(&message, 0)?;
+        writer.message(message, 0)?;
+        Ok(writer.output.finish())
+    };
+    // Filled-in defaults can be many times larger than the record, and the standard mapping lets us omit them.
+    write(false).or_else(|_| write(true))
+}
+
+impl Writer<'_> {
+    /// The JSON of a message that has no `Any`.
+    fn serialize(&self, message: &DynamicMessage) -> Result<String, String> {
+        let mut output = Output::for_body(self.body);
+        match message
+            .serialize_with_options(&mut serde_json::Serializer::new(&mut output), &self.options)
+        {
+            Ok(()) => Ok(output.finish()),
+            Err(error) if error.is_io() => Err(error.to_string()),
+            Err(_) => Err(
+                "it has a value without a JSON form, such as a timestamp that is out of range"
+                    .to_owned(),
+            ),
+        }
+    }
+
+    /// `depth` is the number of messages around this one.
+    fn message(&mut self, message: DynamicMessage, depth: usize) -> Written {
+        if !has_any(&message) {
+            let json = self.serialize(&message)?;
+            return self.output.raw(&json);
+        }
+        self.output.raw("{")?;
+        match message.descriptor().full_name() {
+            ANY => self.unpack(&message, depth + 1)?,
+            _ => self.fields(message, depth + 1)?,
+        }
+        self.output.raw("}")
+    }
+
+    fn unpack(&mut self, any: &DynamicMessage, depth: usize) -> Written {
+        let (url, bytes) = (any.get_field_by_number(1), any.get_field_by_number(2));
+        let url = url.as_deref().and_then(Value::as_str).unwrap_or_default();
+        let bytes = bytes
+            .as_deref()
+            .and_then(Value::as_bytes)
+            .cloned()
+            .unwrap_or_default();
+        if url.is_empty() && bytes.is_empty() {
+            return Ok(());
+        }
+        self.output.member("@type")?;
+        self.output.value(url)?;
+        let name = url.rsplit('/').next().unwrap_or_default();
+        let Some(descriptor) = any.descriptor().parent_pool().get_message_by_name(name) else {
+            self.output.member("value")?;
+            return self.output.value(STANDARD.encode(bytes));
+        };
+        let has_own_form = descriptor.full_name() == ANY || well_known(&descriptor).is_some();
+        let packed =
+            DynamicMessage::decode(descriptor, bytes).map_err(|error| error.to_string())?;
+        check_depth(&packed, depth)?;
+        if has_own_form {
+            self.output.member("value")?;
+            return self.message(packed, depth);
+        }
+        self.fields(packed, depth + 1)
+    }
+
+    /// The library writes the fields that have no `Any`, and the others follow.
+    fn fields(&mut self, mut message: DynamicMessage, depth: usize) -> Written {
+        let holds_any = |value: &Value| messages_in(value).any(has_any);
+        let fields = Vec::from_iter(
+            message
+                .fields()
+                .filter_map(|(field, value)| holds_any(value).then_some(field)),
+        );
+        let extensions = Vec::from_iter(
+            message
+                .extensions()
+                .filter_map(|(field, value)| holds_any(value).then_some(field)),
+        );
+        let mut taken = BTreeMap::new();
+        for field in &fields {
+            taken.extend(
+                message
+                    .take_field(field)
+                    .map(|value| (field.json_name(), value)),
+            );
+        }
+        for field in &extensions {
+            taken.extend(
+                message
+                    .take_extension(field)
+                    .map(|value| (field.json_name(), value)),
+            );
+        }
+        let rest: BTreeMap<String, Box<RawValue>> =
+            serde_json::from_str(&self.serialize(&message)?)
+                .map_err(|_| "it has a message that is not a JSON object")?;
+        for (name, json) in rest {
+            if !taken.contains_key(name.as_str()) {
+                self.output.member(&name)?;
+                self.output.raw(json.get())?;
+            }
+        }
+        for (name, value) in taken {
+            self.output.member(name)?;
+            self.value(value, depth)?;
+        }
+        Ok(())
+    }
+
+    fn value(&mut self, value: Value, depth: usize) -> Written {
+        match value {
+            Value::Message(message) => self.message(message, depth),
+            Value::List(items) => {
+                self.output.raw("[")?;
+                for (place, item) in items.into_iter().enumerate() {
+                    self.output.raw(if place == 0 { "" } else { "," })?;
+                    self.value(item, depth)?;
+                }
+                self.output.raw("]")
+            }
+            Value::Map(entries) => {
+                self.output.raw("{")?;
+                for (key, item) in BTreeMap::from_iter(entries) {
+                    self.output.member(&key_text(key))?;
+                    self.value(item, depth)?;
+                }
+                self.output.raw("}")
+            }
+            _ => unreachable!("only a field of a message type can hold an `Any`"),
+        }
+    }
+}
+
+fn key_text(key: MapKey) -> String {
+    match key {
+        MapKey::Bool(key) => key.to_string(),
+        MapKey::I32(key) => key.to_string(),
+        MapKey::I64(key) => key.to_string(),
+        MapKey::U32(key) => key.to_string(),
+        MapKey::U64(key) => key.to_string(),
+        MapKey::String(key) => key,
+    }
+}
+
+fn messages_in(value: &Value) -> impl Iterator<Item = &DynamicMessage> {
+    let items = value.as_list().into_iter().flatten();
+    let entries = value.as_map().into_iter().flat_map(|map| map.values());
+    items
+        .chain(entries)
+        .chain([value])
+        .filter_map(Value::as_message)
+}
+
+fn children(message: &DynamicMessage) -> Vec<&DynamicMessage> {
+    let fields = message.fields().map(|(_, value)| value);
+    fields
+        .chain(message.extensions().map(|(_, value)| value))
+        .flat_map(messages_in)
+        .collect()
+}
+
+fn has_any(message: &DynamicMessage) -> bool {
+    message.descriptor().full_name() == ANY || children(message).into_iter().any(has_any)
+}
+
+fn check_depth(message: &DynamicMessage, depth: usize) -> Written {
+    if depth >= MAXIMUM_DEPTH {
+        return Err(format!("it nests more than {MAXIMUM_DEPTH} levels"));
+    }
+    children(message)
+        .into_iter()
+        .try_for_each(|child| check_depth(child, depth + 1))
+}

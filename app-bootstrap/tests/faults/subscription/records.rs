@@ -1,0 +1,162 @@
+//! The shapes of record that the checker draws, and the request that the manual promises for each.
+
+use domain_core::hashing::Sha256Digest;
+use serde_json::{Value, json};
+use testkit::service::mock_registry::{bank_union, bank_value};
+
+const AUDIT: &str = "syntax = 'proto3'; package bank; import 'google/protobuf/any.proto';
+    message Audit { string id = 1; fixed32 n = 2; google.protobuf.Any detail = 3; }";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Shape {
+    Plain,
+    /// The value has `\u0000`.
+    Nul,
+    /// A binary CloudEvent with a quoted type, and a `type` header and a `contractid` attribute of its producer's own.
+    CloudEvent,
+    StructuredCloudEvent,
+    Tombstone,
+    /// The previous record again.
+    Duplicate,
+    /// The previous record's id, with another key and value.
+    Collision,
+    /// The previous record's id and value, with another key and type.
+    Twin,
+    NotJson,
+    /// Not JSON either, but its type is filtered out.
+    Unlisted,
+    /// It has an `envelopeVersion` and contract headers of its producer's own.
+    Lookalike,
+    AvroUnion,
+    ProtobufAny,
+    Apicurio,
+    /// The receiver answers 400.
+    Rejected,
+}
+
+/// A record as the producer wrote it. Its value has its `number` as `n`.
+#[derive(Debug, Clone)]
+pub(super) struct Written {
+    pub(super) shape: Shape,
+    pub(super) number: usize,
+    pub(super) id: usize,
+    pub(super) key: Vec<u8>,
+    pub(super) partition: i32,
+    pub(super) offset: i64,
+}
+
+/// The mock registry's answer.
+pub(super) fn schema(target: &str, _: &Value) -> Option<Value> {
+    match target.split('?').next()? {
+        "/schemas/ids/1" => Some(json!({"schema": bank_union().to_string()})),
+        "/schemas/ids/2" => Some(json!({"schemaType": "PROTOBUF", "schema": AUDIT})),
+        _ => None,
+    }
+}
+
+impl Written {
+    /// The aggregate that the manual promises.
+    pub(super) fn aggregate(&self) -> Value {
+        let wrapped = serde_json::from_slice::<Value>(&self.key).map(|key| key["payload"].clone());
+        let id = wrapped.unwrap_or_else(|_| match str::from_utf8(&self.key) {
+            Ok(text) => json!(text),
+            Err(_) => json!(Sha256Digest::of(&self.key).to_hex()),
+        });
+        json!({ "type": "external", "id": id, "sequence": self.offset, "eventIndex": 0 })
+    }
+
+    pub(super) fn is_cloud_event(&self) -> bool {
+        matches!(self.shape, Shape::CloudEvent | Shape::StructuredCloudEvent)
+    }
+
+    pub(super) fn value(&self) -> Option<Vec<u8>> {
+        let (n, id) = (self.number, self.event_id());
+        let json = match self.shape {
+            Shape::Plain | Shape::Duplicate | Shape::Collision | Shape::Twin => {
+                json!({ "n": n, "id": id })
+            }
+            Shape::Nul => json!({ "n": n, "id": id, "text": "a\0b" }),
+            Shape::Rejected => json!({ "n": n, "id": id, "rejected": true }),
+            Shape::Lookalike => json!({ "n": n, "id": id, "envelopeVersion": "2.0" }),
+            Shape::CloudEvent => json!({ "n": n }),
+            Shape::StructuredCloudEvent => json!({
+                "specversion": "1.0", "id": id, "source": "/pay", "type": "Paid", "traceparent": self.trace(), "data": { "n": n },
+            }),
+            Shape::NotJson | Shape::Unlisted | Shape::Apicurio => return Some(b"<a/>".to_vec()),
+            Shape::AvroUnion => return Some(bank_value(u8::from(n % 2 == 1), &id, n)),
+            Shape::ProtobufAny => {
+                let start = [0, 0, 0, 0, 2, 0, 0x0a, id.len().try_into().unwrap()];
+                let n = u32::try_from(n).unwrap().to_le_bytes();
+                return Some(
+                    [
+                        &start[..],
+                        id.as_bytes(),
+                        b"\x15",
+                        &n,
+                        b"\x1a\x05\x0a\x03a/B",
+                    ]
+                    .concat(),
+                );
+            }
+            Shape::Tombstone => return None,
+        };
+        Some(json.to_string().into_bytes())
+    }
+
+    pub(super) fn headers(&self) -> Vec<(&'static str, String)> {
+        let (id, trace) = (self.event_id(), self.trace());
+        let own = match self.shape {
+            Shape::CloudEvent => vec![
+                ("ce_specversion", "1.0"),
+                ("ce_id", &id),
+                ("ce_source", "/pay"),
+                ("ce_type", "\"Paid\""),
+                ("ce_traceparent", &trace),
+                ("ce_contractid", "C-7"),
+                ("type", "json"),
+            ],
+            Shape::Twin => vec![("type", "Twin")],
+            Shape::Unlisted => vec![("type", "Unlisted")],
+            Shape::Lookalike => vec![
+                ("type", "Other"),
+                ("contract-id", "C-7"),
+                ("payload-version", "2.0"),
+            ],
+            Shape::Apicurio => vec![
+                ("type", "Other"),
+                ("apicurio.value.globalId", "\0\0\0\0\0\0\0\x01"),
+            ],
+            Shape::StructuredCloudEvent => Vec::new(),
+            _ => vec![("type", "Other")],
+        };
+        let own = own
+            .into_iter()
+            .map(|(name, value)| (name, value.to_owned()));
+        own.chain([("X-Tenant", format!("tenant {}", self.number))])
+            .collect()
+    }
+
+    /// The headers of each request, apart from the signature's.
+    pub(super) fn metadata(&self) -> Value {
+        let union = ["bank.Deposited", "bank.Withdrawn"][self.number % 2];
+        let mut metadata = match self.shape {
+            Shape::AvroUnion => json!({"countersign-schema-type": union}),
+            Shape::ProtobufAny => json!({"countersign-schema-type": "bank.Audit"}),
+            _ if self.is_cloud_event() => json!({
+                "countersign-ce-specversion": "1.0", "countersign-ce-id": self.event_id(), "countersign-ce-source": "/pay",
+                "countersign-ce-type": "Paid", "traceparent": self.trace(),
+            }),
+            _ => json!({}),
+        };
+        metadata["countersign-header-x-tenant"] = format!("tenant%20{}", self.number).into();
+        metadata
+    }
+
+    fn event_id(&self) -> String {
+        format!("id-{}", self.id)
+    }
+
+    fn trace(&self) -> String {
+        format!("00-{:032x}-00f067aa0ba902b7-01", self.number + 1)
+    }
+}

@@ -1,0 +1,131 @@
+//! Which of another team's records are skipped, and which count as damaged records of an outbox.
+
+use super::external::Reader;
+use crate::inbox::topics::fixture::texts;
+use crate::wire::consumers::{accept, wait_for_offset};
+use Outcome::{Delivered, Held, Skipped};
+
+const SENT: &str = "contracts = ['parcel.sent']\ntypes = ['Sent=parcel.sent']\nrecord-bytes = 8192";
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Outcome {
+    Delivered,
+    Held,
+    Skipped,
+}
+
+/// A record's value and headers, and its expected outcome.
+type Case<'a> = (&'a str, &'a [(&'a str, &'a str)], Outcome);
+
+async fn check(settings: &str, cases: &[Case<'_>]) {
+    let reader = Reader::new(&format!("id = 'offset'\n{settings}")).await;
+    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
+    for (offset, (value, headers, _)) in cases.iter().enumerate() {
+        reader
+            .send(
+                offset.to_string().as_bytes(),
+                Some(value.as_bytes()),
+                headers,
+            )
+            .await;
+    }
+    let _serving = scene.serve();
+    wait_for_offset(scene, cases.len()).await;
+    let held = texts(
+        scene,
+        "SELECT record_offset::text FROM countersign.inbox_hold",
+    )
+    .await;
+    let bodies = bodies.lock().unwrap();
+    for (offset, (_, headers, expected)) in cases.iter().enumerate() {
+        let outcome = match bodies
+            .iter()
+            .any(|body| body["aggregate"]["sequence"] == offset)
+        {
+            true => Delivered,
+            false if held.contains(&offset.to_string()) => Held,
+            false => Skipped,
+        };
+        assert_eq!(outcome, *expected, "record {offset} with {headers:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn skips_an_unlisted_type_whatever_its_content() {
+    let (lost, sent, large) = (("type", "Lost"), ("type", "Sent"), "x".repeat(9_000));
+    let binary_data = r#"{"specversion": "1.0", "id": "1", "source": "/a", "type": "Lost", "data_base64": "AA=="}"#;
+    let cases: &[Case<'_>] = &[
+        ("<a/>", &[lost], Skipped),
+        ("[1]", &[lost], Skipped),
+        (&large, &[lost], Skipped),
+        ("\0\0\0\0\x01a", &[lost], Skipped),
+        (binary_data, &[], Skipped),
+        ("<a/>", &[sent], Held),
+        ("<a/>", &[], Held),
+        (
+            r#"{"type": "Sent", "#,
+            &[
+                ("type", "json"),
+                ("content-type", "application/cloudevents+json"),
+            ],
+            Held,
+        ),
+        (r#"{"envelopeVersion":1,"#, &[lost], Held),
+        ("{}", &[sent], Delivered),
+    ];
+    check(SENT, cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_a_quoted_or_wrapped_cloud_event_type() {
+    let event = |id, kind| {
+        [
+            ("ce_specversion", "1.0"),
+            ("ce_source", "/a"),
+            ("ce_id", id),
+            ("ce_type", kind),
+        ]
+    };
+    let cases: &[Case<'_>] = &[
+        ("{}", &event("1", "\"Sent\""), Delivered),
+        (
+            "{}",
+            &event("2", r#"{"schema": null, "payload": "Sent"}"#),
+            Delivered,
+        ),
+        ("{}", &event("3", "\"Lost\""), Skipped),
+    ];
+    check(SENT, cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_marker_is_an_outboxs_only_in_its_syntax() {
+    let (own, other) = (("contract-id", "shop.paid"), ("contract-id", "C-7"));
+    let (version, sequence) = (("payload-version", "1"), ("aggregate-sequence", "3"));
+    let cases: &[Case<'_>] = &[
+        (r#"{"body":{},"envelopeVersion":"2.0"}"#, &[], Delivered),
+        (r#"{"envelopeVersion":1.5,"body":{}}"#, &[], Delivered),
+        ("{}", &[other, version], Delivered),
+        ("{}", &[own, ("payload-version", "2.0")], Delivered),
+        ("{}", &[other, sequence], Delivered),
+        (
+            "{}",
+            &[("ce_contractid", "C-7"), ("ce_payloadversion", "2")],
+            Delivered,
+        ),
+        (r#"{"eventId":"e","envelopeVersion":2}"#, &[], Held),
+        (
+            r#"{"envelopeVersion":"1","contractId":"a.b","payloadVersion":1,"logicalDestination":"c"}"#,
+            &[],
+            Held,
+        ),
+        ("{}", &[own, version], Held),
+        ("{}", &[own, version, ("aggregate-sequence", "x")], Held),
+        (
+            "{}",
+            &[other, version, sequence, ("event-index", "0")],
+            Held,
+        ),
+    ];
+    check("", cases).await;
+}

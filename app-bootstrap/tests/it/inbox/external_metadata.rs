@@ -1,0 +1,184 @@
+//! The headers, attributes and trace context that a receiver gets with a record.
+
+use super::external::Reader;
+use crate::inbox::topics::fixture::{Billing, rows};
+use crate::scene::Scene;
+use crate::wire::consumers::{resolve, wait_for_offset};
+use crate::wire::{assert_fails, configure};
+use countersign_consumer::{Consumer, Mapping, Received};
+use serde_json::{Value, json};
+use std::sync::{Arc, Mutex};
+
+const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+
+/// Makes the receiver accept everything. The function returns one field of each body, with the request's metadata.
+pub(crate) fn record_requests(billing: &Billing) -> impl Fn(&str) -> (Value, Value) + use<> {
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let log = Arc::clone(&requests);
+    billing.respond_with_metadata(move |body, metadata| {
+        log.lock().unwrap().push((body.clone(), metadata.clone()));
+        200
+    });
+    move |field| {
+        let requests = requests.lock().unwrap();
+        let fields = requests
+            .iter()
+            .map(|(body, _)| body[field].clone())
+            .collect();
+        (
+            fields,
+            requests
+                .iter()
+                .map(|(_, metadata)| metadata.clone())
+                .collect(),
+        )
+    }
+}
+
+/// Sends equal events in both content modes, with the ids 1 and 2.
+async fn send_cloud_events(reader: &Reader) {
+    let binary = [
+        ("ce_specversion", "1.0"),
+        ("ce_id", "1"),
+        ("ce_source", "/pay"),
+        ("ce_type", "\"Paid\""),
+        ("content-type", "application/json"),
+        ("ce_region", "7"),
+        ("ce_unlisted", "x"),
+        ("ce_traceparent", TRACE),
+        ("ce_tracestate", "a=b"),
+        ("traceparent", "invalid"),
+        ("X-Tenant", "acme"),
+    ];
+    reader.send(b"k", Some(b"{}"), &binary).await;
+    let structured = json!({
+        "specversion": "1.0", "id": "2", "source": "/pay", "type": "Paid", "datacontenttype": "application/json",
+        "subject": null, "region": 7, "unlisted": "x", "traceparent": TRACE, "tracestate": "a=b", "data": {},
+    });
+    reader
+        .send(
+            b"k",
+            Some(structured.to_string().as_bytes()),
+            &[("x-tenant", "acme")],
+        )
+        .await;
+}
+
+fn standard_metadata(id: &str) -> Value {
+    json!({
+        "countersign-ce-specversion": "1.0", "countersign-ce-id": id, "countersign-ce-source": "/pay",
+        "countersign-ce-type": "Paid", "countersign-ce-datacontenttype": "application/json",
+        "traceparent": TRACE, "tracestate": "a=b",
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn always_passes_standard_attributes_and_a_valid_trace() {
+    let reader = Reader::new("id = 'offset'").await;
+    let requests = record_requests(&reader.billing);
+    send_cloud_events(&reader).await;
+    let dropped = [
+        ("traceparent", "invalid"),
+        ("tracestate", "a=b"),
+        ("countersign-schema-type", "forged"),
+    ];
+    reader.send(b"k", Some(b"{}"), &dropped).await;
+    let _serving = reader.scene.serve();
+    wait_for_offset(&reader.scene, 3).await;
+    assert_eq!(
+        requests("payload").1,
+        json!([standard_metadata("1"), standard_metadata("2"), null])
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forwards_listed_headers_of_stored_records_within_the_limit() {
+    let reader =
+        Reader::new("id = 'offset'\nforward-headers = ['note', 'X-Tenant', 'ce_region']").await;
+    let (scene, requests) = (&reader.scene, record_requests(&reader.billing));
+    // The other records are stored behind this one.
+    reader.send(b"k", Some(b"<a/>"), &[]).await;
+    send_cloud_events(&reader).await;
+    for note in ["a b+\"%é\r\n", &" ".repeat(1_400)] {
+        reader
+            .send(b"k", Some(b"{}"), &[("note", note), ("X-Tenant", "")])
+            .await;
+    }
+    let _serving = scene.serve();
+    rows(scene, "inbox_hold", 5).await;
+    resolve(scene, "skip", "UNREADABLE").await;
+    reader.billing.receives(4).await;
+    let [binary, structured] = ["1", "2"].map(|id| {
+        let mut metadata = standard_metadata(id);
+        metadata["countersign-header-x-tenant"] = "acme".into();
+        metadata["countersign-ce-region"] = "7".into();
+        metadata
+    });
+    let encoded = json!({"countersign-header-x-tenant": "", "countersign-header-note": "a%20b+%22%25%C3%A9%0D%0A"});
+    let too_large = json!({"countersign-header-x-tenant": "", "countersign-omitted-headers": "1"});
+    assert_eq!(
+        requests("payload").1,
+        json!([binary, structured, encoded, too_large])
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forwards_a_header_of_an_envelope_and_keeps_its_hash() {
+    let scene = Scene::migrated().await;
+    configure(&scene, "headers = { region = 'eu' }");
+    scene.prepare();
+    let billing = Billing::subscribe(&scene, "forward-headers = ['region']").await;
+    let requests = record_requests(&billing);
+    scene.append(0..1).await;
+    let _serving = scene.serve();
+    rows(
+        &scene,
+        "inbox_consumption JOIN countersign.outbox_event USING (event_id, envelope_sha256)",
+        1,
+    )
+    .await;
+    assert_eq!(requests("payload").1[0]["countersign-header-region"], "eu");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rust_handler_reads_the_metadata() {
+    let reader = Reader::new("").await;
+    let (scene, (sender, events)) = (&reader.scene, std::sync::mpsc::channel());
+    send_cloud_events(&reader).await;
+    let consumer = Consumer::with_pool("revenue", &sqlx::PgPool::connect_lazy(&scene.url).unwrap())
+        .handle_any(async move |_, received: Received<Value>| {
+            sender.send(received.event).unwrap();
+            Ok(())
+        })
+        .mapping(Mapping::default().forward_header("X-Tenant"))
+        .subscribe(super::rust_consumer::configuration(scene))
+        .unwrap();
+    consumer.run(wait_for_offset(scene, 2)).await.unwrap();
+    for id in ["1", "2"] {
+        let event = events.try_recv().unwrap();
+        assert_eq!(event.header("X-Tenant").unwrap(), b"acme");
+        assert_eq!(event.cloud_event_attributes()["id"], id);
+        assert_eq!(event.record.headers.traceparent.as_deref(), Some(TRACE));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rejects_wildcards_credentials_and_conflicting_settings() {
+    let reader = Reader::new("# setting").await;
+    for (setting, expected) in [
+        ("forward-headers = ['X-*']", "no wildcard"),
+        ("forward-headers = ['Proxy-Authorization']", "credentials"),
+        ("forward-headers = ['x_api_key']", "credentials"),
+        ("forward-headers = ['countersign-union']", "reserved"),
+        ("forward-headers = ['a', 'A']", "listed twice"),
+        ("unions = 'unwrap'", "needs registry.url"),
+        (
+            "type-from = 'schema'\ntype-header = 'kind'",
+            "remove one setting",
+        ),
+    ] {
+        reader.scene.edit("# setting", setting);
+        assert_fails(&reader.scene, &["config", "check"], expected);
+        reader.scene.edit(setting, "# setting");
+    }
+}

@@ -1,0 +1,126 @@
+//! New versions of a contract that has an Avro or Protobuf schema.
+
+use super::{REGISTER, add_destination, add_version, run, use_mock_with};
+use crate::scene::Scene;
+use crate::wire::assert_fails;
+use serde_json::json;
+use std::fs;
+
+const CHECK: [&str; 4] = ["contracts", "check", "--require", "backward"];
+
+/// Each case has the fields of version 2, and the expected reason unless it is compatible.
+async fn check_changes(option: &str, template: &str, first: &str, cases: &[(&str, Option<&str>)]) {
+    let scene = Scene::migrated().await;
+    let add = |version: u32, fields: &str| {
+        fs::write(
+            scene.path().join("schema"),
+            template.replace("FIELDS", fields),
+        )
+        .unwrap();
+        run(
+            &scene,
+            &format!(
+                "contracts add --name bank.paid --to shop-events --aggregate a --version {version} {option} schema"
+            ),
+        );
+    };
+    add(1, first);
+    for (fields, reason) in cases {
+        add(2, fields);
+        match reason {
+            None => drop(scene.run(&CHECK)),
+            Some(reason) => {
+                assert_fails(&scene, &CHECK, reason);
+                assert!(scene.run(&CHECK[..2]).contains(reason));
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn checks_protobufs_numbers_and_types() {
+    let cases = [
+        (
+            "string payer = 2; string payee = 1; int32 n = 3;",
+            Some("Paid.payer: it is written as field number 1, but read as 2"),
+        ),
+        (
+            "string payer = 1; string payee = 2; sint32 n = 3;",
+            Some("int32 cannot be read as sint32"),
+        ),
+        (
+            "string payee = 2; string payer = 1; int64 n = 3; bool late = 4;",
+            None,
+        ),
+    ];
+    let first = "string payer = 1; string payee = 2; int32 n = 3;";
+    check_changes(
+        "--proto",
+        "syntax = 'proto3'; message Paid { FIELDS }",
+        first,
+        &cases,
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn checks_avros_types() {
+    let template =
+        r#"{"type": "record", "name": "Paid", "fields": [{"name": "state", "type": FIELDS}]}"#;
+    let cases = [
+        (
+            r#""string""#,
+            Some("Paid.state: the Avro type State cannot be read as string"),
+        ),
+        (
+            r#"{"type": "enum", "name": "Status", "symbols": ["A"]}"#,
+            Some("cannot be read as Status"),
+        ),
+        (
+            r#"{"type": "enum", "name": "Status", "aliases": ["State"], "symbols": ["B", "A"]}"#,
+            None,
+        ),
+    ];
+    check_changes(
+        "--avro",
+        template,
+        r#"{"type": "enum", "name": "State", "symbols": ["A"]}"#,
+        &cases,
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_locked_version_can_be_withdrawn_as_advised() {
+    let scene = Scene::migrated().await;
+    let _registry = use_mock_with(&scene, |_, body| {
+        Some(match body.to_string().contains("count") {
+            true => json!({"error_code": 409, "message": "no"}),
+            false => json!({"id": 1, "schema": body["schema"]}),
+        })
+    })
+    .await;
+    add_destination(&scene, "avro").await;
+    add_version(&scene, "avro", 1);
+    add_version(&scene, "avro", 2);
+    run(&scene, "contracts lock");
+    let advice = "shop.avro.v2.*, leave contracts.lock as it is, and add the corrected schema with --version 3";
+    assert_fails(&scene, &REGISTER, advice);
+    for ending in ["toml", "schema.json", "registry.json"] {
+        fs::remove_file(
+            scene
+                .path()
+                .join(format!("messaging/contracts/shop.avro.v2.{ending}")),
+        )
+        .unwrap();
+    }
+    run(
+        &scene,
+        "contracts add --name shop.avro --version 3 --avro order1.avsc",
+    );
+    assert!(
+        scene
+            .run(&REGISTER)
+            .contains("published contract shop.avro.v3")
+    );
+}

@@ -1,0 +1,225 @@
+//! Topics with several types: schema type names, Avro unions and `Any`. Also the framings that are not Confluent's.
+
+use super::{PUBLISH, add_destination, run, use_mock_with, values};
+use crate::inbox::external::Reader;
+use crate::inbox::external_metadata::record_requests;
+use crate::inbox::topics::fixture::{Billing, rows, texts};
+use crate::scene::Scene;
+use crate::wire::consumers::{resolve, wait_for_offset};
+use crate::wire::{append, assert_fails};
+use serde_json::{Value, json};
+use testkit::line::Line;
+use testkit::service::mock_registry::{bank_union, bank_value};
+
+const AUDIT: &str = "syntax = 'proto3'; package bank; import 'google/protobuf/any.proto';
+    message Audit { google.protobuf.Any detail = 1; }";
+
+/// The union refers to its records' own subjects, as Confluent advises.
+async fn use_bank_schemas(scene: &Scene) -> Line {
+    use_mock_with(scene, |target, _| {
+        let names = ["bank.Deposited", "bank.Withdrawn"];
+        let record = |branch: usize| json!({"id": branch + 2, "version": 1, "schema": bank_union()[branch].to_string()});
+        let path = Vec::from_iter(target.split('?').next()?.split('/').skip(2));
+        Some(match path[..] {
+            ["ids", "1"] | ["bank", ..] => {
+                let references = names.map(|name| json!({"name": name, "subject": name, "version": 1}));
+                json!({"id": 1, "schema": json!(names).to_string(), "references": references})
+            }
+            ["ids", "2"] | ["bank.Deposited", ..] => record(0),
+            ["ids", "3"] | ["bank.Withdrawn", ..] => record(1),
+            ["ids", "4"] => json!({"schemaType": "PROTOBUF", "schema": AUDIT}),
+            ["ids", "5"] => json!({"schemaType": "JSON", "schema": r#"{"title": "Bank note"}"#}),
+            _ => return None,
+        })
+    })
+    .await
+}
+
+fn schema_types(names: &[&str]) -> Value {
+    names
+        .iter()
+        .map(|name| json!({"countersign-schema-type": name}))
+        .collect()
+}
+
+/// The payloads and metadata that a subscription delivers for the values of one key.
+async fn deliver(settings: &str, values: &[&[u8]]) -> (Value, Value) {
+    let reader = Reader::new(settings).await;
+    let (scene, requests) = (&reader.scene, record_requests(&reader.billing));
+    let _registry = use_bank_schemas(scene).await;
+    for value in values {
+        reader
+            .send(b"k", Some(value), &[("countersign-schema-type", "forged")])
+            .await;
+    }
+    let _serving = scene.serve();
+    wait_for_offset(scene, values.len()).await;
+    requests("payload")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn always_passes_the_schemas_type_name() {
+    let (_, metadata) = deliver(
+        "id = 'offset'",
+        &[
+            b"\0\0\0\0\x02\0\x02",
+            b"\0\0\0\0\x03\0\x02",
+            b"\0\0\0\0\x05{}",
+        ],
+    )
+    .await;
+    assert_eq!(
+        metadata,
+        schema_types(&["bank.Deposited", "bank.Withdrawn", "Bank%20note"])
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn maps_and_filters_by_the_schemas_type_name() {
+    let settings = "id = 'offset'\ntype-from = 'schema'\ncontracts = ['bank.out']\ntypes = ['bank.Withdrawn=bank.out']";
+    let (corrupt, deposited, withdrawn) = (
+        b"\0\0\0\0\x02\x7e",
+        b"\0\0\0\0\x02\0\x02",
+        b"\0\0\0\0\x03\0\x04",
+    );
+    assert_eq!(
+        deliver(
+            settings,
+            &[corrupt, deposited, &bank_value(0, "a", 1), withdrawn]
+        )
+        .await,
+        (
+            json!([{"id": "", "n": 2}]),
+            schema_types(&["bank.Withdrawn"])
+        )
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delivers_an_unset_and_an_unknown_any() {
+    let unknown = b"\0\0\0\0\x04\0\x0a\x08\x0a\x03a/B\x12\x01\xff";
+    assert_eq!(
+        deliver("id = 'offset'", &[b"\0\0\0\0\x04\0", unknown]).await,
+        (
+            json!([{}, {"detail": {"@type": "a/B", "value": "/w=="}}]),
+            schema_types(&["bank.Audit"; 2])
+        )
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn finds_the_id_inside_a_union_and_keeps_the_body() {
+    let (first, second) = (bank_value(0, "a", 1), bank_value(1, "b", 2));
+    let (payloads, _) = deliver("id = 'json:/id'", &[&first, &first, &second]).await;
+    assert_eq!(
+        payloads,
+        json!([{"bank.Deposited": {"id": "a", "n": 1}}, {"bank.Withdrawn": {"id": "b", "n": 2}}])
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unwraps_a_stored_record_after_an_opt_in_that_is_kept() {
+    let reader = Reader::new("# settings").await;
+    let (scene, requests) = (&reader.scene, record_requests(&reader.billing));
+    let mut registry = use_bank_schemas(scene).await;
+    reader.send(b"k", Some(&bank_value(1, "b", 2)), &[]).await;
+    let serving = scene.serve();
+    wait_for_offset(scene, 1).await;
+    assert_eq!(serving.stop().await, Some(0));
+
+    registry.cut().await;
+    scene.edit(
+        "# settings",
+        "id = 'json:/bank.Withdrawn/id'\nunions = 'unwrap'",
+    );
+    let serving = scene.serve();
+    resolve(scene, "retry", "UNREADABLE").await;
+    rows(scene, "inbox_consumption WHERE event_id = 'b'", 1).await;
+    assert_eq!(
+        requests("payload"),
+        (
+            json!([{"id": "b", "n": 2}]),
+            schema_types(&["bank.Withdrawn"])
+        )
+    );
+    assert_eq!(serving.stop().await, Some(0));
+
+    scene.edit("unions = 'unwrap'", "");
+    scene.serve().logged("`unions` cannot change").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn publishes_two_contracts_under_one_union() {
+    let scene = Scene::migrated().await;
+    let (_registry, topic) = (
+        use_bank_schemas(&scene).await,
+        add_destination(&scene, "avro").await,
+    );
+    let add = "contracts add --to avro --aggregate account --subject bank --name";
+    run(&scene, &format!("{add} bank.in --message Deposited"));
+    run(&scene, &format!("{add} bank.out --message bank.Withdrawn"));
+    let unknown = format!("{add} bank.lent --message Lent");
+    assert_fails(
+        &scene,
+        &Vec::from_iter(unknown.split(' ')),
+        "--message: bank.Deposited, bank.Withdrawn",
+    );
+    scene.run(&PUBLISH);
+    let billing = Billing::subscribe(&scene, "").await;
+    scene.edit(
+        "\"shop-events\"\ncontracts = [\"shop.order.placed\"]",
+        "'avro'\ncontracts = ['bank.in', 'bank.out']",
+    );
+    let (requests, payload) = (record_requests(&billing), json!({"id": "a", "n": 1}));
+    for contract in ["bank.in", "bank.out"] {
+        append(&scene, contract, contract, "a", &payload.to_string()).await;
+    }
+    let _serving = scene.serve();
+    billing.receives(2).await;
+    assert_eq!(
+        values(&scene, &topic, 2),
+        [0, 1].map(|branch| bank_value(branch, "a", 1))
+    );
+    assert_eq!(
+        requests("payload"),
+        (
+            json!([payload, payload]),
+            schema_types(&["bank.Deposited", "bank.Withdrawn"])
+        )
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hold_names_apicurios_framing() {
+    let reader = Reader::new("id = 'offset'\nkey-format = 'registry'").await;
+    let scene = &reader.scene;
+    let _registry = use_bank_schemas(scene).await;
+    let (header, long_id) = (
+        [("apicurio.value.globalId", "\0\0\0\0\0\0\0\x02")],
+        b"\0\0\0\0\0\0\0\0\x02\x02a\x02",
+    );
+    reader.send(b"a", Some(b"\x02a\x02"), &header).await;
+    reader.send(b"b", Some(long_id), &[]).await;
+    reader.send(long_id, Some(b"{}"), &[]).await;
+    reader.send(b"c", Some(b"{}"), &header).await;
+    let _serving = scene.serve();
+    wait_for_offset(scene, 4).await;
+    let reasons = texts(
+        scene,
+        "SELECT reason FROM countersign.inbox_hold ORDER BY record_offset",
+    )
+    .await;
+    assert_eq!(reasons.len(), 3);
+    for (reason, expected) in reasons.iter().zip([
+        "apicurio.value.globalId",
+        "eight bytes",
+        "key has Apicurio's",
+    ]) {
+        assert!(
+            reason.contains(expected)
+                && reason.contains("as-confluent=true")
+                && reason.ends_with("skip this one"),
+            "{reason}"
+        );
+    }
+}

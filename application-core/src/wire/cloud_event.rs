@@ -1,0 +1,55 @@
+//! The context attributes of a `CloudEvent`, in either content mode of the Kafka protocol binding.
+
+use super::metadata::{ATTRIBUTE_PREFIX, CONTENT_TYPE};
+use super::{Captured, key_text};
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+
+const REQUIRED: [&str; 4] = ["specversion", "id", "source", "type"];
+
+type Attributes = BTreeMap<String, String>;
+
+impl Captured<'_> {
+    /// The attributes by name, including extensions. The map is empty unless the record is a `CloudEvent`.
+    #[doc(hidden)]
+    pub fn cloud_event_attributes(&self) -> Attributes {
+        let is_complete =
+            |found: &Attributes| REQUIRED.iter().all(|name| found.contains_key(*name));
+        Some(binary(self))
+            .filter(is_complete)
+            .or_else(|| structured(self.value?).filter(is_complete))
+            .unwrap_or_default()
+    }
+}
+
+fn binary(record: &Captured<'_>) -> Attributes {
+    let attributes = record.headers.iter().filter_map(|(name, value)| {
+        let name = match std::str::from_utf8(name).ok()? {
+            CONTENT_TYPE => "datacontenttype",
+            other => other.strip_prefix(ATTRIBUTE_PREFIX)?,
+        };
+        Some((name.to_owned(), text((*value)?)?))
+    });
+    attributes.collect()
+}
+
+fn structured(value: &[u8]) -> Option<Attributes> {
+    // The search spares other records a parse.
+    let json = std::str::from_utf8(value)
+        .ok()
+        .filter(|json| json.contains("specversion"))?;
+    let members: BTreeMap<String, &RawValue> = serde_json::from_str(json).ok()?;
+    let scalars = members.into_iter().filter(|(name, value)| {
+        !matches!(name.as_str(), "data" | "data_base64")
+            && !value.get().starts_with(['{', '[', 'n'])
+    });
+    Some(
+        scalars
+            .filter_map(|(name, value)| Some((name, text(value.get().as_bytes())?)))
+            .collect(),
+    )
+}
+
+fn text(value: &[u8]) -> Option<String> {
+    String::from_utf8(key_text(value).into_owned()).ok()
+}

@@ -40,11 +40,12 @@ impl Snapshot {
         if let Some(status) = view.status_store() {
             snapshot.deployment = status.deployment().await?;
             snapshot.knows_relays = true;
-            snapshot.health = status.subscription_health().await?;
+            snapshot.health =
+                snapshot.readable("held records", status.subscription_health().await)?;
             let holding = snapshot.health.iter().filter(|one| one.held > 0);
             snapshot.held = holding.map(|one| (one.name.clone(), one.held)).collect();
         } else {
-            for hold in view.holds(None, u32::MAX).await? {
+            for hold in snapshot.readable("held records", view.holds(None, u32::MAX).await)? {
                 let consumer = hold.record.consumer.id.to_string();
                 *snapshot.held.entry(consumer).or_default() += 1;
             }

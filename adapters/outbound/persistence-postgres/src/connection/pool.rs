@@ -319,7 +319,7 @@ impl Pool {
 
     fn pool_for(&self, hosts: &Hosts, index: usize) -> sqlx::Result<Arc<RecentFirst>> {
         if let Some(pool) = self.borrowed() {
-            return Ok(RecentFirst::new(pool.clone(), 1));
+            return Ok(RecentFirst::borrowed(pool.clone()));
         }
         let route = hosts.endpoints[index].route()?;
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);

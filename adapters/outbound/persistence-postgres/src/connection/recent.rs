@@ -3,13 +3,22 @@
 //! sqlx pings a connection on every release and rotates through all of them. That adds a round trip to each of the
 //! relay's transactions, and runs them on backends with cold caches.
 //!
+//! A task that sqlx has told to connect ignores the connections that are freed meanwhile. On a server without a free slot
+//! it would wait until its timeout, so it takes whichever comes first.
+//!
 //! Invariant: no connection is kept while a task waits for the pool, which might have no other.
 
 use super::pool::{LONGEST_IDLE, is_usable};
 use sqlx::pool::PoolConnection;
 use sqlx::{PgPool, Postgres};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{interval, timeout};
+
+/// How long a task waits for sqlx alone, and how often it then looks for an idle connection.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 type Connection = PoolConnection<Postgres>;
 
@@ -17,6 +26,8 @@ type Connection = PoolConnection<Postgres>;
 pub(crate) struct RecentFirst {
     pub(super) pool: PgPool,
     most_kept: usize,
+    /// Limits the logins that continue after their task has taken a freed connection. `None` for an application's pool.
+    background_logins: Option<Arc<Semaphore>>,
     state: Mutex<State>,
 }
 
@@ -25,6 +36,8 @@ struct State {
     /// The most recently used is last.
     kept: Vec<(Connection, Instant)>,
     waiting: usize,
+    /// The waiting tasks that take a freed connection, oldest first.
+    overdue: VecDeque<oneshot::Sender<Connection>>,
     closed: bool,
 }
 
@@ -33,11 +46,22 @@ struct Waiting<'p>(&'p RecentFirst);
 
 impl RecentFirst {
     pub(super) fn new(pool: PgPool, most_kept: usize) -> Arc<Self> {
-        let state = Mutex::default();
+        let logins = pool.options().get_max_connections() as usize;
         Arc::new(Self {
             pool,
             most_kept,
-            state,
+            background_logins: Some(Arc::new(Semaphore::new(logins))),
+            state: Mutex::default(),
+        })
+    }
+
+    /// For one transaction on an application's pool, whose hooks must see every connection that is taken.
+    pub(super) fn borrowed(pool: PgPool) -> Arc<Self> {
+        Arc::new(Self {
+            pool,
+            most_kept: 1,
+            background_logins: None,
+            state: Mutex::default(),
         })
     }
 
@@ -54,12 +78,49 @@ impl RecentFirst {
             }
             drop(connection.detach());
         }
-        self.pool.acquire().await
+        let Some(logins) = &self.background_logins else {
+            return self.pool.acquire().await;
+        };
+        let mut attempt = Box::pin(self.pool.acquire());
+        if let Ok(result) = timeout(POLL_INTERVAL, &mut attempt).await {
+            return result;
+        }
+        let (sender, mut receiver) = oneshot::channel();
+        self.state().overdue.retain(|task| !task.is_closed());
+        self.state().overdue.push_back(sender);
+        let mut poll = interval(POLL_INTERVAL);
+        let connection = loop {
+            tokio::select! {
+                biased;
+                Ok(connection) = &mut receiver => break connection,
+                result = &mut attempt => return result,
+                _ = poll.tick() => {}
+            }
+            // Handlers return their connections to sqlx, which notifies only the tasks that have not begun to connect.
+            if let Some(mut connection) = self.pool.try_acquire() {
+                if is_usable(&mut connection, Duration::MAX, deadline).await {
+                    break connection;
+                }
+                drop(connection.detach());
+            }
+        };
+        // The pool could not grow if every slow login were cancelled.
+        if let Ok(permit) = Arc::clone(logins).try_acquire_owned() {
+            let mut closed = self.pool.close_event();
+            tokio::spawn(async move { drop((closed.do_until(attempt).await, permit)) });
+        }
+        Ok(connection)
     }
 
     /// Takes back a connection that has no open transaction.
-    pub(crate) fn release(&self, connection: Connection) {
+    pub(crate) fn release(&self, mut connection: Connection) {
         let mut state = self.state();
+        while let Some(task) = state.overdue.pop_front() {
+            match task.send(connection) {
+                Ok(()) => return,
+                Err(unwanted) => connection = unwanted,
+            }
+        }
         if state.waiting == 0 && !state.closed {
             if state.kept.len() == self.most_kept {
                 state.kept.remove(0);

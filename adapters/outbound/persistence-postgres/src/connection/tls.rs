@@ -266,13 +266,13 @@ fn names_host(certificate: &X509, host: &str, ip: Option<IpAddr>) -> bool {
     common_name.is_some_and(|name| matches_name(name.data().as_slice(), host))
 }
 
-/// A leading `*.` stands for exactly one label.
+/// A leading `*.` stands for exactly one label. Unlike libpq, this also accepts a final dot that only the host has.
 fn matches_name(pattern: &[u8], host: &str) -> bool {
-    let host = host.trim_end_matches('.');
-    match (pattern.strip_prefix(b"*."), host.split_once('.')) {
-        (Some(domain), Some((label, rest))) => {
+    let matches = |host: &str| match (pattern.strip_prefix(b"*."), host.split_once('.')) {
+        (Some(domain @ [_, ..]), Some((label, rest))) => {
             !label.is_empty() && domain.eq_ignore_ascii_case(rest.as_bytes())
         }
         _ => pattern.eq_ignore_ascii_case(host.as_bytes()),
-    }
+    };
+    matches(host) || matches(host.trim_end_matches('.'))
 }

@@ -26,6 +26,9 @@ issue public server public-ca subjectAltName=DNS:localhost
 issue common-name 127.0.0.1 private-ca
 issue instance shop:orders private-ca
 issue both shop:orders private-ca subjectAltName=DNS:my_db.test
+issue dotted server private-ca 'subjectAltName=DNS:db.test.,DNS:*.psc.test.,DNS:*.'
+issue dotted-common-name db.test. private-ca subjectAltName=IP:::1
+issue odd '*.db.test' private-ca 'subjectAltName=DNS:a*.db.test,DNS:a.*.test,DNS:*,DNS:127.0.0.1,DNS:*.TEST'
 issue client certified private-ca extendedKeyUsage=clientAuth
 issue intermediate intermediate private-ca basicConstraints=critical,CA:TRUE
 issue chained localhost intermediate 'subjectAltName=DNS:*.db.test,IP:127.0.0.1'

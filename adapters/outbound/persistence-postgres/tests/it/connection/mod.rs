@@ -1,6 +1,7 @@
 //! URLs, TLS and failover on real servers.
 
 mod failover;
+mod full_server;
 mod inbox;
 pub(crate) mod server;
 mod tls;

@@ -185,6 +185,46 @@ fn trusts_the_same_certificates_as_psql() {
     });
 }
 
+#[test]
+fn matches_the_same_names_as_psql() {
+    const HOSTS: &str = "db db. db.test DB.Test. a.db.test a.db.test. ab.db.test a.b.db.test psc.test. a.psc.test \
+                         a.psc.test. a.b.psc.test. 127.0.0.1 ::1 0:0:0:0:0:0:0:1";
+    with_certificates("matches_the_same_names_as_psql", async {
+        let mut server = Server::start("names").await;
+        let mut differences = Vec::new();
+        for certificate in ["dotted", "dotted-common-name", "odd", "chained"] {
+            present(&mut server, certificate).await;
+            let url = |host: &str| {
+                let query = "connect_timeout=30&sslmode=verify-full&sslrootcert=private-ca.crt&hostaddr=127.0.0.1";
+                server.url(
+                    &format!(":{}", server.port),
+                    &format!("{query}&host={host}"),
+                )
+            };
+            let psql_accepts = |host: &str| {
+                psql()
+                    .arg(url(host))
+                    .output()
+                    .expect("psql")
+                    .status
+                    .success()
+            };
+            let mut accepted = 0;
+            for host in HOSTS.split(' ') {
+                // A final dot that only the host has is the one intended difference.
+                let expected =
+                    psql_accepts(host) || host.strip_suffix('.').is_some_and(psql_accepts);
+                accepted += usize::from(expected);
+                if PostgresStore::try_out(&url(host), true).await.is_ok() != expected {
+                    differences.push((certificate, host, expected));
+                }
+            }
+            assert!(accepted > 0, "{certificate}");
+        }
+        assert_eq!(differences, []);
+    });
+}
+
 /// The store is built from sqlx options, as in the consumer library.
 #[test]
 fn verifies_each_connection_and_rereads_the_root_file() {

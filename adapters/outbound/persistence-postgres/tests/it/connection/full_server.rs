@@ -1,0 +1,39 @@
+//! A server that has no free connection slot (SQLSTATE 53300).
+
+use super::{apply, inbox};
+use crate::place::{Login, run};
+use outbound_persistence_postgres::PostgresStore;
+use sqlx::{AssertSqlSafe, ConnectOptions as _, Executor as _};
+use tokio::task::JoinSet;
+
+#[test]
+fn callers_share_the_open_connections_if_no_other_can_be_opened() {
+    run(async |place| {
+        let store = PostgresStore::new(place.options(Login::Relay), 8);
+        let inbox = std::sync::Arc::new(inbox(&PostgresStore::new(
+            place.options(Login::Consumer),
+            8,
+        )));
+        store.store_id().await.expect("the first connection");
+        apply(&inbox, "first").await.expect("the first connection");
+        let mut owner = place
+            .options(Login::Owner)
+            .connect()
+            .await
+            .expect("a session");
+        let limit = format!("ALTER DATABASE {} CONNECTION LIMIT 0", store.database());
+        owner.execute(AssertSqlSafe(limit)).await.expect("limited");
+
+        let mut callers = JoinSet::new();
+        for number in 0..5 {
+            let (store, inbox) = (store.clone(), inbox.clone());
+            callers.spawn(async move { drop(store.store_id().await.expect("a transaction")) });
+            callers.spawn(async move {
+                apply(&inbox, &format!("e-{number}"))
+                    .await
+                    .expect("a handler");
+            });
+        }
+        callers.join_all().await;
+    });
+}

@@ -42,9 +42,9 @@ postgres_home() {
         16) release=16.14 ;;
         17) release=17.10 ;;
         18) release=18.6 ;;
-        19) ;; # Only a local installation.
+        19 | citus) ;; # Only a local installation.
         *)
-            echo "COUNTERSIGN_TEST_POSTGRES_VERSION is '$major'; use 15, 16, 17, 18 or 19" >&2
+            echo "COUNTERSIGN_TEST_POSTGRES_VERSION is '$major'; use 15, 16, 17, 18, 19 or citus" >&2
             return 1
             ;;
     esac
@@ -53,6 +53,12 @@ postgres_home() {
         folder=${COUNTERSIGN_TEST_POSTGRES_19:-$folder}
         if [[ $("$folder/bin/postgres" --version 2> /dev/null) != *") 19"* ]]; then
             echo "$folder has no PostgreSQL 19; install postgresql-19, or set COUNTERSIGN_TEST_POSTGRES_19 to its prefix" >&2
+            return 1
+        fi
+    elif [ "$major" = citus ]; then
+        folder=${COUNTERSIGN_TEST_CITUS:-/usr/lib/postgresql/16}
+        if [ ! -e "$("$folder/bin/pg_config" --sharedir)/extension/citus.control" ]; then
+            echo "$folder has no Citus; set COUNTERSIGN_TEST_CITUS to the prefix of a PostgreSQL that has it" >&2
             return 1
         fi
     elif [ ! -x "$folder/bin/initdb" ]; then

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs PostgreSQL in the foreground: postgres.sh FOLDER PORT [-c SETTING=VALUE]…
-# COUNTERSIGN_TEST_POSTGRES_VERSION selects 15, 16 (default), 17, 18 or 19.
+# COUNTERSIGN_TEST_POSTGRES_VERSION selects 15, 16 (default), 17, 18, 19 or citus.
 #
 # FOLDER/url appears when it takes connections. It ends with its standard input, or by a signal to this very
 # process. Started again on the same folder (remove the old url first), it has its data. PostgreSQL refuses root:
@@ -44,6 +44,12 @@ if ! is_benchmark && command -v eatmydata > /dev/null; then
 fi
 # The deadline of the tests' own SQL, in every language. The product sets its own timeouts.
 is_benchmark || set -- -c statement_timeout=5min "$@"
+if [ "${COUNTERSIGN_TEST_POSTGRES_VERSION:-}" = citus ]; then
+    # The nodes of a cluster log in to each other as the session's user, so they must share the file FOLDER/password.
+    echo "*:*:*:*:$password" | (umask 077 && "${as[@]}" tee pgpass > /dev/null)
+    export PGPASSFILE=$folder/pgpass
+    set -- -c shared_preload_libraries=citus -c citus.enable_statistics_collection=off -c citus.node_conninfo=sslmode=disable "$@"
+fi
 if [ -e clock ]; then
     faketime=(/usr/lib/*/faketime/libfaketime.so.1)
     if [ ! -e "${faketime[0]}" ]; then

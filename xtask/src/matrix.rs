@@ -8,13 +8,13 @@ use clap::builder::PossibleValuesParser;
 use crate::run::Report;
 use crate::services::Services;
 use crate::step::{LONG_LIMIT, Step};
-use crate::{nextest, setup};
+use crate::{nextest, setup, tiers};
 
 // The first version in each list is the default, which runs beside the other service's versions.
 const POSTGRES: [&str; 3] = ["16", "17", "18"];
 const KAFKA: [&str; 3] = ["4", "3.9", "4.4"];
-/// It is not downloaded, so it runs only when it is named.
-const LOCAL_POSTGRES: &str = "19";
+/// They are not downloaded, so they run only when they are named.
+const LOCAL_POSTGRES: [&str; 2] = ["19", "citus"];
 
 /// The store, the inbox, a relay's crash, restores, standbys and logical replication.
 const STORE_TESTS: &str = "(package(=outbound-persistence-postgres) or package(=countersign)) and kind(test) \
@@ -26,8 +26,8 @@ const BROKER_TESTS: &str =
 /// The legs to run; all of them when no version is given.
 #[derive(clap::Args, Default)]
 pub(crate) struct Matrix {
-    /// Run the store suites on these PostgreSQL versions. 19 must be installed already.
-    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(POSTGRES.iter().chain([&LOCAL_POSTGRES])))]
+    /// Run the store suites on these PostgreSQL versions. 19 and `citus` must be installed already.
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(POSTGRES.iter().chain(&LOCAL_POSTGRES)))]
     postgres: Vec<String>,
     /// Run the broker and consumer suites on these Kafka versions.
     #[arg(long, value_delimiter = ',', value_parser = KAFKA)]
@@ -44,13 +44,17 @@ impl Matrix {
             self.kafka = KAFKA.map(str::to_owned).into();
         }
         let versions = self.postgres.iter().map(String::as_str);
-        setup::install(versions.filter(|version| *version != LOCAL_POSTGRES))?;
+        setup::install(versions.filter(|version| !LOCAL_POSTGRES.contains(version)))?;
         let stores = self.postgres.iter().map(|version| {
             (
                 format!("PostgreSQL {version}"),
                 version.as_str(),
                 KAFKA[0],
-                STORE_TESTS,
+                if version == "citus" {
+                    tiers::CITUS
+                } else {
+                    STORE_TESTS
+                },
             )
         });
         let brokers = self.kafka.iter().map(|version| {

@@ -1,7 +1,7 @@
 //! Assigns the Rust tests to tiers: by rule, and by their measured times in `.config/slow-tests.txt`.
 //!
-//! Invariant: CI and the release tier together run every test. CI includes the default tier, and the release tier
-//! includes the extended one.
+//! Invariant: CI and the release tier together run every test except those of Citus. CI includes the default tier, and
+//! the release tier includes the extended one.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +12,9 @@ const RELEASE_MODULES: &str = "test(/(^|::)(release_tier|soak)::/)";
 /// Tests that need released sources, the deployable binary or other languages' packages.
 const CI_ONLY: &str =
     "binary(=compat) or binary(=production) or test(/^(runtime::dev_frameworks|wire::sdks)::/)";
+
+/// They need a local build of Citus, so only the matrix runs them.
+pub(crate) const CITUS: &str = "test(/^postgres::citus::/)";
 
 /// When a test or a suite runs.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -39,8 +42,11 @@ impl Tier {
         let extended = listed("extended");
         let release = format!("{RELEASE_MODULES} or {} or {extended}", listed("release"));
         match self {
-            Self::Default => format!("not ({release} or {CI_ONLY} or {})", listed("ci")),
-            Self::Ci => format!("not ({release})"),
+            Self::Default => format!(
+                "not ({release} or {CITUS} or {CI_ONLY} or {})",
+                listed("ci")
+            ),
+            Self::Ci => format!("not ({release} or {CITUS})"),
             Self::Extended => extended,
             Self::Release => release,
         }

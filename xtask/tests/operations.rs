@@ -16,6 +16,7 @@ const SPEAKERS: &[&str] = &[
     "adapters/inbound/operator-http/src/guard.rs",
     "adapters/inbound/operator-http/src/identity/keys.rs",
     "adapters/inbound/operator-http/src/identity/rejection.rs",
+    "adapters/outbound/persistence-postgres/src/migrate/citus.rs",
     "adapters/outbound/telemetry/src/log.rs",
     "app-bootstrap/src/runtime/database.rs",
     "app-bootstrap/src/runtime/changes.rs",

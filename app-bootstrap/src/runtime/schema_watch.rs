@@ -1,4 +1,5 @@
-//! Reports a dropped schema as data loss. The relay's own errors cannot tell it from a pending migration.
+//! Reports a dropped schema as data loss, because the relay's own errors cannot tell it from a pending migration. Also
+//! reports a missing Citus guard.
 
 use super::intervals::IntervalTimer;
 use application_core::clock::Timer as _;
@@ -29,7 +30,11 @@ pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
     let (mut known, mut vanished) = (None, false);
     let job = health.job("schema watch", None);
     loop {
-        let problem = match job.check(store.schema_presence().await) {
+        let presence = async {
+            health.set_findings("citus", Vec::from_iter(store.citus_finding().await?));
+            store.schema_presence().await
+        };
+        let problem = match job.check(presence.await) {
             Some(SchemaPresence::TablesDropped) => Some(format!("{TABLES_DROPPED}. {REMEDY}")),
             Some(SchemaPresence::Absent) => Some(format!("{SCHEMA_DROPPED}. {REMEDY}")),
             Some(SchemaPresence::Present) => match store.store_id().await {

@@ -38,6 +38,7 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         "SILENT" => "A relay has stopped making progress",
         "STORE_AWAY" => "A relay cannot reach the database",
         "SCHEMA_MISSING" => "The outbox tables were dropped",
+        "CITUS_UNGUARDED" => "On Citus, a transaction can commit without its event",
         "STORE_REFUSED" => "A part of the status cannot be read",
         "DATABASE_COPY" => "This database is refused as a copy of another one",
         "DATABASE_READ_ONLY" => "The database is read-only, so appends fail",
@@ -128,6 +129,7 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
             "shows the overdue events first, with any failure",
         )],
         "DOWN" => vec![preflight(), serve()],
+        "CITUS_UNGUARDED" => vec![step("migrate", "as the schema's owner: installs the guard")],
         "DESTINATION_MISSING" if is_unserved(finding, snapshot) => vec![serve()],
         "DESTINATION_MISSING" => {
             restore_topic(finding, snapshot).unwrap_or_else(|| vec![preflight()])

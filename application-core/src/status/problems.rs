@@ -12,10 +12,11 @@ use domain_core::identity::LogicalDestinationId;
 use domain_core::severity::Severity;
 
 /// The codes that are always derived from the store. A relay's copy can be 15 seconds old, and only supplies the age.
-const DERIVED: [&str; 20] = [
+const DERIVED: [&str; 21] = [
     "ADOPTION_QUARANTINE",
     "ADOPTION_STALLED",
     "ADOPTION_TRIGGER",
+    "CITUS_UNGUARDED",
     "CUTOVER_STALLED",
     "DEAD_LETTER",
     "DELIVERY_RETRIED",
@@ -123,7 +124,7 @@ fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
         }
         found.extend(reconciliation::findings(&account));
     }
-    found.extend(deployment.adoption_findings.iter().cloned());
+    found.extend(deployment.findings.iter().cloned());
     found.extend(snapshot.subscriptions.iter().filter_map(of_subscription));
     found.extend(
         snapshot

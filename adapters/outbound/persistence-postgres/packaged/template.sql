@@ -7,7 +7,7 @@ DECLARE
     caller_settings jsonb := (
         SELECT jsonb_object_agg(setting, current_setting(setting, true))
           FROM unnest(ARRAY['role', 'search_path', 'client_min_messages', 'lock_timeout', 'statement_timeout',
-                            'idle_in_transaction_session_timeout', 'transaction_timeout']) AS setting);
+                            'idle_in_transaction_session_timeout', 'transaction_timeout', 'citus.enable_ddl_propagation']) AS setting);
     definitions text := (
         SELECT string_agg(value, '' ORDER BY key COLLATE "C") FROM jsonb_each_text(files) WHERE starts_with(key, 'R__'));
     step    record;
@@ -53,6 +53,7 @@ BEGIN
 
     -- A later release keeps its own functions and privileges.
     IF NOT EXISTS (SELECT FROM countersign.migration WHERE version > step.version) THEN
+        EXECUTE replace(files ->> 'citus_guard', '@UNGUARDED@', files ->> 'citus_unguarded');
         EXECUTE regexp_replace(definitions, missing_grantee, ' CURRENT_USER', 'g');
         EXECUTE files ->> 'catalog_digest' INTO STRICT catalog;
         INSERT INTO countersign.installation (source_digest, catalog_digest)

@@ -38,6 +38,13 @@ pub(crate) enum Fault {
     Cutover(String),
 }
 
+/// The source of the advice for a missing privilege.
+#[derive(Clone, Copy)]
+pub(crate) enum PrivilegeAdvice {
+    Text(&'static str),
+    Role(&'static str),
+}
+
 impl Fault {
     /// Converts to the port's error, with `remedy` as the advice for a missing privilege.
     pub(crate) fn into_error(self, remedy: &str) -> StoreError {

@@ -3,16 +3,9 @@
 //! Invariant: the server names the user, because a pooler or the setting `role` can make it differ from the URL's.
 
 use crate::PostgresStore;
-use crate::errors::{ANY_ROLE, Fault};
+use crate::errors::{ANY_ROLE, Fault, PrivilegeAdvice};
 use application_core::store::StoreError;
 use sqlx::Row as _;
-
-/// The source of the advice for a missing privilege.
-#[derive(Clone, Copy)]
-pub(crate) enum PrivilegeAdvice {
-    Text(&'static str),
-    Role(&'static str),
-}
 
 impl PostgresStore {
     /// Names the role that this store's work needs, for the advice in a "permission denied" error.

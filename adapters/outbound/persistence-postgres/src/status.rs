@@ -62,11 +62,12 @@ impl StatusStore for PostgresStore {
             })
         });
         let inventory = inventory.await?;
-        let (tables, adoption_findings) = inspect_adoptions(self).await?;
+        let (tables, mut findings) = inspect_adoptions(self).await?;
+        findings.extend(self.citus_finding().await?);
         Ok(Deployment {
             inventory,
             depth: self.depth().await?,
-            adoption_findings,
+            findings,
             adopted_tables: (tables.into_iter())
                 .map(|status| AdoptedTable {
                     table: status.table,

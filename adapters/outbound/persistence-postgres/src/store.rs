@@ -5,9 +5,8 @@
 
 use crate::columns::Rows;
 use crate::connection::{Application, Hosts, Pool, RecentFirst, Turn};
-use crate::errors::Fault;
+use crate::errors::{Fault, PrivilegeAdvice};
 use crate::heartbeat::Heartbeat;
-use crate::privileges::PrivilegeAdvice;
 use application_core::store::StoreError;
 use sqlx::pool::PoolConnection;
 use sqlx::postgres::{PgArguments, PgConnectOptions, PgRow};

@@ -264,6 +264,10 @@ async fn schema(
         findings.wrong("environment", reason);
     }
     store.check_consistency().await?;
+    if let Some(finding) = store.citus_finding().await? {
+        findings.wrong("schema", finding.text);
+        return Ok(());
+    }
     let drift = "functions or privileges differ from the installed ones, as after a restore with --no-acl; run \
                  `countersign migrate`";
     if !store.has_drifted().await? {

@@ -1,6 +1,7 @@
 //! PostgreSQL as teams deploy it: replicated, restored, upgraded and migrated by automation.
 
 mod authority;
+mod citus;
 mod messages;
 mod migrate;
 mod preflight;

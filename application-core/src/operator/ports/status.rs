@@ -100,8 +100,8 @@ pub struct Deployment {
     pub depth: Depth,
     /// The adopted tables.
     pub adopted_tables: Vec<AdoptedTable>,
-    /// What is wrong with them.
-    pub adoption_findings: Vec<Finding>,
+    /// The problems of those tables and of the schema.
+    pub findings: Vec<Finding>,
 }
 
 /// Each list is ordered by name.

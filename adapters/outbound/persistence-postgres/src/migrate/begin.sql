@@ -16,6 +16,24 @@ DO $$
 DECLARE
     name text;
 BEGIN
+    IF EXISTS (SELECT FROM pg_extension WHERE extname = 'citus') THEN
+        name := CASE WHEN current_setting('citus.use_citus_managed_tables', true) = 'on' THEN 'use_citus_managed_tables'
+                     WHEN current_setting('citus.enable_schema_based_sharding', true) = 'on' AND to_regnamespace('countersign') IS NULL
+                     THEN 'enable_schema_based_sharding' END;
+        IF name IS NOT NULL THEN
+            RAISE EXCEPTION 'citus.% is on, but Countersign needs plain tables on the coordinator; run ALTER ROLE % SET citus.% = off, and migrate again',
+                name, quote_ident(session_user), name;
+        ELSIF EXISTS (SELECT FROM pg_dist_schema WHERE schemaid = to_regnamespace('countersign')) THEN
+            RAISE EXCEPTION 'schema countersign uses Citus''s schema-based sharding; run SELECT citus_schema_undistribute(''countersign''), and migrate again';
+        ELSIF (SELECT groupid FROM pg_dist_local_group) <> 0 THEN
+            RAISE EXCEPTION 'this server is a Citus worker; connect to the coordinator';
+        ELSIF (SELECT min(groupid) FROM pg_dist_node) > 0 THEN
+            RAISE EXCEPTION 'Citus''s metadata lacks the coordinator; run SELECT citus_set_coordinator_host(HOST, PORT), and migrate again';
+        END IF;
+        -- The workers get neither the functions nor their grants.
+        SET LOCAL citus.enable_ddl_propagation = off;
+    END IF;
+
     -- Roles belong to the server: a dump does not contain them, and a run in another database may be creating them.
     -- Without CREATEROLE, the missing ones are left out and the schema's owner does their work.
     FOREACH name IN ARRAY ARRAY['business', 'relay', 'consumer', 'operator', 'reader', 'session', 'executor'] LOOP

@@ -1,6 +1,6 @@
 //! Waits for the long transactions that block a migration, without requesting a lock: appends would queue behind it.
 
-use super::{run, texts};
+use super::query::{run, texts};
 use crate::PostgresStore;
 use sqlx::{PgConnection, Row as _};
 use std::collections::BTreeMap;

@@ -1,7 +1,6 @@
 //! Read-only checks of whether a server is supported and whether its schema needs `migrate`.
 
-use super::CATALOG_DIGEST;
-use super::source::{LATEST_VERSION, repeatable_digest};
+use super::source::{CATALOG_DIGEST, LATEST_VERSION, repeatable_digest};
 use crate::PostgresStore;
 use application_core::store::StoreError;
 use sqlx::postgres::PgRow;
@@ -55,14 +54,14 @@ impl PostgresStore {
                                      (SELECT nullif(rolconnlimit, -1) FROM pg_roles WHERE rolname = session_user), \
                                      (SELECT nullif(datconnlimit, -1) FROM pg_database WHERE datname = current_database()))";
         let read = async {
-            let rows = super::run(&mut connection, settings).await?;
+            let rows = super::query::run(&mut connection, settings).await?;
             let mut platform = judge(rows.first().ok_or(sqlx::Error::RowNotFound)?)?;
             let missing = format!(
                 "{} AND EXISTS (SELECT FROM pg_class \
                                  WHERE relnamespace = to_regnamespace('countersign') AND relname = 'outbox_event')",
                 super::roles::MISSING
             );
-            platform.missing_roles = super::texts(&mut connection, &missing).await?;
+            platform.missing_roles = super::query::texts(&mut connection, &missing).await?;
             Ok::<_, sqlx::Error>(platform)
         };
         let platform = read.await.map_err(crate::errors::Fault::from)?;
@@ -137,7 +136,7 @@ impl PostgresStore {
         .await
     }
 
-    async fn holds_true(&self, condition: &str) -> Result<bool, StoreError> {
+    pub(super) async fn holds_true(&self, condition: &str) -> Result<bool, StoreError> {
         self.run(async |mut tx| {
             let query = sqlx::query(AssertSqlSafe(format!("SELECT WHERE {condition}")));
             let rows = tx.all(query).await?;

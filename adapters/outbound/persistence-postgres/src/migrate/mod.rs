@@ -5,8 +5,10 @@
 //! the definitions of a later release are left alone.
 
 mod blockers;
+mod citus;
 mod inspect;
 mod layout1;
+mod query;
 mod receipts;
 mod roles;
 mod script;
@@ -20,16 +22,16 @@ pub use script::{SCHEMA_VERSION, migration_script};
 use crate::PostgresStore;
 use crate::errors::Fault;
 use application_core::store::StoreError;
-use source::{LATEST_VERSION, REPEATABLE, VERSIONED, Versioned, repeatable_digest};
+use query::{run, texts};
+use source::{CATALOG_DIGEST, LATEST_VERSION, REPEATABLE, VERSIONED, Versioned, repeatable_digest};
 use sqlx::postgres::PgRow;
-use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};
+use sqlx::{Connection as _, PgConnection, Row as _};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long one step is retried while other transactions hold the locks that it needs.
 const LOCK_RETRIES: Duration = Duration::from_secs(60);
 
-const CATALOG_DIGEST: &str = include_str!("catalog_digest.sql");
 const LAGGING_SEQUENCES: &str = include_str!("lagging_sequences.sql");
 
 /// The result of one step, with a description of each change.
@@ -205,6 +207,7 @@ async fn step(
         .iter()
         .all(|(version, _)| *version <= LATEST_VERSION)
     {
+        changes.extend(citus::install(connection).await?);
         changes.extend(install_definitions(connection).await?);
     }
     changes.extend(texts(connection, include_str!("seed.sql")).await?);
@@ -284,14 +287,4 @@ async fn run_file(connection: &mut PgConnection, sql: &str) -> sqlx::Result<Vec<
         roles::execute(sql)
     );
     run(connection, &block).await
-}
-
-/// Runs statements through the simple query protocol, which prepares nothing.
-async fn run(connection: &mut PgConnection, sql: &str) -> sqlx::Result<Vec<PgRow>> {
-    connection.fetch_all(AssertSqlSafe(sql)).await
-}
-
-async fn texts(connection: &mut PgConnection, sql: &str) -> sqlx::Result<Vec<String>> {
-    let rows = run(connection, sql).await?;
-    rows.iter().map(|row| row.try_get(0)).collect()
 }

@@ -31,7 +31,7 @@ pub fn receipts_script() -> String {
         .split_once("CREATE TABLE ")
         .expect("a released migration does not change");
     let functions = FUNCTIONS.map(definition).join("\n\n");
-    let rest = include_str!("receipts.sql");
+    let (guard, rest) = (super::citus::script(), include_str!("receipts.sql"));
     statement(&format!(
         "{prelude}
 
@@ -41,6 +41,8 @@ IF to_regclass('countersign.inbox_receipt') IS NULL THEN
 CREATE TABLE {tables}END IF;
 
 {functions}
+
+{guard};
 
 {rest}
 ELSIF to_regproc('countersign.try_receive') IS NULL OR to_regclass('countersign.inbox_receipt') IS NULL THEN
@@ -72,7 +74,7 @@ impl PostgresStore {
              SELECT WHERE to_regrole('countersign_consumer') IS NOT NULL; COMMIT",
             receipts_script()
         );
-        let result = super::run(&mut connection, &install).await;
+        let result = super::query::run(&mut connection, &install).await;
         drop(connection.close().await);
         match result {
             Ok(role) => Ok(!role.is_empty()),

@@ -3,8 +3,8 @@
 //! Invariant: the statement writes the same history as `migrate`, so that either can follow the other. It applies only
 //! what is missing, and restores the caller's settings, because the tool continues in the same transaction.
 
-use super::source::{LATEST_VERSION, REPEATABLE, VERSIONED, repeatable_digest};
-use super::{CATALOG_DIGEST, roles};
+use super::roles;
+use super::source::{CATALOG_DIGEST, LATEST_VERSION, REPEATABLE, VERSIONED, repeatable_digest};
 
 /// The number of this release's latest migration.
 pub const SCHEMA_VERSION: i64 = LATEST_VERSION;
@@ -35,11 +35,12 @@ END IF;
         roles::execute(REPEATABLE),
         execute(include_str!("seed.sql")),
     );
-    let digest = repeatable_digest();
+    let (digest, guard) = (repeatable_digest(), execute(&super::citus::script()));
     statement(&format!(
         "{steps}
 -- A later release keeps its own functions and privileges.
 IF NOT EXISTS (SELECT FROM countersign.migration WHERE version > {LATEST_VERSION}) THEN
+{guard}
 {definitions}
     INSERT INTO countersign.installation (source_digest, catalog_digest) VALUES ('{digest}', (
 {CATALOG_DIGEST}
@@ -66,7 +67,7 @@ DECLARE
     caller_settings jsonb := (
         SELECT jsonb_object_agg(setting, current_setting(setting, true))
           FROM unnest(ARRAY['role', 'search_path', 'client_min_messages', 'lock_timeout', 'statement_timeout',
-                            'idle_in_transaction_session_timeout', 'transaction_timeout']) AS setting);
+                            'idle_in_transaction_session_timeout', 'transaction_timeout', 'citus.enable_ddl_propagation']) AS setting);
 BEGIN
 IF current_setting('server_version_num')::integer < 160000 OR current_setting('server_encoding') <> 'UTF8' THEN
     RAISE EXCEPTION 'Countersign needs PostgreSQL 16 or later and a database with ENCODING UTF8';

@@ -54,6 +54,8 @@ const RELEASED_MARKERS: &[(&str, Option<&str>)] = &[
     ("0027_live_load", None),
 ];
 
+pub(super) const CATALOG_DIGEST: &str = include_str!("catalog_digest.sql");
+
 pub(super) const LATEST_VERSION: i64 = VERSIONED.len() as i64;
 
 pub(super) fn repeatable_digest() -> String {

@@ -3,7 +3,8 @@
 //! Invariant: every step is one transaction that also records the import's progress, and all rows are copied inside the
 //! server. Ids, envelopes, hashes and keys do not change, and nothing is fenced until every row has been checked.
 
-use super::{Step, Task, run, step_with_retries, texts};
+use super::query::{run, texts};
+use super::{Step, Task, step_with_retries};
 use crate::PostgresStore;
 use crate::errors::Fault;
 use application_core::store::StoreError;

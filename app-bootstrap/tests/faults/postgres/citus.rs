@@ -1,0 +1,183 @@
+//! A Citus coordinator with one worker. Only `cargo xtask matrix --postgres citus` runs these tests.
+
+use super::{assert_fails, assert_numbered_in_order, create_user, execute, scene_on, value};
+use crate::scene::{Scene, eventually};
+use crate::server::Server;
+use sqlx::{AssertSqlSafe, Executor as _};
+
+const APPEND: &str = r#"SELECT countersign.append('shop.order.placed', 'o', '{"customer": "Ada", "total": "1", "lines": []}')"#;
+const RECEIVE: &str = "SELECT countersign.receive('billing', 'e-1', 'body')";
+
+struct Cluster {
+    scene: Scene,
+    worker_url: String,
+    nodes: [Server; 2],
+}
+
+impl Cluster {
+    /// The database does not have the extension yet.
+    async fn start() -> Self {
+        let mut nodes = ["coordinator", "worker"].map(|name| {
+            let folder = testkit::server::new_folder(name);
+            std::fs::create_dir(&folder).unwrap();
+            std::fs::write(folder.join("password"), "test").unwrap();
+            Server::start_on(folder, "postgres@citus", &[])
+        });
+        let (scene, worker) = (scene_on(&mut nodes[0]).await, nodes[1].url().await);
+        testkit::postgres::create(&worker, &scene.topic, "template1").await;
+        let worker_url = testkit::postgres::url(&worker, &scene.topic);
+        Self {
+            scene,
+            worker_url,
+            nodes,
+        }
+    }
+
+    async fn add_citus(&self) {
+        execute(&self.worker_url, "CREATE EXTENSION citus").await;
+        let [coordinator, worker] = self.nodes.each_ref().map(|node| node.address().port());
+        for sql in [
+            "CREATE EXTENSION citus",
+            &format!("SELECT citus_set_coordinator_host('127.0.0.1', {coordinator})"),
+            &format!("SELECT citus_add_node('127.0.0.1', {worker})"),
+            "CREATE TABLE orders (id integer PRIMARY KEY); CREATE TABLE skew (id integer)",
+            "SELECT create_distributed_table('orders', 'id', shard_count => 2)",
+        ] {
+            execute(&self.scene.url, sql).await;
+        }
+    }
+
+    /// Whether an order on the worker rolls back with `write`, if the coordinator's commit has a serialization failure.
+    async fn is_atomic(&self, write: &str) -> bool {
+        let (url, mut session) = (&self.scene.url, self.scene.connect().await);
+        let conflict =
+            "BEGIN ISOLATION LEVEL SERIALIZABLE; INSERT INTO skew SELECT count(*) FROM skew";
+        execute(url, "DELETE FROM orders").await;
+        session
+            .execute(AssertSqlSafe(format!(
+                "{conflict}; INSERT INTO orders VALUES (1); {write}"
+            )))
+            .await
+            .unwrap();
+        execute(url, &format!("{conflict}; COMMIT")).await;
+        let error = session.execute("COMMIT").await.unwrap_err();
+        assert!(error.to_string().contains("could not serialize"), "{error}");
+        value(url, "SELECT count(*) FROM orders").await == "0"
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_after_citus_is_added_until_migrate_makes_every_shared_write_atomic() {
+    let cluster = Cluster::start().await;
+    let scene = &cluster.scene;
+    scene.prepare();
+    assert_eq!(
+        value(&scene.url, "to_regclass('countersign.citus_guard') IS NULL").await,
+        "true"
+    );
+    cluster.add_citus().await;
+    execute(&scene.url, "CREATE PUBLICATION everything FOR ALL TABLES").await;
+    let schedule = |key: &str| {
+        APPEND.replace(
+            "append(",
+            &format!("schedule_by_key('{key}', now() + interval '1 day', "),
+        )
+    };
+    execute(&scene.url, &schedule("pending")).await;
+    let writes = [
+        APPEND,
+        RECEIVE,
+        &schedule("new"),
+        "SELECT countersign.cancel_by_key('pending')",
+        "INSERT INTO countersign.inbox_consumption VALUES ('billing', 0, 'system', 'e-1', '')",
+        "INSERT INTO countersign.command_update VALUES ('operators', 1000, 'c-1', 'COMPLETED', NULL, '{}')",
+        "INSERT INTO countersign.outbox_adopted_row (adoption, columns) VALUES ('outbox', '{}')",
+    ];
+    for write in writes {
+        assert!(
+            !cluster.is_atomic(write).await,
+            "Citus no longer needs the guard: {write}"
+        );
+    }
+    assert_fails(scene, &["status"], "CITUS_UNGUARDED");
+    assert_fails(scene, &["preflight"], "guard for Citus");
+    let relay = scene.serve_fast();
+    relay.logged("CITUS_UNGUARDED").await;
+
+    assert!(scene.run(&["migrate"]).contains("guard for Citus"));
+    for write in writes {
+        assert!(cluster.is_atomic(write).await, "{write}");
+    }
+    let shop = create_user(&scene.url, "shop", "").await;
+    execute(
+        &scene.url,
+        "GRANT countersign_business TO shop; GRANT INSERT ON orders TO shop",
+    )
+    .await;
+    execute(
+        &shop,
+        &format!("BEGIN; INSERT INTO orders VALUES (2); {APPEND}; COMMIT"),
+    )
+    .await;
+    assert_numbered_in_order(scene, 1).await;
+    eventually("health", async || {
+        scene.output(&["status"]).status.success().then_some(())
+    })
+    .await;
+    assert!(!scene.run(&["preflight"]).contains("privileges differ"));
+    assert!(!scene.run(&["migrate"]).contains("installed"));
+
+    for damage in [
+        "ALTER TABLE countersign.outbox_event DISABLE TRIGGER citus_guard",
+        "SELECT undistribute_table('countersign.citus_guard')",
+    ] {
+        execute(&scene.url, damage).await;
+        assert_fails(scene, &["status"], "CITUS_UNGUARDED");
+        scene.run(&["migrate"]);
+        assert!(cluster.is_atomic(APPEND).await, "{damage}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refuses_unsupported_setups_by_name_and_guards_the_receipts_and_the_script() {
+    let mut cluster = Cluster::start().await;
+    cluster.add_citus().await;
+    let scene = &cluster.scene;
+    for setting in [
+        "citus.enable_schema_based_sharding",
+        "citus.use_citus_managed_tables",
+    ] {
+        execute(
+            &scene.url,
+            &format!("ALTER ROLE postgres SET {setting} = on"),
+        )
+        .await;
+        let remedy = format!("ALTER ROLE postgres SET {setting} = off");
+        assert_fails(scene, &["migrate"], &remedy);
+        execute(&scene.url, &remedy).await;
+    }
+    execute(
+        &scene.url,
+        "SET citus.enable_schema_based_sharding = on; CREATE SCHEMA countersign",
+    )
+    .await;
+    let remedy = "SELECT citus_schema_undistribute('countersign')";
+    assert_fails(scene, &["migrate"], remedy);
+    execute(&scene.url, remedy).await;
+
+    scene.run(&["migrate", "--only", "receipts"]);
+    assert!(cluster.is_atomic(RECEIVE).await);
+    // The tool's next statement must still reach the workers.
+    let script = scene.run(&["migrate", "--sql"]);
+    execute(
+        &scene.url,
+        &format!("BEGIN; {script}; ALTER TABLE orders ADD note text; COMMIT"),
+    )
+    .await;
+    execute(&scene.url, "INSERT INTO orders VALUES (1, 'note')").await;
+    scene.run(&["contracts", "publish"]);
+    assert!(cluster.is_atomic(APPEND).await);
+
+    cluster.scene.url = cluster.worker_url.clone();
+    assert_fails(&cluster.scene, &["migrate"], "connect to the coordinator");
+}

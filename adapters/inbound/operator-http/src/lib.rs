@@ -27,7 +27,7 @@ pub use application_core::advice;
 pub use caller::Caller;
 pub use client::{fetch, sockets};
 pub use deprecated::root::*;
-pub use identity::{Authenticator, Issuer, KeySource};
+pub use identity::{Authenticator, Issuer, KeySource, Tokens};
 #[doc(hidden)]
 pub use identity::{SignIn, SsoClient};
 #[doc(hidden)]

@@ -23,8 +23,6 @@ use axum::http::HeaderName;
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::OperatorId;
 use jsonwebtoken::dangerous::insecure_decode;
-use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::{DecodingKey, Validation, decode};
 use keys::Keys;
 use rejection::excerpt;
 use serde_json::{Map, Value};
@@ -32,7 +30,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// How far the issuer's clock may be ahead. There is no leeway for expiry.
-const CLOCK_SKEW_SECONDS: u64 = 60;
+const CLOCK_SKEW_SECONDS: f64 = 60.0;
 /// Audit name prefixes reserved for local users and Countersign's processes. A token cannot claim them.
 const OWN: [&str; 2] = ["local:", "serve:"];
 /// The size limit of a token. Lists of groups make tokens of 10 KB and more.
@@ -98,7 +96,6 @@ impl Authenticator {
     /// The same, with further ways to sign in.
     #[doc(hidden)]
     pub fn with_sign_in(issuer: Issuer, sign_in: SignIn) -> Self {
-        signature::install();
         Self::Tokens(Tokens {
             keys: Keys::new(issuer.keys.clone()),
             name_claim: sign_in.name_claim.unwrap_or_else(|| "sub".to_owned()),
@@ -220,7 +217,7 @@ impl Tokens {
                 token.len()
             )));
         }
-        // The unverified claims only select the key and the rules, and explain a rejection.
+        // Until the signature is checked, the claims only explain a rejection.
         let unverified = insecure_decode::<Claims>(token).map_err(|_| {
             Reason::Malformed
                 .because("the token is not a signed JWT; opaque access tokens are not supported")
@@ -250,59 +247,51 @@ impl Tokens {
             )));
         };
         let algorithm = unverified.header.alg;
-        let bad_signature = || {
-            Reason::BadSignature.because(format!(
+        if !signature::is_supported(&unverified.header) {
+            return Err(Reason::Malformed
+                .because("the token's `crit` or `b64` header requires an unsupported extension"));
+        }
+        if !signature::verify(token, algorithm, &key) {
+            return Err(Reason::BadSignature.because(format!(
                 "the {algorithm:?} signature does not match its key in operators.keys"
-            ))
-        };
-        if !signature::algorithms(&key).contains(&algorithm) {
-            return Err(bad_signature());
+            )));
         }
-        let mut rules = Validation::new(algorithm);
-        rules.set_issuer(&[&self.issuer.name]);
-        rules.set_audience(audiences);
-        rules.set_required_spec_claims(&["iss", "aud", "exp"]);
-        if is_cognito_token_for(&unverified.claims, audiences) {
-            rules.required_spec_claims.remove("aud");
-        }
-        rules.validate_nbf = true;
-        // The leeway is meant only for `nbf`. The second setting cancels it for `exp`.
-        rules.leeway = CLOCK_SKEW_SECONDS;
-        rules.reject_tokens_expiring_in_less_than = CLOCK_SKEW_SECONDS;
-        let key = DecodingKey::from_jwk(&key).map_err(|_| bad_signature())?;
-        let error = match decode::<Claims>(token, &key, &rules) {
-            Ok(verified) => return Ok(verified.claims),
-            Err(error) => error.into_kind(),
+        let (claims, now) = (
+            &unverified.claims,
+            jsonwebtoken::get_current_timestamp() as f64,
+        );
+        let time = |name: &str| {
+            let seconds = claims.get(name).and_then(Value::as_f64);
+            seconds
+                .filter(|seconds| (0.0..u64::MAX as f64).contains(seconds))
+                .ok_or_else(|| {
+                    Reason::Malformed.because(format!(
+                        "`{name}` is {}, but must be a time in seconds",
+                        shown(name)
+                    ))
+                })
         };
-        let wrong_audience = || {
-            Reason::WrongAudience.because(format!(
-                "`aud` is {}, but must include one of {audiences:?}",
-                shown("aud")
-            ))
-        };
-        Err(match error {
-            ErrorKind::InvalidIssuer => wrong_issuer(),
-            ErrorKind::InvalidAudience => wrong_audience(),
-            ErrorKind::ExpiredSignature => {
+        if time("exp")? < now {
+            return Err(
                 Reason::Expired.because(format!("`exp` is {}, which has passed", shown("exp")))
-            }
-            ErrorKind::ImmatureSignature => Reason::NotYetValid.because(format!(
+            );
+        }
+        if claims.contains_key("nbf") && time("nbf")? > now + CLOCK_SKEW_SECONDS {
+            return Err(Reason::NotYetValid.because(format!(
                 "`nbf` is {}, which is in the future; check the clocks",
                 shown("nbf")
-            )),
-            ErrorKind::MissingRequiredClaim(name) | ErrorKind::InvalidClaimFormat(name) => {
-                match name.as_str() {
-                    "iss" => wrong_issuer(),
-                    "aud" => wrong_audience(),
-                    _ => Reason::Malformed.because(format!(
-                        "`{name}` is {}, but must be a time in seconds",
-                        shown(&name)
-                    )),
-                }
-            }
-            ErrorKind::InvalidSignature => bad_signature(),
-            _ => Reason::Malformed.because("the token's signature or claims cannot be decoded"),
-        })
+            )));
+        }
+        if !names_any(claims.get("iss"), &[&self.issuer.name]) {
+            return Err(wrong_issuer());
+        }
+        if !names_any(claims.get("aud"), audiences) && !is_cognito_token_for(claims, audiences) {
+            return Err(Reason::WrongAudience.because(format!(
+                "`aud` is {}, but must include one of {audiences:?}",
+                shown("aud")
+            )));
+        }
+        Ok(unverified.claims)
     }
 
     fn principal(&self, claims: &Claims, needs_role: bool) -> Result<Principal, Rejection> {
@@ -354,6 +343,15 @@ fn is_cognito_token_for(claims: &Claims, audiences: &[&str]) -> bool {
     !claims.contains_key("aud")
         && text("token_use") == Some("access")
         && text("client_id").is_some_and(|client| audiences.contains(&client))
+}
+
+/// Whether a claim is one of these names, or a list of strings with one of them.
+fn names_any(claim: Option<&Value>, names: &[&str]) -> bool {
+    let is_named = |value: &Value| value.as_str().is_some_and(|name| names.contains(&name));
+    match claim {
+        Some(Value::Array(list)) => list.iter().all(Value::is_string) && list.iter().any(is_named),
+        claim => claim.is_some_and(is_named),
+    }
 }
 
 /// The audit log's name for a subject. It holds 128 bytes of visible ASCII, while OpenID Connect allows 255 and spaces,

@@ -122,6 +122,9 @@ async fn every_other_token_is_nobodys() {
         ("nbf", json!("soon")),
         ("aud", Value::Null),
         ("aud", json!([])),
+        ("aud", json!(["countersign", 1])),
+        ("nbf", Value::Null),
+        ("exp", json!(1e30)),
         ("aud", json!(["billing"])),
         ("iss", Value::Null),
         ("iss", json!("https://login.example.com")),
@@ -147,6 +150,9 @@ async fn every_other_token_is_nobodys() {
         json!({ "alg": "ES256", "kid": "../../etc/passwd" }),
         json!({ "alg": "ES256", "kid": "other", "jku": "http://127.0.0.1:1/keys" }),
         json!({ "kid": "k1" }),
+        json!({ "alg": "ES256", "kid": "k1", "crit": ["exp"] }),
+        json!({ "alg": "ES256", "kid": "k1", "crit": [] }),
+        json!({ "alg": "ES256", "kid": "k1", "b64": false }),
     ] {
         let token = world.token(&header, &claims());
         assert!(door.recognize(&token).await.is_none(), "{header}");
@@ -363,4 +369,12 @@ async fn preflight_needs_a_key_that_can_verify_a_token() {
         let (_, result) = authenticator.preflight().await.remove(0);
         assert!(result.unwrap_err().contains(expected), "{text}");
     }
+}
+
+#[tokio::test]
+async fn leaves_the_process_wide_jwt_provider_to_the_host() {
+    let world = World::new();
+    let token = world.token(&json!({ "alg": "ES256", "kid": "k1" }), &claims());
+    assert!(world.doorkeeper().recognize(&token).await.is_some());
+    assert!(jsonwebtoken::crypto::CryptoProvider::try_get_default().is_none());
 }

@@ -118,11 +118,15 @@ async fn drain(report: &mut Report, name: &str, dead: usize, records: usize) -> 
     let scene = scene(12, &addresses, "", "").await;
     Backlog::new("key", 0..12, records).write(&scene);
     let serving = scene.serve();
+    // Timing from the first request would leave out the records that are decoded ahead of it.
+    serving
+        .logged(&format!("subscription=\"s{dead}\"}}: partitions assigned"))
+        .await;
+    let start = std::time::Instant::now();
     receiver.accepts(12 * records).await;
     receiver.assert_each_once_in_order();
     let requests = receiver.requests();
-    let rate =
-        requests.len() as f64 / (requests[requests.len() - 1].at - requests[0].at).as_secs_f64();
+    let rate = requests.len() as f64 / (requests[requests.len() - 1].at - start).as_secs_f64();
     report.value(name, rate, "events/s");
     report.value(&format!("{name}_memory"), serving.peak_memory(), "MiB");
     rate

@@ -55,7 +55,7 @@ pub(crate) enum Suite {
     Extended,
     /// Soak tests, older releases and their client suites, and the NATS tests on every server version.
     Releases,
-    /// The type generators of the recipes page.
+    /// The type generators of the recipes page, and a copy of the orders example outside the workspace.
     Recipes,
     /// Lints with feature sets that need a build of their own.
     Features,
@@ -226,7 +226,11 @@ impl Suite {
             }
             Self::Recipes => {
                 let test = with_binary("shared-contract/clients/recipes.sh");
-                vec![Step::new("type generators", test)]
+                let copy = Command::new(root().join("examples/orders/standalone/test.sh"));
+                vec![
+                    Step::new("type generators", test),
+                    Step::new("orders outside the workspace", copy).within(LONG_LIMIT),
+                ]
             }
             Self::Benches => {
                 let mut command = nextest::on_build("test");
@@ -358,6 +362,7 @@ fn golden() -> Result<Vec<Step>> {
 /// Each folder but those of Rust has a program `test.sh`; one without it fails to start.
 fn clients() -> Result<Vec<Step>> {
     let folders = entries("shared-contract/clients")?.into_iter();
+    let folders = folders.filter(|path| !path.ends_with("messaging"));
     let others = folders.filter(|path| path.is_dir() && !path.join("Cargo.toml").exists());
     let steps = others.map(|folder| {
         let name = folder.file_name().unwrap_or_default().display().to_string();

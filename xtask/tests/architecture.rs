@@ -12,15 +12,18 @@ use serde::Deserialize;
 
 /// A crate's product code depends on crates of lower ranks only: so an adapter never uses another adapter, and
 /// suites and tools are for tests alone. The first beginning that fits a crate's folder decides.
-const RANKS: [(&str, u8); 16] = [
-    ("application-core/conformance", 7),
+const RANKS: [(&str, u8); 19] = [
+    ("application-core/conformance", 9),
     ("shared-contract/clients/rust", 4),
     // What a service that consumes by itself is composed of.
     ("shared-contract/clients/consumer", 5),
     ("shared-contract/clients/best-effort", 5),
     ("shared-contract/clients/operations", 5),
     ("shared-contract/clients/sessions", 5),
+    ("shared-contract/clients/testing", 5),
+    ("shared-contract/clients/relay", 7),
     ("examples/printing", 6),
+    ("examples/orders", 8),
     ("domain-core", 0),
     ("shared-contract", 0),
     ("application-core", 1),
@@ -68,7 +71,7 @@ impl Crate {
     fn rank(&self) -> u8 {
         let mut ranks = RANKS.iter();
         let found = ranks.find(|(beginning, _)| self.folder().starts_with(beginning));
-        found.map_or(7, |(_, rank)| *rank)
+        found.map_or(9, |(_, rank)| *rank)
     }
 
     /// What its product code depends on, whatever the target and the features.
@@ -209,5 +212,21 @@ fn every_crate_takes_the_lints_of_the_workspace() {
             .get("lints")
             .and_then(|lints| lints.get("workspace"));
         assert_eq!(lints, Some(&toml::Value::Boolean(true)), "{name}");
+    }
+}
+
+#[test]
+fn the_orders_example_and_its_tests_use_only_public_crates() {
+    let workspace = workspace();
+    let own = workspace["orders"]
+        .dependencies
+        .iter()
+        .filter_map(|on| workspace.get(&on.name));
+    for used in own {
+        assert!(
+            used.folder().starts_with("shared-contract/clients/"),
+            "{}",
+            used.name
+        );
     }
 }

@@ -1,8 +1,7 @@
-//! `serve`, `migrate`, `status`, `config`, `preflight` and `describe` for a profile with a `[nats]` table.
+//! `migrate`, `status`, `config`, `preflight` and `describe` for a profile with a `[nats]` table.
 //!
 //! Such a profile configures a NATS executor, either alone or together with an outbox.
 
-use super::serve;
 use crate::config::{self, Nats, Secret, keys};
 use crate::runtime::nats as executor;
 use crate::runtime::process::ProcessTimer;
@@ -29,29 +28,15 @@ pub(super) async fn dispatch(
 ) -> anyhow::Result<Dispatch> {
     let may_differ = matches!(
         command,
-        Command::Serve
-            | Command::Migrate(_)
-            | Command::Config(_)
-            | Command::Preflight
-            | Command::Describe
+        Command::Migrate(_) | Command::Config(_) | Command::Preflight | Command::Describe
     );
     if !may_differ {
         return Ok(Dispatch::UseOutboxCommand);
     }
-    let nats = match command {
-        Command::Serve => Nats::load(file)?,
-        _ => Nats::load_alone(file)?,
-    };
-    let Some(nats) = nats else {
+    let Some(nats) = Nats::load_alone(file)? else {
         return Ok(Dispatch::UseOutboxCommand);
     };
     match command {
-        Command::Serve => {
-            executor::serve(&nats, async |metrics| {
-                serve::serve(&config::load(file)?, Some(metrics)).await
-            })
-            .await?;
-        }
         Command::Migrate(options) => migrate(&nats, options).await?,
         Command::Config(ConfigCommand::Show) if json => {
             say(config::settings_as_json(file, &nats.settings))?

@@ -6,39 +6,64 @@
 use crate::brokers::jetstream::{self, JetStreamBroker};
 use crate::brokers::kafka::{self, KafkaBroker};
 use crate::brokers::verification;
-use crate::config::Profile;
+use crate::config::{self, Nats, Profile};
 use crate::release::cards::Tuple;
 use crate::runtime::database::Stores;
 use crate::runtime::descriptor::Descriptor;
 use crate::runtime::process::{raise_file_limit, worker_name};
 use crate::runtime::reload::{NewDestinations, Reloader};
-use crate::runtime::signals::Signals;
 use crate::runtime::status_endpoints::StatusEndpoints;
-use crate::runtime::{ManagedBroker, RelayOptions, Runtime, operator_endpoint};
+use crate::runtime::{Host, ManagedBroker, RelayOptions, Runtime, nats, operator_endpoint};
 use anyhow::Context as _;
 use application_core::health::HealthMonitor;
 use contracts::Published as PublishedContracts;
 use outbound_telemetry::NatsMetrics;
 use outbound_traces::Traces;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// How long in-flight work may take at shutdown. Orchestrators kill a process after 30 seconds.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Serves until SIGINT or SIGTERM. `nats` adds the metrics of a NATS executor that runs in the same process.
+/// Runs a profile inside another program, until the sender of `stop` is dropped.
+///
+/// # Errors
+/// If startup fails, or if a task has died.
+pub async fn serve_in_service(file: &Path, stop: watch::Receiver<()>) -> anyhow::Result<()> {
+    super::environment::check_files()?;
+    run(file, &Host::Service(stop)).await
+}
+
+/// Runs a profile's outbox and its NATS executor until the host requests a stop.
+pub(super) async fn run(file: &Path, host: &Host) -> anyhow::Result<()> {
+    match Nats::load(file)? {
+        Some(table) => {
+            nats::serve(&table, host, async |metrics| {
+                serve(&config::load(file)?, Some(metrics), host).await
+            })
+            .await
+        }
+        None => serve(&config::load(file)?, None, host).await,
+    }
+}
+
+/// Runs the outbox. `nats` adds the metrics of a NATS executor that runs in the same process.
 ///
 /// # Errors
 /// If startup fails, or after an orderly shutdown if a task has died.
-pub(super) async fn serve(profile: &Profile, nats: Option<&NatsMetrics>) -> anyhow::Result<()> {
-    let mut signals = Signals::listen().context("cannot install signal handlers")?;
+async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> anyhow::Result<()> {
+    let mut signals = host.signals()?;
     // A profile with `expected-state` DISABLED starts nothing.
     if !profile.active {
         signals.idle().await;
         return Ok(());
     }
-    raise_file_limit();
-    let mut runtime = Runtime::new(worker_name());
+    if host.is_binary() {
+        raise_file_limit();
+    }
+    let mut runtime = Runtime::new(worker_name(), host);
     if profile.uses_jetstream() {
         runtime
             .health

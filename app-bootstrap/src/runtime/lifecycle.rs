@@ -4,6 +4,7 @@
 //! the leases expire and another process sends those batches again.
 
 use super::database::Stores;
+use super::host::Host;
 use super::intervals::{self, IntervalTimer};
 use super::live_profile::LiveProfile;
 use super::process::{ProcessClock, ProcessTimer, draw_token};
@@ -70,8 +71,8 @@ impl RelayOptions {
 }
 
 impl Runtime {
-    /// A runtime without tasks. From now on, a panic anywhere in the process counts as a task failure.
-    pub(crate) fn new(worker: String) -> Self {
+    /// A runtime without tasks. In our binary, a panic anywhere in the process counts as a task failure from now on.
+    pub(crate) fn new(worker: String, host: &Host) -> Self {
         let clock = Arc::new(ProcessClock::start());
         let health = HealthMonitor::new(clock.clone()).with_max_debounce(intervals::maximum());
         let health = Arc::new(health.with_stall_limit(intervals::stall_limit()));
@@ -79,7 +80,7 @@ impl Runtime {
             worker,
             metrics: Arc::new(Metrics::new(health.clone())),
             health,
-            supervisor: Supervisor::for_process(),
+            supervisor: host.supervisor(),
             clock,
             token: draw_token(),
         }

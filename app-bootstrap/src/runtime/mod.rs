@@ -10,6 +10,7 @@ pub(crate) mod descriptor;
 pub(crate) mod development_mark;
 #[cfg(feature = "qualification")]
 pub(crate) mod fault;
+mod host;
 pub(crate) mod intervals;
 mod lifecycle;
 mod live_profile;
@@ -28,6 +29,6 @@ mod tests;
 pub(crate) mod webhook;
 
 pub(crate) use broker::{BrokerStatus, ManagedBroker};
+pub(crate) use host::Host;
 pub(crate) use lifecycle::{RelayOptions, Runtime};
 pub(crate) use live_profile::LiveProfile;
-pub(crate) use supervisor::Supervisor;

@@ -1,7 +1,7 @@
 //! Wires a profile's `[nats]` table to the NATS executor, for `countersign operation` and `serve`.
 
 use crate::config::{Environment, Nats, Secret, keys};
-use crate::runtime::Supervisor;
+use crate::runtime::Host;
 use crate::runtime::changes::{self, Change, Changes, POLL_INTERVAL};
 use crate::runtime::intervals::IntervalTimer;
 use crate::runtime::process::ProcessTimer;
@@ -98,21 +98,22 @@ pub(crate) async fn command(
 /// profile, if there is any.
 pub(crate) async fn serve(
     nats: &Nats,
+    host: &Host,
     outbox: impl AsyncFnOnce(&NatsMetrics) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let mut signals = Signals::listen().context("cannot install signal handlers")?;
+    let mut signals = host.signals()?;
     if !nats.is_active() {
         signals.idle().await;
         return Ok(());
     }
-    let mut supervisor = Supervisor::for_process();
+    let mut supervisor = host.supervisor();
     let metrics = NatsMetrics::default();
     let changes = Changes::new(digest(nats));
     let executor = open(nats, false, &metrics).await?;
     tracing::info!("NATS executor started");
     let (latest, probed, stopped) = (nats.clone(), metrics.clone(), supervisor.stopped());
     // The executor drains from the signal on, while the outbox is still shutting down.
-    let mut early = Signals::listen().context("cannot install signal handlers")?;
+    let mut early = host.signals()?;
     supervisor.spawn_worker("NATS executor", async move {
         let stopped = stopped.shared();
         let stop = async {
@@ -128,8 +129,11 @@ pub(crate) async fn serve(
     let mut _status = None;
     let work = async {
         if nats.has_outbox {
-            // The executor can only die by panicking, which the outbox's supervisor observes too.
-            return outbox(&metrics).await;
+            // The executor can only die by panicking, which the outbox's supervisor observes through the binary's hook.
+            return tokio::select! {
+                result = outbox(&metrics) => result,
+                failure = supervisor.failure(), if !host.is_binary() => Err(failure.into()),
+            };
         }
         if let Some(address) = nats.find(keys::METRICS_LISTEN) {
             let server = OperatorServer::start(address, pages(status_pages(&metrics))).await;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
 
 /// Stop signals that arrive within this time count as one. `timeout` signals both a process and its group.
 const DUPLICATE_WINDOW: Duration = Duration::from_millis(300);
@@ -14,15 +15,19 @@ pub(crate) enum Request {
     Reload,
 }
 
-pub(crate) struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-    hang_up: Signal,
+pub(crate) enum Signals {
+    Unix {
+        interrupt: Signal,
+        terminate: Signal,
+        hang_up: Signal,
+    },
+    /// The closing of this channel counts as one stop signal.
+    Service(Option<watch::Receiver<()>>),
 }
 
 impl Signals {
     pub(crate) fn listen() -> std::io::Result<Self> {
-        Ok(Self {
+        Ok(Self::Unix {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
             hang_up: signal(SignalKind::hangup())?,
@@ -30,10 +35,22 @@ impl Signals {
     }
 
     pub(crate) async fn next(&mut self) -> Request {
-        tokio::select! {
-            _ = self.interrupt.recv() => Request::Stop,
-            _ = self.terminate.recv() => Request::Stop,
-            _ = self.hang_up.recv() => Request::Reload,
+        match self {
+            Self::Unix {
+                interrupt,
+                terminate,
+                hang_up,
+            } => tokio::select! {
+                _ = interrupt.recv() => Request::Stop,
+                _ = terminate.recv() => Request::Stop,
+                _ = hang_up.recv() => Request::Reload,
+            },
+            Self::Service(Some(stop)) => {
+                let _closed = stop.changed().await;
+                *self = Self::Service(None);
+                Request::Stop
+            }
+            Self::Service(None) => std::future::pending().await,
         }
     }
 

@@ -1,7 +1,7 @@
 //! The supervisor without the process-wide panic hook, which `tests/it/supervision.rs` covers.
 
-use super::Supervisor;
 use super::panics::Panic;
+use super::supervisor::Supervisor;
 use futures_util::FutureExt as _;
 use std::future::pending;
 use tokio::sync::{oneshot, watch};

@@ -1,14 +1,18 @@
 //! Orders: a row and its event are committed together, and an order expires unless it is paid in time.
 
+pub mod events;
+pub mod totals;
+
 use axum::{
     Json, Router,
     extract::{Path, State},
     http::StatusCode,
     routing::post,
 };
-use countersign::{Event, Outbox};
+use countersign::{Outbox, ScheduleWriter};
+use events::{Line, OrderExpired, OrderPlaced};
 use rust_decimal::Decimal;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use sqlx::PgPool;
 use time::OffsetDateTime;
 use uuid::Uuid;
@@ -20,45 +24,9 @@ struct Order {
     lines: Vec<Line>,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Line {
-    sku: String,
-    quantity: u32,
-    price: Decimal,
-}
-
-#[derive(Serialize, Event)]
-#[event(
-    "shop.order.placed",
-    version = 1,
-    to = "shop-events",
-    aggregate = "order"
-)]
-struct OrderPlaced {
-    id: Uuid,
-    customer: String,
-    total: Decimal,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    coupon: Option<String>,
-    lines: Vec<Line>,
-    #[serde(with = "time::serde::rfc3339")]
-    created_at: OffsetDateTime,
-}
-
-#[derive(Serialize, Event)]
-#[event(
-    "shop.order.expired",
-    version = 1,
-    to = "shop-events",
-    aggregate = "order"
-)]
-struct OrderExpired {
-    id: Uuid,
-}
-
 const TIME_TO_PAY: time::Duration = time::Duration::minutes(30);
 
-/// The service, on a database that has the outbox and a table `orders (id, customer, total, paid_at)`.
+/// The service, on a database that has the outbox and the tables of `migrations/`.
 pub fn service(pool: PgPool) -> Router {
     Router::new()
         .route("/orders", post(place))
@@ -84,15 +52,27 @@ async fn place(
         let order = sqlx::query("INSERT INTO orders VALUES ($1, $2, $3)").bind(placed.id);
         let order = order.bind(&placed.customer).bind(placed.total);
         order.execute(&mut *tx).await?;
-        Outbox::new().append(&mut tx, placed.id, 1, &placed).await?;
-        let (id, due) = (placed.id, placed.created_at + TIME_TO_PAY);
-        Outbox::new()
-            .schedule_by_key(&mut tx, &expiry_key(id), due, id, &OrderExpired { id })
-            .await?;
+        announce(&mut tx, &placed).await?;
         tx.commit().await?;
         Ok::<_, Box<dyn std::error::Error + Send + Sync>>(Json(placed.id))
     };
     commit.await.map_err(failed)
+}
+
+/// Appends a new order's event, and schedules its expiry.
+///
+/// # Errors
+/// An event was rejected, and the transaction can no longer commit.
+pub async fn announce(
+    tx: &mut impl ScheduleWriter,
+    placed: &OrderPlaced,
+) -> Result<(), countersign::Error> {
+    let (outbox, id, due) = (Outbox::new(), placed.id, placed.created_at + TIME_TO_PAY);
+    outbox.append(tx, id, None, placed).await?;
+    outbox
+        .schedule_by_key(tx, &expiry_key(id), due, id, &OrderExpired { id })
+        .await?;
+    Ok(())
 }
 
 /// The cancellation decides a race with the expiry, so an order is never both paid and expired.

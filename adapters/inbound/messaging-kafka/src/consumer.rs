@@ -24,6 +24,7 @@ impl KafkaConsumer {
     ///
     /// # Errors
     /// Lists every problem of the configuration.
+    #[doc(hidden)]
     pub fn new(
         configuration: Configuration,
         consumer: Consumer,
@@ -58,6 +59,7 @@ impl KafkaConsumer {
 
     /// Delivers keys in parallel, one event at a time, with durable retries and a circuit breaker, instead of applying
     /// each partition in batches. `retries` must share its storage with the inbox. Replays stay sequential.
+    #[doc(hidden)]
     #[must_use]
     pub fn by_key(mut self, policy: Policy, retries: Arc<dyn RetryStore>) -> Self {
         self.member.status.deliver_by_key(policy.attempt_timeout);

@@ -138,7 +138,7 @@ async fn relay<S: RelayStore + OperatorView + 'static>(
             lease: Duration::from_secs(3),
         },
     };
-    let mut runtime = Runtime::new("demo".to_owned());
+    let mut runtime = Runtime::new("demo".to_owned(), &crate::runtime::Host::Binary);
     let broker = Arc::new(LosesOneAnswer::new(broker));
     runtime.spawn_relay(store.clone(), broker, contracts, options);
     while store.outbox(1).await?.backlog.unresolved > 0 && !observer.is_done() {

@@ -43,7 +43,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
         "{} is a production profile; `countersign dev` needs one with environment = \"development\"",
         profile.file.display()
     );
-    let mut runtime = Runtime::new(worker_name());
+    let mut runtime = Runtime::new(worker_name(), &crate::runtime::Host::Binary);
     let configured = profile.operators.as_ref().map(|one| one.listen.port());
     let port = options.port.or(configured).unwrap_or(DEFAULT_PORT);
     profile.operators = Some(Operators {

@@ -55,7 +55,7 @@ impl Crate {
     }
 
     /// An item's kind and the path of its definition, which are the same in every crate's JSON.
-    fn key(&self, id: &Value) -> Option<String> {
+    pub(super) fn key(&self, id: &Value) -> Option<String> {
         let summary = self.json["paths"].get(id.to_string())?;
         let path: Vec<_> = list(&summary["path"]).map(text).collect();
         Some(format!("{} {}", text(&summary["kind"]), path.join("::")))
@@ -149,7 +149,7 @@ impl Names {
     }
 }
 
-fn mentions(home: &Crate, value: &Value, keys: &mut BTreeSet<String>) {
+pub(super) fn mentions(home: &Crate, value: &Value, keys: &mut BTreeSet<String>) {
     if value.get("path").is_some() {
         keys.extend(home.key(&value["id"]));
     }

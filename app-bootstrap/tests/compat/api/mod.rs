@@ -3,6 +3,7 @@
 //! Invariant: a release's program is generated once, from that release's sources alone, and compiles against them.
 
 mod docs;
+mod nameable;
 mod planted;
 mod program;
 mod syntax;

@@ -26,6 +26,7 @@
 
 mod configuration;
 mod metadata;
+pub mod types;
 
 use application_core::relay::best_effort::{BestEffortBroker as _, record};
 use configuration::Routes;

@@ -10,7 +10,7 @@ pub struct Metadata {
     pub event_id: Option<String>,
     /// Groups the events of one workflow; the event's id by default.
     pub correlation_id: Option<String>,
-    /// What caused the event.
+    /// The id of the command or event that caused this event.
     pub causation_id: Option<String>,
     /// The tenant.
     pub tenant_id: Option<String>,

@@ -8,6 +8,7 @@ use outbound_persistence_postgres::guard;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use tracing::Instrument as _;
 
 /// Handlers by contract id and version.
 #[derive(Default)]
@@ -29,9 +30,21 @@ impl Handlers {
         self.find(event).is_some_and(|handler| handler.may_commit)
     }
 
-    pub(crate) fn dispatch(self: Arc<Self>) -> Handler<Transaction> {
+    pub(crate) fn dispatch(self: Arc<Self>, consumer: String) -> Handler<Transaction> {
         Arc::new(move |tx, event| match self.find(&event) {
-            Some(handler) => (handler.call)(tx, event),
+            Some(handler) => {
+                let span = tracing::info_span!(
+                    "handle_event",
+                    consumer,
+                    contract = event.contract_id.as_str(),
+                    version = event.payload_version.value(),
+                    event_id = event.event_id.as_str(),
+                    partition = event.record.partition,
+                    offset = event.record.offset,
+                    traceparent = event.record.headers.traceparent.as_deref(),
+                );
+                Box::pin(span.in_scope(|| (handler.call)(tx, event)).instrument(span))
+            }
             // The subscription has let it through, so there is one.
             None => Box::pin(async {
                 Err("no handler is registered for the event's contract version".into())

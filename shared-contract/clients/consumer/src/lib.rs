@@ -4,18 +4,18 @@
 //! # async fn run(pool: sqlx::PgPool) -> Result<(), Box<dyn std::error::Error>> {
 //! use countersign::Event;
 //! use countersign_consumer::{Configuration, Connection, Consumer, Received};
+//! use rust_decimal::Decimal;
 //! use serde::{Deserialize, Serialize};
 //!
 //! #[derive(Serialize, Deserialize, Event)]
-//! #[event("shop.order.placed", version = 2)]
-//! struct OrderPlaced {
-//!     customer: Option<String>,
-//!     total: f64,
+//! #[event("shop.order.paid")]
+//! struct OrderPaid {
+//!     total: Decimal,
 //! }
 //!
 //! let topic = Configuration::new(Connection::plaintext(&["localhost:9092"]), "shop.events");
 //! let consumer = Consumer::with_pool("revenue", &pool)
-//!     .handle(async |tx, event: Received<OrderPlaced>| {
+//!     .handle(async |tx, event: Received<OrderPaid>| {
 //!         let add = sqlx::query("UPDATE revenue SET total = total + $1");
 //!         add.bind(event.payload.total).execute(&mut **tx).await?;
 //!         Ok(())
@@ -55,10 +55,14 @@
 //!
 //! Each consumer commits an event's effect once, however often the event is delivered. Effects outside the
 //! transaction, such as HTTP calls, can repeat.
+//!
+//! Each call of a handler runs in the `tracing` span `handle_event`. To test handlers without Kafka, see [`testing`].
 #![forbid(unsafe_code)]
 
 mod deprecated;
 mod handlers;
+pub mod testing;
+pub mod types;
 
 use application_core::SendHandler;
 use application_core::inbox::ports::{Consumer as Identity, Received as Raw};
@@ -73,8 +77,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use application_core::inbox::consume::{Observation, Observer};
 pub use application_core::inbox::ports::Later;
-pub use contracts::Mapping;
+pub use contracts::{Findings, Mapping};
 #[expect(deprecated, reason = "released names stay exported")]
 pub use deprecated::Standing;
 pub use domain_core::inbox::schedule::Policy;
@@ -93,8 +98,8 @@ pub use outbound_schema_registry::{Registry, RegistryError, RegistryLogin};
 /// The transaction that contains the event's inbox row. The consumer commits it.
 pub type Transaction = sqlx::Transaction<'static, Postgres>;
 
-/// Why a handler does not apply an event. Any error will do; its words are shown to operators, so no payload
-/// belongs in them. [`Later`] says that the event is well, and something else is away.
+/// A handler's error. Operators see its message, so keep payloads out of it. Return [`Later`] if the event is valid but a
+/// dependency is unavailable.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Connections to the database: as many partitions are worked on at once.
@@ -104,16 +109,16 @@ const HANDLER_TIMEOUTS: RangeInclusive<Duration> =
 /// A draining consumer does not poll, and the brokers remove a member that has not polled for two minutes.
 const DRAIN_TIMEOUTS: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(90);
 
-/// An event as its handler gets it.
+/// An event that is passed to a handler. In a test, create one with [`Received::builder`].
 #[derive(Debug, Clone)]
 pub struct Received<E> {
-    /// What its writer wrote.
+    /// The deserialized payload.
     pub payload: E,
-    /// What stands beside it: its identity, its aggregate and place there, what caused it, its record.
+    /// The metadata, such as the event id, the aggregate and the tenant, and the Kafka record.
     pub event: Arc<Raw>,
 }
 
-/// What a service does with the events of a topic.
+/// A named set of handlers. Add them with [`handle`](Self::handle), and then call [`subscribe`](Self::subscribe).
 pub struct Consumer {
     name: String,
     store: PostgresStore,
@@ -125,6 +130,13 @@ pub struct Consumer {
     mapping: Mapping,
     handler_timeout: Option<Duration>,
     drain_timeout: Option<Duration>,
+}
+
+/// The parts of a consumer that need no Kafka.
+struct Parts {
+    identity: Identity,
+    inbox: Arc<PostgresInbox>,
+    subscription: Subscription,
 }
 
 impl Consumer {
@@ -304,12 +316,39 @@ impl Consumer {
         self
     }
 
-    /// Says where the events come from. The group is `DATABASE.NAME` unless the configuration has another: two services may
-    /// call their consumers the same, and each wants every event.
+    /// Creates the Kafka consumer for a topic, without connecting. Its group is `DATABASE.NAME` by default, so two services
+    /// that use the same consumer name each receive every event.
     ///
     /// # Errors
-    /// Everything that is wrong.
-    pub fn subscribe(self, mut topic: Configuration) -> Result<KafkaConsumer, ConfigurationError> {
+    /// Lists every invalid handler and setting.
+    pub fn subscribe(
+        mut self,
+        mut topic: Configuration,
+    ) -> Result<KafkaConsumer, ConfigurationError> {
+        topic
+            .group
+            .get_or_insert_with(|| format!("{}.{}", self.store.database(), self.name));
+        let (policy, connections, drain_timeout) =
+            (self.policy.take(), self.connections, self.drain_timeout);
+        let Parts {
+            identity,
+            inbox,
+            subscription,
+        } = self.into_parts()?;
+        let mut consumer = KafkaConsumer::new(topic, identity, inbox.clone(), subscription)?;
+        if let Some(timeout) = drain_timeout {
+            consumer = consumer.with_drain_timeout(timeout);
+        }
+        Ok(match policy {
+            Some(mut policy) => {
+                policy.concurrency = policy.concurrency.min(connections as usize);
+                consumer.by_key(policy, inbox)
+            }
+            None => consumer,
+        })
+    }
+
+    fn into_parts(self) -> Result<Parts, ConfigurationError> {
         let Self {
             name,
             store,
@@ -317,7 +356,7 @@ impl Consumer {
             handlers,
             mut findings,
             connections,
-            policy,
+            policy: _,
             mapping,
             handler_timeout,
             drain_timeout,
@@ -333,15 +372,12 @@ impl Consumer {
         let (Ok(id), true) = (id, findings.is_empty()) else {
             return Err(ConfigurationError(findings));
         };
-        topic
-            .group
-            .get_or_insert_with(|| format!("{}.{id}", store.database()));
         let identity = Identity {
             id,
             effect_generation: 0,
         };
         let handlers = Arc::new(handlers);
-        let dispatch = Arc::clone(&handlers).dispatch();
+        let dispatch = Arc::clone(&handlers).dispatch(identity.to_string());
         let mut inbox = store
             .inbox(
                 identity.clone(),
@@ -357,16 +393,10 @@ impl Consumer {
             inbox = inbox.with_drain_timeout(timeout);
         }
         let inbox = Arc::new(inbox);
-        let mut consumer = KafkaConsumer::new(topic, identity, inbox.clone(), subscription)?;
-        if let Some(timeout) = drain_timeout {
-            consumer = consumer.with_drain_timeout(timeout);
-        }
-        Ok(match policy {
-            Some(mut policy) => {
-                policy.concurrency = policy.concurrency.min(connections as usize);
-                consumer.by_key(policy, inbox)
-            }
-            None => consumer,
+        Ok(Parts {
+            identity,
+            inbox,
+            subscription,
         })
     }
 }

@@ -1,7 +1,6 @@
 //! `#[derive(Event)]`: a type that can be appended to the outbox, with its contract compiled in.
 //!
-//! The macro reads the contract from `messaging/contracts`, in the crate's directory or a parent of it. Compilation
-//! fails if the contract is missing or disagrees with the type.
+//! Use it through the crate `countersign`.
 #![forbid(unsafe_code)]
 
 mod attribute;
@@ -12,10 +11,16 @@ use quote::quote;
 use std::path::{Path, PathBuf};
 use syn::{DeriveInput, LitStr};
 
-/// Names the contract of a type:
+/// Binds a type to its contract:
 /// `#[event("shop.order.placed", version = 1, to = "shop-events", aggregate = "order")]`.
 ///
-/// `version` is 1 unless said; `to` and `aggregate` may be left to the contract file.
+/// `version` is 1 by default. You can omit `to` and `aggregate` once the contract exists.
+///
+/// The macro reads the contract from `messaging/contracts`, in the crate's directory or in a parent of it. Compilation fails
+/// if the contract is missing, or if it has another destination or aggregate type.
+///
+/// **The macro does not compare the type's fields with the schema.** A renamed field compiles, and then every append is
+/// rejected. Catch that in a test, with `countersign_testing::assert_matches_contract`.
 #[proc_macro_derive(Event, attributes(event))]
 pub fn event(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
     let input = syn::parse_macro_input!(input as DeriveInput);

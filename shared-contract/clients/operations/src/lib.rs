@@ -28,6 +28,7 @@
 mod ambient;
 mod attestation;
 mod readiness;
+pub mod types;
 
 pub use application_core::nats::ports;
 pub use application_core::nats::ports::{ListFilter, Summary};

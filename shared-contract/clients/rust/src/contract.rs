@@ -23,7 +23,7 @@ pub struct Contract {
 }
 
 impl Contract {
-    /// Names a contract and its schema document, which is compiled at the first append.
+    /// Creates a contract from its JSON Schema, which is compiled on first use. The derive calls this for you.
     pub const fn new(id: &'static str, version: i32, schema: &'static str) -> Self {
         Self {
             id,
@@ -43,10 +43,10 @@ impl Contract {
         self.version
     }
 
-    /// Holds a payload against the schema.
+    /// Validates a payload against the schema.
     ///
     /// # Errors
-    /// Everything that is wrong with it.
+    /// Lists each invalid field and the rule that it breaks.
     pub fn check(&self, payload: &Value) -> Result<(), Findings> {
         self.schema()?.check(payload)
     }
@@ -56,10 +56,10 @@ impl Contract {
         compiled.as_ref().map_err(Clone::clone)
     }
 
-    /// Serializes and validates a payload, and returns it with the schema's identity.
+    /// Serializes and validates a payload, and returns it with the schema's hash.
     ///
     /// # Errors
-    /// Everything that is wrong with it.
+    /// Lists each invalid field and the rule that it breaks.
     pub fn payload(&self, event: &impl Serialize) -> Result<(String, &str), Findings> {
         let schema = self.schema()?;
         // The serializer's own error may quote what it could not write.

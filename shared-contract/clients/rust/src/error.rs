@@ -7,11 +7,11 @@ use std::fmt;
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Error {
-    /// The event breaks a rule: everything that is wrong, by field and bound, never with a value.
+    /// The event is invalid. Each finding names a field and the rule that it breaks, but never its value.
     Refused(Findings),
-    /// An operator has frozen appends. Business writes without an event go on.
+    /// An operator has frozen appends. Retry the transaction later.
     Frozen,
-    /// This event, or an event with this sequence and index of its aggregate, was appended before.
+    /// The outbox already has this event id, or this aggregate's sequence and index.
     Exists(sqlx::Error),
     /// The database failed or could not be reached.
     Database(sqlx::Error),

@@ -3,24 +3,35 @@
 //! ```no_run
 //! # async fn place(pool: sqlx::PgPool) -> Result<(), Box<dyn std::error::Error>> {
 //! use countersign::{Event, Outbox};
+//! use rust_decimal::Decimal;
 //! use serde::Serialize;
 //!
 //! #[derive(Serialize, Event)]
-//! #[event("shop.order.placed", version = 2, to = "shop-events", aggregate = "order")]
-//! struct OrderPlaced {
-//!     customer: Option<String>,
-//!     total: f64,
+//! #[event("shop.order.paid", version = 1, to = "shop-events", aggregate = "order")]
+//! struct OrderPaid {
+//!     total: Decimal,
 //! }
 //!
 //! let outbox = Outbox::new();
 //! let mut tx = pool.begin().await?;
-//! // … the statement that writes the order comes first …
-//! let event = OrderPlaced { customer: None, total: 42.5 };
+//! // … the statement that updates the order comes first …
+//! let event = OrderPaid { total: Decimal::new(4250, 2) };
 //! outbox.append(&mut tx, "order-1", 17, &event).await?;
 //! tx.commit().await?;
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! `countersign contracts add src/main.rs OrderPaid` generates the type's contract, and `countersign contracts publish`
+//! registers it in the database.
+//!
+//! | Task | Use |
+//! |---|---|
+//! | Set metadata, append a batch or schedule an event | [`Outbox`] |
+//! | Append with a driver other than sqlx 0.9 | [`Statement`] |
+//! | Test code that appends | The crate `countersign-testing` |
+//! | Apply events from Kafka | The crate `countersign-consumer` |
+//! | Run the relay inside your service | The crate `countersign-relay` |
 //!
 //! With the `sqlite` feature, `append` also accepts a transaction on a SQLite database that has an outbox.
 //!
@@ -39,6 +50,7 @@ mod postgres;
 mod schedule;
 #[cfg(feature = "sqlite")]
 mod sqlite;
+mod statement;
 
 #[cfg(feature = "postgres")]
 pub use check::CheckError;
@@ -48,3 +60,5 @@ pub use error::Error;
 pub use outbox::{Append, NewEvent, Outbox, Sequence, Writer};
 #[cfg(feature = "postgres")]
 pub use schedule::ScheduleWriter;
+pub use shared_contract::findings::Findings;
+pub use statement::Statement;

@@ -9,8 +9,18 @@ use uuid::Uuid;
 
 /// Appends events with optional metadata.
 ///
-/// Each metadata method returns a copy, so set a request's metadata once, and an event's just before its
-/// append: `outbox.causation_id(command).index(1).append(…)`.
+/// Each metadata method returns a copy, whose metadata applies to every event that the copy appends.
+///
+/// ```no_run
+/// # #[derive(serde::Serialize, serde::Deserialize, countersign::Event)]
+/// # #[event("shop.order.paid")]
+/// # struct OrderPaid { total: rust_decimal::Decimal }
+/// # async fn pay(tx: &mut sqlx::PgTransaction<'_>, paid: OrderPaid) -> Result<(), countersign::Error> {
+/// let outbox = countersign::Outbox::new().tenant_id("acme").correlation_id("request-7");
+/// outbox.event_id("payment-1").append(tx, "order-1", None, &paid).await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, Clone, Default)]
 pub struct Outbox {
     pub(crate) event_id: Option<String>,
@@ -109,38 +119,38 @@ impl Outbox {
         Ok(events.iter().map(|event| event.id.clone()).collect())
     }
 
-    /// The next event's id; a new UUIDv7 by default.
+    /// Sets the id of every event that the returned copy appends, so use that copy for one event only. By default, each
+    /// event gets a new UUIDv7.
     #[must_use]
     pub fn event_id(&self, id: impl Display) -> Self {
         self.with(|outbox| outbox.event_id = Some(id.to_string()))
     }
 
-    /// The event's place among those of one sequence: 0, unless one change makes several events.
+    /// Numbers the events that share one sequence. The default is 0.
     #[must_use]
     pub fn index(&self, index: i32) -> Self {
         self.with(|outbox| outbox.index = index)
     }
 
-    /// When it happened; the time of the append by default. Takes the instants of `std`, `time` and
-    /// `chrono`.
+    /// Sets when the event occurred, as a value of `std`, `time` or `chrono`. The default is the time of the append.
     #[must_use]
     pub fn occurred_at(&self, instant: impl Into<SystemTime>) -> Self {
         self.with(|outbox| outbox.occurred_at = Some(instant.into()))
     }
 
-    /// Groups the events of one workflow; the event's own id by default.
+    /// Sets the id that groups the events of one workflow. The default is the event's own id.
     #[must_use]
     pub fn correlation_id(&self, id: impl Display) -> Self {
         self.with(|outbox| outbox.correlation_id = Some(request_id(id)))
     }
 
-    /// What caused the event.
+    /// Sets the id of the command or event that caused this event.
     #[must_use]
     pub fn causation_id(&self, id: impl Display) -> Self {
         self.with(|outbox| outbox.causation_id = Some(request_id(id)))
     }
 
-    /// The W3C trace context that the event belongs to. An unusable header is dropped, and never fails the append.
+    /// Sets the W3C trace context that the event belongs to. An unusable header is dropped, and never fails the append.
     #[must_use]
     pub fn trace(&self, traceparent: impl Display, tracestate: impl Display) -> Self {
         let state = tracestate.to_string();
@@ -164,7 +174,7 @@ impl Outbox {
         self.with(|outbox| outbox.inject_trace = Some(inject))
     }
 
-    /// The tenant, where there are tenants.
+    /// Sets the tenant, in a multi-tenant deployment.
     #[must_use]
     pub fn tenant_id(&self, id: impl Display) -> Self {
         self.with(|outbox| outbox.tenant_id = Some(id.to_string()))
@@ -250,35 +260,36 @@ sequence_from!(i16 i32 i64 u16 u32 u64 usize);
 /// A validated event, as a [`Writer`] receives it.
 #[derive(Debug, Clone, Copy)]
 pub struct Append<'a> {
-    /// Its contract.
+    /// The contract version.
     pub contract: &'static Contract,
-    /// Which aggregate it is about.
+    /// The aggregate's id.
     pub aggregate_id: &'a str,
     /// The aggregate's version.
     pub sequence: Option<i64>,
-    /// Its identity.
+    /// The event id.
     pub event_id: &'a str,
-    /// The payload's exact text.
+    /// The payload, as JSON text.
     pub payload: &'a str,
-    /// The schema that the payload was validated against, if it was.
+    /// The hash of the schema that the payload was validated against.
     pub schema_sha256: Option<&'a str>,
-    /// Its place within the sequence.
+    /// The event's number among those that share its sequence.
     pub index: i32,
-    /// When it happened; now by default.
+    /// When the event occurred. `None` means the time of the append.
     pub occurred_at: Option<SystemTime>,
     /// Groups the events of one workflow.
     pub correlation_id: Option<&'a str>,
-    /// What caused it.
+    /// The id of the command or event that caused this event.
     pub causation_id: Option<&'a str>,
-    /// The trace context.
+    /// The W3C `traceparent` header.
     pub traceparent: Option<&'a str>,
-    /// The vendors' part of it.
+    /// The W3C `tracestate` header.
     pub tracestate: Option<&'a str>,
-    /// Its tenant.
+    /// The tenant.
     pub tenant_id: Option<&'a str>,
 }
 
-/// The caller's transaction or connection, on a database that has an outbox.
+/// The caller's transaction or connection, on a database that has an outbox. For another PostgreSQL driver, run a
+/// [`Statement`](crate::Statement) instead of implementing this trait.
 pub trait Writer: Send {
     /// Appends the event. After an error the transaction MUST be unable to commit.
     fn append(&mut self, append: &Append<'_>) -> impl Future<Output = Result<(), Error>> + Send;
@@ -297,6 +308,6 @@ pub trait Writer: Send {
         }
     }
 
-    /// Makes the transaction unable to commit, since an event was refused before the database was asked.
+    /// Makes the transaction unable to commit, because an event failed validation before it reached the database.
     fn refuse(&mut self, reason: &str) -> impl Future<Output = ()> + Send;
 }

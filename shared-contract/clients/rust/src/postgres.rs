@@ -1,5 +1,6 @@
 //! PostgreSQL: the database function `countersign.append` does the work.
 
+use crate::statement::{REFUSE, arguments, epoch_micros, trace_header};
 use crate::{Append, Error, Writer};
 use shared_contract::findings::Findings;
 use sqlx::error::DatabaseError;
@@ -8,7 +9,6 @@ use sqlx::postgres::{PgConnection, PgDatabaseError, Postgres};
 use sqlx::{Connection as _, Executor as _, Row as _};
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 const APPEND: &str = "SELECT countersign.append($1, $2, $3, $4, $5, $6, $7, \
      timestamptz 'epoch' + $8::bigint * interval '1 microsecond', $9, $10, $11, $12, $13, $14)";
@@ -94,32 +94,11 @@ pub(crate) async fn store(
     query.fetch_one(connection).await.map_err(refusal)
 }
 
-/// The database normalizes trace context, but a NUL character would fail the statement before that.
-fn trace_header(header: Option<&str>) -> Option<&str> {
-    header.filter(|header| !header.contains('\0'))
-}
-
 async fn append_many(connection: &mut PgConnection, events: &[Append<'_>]) -> Result<(), Error> {
     if let Some(event) = events.first() {
         warn_in_autocommit(connection, event).await?;
     }
-    let members = events.iter().map(|event| {
-        serde_json::json!({
-            "contract": event.contract.id(),
-            "aggregate_id": event.aggregate_id,
-            "payload": event.payload,
-            "sequence": event.sequence,
-            "event_index": event.index,
-            "version": event.contract.version(),
-            "event_id": event.event_id,
-            "correlation_id": event.correlation_id,
-            "causation_id": event.causation_id,
-            "traceparent": trace_header(event.traceparent),
-            "tracestate": trace_header(event.tracestate),
-            "tenant_id": event.tenant_id,
-            "schema_sha256": event.schema_sha256,
-        })
-    });
+    let members = events.iter().map(arguments);
     let times = events.iter().map(|event| event.occurred_at);
     let times: Vec<_> = times.map(|time| time.map(epoch_micros)).collect();
     let query = sqlx::query(APPEND_MANY)
@@ -160,7 +139,7 @@ async fn warn_in_autocommit(
 /// The function's only answer is an error, which leaves the transaction nothing but to roll back. Where it
 /// cannot be asked the connection is gone, and the transaction with it.
 async fn refuse(connection: &mut PgConnection, reason: &str) {
-    let query = sqlx::query("SELECT countersign.refuse($1)").bind(reason);
+    let query = sqlx::query(REFUSE).bind(reason);
     let _refused = query.execute(connection).await;
 }
 
@@ -176,16 +155,5 @@ pub(crate) fn refusal(error: sqlx::Error) -> Error {
         Some(("CS002", _)) => Error::Frozen,
         Some(("23505", _)) => Error::Exists(error),
         _ => Error::Database(error),
-    }
-}
-
-/// Finer parts are cut towards the past; what 64 bits cannot hold becomes a year that the outbox refuses.
-pub(crate) fn epoch_micros(instant: SystemTime) -> i64 {
-    match instant.duration_since(UNIX_EPOCH) {
-        Ok(after) => i64::try_from(after.as_micros()).unwrap_or(i64::MAX),
-        Err(before) => {
-            let micros = before.duration().as_nanos().div_ceil(1000);
-            i64::try_from(micros).map_or(i64::MIN, |micros| -micros)
-        }
     }
 }

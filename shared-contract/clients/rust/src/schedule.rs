@@ -1,6 +1,7 @@
 //! Events that enter the outbox later. Only PostgreSQL supports them.
 
-use crate::postgres::{Handle as _, epoch_micros, refusal, store};
+use crate::postgres::{Handle as _, refusal, store};
+use crate::statement::epoch_micros;
 use crate::{Append, Error, Event, NewEvent, Outbox, Writer};
 use shared_contract::findings::Findings;
 use sqlx::pool::PoolConnection;

@@ -69,7 +69,7 @@ impl InvalidOutput {
     }
 }
 
-/// Everything that is wrong with a service's actors and settings.
+/// The problems found in a service's actors and settings.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid session configuration: {}", .0.join("; "))]
 pub struct ConfigurationError(pub Vec<String>);

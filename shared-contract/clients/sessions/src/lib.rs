@@ -40,7 +40,7 @@
 //! Clients speak the DASP draft over HTTP or WebSocket, and create a session by opening it under an id of their choice.
 //! The database user needs the role `countersign_session`, and `countersign_business` if a handler appends events.
 //!
-//! Invariant: a handler's transaction commits at most once per command, together with its `completed` outcome.
+//! A handler's transaction commits at most once per command, together with its `completed` outcome.
 #![forbid(unsafe_code)]
 
 mod actor;
@@ -48,6 +48,7 @@ mod command;
 mod error;
 mod service;
 mod step;
+pub mod types;
 
 pub use actor::{Access, Actor};
 pub use application_core::inbox::ports::Later;

@@ -89,7 +89,7 @@ impl Builder {
     /// Checks the configuration. Connections are opened on demand.
     ///
     /// # Errors
-    /// Everything that is wrong.
+    /// Lists every invalid actor and setting.
     pub fn build(self) -> Result<Service, ConfigurationError> {
         let mut findings = Vec::new();
         if self.actors.is_empty() {

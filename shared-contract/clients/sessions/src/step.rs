@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use std::sync::{Arc, Once};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tracing::Instrument as _;
 
 /// What an [effect check](crate::Actor::check_effect) has established.
 #[derive(Debug)]
@@ -139,7 +140,8 @@ impl UserStep {
             }
             Ok::<_, Error>(evidence)
         };
-        checked.await.or_else(|error| match error.is::<Ended>() {
+        let span = tracing::info_span!("handle_command", name, command);
+        checked.instrument(span).await.or_else(|error| match error.is::<Ended>() {
             true => {
                 tracing::error!(command, name, reason = %Ended::ByHandler, "a command's effect is unknown");
                 Ok(Evidence::Unknown)

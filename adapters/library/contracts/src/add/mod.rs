@@ -71,3 +71,6 @@ fn document(schema: Json, definitions: Vec<(String, Json)>) -> String {
     let text = serde_json::to_string_pretty(&Json::Object(whole)).expect("names are texts");
     text + "\n"
 }
+
+/// Starts a note about a schema that needs no editing. Scripts look for the other notes, which are printed after "Review".
+pub(crate) const WARNING: &str = "Warning: ";

@@ -5,9 +5,9 @@
 #[path = "../../../../../shared-contract/clients/derive/src/attribute.rs"]
 mod attribute;
 
-use super::serde_attributes::Serde;
+use super::serde_attributes::{Serde, unevaluated};
 use super::written::{Fields, Json, decimal, kind, nullable, object, text_of, unknown};
-use super::{Draft, document};
+use super::{Draft, WARNING, document};
 use crate::Findings;
 use attribute::Declared;
 use domain_core::identity::MAXIMUM_SAFE_INTEGER;
@@ -75,7 +75,45 @@ struct Reader<'f> {
 }
 
 impl Reader<'_> {
+    /// Warns about the attributes of a type, its variants and its fields that the draft does not follow.
+    fn warn_about_attributes(&mut self, item: &Item) {
+        let parts = match item {
+            Item::Struct(item) => vec![(item.ident.to_string(), &item.attrs, Some(&item.fields))],
+            Item::Enum(item) => {
+                let variants = item.variants.iter();
+                let variants = variants.map(|one| {
+                    (
+                        format!("{}::{}", item.ident, one.ident),
+                        &one.attrs,
+                        Some(&one.fields),
+                    )
+                });
+                variants
+                    .chain([(item.ident.to_string(), &item.attrs, None)])
+                    .collect()
+            }
+            _ => Vec::new(),
+        };
+        for (part, attributes, fields) in parts {
+            let fields =
+                fields
+                    .into_iter()
+                    .flatten()
+                    .enumerate()
+                    .map(|(index, field)| match &field.ident {
+                        Some(name) => (format!("{part}.{name}"), &field.attrs),
+                        None => (format!("{part}.{index}"), &field.attrs),
+                    });
+            for (at, attributes) in fields.chain([(part.clone(), attributes)]) {
+                self.notes.extend(attributes.iter().filter_map(unevaluated).map(|name| {
+                    format!("{at}: warning: #[{name}] is not evaluated; make the schema match the JSON that your build writes")
+                }));
+            }
+        }
+    }
+
     fn item(&mut self, item: &Item, at: &str) -> Json {
+        self.warn_about_attributes(item);
         let serde = Serde::of(match item {
             Item::Struct(item) => &item.attrs,
             Item::Enum(item) => &item.attrs,
@@ -162,7 +200,9 @@ impl Reader<'_> {
     }
 
     fn struct_fields(&mut self, of: &Type, at: &str) -> Option<Fields> {
-        match self.types.get(&last(of)?.ident.to_string())? {
+        let item = *self.types.get(&last(of)?.ident.to_string())?;
+        self.warn_about_attributes(item);
+        match item {
             Item::Struct(item) => match &item.fields {
                 syn::Fields::Named(fields) => {
                     let rule = Serde::of(&item.attrs).rename_all;
@@ -319,9 +359,18 @@ impl Reader<'_> {
             ("u8", _) => between(0, u8::MAX.into()),
             ("u16", _) => between(0, u16::MAX.into()),
             ("u32", _) => between(0, u32::MAX.into()),
-            // Beyond this, readers in some languages round.
-            ("i64" | "i128" | "isize", _) => between(-MAXIMUM_SAFE_INTEGER, MAXIMUM_SAFE_INTEGER),
-            ("u64" | "u128" | "usize", _) => between(0, MAXIMUM_SAFE_INTEGER),
+            ("i64" | "i128" | "isize" | "u64" | "u128" | "usize", _) => {
+                self.notes.push(format!(
+                    "{WARNING}{at}: `{name}` is limited to {MAXIMUM_SAFE_INTEGER}, because some JSON parsers round larger \
+                     integers; if it can be larger, serialize it as a string"
+                ));
+                let least = if name.starts_with('i') {
+                    -MAXIMUM_SAFE_INTEGER
+                } else {
+                    0
+                };
+                between(least, MAXIMUM_SAFE_INTEGER)
+            }
             ("Uuid", _) => text_of("uuid"),
             ("Decimal" | "BigDecimal", _) => decimal(),
             ("DateTime", _) => text_of("date-time"),

@@ -104,6 +104,26 @@ impl Serde {
     }
 }
 
+/// The name of an attribute that can change the JSON form, and that [`Serde::of`] does not evaluate.
+pub(super) fn unevaluated(attribute: &Attribute) -> Option<String> {
+    let name = attribute.path().segments.last()?.ident.to_string();
+    let arguments = attribute
+        .meta
+        .require_list()
+        .map(|list| list.tokens.to_string())
+        .unwrap_or_default();
+    let arguments = arguments.replace(char::is_whitespace, "");
+    let changes_json = match name.as_str() {
+        "serde_as" => !arguments.is_empty(),
+        "skip_serializing_none" | "cfg" => true,
+        "cfg_attr" => ["serde(", "serde_as(", "skip_serializing_none"]
+            .iter()
+            .any(|inner| arguments.contains(inner)),
+        _ => false,
+    };
+    changes_json.then_some(name)
+}
+
 fn words(ident: &str, variant: bool) -> Vec<String> {
     if !variant {
         return ident.split('_').map(str::to_owned).collect();

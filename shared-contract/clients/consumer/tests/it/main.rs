@@ -22,6 +22,7 @@ mod restores;
 mod scene;
 mod security;
 mod shutdown;
+mod testing;
 mod trouble;
 
 use testkit::kafka::{brokers, kafka_process};

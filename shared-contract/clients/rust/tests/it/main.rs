@@ -8,4 +8,5 @@ mod everything;
 mod golden;
 mod metadata;
 mod scheduling;
+mod statement;
 mod written;

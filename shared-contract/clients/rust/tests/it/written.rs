@@ -31,3 +31,29 @@ fn a_drafted_schema_holds_for_every_value_of_its_type() {
     }
     assert_eq!(Everything::contract().id(), "test.everything.written");
 }
+
+#[test]
+fn warns_about_capped_integers_and_unevaluated_attributes() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let source = r#"
+        #[serde_as]
+        #[cfg_attr(feature = "serde", derive(serde::Serialize))]
+        #[event("shop.item.sold", to = "shop-events", aggregate = "item")]
+        struct Sold { id: i64, #[serde_as(as = "DisplayFromStr")] count: u32, #[serde(flatten)] more: More, kind: Kind }
+        #[cfg_attr(feature = "serde", serde(rename_all = "camelCase"))]
+        struct More { #[cfg(test)] unit_price: u32 }
+        enum Kind { New(#[cfg_attr(all(), serde_as(as = "Hex"))] Vec<u8>) }"#;
+    let file = folder.path().join("events.rs");
+    fs::write(&file, source).expect("written");
+    let report = add_type(&folder.path().join("contracts"), &file, "Sold").expect("drafted");
+    for warning in [
+        "Warning: Sold.id: `i64` is limited to 9007199254740991",
+        "Sold.count: warning: #[serde_as]",
+        "More: warning: #[cfg_attr]",
+        "More.unit_price: warning: #[cfg]",
+        "Kind::New.0: warning: #[cfg_attr]",
+    ] {
+        assert!(report.contains(warning), "{warning}: {report}");
+    }
+    assert_eq!(report.matches("Review").count(), 4, "{report}");
+}

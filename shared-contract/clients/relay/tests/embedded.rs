@@ -1,0 +1,73 @@
+//! The relay inside the test's own process, on a real PostgreSQL and Kafka.
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use testkit::service::billing::{rows, texts};
+use testkit::service::scene::Scene;
+use tokio::sync::oneshot;
+
+/// Whether the process has a handler for SIGHUP, SIGINT or SIGTERM.
+fn handles_signals() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let mask = status
+        .lines()
+        .find_map(|line| line.strip_prefix("SigCgt:"))
+        .unwrap();
+    let mask = u64::from_str_radix(mask.trim(), 16).unwrap();
+    [1, 2, 15]
+        .iter()
+        .any(|signal| mask & (1 << (signal - 1)) != 0)
+}
+
+#[tokio::test]
+async fn relays_and_runs_the_jobs_without_taking_over_the_process() {
+    static HOOK_RAN: AtomicBool = AtomicBool::new(false);
+    let default = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        HOOK_RAN.store(true, Ordering::Relaxed);
+        default(info);
+    }));
+    let scene = Scene::ready().await;
+    let secret = scene.path().join("database");
+    std::fs::write(&secret, &scene.url).unwrap();
+    scene.edit(
+        "secret://env/DATABASE_URL",
+        &format!("secret://file{}", secret.display()),
+    );
+    let (stop, stopped) = oneshot::channel::<()>();
+    let relay = tokio::spawn(countersign_relay::run(
+        scene.path().join("countersign.toml"),
+        async {
+            let _ = stopped.await;
+        },
+    ));
+    scene.append(0..3).await;
+    scene.records(3).await;
+
+    // The service's own panic reaches its own hook, and does not stop the relay.
+    assert!(
+        std::thread::spawn(|| panic!("a faulty handler"))
+            .join()
+            .is_err()
+    );
+    assert!(HOOK_RAN.load(Ordering::Relaxed));
+    assert!(!handles_signals() && !tracing::dispatcher::has_been_set());
+    let schedule = r#"SELECT countersign.schedule(now() + interval '1 s', 'shop.order.placed', 'later',
+                                                  '{"customer": "Ada", "total": "1", "lines": []}')"#;
+    texts(&scene, schedule).await;
+    scene.records(4).await;
+    rows(&scene, "outbox_account", 1).await;
+
+    drop(stop);
+    relay.await.unwrap().unwrap();
+    let leases = "SELECT '' FROM countersign.outbox_worker WHERE lease_until > now()";
+    assert!(texts(&scene, leases).await.is_empty());
+}
+
+#[tokio::test]
+async fn names_a_missing_profile() {
+    let error = countersign_relay::run("missing.toml", std::future::pending())
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("missing.toml"), "{error}");
+}

@@ -48,6 +48,7 @@ final class AvroOracle {
             }
             try {
                 compare(generated.documents, schema, values);
+                new AvroChanges(random, values).check(generated.documents);
                 left--;
             } catch (AssertionError failure) {
                 // Countersign refuses a name that Avro's parsers resolve differently.
@@ -73,18 +74,26 @@ final class AvroOracle {
                 }
             }
         }
-        Schema.Parser second = new Schema.Parser();
-        return generated.documents.stream().map(document -> second.parse(document.toString())).toList().get(generated.documents.size() - 1);
+        return parse(generated.documents);
     }
 
-    private static void compare(List<ObjectNode> documents, Schema schema, AvroValues values) throws IOException {
+    static Schema parse(List<ObjectNode> documents) {
+        Schema.Parser parser = new Schema.Parser();
+        return documents.stream().map(document -> parser.parse(document.toString())).toList().get(documents.size() - 1);
+    }
+
+    static ObjectNode registered(List<ObjectNode> documents) {
         ObjectNode registered = AvroValues.JSON.createObjectNode().put("schemaType", "AVRO");
         registered.put("schema", documents.get(documents.size() - 1).toString());
         ArrayNode references = registered.putArray("references");
         for (ObjectNode document : documents.subList(0, documents.size() - 1)) {
             references.addObject().put("name", document.get("name").asText()).put("schema", document.toString()).putArray("imports");
         }
-        ask("compile", registered.toString());
+        return registered;
+    }
+
+    private static void compare(List<ObjectNode> documents, Schema schema, AvroValues values) throws IOException {
+        ask("compile", registered(documents).toString());
         for (int round = 0; round < 6; round++) {
             Object value = values.generate(schema, 0, false);
             JsonNode expected = AvroValues.json(schema, value, AvroValues.Form.DECODED);
@@ -104,7 +113,7 @@ final class AvroOracle {
     }
 
     /** The blocking encoder gives arrays and maps negative counts, followed by their sizes. */
-    private static String write(Schema schema, Object value, boolean inBlocks) throws IOException {
+    static String write(Schema schema, Object value, boolean inBlocks) throws IOException {
         ByteArrayOutputStream bytes = new ByteArrayOutputStream();
         EncoderFactory factory = new EncoderFactory().configureBlockSize(64);
         BinaryEncoder encoder = inBlocks ? factory.blockingBinaryEncoder(bytes, null) : factory.binaryEncoder(bytes, null);
@@ -128,7 +137,7 @@ final class AvroOracle {
             : expected.asText().equals(actual.asText());
     }
 
-    private static String ask(String action, String input) throws IOException {
+    static String ask(String action, String input) throws IOException {
         REQUESTS.println(AvroValues.JSON.writeValueAsString(Map.of(action, input)));
         JsonNode answer = AvroValues.JSON.readTree(ANSWERS.readLine());
         if (answer.has("Err")) {

@@ -6,6 +6,7 @@ Compares Countersign's Protobuf codec with protoc and Google's runtime in both d
 
 import json
 import math
+import re
 import struct
 import sys
 from collections.abc import Iterator
@@ -21,7 +22,7 @@ from google.protobuf import (
     message_factory,
 )
 from google.protobuf.descriptor import FieldDescriptor as Field
-from google.protobuf.message import DecodeError
+from google.protobuf.message import DecodeError, Message
 from grpc_tools import protoc
 
 KEYS = ["int32", "int64", "uint32", "uint64", "sint32", "sint64", "fixed32", "fixed64", "sfixed32", "sfixed64", "bool", "string"]
@@ -97,17 +98,17 @@ class File:
         return f"{form} {kind} {rest}"
 
 
-def compile_files(main: File, imported: File) -> Any:
+def compile_files(main: str, imported: File) -> Any:
     with TemporaryDirectory() as name:
         folder = Path(name)
         (folder / "shared").mkdir()
         (folder / "shared/types.proto").write_text(imported.text, encoding="utf-8")
-        (folder / "main.proto").write_text(main.text, encoding="utf-8")
+        (folder / "main.proto").write_text(main, encoding="utf-8")
         # protoc warns of unused imports only in the file that it is given.
         (folder / "entry.proto").write_text('syntax = "proto3"; import public "main.proto";')
         includes = [f"-I{folder}", f"-I{Path(protoc.__file__).parent / '_proto'}"]
         if protoc.main(["protoc", *includes, "--include_imports", f"-o{folder / 'out'}", "entry.proto"]):
-            raise ValueError(f"protoc rejects the generated file:\n{main.text}")
+            raise ValueError(f"protoc rejects the generated file:\n{main}")
         pool = descriptor_pool.DescriptorPool()
         for file in descriptor_pb2.FileDescriptorSet.FromString((folder / "out").read_bytes()).file:
             pool.Add(file)
@@ -197,11 +198,15 @@ def expect(expected: Any, actual: Any, source: str) -> None:
         raise Disagreement(f"{source} is not {json_format.MessageToJson(expected, indent=None)}")
 
 
-def compare(random: Random, main: File, imported: File) -> None:
-    messages = list(indexed(compile_files(main, imported).message_types_by_name.values(), []))
-    prefix, event = random.choice([one for one in messages if one[1].containing_type is None])
+def registered(main: str, imported: File, event: Any) -> dict[str, Any]:
     reference = {"name": "shared/types.proto", "schema": imported.text, "imports": []}
-    ask("compile", json.dumps({"schemaType": "PROTOBUF", "schema": main.text, "message": event.full_name, "references": [reference]}))
+    return {"schemaType": "PROTOBUF", "schema": main, "message": event.full_name, "references": [reference]}
+
+
+def compare(random: Random, main: File, imported: File) -> None:
+    messages = list(indexed(compile_files(main.text, imported).message_types_by_name.values(), []))
+    prefix, event = random.choice([one for one in messages if one[1].containing_type is None])
+    ask("compile", json.dumps(registered(main.text, imported, event)))
     for _ in range(6):
         indexes, descriptor = random.choice(messages)
         message = message_factory.GetMessageClass(descriptor)()
@@ -217,6 +222,84 @@ def compare(random: Random, main: File, imported: File) -> None:
         expect(message, type(message).FromString(body.removeprefix(prefix)), f"the encoded {body.hex()}")
 
 
+def change(random: Random, text: str) -> str:
+    """Changes one field's number, type, label, default or oneof, or an enum. protoc may reject the result."""
+    scalars = "|".join(SCALARS)
+    edits = [
+        (r"= ([1-9]\d*)(;[^={}]*)= (\d+);", r"= \3\2= \1;"),
+        (r"= \d\d;", "= 99;"),
+        (rf"\b(?:{scalars})(?=>? \w+ = \d+;)", random.choice(SCALARS)),
+        (r"32\b", "64"),
+        (r"\b[su]?int(?=\d)", random.choice(["int", "uint", "sint", "fixed"])),
+        (r"(?<=\.protobuf\.)\w+", random.choice(WELL_KNOWN)),
+        (r"\b(?:optional|repeated|required)(?= \S+ \w+ = \d+;)", random.choice(["optional", "repeated"])),
+        (r"(?:optional|repeated|required) \S+ \w+ = \d+;", ""),
+        (r"oneof \w+ \{ ([^;]*;) ([^;]*;) \}", r"optional \1 optional \2"),
+        (r" \[(?:default|packed) = [^\]]*\]", ""),
+        (r"LOST = -1;", random.choice(["LOST = 2;", "LOST = -1; FOUND = 2;"])),
+    ]
+    applicable = [(matches, replacement) for pattern, replacement in edits if (matches := list(re.finditer(pattern, text)))]
+    if not applicable:
+        return text
+    matches, replacement = random.choice(applicable)
+    match = random.choice(matches)
+    return text[: match.start()] + match.expand(replacement) + text[match.end() :]
+
+
+def is_same(written: Any, read: Any) -> bool:
+    """Whether each of the reader's fields has the value of the writer's field with its name, or is unset if there is none."""
+    present = {field.name for message in (written, read) for field, _ in message.ListFields()}
+    for field in read.DESCRIPTOR.fields:
+        source = written.DESCRIPTOR.fields_by_name.get(field.name)
+        if field.name not in present and (source is None or field.message_type):
+            continue
+        if source is None or source.is_repeated != field.is_repeated:
+            return False
+        before, after = entries(written, source), entries(read, field)
+        if before.keys() != after.keys():
+            return False
+        for key, value in before.items():
+            is_message = isinstance(value, Message) and isinstance(after[key], Message)
+            if not (is_same(value, after[key]) if is_message else value == after[key]):
+                return False
+    return True
+
+
+def entries(message: Any, field: Any) -> dict[Any, Any]:
+    """A field's values by their keys or positions, with names for enum numbers."""
+    value = getattr(message, field.name)
+    if field.message_type and field.message_type.GetOptions().map_entry:
+        found, field = dict(value), field.message_type.fields[1]
+    else:
+        found = dict(enumerate(value if field.is_repeated else [value]))
+    if field.enum_type:
+        return {key: {one.name for one in field.enum_type.values if one.number == number} for key, number in found.items()}
+    return found
+
+
+def compare_changes(random: Random, main: File, imported: File) -> None:
+    """If the compatibility check passes a change, Google's runtime must read the values that were written."""
+    original = compile_files(main.text, imported).message_types_by_name
+    for text in sorted({change(random, main.text) for _ in range(4)} - {main.text}):
+        try:
+            changed = compile_files(text, imported).message_types_by_name
+        except ValueError:
+            continue
+        line = next(new for old, new in zip(main.text.split("\n"), text.split("\n"), strict=True) if old != new)
+        name = line.split()[1]
+        versions = [(main.text, original[name]), (text, changed[name])]
+        for pair in (versions, versions[::-1]):
+            if ask("compare", json.dumps([registered(source, imported, event) for source, event in pair])):
+                continue
+            writer, reader = (message_factory.GetMessageClass(event) for _, event in pair)
+            for _ in range(6):
+                written = writer()
+                fill(random, written, 0)
+                read = reader.FromString(written.SerializeToString())
+                if not (read.IsInitialized() and is_same(written, read)):
+                    raise Disagreement(f"the check passes the change to or from {line!r}, but {written} is read as {read}")
+
+
 def run(first_seed: int, schemas: int) -> bool:
     has_passed = True
     for seed in range(first_seed, first_seed + schemas):
@@ -225,6 +308,7 @@ def run(first_seed: int, schemas: int) -> bool:
         main = File(random, random.choice(["", "shop", "shop.v1"]), imported)
         try:
             compare(random, main, imported)
+            compare_changes(random, main, imported)
         except (Disagreement, DecodeError, json_format.Error) as failure:
             has_passed = False
             print(f"seed {seed}: {failure}\n  {main.text!r}\n  {imported.text!r}", file=sys.stderr)

@@ -1,5 +1,6 @@
 //! The codecs against golden bytes, `apache-avro`, their derived contracts and damaged input.
 
+mod any;
 mod bounds;
 mod confluent;
 mod differential;

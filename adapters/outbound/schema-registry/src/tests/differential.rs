@@ -3,7 +3,7 @@
 //! The programs in `xtask/testkit/registry` generate the cases and judge the results. This module answers their requests.
 
 use crate::codec::Codec;
-use crate::contract_of;
+use crate::{contract_of, incompatibilities};
 use application_core::wire::{Encoder as _, RegistrySchema};
 use serde::Deserialize;
 use shared_contract::schema::Schema;
@@ -25,6 +25,8 @@ enum Request {
     /// The derived contract must accept the payload too.
     Encode(String),
     Decode(String),
+    /// A writer's and a reader's schema. The answer is empty if they are compatible.
+    Compare(String),
 }
 
 fn compile(text: &str) -> Result<(Codec, Schema), String> {
@@ -53,6 +55,7 @@ fn compare(oracle: &str, schemas: u32) {
         .unwrap();
     let mut answers = child.stdin.take().unwrap();
     let (mut current, mut compiled) = (None, 0);
+    let (mut passed, mut refused) = (0, 0);
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
         let answer = match serde_json::from_str(&line.unwrap()).unwrap() {
             Request::Compile(text) => compile(&text).map(|case| {
@@ -60,6 +63,15 @@ fn compare(oracle: &str, schemas: u32) {
                 String::new()
             }),
             Request::Encode(payload) => encode(current.as_ref().unwrap(), &payload),
+            Request::Compare(pair) => {
+                let [writer, reader]: [RegistrySchema; 2] = serde_json::from_str(&pair).unwrap();
+                let reasons = incompatibilities(&writer, &reader);
+                match reasons.is_empty() {
+                    true => passed += 1,
+                    false => refused += 1,
+                }
+                Ok(reasons.join("; "))
+            }
             Request::Decode(body) => {
                 let (codec, _) = current.as_ref().unwrap();
                 codec.decode(&hex::decode(body).unwrap())
@@ -70,6 +82,11 @@ fn compare(oracle: &str, schemas: u32) {
     }
     assert!(child.wait().unwrap().success(), "{oracle} disagrees");
     assert_eq!(compiled, schemas);
+    println!("{passed} schema changes passed, and {refused} were refused");
+    assert!(
+        passed.min(refused) >= schemas / 2,
+        "the changes do not exercise both results"
+    );
 }
 
 #[test]

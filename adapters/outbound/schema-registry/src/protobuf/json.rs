@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use prost_reflect::{
     DynamicMessage, MapKey, MessageDescriptor, ReflectMessage as _, SerializeOptions, Value,
 };
-use serde_json::value::RawValue;
+use serde_json::value::{RawValue, to_raw_value};
 use shared_contract::json::MAXIMUM_DEPTH;
 use std::collections::BTreeMap;
 
@@ -50,6 +50,10 @@ impl Writer<'_> {
         match message
             .serialize_with_options(&mut serde_json::Serializer::new(&mut output), &self.options)
         {
+            // The library writes maps in a random order, and a receiver's inbox compares the bytes of a redelivered body.
+            Ok(()) if has_unordered_map(message) => sorted(&output.finish())
+                .map(|json| json.get().to_owned())
+                .map_err(|_| "its JSON form cannot be sorted".to_owned()),
             Ok(()) => Ok(output.finish()),
             Err(error) if error.is_io() => Err(error.to_string()),
             Err(_) => Err(
@@ -200,6 +204,33 @@ fn children(message: &DynamicMessage) -> Vec<&DynamicMessage> {
 
 fn has_any(message: &DynamicMessage) -> bool {
     message.descriptor().full_name() == ANY || children(message).into_iter().any(has_any)
+}
+
+fn has_unordered_map(message: &DynamicMessage) -> bool {
+    message
+        .fields()
+        .any(|(_, value)| value.as_map().is_some_and(|map| map.len() > 1))
+        || children(message).into_iter().any(has_unordered_map)
+}
+
+/// Sorts the members of every object, and keeps the text of each number.
+fn sorted(json: &str) -> serde_json::Result<Box<RawValue>> {
+    match json.as_bytes().first() {
+        Some(b'{') => {
+            let members = serde_json::from_str::<BTreeMap<String, &RawValue>>(json)?.into_iter();
+            let members = members.map(|(name, value)| Ok((name, sorted(value.get())?)));
+            to_raw_value(&members.collect::<serde_json::Result<BTreeMap<_, _>>>()?)
+        }
+        Some(b'[') => {
+            let items = serde_json::from_str::<Vec<&RawValue>>(json)?.into_iter();
+            to_raw_value(
+                &items
+                    .map(|item| sorted(item.get()))
+                    .collect::<serde_json::Result<Vec<_>>>()?,
+            )
+        }
+        _ => RawValue::from_string(json.to_owned()),
+    }
 }
 
 fn check_depth(message: &DynamicMessage, depth: usize) -> Written {

@@ -64,3 +64,21 @@ fn the_depth_limit_spans_nested_values() {
         assert_eq!(nest(levels).unwrap_err(), "it nests more than 64 levels");
     }
 }
+
+/// A receiver's inbox compares the bytes of a redelivered body.
+#[test]
+fn a_map_always_decodes_to_the_same_bytes() {
+    let empty = json!({"list": [], "map": {}, "weight": 0.1});
+    let map: Value = (0..20)
+        .map(|key| (key.to_string(), empty.clone()))
+        .collect();
+    let plain = json!({"list": [], "map": map, "weight": 0.0});
+    let mut packed = plain.clone();
+    packed["@type"] = "type.googleapis.com/A".into();
+    for payload in [plain, json!({"list": [packed], "map": {}, "weight": 0.0})] {
+        let mut body = Vec::new();
+        codec().encode(&payload.to_string(), &mut body).unwrap();
+        assert_eq!(codec().decode(&body), codec().decode(&body));
+        assert_eq!(decode(&body[1..]), Ok(payload));
+    }
+}

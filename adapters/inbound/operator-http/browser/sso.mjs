@@ -112,7 +112,7 @@ test("preflight loads the keys and the provider's metadata", async () => {
   const good = readFileSync(profile, "utf8");
   const passed = await preflight();
   assert.equal(passed.code, 0, passed.output);
-  assert.match(passed.output, /^ {2}operators\.keys\n {2}operators\.sso$/m);
+  assert.match(passed.output, /^ {2}operators\.keys: ok, .*\n {2}operators\.sso: ok, /m);
   writeFileSync(profile, good.replace(`${issuer}/jwks`, "missing.json").replace(`"${issuer}"`, `"${issuer}/"`));
   const failed = await preflight();
   writeFileSync(profile, good);

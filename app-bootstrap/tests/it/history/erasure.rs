@@ -336,7 +336,7 @@ async fn keeps_events_for_their_contracts_own_period() {
     // The period is not locked, and removing it restores the profile's.
     add_contract(&scene, "clinic.long", "");
     let published = scene.run(&["contracts", "publish"]);
-    let short = "clinic.short.v1 for destination shop-events, with a retention period of 1d\n";
+    let short = "clinic.short.v1 for destination shop-events, with a retention period of 1d;";
     assert!(published.contains(short), "{published}");
     let audit = scene.run(&["audit", "list", "--action", "set_retention"]);
     assert!(audit.contains("86400"), "{audit}");

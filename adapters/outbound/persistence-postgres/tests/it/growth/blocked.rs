@@ -22,7 +22,7 @@ async fn session(place: &Place, login: Login) -> PgConnection {
 
 fn hold(offset: u32, limit: u32) -> String {
     format!(
-        "EXECUTE hold('a', 0, 't', 0, {offset}, 'k', 'k', 'v', 'e', NULL, NULL, NULL, NULL, NULL, NULL, {limit}, 'h', 'system', NULL)"
+        "EXECUTE hold('a', 0, 't', 0, {offset}, 'k', 'k', 'v', 'e', NULL, NULL, NULL, NULL, NULL, NULL, {limit}, 'h', 'system', NULL, NULL)"
     )
 }
 

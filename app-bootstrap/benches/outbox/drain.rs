@@ -1,6 +1,7 @@
 //! A backlog through `countersign serve`, until its last event is recorded.
 
-use crate::place::{LOOK_EVERY, Load, Scene, resident_mib, settle, until};
+use crate::place::{LOOK_EVERY, Load, Scene, Topology, resident_mib, settle, until};
+use crate::report::Report;
 use rustix::process::{Pid, Signal, kill_process};
 use std::time::{Duration, Instant};
 
@@ -43,4 +44,33 @@ pub(crate) async fn measure(scene: &Scene, load: Load) -> Drained {
         rate: (f64::from(load.events) - early as f64) / took.as_secs_f64(),
         resident_mib,
     }
+}
+
+/// Compares a build with its baseline in five alternating turns.
+pub(crate) async fn compare(
+    binaries: [&str; 2],
+    topology: Topology,
+    events: u32,
+    report: &mut Report,
+) {
+    let load = Load {
+        events,
+        scopes: 4_000,
+    };
+    let mut rates = [[0.0; 5]; 2];
+    for turn in 0..5 {
+        for (binary, rates) in binaries.iter().zip(&mut rates) {
+            let scene = Scene::with_binary(binary, topology).await;
+            scene.fill(load).await;
+            rates[turn] = measure(&scene, load).await.rate;
+            scene.remove().await;
+        }
+    }
+    for (name, rates) in ["drain", "baseline_drain"].iter().zip(&mut rates) {
+        rates.sort_by(f64::total_cmp);
+        for (suffix, rank) in [("", 2), ("_min", 0), ("_max", 4)] {
+            report.value(&format!("{name}{suffix}"), rates[rank], "events/s");
+        }
+    }
+    report.ratio("drain_vs_baseline", rates[0][2] / rates[1][2]);
 }

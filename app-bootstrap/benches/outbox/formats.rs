@@ -1,7 +1,7 @@
 //! Drains the same backlog as JSON payloads and as Avro, in alternating turns.
 
 use crate::drain::{self, Drained};
-use crate::place::{Load, Scene, Topology};
+use crate::place::{BINARY, Load, Scene, Topology};
 use crate::report::Report;
 use testkit::server::Server;
 
@@ -20,7 +20,7 @@ pub(crate) async fn measure(events: u32, report: &mut Report) {
     let mut turns = [("payload", Vec::new()), ("avro", Vec::new())];
     for _ in 0..TURNS {
         for (format, results) in &mut turns {
-            let scene = Scene::unpublished(Topology::LOCAL).await;
+            let scene = Scene::unpublished(BINARY, Topology::LOCAL).await;
             scene.configure(&format!("format = '{format}'\n[registry]\nurl = '{url}'\n"));
             let added = scene
                 .command(&[

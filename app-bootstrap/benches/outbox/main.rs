@@ -50,6 +50,8 @@ struct Sizes {
     /// Delivered events that are in the table before that rate is measured.
     stored: u32,
     length: Length,
+    /// Only compare with the binary at this absolute path.
+    baseline: Option<String>,
 }
 
 impl Sizes {
@@ -70,6 +72,7 @@ impl Sizes {
             relays: 1,
             stored: 0,
             length: Length::Full,
+            baseline: None,
         };
         let mut arguments = std::env::args().skip(1);
         let (mut address, mut pid) = (None, None);
@@ -80,6 +83,7 @@ impl Sizes {
             };
             match argument.as_str() {
                 "--formats" | "--scheduled" | "--appends" => sizes.part = Some(argument),
+                "--baseline" => sizes.baseline = arguments.next(),
                 "--live" => sizes.live = true,
                 "--rate" => sizes.rate = Some(number()),
                 "--partitions" => sizes.topology.partitions = number().cast_signed(),
@@ -133,6 +137,13 @@ async fn main() {
         Some("--scheduled") => return scheduled::measure(&mut report).await,
         Some(_) => return appends(&sizes, 16, &mut report).await,
         None => {}
+    }
+    if let Some(baseline) = &sizes.baseline {
+        let binaries = [place::BINARY, baseline];
+        return match sizes.live {
+            true => live::compare(binaries, sizes.topology, &mut report).await,
+            false => drain::compare(binaries, sizes.topology, sizes.events, &mut report).await,
+        };
     }
     if let Some(rate) = sizes.rate {
         let (topology, relays) = (sizes.topology, sizes.relays as usize);

@@ -254,11 +254,15 @@ fn admin() -> AdminClient<DefaultClientContext> {
     settings.create().expect("an admin client")
 }
 
+/// The binary of this checkout.
+pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_countersign");
+
 /// An outbox as a user sets it up.
 pub(crate) struct Scene {
     pub(crate) database: Database,
     pub(crate) topic: Topic,
     folder: tempfile::TempDir,
+    binary: String,
 }
 
 impl Scene {
@@ -272,6 +276,7 @@ impl Scene {
             database: Database::create().await,
             topic: Topic::create().await,
             folder: tempfile::tempdir().expect("a folder"),
+            binary: BINARY.to_owned(),
         };
         scene.database.run(ROUTER_TABLE.to_owned()).await;
         let (brokers, topic) = (bootstrap(), &scene.topic.name);
@@ -288,13 +293,17 @@ impl Scene {
     }
 
     pub(crate) async fn with_topology(topology: Topology) -> Self {
-        let scene = Self::unpublished(topology).await;
+        Self::with_binary(BINARY, topology).await
+    }
+
+    pub(crate) async fn with_binary(binary: &str, topology: Topology) -> Self {
+        let scene = Self::unpublished(binary, topology).await;
         scene.run("contracts publish");
         scene
     }
 
     /// A migrated outbox, whose profile ends in its destination's table.
-    pub(crate) async fn unpublished(topology: Topology) -> Self {
+    pub(crate) async fn unpublished(binary: &str, topology: Topology) -> Self {
         let database = Database::create().await;
         let topic = Topic::with_partitions(topology.partitions).await;
         let folder = tempfile::tempdir().expect("a folder");
@@ -329,6 +338,7 @@ impl Scene {
             database,
             topic,
             folder,
+            binary: binary.to_owned(),
         };
         scene.run("migrate");
         scene
@@ -349,7 +359,7 @@ impl Scene {
 
     /// The program with this scene's profile.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_countersign"));
+        let mut command = Command::new(&self.binary);
         command
             .args(arguments)
             .args(["--profile", "countersign.toml"])

@@ -158,6 +158,42 @@ impl Comparison<'_> {
     }
 }
 
+/// Compares a build with its baseline in five alternating turns, at the steady rate and then saturated.
+pub(crate) async fn compare(binaries: [&str; 2], topology: Topology, report: &mut Report) {
+    let (mut scenes, mut subjects) = (Vec::new(), Vec::new());
+    for binary in binaries {
+        scenes.push(Scene::with_binary(binary, topology).await);
+    }
+    for scene in &scenes {
+        let mut subject = Subject::countersign(scene, APPEND, 1, SECOND, None).await;
+        warm_up(&mut subject, true, false).await;
+        subjects.push(subject);
+    }
+    // At the steady rate, a relay is still starting producers when the first lead-in ends.
+    for rates in [&[("starting", STEADY.1), STEADY][..], &[SATURATED]] {
+        let medians = take_turns(&mut subjects, rates, 5).await;
+        show(report, "countersign", &medians[0]);
+        show(report, "baseline", &medians[1]);
+        for name in COMPARED
+            .into_iter()
+            .filter(|name| medians[0].contains_key(*name))
+        {
+            report.ratio(
+                &format!("{name}_vs_baseline"),
+                medians[0][name] / medians[1][name],
+            );
+        }
+    }
+    report.ratio(
+        "memory_vs_baseline",
+        subjects[0].memory_mib / subjects[1].memory_mib,
+    );
+    subjects.into_iter().for_each(Subject::close);
+    for scene in scenes {
+        scene.remove().await;
+    }
+}
+
 /// Countersign alone at one rate, for a profiler. A rate of 0 compares saturated writers with and without a relay.
 pub(crate) async fn measure_rate(
     rate: u32,

@@ -62,6 +62,10 @@ async fn main() {
     }
     if runs("blocked") {
         let (few, many) = tokio::join!(blocked(200), blocked(20_000));
+        let ([_, few], [_, many]) = tokio::join!(
+            database_load(&few.0, IDLE_TIME),
+            database_load(&many.0, IDLE_TIME)
+        );
         report.value("idle_with_200_blocked_records", few, "buffers/s");
         report.value("idle_with_20000_blocked_records", many, "buffers/s");
     }
@@ -133,8 +137,8 @@ async fn drain(report: &mut Report, name: &str, dead: usize, records: usize) -> 
 }
 
 async fn idle(report: &mut Report) {
-    let measure = async |(scene, serving): (Scene, Serving)| {
-        let [transactions, _] = database_load(&scene, IDLE_TIME).await;
+    let measure = async |(scene, serving): &(Scene, Serving)| {
+        let [transactions, _] = database_load(scene, IDLE_TIME).await;
         let count = |folder| {
             std::fs::read_dir(format!("/proc/{}/{folder}", serving.id()))
                 .unwrap()
@@ -143,13 +147,14 @@ async fn idle(report: &mut Report) {
         (transactions, count("task"), count("fd"))
     };
     // They start one at a time, because 71 subscriptions that start together overload a small machine.
-    let [one, few, many, most] = [
+    let running = [
         serve(1, 12).await,
         serve(20, 12).await,
         serve(20, 60).await,
         serve(30, 12).await,
-    ]
-    .map(measure);
+    ];
+    // The scenes outlive the measurements, because dropping a database blocks this task until the others' logins have ended.
+    let [one, few, many, most] = running.each_ref().map(measure);
     let (one, few, many, (_, threads, files)) = tokio::join!(one, few, many, most);
     report.value("idle_1_subscription", one.0, "transactions/s");
     report.value(
@@ -166,8 +171,8 @@ async fn idle(report: &mut Report) {
     report.value("idle_30_subscriptions_files", files, "");
 }
 
-/// The buffer accesses a second while records wait behind one held record in each of four partitions.
-async fn blocked(records: usize) -> f64 {
+/// Returns once the records wait behind one held record in each of four partitions.
+async fn blocked(records: usize) -> (Scene, Serving) {
     let scene = scene(4, &dead_receivers(1), "", "record-bytes = 8192").await;
     let blocked = Backlog {
         keys: 1,
@@ -181,8 +186,8 @@ async fn blocked(records: usize) -> f64 {
     }
     .write(&scene);
     blocked.write(&scene);
-    let _serving = scene.serve();
+    let serving = scene.serve();
     rows(&scene, "inbox_hold", records + 4).await;
     texts(&scene, "VACUUM ANALYZE").await;
-    database_load(&scene, IDLE_TIME).await[1]
+    (scene, serving)
 }

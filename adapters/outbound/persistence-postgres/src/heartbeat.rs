@@ -4,14 +4,18 @@
 
 use crate::columns::from_row;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 /// An older result is not used.
 const MAX_AGE: Duration = Duration::from_secs(3);
 /// A consumer that has not asked for this long is left out.
 const INTEREST: Duration = Duration::from_secs(5);
+/// How many partitions of one consumer read at once. All of them read when the result is late, and without a limit they
+/// would fill the pool's queue and keep every further result late.
+const CONCURRENT_READS: usize = 2;
 
 /// A row of `inbox_heartbeat()`.
 pub(crate) struct Beat {
@@ -31,7 +35,6 @@ pub(crate) struct Heartbeat {
     task: Mutex<Option<JoinHandle<()>>>,
 }
 
-#[derive(Default)]
 struct Consumer {
     asked_at: Option<Instant>,
     /// With the time at which its query began.
@@ -40,9 +43,20 @@ struct Consumer {
     written_at: BTreeMap<String, Instant>,
     /// The version at which each partition had no record to deliver.
     drained: BTreeMap<String, String>,
+    reads: Arc<Semaphore>,
 }
 
 impl Consumer {
+    fn new() -> Self {
+        Self {
+            asked_at: None,
+            beat: None,
+            written_at: BTreeMap::new(),
+            drained: BTreeMap::new(),
+            reads: Arc::new(Semaphore::new(CONCURRENT_READS)),
+        }
+    }
+
     fn beat(&self) -> Option<&(Beat, Instant)> {
         self.beat.as_ref().filter(|(_, at)| at.elapsed() < MAX_AGE)
     }
@@ -108,6 +122,8 @@ impl Heartbeat {
         partition: String,
         read: impl Future<Output = Result<Vec<T>, E>>,
     ) -> Result<Vec<T>, E> {
+        let reads = self.with(consumer, |one| Arc::clone(&one.reads));
+        let _permit = reads.acquire().await;
         let (version, drained) = self.with(consumer, |one| {
             (one.version(&partition), one.drained.remove(&partition))
         });
@@ -125,11 +141,44 @@ impl Heartbeat {
         work(
             lock(&self.consumers)
                 .entry(consumer.to_owned())
-                .or_default(),
+                .or_insert_with(Consumer::new),
         )
     }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+    use std::task::{Context, Waker};
+
+    #[test]
+    fn limits_the_reads_of_each_consumer_while_there_is_no_result() {
+        let (heartbeat, started) = (Heartbeat::default(), Cell::new(0));
+        let start = |consumer, partition: i32| {
+            let mut poll =
+                Box::pin(
+                    heartbeat.poll::<(), ()>(consumer, partition.to_string(), async {
+                        started.set(started.get() + 1);
+                        std::future::pending().await
+                    }),
+                );
+            assert!(
+                poll.as_mut()
+                    .poll(&mut Context::from_waker(Waker::noop()))
+                    .is_pending()
+            );
+            poll
+        };
+        let _stuck: Vec<_> = (0..60)
+            .map(|partition| start("billing", partition))
+            .collect();
+        assert_eq!(started.get(), CONCURRENT_READS);
+        let _other = start("shipping", 0);
+        assert_eq!(started.get(), CONCURRENT_READS + 1);
+    }
 }

@@ -359,7 +359,9 @@ impl Drop for Serving {
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {
-            eprintln!("log of {}:\n{}", self.child.id(), self.log());
+            // Its scene may be gone, and a second panic would abort and leave the other processes running.
+            let log = std::fs::read_to_string(&self.log).unwrap_or_default();
+            eprintln!("log of {}:\n{log}", self.child.id());
         }
     }
 }

@@ -28,6 +28,8 @@ pub(crate) struct RecentFirst {
     most_kept: usize,
     /// Limits the logins that continue after their task has taken a freed connection. `None` for an application's pool.
     background_logins: Option<Arc<Semaphore>>,
+    /// Held by the one waiting task that looks for an idle connection.
+    poller: tokio::sync::Mutex<()>,
     state: Mutex<State>,
 }
 
@@ -51,6 +53,7 @@ impl RecentFirst {
             pool,
             most_kept,
             background_logins: Some(Arc::new(Semaphore::new(logins))),
+            poller: tokio::sync::Mutex::default(),
             state: Mutex::default(),
         })
     }
@@ -61,6 +64,7 @@ impl RecentFirst {
             pool,
             most_kept: 1,
             background_logins: None,
+            poller: tokio::sync::Mutex::default(),
             state: Mutex::default(),
         })
     }
@@ -88,21 +92,17 @@ impl RecentFirst {
         let (sender, mut receiver) = oneshot::channel();
         self.state().overdue.retain(|task| !task.is_closed());
         self.state().overdue.push_back(sender);
-        let mut poll = interval(POLL_INTERVAL);
         let connection = loop {
-            tokio::select! {
+            let mut idle = tokio::select! {
                 biased;
                 Ok(connection) = &mut receiver => break connection,
                 result = &mut attempt => return result,
-                _ = poll.tick() => {}
+                idle = self.next_idle() => idle,
+            };
+            if is_usable(&mut idle, Duration::MAX, deadline).await {
+                break idle;
             }
-            // Handlers return their connections to sqlx, which notifies only the tasks that have not begun to connect.
-            if let Some(mut connection) = self.pool.try_acquire() {
-                if is_usable(&mut connection, Duration::MAX, deadline).await {
-                    break connection;
-                }
-                drop(connection.detach());
-            }
+            drop(idle.detach());
         };
         // The pool could not grow if every slow login were cancelled.
         if let Ok(permit) = Arc::clone(logins).try_acquire_owned() {
@@ -110,6 +110,18 @@ impl RecentFirst {
             tokio::spawn(async move { drop((closed.do_until(attempt).await, permit)) });
         }
         Ok(connection)
+    }
+
+    /// Handlers return their connections to sqlx, which notifies only the tasks that have not begun to connect.
+    async fn next_idle(&self) -> Connection {
+        let _poller = self.poller.lock().await;
+        let mut poll = interval(POLL_INTERVAL);
+        loop {
+            poll.tick().await;
+            if let Some(connection) = self.pool.try_acquire() {
+                return connection;
+            }
+        }
     }
 
     /// Takes back a connection that has no open transaction.

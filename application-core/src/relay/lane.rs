@@ -22,6 +22,10 @@ use std::time::Duration;
 /// Two batches let the lane send one while it fetches the next.
 const MAX_IN_FLIGHT: usize = 2;
 
+/// In a worker with more lanes, only a lane with a backlog sends a second batch. Many small batches queue at the broker, and
+/// a queued batch cannot take the events that arrive meanwhile.
+const FEW_LANES: usize = 16;
+
 /// The minimum size of a fetch, however small the next batch is: thousands of events may need parking.
 const MIN_FETCH: u32 = 100;
 
@@ -144,13 +148,15 @@ impl ActiveLane {
         self.unrecorded.clear();
     }
 
-    /// The lane's next fetch, if one is due. It prefetches at most `budget` events.
+    /// The lane's next fetch, if one is due. It prefetches at most `budget` events. Its worker has `lanes` lanes.
     pub(super) fn fetch_request(
         &mut self,
         now: MonotonicInstant,
         budget: u32,
+        lanes: usize,
     ) -> Option<FetchRequest> {
-        let max_in_flight = if self.is_isolated() { 1 } else { MAX_IN_FLIGHT };
+        let overlaps = !self.is_isolated() && (self.backlog || lanes <= FEW_LANES);
+        let max_in_flight = if overlaps { MAX_IN_FLIGHT } else { 1 };
         let backing_off = self.backoff_until.is_some_and(|until| now < until);
         if backing_off || !self.state.may_fetch() || self.in_flight.len() >= max_in_flight {
             return None;

@@ -1,6 +1,7 @@
 //! The fakes pass the suites, and the shipped relay runs on them through thousands of seeded histories.
 #![forbid(unsafe_code)]
 
+mod batching;
 mod consume;
 mod decisions;
 mod fakes;

@@ -48,9 +48,9 @@ impl Worker<'_> {
         }
         let busy = self.lanes.values().filter(|lane| lane.is_busy()).count();
         let budget = u32::try_from(PREFETCH_BUDGET / busy.max(1)).unwrap_or_default();
-        let mut requests = Vec::new();
+        let (mut requests, lanes) = (Vec::new(), self.lanes.len());
         for lane in self.lanes.values_mut() {
-            let Some(request) = lane.fetch_request(now, budget) else {
+            let Some(request) = lane.fetch_request(now, budget, lanes) else {
                 continue;
             };
             match relay.broker.ready(&lane.lane) {

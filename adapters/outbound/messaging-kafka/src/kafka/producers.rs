@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 /// Another producer starts each time this many lanes have sent their first batch.
 const LANES_PER_PRODUCER: usize = 16;
-const MAX_SHARED_PRODUCERS: usize = 4;
+/// Each producer has a connection and a thread for every broker that it uses.
+const MAX_SHARED_PRODUCERS: usize = 15;
 
 #[derive(Default)]
 pub(super) struct Producers {

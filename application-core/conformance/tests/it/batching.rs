@@ -1,0 +1,102 @@
+//! How a lane forms batches while the broker has not acknowledged the first one.
+
+use crate::times::relay;
+use application_core::relay::ports::{
+    Batch, Broker, FetchRequest, FetchedLane, LaneWrite, LeaseRequest, PublishResult, RelayStore,
+    TopicCheck, WriteOutcome,
+};
+use application_core::relay::{Observation, Observer};
+use application_core::store::StoreError;
+use conformance::store::FakeStore;
+use conformance::suite::Append;
+use conformance::time::ManualTime;
+use domain_core::failure::Failure;
+use domain_core::identity::ClaimToken;
+use domain_core::lane::Lane;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use std::future::pending;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+
+/// Records the size of each batch, and acknowledges none.
+#[derive(Default)]
+struct Silent(Mutex<Vec<usize>>);
+
+#[async_trait::async_trait]
+impl Broker for Silent {
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
+        self.0.lock().expect("one thread").push(batch.events.len());
+        pending().boxed()
+    }
+
+    fn reachable(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn ready(&self, _: &Lane) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    async fn check_topic(&self, _: &Lane) -> TopicCheck {
+        TopicCheck::AsBound
+    }
+}
+
+impl Observer for Silent {
+    fn observe(&self, _: Observation) {}
+}
+
+/// Grants only so many of the store's last lanes, which include those of the orders.
+struct Limited(Arc<dyn RelayStore>, usize);
+
+#[async_trait::async_trait]
+impl RelayStore for Limited {
+    async fn lease(&self, request: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
+        let lanes = self.0.lease(request).await?;
+        Ok(lanes[lanes.len() - self.1..].to_vec())
+    }
+
+    async fn read(&self, requests: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
+        self.0.read(requests).await
+    }
+
+    async fn write(
+        &self,
+        token: ClaimToken,
+        writes: &[LaneWrite],
+    ) -> Result<Vec<WriteOutcome>, StoreError> {
+        self.0.write(token, writes).await
+    }
+}
+
+/// The batches in flight after three bursts of one aggregate's events. A full batch has ten events.
+fn in_flight(lanes: usize, burst: usize) -> Vec<usize> {
+    let (time, broker) = (Arc::new(ManualTime::default()), Arc::new(Silent::default()));
+    let store = FakeStore::new(time.clone(), None);
+    let mut relay = relay(&time, broker.clone(), broker.clone());
+    relay.store = Arc::new(Limited(store.clone(), lanes));
+    let mut run = pin!(relay.run(pending()));
+    for _ in 0..3 {
+        let mut writer = store.begin();
+        for _ in 0..burst {
+            writer.append(&Append::order("order-1")).expect("appended");
+        }
+        writer.commit().expect("committed");
+        for _ in 0..20 {
+            assert!(run.as_mut().now_or_never().is_none());
+        }
+    }
+    broker.0.lock().expect("one thread").clone()
+}
+
+#[test]
+fn one_of_few_lanes_sends_a_second_batch() {
+    assert_eq!(in_flight(16, 3), [3, 3]);
+}
+
+#[test]
+fn one_of_many_lanes_sends_a_second_batch_only_with_a_backlog() {
+    assert_eq!(in_flight(17, 3), [3]);
+    assert_eq!(in_flight(17, 25), [10, 10]);
+}

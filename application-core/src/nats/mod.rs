@@ -7,6 +7,7 @@
 pub mod adapters;
 mod admit;
 mod advance;
+mod audience;
 mod bind;
 mod cache;
 mod contain;
@@ -28,6 +29,7 @@ mod results;
 mod run;
 mod signal;
 mod spans;
+mod step;
 mod view;
 
 pub use adapters::Adapters;

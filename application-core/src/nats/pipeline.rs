@@ -10,10 +10,11 @@ use super::bind::{Sources, matches_any};
 use super::cache::{Home, Key, Transaction};
 use super::contain::contain;
 use super::definition::{Action, Binding, Bindings, Sender, Step, Token};
-use super::ports::{Committed, Published, Response};
+use super::ports::Committed;
 use super::record::{
     Admission, Decision, MAX_DEPTH, Progress, Record, StepAttempt, StepRecord, is_shallow,
 };
+use super::step::{Current, End, MARGIN_MS};
 use super::{Error, Event, Executor, Invocation};
 use domain_core::interaction::Outcome;
 use serde_json::Value;
@@ -21,59 +22,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time that a step has, beyond its own limits, to start and to record its outcome.
-const MARGIN_MS: u64 = 10_000;
 /// When another executor first checks on a step.
 const CHECK_MS: u64 = 1_000;
-
-/// How a step ended.
-#[derive(Clone)]
-struct End {
-    outcome: Outcome,
-    reason: Option<String>,
-    output: Option<Value>,
-    inherited: Option<(String, String)>,
-}
-
-/// The step that has begun and not ended.
-struct Current {
-    admission: Arc<Admission>,
-    index: usize,
-    attempt: StepAttempt,
-    /// Whether this call committed the step.
-    first: bool,
-    /// Whether this call occupies one of the scheduler's slots.
-    scheduled: bool,
-    now_ms: u64,
-}
-
-impl End {
-    fn succeeded(output: Option<Value>) -> Self {
-        Self {
-            outcome: Outcome::Succeeded,
-            reason: None,
-            output,
-            inherited: None,
-        }
-    }
-
-    fn stopped(outcome: Outcome, reason: impl ToString) -> Self {
-        Self {
-            outcome,
-            reason: Some(reason.to_string()),
-            output: None,
-            inherited: None,
-        }
-    }
-}
-
-impl Current {
-    /// The end of a step whose outcome is unknown, once its time is up.
-    fn overdue(&self) -> Option<End> {
-        let reason = "no outcome was recorded in time, so it may or may not have run";
-        (self.now_ms >= self.attempt.until_ms).then(|| End::stopped(Outcome::Indeterminate, reason))
-    }
-}
 
 impl Step {
     fn name(&self) -> &str {
@@ -231,7 +181,13 @@ impl Executor {
     }
 
     /// The admission of an interaction step, whose key is `run.step`.
-    fn child(&self, parent: &Admission, index: usize, name: &str, input: &Value) -> Admission {
+    pub(super) fn child(
+        &self,
+        parent: &Admission,
+        index: usize,
+        name: &str,
+        input: &Value,
+    ) -> Admission {
         let invocation = Invocation::new(
             name,
             format!("{}.{index}", parent.invocation),
@@ -349,7 +305,10 @@ impl Executor {
         Some(next)
     }
 
-    async fn commit_pipeline(&self, transaction: &mut Transaction) -> Result<Committed, Error> {
+    pub(super) async fn commit_pipeline(
+        &self,
+        transaction: &mut Transaction,
+    ) -> Result<Committed, Error> {
         let record = &transaction.record;
         let awaits_reply = record.decision().is_none()
             && record.progress.steps.last().is_some_and(|step| {
@@ -469,142 +428,6 @@ impl Executor {
                 return Ok(begun);
             }
         }
-    }
-
-    async fn run_interaction(
-        &self,
-        name: &str,
-        current: &Current,
-        cancelled_ms: Option<u64>,
-    ) -> Result<Option<End>, Error> {
-        let interaction = self.interaction(name)?;
-        let mut child = self.child(
-            &current.admission,
-            current.index,
-            name,
-            &current.attempt.input,
-        );
-        let key = self.check_arguments(interaction, &mut child)?;
-        let exists = match self.is_repeated(&self.begin(&key).await?, &child) {
-            Ok(exists) => exists,
-            Err(error) => return Ok(Some(End::stopped(Outcome::Failed, error))),
-        };
-        let durable = interaction.delivery.durable;
-        match (exists, cancelled_ms) {
-            (true, None) => {}
-            (true, Some(_)) => {
-                self.cancel_interaction(&key).await?;
-                self.wake(key.clone());
-            }
-            // Another executor may be about to start the interaction, which must then be cancelled.
-            (false, Some(cancelled_ms)) if durable => {
-                let passed = current.now_ms >= cancelled_ms + MARGIN_MS;
-                return Ok(passed.then(|| End::stopped(Outcome::Cancelled, "cancelled")));
-            }
-            (false, None) if current.first || (durable && current.overdue().is_none()) => {
-                match self.start_interaction(child).await {
-                    Ok(_) => {}
-                    Err(
-                        error @ (Error::Store(_)
-                        | Error::Unavailable(_)
-                        | Error::Evidence(_)
-                        | Error::Unsupported(_)),
-                    ) if durable => {
-                        return Err(error);
-                    }
-                    Err(error) => return Ok(Some(End::stopped(Outcome::Failed, error))),
-                }
-            }
-            (false, _) => return Ok(current.overdue()),
-        }
-        let transaction = self.begin(&key).await?;
-        let record = &transaction.record;
-        let done = record
-            .decision()
-            .filter(|_| record.is_complete() || cancelled_ms.is_some());
-        Ok(done
-            .zip(record.admission.as_ref())
-            .map(|(decision, admission)| End {
-                outcome: decision.outcome,
-                reason: decision.reason.clone(),
-                output: decision.output.clone(),
-                inherited: Some((admission.scope.clone(), admission.policy_revision.clone())),
-            }))
-    }
-
-    async fn run_send(
-        &self,
-        name: &str,
-        key: &Key,
-        current: &Current,
-    ) -> Result<Option<End>, Error> {
-        let sender = self.sender(name)?;
-        let repeatable = sender.stream.is_some() && current.overdue().is_none();
-        let Some((subject, payload)) = current
-            .attempt
-            .message
-            .clone()
-            .filter(|_| current.first || repeatable)
-        else {
-            return Ok(current.overdue());
-        };
-        if let Err(revoked) = self.check_principal(&current.admission.principal) {
-            // The stream may have stored an earlier publication of this step.
-            let outcome = if current.first {
-                Outcome::Failed
-            } else {
-                Outcome::Indeterminate
-            };
-            return Ok(Some(End::stopped(outcome, revoked)));
-        }
-        let transport = &self.setup.transport;
-        if let Some(reply) = &sender.reply {
-            if let Err(why) = self.setup.evidence.request_reply(name, current.now_ms) {
-                return Ok(Some(End::stopped(Outcome::Failed, Error::Evidence(why))));
-            }
-            let _released = current.scheduled.then(|| self.release_slot(key));
-            let response = transport
-                .request(
-                    &subject,
-                    payload.as_bytes(),
-                    Duration::from_millis(reply.timeout_ms),
-                )
-                .await;
-            return Ok(Some(match response {
-                Response::Refused(why) => End::stopped(Outcome::Failed, why),
-                Response::Unknown(why) => End::stopped(Outcome::Indeterminate, why),
-                Response::Received(bytes) => {
-                    let value = super::results::parse(&bytes)
-                        .map(|(_, value)| value)
-                        .ok_or_else(|| "it is not JSON".to_owned());
-                    match value.and_then(|value| {
-                        matches_any(self.setup.schemas.as_ref(), &reply.payloads, &value)
-                            .map(|()| value)
-                    }) {
-                        Ok(value) => End::succeeded(Some(value)),
-                        Err(why) => End::stopped(
-                            Outcome::Failed,
-                            format!("the first response is invalid: {why}"),
-                        ),
-                    }
-                }
-            }));
-        }
-        let message = (current.admission).outgoing(sender, current.index, subject, payload);
-        Ok(match transport.publish(&[message]).await.pop() {
-            None => None,
-            Some(Published::Acknowledged) => Some(End::succeeded(None)),
-            Some(Published::Refused(why) | Published::Unknown(why)) if sender.stream.is_some() => {
-                let mut transaction = self.begin(key).await?;
-                transaction.record.progress.last_error = Some(why.clone());
-                self.commit_pipeline(&mut transaction).await?;
-                return Err(Error::Unavailable(format!(
-                    "cannot publish `{name}`: {why}"
-                )));
-            }
-            Some(Published::Refused(why)) => Some(End::stopped(Outcome::Failed, why)),
-            Some(Published::Unknown(why)) => Some(End::stopped(Outcome::Indeterminate, why)),
-        })
     }
 }
 

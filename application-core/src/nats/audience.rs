@@ -1,0 +1,232 @@
+//! Freezes an interaction's audience and branches at admission.
+
+use super::adapters::{Access, Context, DIRECTORY, find};
+use super::admit::text_input;
+use super::advance::Run;
+use super::cache::Transaction;
+use super::contain::contain;
+use super::definition::{Dispatch, Interaction, Token};
+use super::record::{Admission, Batches, BranchRecord};
+use super::{Error, Executor};
+use domain_core::interaction::{Branch, MAX_BRANCHES, Unit};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl Executor {
+    /// Freezes the audience and the branches in an uncommitted record.
+    pub(super) async fn plan<'a>(
+        &self,
+        interaction: &'a Interaction,
+        transaction: &mut Transaction,
+        mut admission: Admission,
+    ) -> Result<Run<'a>, Error> {
+        let now = transaction.now_ms;
+        let context = self.context(&admission, now);
+        self.snapshot_audience(interaction, &context, &mut admission)
+            .await?;
+        let branches = self.branches(interaction, &context, &admission)?;
+        if let Some(results) = &interaction.results {
+            for peer in &admission.peers {
+                let attested =
+                    self.setup
+                        .evidence
+                        .publisher_identity(&results.receiver.channel, peer, now);
+                attested.map_err(Error::Evidence)?;
+            }
+            admission.wait_for_settled = results.wait_for_settled;
+        }
+        let rule = interaction.rule;
+        let units = rule
+            .tally(
+                branches
+                    .iter()
+                    .map(|branch| (branch.peer.as_str(), branch.at.state)),
+            )
+            .units;
+        admission.needed = rule.threshold(units);
+        if admission.needed > units {
+            return Err(Error::Quorum {
+                needed: admission.needed,
+                units,
+            });
+        }
+        admission.votes_by_peer = rule.unit == Unit::Peer;
+        admission.created_ms = now;
+        admission.deadline_ms = Some(now + interaction.deadline_ms);
+        let admission = Arc::new(admission);
+        transaction.record.admit(admission.clone(), branches);
+        transaction.record.progress.batches = Some(Batches::default());
+        Ok(Run {
+            interaction,
+            context: self.context(&admission, now),
+            admission,
+        })
+    }
+
+    async fn snapshot_audience(
+        &self,
+        interaction: &Interaction,
+        context: &Context,
+        admission: &mut Admission,
+    ) -> Result<(), Error> {
+        let audience = &interaction.audience;
+        let id = text_input(admission, &audience.input)?;
+        let resolver = find(&self.setup.adapters.audiences, &audience.resolver)?;
+        let members = self
+            .call_adapter(resolver.resolve(context, audience.kind, &id))
+            .await;
+        let members = members
+            .map_err(|cause| Error::Unavailable(format!("cannot resolve the audience: {cause}")))?;
+        if members.peers.is_empty() {
+            let remedy = match audience.resolver.version.as_str() {
+                DIRECTORY => format!("list its peers in nats.groups.{id}.peers"),
+                other => format!("add it to the audience adapter `{other}`"),
+            };
+            return Err(Error::Audience(format!(
+                "audience {id:?} is unknown or has no peers; check argument `{}`, or {remedy}",
+                audience.input
+            )));
+        }
+        let listed = members
+            .peers
+            .iter()
+            .filter(|(peer, _)| audience.include_sender || **peer != admission.sender_peer);
+        let listed: Vec<_> = listed.collect();
+        if listed.len() > MAX_BRANCHES {
+            return Err(Error::Audience(format!(
+                "audience {id:?} has {} peers, and the limit is {MAX_BRANCHES}; split it",
+                listed.len()
+            )));
+        }
+        let online = listed
+            .iter()
+            .filter(|(_, online)| **online || audience.include_offline);
+        let online = self
+            .keep_pulling(interaction, online.map(|(peer, _)| peer.as_str()).collect())
+            .await?;
+        let allowed = self
+            .authorize(
+                interaction,
+                context,
+                Access::Admit,
+                &online,
+                &admission.input,
+            )
+            .await?;
+        if allowed.peers.is_empty() {
+            return Err(Error::Audience(format!(
+                "audience {id:?} has no eligible peer ({} listed, {} reachable, 0 authorized); check the group's members and the revoked ids",
+                listed.len(),
+                online.len()
+            )));
+        }
+        admission.audience_revision = members.revision;
+        admission.policy_revision = allowed.revision;
+        admission.peers = allowed.peers;
+        Ok(())
+    }
+
+    /// With `offline: exclude`, drops the peers that have a consumer and are not pulling from it.
+    async fn keep_pulling<'a>(
+        &self,
+        interaction: &Interaction,
+        peers: BTreeSet<&'a str>,
+    ) -> Result<BTreeSet<&'a str>, Error> {
+        let (Some(request), Some(consumer), false) = (
+            &interaction.request,
+            &interaction.peer_consumer,
+            interaction.audience.include_offline,
+        ) else {
+            return Ok(peers);
+        };
+        let parameters = request
+            .address
+            .0
+            .iter()
+            .filter(|token| matches!(token, Token::Parameter(..)));
+        if parameters.count() != 1 {
+            // Other parameters may select the consumer, and they are bound only after admission.
+            return Ok(peers);
+        }
+        let filter = request.address.filter();
+        let consumers: Vec<_> = peers
+            .iter()
+            .map(|peer| consumer.of(&filter.replace('*', peer)))
+            .collect();
+        let pulling = self.setup.transport.are_pulling(&consumers).await;
+        let pulling = pulling.map_err(|cause| {
+            Error::Unavailable(format!("cannot tell which peers are online: {cause}"))
+        })?;
+        Ok(peers
+            .into_iter()
+            .zip(pulling)
+            .filter_map(|(peer, pulling)| pulling.then_some(peer))
+            .collect())
+    }
+
+    fn branches(
+        &self,
+        interaction: &Interaction,
+        context: &Context,
+        admission: &Admission,
+    ) -> Result<Vec<BranchRecord>, Error> {
+        let peers = &admission.peers;
+        let addressed = |peer: &String| BranchRecord::new(peer, peer, Branch::NEW);
+        match &interaction.dispatch {
+            Dispatch::Direct if peers.len() > 1 => Err(Error::Audience(format!(
+                "direct dispatch needs one peer, but the audience has {}",
+                peers.len()
+            ))),
+            Dispatch::Direct | Dispatch::Independent => Ok(peers.iter().map(addressed).collect()),
+            Dispatch::OneEligible(adapter) => {
+                let select = find(&self.setup.adapters.selectors, adapter)?;
+                let peer = contain("selector", || select(context, peers, &[]))?;
+                let peer = peer.filter(|peer| peers.contains(peer));
+                let peer = peer.ok_or_else(|| {
+                    Error::Audience("the selection adapter chose no eligible peer".into())
+                })?;
+                Ok(vec![addressed(&peer)])
+            }
+            Dispatch::Branches(input) => manifest(input, admission, Branch::NEW),
+            Dispatch::None(input) => manifest(input, admission, Branch::GATHERED),
+        }
+    }
+}
+
+fn manifest(
+    input: &str,
+    admission: &Admission,
+    initial: Branch,
+) -> Result<Vec<BranchRecord>, Error> {
+    let items = admission.input[input]
+        .as_array()
+        .map_or(&[][..], Vec::as_slice);
+    if !(1..=MAX_BRANCHES).contains(&items.len()) {
+        return Err(Error::Input(format!(
+            "`{input}` must list 1 to {MAX_BRANCHES} branches, not {}",
+            items.len()
+        )));
+    }
+    let mut seen = BTreeSet::new();
+    let mut branches = Vec::new();
+    for (index, item) in items.iter().enumerate() {
+        let [id, peer] =
+            ["branchId", "peerId"].map(|field| item[field].as_str().unwrap_or_default());
+        // The id becomes part of a message header.
+        if !(1..=128).contains(&id.len())
+            || !id.bytes().all(|byte| byte.is_ascii_graphic())
+            || !seen.insert(id)
+        {
+            return Err(Error::Input(format!(
+                "/{input}/{index}/branchId must be unique, and 1 to 128 visible ASCII characters"
+            )));
+        }
+        if !admission.peers.contains(peer) {
+            return Err(Error::Audience(format!(
+                "/{input}/{index}/peerId is not an eligible peer of the audience; check the group's members and the revoked ids"
+            )));
+        }
+        branches.push(BranchRecord::new(id, peer, initial));
+    }
+    Ok(branches)
+}

@@ -1,0 +1,201 @@
+//! Runs one committed step of a pipeline.
+
+use super::bind::matches_any;
+use super::cache::Key;
+use super::ports::{Published, Response};
+use super::record::{Admission, StepAttempt};
+use super::{Error, Executor};
+use domain_core::interaction::Outcome;
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The time that a step has, beyond its own limits, to start and to record its outcome.
+pub(super) const MARGIN_MS: u64 = 10_000;
+
+/// How a step ended.
+#[derive(Clone)]
+pub(super) struct End {
+    pub(super) outcome: Outcome,
+    pub(super) reason: Option<String>,
+    pub(super) output: Option<Value>,
+    pub(super) inherited: Option<(String, String)>,
+}
+
+/// The step that has begun and not ended.
+pub(super) struct Current {
+    pub(super) admission: Arc<Admission>,
+    pub(super) index: usize,
+    pub(super) attempt: StepAttempt,
+    /// Whether this call committed the step.
+    pub(super) first: bool,
+    /// Whether this call occupies one of the scheduler's slots.
+    pub(super) scheduled: bool,
+    pub(super) now_ms: u64,
+}
+
+impl End {
+    pub(super) fn succeeded(output: Option<Value>) -> Self {
+        Self {
+            outcome: Outcome::Succeeded,
+            reason: None,
+            output,
+            inherited: None,
+        }
+    }
+
+    pub(super) fn stopped(outcome: Outcome, reason: impl ToString) -> Self {
+        Self {
+            outcome,
+            reason: Some(reason.to_string()),
+            output: None,
+            inherited: None,
+        }
+    }
+}
+
+impl Current {
+    /// The end of a step whose outcome is unknown, once its time is up.
+    pub(super) fn overdue(&self) -> Option<End> {
+        let reason = "no outcome was recorded in time, so it may or may not have run";
+        (self.now_ms >= self.attempt.until_ms).then(|| End::stopped(Outcome::Indeterminate, reason))
+    }
+}
+
+impl Executor {
+    pub(super) async fn run_interaction(
+        &self,
+        name: &str,
+        current: &Current,
+        cancelled_ms: Option<u64>,
+    ) -> Result<Option<End>, Error> {
+        let interaction = self.interaction(name)?;
+        let mut child = self.child(
+            &current.admission,
+            current.index,
+            name,
+            &current.attempt.input,
+        );
+        let key = self.check_arguments(interaction, &mut child)?;
+        let exists = match self.is_repeated(&self.begin(&key).await?, &child) {
+            Ok(exists) => exists,
+            Err(error) => return Ok(Some(End::stopped(Outcome::Failed, error))),
+        };
+        let durable = interaction.delivery.durable;
+        match (exists, cancelled_ms) {
+            (true, None) => {}
+            (true, Some(_)) => {
+                self.cancel_interaction(&key).await?;
+                self.wake(key.clone());
+            }
+            // Another executor may be about to start the interaction, which must then be cancelled.
+            (false, Some(cancelled_ms)) if durable => {
+                let passed = current.now_ms >= cancelled_ms + MARGIN_MS;
+                return Ok(passed.then(|| End::stopped(Outcome::Cancelled, "cancelled")));
+            }
+            (false, None) if current.first || (durable && current.overdue().is_none()) => {
+                match self.start_interaction(child).await {
+                    Ok(_) => {}
+                    Err(
+                        error @ (Error::Store(_)
+                        | Error::Unavailable(_)
+                        | Error::Evidence(_)
+                        | Error::Unsupported(_)),
+                    ) if durable => {
+                        return Err(error);
+                    }
+                    Err(error) => return Ok(Some(End::stopped(Outcome::Failed, error))),
+                }
+            }
+            (false, _) => return Ok(current.overdue()),
+        }
+        let transaction = self.begin(&key).await?;
+        let record = &transaction.record;
+        let done = record
+            .decision()
+            .filter(|_| record.is_complete() || cancelled_ms.is_some());
+        Ok(done
+            .zip(record.admission.as_ref())
+            .map(|(decision, admission)| End {
+                outcome: decision.outcome,
+                reason: decision.reason.clone(),
+                output: decision.output.clone(),
+                inherited: Some((admission.scope.clone(), admission.policy_revision.clone())),
+            }))
+    }
+
+    pub(super) async fn run_send(
+        &self,
+        name: &str,
+        key: &Key,
+        current: &Current,
+    ) -> Result<Option<End>, Error> {
+        let sender = self.sender(name)?;
+        let repeatable = sender.stream.is_some() && current.overdue().is_none();
+        let Some((subject, payload)) = current
+            .attempt
+            .message
+            .clone()
+            .filter(|_| current.first || repeatable)
+        else {
+            return Ok(current.overdue());
+        };
+        if let Err(revoked) = self.check_principal(&current.admission.principal) {
+            // The stream may have stored an earlier publication of this step.
+            let outcome = if current.first {
+                Outcome::Failed
+            } else {
+                Outcome::Indeterminate
+            };
+            return Ok(Some(End::stopped(outcome, revoked)));
+        }
+        let transport = &self.setup.transport;
+        if let Some(reply) = &sender.reply {
+            if let Err(why) = self.setup.evidence.request_reply(name, current.now_ms) {
+                return Ok(Some(End::stopped(Outcome::Failed, Error::Evidence(why))));
+            }
+            let _released = current.scheduled.then(|| self.release_slot(key));
+            let response = transport
+                .request(
+                    &subject,
+                    payload.as_bytes(),
+                    Duration::from_millis(reply.timeout_ms),
+                )
+                .await;
+            return Ok(Some(match response {
+                Response::Refused(why) => End::stopped(Outcome::Failed, why),
+                Response::Unknown(why) => End::stopped(Outcome::Indeterminate, why),
+                Response::Received(bytes) => {
+                    let value = super::results::parse(&bytes)
+                        .map(|(_, value)| value)
+                        .ok_or_else(|| "it is not JSON".to_owned());
+                    match value.and_then(|value| {
+                        matches_any(self.setup.schemas.as_ref(), &reply.payloads, &value)
+                            .map(|()| value)
+                    }) {
+                        Ok(value) => End::succeeded(Some(value)),
+                        Err(why) => End::stopped(
+                            Outcome::Failed,
+                            format!("the first response is invalid: {why}"),
+                        ),
+                    }
+                }
+            }));
+        }
+        let message = (current.admission).outgoing(sender, current.index, subject, payload);
+        Ok(match transport.publish(&[message]).await.pop() {
+            None => None,
+            Some(Published::Acknowledged) => Some(End::succeeded(None)),
+            Some(Published::Refused(why) | Published::Unknown(why)) if sender.stream.is_some() => {
+                let mut transaction = self.begin(key).await?;
+                transaction.record.progress.last_error = Some(why.clone());
+                self.commit_pipeline(&mut transaction).await?;
+                return Err(Error::Unavailable(format!(
+                    "cannot publish `{name}`: {why}"
+                )));
+            }
+            Some(Published::Refused(why)) => Some(End::stopped(Outcome::Failed, why)),
+            Some(Published::Unknown(why)) => Some(End::stopped(Outcome::Indeterminate, why)),
+        })
+    }
+}

@@ -57,20 +57,17 @@ pub(crate) async fn compare(
         events,
         scopes: 4_000,
     };
-    let mut rates = [[0.0; 5]; 2];
-    for turn in 0..5 {
+    let mut rates = [Vec::new(), Vec::new()];
+    for _ in 0..5 {
         for (binary, rates) in binaries.iter().zip(&mut rates) {
             let scene = Scene::with_binary(binary, topology).await;
             scene.fill(load).await;
-            rates[turn] = measure(&scene, load).await.rate;
+            rates.push(measure(&scene, load).await.rate);
             scene.remove().await;
         }
     }
-    for (name, rates) in ["drain", "baseline_drain"].iter().zip(&mut rates) {
-        rates.sort_by(f64::total_cmp);
-        for (suffix, rank) in [("", 2), ("_min", 0), ("_max", 4)] {
-            report.value(&format!("{name}{suffix}"), rates[rank], "events/s");
-        }
-    }
-    report.ratio("drain_vs_baseline", rates[0][2] / rates[1][2]);
+    let [build, baseline] = rates;
+    let build = report.median("drain", build, "events/s");
+    let baseline = report.median("baseline_drain", baseline, "events/s");
+    report.ratio("drain_vs_baseline", build / baseline);
 }

@@ -41,12 +41,11 @@ pub(crate) async fn measure(events: u32, report: &mut Report) {
     }
     let mut compare = |name: &str, unit, figure: fn(&Drained) -> f64| {
         let [payload, avro] = turns.each_ref().map(|(format, results)| {
-            let mut values: Vec<_> = results.iter().map(figure).collect();
-            values.sort_by(f64::total_cmp);
-            for (suffix, place) in [("", TURNS / 2), ("_min", 0), ("_max", TURNS - 1)] {
-                report.value(&format!("{format}_{name}{suffix}"), values[place], unit);
-            }
-            values[TURNS / 2]
+            report.median(
+                &format!("{format}_{name}"),
+                results.iter().map(figure).collect(),
+                unit,
+            )
         });
         report.ratio(&format!("avro_{name}_vs_payload"), avro / payload);
     };

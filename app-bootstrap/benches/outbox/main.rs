@@ -83,7 +83,11 @@ impl Sizes {
             };
             match argument.as_str() {
                 "--formats" | "--scheduled" | "--appends" => sizes.part = Some(argument),
-                "--baseline" => sizes.baseline = arguments.next(),
+                "--baseline" => {
+                    let path = arguments.next().filter(|path| path.starts_with('/'));
+                    sizes.baseline =
+                        Some(path.expect("--baseline needs the absolute path of a binary"));
+                }
                 "--live" => sizes.live = true,
                 "--rate" => sizes.rate = Some(number()),
                 "--partitions" => sizes.topology.partitions = number().cast_signed(),

@@ -12,6 +12,16 @@ impl Report {
         self.0.insert(name.to_owned(), rounded.into());
     }
 
+    /// Keeps the median and the range of an odd number of turns, and returns the median.
+    pub fn median(&mut self, name: &str, mut turns: Vec<f64>, unit: &str) -> f64 {
+        turns.sort_by(f64::total_cmp);
+        let middle = turns.len() / 2;
+        for (suffix, rank) in [("", middle), ("_min", 0), ("_max", turns.len() - 1)] {
+            self.value(&format!("{name}{suffix}"), turns[rank], unit);
+        }
+        turns[middle]
+    }
+
     /// A figure that is a ratio by its name.
     pub fn ratio(&mut self, name: &str, ratio: f64) {
         self.value(name, ratio, "x");

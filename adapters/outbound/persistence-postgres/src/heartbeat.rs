@@ -123,6 +123,7 @@ impl Heartbeat {
         read: impl Future<Output = Result<Vec<T>, E>>,
     ) -> Result<Vec<T>, E> {
         let reads = self.with(consumer, |one| Arc::clone(&one.reads));
+        // The version is read after the wait, because a result that arrives meanwhile can make the read unnecessary.
         let _permit = reads.acquire().await;
         let (version, drained) = self.with(consumer, |one| {
             (one.version(&partition), one.drained.remove(&partition))

@@ -79,10 +79,11 @@ fn accepts_passwords_tokens_and_nkeys() {
             plan(&plant, &nats.url(), &["--nkey", &stranger]),
         ] {
             assert_rejected(&ended, 9, "authorization violation");
+            // The bundle's warnings come first.
             assert_eq!(
-                ended.err,
+                ended.err.lines().last().unwrap(),
                 "countersign: cannot connect to the NATS server: authorization violation; check the user and password, \
-                 token, NKey or credentials file\n"
+                 token, NKey or credentials file"
             );
         }
         let nats = Nats::configured(version, "authorization { token: hunter4 }");

@@ -168,6 +168,11 @@ fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Ve
     let depths = &snapshot.deployment.depth.destinations;
     let pending = (depths.iter()).find(|one| one.destination == name && one.events > 0);
     let (mut found, paused) = (Vec::new(), snapshot.is_paused(name));
+    let verifying = snapshot
+        .accounts
+        .iter()
+        .find(|account| account.topic_pending && account.destination.as_ref() == Some(&id));
+    let error = verifying.and_then(|account| account.topic_error.as_deref());
     if snapshot.relays_of(name).next().is_none() {
         // If no relay has a lease, the cause is reported once for all destinations.
         let relays = &snapshot.deployment.inventory.relays;
@@ -175,9 +180,10 @@ fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Ve
             let unserved = RouteProblem::new(id.clone(), RouteProblemKind::Unserved);
             found.push(routes::finding(&unserved));
         }
-        // A starting relay is only a notice, which must not hide a restore.
-        if destination.replaced && relays.iter().any(LiveRelay::is_starting) {
-            found.push(Finding::verification_pending(about(), None));
+        // A starting relay is only a notice, which must not hide a restore. It may begin to verify before its first lease.
+        let is_unverified = destination.replaced || verifying.is_some();
+        if is_unverified && relays.iter().any(LiveRelay::is_starting) {
+            found.push(Finding::verification_pending(about(), error));
         }
         return found;
     }
@@ -190,12 +196,7 @@ fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Ve
     if paused && unseen > UNSEEN_SECONDS && snapshot.relays_of(name).any(|relay| !relay.blocked) {
         found.push(Finding::topic_unseen(about(), &destination.topic, unseen));
     }
-    let verifying = snapshot
-        .accounts
-        .iter()
-        .find(|account| account.topic_pending && account.destination.as_ref() == Some(&id));
     if destination.replaced && is_reconciled(name, snapshot) || verifying.is_some() {
-        let error = verifying.and_then(|account| account.topic_error.as_deref());
         found.push(Finding::verification_pending(about(), error));
     }
     found

@@ -1,7 +1,7 @@
 use super::problems::of;
 use super::{Snapshot, Status};
-use crate::health::About;
 use crate::health::jobs::Waiting;
+use crate::health::{About, Finding};
 use crate::operator::ports::reconciliation::{Account, NotChecked};
 use crate::operator::ports::status::{LiveRelay, PublishedDestination, ReportedFinding};
 use crate::operator::ports::{Fence, OutboxStatus, SubscriptionStatus};
@@ -142,6 +142,27 @@ fn is_unhealthy_from_a_topics_replacement_until_its_verification() {
         ..account(None)
     });
     assert_eq!(codes(&snapshot), ["VERIFICATION_PENDING"]);
+}
+
+#[test]
+fn a_starting_relay_does_not_hide_a_verification() {
+    let mut snapshot = snapshot();
+    snapshot.deployment.inventory.relays = vec![LiveRelay {
+        blocked: true,
+        findings: vec![Finding::relay_starting().into()],
+        ..LiveRelay::default()
+    }];
+    for (replaced, topic_pending) in [(false, false), (true, false), (false, true)] {
+        snapshot.deployment.inventory.destinations[0].replaced = replaced;
+        snapshot.accounts = vec![Account {
+            topic_pending,
+            ..account(None)
+        }];
+        let is_reported = codes(&snapshot)
+            .iter()
+            .any(|code| code == "VERIFICATION_PENDING");
+        assert_eq!(is_reported, replaced || topic_pending);
+    }
 }
 
 #[test]

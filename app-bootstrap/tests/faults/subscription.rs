@@ -61,19 +61,28 @@ async fn accounts_for_every_record_of_a_short_seed() {
     run(Bounds::of_environment().seed, Setup::Default).await;
 }
 
+/// Twenty seeds in one test would reach its time limit on a busy machine.
 mod release_tier {
-    #[tokio::test(flavor = "multi_thread")]
-    async fn accounts_for_every_record_of_twenty_seeds() {
-        for seed in 2..22 {
-            super::run(seed, super::Setup::Default).await;
-        }
+    macro_rules! seeds {
+        ($($name:ident: $seeds:expr, $setup:ident;)*) => {$(
+            #[tokio::test(flavor = "multi_thread")]
+            async fn $name() {
+                for seed in $seeds {
+                    super::run(seed, super::Setup::$setup).await;
+                }
+            }
+        )*};
     }
 
-    #[tokio::test(flavor = "multi_thread")]
-    async fn accounts_for_every_record_of_twenty_seeds_with_a_small_budget() {
-        for seed in 2..22 {
-            super::run(seed, super::Setup::SmallBudget).await;
-        }
+    seeds! {
+        accounts_for_every_record_of_seeds_2_to_6: 2..=6, Default;
+        accounts_for_every_record_of_seeds_7_to_11: 7..=11, Default;
+        accounts_for_every_record_of_seeds_12_to_16: 12..=16, Default;
+        accounts_for_every_record_of_seeds_17_to_21: 17..=21, Default;
+        accounts_for_every_record_of_seeds_2_to_6_with_a_small_budget: 2..=6, SmallBudget;
+        accounts_for_every_record_of_seeds_7_to_11_with_a_small_budget: 7..=11, SmallBudget;
+        accounts_for_every_record_of_seeds_12_to_16_with_a_small_budget: 12..=16, SmallBudget;
+        accounts_for_every_record_of_seeds_17_to_21_with_a_small_budget: 17..=21, SmallBudget;
     }
 }
 

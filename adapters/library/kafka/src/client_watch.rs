@@ -5,7 +5,7 @@
 //!
 //! Invariant: a client is replaced only after the [`ClusterWatch`] has reached the cluster, so an outage creates no clients.
 
-use crate::cluster_watch::{ClusterWatch, lock};
+use crate::cluster_watch::{ClusterWatch, id_at, lock};
 use crate::connection::Connection;
 use crate::ffi::cluster_id;
 use crate::thread::on_thread;
@@ -13,7 +13,7 @@ use domain_core::failure::{Certainty, Failure, FailureClass};
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::error::{KafkaError, KafkaResult};
-use rdkafka::metadata::MetadataBroker;
+use rdkafka::metadata::{Metadata, MetadataBroker};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
@@ -56,6 +56,8 @@ struct State {
     connections: u64,
     /// By topic, the partitions whose leader has named its cluster since the client's latest connection.
     confirmed: BTreeMap<String, BTreeSet<i32>>,
+    /// By topic, each broker's address and the partitions that it leads.
+    leaders: BTreeMap<String, Vec<(String, Vec<i32>)>>,
 }
 
 impl ClientWatch {
@@ -220,7 +222,7 @@ impl ClientWatch {
 
     fn check<C: ClientContext>(&self, client: &Client<C>, topic: &str) {
         let start = Instant::now();
-        let metadata = client.fetch_metadata(Some(topic), CHECK_TIMEOUT);
+        let metadata = self.metadata(client, topic, CHECK_TIMEOUT);
         let (is_foreign, now) = (self.is_foreign(client), Instant::now());
         let brokers = metadata.as_ref().map_or(&[][..], |found| found.brokers());
         let mut state = lock(&self.state);
@@ -291,15 +293,64 @@ impl ClientWatch {
                 break;
             }
             before = connections();
-            if let Ok(found) = client.fetch_metadata(Some(topic), left)
+            if let Ok(found) = self.metadata(client, topic, left)
                 && !self.is_foreign(client)
             {
-                let all = found.topics().iter().flat_map(|topic| topic.partitions());
-                let led = all.filter(|one| one.leader() == found.orig_broker_id());
-                self.mark_confirmed(topic, led.map(|one| one.id()), before);
+                self.mark_confirmed(topic, led_by(&found, found.orig_broker_id()), before);
             }
         }
+        if !self.is_confirmed(topic, partitions) {
+            self.confirm_addresses(client, topic, partitions);
+        }
         self.mark_confirmed(topic, partitions.iter().copied(), before);
+    }
+
+    /// Asks each unconfirmed leader through a fresh client. The client's own Metadata requests never go to a broker that has
+    /// been idle for a second longer than another, as it is after a slow acknowledgement.
+    fn confirm_addresses<C: ClientContext>(
+        &self,
+        client: &Client<C>,
+        topic: &str,
+        partitions: &[i32],
+    ) {
+        let (leaders, start) = (
+            lock(&self.state).leaders.get(topic).cloned(),
+            Instant::now(),
+        );
+        for (address, led) in leaders.unwrap_or_default() {
+            let wanted = Vec::from_iter(partitions.iter().copied().filter(|one| led.contains(one)));
+            let left = LEADER_TIMEOUT.saturating_sub(start.elapsed());
+            if self.is_confirmed(topic, &wanted) || self.is_foreign(client) || left.is_zero() {
+                continue;
+            }
+            let before = lock(&self.state).connections;
+            let ids = id_at(&self.login, &address, left).zip(cluster_id(client, Duration::ZERO));
+            if ids.is_some_and(|(found, own)| found != own) {
+                lock(&self.state)
+                    .foreign_at
+                    .get_or_insert_with(Instant::now);
+            }
+            self.mark_confirmed(topic, led.into_iter(), before);
+        }
+    }
+
+    /// Fetches a topic's metadata, and remembers its leaders.
+    fn metadata<C: ClientContext>(
+        &self,
+        client: &Client<C>,
+        topic: &str,
+        timeout: Duration,
+    ) -> KafkaResult<Metadata> {
+        let found = client.fetch_metadata(Some(topic), timeout)?;
+        let leader = |broker| {
+            (
+                address(broker),
+                led_by(&found, MetadataBroker::id(broker)).collect(),
+            )
+        };
+        let leaders = found.brokers().iter().map(leader).collect();
+        lock(&self.state).leaders.insert(topic.to_owned(), leaders);
+        Ok(found)
     }
 
     fn mark_confirmed(&self, topic: &str, partitions: impl Iterator<Item = i32>, connections: u64) {
@@ -320,6 +371,15 @@ impl ClientWatch {
             .iter()
             .all(|one| confirmed.is_some_and(|all| all.contains(one)))
     }
+}
+
+fn led_by(metadata: &Metadata, broker: i32) -> impl Iterator<Item = i32> {
+    let all = metadata
+        .topics()
+        .iter()
+        .flat_map(|topic| topic.partitions());
+    all.filter(move |one| one.leader() == broker)
+        .map(|one| one.id())
 }
 
 fn address(broker: &MetadataBroker) -> String {

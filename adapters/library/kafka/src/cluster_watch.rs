@@ -245,9 +245,18 @@ impl ClusterWatch {
     }
 }
 
+/// The cluster that a fresh client finds at an address; `None` if none is named in time.
+pub(crate) fn id_at(login: &Connection, address: &str, within: Duration) -> Option<String> {
+    ask_within(login, &[address.to_owned()], within)?.id
+}
+
+fn ask(login: &Connection, addresses: &[String]) -> Option<Answer> {
+    ask_within(login, addresses, login.timeout)
+}
+
 /// Connects to each address about once, and returns the first answer. A new client asks for the brokers by itself. A
 /// request of ours could go to an advertised address instead.
-fn ask(login: &Connection, addresses: &[String]) -> Option<Answer> {
+fn ask_within(login: &Connection, addresses: &[String], limit: Duration) -> Option<Answer> {
     let mut config = login.client_config();
     config.set("reconnect.backoff.ms", "500");
     let client = login
@@ -259,7 +268,7 @@ fn ask(login: &Connection, addresses: &[String]) -> Option<Answer> {
         )
         .ok()?;
     let start = Instant::now();
-    while start.elapsed() < login.timeout {
+    while start.elapsed() < limit {
         let asked_at = Instant::now();
         let id = cluster_id(client.client(), POLL);
         // It returns early without an id only if the metadata has none.

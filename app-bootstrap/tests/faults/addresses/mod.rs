@@ -4,6 +4,7 @@
 //! right cluster, and then the receiver in key order or the dead-letter topic. Only if another cluster takes every address
 //! may an event go there instead, and the product must then name it.
 
+mod confirmation;
 mod network;
 
 use crate::scene::{LIMIT, PARTITIONS, Scene, Serving, consumer, eventually, leaders, within};

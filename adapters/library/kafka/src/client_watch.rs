@@ -54,6 +54,8 @@ struct State {
     foreign_at: Option<Instant>,
     log_lines: u64,
     connections: u64,
+    /// When it last lost a connection to an advertised broker.
+    disconnected_at: Option<Instant>,
     /// By topic, the partitions whose leader has named its cluster since the client's latest connection.
     confirmed: BTreeMap<String, BTreeSet<i32>>,
     /// By topic, each broker's address and the partitions that it leads.
@@ -89,10 +91,11 @@ impl ClientWatch {
                 state.connections += 1;
                 state.confirmed.clear();
             }
-            // The id has changed, and may have changed back since.
-            (RDKafkaLogLevel::Warning, "CLUSTERID") => {
-                state.foreign_at = state.foreign_at.or(Some(Instant::now()))
+            (_, "STATE") if line.ends_with("UP -> DOWN") && !line.contains("/bootstrap") => {
+                state.disconnected_at = Some(Instant::now());
             }
+            // The id has changed, and may have changed back since.
+            (RDKafkaLogLevel::Warning, "CLUSTERID") => self.mark_foreign(&mut state),
             (RDKafkaLogLevel::Debug, _) => {}
             _ => tracing::debug!(facility, line, "kafka client"),
         }
@@ -120,9 +123,16 @@ impl ClientWatch {
                 .chain(&state.pinned)
                 .any(|expected| *expected != actual)
         }) {
-            state.foreign_at.get_or_insert_with(Instant::now);
+            self.mark_foreign(&mut state);
         }
         state.foreign_at.is_some()
+    }
+
+    fn mark_foreign(&self, state: &mut State) {
+        if state.foreign_at.is_none() {
+            state.foreign_at = Some(Instant::now());
+            self.cluster.report_foreign();
+        }
     }
 
     /// Whether the client has reached another cluster, or has failed its latest check.
@@ -285,6 +295,9 @@ impl ClientWatch {
         partitions: &[i32],
         start: Instant,
     ) {
+        if self.is_confirmed(topic, partitions) {
+            return;
+        }
         let connections = || lock(&self.state).connections;
         let mut before = connections();
         for _ in 0..LEADER_REQUESTS {
@@ -296,13 +309,27 @@ impl ClientWatch {
             if let Ok(found) = self.metadata(client, topic, left)
                 && !self.is_foreign(client)
             {
+                self.distrust_lost_connection(start);
                 self.mark_confirmed(topic, led_by(&found, found.orig_broker_id()), before);
             }
         }
         if !self.is_confirmed(topic, partitions) {
             self.confirm_addresses(client, topic, partitions);
         }
+        self.distrust_lost_connection(start);
         self.mark_confirmed(topic, partitions.iter().copied(), before);
+    }
+
+    /// A broker that has answered and then disconnected cannot be asked, and its address may have changed hands since. That
+    /// counts only while another cluster is known to be present, or every unstable network would cause duplicates.
+    fn distrust_lost_connection(&self, answered_at: Instant) {
+        let mut state = lock(&self.state);
+        let was_lost = state
+            .disconnected_at
+            .is_some_and(|at| at + LEADER_TIMEOUT >= answered_at);
+        if was_lost && self.cluster.has_foreign_address() {
+            state.foreign_at.get_or_insert_with(Instant::now);
+        }
     }
 
     /// Asks each unconfirmed leader through a fresh client. The client's own Metadata requests never go to a broker that has
@@ -326,9 +353,7 @@ impl ClientWatch {
             let before = lock(&self.state).connections;
             let ids = id_at(&self.login, &address, left).zip(cluster_id(client, Duration::ZERO));
             if ids.is_some_and(|(found, own)| found != own) {
-                lock(&self.state)
-                    .foreign_at
-                    .get_or_insert_with(Instant::now);
+                self.mark_foreign(&mut lock(&self.state));
             }
             self.mark_confirmed(topic, led.into_iter(), before);
         }

@@ -22,6 +22,8 @@ const FAILING_INTERVAL: Duration = Duration::from_secs(2);
 const AWAITED_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a client counts as failing after it has said so. It may be blocked in a request meanwhile.
 const ALERT: Duration = Duration::from_secs(15);
+/// How long another cluster is assumed to be at a broker's address after a client has found it.
+const FOREIGN_PRESENCE: Duration = Duration::from_secs(30);
 /// How long the fresh client waits for metadata before its errors are read.
 const POLL: Duration = Duration::from_millis(100);
 
@@ -58,6 +60,8 @@ struct State {
     logins: VecDeque<Weak<Connection>>,
     alerted_at: Option<Instant>,
     is_awaited: bool,
+    /// When a client last reached another cluster.
+    foreign_at: Option<Instant>,
 }
 
 struct Answer {
@@ -141,6 +145,18 @@ impl ClusterWatch {
     pub(crate) fn alert(&self) {
         lock(&self.state).alerted_at = Some(Instant::now());
         self.changed.notify_all();
+    }
+
+    /// Notes that a client has reached another cluster.
+    pub(crate) fn report_foreign(&self) {
+        lock(&self.state).foreign_at = Some(Instant::now());
+    }
+
+    /// Whether any client has recently reached another cluster.
+    pub(crate) fn has_foreign_address(&self) -> bool {
+        lock(&self.state)
+            .foreign_at
+            .is_some_and(|at| at.elapsed() < FOREIGN_PRESENCE)
     }
 
     /// Notes that the brokers have just accepted this login.

@@ -1,7 +1,7 @@
 //! How a client finds out that a leader's address belongs to another cluster.
 
 use super::network::{Fault, Network};
-use crate::scene::LIMIT;
+use crate::scene::{LIMIT, eventually};
 use crate::server::Server;
 use library_kafka::{Connection, WatchedConsumer};
 use rdkafka::consumer::Consumer as _;
@@ -9,7 +9,7 @@ use testkit::kafka::brokers::{Brokers, Door};
 use testkit::kafka::topic::Topic;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn checks_a_leader_that_gets_none_of_the_clients_metadata_requests() {
+async fn distrusts_another_cluster_that_gets_no_metadata_request() {
     let other = Server::other_kafka();
     let (brokers, _turn) = Brokers::exclusive().await;
     let brokers = brokers.addresses(Door::Plain);
@@ -21,25 +21,39 @@ async fn checks_a_leader_that_gets_none_of_the_clients_metadata_requests() {
         .await;
 
     let connection = Connection::plaintext(&[&network.listed().to_string()]);
-    let client = WatchedConsumer::new(&connection, &connection.client_config()).unwrap();
-    client.fetch_watermarks(&topic, 0, LIMIT).unwrap();
-    let metadata = client.fetch_metadata(Some(&topic), LIMIT).unwrap();
-    let partitions = metadata.topics()[0].partitions();
-    let leader = partitions
-        .iter()
-        .find(|one| one.id() == 1)
-        .unwrap()
-        .leader();
-    network
-        .begin(Fault::OtherCluster, leader.try_into().unwrap())
-        .await;
+    let ask_leader =
+        |client: &WatchedConsumer, partition| client.fetch_watermarks(&topic, partition, LIMIT);
+    let [first, second, earlier] = [(); 3].map(|()| {
+        let client = WatchedConsumer::new(&connection, &connection.client_config()).unwrap();
+        ask_leader(&client, 0).unwrap();
+        client
+    });
+    let assert_distrusted = |client: &WatchedConsumer| {
+        let reason = client.verify(&topic, &[1]).unwrap_err().reason;
+        assert!(reason.contains("another Kafka cluster"), "{reason}");
+    };
+    let metadata = first.fetch_metadata(Some(&topic), LIMIT).unwrap();
+    let mut partitions = metadata.topics()[0].partitions().iter();
+    let leader = partitions.find(|one| one.id() == 1).unwrap().leader();
+    let leader = leader.try_into().unwrap();
+    let disconnect_after_an_answer = async |network: &mut Network, client: &WatchedConsumer| {
+        eventually("the leader answers", async || ask_leader(client, 1).ok()).await;
+        network.begin(Fault::Refuse, leader).await;
+        network.end(Fault::Refuse, leader).await;
+        eventually("the leader is back", async || ask_leader(client, 1).ok()).await;
+    };
 
-    // The first partition's leader is now the most recently used broker.
-    client.fetch_watermarks(&topic, 0, LIMIT).unwrap();
-    client.verify(&topic, &[0, 2]).unwrap();
-    let failure = client.verify(&topic, &[1]).unwrap_err();
-    assert!(
-        failure.reason.contains("another Kafka cluster"),
-        "{failure:?}"
-    );
+    // A lost connection alone is no reason for distrust.
+    disconnect_after_an_answer(&mut network, &earlier).await;
+    earlier.verify(&topic, &[0, 1, 2]).unwrap();
+
+    // Metadata requests go to the brokers that were used last.
+    network.begin(Fault::OtherCluster, leader).await;
+    ask_leader(&first, 0).unwrap();
+    assert_distrusted(&first);
+    network.end(Fault::OtherCluster, leader).await;
+
+    // The same answer may now have come from the other cluster, just before it left.
+    disconnect_after_an_answer(&mut network, &second).await;
+    assert_distrusted(&second);
 }

@@ -79,11 +79,14 @@ fn accepts_passwords_tokens_and_nkeys() {
             plan(&plant, &nats.url(), &["--nkey", &stranger]),
         ] {
             assert_rejected(&ended, 9, "authorization violation");
-            // The bundle's warnings come first.
             assert_eq!(
-                ended.err.lines().last().unwrap(),
-                "countersign: cannot connect to the NATS server: authorization violation; check the user and password, \
-                 token, NKey or credentials file"
+                ended.err,
+                "countersign: warning: planner/asyncapi/asyncapi.yaml:52:7: INTERACTION_RETENTION at \
+                 /x-nats-contract/interactions/inspect/resultOperation\n  \
+                 Requests and results share stream CREW, so later requests can fill it and make accepted operations fail. \
+                 Give the results their own stream.\n\
+                 countersign: cannot connect to the NATS server: authorization violation; check the user and password, \
+                 token, NKey or credentials file\n"
             );
         }
         let nats = Nats::configured(version, "authorization { token: hunter4 }");

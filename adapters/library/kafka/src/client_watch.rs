@@ -8,10 +8,12 @@
 use crate::cluster_watch::{ClusterWatch, id_at, lock};
 use crate::connection::Connection;
 use crate::ffi::cluster_id;
+use crate::probe::Diagnostics;
 use crate::thread::on_thread;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::metadata::{Metadata, MetadataBroker};
 use rdkafka::types::RDKafkaErrorCode as Code;
@@ -27,7 +29,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The limits for hearing from a leader. librdkafka sends each Metadata request to a random recently used broker.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
-const LEADER_REQUESTS: usize = 200;
+const LEADER_REQUESTS: usize = 20;
 
 /// The health of one client. The client's context must pass its log lines to [`Self::log`].
 #[doc(hidden)]
@@ -58,9 +60,12 @@ struct State {
     disconnected_at: Option<Instant>,
     /// By topic, the partitions whose leader has named its cluster since the client's latest connection.
     confirmed: BTreeMap<String, BTreeSet<i32>>,
-    /// By topic, each broker's address and the partitions that it leads.
-    leaders: BTreeMap<String, Vec<(String, Vec<i32>)>>,
+    /// By topic.
+    leaders: BTreeMap<String, Leaders>,
 }
+
+/// Each broker's address, and the partitions that it leads.
+type Leaders = Vec<(String, Vec<i32>)>;
 
 impl ClientWatch {
     /// Prepares the watch of a client that is about to be created from `config`.
@@ -309,27 +314,13 @@ impl ClientWatch {
             if let Ok(found) = self.metadata(client, topic, left)
                 && !self.is_foreign(client)
             {
-                self.distrust_lost_connection(start);
-                self.mark_confirmed(topic, led_by(&found, found.orig_broker_id()), before);
+                self.mark_confirmed(topic, led_by(&found, found.orig_broker_id()), before, start);
             }
         }
         if !self.is_confirmed(topic, partitions) {
-            self.confirm_addresses(client, topic, partitions);
+            self.confirm_addresses(client, topic, partitions, start);
         }
-        self.distrust_lost_connection(start);
-        self.mark_confirmed(topic, partitions.iter().copied(), before);
-    }
-
-    /// A broker that has answered and then disconnected cannot be asked, and its address may have changed hands since. That
-    /// counts only while another cluster is known to be present, or every unstable network would cause duplicates.
-    fn distrust_lost_connection(&self, answered_at: Instant) {
-        let mut state = lock(&self.state);
-        let was_lost = state
-            .disconnected_at
-            .is_some_and(|at| at + LEADER_TIMEOUT >= answered_at);
-        if was_lost && self.cluster.has_foreign_address() {
-            state.foreign_at.get_or_insert_with(Instant::now);
-        }
+        self.mark_confirmed(topic, partitions.iter().copied(), before, start);
     }
 
     /// Asks each unconfirmed leader through a fresh client. The client's own Metadata requests never go to a broker that has
@@ -339,12 +330,13 @@ impl ClientWatch {
         client: &Client<C>,
         topic: &str,
         partitions: &[i32],
+        answered_at: Instant,
     ) {
-        let (leaders, start) = (
-            lock(&self.state).leaders.get(topic).cloned(),
-            Instant::now(),
-        );
-        for (address, led) in leaders.unwrap_or_default() {
+        if self.is_foreign(client) {
+            return;
+        }
+        let start = Instant::now();
+        for (address, led) in self.leaders(topic).unwrap_or_default() {
             let wanted = Vec::from_iter(partitions.iter().copied().filter(|one| led.contains(one)));
             let left = LEADER_TIMEOUT.saturating_sub(start.elapsed());
             if self.is_confirmed(topic, &wanted) || self.is_foreign(client) || left.is_zero() {
@@ -355,8 +347,23 @@ impl ClientWatch {
             if ids.is_some_and(|(found, own)| found != own) {
                 self.mark_foreign(&mut lock(&self.state));
             }
-            self.mark_confirmed(topic, led.into_iter(), before);
+            self.mark_confirmed(topic, led.into_iter(), before, answered_at);
         }
+    }
+
+    /// A topic's last known leaders. If the client has not fetched any yet, a fresh client does.
+    fn leaders(&self, topic: &str) -> Option<Leaders> {
+        let known = || lock(&self.state).leaders.get(topic).cloned();
+        known().or_else(|| {
+            let (config, context) = (self.login.client_config(), Diagnostics::default());
+            let fresh = self
+                .login
+                .create(&config, context, BaseConsumer::client)
+                .ok()?;
+            self.metadata(fresh.client(), topic, LEADER_TIMEOUT).ok()?;
+            let is_foreign = self.is_foreign(fresh.client());
+            known().filter(|_| !is_foreign)
+        })
     }
 
     /// Fetches a topic's metadata, and remembers its leaders.
@@ -378,8 +385,23 @@ impl ClientWatch {
         Ok(found)
     }
 
-    fn mark_confirmed(&self, topic: &str, partitions: impl Iterator<Item = i32>, connections: u64) {
+    /// Records a confirmation, unless the client has connected again since it counted `connections`.
+    fn mark_confirmed(
+        &self,
+        topic: &str,
+        partitions: impl Iterator<Item = i32>,
+        connections: u64,
+        answered_at: Instant,
+    ) {
         let mut state = lock(&self.state);
+        // A broker that has answered and then disconnected cannot be asked, and its address may have changed hands since. That
+        // counts only while another cluster is known to be present, or every unstable network would cause duplicates.
+        let was_lost = state
+            .disconnected_at
+            .is_some_and(|at| at + LEADER_TIMEOUT >= answered_at);
+        if was_lost && self.cluster.has_foreign_address() {
+            state.foreign_at.get_or_insert_with(Instant::now);
+        }
         if state.connections == connections {
             state
                 .confirmed

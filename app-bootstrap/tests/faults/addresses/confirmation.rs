@@ -3,8 +3,9 @@
 use super::network::{Fault, Network};
 use crate::scene::{LIMIT, eventually};
 use crate::server::Server;
-use library_kafka::{Connection, WatchedConsumer};
-use rdkafka::consumer::Consumer as _;
+use library_kafka::{ClientWatch, Connection, WatchedConsumer};
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use std::time::Instant;
 use testkit::kafka::brokers::{Brokers, Door};
 use testkit::kafka::topic::Topic;
 
@@ -28,6 +29,8 @@ async fn distrusts_another_cluster_that_gets_no_metadata_request() {
         ask_leader(&client, 0).unwrap();
         client
     });
+    let unchecked: BaseConsumer = connection.client_config().create().unwrap();
+    unchecked.fetch_watermarks(&topic, 0, LIMIT).unwrap();
     let assert_distrusted = |client: &WatchedConsumer| {
         let reason = client.verify(&topic, &[1]).unwrap_err().reason;
         assert!(reason.contains("another Kafka cluster"), "{reason}");
@@ -51,6 +54,12 @@ async fn distrusts_another_cluster_that_gets_no_metadata_request() {
     network.begin(Fault::OtherCluster, leader).await;
     ask_leader(&first, 0).unwrap();
     assert_distrusted(&first);
+
+    // This watch knows no leaders yet, and has no time left to ask through its own client.
+    let watch = ClientWatch::new(&connection, &mut connection.client_config()).unwrap();
+    let long_ago = Instant::now().checked_sub(LIMIT).unwrap();
+    watch.confirm_leaders(unchecked.client(), &topic, &[1], long_ago);
+    assert!(watch.is_foreign(unchecked.client()));
     network.end(Fault::OtherCluster, leader).await;
 
     // The same answer may now have come from the other cluster, just before it left.

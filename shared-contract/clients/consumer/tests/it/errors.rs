@@ -41,26 +41,25 @@ async fn fail(tx: &mut Transaction, key: &str, calls: &AtomicU32) -> anyhow::Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_error_has_its_own_cause_with_and_without_anyhow() {
-    for through_anyhow in [true, false] {
+    // Five failing keys would open the circuit breaker, which holds no event until another one succeeds.
+    let groups = [(&CAUSES[..3], "later"), (&CAUSES[3..], "wrapped")];
+    let cases = groups.map(|group| [(group, true), (group, false)]);
+    for ((causes, postponed), through_anyhow) in cases.concat() {
         let scene = Scene::new().await;
         let trigger = "CREATE FUNCTION reject() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'rejected'; END $$;
             CREATE CONSTRAINT TRIGGER reject AFTER INSERT ON bad INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION reject()";
         scene.pool.execute(trigger).await.unwrap();
-        for key in CAUSES
-            .map(|(key, _)| key)
-            .into_iter()
-            .chain(["later", "wrapped"])
-        {
+        for key in causes.iter().map(|(key, _)| *key).chain([postponed]) {
             scene.order(key, 1);
         }
         scene.flush();
-        let calls = Arc::new([AtomicU32::new(0), AtomicU32::new(0)]);
+        let calls = Arc::new(AtomicU32::new(0));
         let mut policy = Policy::default();
         policy.retry_schedule = vec![Duration::from_millis(10)];
         let consumer = Consumer::with_pool("notes", &scene.pool)
             .handle(async move |tx, order: Received<OrderPlaced>| {
                 let key = order.event.aggregate.id().as_str();
-                let failed = fail(tx, key, &calls[usize::from(key == "later")]).await;
+                let failed = fail(tx, key, &calls).await;
                 failed.map_err(|error| match through_anyhow {
                     true => error.into(),
                     false => error.reallocate_into_boxed_dyn_error_without_backtrace(),
@@ -70,7 +69,7 @@ async fn each_error_has_its_own_cause_with_and_without_anyhow() {
             .subscribe(scene.configuration())
             .unwrap();
         let finished = async {
-            scene.held(CAUSES.len()).await;
+            scene.held(causes.len()).await;
             let count = "SELECT count(*) FROM countersign.inbox_consumption";
             crate::scene::eventually("every event is applied or held", async || {
                 let applied: i64 = sqlx::query_scalar(count)
@@ -78,7 +77,7 @@ async fn each_error_has_its_own_cause_with_and_without_anyhow() {
                     .await
                     .unwrap();
                 let held = i64::try_from(scene.holds().await.len()).unwrap();
-                (applied + held == 8).then_some(())
+                (applied + held == 4).then_some(())
             })
             .await;
         };
@@ -91,8 +90,8 @@ async fn each_error_has_its_own_cause_with_and_without_anyhow() {
                 .into_iter()
                 .map(|hold| hold.trouble.reason),
         );
-        assert_eq!(scene.count().await, 2, "{reasons:#?}");
-        for (key, cause) in CAUSES {
+        assert_eq!(scene.count().await, 1, "{reasons:#?}");
+        for (key, cause) in causes {
             assert!(
                 reasons.iter().any(|reason| reason.contains(cause)),
                 "{key}: {reasons:#?}"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the type generator recipes of docs/guides/recipes.md against the contract from `countersign init`, and checks
+# Runs the type generator recipes of docs/guides/contracts.md against the contract from `countersign init`, and checks
 # the event that each one stores. Arguments select languages: Python, TypeScript, Java or Go; the default is all four.
 set -euo pipefail
 shopt -s inherit_errexit
@@ -14,14 +14,15 @@ drop_database() { sql "$server" --command "DROP DATABASE IF EXISTS $database WIT
 trap 'rm -rf "$work"; drop_database' EXIT
 
 # block LANGUAGE: prints the code block in LANGUAGE from the current recipe's section, and fails if there is none.
+# The commands are in `bash` blocks, because CI runs all the `sh` blocks of that page as one script.
 block() {
     awk -v heading="### $recipe" -v fence="\`\`\`$1" '
         /^```$/ { inside = 0 }
         inside { print; found = 1; next }
         /^##+ / { section = ($0 == heading) }
         section && $0 == fence { inside = 1 }
-        END { if (!found) { print "recipes.md has no " fence " block under " heading > "/dev/stderr"; exit 1 } }
-    ' "$root/docs/guides/recipes.md"
+        END { if (!found) { print "contracts.md has no " fence " block under " heading > "/dev/stderr"; exit 1 } }
+    ' "$root/docs/guides/contracts.md"
 }
 
 recipe_Python() {
@@ -29,7 +30,7 @@ recipe_Python() {
     code=$(block python)
     python3 -m venv venv
     venv/bin/pip install --no-compile 'psycopg[binary]' "$clients/python"
-    block sh | bash -e
+    block bash | bash -e
     python - <<PYTHON
 import os, psycopg
 from countersign import Outbox
@@ -47,7 +48,7 @@ recipe_TypeScript() {
     (cd "$work/source" && npm install --ignore-scripts && npm pack --pack-destination "$work")
     echo '{"type": "module"}' > package.json
     npm install "$work"/countersign-*.tgz pg@8 @types/pg@8 @types/node@20 typescript@5.9
-    block sh | bash -e
+    block bash | bash -e
     cat > main.ts <<TYPESCRIPT
 import pg from "pg";
 import { Outbox } from "countersign";
@@ -123,7 +124,7 @@ recipe_Go() {
     code=$(block go)
     go mod init shop
     go mod edit -require countersign@v0.1.0 -replace "countersign=$clients/go"
-    block sh | bash -e
+    block bash | bash -e
     cat > main.go <<GO
 package main
 import ("context"; "countersign"; "os"; "github.com/jackc/pgx/v5")

@@ -3,10 +3,12 @@
 use crate::scene::{Scene, eventually};
 use std::process::{Command, Output};
 
-const GUIDE: &str = include_str!("../../../../docs/guides/many-databases.md");
+const GUIDE: &str = include_str!("../../../../docs/guides/deployment.md");
 
 fn blocks(language: &str) -> Vec<&'static str> {
-    let blocks = GUIDE.split("```");
+    let mut sections = GUIDE.split("\n## ");
+    let section = sections.find(|text| text.starts_with("A database per tenant or shard\n"));
+    let blocks = section.unwrap().split("```");
     Vec::from_iter(blocks.filter_map(|block| block.strip_prefix(language)))
 }
 

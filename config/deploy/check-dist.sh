@@ -57,14 +57,21 @@ project() { mkdir -p "$work/$1" && cd "$work/$1"; }
 append_from_guide() {
     sed -n "/^### $1\$/,/^\`\`\`\$/p" "$root/docs/guides/development.md" | sed '1,/countersign dev/d; $d' | bash -e
 }
+# Messages and runbooks cite these pages.
+check_manual() {
+    diff --recursive "$root/docs" "$1/docs"
+    diff --recursive "$root/runbooks" "$1/runbooks"
+}
 
 project archive
 tar -xzf "$dist"/countersign-*-linux-*.tar.gz --strip-components 1
+check_manual .
 first_event "$PWD" sql "$DATABASE_URL" --file append.sql
 
 project deb
 apt-get --simulate install "$dist"/*.deb > /dev/null
 dpkg-deb --extract "$dist"/*.deb root
+check_manual root/usr/share/doc/countersign
 first_event "$PWD/root/usr/bin" sql "$DATABASE_URL" --file append.sql
 
 project wheel

@@ -43,11 +43,12 @@ fi
 name=countersign-$version-linux-$machine
 documents "$work/$name"
 install "$binary" "$work/$name/countersign"
-cp -r "$sbom" runbooks config/deploy/{systemd,prometheus,grafana} "$work/$name"
+cp -r "$sbom" docs runbooks config/deploy/{systemd,prometheus,grafana} "$work/$name"
 tar --directory "$work" --sort=name --owner=0 --group=0 --mtime="@$SOURCE_DATE_EPOCH" -czf "$dist/$name.tar.gz" "$name"
 
 deb=$work/deb
 documents "$deb/usr/share/doc/countersign"
+cp -r docs runbooks "$deb/usr/share/doc/countersign"
 install -D "$binary" "$deb/usr/bin/countersign"
 install -D -m 644 -t "$deb/usr/share/doc/countersign/examples" config/deploy/systemd/countersign.toml
 mkdir -p "$deb/DEBIAN" "$deb/usr/lib/systemd/system" "$deb/usr/lib/sysusers.d"

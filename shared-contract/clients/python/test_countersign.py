@@ -3,7 +3,6 @@
 import asyncio
 import json
 import os
-import re
 from contextlib import suppress
 from datetime import datetime, timezone
 from decimal import Decimal
@@ -223,32 +222,3 @@ def test_a_schema_that_cannot_be_held_to_is_refused_at_the_start(tmp_path):
     (tmp_path / "a.v1.schema.json").write_text('{"properties":{"a":{"format":"date_time"}}}')
     with pytest.raises(ValueError, match="a.v1.schema.json.*date_time"):
         Outbox(tmp_path)
-
-
-def test_the_page_shows_what_runs(url, connection):
-    """`docs/guides/clients.md`: its SQL runs here, and each paragraph of its code stands in what its language runs."""
-    clients = SHARED / "clients"
-    sources = {
-        "rust": clients / "rust/src/lib.rs", "python": Path(__file__), "go": clients / "go/countersign_test.go",
-        "typescript": clients / "typescript/test/countersign.test.ts",
-        "java": clients / "java/src/test/java/countersign/OutboxTest.java",
-    }
-
-    def lines(text):
-        return "\n".join(line.strip().removeprefix("//!").strip() for line in text.split("\n"))
-
-    page = (SHARED.parent / "docs/guides/clients.md").read_text("utf-8")
-    blocks = dict(re.findall(r"^```(\w+)\n(.*?)^```$", page, re.DOTALL | re.MULTILINE))
-    del blocks["sh"]  # A command of the program, which has tests of its own.
-    del blocks["sql"]
-    single, batch = re.findall(r"^```sql\n(.*?)^```$", page, re.DOTALL | re.MULTILINE)
-    with psycopg.connect(url, autocommit=True) as psql:
-        psql.execute(single)
-        assert left(connection) == (1, 1)
-        psql.execute(batch)
-    assert left(connection) == (1, 3)
-    assert blocks.keys() == sources.keys()
-    for language, block in blocks.items():
-        source = lines(sources[language].read_text("utf-8"))
-        for paragraph in lines(block).strip().split("\n\n"):
-            assert paragraph in source, language

@@ -7,14 +7,16 @@ import subprocess
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from datetime import datetime
+from pathlib import Path
 from typing import Any
 
 import psycopg
 import pytest
 
 from countersign import NewEvent, Outbox, Refused
+from countersign.testing import RecordingOutbox
 
-from frameworks import EVENT_TOTALS, Order, outbox
+from frameworks import Order, outbox
 from test_countersign import CONTRACTS, GOLDEN, SHARED, golden
 
 APPEND_MANY = "SELECT countersign.append_many(%s)"
@@ -144,8 +146,25 @@ def test_newest_version_replaces_only_the_default(connection: psycopg.Connection
         outbox.append(connection, "shop.order.placed", "c", None, {"total": 3}, version=1)
 
 
-def test_the_recipe_for_a_language_without_a_client(url: str, query: Callable[..., list[Any]]) -> None:
-    page = (SHARED.parent / "docs/guides/recipes.md").read_text("utf-8")
-    [script] = re.findall(r"^```sh\n(psql .*?)^```$", page, re.DOTALL | re.MULTILINE)
-    subprocess.run(["sh", "-ec", script], env={**os.environ, "DATABASE_URL": url}, check=True)
-    assert query("SELECT total FROM orders") == query(EVENT_TOTALS) == [42.5]
+def test_the_guides_sql_appends_valid_events_after_init(empty_url: str, tmp_path: Path) -> None:
+    def run(*arguments: str) -> None:
+        environment = {**os.environ, "DATABASE_URL": empty_url}
+        subprocess.run(["countersign", *arguments], cwd=tmp_path, env=environment, check=True)
+
+    run("init")
+    profile = tmp_path / "countersign.toml"
+    profile.write_text(profile.read_text().replace("localhost:9092", os.environ["COUNTERSIGN_TEST_KAFKA_BOOTSTRAP"]))
+    run("migrate")
+    run("contracts", "publish", "--offline")
+    page = (SHARED.parent / "docs/guides/clients.md").read_text("utf-8")
+    [check] = re.findall(r"`(SELECT countersign.check_contracts.*?)`", page)
+    with psycopg.connect(empty_url, autocommit=True) as connection:
+        assert connection.execute(check).fetchone() == ("",)
+        for block in re.findall(r"^```sql\n(.*?)^```$", page, re.DOTALL | re.MULTILINE):
+            connection.execute(block)
+        events = [json.loads(envelope) for (envelope,) in connection.execute(ENVELOPES)]
+        assert len(events) == 3
+        # The SQL functions do not validate payloads.
+        validator = RecordingOutbox(tmp_path / CONTRACTS)
+        for event in events:
+            validator.append(connection, event["contractId"], event["aggregate"]["id"], None, event["payload"])

@@ -3,6 +3,8 @@ package countersign;
 import countersign.HandlerTransactionException.Reason;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.sql.SQLNonTransientConnectionException;
+import java.sql.SQLTransientConnectionException;
 import java.time.Duration;
 import java.time.ZoneOffset;
 import javax.sql.DataSource;
@@ -81,7 +83,7 @@ public final class Inbox {
      * Whether an error from parsing or handling an event means that the event can never be applied, and should be
      * dead-lettered. That is so for an {@link InboxException}, and when PostgreSQL rejected the data (SQLSTATE class 22
      * or 23), also if a framework has wrapped the error. Retry any other error. That includes {@link Refused}, which
-     * concerns an event that the handler appended.
+     * concerns an event that the handler appended, and the errors of a login or of the driver, whatever their SQLSTATE.
      */
     public static boolean isPermanentFailure(Throwable error) {
         for (Throwable cause : HandlerGuard.causes(error).toList()) {
@@ -89,10 +91,21 @@ public final class Inbox {
                 return true;
             }
             if (cause instanceof SQLException sql) {
-                return sql.getSQLState() != null && sql.getSQLState().matches("2[23]...");
+                return sql.getSQLState() != null && sql.getSQLState().matches("2[23]...")
+                        && HandlerGuard.causes(error).noneMatch(Inbox::isConnectionOrDriverError);
             }
         }
         return false;
+    }
+
+    private static boolean isConnectionOrDriverError(Throwable error) {
+        if (error instanceof PSQLException driver) {
+            var server = driver.getServerErrorMessage();
+            return server == null || "FATAL".equals(server.getSeverity());
+        }
+        // The server may translate the severity. Spring's classes may be absent, so they are matched by name.
+        return error instanceof SQLTransientConnectionException || error instanceof SQLNonTransientConnectionException
+                || error.getClass().getSimpleName().matches("Cannot(CreateTransaction|GetJdbcConnection)Exception");
     }
 
     /** {@link #receive(Connection, Event)} in the current Spring transaction, with Spring's unchecked exceptions. */
@@ -117,7 +130,7 @@ public final class Inbox {
         }
         var writtenAt = event.writtenAt() == null ? null : event.writtenAt().atOffset(ZoneOffset.UTC);
         try {
-            return Boolean.parseBoolean(Transactions.query(connection, RECEIVE,
+            return Transactions.toBoolean(Transactions.query(connection, RECEIVE,
                     consumer, event.id(), event.content(), event.tenantId(), writtenAt, retention.toSeconds()));
         } catch (PSQLException error) {
             switch (String.valueOf(error.getSQLState())) {

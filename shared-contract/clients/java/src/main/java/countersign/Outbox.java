@@ -176,6 +176,10 @@ public final class Outbox {
         if (recorded != null) {
             return;
         }
+        if (contracts.isEmpty()) {
+            System.getLogger("countersign").log(System.Logger.Level.WARNING, "the outbox has no contracts, so every append"
+                    + " will fail; check that your build includes the contracts directory");
+        }
         var hashes = Json.MAPPER.createObjectNode();
         contracts.forEach((name, contract) -> hashes.put(name, contract.sha256));
         String findings = Transactions.query(connection, "SELECT countersign.check_contracts(?::json)", hashes.toString());
@@ -275,7 +279,7 @@ public final class Outbox {
         if (recorded != null) {
             return removeRecorded(event -> event.id().equals(eventId));
         }
-        return Transactions.run(connection, "cancelScheduled", open -> Boolean.parseBoolean(Transactions.query(
+        return Transactions.run(connection, "cancelScheduled", open -> Transactions.toBoolean(Transactions.query(
                 open, "SELECT countersign.cancel_scheduled(?, ?)::text", eventId, said.get("tenant_id"))));
     }
 
@@ -305,7 +309,7 @@ public final class Outbox {
         if (recorded != null) {
             return removeRecorded(event -> scheduleKey(key).equals(event.key()));
         }
-        return Transactions.run(connection, "cancelByKey", open -> Boolean.parseBoolean(Transactions.query(
+        return Transactions.run(connection, "cancelByKey", open -> Transactions.toBoolean(Transactions.query(
                 open, "SELECT countersign.cancel_by_key(?, ?)::text", scheduleKey(key), said.get("tenant_id"))));
     }
 

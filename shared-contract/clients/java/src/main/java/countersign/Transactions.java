@@ -95,6 +95,14 @@ final class Transactions {
         }
     }
 
+    /** Parses a boolean that was cast to text. An unexpected answer must not pass for false. */
+    static boolean toBoolean(String answer) throws SQLException {
+        if (!"true".equals(answer) && !"false".equals(answer)) {
+            throw new SQLException("the driver returned an unexpected value; remove any wrapper that changes text columns");
+        }
+        return answer.equals("true");
+    }
+
     static boolean isPresent(String className) {
         try {
             Class.forName(className, false, Transactions.class.getClassLoader());

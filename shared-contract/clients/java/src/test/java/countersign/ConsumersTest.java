@@ -112,6 +112,7 @@ class ConsumersTest {
             letter.headers().add("dead-letter-source", source.getBytes(UTF_8))
                     .add("dead-letter-reason", error.getClass().getSimpleName().getBytes(UTF_8));
             producer.send(letter).get();
+            log.warning("dead-lettered " + source + ": " + error.getClass().getSimpleName());
         }
     }
 
@@ -292,6 +293,7 @@ class ConsumersTest {
         }
         assertEquals(IntStream.rangeClosed(1, reasons.size())
                 .mapToObj(at -> "key %s test %s/0/%d %s".formatted(values.get(at), topic, at, reasons.get(at - 1))).toList(), letters);
+        assertEquals(reasons.size(), warnings.stream().filter(line -> line.startsWith("dead-lettered")).count());
         assertFalse(warnings.toString().contains("hunter2"), warnings.toString());
     }
 
@@ -395,6 +397,10 @@ class ConsumersTest {
             handleWebhook(received.body, received.headers);
             handleWebhook(received.body, received.headers);
             assertEquals(List.of("19.90"), jdbc.queryForList("SELECT total FROM bills", String.class));
+
+            var largest = new TestWebhook("shop.order.placed", "large", Map.of("total", "1", "customer", "x".repeat(1_048_588)));
+            handleWebhook(largest.body(), largest.headers(SECRET));
+            assertEquals(2, jdbc.queryForObject("SELECT count(*) FROM bills", Integer.class));
         } finally {
             relay.destroyForcibly().waitFor();
         }

@@ -262,6 +262,8 @@ class HandleTest {
                     Thread.currentThread().interrupt();
                     Thread.currentThread().join();
                 }),
+                new Behavior("misuses the driver", SQLException.class, open -> open.prepareStatement("SELECT ?").setInt(2, 0)),
+                new Behavior("cannot open another connection", SQLException.class, open -> failingLogin().getConnection()),
                 new Behavior("throws", ArithmeticException.class, connection -> Math.floorDiv(1, 0)),
                 new Behavior("throws a checked exception", IOException.class, connection -> {
                     throw new IOException();
@@ -289,6 +291,11 @@ class HandleTest {
             }));
         }
         return behaviors.stream();
+    }
+
+    /** Its login fails with 22023, as it does when the server lacks the JVM's time zone. */
+    private static DataSource failingLogin() {
+        return new DriverManagerDataSource(database.url() + "&options=-c%20TimeZone%3DNowhere/Else");
     }
 
     private static Action ignoringErrors(Action action) {
@@ -384,6 +391,29 @@ class HandleTest {
         database.jdbc.execute("SELECT countersign.receive('billing', 'e-1', 'other content')");
         assertTrue(Inbox.isPermanentFailure(
                 assertThrows(InboxException.IdentityCollision.class, () -> place.delivery.run(open -> {}))));
+    }
+
+    @Test
+    void aFailedLoginIsNotAPermanentFailure() {
+        assertEquals("22023", assertThrows(SQLException.class, failingLogin()::getConnection).getSQLState());
+        assertFalse(Inbox.isPermanentFailure(assertThrows(CannotCreateTransactionException.class,
+                () -> new SpringInbox(INBOX, new JdbcTransactionManager(failingLogin())).handle(EVENT, () -> {}))));
+    }
+
+    @Test
+    void aSavepointCannotRollBackSilently() {
+        var nested = new TransactionTemplate(jdbcManager);
+        nested.setPropagationBehavior(TransactionDefinition.PROPAGATION_NESTED);
+        Runnable failing = () -> database.jdbc.execute(DUPLICATE_KEY);
+        Runnable transactional = () -> new TransactionTemplate(jdbcManager).executeWithoutResult(status -> failing.run());
+        for (Runnable swallowed : List.of(failing, transactional)) {
+            assertThrows(RuntimeException.class, () -> new SpringInbox(INBOX, jdbcManager).handle(EVENT,
+                    () -> nested.executeWithoutResult(status -> {
+                        database.jdbc.update("INSERT INTO orders VALUES ('a', 1)");
+                        assertThrows(DataIntegrityViolationException.class, swallowed::run);
+                    })));
+            assertFalse(hasReceipt());
+        }
     }
 
     @Test

@@ -10,6 +10,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.UUID;
+import java.util.logging.Logger;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
@@ -57,6 +58,8 @@ class KafkaListenerTest {
 
     @EnableKafka
     static class Recipe {
+        private final Logger log = Logger.getAnonymousLogger();
+
         @Bean
         SpringInbox inbox(PlatformTransactionManager transactionManager) {
             return new SpringInbox(new Inbox("billing"), transactionManager);
@@ -72,6 +75,7 @@ class KafkaListenerTest {
                     throw new KafkaException("will retry the record", error); // Spring then delivers it again
                 }
                 deadLetters.accept(record, error);
+                log.warning("dead-lettered " + record.topic() + "/" + record.partition() + "/" + record.offset());
             }, new FixedBackOff(1000, 1));
             handler.setClassifications(Map.of(), true); // wait before every retry
             return handler;

@@ -29,6 +29,9 @@ mod setup;
 mod step;
 mod suite;
 mod tiers;
+#[path = "../testkit/src/variables.rs"]
+#[expect(unreachable_pub, reason = "testkit's module")]
+mod variables;
 mod workspace;
 
 use std::path::PathBuf;
@@ -135,13 +138,13 @@ enum Task {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Start them with fresh data, unless they run.
+    /// Install missing test tools and start the servers with fresh data, unless they are running.
     Up,
     /// Stop them and remove their data.
     Down,
     /// Say whether they run, by the exit code too.
     Status,
-    /// Print the shell command that sets what tests need: eval "$(cargo xtask services env)".
+    /// Print the shell command that sets the variables for the other languages' tests: eval "$(cargo xtask services env)".
     Env,
     /// What `up` leaves in the background.
     #[command(hide = true)]

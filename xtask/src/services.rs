@@ -17,7 +17,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail};
 
 use crate::server::{Server, pause};
-use crate::{ports, root, state};
+use crate::variables::of_running_services;
+use crate::{ports, root, setup, state};
 
 const POSTGRES_URL: &str = "COUNTERSIGN_TEST_POSTGRES_URL";
 const KAFKA_BOOTSTRAP: &str = "COUNTERSIGN_TEST_KAFKA_BOOTSTRAP";
@@ -52,14 +53,12 @@ impl Services {
             (Err(_), Err(_)) => {}
             _ => bail!("set both {POSTGRES_URL} and {KAFKA_BOOTSTRAP}, or none"),
         }
-        if !version_is_requested() && !wants_containers()? && is_up()? {
+        if !version_is_requested()
+            && !wants_containers()?
+            && let Some(variables) = of_running_services(root())
+        {
             println!("services: those that are up");
-            let text = std::fs::read_to_string(state("env")).context("read target/services/env")?;
-            let variables = text.lines().filter_map(|line| {
-                let (name, value) = line.strip_prefix("export ")?.split_once('=')?;
-                Some((name.to_owned(), value.trim_matches('\'').to_owned()))
-            });
-            return Ok(Self::at(variables.collect(), Vec::new()));
+            return Ok(Self::at(variables, Vec::new()));
         }
         Self::start()
     }
@@ -238,14 +237,14 @@ fn lock() -> Result<File> {
     File::create(state("lock")).context("open target/services/lock")
 }
 
-fn is_up() -> Result<bool> {
-    // The file first: the lock is not to be touched while somebody starts.
-    Ok(state("env").exists() && lock()?.try_lock().is_err())
+fn is_up() -> bool {
+    of_running_services(root()).is_some()
 }
 
 /// Leaves a process in the background that runs [`hold`].
 pub(crate) fn up() -> Result<bool> {
-    if !is_up()? {
+    if !is_up() {
+        setup::install([])?;
         let _ = std::fs::remove_file(state("env"));
         // In a fresh clone nothing has made the folder yet.
         std::fs::create_dir_all(state("")).context("create target/services")?;
@@ -259,7 +258,7 @@ pub(crate) fn up() -> Result<bool> {
             .process_group(0)
             .spawn()
             .context("start the services")?;
-        while !is_up()? {
+        while !is_up() {
             if holder.try_wait().context("look at the services")?.is_some() {
                 let said = std::fs::read_to_string(state("services.log")).unwrap_or_default();
                 bail!("the services did not start: {}", said.trim());
@@ -312,7 +311,7 @@ pub(crate) fn down() -> Result<bool> {
 
 /// Says whether services are up.
 pub(crate) fn status() -> Result<bool> {
-    let up = is_up()?;
+    let up = is_up();
     match up {
         true => println!("services are up: {}", state("endpoints.toml").display()),
         false => println!("no services are up"),
@@ -322,7 +321,7 @@ pub(crate) fn status() -> Result<bool> {
 
 /// Prints how a shell gets the variables. The password in them stays in its file.
 pub(crate) fn environment() -> Result<bool> {
-    match is_up()? {
+    match is_up() {
         true => println!(". '{}'", state("env").display()),
         false => bail!("no services are up; start them by `cargo xtask services up`"),
     }

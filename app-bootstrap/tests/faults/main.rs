@@ -14,6 +14,7 @@ mod chaos;
 mod consumers;
 mod evidence;
 mod forgotten;
+#[cfg(target_os = "linux")]
 mod full;
 mod postgres;
 mod released;

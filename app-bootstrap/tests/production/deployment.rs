@@ -14,6 +14,7 @@ use std::process::{Child, Command, Stdio};
 pub(crate) struct Deployment {
     /// The name of the database and of the topic.
     pub(crate) name: &'static str,
+    binary: String,
     pub(crate) https: Https,
     folder: tempfile::TempDir,
 }
@@ -21,8 +22,12 @@ pub(crate) struct Deployment {
 impl Deployment {
     /// Creates the topic, an empty database and the project's files.
     pub(crate) fn empty(name: &'static str) -> Self {
+        let binary = std::env::var("COUNTERSIGN_TEST_DEPLOYABLE").expect(
+            "this test needs the deployable binary; run it with `cargo xtask test --test production`",
+        );
         let this = Self {
             name,
+            binary,
             https: Https::start(),
             folder: tempfile::tempdir().unwrap(),
         };
@@ -147,9 +152,7 @@ impl Deployment {
 
     /// The environment has fake AWS keys and nothing of the developer's.
     fn command(&self, arguments: &str) -> Command {
-        let binary = std::env::var("COUNTERSIGN_TEST_DEPLOYABLE")
-            .expect("`cargo xtask test` sets COUNTERSIGN_TEST_DEPLOYABLE");
-        let mut command = Command::new(binary);
+        let mut command = Command::new(&self.binary);
         command
             .args(arguments.split(' '))
             .current_dir(&self.folder)

@@ -17,7 +17,9 @@ const HALF_AN_HOUR_LATER: &str = "UPDATE countersign.outbox_scheduled SET due_at
 
 /// A new database. With sqlx's macros, `#[sqlx::test]` replaces everything but `prepare_database`.
 async fn database(name: &str) -> Result<PgPool, Error> {
-    let server: PgConnectOptions = std::env::var("COUNTERSIGN_TEST_POSTGRES_URL")?.parse()?;
+    let server: PgConnectOptions = std::env::var("COUNTERSIGN_TEST_POSTGRES_URL")
+        .map_err(|_| "set COUNTERSIGN_TEST_POSTGRES_URL, or run `cargo xtask test -p orders`")?
+        .parse()?;
     let admin = PgPool::connect_with(server.clone()).await?;
     for action in ["DROP DATABASE IF EXISTS", "CREATE DATABASE"] {
         raw_sql(AssertSqlSafe(format!("{action} {name}")))

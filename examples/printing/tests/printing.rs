@@ -11,7 +11,7 @@ use tokio::time::{interval, timeout};
 
 #[tokio::test]
 async fn prints_a_retried_command_once() -> Result<(), Error> {
-    let options: PgConnectOptions = std::env::var("COUNTERSIGN_TEST_POSTGRES_URL")?.parse()?;
+    let options: PgConnectOptions = testkit::postgres::server().parse()?;
     let admin = PgPool::connect_with(options.clone()).await?;
     let database = format!("printing_{}", std::process::id());
     admin

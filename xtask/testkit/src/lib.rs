@@ -31,10 +31,13 @@ pub mod service;
 pub mod shared;
 pub mod snapshot;
 pub mod stream;
+pub mod variables;
 pub mod wait;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The workspace's folder.
@@ -49,10 +52,38 @@ pub fn built(name: &str) -> PathBuf {
     test.ancestors().nth(2).unwrap().join(name)
 }
 
-/// A variable that `cargo xtask test` sets.
+/// The `countersign` binary. Cargo builds it only for the tests of its own package.
+pub fn binary() -> PathBuf {
+    let binary = built("countersign");
+    assert!(
+        binary.exists(),
+        "this test runs the `countersign` binary; run `cargo build` first, or use `cargo xtask test -p CRATE`"
+    );
+    binary
+}
+
+/// Fails unless the binary reads the `COUNTERSIGN_TEST_*` variables. Without them, a test would wait until its deadline.
+pub fn require_qualification() {
+    static ENABLED: LazyLock<bool> = LazyLock::new(|| {
+        let cards = Command::new(binary()).args(["cards", "--json"]).output();
+        let cards: serde_json::Value = serde_json::from_slice(&cards.unwrap().stdout).unwrap();
+        cards["qualification"] == true
+    });
+    assert!(
+        *ENABLED,
+        "this test needs a binary with the `qualification` feature; run it with `cargo xtask test NAME`"
+    );
+}
+
+/// A variable of the test servers: from the environment, or else from `cargo xtask services up`.
 pub fn environment(name: &str) -> String {
-    std::env::var(name)
-        .unwrap_or_else(|_| panic!("{name} is not set; `cargo xtask test` starts what is needed"))
+    let of_services = || {
+        let mut all = variables::of_running_services(root())?.into_iter();
+        all.find_map(|(other, value)| (other == name).then_some(value))
+    };
+    std::env::var(name).ok().or_else(of_services).unwrap_or_else(|| {
+        panic!("this test needs a server, and {name} is not set; run `cargo xtask services up` first")
+    })
 }
 
 /// A name for a database, topic or folder that no other test uses.
@@ -78,4 +109,19 @@ pub fn lock(path: &Path) -> File {
     let file = file.unwrap();
     file.lock().unwrap();
     file
+}
+
+#[test]
+fn services_count_as_running_only_while_their_lock_is_held() {
+    let workspace = tempfile::tempdir().unwrap();
+    let found = || variables::of_running_services(workspace.path());
+    let holder = lock(&workspace.path().join("target/services/lock"));
+    assert_eq!(found(), None);
+    replace_file(
+        workspace.path().join("target/services/env"),
+        "export URL='a=b'\n",
+    );
+    assert_eq!(found(), Some(vec![("URL".into(), "a=b".into())]));
+    holder.unlock().unwrap();
+    assert_eq!(found(), None);
 }

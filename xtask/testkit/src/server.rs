@@ -4,7 +4,6 @@
 //! that it took effect.
 
 use crate::wait::{pass, within};
-use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::ExitStatusExt as _;
@@ -127,7 +126,9 @@ impl Server {
     }
 
     /// Lets none of its files grow beyond so many bytes, until it is started again.
+    #[cfg(target_os = "linux")]
     pub fn limit_files(&self, bytes: u64) {
+        use rustix::process::{Pid, Resource, Rlimit, prlimit};
         let (current, maximum) = (Some(bytes), Some(bytes));
         let pid = Some(Pid::from_child(&self.child));
         prlimit(pid, Resource::Fsize, Rlimit { current, maximum }).unwrap();
@@ -244,4 +245,30 @@ pub(crate) fn state(pid: u32) -> Option<char> {
 pub fn signal(pid: u32, name: &str) {
     let sent = Command::new("kill").args([name, &pid.to_string()]).status();
     assert!(sent.unwrap().success(), "kill {name} {pid}");
+}
+
+/// A server that has no script in `xtask/services`. Dropping it stops it.
+pub struct Program(Child);
+
+impl Program {
+    /// Starts the command, and waits until it listens on this loopback port.
+    pub fn listening(command: &mut Command, port: u16) -> Self {
+        let child = command.spawn();
+        let program =
+            Self(child.unwrap_or_else(|error| {
+                panic!("{command:?}: {error}; xtask/setup.sh installs it")
+            }));
+        crate::wait::until("the server listens", || {
+            std::net::TcpStream::connect(("127.0.0.1", port)).ok()
+        });
+        program
+    }
+}
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        // SIGKILL would leave its worker processes running.
+        signal(self.0.id(), "-TERM");
+        drop(self.0.wait());
+    }
 }

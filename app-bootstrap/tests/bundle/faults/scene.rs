@@ -242,6 +242,7 @@ impl Scene {
                 .open(self.path("log"))
                 .unwrap()
         };
+        testkit::require_qualification();
         Process(
             self.command(profile, arguments)
                 .env("COUNTERSIGN_TEST_MAX_INTERVAL_MS", "500")
@@ -443,6 +444,5 @@ fn approval(mut ask: Value) -> Value {
 }
 
 fn postgres() -> String {
-    std::env::var("COUNTERSIGN_TEST_POSTGRES_URL")
-        .expect("`cargo xtask test` sets COUNTERSIGN_TEST_POSTGRES_URL")
+    testkit::postgres::server()
 }

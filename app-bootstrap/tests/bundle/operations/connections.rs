@@ -68,6 +68,7 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
         &format!("user = 'ops'\npassword = 'secret://file{password}'"),
     );
     let log = std::fs::File::create(site.plant.folder().with_file_name("log")).unwrap();
+    testkit::require_qualification();
     let mut serve = site.command(&["serve"]);
     serve
         .env("COUNTERSIGN_TEST_MAX_INTERVAL_MS", "300")

@@ -23,6 +23,7 @@ struct Process {
 impl Process {
     /// Starts the command and waits until its relay owns lanes.
     async fn start(scene: &Scene, arguments: &[&str]) -> Self {
+        testkit::require_qualification();
         let (fault, log) = (scene.path().join("fault"), scene.path().join("log"));
         fs::write(&fault, "").unwrap();
         let mut command = scene.command(arguments);

@@ -155,7 +155,7 @@ impl Scene {
     }
 
     pub fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(crate::built("countersign"));
+        let mut command = Command::new(crate::binary());
         command
             .current_dir(self.path())
             .env("DATABASE_URL", &self.url)
@@ -186,6 +186,12 @@ impl Scene {
     /// The same with variables in its environment.
     pub fn serve_with(&self, profile: &str, variables: &[(&str, &str)]) -> Serving {
         static NEXT: AtomicU32 = AtomicU32::new(0);
+        if variables
+            .iter()
+            .any(|(name, _)| name.starts_with("COUNTERSIGN_TEST_"))
+        {
+            crate::require_qualification();
+        }
         let log = self.path().join(format!(
             "serve-{}.log",
             NEXT.fetch_add(1, Ordering::Relaxed)

@@ -109,6 +109,5 @@ fn start(topics: &[(&str, &str, u32)]) -> Kafka {
 }
 
 pub(crate) fn bootstrap() -> String {
-    std::env::var("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")
-        .expect("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP; `cargo xtask test` sets it")
+    testkit::environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")
 }

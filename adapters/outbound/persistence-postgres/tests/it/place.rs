@@ -65,9 +65,7 @@ pub(crate) fn run(test: impl AsyncFnOnce(&Place)) {
 
 /// The server, with the rights to create databases and roles.
 fn server() -> PgConnectOptions {
-    let url = std::env::var(VARIABLE).unwrap_or_else(|_| {
-        panic!("{VARIABLE} is not set: these tests need a PostgreSQL server and never skip")
-    });
+    let url = testkit::environment(VARIABLE);
     let options: PgConnectOptions = url
         .parse()
         .unwrap_or_else(|_| panic!("{VARIABLE} is not a PostgreSQL URL"));

@@ -40,8 +40,7 @@ fn viewed(path: &str) -> Viewed {
 }
 
 fn bootstrap() -> String {
-    std::env::var("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")
-        .expect("run the tests with `cargo xtask test`")
+    testkit::environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")
 }
 
 fn client() -> ClientConfig {

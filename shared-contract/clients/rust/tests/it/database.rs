@@ -21,9 +21,7 @@ pub(crate) fn golden(name: &str) -> Value {
 
 /// Runs a test on a database of its own, which stays behind only when the test fails.
 pub(crate) fn with_outbox<F: Future<Output = ()>>(test: &str, run: impl FnOnce(PgPool) -> F) {
-    let url = std::env::var("COUNTERSIGN_TEST_POSTGRES_URL").expect(
-        "COUNTERSIGN_TEST_POSTGRES_URL names a PostgreSQL 16 where databases may be created",
-    );
+    let url = testkit::postgres::server();
     let server: PgConnectOptions = url.parse().expect("a URL");
     // Two clones of the repository may share a server.
     let mut place = DefaultHasher::new();

@@ -99,8 +99,5 @@ fn pool(options: PgConnectOptions) -> PgPool {
 }
 
 fn server() -> PgConnectOptions {
-    let url = std::env::var("COUNTERSIGN_TEST_POSTGRES_URL");
-    let url = url
-        .expect("COUNTERSIGN_TEST_POSTGRES_URL is set; `cargo xtask test` starts what is needed");
-    url.parse().unwrap()
+    testkit::postgres::server().parse().unwrap()
 }

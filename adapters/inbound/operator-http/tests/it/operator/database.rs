@@ -26,8 +26,7 @@ pub(super) struct Database {
 }
 
 pub(super) async fn with_database(test: impl AsyncFnOnce(&Database)) {
-    let url = std::env::var("COUNTERSIGN_TEST_POSTGRES_URL")
-        .expect("COUNTERSIGN_TEST_POSTGRES_URL is set; `cargo xtask test` starts what is needed");
+    let url = testkit::postgres::server();
     let server: PgConnectOptions = url.parse().unwrap();
     let name = format!("operators_{}", uuid::Uuid::new_v4().simple());
     let mut admin = server.connect().await.unwrap();

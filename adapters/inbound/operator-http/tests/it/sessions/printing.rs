@@ -60,8 +60,7 @@ pub(crate) async fn on_both(case: impl AsyncFn(&Place)) {
 }
 
 fn server() -> PgConnectOptions {
-    let url = std::env::var("COUNTERSIGN_TEST_POSTGRES_URL")
-        .expect("COUNTERSIGN_TEST_POSTGRES_URL is set; `cargo xtask test` starts what is needed");
+    let url = testkit::postgres::server();
     let server: PgConnectOptions = url.parse().unwrap();
     server.disable_statement_logging()
 }

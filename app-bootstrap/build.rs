@@ -14,6 +14,7 @@ const CRATES: &[&str] = &[
     "domain-core",
     "application-core",
     "shared-contract",
+    "shared-contract/clients/operations",
     "adapters",
     "app-bootstrap",
 ];

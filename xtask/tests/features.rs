@@ -54,3 +54,25 @@ fn the_demo_has_no_qualification_feature() {
     assert!(packages(TESTS).iter().any(is_qualification));
     assert!(!packages(DEMO).iter().any(is_qualification));
 }
+
+/// The build script skips these folders, so it must list each crate in them that a release links.
+#[test]
+fn the_release_stamp_covers_every_linked_crate() {
+    let script = include_str!("../../app-bootstrap/build.rs");
+    let (start, skipped) = (
+        format!("({}/", root().display()),
+        ["clients", "conformance", "examples", "xtask"],
+    );
+    for package in packages(&format!("{DEMO} --no-default-features")) {
+        if let Some((path, _)) = package
+            .split_once(&start)
+            .and_then(|(_, rest)| rest.split_once(')'))
+            && path.split('/').any(|folder| skipped.contains(&folder))
+        {
+            assert!(
+                script.contains(&format!("{path:?}")),
+                "add {path} to CRATES"
+            );
+        }
+    }
+}

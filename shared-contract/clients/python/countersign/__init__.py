@@ -18,12 +18,12 @@ from uuid import UUID
 
 from ._contracts import ContractMismatch, check_published, check_published_async, contracts_directory
 from ._guard import AlreadyInTransaction, TransactionAborted, TransactionEnded
-from ._inbox import Event, IdentityCollision, Inbox, InboxError, MalformedEvent, TooOld
+from ._inbox import Event, IdentityCollision, Inbox, InboxError, MalformedEvent, TooOld, is_permanent_failure
 from ._metadata import request_id, trace_context
 from ._misuse import TransactionWarning
 from ._record_metadata import RecordMetadata
 from ._schema import Schema, undeclared_hint
-from ._transactions import AsyncHandle, Handle, detail, run, run_async, sqlstate
+from ._transactions import AsyncHandle, Handle, detail, run, run_async, sqlstate, to_boolean
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 __all__ = [
     "AlreadyInTransaction", "AsyncHandle", "ContractMismatch", "Event", "Handle", "Id", "IdentityCollision", "Inbox",
     "InboxError", "MalformedEvent", "NewEvent", "Options", "Outbox", "Payload", "RecordMetadata", "Refused", "TooOld",
-    "TransactionAborted", "TransactionEnded", "TransactionWarning", "sqlstate",
+    "TransactionAborted", "TransactionEnded", "TransactionWarning", "is_permanent_failure", "sqlstate",
 ]
 
 # The parameters of `countersign.append`, in order.
@@ -194,7 +194,7 @@ class Outbox:
 
     def cancel_scheduled(self, connection: Handle, event_id: Id, *, tenant_id: Id | None = None) -> bool:
         """Cancels a scheduled event in the transaction. Returns False if it is unknown or has entered the outbox."""
-        return bool(run(connection, lambda: (_CANCEL, [_text(event_id), _text(tenant_id)]), lambda _: None))
+        return to_boolean(run(connection, lambda: (_CANCEL, [_text(event_id), _text(tenant_id)]), lambda _: None))
 
     async def schedule_async(
         self, connection: AsyncHandle, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
@@ -207,7 +207,7 @@ class Outbox:
 
     async def cancel_scheduled_async(self, connection: AsyncHandle, event_id: Id, *, tenant_id: Id | None = None) -> bool:
         """`cancel_scheduled` on the handles of `append_async`."""
-        return bool(await run_async(connection, lambda: (_CANCEL, [_text(event_id), _text(tenant_id)]), lambda _: None))
+        return to_boolean(await run_async(connection, lambda: (_CANCEL, [_text(event_id), _text(tenant_id)]), lambda _: None))
 
     def schedule_by_key(
         self, connection: Handle, key: Id, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
@@ -223,7 +223,7 @@ class Outbox:
 
     def cancel_by_key(self, connection: Handle, key: Id, *, tenant_id: Id | None = None) -> bool:
         """Cancels the event that is pending under the tenant's `key`. Returns False if there is none."""
-        return bool(run(connection, lambda: (_CANCEL_BY_KEY, [_text(key), _text(tenant_id)]), lambda _: None))
+        return to_boolean(run(connection, lambda: (_CANCEL_BY_KEY, [_text(key), _text(tenant_id)]), lambda _: None))
 
     async def schedule_by_key_async(
         self, connection: AsyncHandle, key: Id, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
@@ -236,7 +236,7 @@ class Outbox:
 
     async def cancel_by_key_async(self, connection: AsyncHandle, key: Id, *, tenant_id: Id | None = None) -> bool:
         """`cancel_by_key` on the handles of `append_async`."""
-        return bool(await run_async(connection, lambda: (_CANCEL_BY_KEY, [_text(key), _text(tenant_id)]), lambda _: None))
+        return to_boolean(await run_async(connection, lambda: (_CANCEL_BY_KEY, [_text(key), _text(tenant_id)]), lambda _: None))
 
     def _keyed_call(
         self, key: Id, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload, options: Options,

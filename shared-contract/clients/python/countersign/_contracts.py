@@ -2,6 +2,7 @@
 
 import json
 import re
+import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from os import PathLike
@@ -9,7 +10,7 @@ from pathlib import Path
 
 from ._guard import AlreadyInTransaction, run_guarded, run_guarded_async
 from ._schema import Schema
-from ._transactions import AsyncHandle, Handle, Prepare, run, run_async
+from ._transactions import UNEXPECTED, AsyncHandle, Handle, Prepare, run, run_async
 
 _MAX_DEPTH = 6
 
@@ -67,11 +68,17 @@ async def check_published_async(connection: AsyncHandle, schemas: Mapping[str, S
 
 
 def _statement(schemas: Mapping[str, Schema]) -> Prepare:
+    if not schemas:
+        warnings.warn(
+            "the outbox has no contracts, so every append will fail: check that your build includes the contracts"
+            " directory", RuntimeWarning, stacklevel=1)
     hashes = json.dumps({name: schema.sha256 for name, schema in schemas.items()})
     return lambda: ("SELECT countersign.check_contracts(%s::text::json)", [hashes])
 
 
-def _require_match(findings: str) -> bool:
+def _require_match(findings: object) -> bool:
+    if not isinstance(findings, str):
+        raise TypeError(UNEXPECTED)
     if findings:
         raise ContractMismatch(findings.split("\n"))
     return True

@@ -5,10 +5,12 @@ cursor has been closed, and CLOSE fails in an aborted transaction and in any oth
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, suppress
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext, suppress
+from copy import copy
 from inspect import iscoroutinefunction
 from typing import Any
 
+from ._savepoints import watch_django, watch_session
 from ._transactions import _adapt, _is, _is_psycopg, _require_postgresql, sqlstate
 
 _EARLY_COMMIT = "countersign: a handler must not commit its transaction"
@@ -25,6 +27,9 @@ _ENDED = (
 _ABORTED = (
     "the handler continued after an error had aborted its transaction, so nothing was committed: let the error"
     " propagate, or run the statement that may fail in a savepoint")
+_LOST_WRITES = (
+    "the handler caught an error inside an atomic() or begin_nested() block, which then discarded its earlier writes,"
+    " so nothing was committed: give the statement that may fail a block of its own, and catch the error outside it")
 _IN_TRANSACTION = (
     "the connection is already in a transaction, so the inbox cannot commit the event: end that transaction first."
     " Outside autocommit, even a SELECT begins one")
@@ -40,6 +45,16 @@ class TransactionEnded(RuntimeError):
 
 class TransactionAborted(RuntimeError):
     """The handler caught an error that had aborted its transaction. Nothing was committed."""
+
+
+def pin_session(handle: Any) -> Any:
+    """Returns a copy of a scoped session that has the current session in every scope, or any other handle as it is."""
+    if _is(handle, "sqlalchemy.orm", "scoped_session") or _is(handle, "sqlalchemy.ext.asyncio", "async_scoped_session"):
+        from sqlalchemy.util import ScopedRegistry
+
+        session, handle = handle(), copy(handle)
+        handle.registry = ScopedRegistry(lambda: session, lambda: None)
+    return handle
 
 
 def run_guarded(handle: Any, body: Callable[[], bool]) -> bool:
@@ -104,6 +119,8 @@ def _django(connection: Any) -> Iterator[None]:
     from django.db import transaction
 
     _require_postgresql(connection.vendor)
+    if not connection.in_atomic_block and connection.connection is not None and connection.connection.closed:
+        connection.close()  # outside a request, Django never replaces a lost connection by itself
     autocommit, blocks = connection.get_autocommit(), connection.atomic_blocks
     # As with atomic(durable=True), a TestCase's own transaction does not count.
     in_test_case = blocks and all(block._from_testcase for block in blocks)
@@ -111,7 +128,10 @@ def _django(connection: Any) -> Iterator[None]:
         raise AlreadyInTransaction(_IN_TRANSACTION)
     with transaction.atomic(using=connection.alias):
         _execute(connection, _DECLARE)
-        yield
+        with watch_django(connection) as savepoints:
+            yield
+        if savepoints.has_lost_writes:
+            raise TransactionAborted(_LOST_WRITES)
         if connection.needs_rollback:
             raise TransactionAborted(_ABORTED)
         _execute(connection, _CLOSE)
@@ -131,7 +151,10 @@ def _sqlalchemy(handle: Any) -> Iterator[None]:
             adapted = _adapt(handle, appends=False)  # rejects autocommit and other databases
             connection = handle.connection() if is_session else handle
             connection.exec_driver_sql(_DECLARE)
-            yield
+            with watch_session(handle) if is_session else nullcontext() as savepoints:
+                yield
+            if savepoints and savepoints.has_lost_writes:
+                raise TransactionAborted(_LOST_WRITES)
             if not transaction.is_active:
                 failed_flush = getattr(transaction, "_rollback_exception", None)
                 raise TransactionAborted(_ABORTED) if failed_flush else TransactionEnded(_ENDED)

@@ -6,11 +6,12 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
-from inspect import isasyncgen, isawaitable, isgenerator
 from typing import Any, Protocol, TypeVar
 
-from ._guard import run_guarded, run_guarded_async
-from ._transactions import AsyncHandle, Handle, detail, run, run_async, sqlstate
+from ._fence import fenced
+from ._guard import pin_session, run_guarded, run_guarded_async
+from ._returned_work import finish, finish_async
+from ._transactions import AsyncHandle, Handle, detail, is_statement_error, run, run_async, sqlstate, to_boolean
 
 _Sync = TypeVar("_Sync", bound=Handle)
 _Async = TypeVar("_Async", bound=AsyncHandle)
@@ -30,6 +31,24 @@ class IdentityCollision(InboxError):
 
 class TooOld(InboxError):
     """The event is older than the inbox's retention, so it may already have been applied."""
+
+
+def is_permanent_failure(error: BaseException) -> bool:
+    """Whether an error from parsing or handling an event means that it can never be applied.
+
+    That is so for an `InboxError`, when PostgreSQL rejected a statement's data (SQLSTATE class 22 or 23), and for text
+    that it cannot store. Dead-letter such an event, and retry after any other error, such as a failed login.
+    """
+    if isinstance(error, InboxError):
+        return True
+    if is_statement_error(error):
+        return str(sqlstate(error)).startswith(("22", "23"))
+    while error.__cause__:
+        error = error.__cause__
+    # The drivers reject an unpaired surrogate, and psycopg a NUL, before the server can.
+    if isinstance(error, UnicodeEncodeError):
+        return error.reason == "surrogates not allowed"
+    return "cannot contain NUL (0x00)" in str(error)
 
 
 class KafkaMessage(Protocol):
@@ -116,13 +135,11 @@ class Inbox:
         Raises the handler's own error, an `InboxError`, `AlreadyInTransaction`, `TransactionEnded` or
         `TransactionAborted`.
         """
+        connection = pin_session(connection)
+
         def apply() -> bool:
             if is_new := self.receive(connection, event):
-                result = handler(connection, event)
-                if isawaitable(result) or isgenerator(result) or isasyncgen(result):
-                    raise TypeError(
-                        "the handler returned a coroutine or generator instead of running: pass a plain function,"
-                        " or use handle_async")
+                finish(connection, handler(connection, event))
             return is_new
 
         return run_guarded(connection, apply)
@@ -131,9 +148,12 @@ class Inbox:
         self, connection: _Async, event: Event, handler: Callable[[_Async, Event], Awaitable[object]],
     ) -> bool:
         """`handle` on a SQLAlchemy `AsyncSession` or `AsyncConnection`, or an asyncpg or psycopg 3 connection."""
+        connection = pin_session(connection)
+
         async def apply() -> bool:
             if is_new := await self.receive_async(connection, event):
-                await handler(connection, event)
+                async with fenced(connection) as argument:
+                    await finish_async(argument, await handler(argument, event))
             return is_new
 
         return await run_guarded_async(connection, apply)
@@ -144,11 +164,12 @@ class Inbox:
         Takes the same handles as `Outbox.append`. Raises an `InboxError`, after which the transaction cannot commit.
         Prefer `handle`, which also checks that the transaction commits.
         """
-        return bool(run(connection, lambda: self._statement(event), lambda error: _translate(error, event)))
+        return to_boolean(run(connection, lambda: self._statement(event), lambda error: _translate(error, event)))
 
     async def receive_async(self, connection: AsyncHandle, event: Event) -> bool:
         """`receive` on the handles of `Outbox.append_async`."""
-        return bool(await run_async(connection, lambda: self._statement(event), lambda error: _translate(error, event)))
+        return to_boolean(
+            await run_async(connection, lambda: self._statement(event), lambda error: _translate(error, event)))
 
     def _statement(self, event: Event) -> tuple[str, list[Any]]:
         if re.search(r"[\0\ud800-\udfff]", event.id + (event.tenant_id or "")):

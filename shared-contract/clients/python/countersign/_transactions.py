@@ -39,6 +39,7 @@ Translate = Callable[[BaseException], Exception | None]
 
 # Sent after every failure: an error's class does not reliably say whether the server saw the statement.
 _ABORT = "SELECT countersign.refuse(%s)", ["the call failed in the client"]
+UNEXPECTED = "the driver returned an unexpected value: remove any custom loader or codec for text and boolean columns"
 _AUTOCOMMIT = "append must run inside your business transaction, not in autocommit, and so must receive"
 
 
@@ -78,6 +79,13 @@ async def run_async(handle: Any, prepare: Prepare, translate: Translate, appends
         raise
 
 
+def to_boolean(answer: object) -> bool:
+    """An unexpected answer must not pass for True or False."""
+    if answer not in (True, False):
+        raise TypeError(UNEXPECTED)
+    return bool(answer)
+
+
 def sqlstate(error: BaseException) -> str | None:
     """The SQLSTATE of a database error from any supported framework or driver."""
     return getattr(_diagnostics(error), "sqlstate", None)
@@ -87,6 +95,12 @@ def detail(error: BaseException) -> str:
     """The DETAIL field of a database error."""
     diagnostics = _diagnostics(error)
     return getattr(diagnostics, "message_detail", None) or getattr(diagnostics, "detail", None) or ""
+
+
+def is_statement_error(error: BaseException) -> bool:
+    """Whether the server rejected a statement, as opposed to a login, and the driver did not make up the SQLSTATE."""
+    diagnostics = _diagnostics(error)
+    return "ERROR" in (getattr(diagnostics, name, None) for name in ("severity_nonlocalized", "severity_en"))
 
 
 def _diagnostics(error: BaseException | None) -> object:
@@ -141,7 +155,8 @@ def require_atomic_block(connection: Any) -> None:
 def _django(connection: Any) -> _Transaction:
     _require_postgresql(connection.vendor)
     require_atomic_block(connection)
-    return _Transaction(_through_cursor(connection.cursor), lambda: connection.set_rollback(True))
+    # set_rollback() would count as a handler's own request for the rollback.
+    return _Transaction(_through_cursor(connection.cursor), lambda: setattr(connection, "needs_rollback", True))
 
 
 def _sqlalchemy(handle: Any, appends: bool) -> _Transaction:
@@ -249,7 +264,7 @@ def _check_django_owner(driver_connection: object) -> None:
 
 def _mark_django_owner(driver_connection: object) -> None:
     if owner := _django_owner(driver_connection):
-        owner.set_rollback(True)
+        owner.needs_rollback = True
 
 
 def _require_postgresql(vendor: str) -> None:

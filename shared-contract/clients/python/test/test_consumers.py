@@ -25,7 +25,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from psycopg_pool import ConnectionPool
 from standardwebhooks import Webhook
 
-from countersign import Event, Inbox, InboxError, MalformedEvent, Outbox
+from countersign import Event, Inbox, MalformedEvent, Outbox, is_permanent_failure
 
 from frameworks import wait_until
 
@@ -63,8 +63,11 @@ def consume(
             with pool.connection() as connection:
                 inbox.handle(connection, event, apply)
             return
-        except (InboxError, UnicodeError, psycopg.DataError, psycopg.IntegrityError) as error:
-            added = [("dead-letter-source", source), ("dead-letter-reason", type(error).__name__)]
+        except Exception as error:
+            if not is_permanent_failure(error):
+                raise
+            reason = type(error).__name__
+        added = [("dead-letter-source", source), ("dead-letter-reason", reason)]
         reports = []
         producer.produce(
             dead_letter_topic, message.value(), message.key(), headers=[*(message.headers() or []), *added],
@@ -72,6 +75,7 @@ def consume(
         producer.flush()  # does not raise if the delivery fails
         if reports[0] is not None:
             raise KafkaException(reports[0])
+        log.warning("dead-lettered %s: %s", source, reason)
 
     producer = Producer({**BROKERS, "message.timeout.ms": 30_000})
     consumer = Consumer({**BROKERS, "group.id": group, "enable.auto.commit": False, "auto.offset.reset": "earliest"})
@@ -274,6 +278,7 @@ def test_the_recipe_dead_letters_poison_messages_and_retries_temporary_failures(
         _, letters = read(stack, [dead_letters], len(poison))
         assert [[part.decode() for part in (m.key(), m.value(), *dict(m.headers()).values())] for m in letters] == [
             ["key", value, "test", f"{name}/0/{at}", reason] for at, (value, reason) in enumerate(poison.items(), 1)]
+    assert caplog.text.count("dead-lettered") == len(poison)
     assert "MSG_SIZE_TOO_LARGE" in caplog.text
     assert "hunter2" not in caplog.text
 

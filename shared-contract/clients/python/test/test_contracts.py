@@ -55,6 +55,11 @@ def test_the_check_needs_only_the_business_role_and_no_database_while_recording(
         outbox.check_contracts(None)
 
 
+def test_the_check_warns_if_there_are_no_contracts(url: str, tmp_path: Path) -> None:
+    with psycopg.connect(url) as connection, pytest.warns(RuntimeWarning, match="has no contracts"):
+        Outbox(tmp_path).check_contracts(connection)
+
+
 def test_the_hint_names_an_undeclared_field_and_the_version() -> None:
     outbox = RecordingOutbox(CONTRACTS, newest_version=True)
     event = "shop.order.placed", "a", 1, {"total": 1, "coupon": "hunter2"}

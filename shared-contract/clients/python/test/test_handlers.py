@@ -6,25 +6,33 @@ import shutil
 import subprocess
 import tempfile
 from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, nullcontext, suppress
+from copy import copy
 from inspect import isawaitable
 from pathlib import Path
 from typing import Any
 
+import asyncpg
 import django.db
 import django.test
 import psycopg
 import pytest
 import sqlalchemy
+from flask import Flask
+from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import orm
+from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
 
 from countersign import (
     AlreadyInTransaction,
     Event,
     IdentityCollision,
     Inbox,
+    Refused,
     TransactionAborted,
     TransactionEnded,
+    is_permanent_failure,
 )
 
 import frameworks
@@ -35,6 +43,7 @@ EVENT = Event("e-1", b"content")
 EFFECTS = "SELECT id FROM orders WHERE id = 'effect'"
 RECEIPTS = "SELECT event_id FROM countersign.inbox_receipt"
 inbox = Inbox("billing")
+pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 
 
 async def settle(result: Any) -> Any:
@@ -54,13 +63,20 @@ class Consumer:
             self.connection = django.db.connection if self.is_django else framework.connection
 
     def handle(self, handler: Callable[["Consumer"], Awaitable[None]], event: Event = EVENT) -> bool:
-        if self.framework.is_async:
-            return self.framework.wait(inbox.handle_async(self.connection, event, lambda *_: handler(self)))
+        def start(connection: Any, _: Event) -> Any:
+            inside = copy(self)
+            inside.connection = connection
+            return handler(inside)
 
-        def run(connection: Any, received: Event) -> None:
+        if self.framework.is_async:
+            return self.framework.wait(inbox.handle_async(self.connection, event, start))
+
+        def run(connection: Any, received: Event) -> Any:
             assert (connection, received) == (self.connection, event)
-            with suppress(StopIteration):
+            try:
                 handler(self).send(None)
+            except StopIteration as returned:
+                return returned.value
 
         return inbox.handle(self.connection, event, run)
 
@@ -173,6 +189,54 @@ async def block_until_disconnected(consumer: Consumer) -> None:
     wait_until(lambda: not consumer.query(f"SELECT pid {guarded}"))
 
 
+async def swallow_inside_a_savepoint(consumer: Consumer) -> None:
+    async def work() -> None:
+        await consumer.write()
+        await consumer.flush()
+        with pytest.raises(Exception, match="duplicate key"):
+            await consumer.write("taken")
+            await consumer.flush()
+
+    await consumer.in_savepoint(work)
+
+
+async def swallow_while_handling_another_error(consumer: Consumer) -> None:
+    try:
+        raise LookupError
+    except LookupError:
+        await consumer.in_savepoint(lambda: swallow_inside_a_savepoint(consumer))
+
+
+async def catch_outside_a_savepoint(consumer: Consumer) -> None:
+    async def work() -> None:
+        for order in ("undone", "taken"):
+            await consumer.write(order)
+            await consumer.flush()
+
+    with pytest.raises(Exception, match="duplicate key"):
+        await consumer.in_savepoint(work)
+    await consumer.write()
+
+
+def returning(result: Callable[[Consumer], object], *, writes: bool = False) -> Callable[[Consumer], Awaitable[Any]]:
+    async def handler(consumer: Consumer) -> object:
+        if writes:
+            await consumer.write()
+        return result(consumer)
+
+    return handler
+
+
+async def return_finished_work(consumer: Consumer) -> object:
+    await (work := consumer.write())
+    return [work]
+
+
+def failed_futures(_: Consumer) -> object:
+    with ThreadPoolExecutor() as executor:
+        return [executor.submit([].pop)]
+
+
 # Each handler, and what `handle` must raise.
 HANDLERS: dict[str, tuple[Callable[[Consumer], Awaitable[None]], type[BaseException] | None]] = {
     "behaves": (behave, None),
@@ -187,6 +251,16 @@ HANDLERS: dict[str, tuple[Callable[[Consumer], Awaitable[None]], type[BaseExcept
     "write in a new transaction": (write_in_a_new_transaction, TransactionEnded),
     "swallowed unique violation": (swallow_a_unique_violation, TransactionAborted),
     "statement after a swallowed error": (continue_after_an_sql_error, TransactionAborted),
+    "error swallowed inside a savepoint": (swallow_inside_a_savepoint, TransactionAborted),
+    "the same, in an except clause": (swallow_while_handling_another_error, TransactionAborted),
+    "error caught outside a savepoint": (catch_outside_a_savepoint, None),
+    "returned generator": (returning(lambda consumer: {"lines": (consumer.write() for _ in "a")}), TypeError),
+    "returned function": (returning(lambda consumer: consumer.write), TypeError),
+    "returned statement": (returning(lambda _: [sqlalchemy.insert(frameworks.Order)]), TypeError),
+    "returned failed future": (returning(failed_futures, writes=True), IndexError),
+    "returned lazy failure": (returning(lambda _: map(list.pop, [[]]), writes=True), IndexError),
+    "returned finished work": (return_finished_work, None),
+    "other results": (returning(lambda consumer: [1, "a", print, consumer.connection], writes=True), None),
     "exception": (fail, LookupError),
     "psycopg.Rollback": (raise_psycopg_rollback, psycopg.Rollback),
     "cancellation": (be_cancelled, asyncio.CancelledError),
@@ -225,6 +299,170 @@ def test_a_blocked_handler_that_loses_its_connection_is_not_acknowledged(consume
     with pytest.raises(Exception, match="connection|closed"):
         consumer.handle(block_until_disconnected)
     assert (consumer.query(EFFECTS), consumer.query(RECEIPTS)) == ([], [])
+
+
+def test_returned_coroutines_run_once_or_fail_the_call(consumer: Consumer) -> None:
+    runs = consumer.framework.is_async
+    with nullcontext() if runs else pytest.raises(TypeError, match="instead of running"):
+        consumer.handle(returning(lambda inside: [inside.write("a"), {"nested": inside.write("b")}]))
+    assert consumer.query(f"SELECT id FROM orders UNION {RECEIPTS} ORDER BY 1") == (["a", "b", "e-1"] if runs else [])
+
+
+ASYNC = [name for name in FRAMEWORKS if "async" in name]
+ORMS = ["django", *(name for name in FRAMEWORKS if "session" in name)]
+
+
+@pytest.mark.parametrize("consumer", ASYNC, indirect=True)
+def test_a_returned_task_is_awaited(consumer: Consumer) -> None:
+    async def line(inside: Consumer) -> None:
+        assert isinstance(inside.connection, asyncpg.Connection) == isinstance(consumer.connection, asyncpg.Connection)
+        await asyncio.sleep(0.02)
+        await inside.write()
+
+    assert consumer.handle(returning(lambda inside: [work := line(inside), asyncio.create_task(work)]))
+    assert consumer.query(EFFECTS) == ["effect"]
+
+
+@pytest.mark.parametrize("consumer", ASYNC, indirect=True)
+@pytest.mark.parametrize("resumes_in_retry", [False, True])
+def test_a_task_cannot_write_after_its_handler_has_failed(consumer: Consumer, resumes_in_retry: bool) -> None:
+    tasks, retrying = [], asyncio.Event()
+
+    async def line(inside: Consumer) -> None:
+        await inside.execute("SELECT pg_sleep(0.02)")
+        if resumes_in_retry:
+            await retrying.wait()
+        await inside.write("late")
+
+    async def decline() -> None:
+        raise LookupError
+
+    async def handler(inside: Consumer) -> None:
+        tasks.append(asyncio.create_task(line(inside)))
+        await asyncio.gather(*tasks, decline())
+
+    async def retry(inside: Consumer) -> None:
+        retrying.set()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        await inside.write()
+
+    with pytest.raises(LookupError):
+        consumer.handle(handler)
+    if not resumes_in_retry:
+        consumer.framework.wait(asyncio.wait(tasks))
+    assert consumer.handle(retry)
+    assert (consumer.query("SELECT id FROM orders"), consumer.query(RECEIPTS)) == (["effect"], ["e-1"])
+
+
+def test_a_scoped_session_is_the_guarded_one_in_every_task(url: str, query: Query) -> None:
+    async def line(session: Any, order: str) -> None:
+        (session if order == "a" else session()).add(frameworks.Order(id=order, total=1))
+
+    with FRAMEWORKS["sqlalchemy-session-asyncpg"](url) as framework:
+        scoped = async_scoped_session(async_sessionmaker(framework.engine), asyncio.current_task)
+        framework.wait(
+            inbox.handle_async(scoped, EVENT, lambda tx, _: asyncio.gather(line(tx, "a"), line(tx, "b"))))
+    assert (query("SELECT id FROM orders ORDER BY id"), query(RECEIPTS)) == (["a", "b"], ["e-1"])
+
+
+def test_flasks_session_is_the_guarded_one_in_a_nested_context(url: str, query: Query) -> None:
+    def handler(session: Any, _: Event) -> None:
+        with app.app_context():
+            session.add(frameworks.Order(id="a", total=1))
+            session().add(frameworks.Order(id="b", total=1))
+
+    app = Flask(__name__)
+    app.config["SQLALCHEMY_DATABASE_URI"] = frameworks.sqlalchemy_url(url, "psycopg")
+    db = SQLAlchemy(app)
+    with app.app_context():
+        inbox.handle(db.session, EVENT, handler)
+        db.engine.dispose()
+    assert (query("SELECT id FROM orders ORDER BY id"), query(RECEIPTS)) == (["a", "b"], ["e-1"])
+
+
+@pytest.mark.parametrize("consumer", ORMS, indirect=True)
+@pytest.mark.parametrize("requested", [False, True])
+def test_a_savepoint_may_roll_back_on_request_or_without_writes(consumer: Consumer, requested: bool) -> None:
+    async def work() -> None:
+        await consumer.execute("SELECT FROM orders FOR UPDATE")
+        await consumer.execute(f"UPDATE orders SET total = 2 WHERE {requested}")
+        with pytest.raises(Exception, match="duplicate key"):
+            await consumer.write("taken")
+            await consumer.flush()
+        if requested and consumer.is_django:
+            django.db.transaction.set_rollback(True)
+        elif requested:
+            await settle(consumer.connection.get_nested_transaction().rollback())
+
+    async def handler(_: Consumer) -> None:
+        await consumer.write()
+        await consumer.in_savepoint(work)
+
+    consumer.query("INSERT INTO orders VALUES ('taken', 1) RETURNING id")
+    assert consumer.handle(handler)
+    assert consumer.query("SELECT total FROM orders") == [1, 1]
+
+
+@pytest.mark.parametrize("consumer", ["django"], indirect=True)
+def test_django_savepoints_around_appends(consumer: Consumer) -> None:
+    @django.db.transaction.atomic
+    def swallow(connection: Any, _: Event) -> None:
+        consumer.framework.append(connection, "a", 1)
+        with suppress(Refused):
+            consumer.framework.append(connection, "a", "invalid")
+
+    def undo(connection: Any, _: Event) -> None:
+        savepoint = connection.savepoint()
+        consumer.framework.append(connection, "a", 1)
+        connection.savepoint_rollback(savepoint)
+
+    with pytest.raises(TransactionAborted):
+        inbox.handle(consumer.connection, EVENT, swallow)
+    assert inbox.handle(consumer.connection, EVENT, undo)
+
+
+@pytest.mark.parametrize("consumer", ["django"], indirect=True)
+@pytest.mark.parametrize("noticed_by_handle", [False, True])
+def test_django_reconnects(consumer: Consumer, noticed_by_handle: bool) -> None:
+    consumer.connection.ensure_connection()
+    consumer.query("SELECT pg_terminate_backend(%s, 60000)", [consumer.connection.connection.info.backend_pid])
+    with pytest.raises(django.db.Error):
+        consumer.handle(behave) if noticed_by_handle else frameworks.DjangoOrder.objects.count()
+    assert consumer.handle(behave)
+    assert (consumer.query(EFFECTS), consumer.query(RECEIPTS)) == (["effect"], ["e-1"])
+
+
+def test_an_altered_answer_is_an_error(url: str, query: Query) -> None:
+    with psycopg.connect(url) as connection:
+        connection.adapters.register_loader("bool", psycopg.types.string.TextLoader)
+        with pytest.raises(TypeError, match="unexpected value"):
+            inbox.handle(connection, EVENT, lambda *_: None)
+    assert query(RECEIPTS) == []
+
+
+def test_only_rejected_data_is_a_permanent_failure(consumer: Consumer) -> None:
+    def is_permanent(handler: Callable[[Consumer], Awaitable[None]]) -> bool:
+        with pytest.raises(Exception, match=".") as raised:
+            consumer.handle(handler)
+        return is_permanent_failure(raised.value)
+
+    assert is_permanent(lambda inside: inside.execute("SELECT 1 / 0"))
+    assert is_permanent(lambda inside: inside.execute("INSERT INTO orders VALUES ('a'), ('a')"))
+    assert not is_permanent(continue_after_an_sql_error)
+    assert not is_permanent(block_until_disconnected)
+
+
+def test_login_and_driver_errors_are_not_permanent(url: str) -> None:
+    with FRAMEWORKS["asyncpg"](url) as framework, psycopg.connect(url) as connection:
+        for attempt in (
+            lambda: asyncpg.connect(url, server_settings={"TimeZone": "Nowhere/Else"}),
+            lambda: psycopg.connect(url, options="-c TimeZone=Nowhere/Else"),
+            lambda: framework.connection.execute("SELECT $1::integer", object()),
+            lambda: connection.execute("SELECT 'infinity'::date").fetchone(),
+        ):
+            with pytest.raises((asyncpg.DataError, psycopg.Error)) as raised:
+                framework.wait(attempt())
+            assert not is_permanent_failure(raised.value)
 
 
 def test_refuses_an_open_transaction_and_leaves_it_alone(consumer: Consumer) -> None:
@@ -294,7 +532,6 @@ def test_runs_inside_a_django_test_case(url: str, query: Query) -> None:
     assert query(EFFECTS) == []
 
 
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 def test_rejects_a_handler_that_would_not_run_and_a_wrong_connection(url: str, query: Query) -> None:
     async def coroutine(*_: object) -> None: ...
 

@@ -1,0 +1,70 @@
+"""The FastAPI receiver of docs/guides/python.md. Its test needs neither Kafka nor a relay."""
+
+import asyncio
+import os
+import subprocess
+from decimal import Decimal
+
+from fastapi import FastAPI, HTTPException, Request
+from httpx import ASGITransport, AsyncClient
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engine
+from standardwebhooks import Webhook, WebhookVerificationError
+
+from countersign import Event, Inbox, NewEvent, is_permanent_failure
+from countersign.testing import prepare_database_async, signed_webhook
+
+from frameworks import sqlalchemy_url
+
+SECRET = "whsec_" + "A" * 32
+
+
+def create_app(engine: AsyncEngine) -> FastAPI:
+    app, inbox = FastAPI(), Inbox("billing")
+
+    async def bill(session: AsyncSession, event: Event) -> None:
+        values = {"order": event.aggregate_id, "total": event.payload["total"]}
+        await session.execute(text("INSERT INTO bills VALUES (:order, :total)"), values)
+
+    @app.post("/events", status_code=204)
+    async def receive(request: Request) -> None:
+        body = await request.body()  # the signature covers the raw bytes, so do not declare a model
+        try:
+            Webhook(SECRET).verify(body, dict(request.headers))
+            async with AsyncSession(engine) as session:
+                await inbox.handle_async(session, Event.from_webhook(body), bill)
+        except WebhookVerificationError:
+            raise HTTPException(401) from None
+        except Exception as error:
+            if is_permanent_failure(error):
+                raise HTTPException(422, type(error).__name__) from None
+            raise
+
+    return app
+
+
+def test_bills_the_largest_event_once(empty_url: str) -> None:
+    migrate = ["countersign", "migrate", "--only", "receipts", "--database", "secret://env/DATABASE_URL"]
+    subprocess.run(migrate, env={**os.environ, "DATABASE_URL": empty_url}, check=True)
+    engine = create_async_engine(sqlalchemy_url(empty_url, "asyncpg"))
+    event = NewEvent("shop.order.placed", "order-1", 1, {"customer": "x" * 1_048_588, "total": "19.90", "lines": []})
+    body, headers = signed_webhook(SECRET, event)
+
+    async def post(body: bytes, headers: dict[str, str]) -> int:
+        transport = ASGITransport(create_app(engine), raise_app_exceptions=False)
+        async with AsyncClient(transport=transport, base_url="http://localhost") as client:
+            return (await client.post("/events", content=body, headers=headers)).status_code
+
+    async def main() -> None:
+        assert await post(body, headers) == 500  # the table is missing
+        async with engine.begin() as connection:
+            await prepare_database_async(connection)
+            await connection.execute(text("CREATE TABLE bills (id text PRIMARY KEY, total numeric)"))
+        assert [await post(body, headers), await post(body, headers)] == [204, 204]
+        assert await post(body.replace(b"19.90", b"0.01"), headers) == 401
+        assert await post(*signed_webhook(SECRET, event)) == 422  # a second event for the same order
+        async with engine.connect() as connection:
+            assert (await connection.execute(text("TABLE bills"))).all() == [("order-1", Decimal("19.90"))]
+        await engine.dispose()
+
+    asyncio.run(main())

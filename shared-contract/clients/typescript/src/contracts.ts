@@ -2,7 +2,8 @@
 
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
-import { AlreadyInTransaction, runGuarded } from "./guard.js";
+import { runGuarded } from "./guard.js";
+import { AlreadyInTransaction } from "./handler-errors.js";
 import { evaluate, type Handle, transactionOf } from "./transactions.js";
 
 const MAX_DEPTH = 6;
@@ -41,6 +42,10 @@ function search(directory: string, depth: number): string[] {
 
 /** Throws `ContractMismatch`. It begins a transaction unless `database` is one. */
 export async function checkPublished(database: object, hashes: Record<string, string>): Promise<void> {
+  if (Object.keys(hashes).length === 0) {
+    process.emitWarning("the outbox has no contracts, so every append will fail; check that your build includes the contracts directory",
+      { code: "COUNTERSIGN_NO_CONTRACTS" });
+  }
   let findings = "";
   const read = async (tx: Handle): Promise<boolean> => {
     findings = await evaluate(transactionOf(tx), "countersign.check_contracts($1::text::json)", [JSON.stringify(hashes)]);

@@ -10,10 +10,11 @@ import { types } from "node:util";
 import { checkPublished, contractsDirectory } from "./contracts.js";
 import { requestId, traceContext } from "./metadata.js";
 import { Schema, undeclaredHint } from "./schema.js";
-import { type Call, diagnostics, type Handle, invoke, parameter, preventCommit, transactionOf } from "./transactions.js";
+import { type Call, diagnostics, type Handle, invoke, parameter, preventCommit, toBoolean, transactionOf } from "./transactions.js";
 
 export { ContractMismatch } from "./contracts.js";
-export { AlreadyInTransaction, TransactionAborted, TransactionEnded, type TransactionOf } from "./guard.js";
+export type { TransactionOf } from "./guard.js";
+export * from "./handler-errors.js";
 export * from "./inbox.js";
 export * from "./record-metadata.js";
 export { type Handle, sqlstate } from "./transactions.js";
@@ -165,7 +166,7 @@ export class Outbox {
 
   /** Cancels a scheduled event in the handle's transaction. Returns false if it is unknown or has entered the outbox. */
   async cancelScheduled(handle: Handle, eventId: string, { tenantId }: Pick<Options, "tenantId"> = {}): Promise<boolean> {
-    return (await invoke(transactionOf(handle), CANCEL, [requestId(eventId), requestId(tenantId)])) === "true";
+    return toBoolean(await invoke(transactionOf(handle), CANCEL, [requestId(eventId), requestId(tenantId)]));
   }
 
   /**
@@ -191,7 +192,7 @@ export class Outbox {
 
   /** Cancels the event that is pending under the tenant's `key`, in the handle's transaction. Returns false if there is none. */
   async cancelByKey(handle: Handle, key: string, { tenantId }: Pick<Options, "tenantId"> = {}): Promise<boolean> {
-    return (await invoke(transactionOf(handle), CANCEL_BY_KEY, [scheduleKey(key), requestId(tenantId)])) === "true";
+    return toBoolean(await invoke(transactionOf(handle), CANCEL_BY_KEY, [scheduleKey(key), requestId(tenantId)]));
   }
 
   /**
@@ -260,6 +261,7 @@ export class Outbox {
     let text: string;
     try {
       text = typeof payload === "string" ? payload : JSON.stringify(payload);
+      schema.warnOfLostValues(contract, payload, text);
       const findings = schema.check(text);
       if (findings.length > 0) {
         return findings.join("\n");

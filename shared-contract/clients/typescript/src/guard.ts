@@ -5,6 +5,8 @@
  * cursor has been closed, and CLOSE fails in an aborted transaction and in any other transaction.
  */
 
+import { copyWith, Fence, forever, nextTurn } from "./fence.js";
+import { AlreadyInTransaction, TransactionAborted, TransactionEnded } from "./handler-errors.js";
 import { diagnostics, type Handle, has, type Transaction, transactionOf } from "./transactions.js";
 
 const EARLY_COMMIT = "countersign: a handler must not commit its transaction";
@@ -15,34 +17,8 @@ const ENDED_IN_FRAMEWORK = /^TRANSACTION_ROLLED_BACK|Transaction query already c
 /** In a simple query, the two times are equal only if that query began the transaction. */
 const IS_FIRST = "SELECT 1 WHERE pg_catalog.transaction_timestamp() = pg_catalog.statement_timestamp()";
 
-/** `Inbox.handle` was given a transaction, or a connection with an open one, which it left untouched. */
-export class AlreadyInTransaction extends Error {
-  override readonly name = "AlreadyInTransaction";
-
-  constructor() {
-    super("the connection is already in a transaction, so the inbox cannot commit the event: pass the pool or the framework's root object");
-  }
-}
-
-/** The handler committed or rolled back. The event was not recorded, but later writes may have committed. */
-export class TransactionEnded extends Error {
-  override readonly name = "TransactionEnded";
-
-  constructor(options?: { cause?: unknown }) {
-    super("the handler committed or rolled back its transaction, so the event was not recorded: leave both to the inbox, and use a savepoint"
-      + " to undo part of the work. Writes after the transaction ended may have committed by themselves, and will repeat on a retry", options);
-  }
-}
-
-/** A statement failed without the handler throwing its error. Nothing was committed. */
-export class TransactionAborted extends Error {
-  override readonly name = "TransactionAborted";
-
-  constructor(options?: { cause?: unknown }) {
-    super("the handler continued after an error had aborted its transaction, so nothing was committed: await every statement and let its error"
-      + " propagate, or run the statement that may fail in a savepoint", options);
-  }
-}
+/** The errors that kept a transaction from beginning. Whatever their SQLSTATE, the event did not cause them. */
+export const connectionErrors = new WeakSet<object>();
 
 /** The transaction that a pool or a framework's root object passes to a handler. Inference uses a method's last overload. */
 export type TransactionOf<Database> =
@@ -94,20 +70,36 @@ export async function runGuarded(
   const begin = framework ?? ((work: Body) => pgTransaction(database, work));
   let wrote: boolean | undefined;
   let failure: { error: unknown } | undefined;
+  let [hasBegun, hasEnded] = [false, false];
+  const fence = new Fence();
   try {
-    await begin(async (tx) => {
+    await begin(async (unfenced) => {
+      hasBegun = true;
       try {
+        const tx = fence.enclose(unfenced, database);
         await transactionOf(tx).query(DECLARE, []);
         const result = await body(tx);
-        await closeGuard(tx);
+        await closeGuard(tx, fence);
         wrote = result;
       } catch (error) {
         failure = { error: explain(error) };
+        await fence.abort();
+      }
+      if (hasEnded) {
+        await forever();
+      }
+      if (failure) {
         throw failure.error;
       }
     });
   } catch (error) {
+    if (!hasBegun) {
+      connectionErrors.add(Object(error) as object);
+    }
     throw failure ? failure.error : explain(error); // a framework may throw the error of its rollback instead
+  } finally {
+    hasEnded = true;
+    fence.close();
   }
   if (wrote === undefined) {
     throw failure ? failure.error : new TransactionEnded(); // Knex resolves as soon as the handler rolls back
@@ -124,7 +116,7 @@ export async function runGuarded(
   return wrote;
 }
 
-async function closeGuard(tx: Handle): Promise<void> {
+async function closeGuard(tx: Handle, fence: Fence): Promise<void> {
   let transaction: Transaction;
   try {
     transaction = transactionOf(tx); // again, because an ended transaction's connection may now have another handler's guard
@@ -132,7 +124,14 @@ async function closeGuard(tx: Handle): Promise<void> {
     throw new TransactionEnded();
   }
   await transaction.flush?.();
-  await transaction.query(CLOSE, []);
+  // Work that the handler left running joins the transaction for as long as it keeps the connection busy.
+  let [statement, expected] = [CLOSE, 0];
+  do {
+    expected = fence.sent + 1;
+    await transaction.query(statement, []);
+    await nextTurn();
+    statement = "SELECT";
+  } while (fence.sent > expected);
 }
 
 function explain(error: unknown): unknown {
@@ -144,6 +143,7 @@ function explain(error: unknown): unknown {
     return new TransactionAborted({ cause: error });
   }
   const ended = (code === "42704" && message.includes(EARLY_COMMIT)) || (code === "34000" && message.includes("countersign_guard"))
+    || (error as Partial<Error> | undefined)?.cause instanceof TransactionEnded // Drizzle wraps the fence's error
     || ENDED_IN_FRAMEWORK.test(String((error as Partial<Error> | undefined)?.message));
   return ended ? new TransactionEnded({ cause: error }) : error;
 }
@@ -172,6 +172,10 @@ async function frameworkOf(database: object): Promise<Begin | undefined> {
     refuseIf(has(root, "rollback"));
     if (has(root.session.client, "setTypeParser")) {
       await requireIdle(root.session.client, IS_FIRST); // Drizzle on a single pg client
+    } else if ("totalCount" in root.session.client && !Object.hasOwn(root, "transaction")) {
+      // Drizzle does not listen for its client's errors, and does not release the client if BEGIN fails.
+      return (body) => withClient(root.session.client, (client) =>
+        copyWith(root, { session: copyWith(root.session, { client }) }).transaction(body));
     }
     return transaction;
   }
@@ -187,27 +191,33 @@ async function frameworkOf(database: object): Promise<Begin | undefined> {
   throw new TypeError("expected a pool or client of pg, or the root object of postgres.js, Prisma, Drizzle, Knex, Kysely, TypeORM, Sequelize or MikroORM");
 }
 
-async function pgTransaction(database: object, body: Body): Promise<void> {
+/** Destroys the client after a failure. That rolls back, and no statement can follow. */
+async function withClient(pool: object, use: (client: PgClient) => PromiseLike<unknown>): Promise<void> {
+  const client = await (pool as PgPool).connect();
+  const ignore = (): void => undefined; // without a listener, a lost connection ends the process; the next query reports it
+  client.on("error", ignore);
+  let failed = true;
+  try {
+    await use(client);
+    failed = false;
+  } finally {
+    client.release(failed);
+    client.off("error", ignore);
+  }
+}
+
+async function pgTransaction(database: object, body: Body, isPooled = false): Promise<void> {
   if ("totalCount" in database) {
-    const client = await (database as unknown as PgPool).connect();
-    const ignore = (): void => undefined; // without a listener, a lost connection ends the process; the next query reports it
-    client.on("error", ignore);
-    let failed = true;
-    try {
-      await pgTransaction(client, body);
-      failed = false;
-    } finally {
-      client.release(failed);
-      client.off("error", ignore);
-    }
-    return;
+    return withClient(database, (client) => pgTransaction(client, body, true));
   }
   const client = database as PgClient;
   await requireIdle(client, `BEGIN; ${IS_FIRST}`); // inside a transaction, BEGIN only warns
   try {
     await body(client);
   } catch (error) {
-    await client.query("ROLLBACK");
+    if (!isPooled) {
+      await client.query("ROLLBACK");
+    }
     throw error;
   }
   if ((await client.query("COMMIT")).command !== "COMMIT") {

@@ -1,8 +1,10 @@
 /** Deduplicates received events in the consumer's own transaction. */
 
 import { types } from "node:util";
-import { runGuarded, type TransactionOf } from "./guard.js";
-import { type Call, diagnostics, evaluate, type Handle, invoke, transactionOf } from "./transactions.js";
+import { connectionErrors, runGuarded, type TransactionOf } from "./guard.js";
+import { memberText } from "./json.js";
+import { runHandler } from "./returned-work.js";
+import { type Call, diagnostics, evaluate, type Handle, invoke, toBoolean, transactionOf } from "./transactions.js";
 
 /** The event cannot be applied, and retrying will not help. Set it aside for an operator. */
 export class InboxError extends Error {}
@@ -22,6 +24,17 @@ export class TooOld extends InboxError {
   override readonly name = "TooOld";
 }
 
+/**
+ * Whether an error from parsing or handling an event means that the event can never be applied, and should be dead-lettered.
+ *
+ * That is so for an `InboxError`, and when PostgreSQL rejected a statement's data (SQLSTATE class 22 or 23). Retry any other
+ * error. That includes a failed login, which can have the same SQLSTATE.
+ */
+export function isPermanentFailure(error: unknown): boolean {
+  const { code = "", severity } = diagnostics(error);
+  return error instanceof InboxError || (/^2[23]/.test(code) && severity !== "FATAL" && !connectionErrors.has(error as object));
+}
+
 /** A received event. Build one yourself for a source other than a webhook or Kafka. */
 export interface ReceivedEvent {
   id: string;
@@ -35,6 +48,8 @@ export interface ReceivedEvent {
   aggregateId?: string;
   /** Parsed JSON, or null for a tombstone record. */
   payload?: unknown;
+  /** The payload's JSON as it was sent, with the digits that `payload` rounds off. Undefined for a tombstone record. */
+  payloadText?: string;
   /** This and the following members are undefined if the record lacks them or has them in another syntax. */
   correlationId?: string;
   causationId?: string;
@@ -78,6 +93,8 @@ export class Inbox {
    * `database` is a pool or client of pg, or a framework's root object. Acknowledge the event only after the promise
    * resolves: to true if the event was applied now, and to false for a duplicate. It rejects with the handler's own error,
    * an `InboxError`, `AlreadyInTransaction`, `TransactionEnded` or `TransactionAborted`.
+   *
+   * Promises and queries in the handler's result are awaited before the commit. A query that still needs `execute()` is a `TypeError`.
    */
   async handle<Database extends object>(
     database: Database, event: ReceivedEvent, handler: (tx: TransactionOf<Database>) => unknown,
@@ -85,12 +102,12 @@ export class Inbox {
     const apply = async (tx: Handle): Promise<boolean> => {
       const isNew = await this.receive(tx, event);
       if (isNew) {
-        await handler(tx as TransactionOf<Database>);
+        await runHandler(tx, handler as (tx: Handle) => unknown);
       }
       return isNew;
     };
     const key = [this.#consumer, event.tenantId ?? "", event.id];
-    return runGuarded(database, apply, async (later) => (await evaluate(later, HAS_RECEIPT, key)) === "true");
+    return runGuarded(database, apply, async (later) => toBoolean(await evaluate(later, HAS_RECEIPT, key)));
   }
 
   /**
@@ -106,7 +123,7 @@ export class Inbox {
     const [id, tenantId] = storable ? [event.id, event.tenantId] : [];
     const values = [this.#consumer, id, Buffer.from(event.content).toString("base64"), tenantId, event.writtenAt, this.#retention];
     try {
-      return (await invoke(transaction, RECEIVE, values)) === "true";
+      return toBoolean(await invoke(transaction, RECEIVE, values));
     } catch (error) {
       const { code, detail } = diagnostics(error);
       const subject = `event ${JSON.stringify(event.id)}`;
@@ -178,13 +195,13 @@ function isRaw(value: unknown): boolean {
 
 function lastValue(header: HeaderValue | HeaderValue[] | null | undefined): string | undefined {
   const value = Array.isArray(header) ? header.at(-1) : header;
-  return value === null || value === undefined ? undefined : Buffer.from(value).toString();
+  return isRaw(value) ? Buffer.from(value!).toString() : undefined; // NestJS parses headers that look like JSON
 }
 
 function fromRecord(headers: Record<string, string | undefined>, content: Buffer): ReceivedEvent {
   if (headers["content-type"]?.startsWith("application/cloudevents+json")) {
     const document = parse(content);
-    return fromFields(document, ATTRIBUTES, content, document["data"] ?? null);
+    return fromFields(document, ATTRIBUTES, content, document["data"] ?? null, "data");
   }
   const binary = "ce_id" in headers;
   if (binary || ("id" in headers && ("aggregate-id" in headers || !("contract-id" in headers)))) {
@@ -197,10 +214,11 @@ function fromRecord(headers: Record<string, string | undefined>, content: Buffer
 function fromEnvelope(content: Buffer): ReceivedEvent {
   const envelope = parse(content);
   const { id: aggregateId, sequence, eventIndex } = envelope["aggregate"] as Fields;
-  return fromFields({ ...envelope, aggregateId, sequence, eventIndex }, MEMBERS, content, envelope["payload"]);
+  return fromFields({ ...envelope, aggregateId, sequence, eventIndex }, MEMBERS, content, envelope["payload"], "payload");
 }
 
-function fromFields(fields: Fields, names: string[], content: Buffer, payload: unknown): ReceivedEvent {
+/** The payload is the given `member` of the content, or else the whole content. */
+function fromFields(fields: Fields, names: string[], content: Buffer, payload: unknown, member?: string): ReceivedEvent {
   const [id, tenantId, contract, version, aggregateId, ...context] = names.map((name) => fields[name] ?? undefined);
   const event = {
     id: text(id), content, tenantId: text(tenantId), contract: text(contract),
@@ -209,7 +227,9 @@ function fromFields(fields: Fields, names: string[], content: Buffer, payload: u
   if (event.id === undefined || payload === undefined || Number.isNaN(event.version)) {
     throw new TypeError("a field is missing or invalid");
   }
-  return { ...event, id: event.id, ...readContext(context) };
+  const json = new TextDecoder().decode(content);
+  const payloadText = payload === null ? undefined : member ? memberText(json, member) : json;
+  return { ...event, id: event.id, payloadText, ...readContext(context) };
 }
 
 /** Another producer may use these names differently, which must not make its record malformed. */

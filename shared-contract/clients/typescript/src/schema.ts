@@ -4,6 +4,7 @@ import { Ajv2020, type ErrorObject, type ValidateFunction } from "ajv/dist/2020.
 import formats from "ajv-formats";
 import { boundKeywords, boundPattern, run, TooComplex } from "./bounds.js";
 import { jsonSha256 } from "./identity.js";
+import { lossyValues } from "./json.js";
 
 /** A longer payload is validated under the time limit, and reports only its first error. */
 const LARGE_PAYLOAD_CHARACTERS = 32_768;
@@ -25,6 +26,7 @@ export class Schema {
   /** Dynamic references are not cached. */
   readonly #isDynamic: boolean;
   readonly #firstError: ValidateFunction;
+  readonly #warnedFields = new Set<string>();
   #allErrors: ValidateFunction | undefined;
 
   constructor(source: string) {
@@ -32,6 +34,18 @@ export class Schema {
     this.#source = source;
     this.#isDynamic = /"\$(dynamic|recursive)Ref"/.test(source);
     this.#firstError = compile(source, false);
+  }
+
+  /** Warns once for each field whose value is missing from `text`, the payload's JSON. */
+  warnOfLostValues(contract: string, payload: unknown, text: string): void {
+    for (const [path, problem] of /\{\}|null/.test(text) ? lossyValues(payload) : []) {
+      // Undeclared names are map keys, of which there can be any number.
+      const field = place(path.map((name) => (this.#source.includes(`"${name}"`) ? name : "*")), this.#source);
+      if (!this.#warnedFields.has(field)) {
+        this.#warnedFields.add(field);
+        process.emitWarning(`${contract}: ${field} is ${problem}; await or convert it before the append`, { code: "COUNTERSIGN_LOST_VALUE" });
+      }
+    }
   }
 
   /** The findings for a payload; none if it is valid. Throws if it is not JSON. */

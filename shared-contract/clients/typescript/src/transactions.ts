@@ -88,6 +88,7 @@ export const REFUSE = "SELECT countersign.refuse($1::text)";
 const PROBE = "SAVEPOINT countersign_probe; RELEASE countersign_probe; SET LOCAL countersign.probed = on";
 const IF_PROBED = " WHERE current_setting('countersign.probed', true) = 'on'";
 const NO_TRANSACTION = "append and receive must run inside your business transaction; send BEGIN first";
+const UNEXPECTED = "the driver returned an unexpected value; remove any transform or type parser that changes text columns";
 const UNRECOGNIZED = "expected a transaction of pg, postgres.js, Prisma, Drizzle, Knex, Kysely, TypeORM, Sequelize or MikroORM";
 
 /** Throws if the handle is a pool, is known to have no open transaction, or is not a handle. */
@@ -253,11 +254,23 @@ export async function evaluate(transaction: Transaction, expression: string, val
   if (!answers.at(-1)) {
     throw new TypeError(UNRECOGNIZED);
   }
-  const [row] = answers.at(-1) as { id: string }[];
+  const [row] = answers.at(-1) as object[];
   if (!row) {
     throw new Error(NO_TRANSACTION);
   }
-  return row.id;
+  const [value] = Object.values(row) as unknown[]; // the driver may have renamed the column
+  if (typeof value !== "string") {
+    throw new TypeError(UNEXPECTED);
+  }
+  return value;
+}
+
+/** Parses a boolean that was cast to text. */
+export function toBoolean(text: string): boolean {
+  if (text !== "true" && text !== "false") {
+    throw new TypeError(UNEXPECTED);
+  }
+  return text === "true";
 }
 
 /** Keeps the transaction, or its current savepoint, from committing. May throw CS001. */
@@ -277,18 +290,19 @@ interface DatabaseError {
   originalCode?: string;
   message?: string;
   detail?: string;
+  severity?: string;
   cause?: DatabaseError;
   original?: DatabaseError;
   meta?: DatabaseError & { driverAdapterError?: DatabaseError };
 }
 
-export function diagnostics(error: unknown): { code?: string; message?: string; detail: string } {
+export function diagnostics(error: unknown): { code?: string; message?: string; severity?: string; detail: string } {
   const outer = error as DatabaseError | undefined;
   for (const inner of [outer, outer?.cause, outer?.cause?.cause, outer?.original, outer?.meta?.driverAdapterError?.cause, outer?.meta]) {
     const code = inner?.originalCode ?? inner?.code;
     // Prisma's P2010 and Node's EPIPE also have five characters.
     if (typeof code === "string" && /^(\d\w|CS|F0|HV|P0|XX)\w{3}$/.test(code)) {
-      return { code, message: inner?.message, detail: inner?.detail ?? "" };
+      return { code, message: inner?.message, severity: inner?.severity, detail: inner?.detail ?? "" };
     }
   }
   return { detail: "" };

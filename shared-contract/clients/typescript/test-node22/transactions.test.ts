@@ -1,8 +1,8 @@
-/** Prisma 8 and MikroORM 7, against PostgreSQL. The `example` functions are the snippets in docs/guides/nodejs.md. */
+/** Prisma 8 and MikroORM 7, against PostgreSQL. */
 
 import assert from "node:assert/strict";
 import { after, afterEach, describe, test } from "node:test";
-import { type EntityManager, EntitySchema, MikroORM } from "@mikro-orm/postgresql";
+import { type EntityManager, EntitySchema, MikroORM, raw } from "@mikro-orm/postgresql";
 import postgres from "@prisma/orm-postgres/runtime";
 import postgresServerless from "@prisma/orm-postgres/serverless";
 import { sqlstate } from "../dist/src/countersign.js";
@@ -52,6 +52,7 @@ function useMikroOrm(): Framework {
   const work = (em: EntityManager): Work => ({
     handle: em,
     execute: (statement) => em.execute(statement),
+    increment: () => em.qb(Order).update({ total: raw("total + 1") }),
     savepoint: (body) => em.transactional((nested) => body(work(nested))),
   });
   return {
@@ -108,6 +109,19 @@ describe("framework specifics", () => {
     await assert.rejects(outbox.cancelScheduled(db, "e-1"), /TypeError: .*pool/);
     await assert.rejects(append(db.runtime(), "a"), /TypeError: expected a transaction of pg, /);
     await committed();
+  });
+
+  test("a handler's result has a lazy query or a plan of Prisma 8", async (t) => {
+    const db = prisma();
+    t.after(() => db.close());
+    const event = { id: "e-1", content: Buffer.from("") };
+    await assert.rejects(inbox.handle(db, event, (tx) => tx.raw.sql`DELETE FROM orders`.affectedCount().build()), /instead of running/);
+    await inbox.handle(db, event, async (tx) => {
+      const queries = ["a", "b"].map((id) => tx.orm.public.Order.createAll([{ id, total: 1 }]));
+      await queries[0];
+      return queries;
+    });
+    assert.deepEqual(await column("SELECT id FROM orders ORDER BY id"), ["a", "b"]);
   });
 
   test("Prisma 8's own errors have their SQLSTATE", async (t) => {

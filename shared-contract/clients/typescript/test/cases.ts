@@ -272,6 +272,6 @@ export function testFramework(name: string, connect: (url: string) => Framework)
       await assert.rejects(receive({ writtenAt: new Date(Date.now() - 62 * 86_400_000) }), TooOld);
     });
 
-    testHandlers(name, framework, { url, column });
+    testHandlers(name, framework, connect, { url, column });
   });
 }

@@ -5,18 +5,20 @@ import { execFileSync, spawn } from "node:child_process";
 import { randomBytes, randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { mkdirSync, writeFileSync } from "node:fs";
-import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { join } from "node:path";
-import { buffer } from "node:stream/consumers";
 import { test, type TestContext } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { inspect } from "node:util";
+import express from "express";
 import kafkajs, { type KafkaMessage } from "kafkajs";
+import type pg from "pg";
 import postgres from "postgres";
-import { Webhook } from "standardwebhooks";
-import { fromKafka, fromWebhook, Inbox, InboxError, MalformedEvent, Outbox, sqlstate } from "../src/countersign.js";
+import { Webhook, WebhookVerificationError } from "standardwebhooks";
+import { fromKafka, fromWebhook, Inbox, isPermanentFailure, MalformedEvent, Outbox, type ReceivedEvent, sqlstate } from "../src/countersign.js";
+import { signedWebhook } from "../src/testing.js";
 import { emptyDatabase, shopDatabase, temporaryDirectory, waitUntil } from "./database.js";
+import { guidePool } from "./frameworks.js";
 
 const BROKER = process.env["COUNTERSIGN_TEST_KAFKA_BOOTSTRAP"]!;
 const FORMATS = ["cloudevents", "cloudevents-structured", "envelope", "payload"];
@@ -24,14 +26,35 @@ const SECRET = `whsec_${randomBytes(32).toString("base64")}`;
 const kafka = new kafkajs.Kafka({ brokers: [BROKER], logLevel: kafkajs.logLevel.NOTHING, connectionTimeout: 30_000 });
 const contractOf = (format: string): string => `shop.${format.split("-").at(-1)}.placed`;
 
-async function handleWebhook(sql: postgres.Sql, body: Buffer, headers: Record<string, string>): Promise<void> {
-  const inbox = new Inbox("billing");
-
-  new Webhook(SECRET).verify(body, headers);
-  const event = fromWebhook(body);
-  await inbox.handle(sql, event, async (tx) => {
-    await tx`INSERT INTO bills VALUES (${event.aggregateId!})`;
+/** The Express recipe. */
+function receiver(pool: pg.Pool, bill: (client: pg.PoolClient, event: ReceivedEvent) => unknown): express.Express {
+  const [app, inbox] = [express(), new Inbox("billing")];
+  app.post("/events", express.raw({ type: "*/*", limit: "2mb" }), async (request, response) => {
+    try {
+      const body = request.body as Buffer;
+      new Webhook(SECRET).verify(body, request.headers as Record<string, string>);
+      const event = fromWebhook(body);
+      await inbox.handle(pool, event, (client) => bill(client, event));
+      response.sendStatus(204);
+    } catch (error) {
+      console.warn(`cannot apply ${request.get("webhook-id")}: ${sqlstate(error) ?? String(error)}`);
+      response.sendStatus(error instanceof WebhookVerificationError ? 401 : isPermanentFailure(error) ? 422 : 500);
+    }
   });
+  return app;
+}
+
+/** Starts the recipe with a handler that also reads through the pool, and returns its port. */
+async function listen(cleanups: (() => unknown)[], url: string, beforeRead?: () => Promise<void>): Promise<number> {
+  const pool = guidePool(url);
+  const server = receiver(pool, async (client, event) => {
+    await beforeRead?.();
+    await pool.query("SELECT 1");
+    await client.query("INSERT INTO bills VALUES ($1)", [event.aggregateId]);
+  }).listen(0, "127.0.0.1");
+  cleanups.push(() => pool.end(), () => server.close());
+  await once(server, "listening");
+  return (server.address() as AddressInfo).port;
 }
 
 /** The KafkaJS recipe. It resolves once the consumer runs, and returns a function that stops it. */
@@ -45,17 +68,24 @@ async function consume(sql: postgres.Sql, groupId: string, topics: string[], dea
         await tx`INSERT INTO shipments VALUES (${event.aggregateId ?? null})`;
       });
     } catch (error) {
-      const reason = error instanceof InboxError ? error.name : sqlstate(error)?.match(/^2[23].../)?.[0];
-      if (!reason) {
+      if (!isPermanentFailure(error)) {
         throw error;
       }
+      const reason = sqlstate(error) ?? (error as Error).name;
       const headers = { ...message.headers, "dead-letter-source": source, "dead-letter-reason": reason };
       await producer.send({ topic: deadLetterTopic, messages: [{ key: message.key, value: message.value, headers }] });
+      console.warn(`dead-lettered ${source}: ${reason}`);
     }
   }
 
   const producer = kafka.producer();
   const consumer = kafka.consumer({ groupId, maxWaitTimeInMs: 500 });
+  consumer.on(consumer.events.CRASH, ({ payload }) => {
+    if (!payload.restart) {
+      console.error(`the consumer has stopped: ${payload.error.message}`);
+      process.exit(1);
+    }
+  });
   await producer.connect();
   await consumer.subscribe({ topics, fromBeginning: true });
   await consumer.run({
@@ -143,24 +173,14 @@ test("relayed events are applied once", async (t) => {
   const sql = postgres(url);
   cleanups.push(drop, () => sql.end());
 
-  const requests: [Buffer, Record<string, string>][] = [];
-  const server = createServer((request, response) => {
-    const headers = request.headers as Record<string, string>;
-    void buffer(request).then(async (body) => {
-      await handleWebhook(sql, body, headers);
-      requests.push([body, headers]);
-      response.writeHead(204).end();
-    });
-  }).listen(0, "127.0.0.1");
-  cleanups.push(() => server.close());
-  await once(server, "listening");
+  const port = await listen(cleanups, url);
 
   const prefix = `client-typescript-${randomUUID()}-`;
   const topics = FORMATS.map((name) => prefix + name);
   await createTopics(cleanups, topics.map((topic) => ({ topic })));
 
   const options = { cwd: temporaryDirectory(t), env: { ...process.env, DATABASE_URL: url, BILLING_SECRET: SECRET } };
-  writeProject(options.cwd, prefix, (server.address() as AddressInfo).port);
+  writeProject(options.cwd, prefix, port);
   execFileSync("countersign", ["migrate"], options);
   execFileSync("countersign", ["contracts", "publish"], options);
   await column("CREATE TABLE bills (id text); CREATE TABLE shipments (id text)");
@@ -180,17 +200,46 @@ test("relayed events are applied once", async (t) => {
 
   const messages = await read(topics, Object.keys(expected).length);
   cleanups.push(await consume(sql, prefix, topics, `${prefix}unused`));
-  await waitUntil(async () => (await column("SELECT id FROM shipments")).length >= messages.length && requests.length > 0);
+  await waitUntil(async () => (await column("SELECT id FROM shipments")).length >= messages.length);
+  await waitUntil(async () => (await column("SELECT id FROM bills")).length > 0);
 
   const events = messages.map(fromKafka);
   assert.deepEqual(Object.fromEntries(events.map((e) => [e.id, [e.contract, e.version, e.aggregateId, e.tenantId, e.payload]])), expected);
   assert.ok(events.every((event) => Math.abs(Date.now() - event.writtenAt!.getTime()) < 3_600_000));
   assert.deepEqual((await column("SELECT id FROM shipments")).sort(), [...FORMATS, "tombstone"]);
-
-  const [body, headers] = requests[0]!;
-  await handleWebhook(sql, body, headers);
   assert.deepEqual(await column("SELECT id FROM bills"), ["payload"]);
-  assert.equal(fromWebhook(body.toString()).id, headers["webhook-id"]);
+});
+
+test("the Express recipe applies 32 concurrent events and the largest event once", async (t) => {
+  const cleanups = cleanupsOf(t);
+  const { url, column, drop } = await shopDatabase();
+  cleanups.push(drop);
+  await column("CREATE TABLE bills (id text PRIMARY KEY)");
+  t.mock.method(console, "warn", () => undefined);
+  let arrived = 0;
+  const port = await listen(cleanups, url, () => (arrived++, waitUntil(() => arrived >= 32)));
+  const post = async (request: RequestInit): Promise<number> => (await fetch(`http://127.0.0.1:${port}/events`, request)).status;
+  const signed = (aggregateId: string, bytes = 0): RequestInit =>
+    signedWebhook(SECRET, { contract: "shop.order.placed", aggregateId, payload: { customer: "x".repeat(bytes) } });
+  const requests = Array.from({ length: 32 }, (_, index) => signed(`order-${index}`, index === 0 ? 1_048_588 : 0));
+  // As a subscription does, it retries a 500, which is the answer if a connection takes too long.
+  await Promise.all(requests.map((request) => waitUntil(async () => (await post(request)) !== 500)));
+  assert.deepEqual([await post(requests[0]!), await post(signed("order-1")), await post({ ...signed("a"), body: "{}" })], [204, 422, 401]);
+  assert.deepEqual(await column("SELECT count(*) FROM bills UNION ALL SELECT count(*) FROM countersign.inbox_receipt"), ["32", "32"]);
+});
+
+test("the KafkaJS recipe exits on a codec that it lacks", async (t) => {
+  const cleanups = cleanupsOf(t);
+  const topic = `client-typescript-${randomUUID()}`;
+  await createTopics(cleanups, [{ topic, configEntries: [{ name: "compression.type", value: "lz4" }] }]);
+  const producer = kafka.producer();
+  await producer.connect();
+  await producer.send({ topic, messages: [{ value: "{}" }] }).finally(() => producer.disconnect());
+  const [exit, log] = [t.mock.method(process, "exit", () => undefined), t.mock.method(console, "error", () => undefined)];
+  cleanups.push(await consume(undefined as never, topic, [topic], `${topic}-unused`));
+  await waitUntil(() => exit.mock.callCount() > 0);
+  assert.deepEqual(exit.mock.calls[0]!.arguments, [1]);
+  assert.match(String(log.mock.calls.at(-1)!.arguments), /LZ4/);
 });
 
 test("the KafkaJS recipe dead-letters poison messages and retries temporary failures", async (t) => {
@@ -218,6 +267,12 @@ test("the KafkaJS recipe dead-letters poison messages and retries temporary fail
   const offset = async (): Promise<string> => (await admin.fetchOffsets({ groupId: topic, topics: [topic] }))[0]!.partitions[0]!.offset;
   const shipments = (): Promise<unknown[]> => column("SELECT id FROM shipments ORDER BY position");
 
+  const unavailable = postgres(url, { connection: { TimeZone: "Nowhere/Else" } });
+  cleanups.push(() => unavailable.end({ timeout: 1 }));
+  const stopWaiting = await consume(unavailable, topic, [topic], deadLetters);
+  await waitUntil(() => warnings().some((line) => line.includes(`${topic}/0/0:`))).finally(stopWaiting);
+  assert.equal(await offset(), "-1");
+
   const stop = await consume(sql, topic, [topic], rejecting);
   await waitUntil(() => warnings().filter((line) => line.includes(`${topic}/0/1:`)).length >= 2).finally(stop);
   assert.deepEqual([await offset(), await shipments()], ["1", ["a"]]);
@@ -230,11 +285,12 @@ test("the KafkaJS recipe dead-letters poison messages and retries temporary fail
   assert.deepEqual(
     (await read([deadLetters], poison.length)).map(({ key, value, headers }) => [key, value, ...Object.values(headers!)].map(String)),
     poison.map((value, index) => ["key", value, "test", `${topic}/0/${index + 1}`, reasons[index]]));
+  assert.equal(warnings().filter((line) => line.startsWith("dead-lettered")).length, poison.length);
   assert.doesNotMatch(warnings().join(), /hunter2/);
 });
 
 test("reads a record from Debezium's outbox router", () => {
-  const headers = { id: [Buffer.from("old"), Buffer.from("debezium-1")], reason: null, binary: Buffer.from([255]) };
+  const headers = { id: [Buffer.from("old"), Buffer.from("debezium-1")], reason: null, parsed: {} as never, binary: Buffer.from([255]) };
   const event = fromKafka({ value: Buffer.from('{"total":1}'), headers, timestamp: "-1" });
   assert.deepEqual([event.id, event.contract, event.writtenAt, event.payload], ["debezium-1", undefined, undefined, { total: 1 }]);
 });

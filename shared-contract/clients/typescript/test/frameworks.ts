@@ -1,7 +1,7 @@
-/** Each framework behind one interface. The `example` functions are the snippets in docs/guides/nodejs.md. */
+/** Each framework behind one interface. */
 
 import { createRequire } from "node:module";
-import { type EntityManager, EntitySchema, MikroORM } from "@mikro-orm/postgresql";
+import { type EntityManager, EntitySchema, MikroORM, raw } from "@mikro-orm/postgresql";
 import { PrismaPg } from "@prisma/adapter-pg";
 import { sql as drizzleSql } from "drizzle-orm";
 import { drizzle as drizzlePg } from "drizzle-orm/node-postgres";
@@ -21,6 +21,8 @@ export interface Work {
   handle: Handle;
   execute: (statement: string) => PromiseLike<unknown>;
   savepoint: (body: Body) => PromiseLike<unknown>;
+  /** A query builder that adds 1 to every order's total. */
+  increment?: () => object;
 }
 export type Body = (work: Work) => Promise<unknown>;
 
@@ -47,7 +49,7 @@ export const FRAMEWORKS: Record<string, (url: string) => Framework> = {
   "postgres.js 3": (url) => usePostgresJs(oldPostgres(url)),
   "Prisma 7": usePrisma,
   "Drizzle on pg": (url) => {
-    const pool = tolerantPool(url);
+    const pool = new pg.Pool({ connectionString: url });
     return useDrizzle(drizzlePg(pool), () => pool.end());
   },
   "Drizzle on postgres.js 3": (url) => {
@@ -61,9 +63,12 @@ export const FRAMEWORKS: Record<string, (url: string) => Framework> = {
   "MikroORM 6": useMikroOrm,
 };
 
-/** Drizzle and Kysely do not listen for the errors of a client that they hold, so its loss would end the process. */
-function tolerantPool(connectionString: string): pg.Pool {
-  return new pg.Pool({ connectionString }).on("connect", (client) => client.on("error", () => undefined));
+/** The guide's pool. Kysely neither listens for its client's errors nor exposes the client, so it needs these listeners. */
+export function guidePool(connectionString: string): pg.Pool {
+  const pool = new pg.Pool({ connectionString, max: 40, connectionTimeoutMillis: 5000 });
+  pool.on("error", (error) => console.warn(`lost an idle connection: ${error.message}`));
+  pool.on("connect", (client) => client.on("error", () => undefined)); // the next query reports the error
+  return pool;
 }
 
 /** For handles without savepoints of their own. */
@@ -141,6 +146,7 @@ function usePrisma(url: string): Framework {
   const work = (tx: Prisma.TransactionClient): Work => ({
     handle: tx,
     execute: (statement) => tx.$executeRawUnsafe(statement),
+    increment: () => tx.order.updateMany({ data: { total: { increment: 1 } } }),
     savepoint: (body) => tx.$transaction((nested) => body(work(nested))),
   });
   return {
@@ -162,6 +168,7 @@ function useDrizzle(db: PgDatabase<PgQueryResultHKT>, close: Framework["close"])
   const work = (tx: Parameters<Parameters<typeof db.transaction>[0]>[0]): Work => ({
     handle: tx,
     execute: (statement) => tx.execute(drizzleSql.raw(statement)),
+    increment: () => tx.update(orders).set({ total: drizzleSql`total + 1` }).returning(),
     savepoint: (body) => tx.transaction((nested) => body(work(nested))),
   });
   return {
@@ -183,6 +190,7 @@ function useKnex(url: string): Framework {
   const work = (trx: Knex.Transaction): Work => ({
     handle: trx,
     execute: (statement) => trx.raw(statement),
+    increment: () => trx("orders").increment("total"),
     savepoint: (body) => trx.transaction((nested) => body(work(nested))),
   });
   return {
@@ -200,9 +208,12 @@ function useKnex(url: string): Framework {
 }
 
 function useKysely(url: string): Framework {
-  const dialect = new PostgresDialect({ pool: tolerantPool(url) });
+  const dialect = new PostgresDialect({ pool: guidePool(url) });
   const db = new Kysely<{ orders: { id: string; total: number } }>({ dialect, plugins: [new CamelCasePlugin(), new ParseJSONResultsPlugin()] });
-  const work = (trx: typeof db): Work => withSqlSavepoints(trx, (statement) => trx.executeQuery(CompiledQuery.raw(statement)));
+  const work = (trx: typeof db): Work => ({
+    ...withSqlSavepoints(trx, (statement) => trx.executeQuery(CompiledQuery.raw(statement))),
+    increment: () => trx.updateTable("orders").set((column) => ({ total: column("total", "+", 1) })),
+  });
   return {
     pool: db,
     close: () => db.destroy(),
@@ -234,6 +245,7 @@ function useTypeOrm(url: string): Framework {
   const work = (manager: typeorm.EntityManager): Work => ({
     handle: manager,
     execute: (statement) => manager.query(statement),
+    increment: () => manager.getRepository(Order).createQueryBuilder().update().set({ total: () => "total + 1" }),
     savepoint: (body) => manager.transaction((nested) => body(work(nested))),
   });
   return {
@@ -285,6 +297,7 @@ function useMikroOrm(url: string): Framework {
   const work = (em: EntityManager): Work => ({
     handle: em,
     execute: (statement) => em.execute(statement),
+    increment: () => em.qb(Order).update({ total: raw("total + 1") }),
     savepoint: (body) => em.transactional((nested) => body(work(nested))),
   });
   return {

@@ -1,15 +1,15 @@
-/** zod models as contracts, schema identity, the recording outbox, and the guide's snippets. */
+/** zod models as contracts, schema identity, and the recording outbox. */
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test, type TestContext } from "node:test";
 import { z } from "zod";
 import { Refused } from "../src/countersign.js";
 import { jsonSha256 } from "../src/identity.js";
 import { RecordingOutbox } from "../src/testing.js";
-import { CLIENT, CONTRACTS, ROOT, temporaryDirectory } from "./database.js";
+import { CONTRACTS, ROOT, temporaryDirectory } from "./database.js";
 
 /** Returns an outbox with the model's contract, and the report of the import. */
 function importModel(t: TestContext, model: z.ZodType, target: "draft-7" | "draft-2020-12"): [RecordingOutbox, string] {
@@ -132,15 +132,17 @@ test("the recording outbox keeps only valid events", async () => {
     { id, contract: "shop.order.placed", aggregateId: "c", sequence: null, payload: { total: 3 }, options: { version: 2 } }]);
 });
 
-test("each snippet in the guide is short and comes from a test", () => {
-  const unindented = (text: string): string => text.replaceAll(/^ +/gm, "");
-  const files = ["test", "test-node22"].flatMap((folder) => readdirSync(join(CLIENT, folder)).map((name) => join(CLIENT, folder, name)));
-  const tests = unindented(files.filter((file) => file.endsWith(".ts")).map((file) => readFileSync(file, "utf8")).join("\n"));
-  // The first block only sets up.
-  const [, ...snippets] = readFileSync(join(ROOT, "docs/guides/nodejs.md"), "utf8").match(/(?<=```typescript\n)[^]*?(?=\n```)/g)!;
-  assert.equal(snippets.length, 18);
-  for (const snippet of snippets) {
-    const limit = snippet.includes("processRecord(") ? 25 : 10; // the Kafka recipe is longer
-    assert.ok(snippet.split("\n").length <= limit && tests.includes(unindented(snippet)), snippet);
+test("warns once for each contract and field whose value JSON loses", async (t) => {
+  const directory = temporaryDirectory(t);
+  for (const contract of ["a", "b"]) {
+    writeFileSync(join(directory, `${contract}.v1.schema.json`), JSON.stringify({ properties: { map: {}, promise: {}, totals: {}, users: {} } }));
   }
+  const [outbox, warn] = [new RecordingOutbox(directory), t.mock.method(process, "emitWarning", () => undefined)];
+  const intact = [{}, [], null, new Date(), Object.assign(new Map(), { toJSON: () => ({}) })];
+  const payload = { map: new Map([[1, 2]]), promise: Promise.resolve(), totals: [NaN, Infinity], users: { hunter2: new Set([1]) }, intact };
+  for (const contract of ["a", "a", "b"]) {
+    await outbox.append(null, contract, "order-1", null, payload);
+  }
+  assert.deepEqual(warn.mock.calls.map((call) => String(call.arguments[0]).split(" is ")[0]),
+    ["a", "b"].flatMap((contract) => ["map", "promise", "totals/*", "users/*"].map((field) => `${contract}: payload/${field}`)));
 });

@@ -26,6 +26,22 @@ test("reads the context of every format", () => {
   }
 });
 
+test("keeps the payload's exact text in every format", () => {
+  for (const text of ['{"id": 1234567890123456789, "payload": [{"data": "\\\\\\"}],:é"}]}', "1.10", '"a:b,"', "[{}]"]) {
+    const records = [
+      [`{"payload":0,"eventId":"e-1", "p\\u0061yload" : ${text}\n,"aggregate":{"payload":1}}`, {}],
+      [`\uFEFF{"id":"data","data":${text}}`, { "content-type": "application/cloudevents+json" }],
+      [text, { ce_id: "e-1" }],
+      [text, { id: "e-1" }],
+    ] as const;
+    for (const [value, headers] of records) {
+      assert.equal(fromKafka({ value: Buffer.from(value), headers, timestamp: "0" }).payloadText, text);
+    }
+    assert.equal(fromWebhook(records[0][0]).payloadText, text);
+  }
+  assert.equal(fromKafka({ value: null, headers: { id: "e-1" }, timestamp: "0" }).payloadText, undefined);
+});
+
 test("decodes the record metadata", () => {
   for (const request of [GOLDEN.request_headers, new Headers(GOLDEN.request_headers)]) {
     const metadata = metadataFromWebhook(request);

@@ -162,6 +162,35 @@ describe("framework specifics", () => {
 describe("handle on a single connection", () => {
   afterEach(reset);
 
+  test("a failed handler cannot write, and the client stays usable", async (t) => {
+    const client = new oldPg.Client(url);
+    await client.connect();
+    t.after(() => client.end());
+    const [db, insert, late] = [drizzle(client), "INSERT INTO orders VALUES ('a', 1)", [] as (() => Promise<unknown>)[]];
+    await assert.rejects(inbox.handle(client, received, (tx) => (late.push(() => tx.query(insert)), assert.fail("declined"))), /declined/);
+    await assert.rejects(inbox.handle(db, received, (tx) => (late.push(async () => tx.execute(insert)), assert.fail("declined"))), /declined/);
+    await Promise.all(late.map((write) => assert.rejects(write)));
+    assert.equal(await inbox.handle(db, received, (tx) => tx.execute(insert)), true);
+    assert.deepEqual((await db.execute("SELECT id FROM orders")).rows, [{ id: "a" }]);
+  });
+
+  test("a transform that renames columns changes no answer", async (t) => {
+    const sql = postgres(url, { transform: postgres.pascal });
+    t.after(() => sql.end());
+    const deliver = (): Promise<boolean> => inbox.handle(sql, received, (tx) => tx`INSERT INTO orders VALUES ('a', 1)`);
+    assert.deepEqual([await deliver(), await deliver(), await column("SELECT id FROM orders")], [true, false, ["a"]]);
+    await assert.rejects(outbox.checkContracts(sql), { name: "ContractMismatch" });
+  });
+
+  test("an altered answer is an error, and not a duplicate", async (t) => {
+    for (const from of [() => null, (value: unknown) => String(value).toUpperCase()]) {
+      const sql = postgres(url, { transform: { value: { from } } });
+      t.after(() => sql.end());
+      await assert.rejects(inbox.handle(sql, received, () => assert.fail("called")), /TypeError: .*unexpected value/);
+    }
+    assert.deepEqual(await column("SELECT 1 FROM countersign.inbox_receipt"), []);
+  });
+
   test("refuses a pg client in a transaction, also under Drizzle", async (t) => {
     const client = new oldPg.Client(url);
     await client.connect();

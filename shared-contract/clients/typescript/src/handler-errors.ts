@@ -1,0 +1,30 @@
+/** The errors for a handler, or a caller, that misuses the inbox's transaction. */
+
+/** `Inbox.handle` was given a transaction, or a connection with an open one, which it left untouched. */
+export class AlreadyInTransaction extends Error {
+  override readonly name = "AlreadyInTransaction";
+
+  constructor() {
+    super("the connection is already in a transaction, so the inbox cannot commit the event: pass the pool or the framework's root object");
+  }
+}
+
+/** The handler committed or rolled back. The event was not recorded, but later writes may have committed. */
+export class TransactionEnded extends Error {
+  override readonly name = "TransactionEnded";
+
+  constructor(options?: { cause?: unknown }) {
+    super("the handler committed or rolled back its transaction, so the event was not recorded: leave both to the inbox, and use a savepoint"
+      + " to undo part of the work. Writes after the transaction ended may have committed by themselves, and will repeat on a retry", options);
+  }
+}
+
+/** A statement failed without the handler throwing its error. Nothing was committed. */
+export class TransactionAborted extends Error {
+  override readonly name = "TransactionAborted";
+
+  constructor(options?: { cause?: unknown }) {
+    super("the handler continued after an error had aborted its transaction, so nothing was committed: await every statement and let its error"
+      + " propagate, or run the statement that may fail in a savepoint", options);
+  }
+}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"path"
 	"strings"
 
@@ -50,6 +51,9 @@ func (o *Outbox) CheckContractsSQL(ctx context.Context, db SQLTx) error {
 func (o *Outbox) checkContracts(query func(hashes string) (string, error)) error {
 	if o.recorder != nil {
 		return nil
+	}
+	if len(o.schemas) == 0 {
+		slog.Warn("countersign: the outbox has no contracts, so every append will fail; check that your build includes the contracts directory")
 	}
 	hashes := map[string]string{}
 	for name, schema := range o.schemas {

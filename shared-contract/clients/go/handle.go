@@ -6,6 +6,7 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
+	"reflect"
 	"strings"
 	"time"
 
@@ -54,7 +55,7 @@ func (i Inbox) Handle(ctx context.Context, db PgxDB, event Event, handler func(p
 	}
 	tx, err := db.BeginTx(ctx, pgx.TxOptions{})
 	if err != nil {
-		return false, err
+		return false, cannotBegin(err)
 	}
 	defer func() {
 		// With a cancelled context, pgx would close the connection instead of rolling back.
@@ -71,16 +72,35 @@ func (i Inbox) Handle(ctx context.Context, db PgxDB, event Event, handler func(p
 
 // HandleSQL is [Inbox.Handle] for database/sql.
 func (i Inbox) HandleSQL(ctx context.Context, db *sql.DB, event Event, handler func(*sql.Tx) error) (bool, error) {
-	tx, err := db.BeginTx(ctx, nil)
+	return HandleTx(ctx, i, func(ctx context.Context) (*sql.Tx, error) { return db.BeginTx(ctx, nil) }, event, handler)
+}
+
+// HandleTx is [Inbox.Handle] for a transaction that begin returns, such as ent's or bun's, or a *sql.Tx with your own
+// options. It must be a new transaction, and not a savepoint. ent's needs the feature flag sql/execquery.
+func HandleTx[Tx interface {
+	SQLTx
+	driver.Tx
+}](ctx context.Context, inbox Inbox, begin func(context.Context) (Tx, error), event Event, handler func(Tx) error) (bool, error) {
+	tx, err := begin(ctx)
 	if err != nil {
-		return false, err
+		return false, cannotBegin(err)
 	}
-	defer tx.Rollback()
-	isNew, err := i.guarded(ctx, sqlTransaction{tx}, event, func() error { return handler(tx) })
+	committed := false
+	defer func() {
+		if !committed { // ent would run its rollback hooks even after a commit.
+			_ = tx.Rollback()
+		}
+	}()
+	var statements SQLTx = tx
+	if inner, ok := field(reflect.ValueOf(tx), "Tx").(*sql.Tx); ok {
+		statements = inner // bun's own methods have other placeholders.
+	}
+	isNew, err := inbox.guarded(ctx, sqlTransaction{statements}, event, func() error { return handler(tx) })
 	if err == nil {
 		err = tx.Commit()
 	}
-	return isNew && err == nil, err
+	committed = err == nil
+	return isNew && committed, err
 }
 
 // HandleGORM is [Inbox.Handle] for a *gorm.DB. It is a function because a method cannot have type parameters.
@@ -92,11 +112,15 @@ func HandleGORM[DB interface {
 	if _, nested := GORM(db).(driver.Tx); nested {
 		return false, ErrAlreadyInTransaction
 	}
-	var isNew bool
+	var isNew, hasBegun bool
 	err := db.WithContext(ctx).Transaction(func(tx DB) (err error) {
+		hasBegun = true
 		isNew, err = inbox.guarded(ctx, sqlTransaction{GORM(tx)}, event, func() error { return handler(tx) })
 		return err
 	})
+	if !hasBegun {
+		err = cannotBegin(err)
+	}
 	return isNew && err == nil, err
 }
 

@@ -56,7 +56,7 @@ func (i Inbox) receive(ctx context.Context, tx transaction, event Event) (bool, 
 		writtenAt = event.WrittenAt
 	}
 	retention := cmp.Or(i.Retention, 60*24*time.Hour).Seconds()
-	isNew, err := run(ctx, tx, receiveEvent, i.Consumer, event.ID, event.Content, event.TenantID, writtenAt, retention)
+	isNew, err := runBoolean(ctx, tx, receiveEvent, i.Consumer, event.ID, event.Content, event.TenantID, writtenAt, retention)
 	switch SQLState(err) {
 	case "CS020":
 		return false, fmt.Errorf("event %q: %w; check its producer", event.ID, ErrIdentityCollision)
@@ -70,5 +70,5 @@ func (i Inbox) receive(ctx context.Context, tx transaction, event Event) (bool, 
 		}
 		return false, fmt.Errorf("%w: %s", ErrMalformedEvent, problem)
 	}
-	return err == nil && isNew == "true", err
+	return isNew, err
 }

@@ -92,6 +92,5 @@ func (o *Outbox) cancel(ctx context.Context, tx transaction, query, name string,
 	if isDryRun(tx) {
 		return false, nil
 	}
-	cancelled, err := run(ctx, tx, query, name, tenant)
-	return err == nil && cancelled == "true", err
+	return runBoolean(ctx, tx, query, name, tenant)
 }

@@ -21,32 +21,7 @@ type SQLTx interface {
 var ErrNoTransaction = errors.New("not a transaction: pass a pgx.Tx, or call the SQL variant of the method with a *sql.Tx" +
 	" or with countersign.GORM(tx) inside db.Transaction")
 
-type serverError interface {
-	error
-	SQLState() string
-}
-
-// SQLState returns the PostgreSQL error code in an error from pgx or lib/pq, or "" if it has none.
-func SQLState(err error) string {
-	var server serverError
-	if errors.As(err, &server) {
-		return server.SQLState()
-	}
-	return ""
-}
-
-// detail returns the DETAIL of a server error. Drivers agree on the field's name, but have no method for it.
-func detail(err error) string {
-	var server serverError
-	if errors.As(err, &server) {
-		if value := reflect.Indirect(reflect.ValueOf(server)); value.Kind() == reflect.Struct {
-			if field := value.FieldByName("Detail"); field.Kind() == reflect.String {
-				return field.String()
-			}
-		}
-	}
-	return err.Error()
-}
+var errUnexpectedAnswer = errors.New("the driver returned an unexpected value: remove any wrapper or codec that changes text columns")
 
 type transaction interface {
 	// query returns the single value of a statement.
@@ -58,17 +33,27 @@ type transaction interface {
 // run returns the single value of a statement. If that fails, the transaction cannot commit.
 func run(ctx context.Context, tx transaction, statement string, arguments ...any) (string, error) {
 	value, err := tx.query(ctx, statement, arguments...)
-	if err != nil && SQLState(err) == "" {
+	if err != nil && !failsCommit(err) {
 		abort(ctx, tx)
 	}
 	return value, err
+}
+
+// runBoolean is run for a boolean that is cast to text. An unexpected answer must not pass for false.
+func runBoolean(ctx context.Context, tx transaction, statement string, arguments ...any) (bool, error) {
+	value, err := run(ctx, tx, statement, arguments...)
+	if err == nil && value != "true" && value != "false" {
+		abort(ctx, tx)
+		err = errUnexpectedAnswer
+	}
+	return err == nil && value == "true", err
 }
 
 // abort fails the transaction after an error that the server has not seen, such as a cancelled context.
 func abort(ctx context.Context, tx transaction) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()
-	if _, err := tx.query(ctx, refuseEvent, "the operation failed in the client"); SQLState(err) == "" {
+	if _, err := tx.query(ctx, refuseEvent, "the operation failed in the client"); !failsCommit(err) {
 		tx.rollback(ctx) // The connection may only be busy with unread rows, and able to commit later.
 	}
 }

@@ -1,6 +1,7 @@
 package test
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"database/sql"
@@ -15,11 +16,14 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"countersign"
 
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/segmentio/kafka-go"
 	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -49,50 +53,49 @@ func handleWebhook(db *sql.DB, body []byte, headers http.Header) error {
 
 // consume is the franz-go recipe. It returns when ctx is cancelled.
 func consume(ctx context.Context, db *sql.DB, group string, topics []string, deadLetterTopic string) error {
-	client, err := kgo.NewClient(
-		kgo.SeedBrokers(broker), kgo.ConsumerGroup(group), kgo.ConsumeTopics(topics...), kgo.DisableAutoCommit())
+	client, err := kgo.NewClient(kgo.SeedBrokers(broker), kgo.ConsumerGroup(group), kgo.ConsumeTopics(topics...),
+		kgo.DisableAutoCommit(), kgo.BlockRebalanceOnPoll())
 	if err != nil {
 		return err
 	}
-	defer client.Close()
+	defer client.CloseAllowingRebalance()
 
 	process := func(record *kgo.Record, source string) error {
 		event, err := countersign.EventFromKafka(record.Value, record.Headers, record.Timestamp)
 		if err == nil {
 			err = apply(db, event)
 		}
-		reason := countersign.SQLState(err)
-		if errors.Is(err, countersign.ErrInbox) {
-			reason = err.Error()
-		} else if !strings.HasPrefix(reason, "22") && !strings.HasPrefix(reason, "23") {
+		if !countersign.IsPermanentFailure(err) {
 			return err // nil, or a temporary failure
 		}
+		reason := cmp.Or(countersign.SQLState(err), err.Error())
 		headers := slices.Concat(record.Headers, []kgo.RecordHeader{
 			{Key: "dead-letter-source", Value: []byte(source)}, {Key: "dead-letter-reason", Value: []byte(reason)}})
 		letter := &kgo.Record{Topic: deadLetterTopic, Key: record.Key, Value: record.Value, Headers: headers}
-		return client.ProduceSync(ctx, letter).FirstErr()
+		if err = client.ProduceSync(ctx, letter).FirstErr(); err == nil {
+			slog.Warn("dead-lettered", "record", source, "reason", reason)
+		}
+		return err
 	}
 
 	for {
-		fetches := client.PollRecords(ctx, 100)
+		fetches := client.PollRecords(ctx, 1)
 		if ctx.Err() != nil {
 			return nil
 		}
 		fetches.EachError(func(topic string, _ int32, err error) { slog.Warn("cannot fetch", "topic", topic, "error", err) })
 		for record := range fetches.RecordsAll() {
 			source := fmt.Sprintf("%s/%d/%d", record.Topic, record.Partition, record.Offset)
-			for err := process(record, source); err != nil; err = process(record, source) {
+			if err := process(record, source); err != nil {
 				slog.Warn("will retry", "record", source, "error", err)
-				select {
-				case <-ctx.Done():
-					return nil
-				case <-time.After(time.Second):
-				}
-			}
-			if err := client.CommitRecords(ctx, record); err != nil {
+				client.SetOffsets(map[string]map[int32]kgo.EpochOffset{
+					record.Topic: {record.Partition: {Epoch: record.LeaderEpoch, Offset: record.Offset}}})
+				time.Sleep(time.Second)
+			} else if err := client.CommitRecords(ctx, record); err != nil {
 				slog.Warn("cannot commit the offset", "record", source, "error", err) // the inbox ignores a redelivery
 			}
 		}
+		client.AllowRebalance()
 	}
 }
 
@@ -240,12 +243,7 @@ func TestRecipeDeadLettersPoisonMessagesAndRetriesTemporaryFailures(t *testing.T
 		request.Group, request.Topics = topic, []kmsg.OffsetFetchRequestTopic{{Topic: topic, Partitions: []int32{0}}}
 		return must(request.RequestWith(ctx, client)).Topics[0].Partitions[0].Offset
 	}
-	file := must(os.Create(filepath.Join(t.TempDir(), "log")))
-	defer file.Close()
-	defer slog.SetDefault(slog.Default())
-	defer log.SetOutput(log.Writer())
-	slog.SetDefault(slog.New(slog.NewTextHandler(file, nil)))
-	logged := func(text string) int { return strings.Count(string(must(os.ReadFile(file.Name()))), text) }
+	logged := captureLog(t)
 
 	consumeUntil(t, d.DB, topic, []string{topic}, rejecting, func() bool { return logged(topic+"/0/1 ") >= 2 })
 	equal(t, []any{offset(), d.column("SELECT id FROM bills")}, "[1 {a}]")
@@ -259,7 +257,68 @@ func TestRecipeDeadLettersPoisonMessagesAndRetriesTemporaryFailures(t *testing.T
 			fmt.Sprintf("key %s test %s/0/%d", poison[i], topic, i+1))
 		equal(t, strings.Contains(string(letter.Headers[2].Value), reasons[i]), "true")
 	}
-	equal(t, logged("hunter2"), "0")
+	equal(t, []int{logged("hunter2"), logged("dead-lettered")}, "[0 4]")
+}
+
+// captureLog returns a function that counts a text in the log.
+func captureLog(t *testing.T) func(text string) int {
+	file, logger, writer := must(os.Create(filepath.Join(t.TempDir(), "log"))), slog.Default(), log.Writer()
+	t.Cleanup(func() { log.SetOutput(writer); slog.SetDefault(logger); file.Close() })
+	slog.SetDefault(slog.New(slog.NewTextHandler(file, nil)))
+	return func(text string) int { return strings.Count(string(must(os.ReadFile(file.Name()))), text) }
+}
+
+// One consumer cannot log in to PostgreSQL until another has taken over and finished one of its two partitions.
+func TestTheRecipeWaitsOutAnOutageAndCommitsNoRevokedPartition(t *testing.T) {
+	d, logged := newDatabase(t, "destinations.shop.topic = 'shop'"), captureLog(t)
+	must(d.Exec("CREATE TABLE bills (id text)"))
+	topic := "client-go-" + strings.ToLower(rand.Text())
+	deadLetters := topic + "-dead-letters"
+	createTopics(t, []string{topic, deadLetters}, 2)
+	client := must(kgo.NewClient(kgo.SeedBrokers(broker), kgo.RecordPartitioner(kgo.ManualPartitioner())))
+	defer client.Close()
+	for i := range int32(40) {
+		headers := []kgo.RecordHeader{{Key: "id", Value: fmt.Append(nil, "e-", i)}}
+		check(client.ProduceSync(ctx, &kgo.Record{Topic: topic, Partition: i % 2, Value: []byte("{}"), Headers: headers}).FirstErr())
+	}
+	var isAvailable atomic.Bool
+	db := stdlib.OpenDB(*must(pgx.ParseConfig(d.url)), stdlib.OptionBeforeConnect(func(_ context.Context, config *pgx.ConnConfig) error {
+		config.RuntimeParams["timezone"] = map[bool]string{true: "UTC", false: "Nowhere/Else"}[isAvailable.Load()]
+		return nil
+	}))
+	defer db.Close()
+	var offsets [2]int64
+	committed := func() int64 {
+		request := kmsg.NewPtrOffsetFetchRequest()
+		request.Group, request.Topics = topic, []kmsg.OffsetFetchRequestTopic{{Topic: topic, Partitions: []int32{0, 1}}}
+		for _, partition := range must(request.RequestWith(ctx, client)).Topics[0].Partitions {
+			offset := max(partition.Offset, 0)
+			if offset < offsets[partition.Partition] {
+				t.Errorf("an offset moved from %d back to %d", offsets[partition.Partition], offset)
+			}
+			offsets[partition.Partition] = offset
+		}
+		return offsets[0] + offsets[1]
+	}
+	consumeUntil(t, db, topic, []string{topic}, deadLetters, func() bool {
+		waitUntil(t, func() bool { return logged("22023") > 0 })
+		consumeUntil(t, d.DB, topic, []string{topic}, deadLetters, func() bool {
+			total := committed()
+			isAvailable.CompareAndSwap(false, total >= 20)
+			return total == 40
+		})
+		return true
+	})
+	equal(t, []any{committed(), d.column("SELECT count(*) FROM bills"), logged("dead-lettered")}, "[40 {40} 0]")
+}
+
+func TestTheWebhookRecipeTakesTheLargestEvent(t *testing.T) {
+	d := newDatabase(t, "destinations.shop.topic = 'shop'")
+	must(d.Exec("CREATE TABLE bills (id text)"))
+	payload := map[string]string{"customer": strings.Repeat("x", 1_048_588)}
+	body, headers, err := countersign.SignedWebhook(secret, countersign.NewEvent("shop.order.placed", "a", 1, payload))
+	check(errors.Join(err, handleWebhook(d.DB, body, headers)))
+	equal(t, d.column("TABLE bills"), "{a}")
 }
 
 func TestRecordsOfOtherProducers(t *testing.T) {

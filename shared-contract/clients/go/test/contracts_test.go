@@ -32,6 +32,9 @@ func TestChecksTheContractsWithTheBusinessRole(t *testing.T) {
 	check(outbox.CheckContracts(ctx, connection))
 	check(outbox.CheckContractsSQL(ctx, d.DB))
 	check(must(countersign.LoadRecording(fstest.MapFS{})).CheckContracts(ctx, nil))
+	logged := captureLog(t)
+	check(must(countersign.Load(fstest.MapFS{})).CheckContracts(ctx, connection))
+	equal(t, logged("has no contracts"), "1")
 
 	d.write("contracts/shop.order.placed.v2.schema.json", schema)
 	for _, err := range []error{d.outbox().CheckContracts(ctx, connection), d.outbox().CheckContractsSQL(ctx, d.DB)} {

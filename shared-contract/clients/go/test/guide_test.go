@@ -16,59 +16,80 @@ import (
 	"gorm.io/gorm"
 )
 
-func placeWithSQL(db *sql.DB, outbox *countersign.Outbox, id string, total int) error {
+func placeWithSQL(db *sql.DB, outbox *countersign.Outbox, id string, total int, placed any) error {
 	tx := must(db.BeginTx(ctx, nil))
 	defer tx.Rollback()
 	if _, err := tx.ExecContext(ctx, "INSERT INTO orders VALUES ($1, $2)", id, total); err != nil {
 		return err
 	}
-	if _, err := outbox.AppendSQL(ctx, tx, "shop.order.placed", id, 1, Placed{total}); err != nil {
+	if _, err := outbox.AppendSQL(ctx, tx, "shop.order.placed", id, 1, placed); err != nil {
 		return err
 	}
 	return tx.Commit()
 }
 
-func placeWithGORM(db *gorm.DB, outbox *countersign.Outbox, id string, total int) error {
+func placeWithGORM(db *gorm.DB, outbox *countersign.Outbox, id string, total int, placed any) error {
 	return db.Transaction(func(tx *gorm.DB) error {
 		if err := tx.Create(&Order{ID: id, Total: total}).Error; err != nil {
 			return err
 		}
-		_, err := outbox.AppendSQL(ctx, countersign.GORM(tx), "shop.order.placed", id, 1, Placed{total})
+		_, err := outbox.AppendSQL(ctx, countersign.GORM(tx), "shop.order.placed", id, 1, placed)
 		return err
 	})
 }
 
-func placeWithSqlc(db *sql.DB, outbox *countersign.Outbox, id string, total int) error {
+func placeWithSqlc(db *sql.DB, outbox *countersign.Outbox, id string, total int, placed any) error {
 	queries, tx := orders.New(db), must(db.BeginTx(ctx, nil))
 	defer tx.Rollback()
 	if err := queries.WithTx(tx).SaveOrder(ctx, orders.SaveOrderParams{ID: id, Total: int32(total)}); err != nil {
 		return err
 	}
-	if _, err := outbox.AppendSQL(ctx, tx, "shop.order.placed", id, 1, Placed{total}); err != nil {
+	if _, err := outbox.AppendSQL(ctx, tx, "shop.order.placed", id, 1, placed); err != nil {
 		return err
 	}
 	return tx.Commit()
 }
 
-func placeWithPgx(db *pgx.Conn, outbox *countersign.Outbox, id string, total int) error {
+func placeWithPgx(db *pgx.Conn, outbox *countersign.Outbox, id string, total int, placed any) error {
 	return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "INSERT INTO orders VALUES ($1, $2)", id, total); err != nil {
 			return err
 		}
-		_, err := outbox.Append(ctx, tx, "shop.order.placed", id, 1, Placed{total})
+		_, err := outbox.Append(ctx, tx, "shop.order.placed", id, 1, placed)
 		return err
 	})
 }
 
 func TestGuideExamples(t *testing.T) {
-	d, outbox := withContract(t)
-	check(placeWithSQL(d.DB, outbox, "a", 1))
-	check(placeWithGORM(openGORM(d, false), outbox, "b", 2))
-	check(placeWithSqlc(d.DB, outbox, "c", 3))
-	check(placeWithPgx(must(pgx.Connect(ctx, d.url)), outbox, "d", 4))
-	equal(t, d.committed(), "{1,2,3,4} {1,2,3,4}")
+	d := newDatabase(t, "destinations.shop.topic = 'shop'")
+	succeed(t, d.command("countersign", "init", "sample"))
+	t.Chdir(filepath.Join(d.directory, "sample"))
+	connection := must(pgx.Connect(ctx, d.url))
+	check(pgx.BeginFunc(ctx, connection, func(tx pgx.Tx) error { return countersign.PrepareTestDatabase(ctx, tx, os.DirFS("messaging/contracts")) }))
+
+	outbox, err := countersign.Load(os.DirFS("messaging/contracts"))
+	placed := map[string]any{"customer": "Ada", "total": "19.90", "lines": []map[string]any{{"sku": "tea", "quantity": 2}}}
+	check(err)
+	check(placeWithSQL(d.DB, outbox, "a", 1, placed))
+	check(placeWithGORM(openGORM(d, false), outbox, "b", 2, placed))
+	check(placeWithSqlc(d.DB, outbox, "c", 3, placed))
+	check(placeWithPgx(connection, outbox, "d", 4, placed))
+	equal(t, d.committed(), "{1,2,3,4} {19.90,19.90,19.90,19.90}")
 	must(d.Exec("DELETE FROM orders"))
-	equal(t, countersign.SQLState(placeWithSQL(d.DB, outbox, "a", 1)), "23505")
+	equal(t, countersign.SQLState(placeWithSQL(d.DB, outbox, "a", 1, placed)), "23505")
+
+	tx := must(connection.Begin(ctx))
+	ids, err := outbox.AppendMany(ctx, tx,
+		countersign.NewEvent("shop.order.placed", "order-1", 1, placed),
+		countersign.NewEvent("shop.order.placed", "order-2", 1, placed, countersign.TenantID("acme")))
+	equal(t, []any{len(ids), err, tx.Commit(ctx)}, "[2 <nil> <nil>]")
+
+	recording, err := countersign.LoadRecording(os.DirFS("messaging/contracts"))
+	outbox = recording.Outbox // give this to the code under test
+	id, _ := outbox.AppendSQL(ctx, nil, "shop.order.placed", "order-1", 1, placed)
+	events := recording.Events()
+	check(err)
+	equal(t, events[0].ID, id)
 }
 
 func TestRecordsWithoutADatabase(t *testing.T) {
@@ -114,7 +135,7 @@ func TestGuideExamplesAreShortAndComeFromTheTests(t *testing.T) {
 	for _, example := range examples {
 		limit := 15
 		if strings.Contains(example[1], "process") { // The Kafka recipe is longer.
-			limit = 25
+			limit = 30
 		}
 		if strings.Count(example[1], "\n") >= limit || !strings.Contains(sources, words(example[1])) {
 			t.Error(example[1])

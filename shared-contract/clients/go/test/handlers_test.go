@@ -3,14 +3,19 @@ package test
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 
 	"countersign"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/uptrace/bun"
+	"github.com/uptrace/bun/dialect/pgdialect"
+	"github.com/uptrace/bun/driver/pgdriver"
 	"gorm.io/gorm"
 )
 
@@ -47,17 +52,61 @@ func handleWithSQL(t *testing.T, db *sql.DB) handleFunc {
 	t.Cleanup(func() { db.Close() })
 	return func(ctx context.Context, event countersign.Event, handler func(handlerTx) error) (bool, error) {
 		return inbox.HandleSQL(ctx, db, event, func(tx *sql.Tx) error {
-			exec := func(statement string) error { _, err := tx.ExecContext(ctx, statement); return err }
-			return handler(handlerTx{exec: exec, commit: tx.Commit, rollback: tx.Rollback, savepoint: func(statement string) error {
-				check(exec("SAVEPOINT nested"))
-				err := exec(statement)
-				if err != nil {
-					check(exec("ROLLBACK TO nested"))
-				}
-				return err
-			}})
+			return handler(sqlHandlerTx(ctx, tx))
 		})
 	}
+}
+
+func handleWithBun(t *testing.T, url string) handleFunc {
+	db := bun.NewDB(openPgdriver(t, url), pgdialect.New())
+	begin := func(ctx context.Context) (bun.Tx, error) { return db.BeginTx(ctx, nil) }
+	return func(ctx context.Context, event countersign.Event, handler func(handlerTx) error) (bool, error) {
+		return countersign.HandleTx(ctx, inbox, begin, event, func(tx bun.Tx) error { return handler(sqlHandlerTx(ctx, tx)) })
+	}
+}
+
+func openPgdriver(t *testing.T, url string) *sql.DB {
+	db := sql.OpenDB(pgdriver.NewConnector(pgdriver.WithDSN(url), pgdriver.WithInsecure(true)))
+	t.Cleanup(func() { db.Close() })
+	return db
+}
+
+// handleWithWrapper hides the *sql.Tx, as ent's generated code does.
+func handleWithWrapper(db *sql.DB) handleFunc {
+	begin := func(ctx context.Context) (opaqueTx, error) {
+		tx, err := db.BeginTx(ctx, nil)
+		return opaqueTx{tx}, err
+	}
+	return func(ctx context.Context, event countersign.Event, handler func(handlerTx) error) (bool, error) {
+		return countersign.HandleTx(ctx, inbox, begin, event, func(tx opaqueTx) error { return handler(sqlHandlerTx(ctx, tx)) })
+	}
+}
+
+type anyTx interface {
+	countersign.SQLTx
+	driver.Tx
+	ExecContext(context.Context, string, ...any) (sql.Result, error)
+}
+
+type opaqueTx struct{ anyTx }
+
+// alteringTx gives the inbox an answer that is not a boolean.
+type alteringTx struct{ anyTx }
+
+func (tx alteringTx) QueryContext(ctx context.Context, query string, arguments ...any) (*sql.Rows, error) {
+	return tx.anyTx.QueryContext(ctx, strings.Replace(query, "))::text", "))::int", 1), arguments...)
+}
+
+func sqlHandlerTx(ctx context.Context, tx anyTx) handlerTx {
+	exec := func(statement string) error { _, err := tx.ExecContext(ctx, statement); return err }
+	return handlerTx{exec: exec, commit: tx.Commit, rollback: tx.Rollback, savepoint: func(statement string) error {
+		check(exec("SAVEPOINT nested"))
+		err := exec(statement)
+		if err != nil {
+			check(exec("ROLLBACK TO nested"))
+		}
+		return err
+	}}
 }
 
 func handleWithGORM(db *gorm.DB) handleFunc {
@@ -122,15 +171,18 @@ func TestOnlyACommittedEventIsAcknowledged(t *testing.T) {
 		return d.column("SELECT id FROM orders UNION ALL SELECT event_id FROM countersign.inbox_receipt")
 	}
 	for name, handle := range map[string]handleFunc{
-		"pgx":              handleWithPgx(pool),
-		"database/sql pgx": handleWithSQL(t, must(sql.Open("pgx", d.url))),
-		"database/sql pq":  handleWithSQL(t, must(sql.Open("postgres", d.url))),
-		"GORM":             handleWithGORM(openGORM(d, false)),
-		"GORM prepared":    handleWithGORM(openGORM(d, true)),
+		"pgx":                   handleWithPgx(pool),
+		"database/sql pgx":      handleWithSQL(t, must(sql.Open("pgx", d.url))),
+		"database/sql pq":       handleWithSQL(t, must(sql.Open("postgres", d.url))),
+		"database/sql pgdriver": handleWithSQL(t, openPgdriver(t, d.url)),
+		"bun":                   handleWithBun(t, d.url),
+		"wrapper":               handleWithWrapper(d.DB),
+		"GORM":                  handleWithGORM(openGORM(d, false)),
+		"GORM prepared":         handleWithGORM(openGORM(d, true)),
 	} {
 		deliver := func(event countersign.Event, run func(handlerTx) error) (applied bool, err error) {
 			ctx, cancel := context.WithCancel(ctx)
-			defer cancel()
+			t.Cleanup(cancel)
 			defer func() {
 				if panicked := recover(); panicked != nil {
 					err = fmt.Errorf("panic: %w", panicked.(error))
@@ -145,8 +197,13 @@ func TestOnlyACommittedEventIsAcknowledged(t *testing.T) {
 		for title, handler := range handlers {
 			t.Run(name+"/"+title, func(t *testing.T) {
 				must(d.Exec("DELETE FROM orders; DELETE FROM countersign.inbox_receipt"))
-				applied, err := deliver(received, handler.run)
-				if !errors.Is(err, handler.want) && (handler.want != anyError || err == nil) || errors.Is(err, countersign.ErrInbox) {
+				if title == "hang until a timeout" && (name == "bun" || name == "database/sql pgdriver") {
+					handler.want = driver.ErrBadConn // pgdriver closes its connection after a timeout.
+				}
+				var kept handlerTx
+				applied, err := deliver(received, func(tx handlerTx) error { kept = tx; return handler.run(tx) })
+				equal(t, kept.exec("INSERT INTO orders VALUES ('late', 1)") != nil, "true")
+				if !errors.Is(err, handler.want) && (handler.want != anyError || err == nil) || countersign.IsPermanentFailure(err) {
 					t.Errorf("got %v, want %v", err, handler.want)
 				}
 				equal(t, applied, fmt.Sprint(err == nil))
@@ -156,8 +213,28 @@ func TestOnlyACommittedEventIsAcknowledged(t *testing.T) {
 			})
 		}
 		_, err := deliver(countersign.Event{ID: received.ID, Content: []byte("other")}, nil)
-		equal(t, errors.Is(err, countersign.ErrIdentityCollision), "true")
+		equal(t, errors.Is(err, countersign.ErrIdentityCollision) && countersign.IsPermanentFailure(err), "true")
+		_, err = deliver(countersign.Event{Content: []byte("no id")}, nil)
+		equal(t, errors.Is(err, countersign.ErrMalformedEvent) && strings.Contains(err.Error(), "event_id"), "true")
+		_, err = handle(ctx, countersign.Event{ID: "e-2", Content: []byte("other")}, func(tx handlerTx) error { return tx.exec(writeEffect) })
+		equal(t, countersign.IsPermanentFailure(err), "true")
 	}
+	t.Run("a failed login is not permanent", func(t *testing.T) {
+		url := d.url + "?timezone=Nowhere/Else"
+		unavailable := must(pgxpool.New(ctx, url))
+		defer unavailable.Close()
+		for _, handle := range []handleFunc{handleWithPgx(unavailable), handleWithBun(t, url),
+			handleWithSQL(t, must(sql.Open("pgx", url))), handleWithSQL(t, must(sql.Open("postgres", url)))} {
+			_, err := handle(ctx, received, nil)
+			equal(t, []any{countersign.SQLState(err), countersign.IsPermanentFailure(err)}, "[22023 false]")
+		}
+	})
+	t.Run("an altered answer is not a duplicate", func(t *testing.T) {
+		must(d.Exec("DELETE FROM orders; DELETE FROM countersign.inbox_receipt"))
+		begin := func(context.Context) (alteringTx, error) { return alteringTx{must(d.Begin())}, nil }
+		_, err := countersign.HandleTx(ctx, inbox, begin, received, nil)
+		equal(t, []any{strings.Contains(fmt.Sprint(err), "unexpected value"), stored()}, "[true {}]")
+	})
 	t.Run("refuses an open transaction and DryRun", func(t *testing.T) { testRefusals(t, d, pool) })
 }
 
@@ -180,4 +257,15 @@ func testRefusals(t *testing.T, d database, pool *pgxpool.Pool) {
 	_, err := handleWithGORM(db.Session(&gorm.Session{DryRun: true}))(ctx, received, nothing)
 	equal(t, errors.Is(err, countersign.ErrNoTransaction), "true")
 	equal(t, must(handleWithPgx(pooled.Conn())(ctx, received, nothing)), "true")
+}
+
+func TestPgdriverCannotCommitAfterARejectedAppend(t *testing.T) {
+	d, outbox := withContract(t)
+	db := openPgdriver(t, d.url)
+	for id, total := range map[string]int{"a": -1, " b": 1} {
+		tx := must(db.Begin())
+		must(outbox.AppendSQL(ctx, tx, "shop.order.placed", "valid", 1, Placed{1}))
+		_, err := outbox.AppendSQL(ctx, tx, "shop.order.placed", id, 1, Placed{total})
+		equal(t, []any{errors.As(err, new(*countersign.Refused)), tx.Commit() != nil}, "[true true]")
+	}
 }

@@ -1,0 +1,83 @@
+package countersign
+
+import (
+	"errors"
+	"reflect"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// serverError is an error of pgx or lib/pq.
+type serverError interface {
+	error
+	SQLState() string
+}
+
+// fieldError is an error of bun's pgdriver, whose fields have the codes of PostgreSQL's protocol.
+type fieldError interface {
+	error
+	Field(code byte) string
+}
+
+// SQLState returns the PostgreSQL error code in an error from pgx, lib/pq or bun's pgdriver, or "" if it has none.
+func SQLState(err error) string {
+	var server serverError
+	if errors.As(err, &server) {
+		return server.SQLState()
+	}
+	state, _ := errorField(err, 'C', "Code")
+	return state
+}
+
+// IsPermanentFailure reports whether an error from parsing or handling an event means that the event can never be
+// applied, and should be dead-lettered. That is so if it matches [ErrInbox], and when PostgreSQL rejected a statement's
+// data (SQLSTATE class 22 or 23). Retry any other error. That includes a failed login, which can have the same SQLSTATE.
+func IsPermanentFailure(err error) bool {
+	severity, _ := errorField(err, 'V', "Severity")
+	if severity == "FATAL" || errors.As(err, new(beginError)) || errors.As(err, new(*pgconn.ConnectError)) {
+		return false
+	}
+	state := SQLState(err)
+	return errors.Is(err, ErrInbox) || strings.HasPrefix(state, "22") || strings.HasPrefix(state, "23")
+}
+
+// beginError kept a transaction from beginning, so the event did not cause it.
+type beginError struct{ error }
+
+func (e beginError) Unwrap() error { return e.error }
+
+// cannotBegin marks an error that would pass for a permanent one, as lib/pq's does if the server translates "FATAL".
+func cannotBegin(err error) error {
+	if IsPermanentFailure(err) {
+		return beginError{err}
+	}
+	return err
+}
+
+// detail returns the DETAIL of a server error.
+func detail(err error) string {
+	if text, ok := errorField(err, 'D', "Detail"); ok {
+		return text
+	}
+	return err.Error()
+}
+
+// errorField returns a field of a server error. pgx and lib/pq agree on its name, but have no method for it.
+func errorField(err error, code byte, name string) (string, bool) {
+	var fields fieldError
+	if errors.As(err, &fields) {
+		return fields.Field(code), true
+	}
+	var server serverError
+	errors.As(err, &server)
+	text, ok := field(reflect.ValueOf(server), name).(string)
+	return text, ok
+}
+
+// failsCommit reports whether the error has aborted the transaction, in a driver whose Commit then fails.
+// pgdriver's would report success.
+func failsCommit(err error) bool {
+	var server serverError
+	return errors.As(err, &server) && server.SQLState() != ""
+}

@@ -65,7 +65,9 @@ func TestGuideExamples(t *testing.T) {
 	succeed(t, d.command("countersign", "init", "sample"))
 	t.Chdir(filepath.Join(d.directory, "sample"))
 	connection := must(pgx.Connect(ctx, d.url))
-	check(pgx.BeginFunc(ctx, connection, func(tx pgx.Tx) error { return countersign.PrepareTestDatabase(ctx, tx, os.DirFS("messaging/contracts")) }))
+	check(pgx.BeginFunc(ctx, connection, func(tx pgx.Tx) error {
+		return countersign.PrepareTestDatabase(ctx, tx, os.DirFS("messaging/contracts"))
+	}))
 
 	outbox, err := countersign.Load(os.DirFS("messaging/contracts"))
 	placed := map[string]any{"customer": "Ada", "total": "19.90", "lines": []map[string]any{{"sku": "tea", "quantity": 2}}}

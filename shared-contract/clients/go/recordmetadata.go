@@ -31,19 +31,16 @@ func (m RecordMetadata) String() string {
 // MetadataFromWebhook decodes the http.Header of a webhook request.
 func MetadataFromWebhook(header map[string][]string) RecordMetadata {
 	metadata := RecordMetadata{Headers: map[string][]byte{}, CloudEvent: map[string]string{}}
-	for name, values := range header {
-		if len(values) == 0 {
-			continue
-		}
-		decoded, err := url.PathUnescape(values[0])
+	for name, value := range byPlainName(header) {
+		decoded, err := url.PathUnescape(value)
 		if err != nil {
-			decoded = values[0]
+			decoded = value
 		}
-		switch name = strings.ToLower(name); name {
+		switch name {
 		case "traceparent":
-			metadata.Traceparent = values[0]
+			metadata.Traceparent = value
 		case "tracestate":
-			metadata.Tracestate = values[0]
+			metadata.Tracestate = value
 		case "countersign-schema-type":
 			metadata.SchemaType = decoded
 		case "countersign-omitted-headers":
@@ -57,4 +54,25 @@ func MetadataFromWebhook(header map[string][]string) RecordMetadata {
 		}
 	}
 	return metadata
+}
+
+// byPlainName returns each header's first value by its lower-case name. Proxies drop names with dots or underscores, so
+// those also arrive escaped, and that value takes precedence.
+func byPlainName(header map[string][]string) map[string]string {
+	named := map[string]string{}
+	for name, values := range header {
+		if len(values) == 0 {
+			continue
+		}
+		name = strings.ToLower(name)
+		if rest, isEscaped := strings.CutPrefix(name, "countersign-escaped-"); isEscaped {
+			kind, escaped, _ := strings.Cut(rest, "-")
+			if plain, err := url.PathUnescape(strings.ReplaceAll(escaped, "-", "%")); err == nil {
+				named["countersign-"+kind+"-"+plain] = values[0]
+			}
+		} else if _, exists := named[name]; !exists {
+			named[name] = values[0]
+		}
+	}
+	return named
 }

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
-from urllib.parse import unquote_to_bytes
+from urllib.parse import unquote, unquote_to_bytes
 
 
 class HttpHeaders(Protocol):
@@ -28,6 +28,10 @@ class RecordMetadata:
     def from_webhook(cls, headers: HttpHeaders) -> "RecordMetadata":
         """Decodes the request's headers."""
         named = {name.lower(): value for name, value in headers.items()}
+        for name, value in list(named.items()):
+            # Proxies drop names with dots or underscores, so those also arrive escaped.
+            if escaped := re.fullmatch("countersign-escaped-(header|ce)-(.+)", name):
+                named[f"countersign-{escaped[1]}-{unquote(escaped[2].replace('-', '%'))}"] = value
 
         def decode(prefix: str) -> dict[str, bytes]:
             return {name.removeprefix(prefix): unquote_to_bytes(value.encode(errors="replace"))

@@ -33,6 +33,13 @@ export function metadataFromWebhook(request: HttpHeaders): RecordMetadata {
   } else {
     Object.entries(request).forEach(([name, values]) => add(values, name));
   }
+  // Proxies drop names with dots or underscores, so those also arrive escaped.
+  for (const [name, value] of named) {
+    const [, kind, escaped] = /^countersign-escaped-(header|ce)-(.+)$/.exec(name) ?? [];
+    if (kind && escaped) {
+      named.set(`countersign-${kind}-${percentDecode(escaped.replaceAll("-", "%")).toString()}`, value);
+    }
+  }
   const decode = (prefix: string): Map<string, Buffer> =>
     new Map([...named].filter(([name]) => name.startsWith(prefix)).map(([name, value]) => [name.slice(prefix.length), percentDecode(value)]));
   const headers = decode("countersign-header-");

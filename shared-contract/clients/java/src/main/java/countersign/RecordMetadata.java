@@ -17,6 +17,7 @@ import java.util.regex.Pattern;
  */
 public final class RecordMetadata {
     private static final String HEADER = "countersign-header-";
+    private static final Pattern ESCAPED_NAME = Pattern.compile("countersign-escaped-(header|ce)-(.+)");
     private static final Pattern ESCAPE = Pattern.compile("%(\\p{XDigit}{2})");
 
     private final Map<String, String> request;
@@ -32,6 +33,13 @@ public final class RecordMetadata {
             Object first = values instanceof List<?> list && !list.isEmpty() ? list.get(0) : values;
             if (first instanceof String value) {
                 request.put(name.toLowerCase(Locale.ROOT), value);
+            }
+        });
+        // Proxies drop names with dots or underscores, so those also arrive escaped.
+        Map.copyOf(request).forEach((name, value) -> {
+            Matcher escaped = ESCAPED_NAME.matcher(name);
+            if (escaped.matches()) {
+                request.put("countersign-" + escaped.group(1) + "-" + text(escaped.group(2).replace('-', '%')), value);
             }
         });
         return new RecordMetadata(request);

@@ -19,6 +19,10 @@ use tokio::time::{Instant, timeout_at};
 
 pub(crate) type Statement<'q> = Query<'q, Postgres, PgArguments>;
 
+/// Boxing keeps the compiler from generating the retry loop again for each of several hundred transactions.
+type Boxed<'a, T, E = StoreError> = Pin<Box<dyn Future<Output = Result<T, E>> + Send + 'a>>;
+type Work<'a, T> = Box<dyn Fn(Tx, Vec<PgRow>) -> Boxed<'a, T, Fault> + Send + 'a>;
+
 /// The maximum number of retries after a transient conflict, such as a deadlock or serialization failure.
 pub(crate) const REPEATS: u32 = 10;
 
@@ -111,64 +115,89 @@ impl PostgresStore {
 
     /// Runs `work` in a transaction, which `work` must commit. After [`Fault::Again`] or [`Fault::Pooled`] it runs
     /// again in a new transaction, up to [`REPEATS`] times. A commit with an unknown outcome is never retried here.
-    pub(crate) async fn run<T, F>(&self, work: impl Fn(Tx) -> F) -> Result<T, StoreError>
+    pub(crate) fn run<'a, T: Send + 'a, F>(
+        &'a self,
+        work: impl Fn(Tx) -> F + Send + 'a,
+    ) -> Boxed<'a, T>
     where
-        F: Future<Output = Result<T, Fault>>,
+        F: Future<Output = Result<T, Fault>> + Send + 'a,
     {
-        self.run_for(self.deadline, work).await
+        self.run_for(self.deadline, work)
     }
 
     /// Like [`Self::run`], with a custom time limit for each attempt.
-    pub(crate) async fn run_for<T, F>(
-        &self,
+    pub(crate) fn run_for<'a, T: Send + 'a, F>(
+        &'a self,
         deadline: Duration,
-        work: impl Fn(Tx) -> F,
-    ) -> Result<T, StoreError>
+        work: impl Fn(Tx) -> F + Send + 'a,
+    ) -> Boxed<'a, T>
     where
-        F: Future<Output = Result<T, Fault>>,
+        F: Future<Output = Result<T, Fault>> + Send + 'a,
     {
-        self.retry(deadline, "", move |tx, _| work(tx)).await
+        self.retry(deadline, "", Box::new(move |tx, _| Box::pin(work(tx))))
     }
 
     /// Like [`Self::run`], but sends the statement `first` with `BEGIN`, to save a round trip, and passes its rows to `work`.
-    pub(crate) async fn run_after<T, F>(
-        &self,
-        first: &str,
-        work: impl Fn(Tx, Vec<PgRow>) -> F,
-    ) -> Result<T, StoreError>
+    pub(crate) fn run_after<'a, T: Send + 'a, F>(
+        &'a self,
+        first: &'a str,
+        work: impl Fn(Tx, Vec<PgRow>) -> F + Send + 'a,
+    ) -> Boxed<'a, T>
     where
-        F: Future<Output = Result<T, Fault>>,
+        F: Future<Output = Result<T, Fault>> + Send + 'a,
     {
-        self.retry(self.deadline, first, work).await
+        self.retry(
+            self.deadline,
+            first,
+            Box::new(move |tx, rows| Box::pin(work(tx, rows))),
+        )
     }
 
-    async fn retry<T, F>(
-        &self,
+    fn retry<'a, T: Send + 'a>(
+        &'a self,
         deadline: Duration,
-        first: &str,
-        work: impl Fn(Tx, Vec<PgRow>) -> F,
-    ) -> Result<T, StoreError>
-    where
-        F: Future<Output = Result<T, Fault>>,
-    {
-        let mut left = REPEATS;
-        let fault = loop {
-            let result = match self.begin(deadline, first).await {
-                Ok((tx, rows)) => work(tx, rows).await,
-                Err(fault) => Err(fault),
-            };
-            match result {
-                Ok(value) => return Ok(value),
-                Err(Fault::Again(_)) if left > 0 => {}
-                Err(Fault::Pooled(_)) if left > 0 => self.pool.hosts().statements.stop_reusing(),
-                Err(fault) => break fault,
+        first: &'a str,
+        work: Work<'a, T>,
+    ) -> Boxed<'a, T> {
+        Box::pin(async move {
+            let (mut fault, mut retries) = (None, 0);
+            loop {
+                let (tx, rows) = self
+                    .next_attempt(deadline, first, fault, &mut retries)
+                    .await?;
+                match work(tx, rows).await {
+                    Ok(value) => return Ok(value),
+                    Err(next) => fault = Some(next),
+                }
             }
-            left -= 1;
-        };
-        // Boxed, to keep this rare path out of every caller's future.
-        let explained: Pin<Box<dyn Future<Output = StoreError> + Send + '_>> =
-            Box::pin(self.explain(fault));
-        Err(explained.await)
+        })
+    }
+
+    /// Begins a transaction, unless the previous attempt's `fault` rules out another.
+    fn next_attempt<'a>(
+        &'a self,
+        deadline: Duration,
+        first: &'a str,
+        mut fault: Option<Fault>,
+        retries: &'a mut u32,
+    ) -> Boxed<'a, (Tx, Vec<PgRow>)> {
+        Box::pin(async move {
+            loop {
+                *retries += u32::from(fault.is_some());
+                match fault {
+                    None => {}
+                    Some(Fault::Again(_)) if *retries <= REPEATS => {}
+                    Some(Fault::Pooled(_)) if *retries <= REPEATS => {
+                        self.pool.hosts().statements.stop_reusing()
+                    }
+                    Some(fault) => return Err(Box::pin(self.explain(fault)).await),
+                }
+                match self.begin(deadline, first).await {
+                    Ok(begun) => return Ok(begun),
+                    Err(next) => fault = Some(next),
+                }
+            }
+        })
     }
 
     /// Whether any event is pending. Usually none is, and this check is several times cheaper than a full fetch. The

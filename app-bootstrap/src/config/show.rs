@@ -83,10 +83,14 @@ pub fn reference() -> String {
     text
 }
 
+/// A key whose default is applied by the code that reads it ends its description with "Defaults to VALUE."
 fn row(name: &str, key: &Key, description: &str) -> String {
+    let (description, fallback) = description
+        .split_once(" Defaults to ")
+        .unwrap_or((description, "none"));
     let default = match key.default {
         Default::Required => "required".to_owned(),
-        Default::Nothing => "none".to_owned(),
+        Default::Nothing => fallback.trim_end_matches('.').to_owned(),
         Default::Is(value) if RELAY_POLL_INTERVAL.matches(key.name) => {
             format!("adaptive; in a backlog `{value}`")
         }

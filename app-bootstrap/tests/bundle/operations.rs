@@ -531,3 +531,52 @@ fn a_key_runs_again_on_another_store_within_the_duplicate_window() {
         assert_eq!(stream["state"]["messages"], requests);
     }
 }
+
+#[test]
+fn a_bound_parent_does_not_let_the_caller_choose_the_correlation_fields() {
+    let separately = "{/op: {input: operationId}, /branch: {branch: id}, /attempt: {branch: attempt}, \
+                      /peer: {branch: peerId}, /fence: {branch: fence}, /site: {input: site}}";
+    let site = Site::new(&[
+        ["P", separately, "{'': {input: site}}"],
+        [
+            "P",
+            "argument, schema: '#/components/schemas/Site'",
+            "argument, schema: '#/components/schemas/Ask'",
+        ],
+    ]);
+    site.provision();
+    let forged = json!({ "op": "another", "branch": "x", "attempt": 7, "peer": "x", "fence": 7, "site": "hall 7" });
+    let input = json!({ "crew": "day", "site": forged }).to_string();
+    let started = site.json(
+        0,
+        &[
+            "start",
+            "inspect",
+            "--key",
+            "k",
+            "--input",
+            &input,
+            "--no-wait",
+        ],
+    );
+    let stored = site.nats.answer(
+        "STREAM.MSG.GET.CREW",
+        &json!({ "last_by_subj": "crew.ada.ask" }),
+    );
+    let encoded = stored["message"]["data"].as_str().unwrap();
+    let request = base64::Engine::decode(&base64::prelude::BASE64_STANDARD, encoded).unwrap();
+    assert_eq!(
+        serde_json::from_slice::<Value>(&request).unwrap(),
+        json!({ "op": started["id"], "branch": "ada", "attempt": 1, "peer": "ada", "fence": 1, "site": "hall 7" })
+    );
+    let checked = ended(&mut site.command(&["bundle", "check", "plant"]));
+    assert_eq!(
+        (
+            checked.code,
+            checked.err.matches("BINDING_CORRELATION").count()
+        ),
+        (Some(0), 1),
+        "{}",
+        checked.err
+    );
+}

@@ -208,6 +208,22 @@ impl Executor {
         context
     }
 
+    /// The time until a step's deadline, and the further time that the executor waits for its outcome to be recorded.
+    fn time_limits(&self, step: &Step) -> Result<(u64, u64), Error> {
+        if let Action::Interaction(name) = &step.action {
+            let interaction = self.interaction(name)?;
+            let delivery = &interaction.delivery;
+            let graces = delivery.recovery_grace_ms + delivery.settlement_grace_ms;
+            return Ok((interaction.deadline_ms, graces + MARGIN_MS));
+        }
+        let sender = self.sender(step.name())?;
+        Ok(match (&sender.stream, &sender.reply) {
+            (Some(stream), _) => (stream.duplicate_window_ms, 0),
+            (None, Some(reply)) => (reply.timeout_ms, MARGIN_MS),
+            (None, None) => (MARGIN_MS, 0),
+        })
+    }
+
     /// Records the next step with its input or its message.
     fn begin_step(
         &self,
@@ -231,6 +247,9 @@ impl Executor {
             progress.stage.take().unwrap_or_default()
         };
         let text = |error: Error| error.to_string();
+        let (limit_ms, grace_ms) = self.time_limits(step).map_err(text)?;
+        context.deadline_ms = Some(now + limit_ms);
+        let until_ms = now + limit_ms + grace_ms;
         if let Some(adapter) = &step.input_adapter {
             self.validate(adapter.input_schema.as_ref(), &input)?;
             let transform = find(&self.setup.adapters.transforms, adapter).map_err(text)?;
@@ -249,23 +268,14 @@ impl Executor {
                         .map_err(text)?
                         .1,
                 );
-                let graces = interaction.delivery.recovery_grace_ms
-                    + interaction.delivery.settlement_grace_ms;
                 StepAttempt {
-                    until_ms: now + interaction.deadline_ms + graces + MARGIN_MS,
+                    until_ms,
                     input,
                     message: None,
                 }
             }
             Action::Send(name, bindings) => {
                 let sender = self.sender(name).map_err(text)?;
-                let until_ms = match (&sender.stream, &sender.reply) {
-                    (Some(stream), _) => now + stream.duplicate_window_ms,
-                    (None, reply) => {
-                        now + reply.as_ref().map_or(0, |reply| reply.timeout_ms) + MARGIN_MS
-                    }
-                };
-                context.deadline_ms = Some(until_ms);
                 let sources = Sources {
                     context: &context,
                     input: &input,

@@ -197,6 +197,33 @@ pub(crate) struct Bindings<S> {
     pub(crate) payload: Named<S>,
 }
 
+impl Interaction {
+    /// Each correlation field's name, the source that a request must take it from, and its pointer.
+    pub(crate) fn correlation_fields(&self) -> [(&'static str, &'static str, &str); 5] {
+        let fields = &self.correlation;
+        [
+            ("operation", "operationId", &fields.operation),
+            ("branch", "id", &fields.branch),
+            ("attempt", "attempt", &fields.attempt),
+            ("peer", "peerId", &fields.peer),
+            ("fence", "fence", &fields.fence),
+        ]
+        .map(|(name, source, expression)| {
+            (
+                name,
+                source,
+                expression.split_once('#').map_or("", |(_, at)| at),
+            )
+        })
+    }
+
+    /// The pointer of a payload binding that contains this field.
+    pub(crate) fn bound_parent(&self, pointer: &str) -> Option<&String> {
+        let mut bound = self.bindings.payload.keys();
+        bound.find(|parent| pointer.starts_with(&format!("{parent}/")))
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum InteractionSource {

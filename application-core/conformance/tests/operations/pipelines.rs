@@ -3,6 +3,7 @@
 use crate::contract::*;
 use crate::scheduler::lock;
 use crate::world::{World, site};
+use application_core::nats::definition::{Action, Binding, Bindings, Step};
 use application_core::nats::ports::Response;
 use application_core::nats::{Invocation, Operation};
 use domain_core::interaction::CompletionMode as Mode;
@@ -285,4 +286,36 @@ fn an_executor_without_the_transform_leaves_the_step_to_another() {
     assert_eq!(steps(&world.after(5_000, &id)), ["SUCCEEDED"]);
     world.restart(0);
     assert_eq!(steps(&world.wait(&id)), ["SUCCEEDED"; 2]);
+}
+
+#[test]
+fn a_transform_and_its_request_get_the_deadline_of_the_reply() {
+    let mut world = World::new(inspect(Mode::FirstSuccess));
+    let contract = &mut world.setup.contract;
+    contract.senders.get_mut("quote").unwrap().payloads.clear();
+    let bindings = Bindings {
+        subject: [("peer".into(), Binding::Literal(json!("ada")))].into(),
+        payload: [
+            ("/now".into(), Binding::Context("nowMs".into())),
+            ("/request".into(), Binding::Context("deadlineMs".into())),
+            ("/transform".into(), Binding::StageInput(String::new())),
+        ]
+        .into(),
+    };
+    contract.pipelines.get_mut("notify").unwrap()[1] = Step {
+        input_adapter: Some(adapter("deadline.v1")),
+        action: Action::Send("quote".into(), bindings),
+    };
+    let transforms = &mut world.setup.adapters.transforms;
+    transforms.insert(
+        "deadline.v1".into(),
+        Arc::new(|context, _| Ok(json!(context.deadline_ms))),
+    );
+    world.restart(0);
+    let id = world.start("notify", site());
+    world.answer(0, true);
+    world.wait(&id);
+    let sent = world.published("quote").remove(0);
+    let deadline = json!(sent["now"].as_u64().unwrap() + 1_000);
+    assert_eq!([&sent["request"], &sent["transform"]], [&deadline; 2]);
 }

@@ -158,7 +158,7 @@ pub(crate) fn destination<'a>(schema: &Spot<'a>, pointer: &str) -> Option<Spot<'
 }
 
 fn correlation(parts: &Parts<'_, '_>, add: &mut Add<'_>) {
-    for (field, source, pointer) in parts.correlation() {
+    for (field, source, pointer) in parts.interaction.correlation_fields() {
         let bound = parts.interaction.bindings.payload.get(pointer);
         let right = match bound {
             Some(InteractionSource::Branch(branch)) => field != "operation" && branch == source,
@@ -166,7 +166,7 @@ fn correlation(parts: &Parts<'_, '_>, add: &mut Add<'_>) {
                 field == "operation" && name == source
             }
             Some(InteractionSource::Literal(_)) => false,
-            // That it is missing is said elsewhere.
+            // A missing field and a bound parent have their own findings.
             None => true,
         };
         if !right {

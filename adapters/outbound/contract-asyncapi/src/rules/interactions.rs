@@ -48,19 +48,6 @@ impl<'a> Parts<'_, 'a> {
         self.contract
             .at(format_args!("/interactions/{}{rest}", self.name))
     }
-
-    /// Expressions with the sources that a request must take them from.
-    pub(crate) fn correlation(&self) -> [(&'a str, &'static str, &'a str); 5] {
-        let correlation = &self.interaction.correlation;
-        let pointer = |expression: &'a str| expression.split_once('#').map_or("", |(_, at)| at);
-        [
-            ("operation", "operationId", pointer(&correlation.operation)),
-            ("branch", "id", pointer(&correlation.branch)),
-            ("attempt", "attempt", pointer(&correlation.attempt)),
-            ("peer", "peerId", pointer(&correlation.peer)),
-            ("fence", "fence", pointer(&correlation.fence)),
-        ]
-    }
 }
 
 type Rule = fn(&Model<'_>, &Parts<'_, '_>) -> Vec<(&'static str, String)>;
@@ -421,7 +408,7 @@ fn correlation(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, S
         .flatten()
         .filter_map(|of| payload(of.operation.messages.first()?))
         .collect();
-    for (field, _, pointer) in parts.correlation() {
+    for (field, _, pointer) in parts.interaction.correlation_fields() {
         let schemas: Vec<_> = payloads
             .iter()
             .map(|payload| {

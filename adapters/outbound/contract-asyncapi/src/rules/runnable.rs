@@ -1,12 +1,13 @@
 //! Warnings about interactions that the profile allows, but that the executor cannot run, or not reliably.
 
 use super::{interactions, native};
-use crate::code::{BINDING_TYPE, INTERACTION_RETENTION};
+use crate::code::{BINDING_CORRELATION, BINDING_TYPE, INTERACTION_RETENTION};
 use crate::documents::Spot;
 use crate::finding::Findings;
 use crate::model::{Contract, Model};
 use crate::profile::Interaction;
 use crate::schema::sole_required;
+use crate::strict::escaped;
 use serde_json::Value;
 
 pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
@@ -14,6 +15,16 @@ pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
         if let Some(reason) = aggregation_mismatch(parts.contract, parts.interaction) {
             let reason = format!("The interaction will be rejected: {reason}.");
             warnings.add(BINDING_TYPE, parts.at("/aggregation"), reason);
+        }
+        for (_, _, pointer) in parts.interaction.correlation_fields() {
+            if let Some(parent) = parts.interaction.bound_parent(pointer) {
+                let reason = "This binding contains correlation fields, which the executor overwrites; bind each field separately.";
+                warnings.add(
+                    BINDING_CORRELATION,
+                    parts.at(format!("/bindings/payload/{}", escaped(parent))),
+                    reason,
+                );
+            }
         }
         let requests = parts.request.and_then(|of| native::published(model, &of));
         let cancel_result = parts

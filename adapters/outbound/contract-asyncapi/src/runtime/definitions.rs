@@ -80,12 +80,7 @@ impl<'m, 'a> Converter<'m, 'a> {
                 .map(|name| self.results(name, interaction))
                 .transpose()?,
             inputs: named(&interaction.inputs, |input| self.input(input))?,
-            bindings: bindings(&interaction.bindings, |source| match source.clone() {
-                InteractionSource::Input(name) => Binding::Input(name),
-                InteractionSource::Context(field) => Binding::Context(field),
-                InteractionSource::Branch(field) => Binding::Branch(field),
-                InteractionSource::Literal(value) => Binding::Literal(value),
-            }),
+            bindings: request_bindings(interaction),
             audience: Audience {
                 kind: match audience.kind.as_str() {
                     "peer" => AudienceKind::Peer,
@@ -394,6 +389,29 @@ fn rule(completion: &profile::Completion) -> Result<Rule> {
         },
         partial_on_timeout: completion.on_timeout.as_deref() == Some("partial"),
     })
+}
+
+/// A binding of a correlation field's parent would let the caller choose that field. The field then gets a binding of its
+/// own, which sorts after the parent's and so replaces the caller's value.
+fn request_bindings(interaction: &profile::Interaction) -> Bindings {
+    let mut all = bindings(&interaction.bindings, |source| match source.clone() {
+        InteractionSource::Input(name) => Binding::Input(name),
+        InteractionSource::Context(field) => Binding::Context(field),
+        InteractionSource::Branch(field) => Binding::Branch(field),
+        InteractionSource::Literal(value) => Binding::Literal(value),
+    });
+    for (field, source, pointer) in interaction.correlation_fields() {
+        if interaction.bound_parent(pointer).is_some() {
+            let binding = if field == "operation" {
+                Binding::Context
+            } else {
+                Binding::Branch
+            };
+            all.payload
+                .insert(pointer.to_owned(), binding(source.to_owned()));
+        }
+    }
+    all
 }
 
 fn bindings<S>(bindings: &profile::Bindings<S>, convert: impl Fn(&S) -> Binding) -> Bindings {

@@ -46,7 +46,7 @@ install_packages() {
     apt_install "${packages[@]}"
     # Tests start their own instances, so turn off the system services that were just installed.
     for package in "${packages[@]}"; do
-        if [[ $package =~ ^(prometheus|pgbouncer)$ && -d /run/systemd/system ]]; then
+        if [[ $package =~ ^(nginx|prometheus|pgbouncer)$ && -d /run/systemd/system ]]; then
             as_root systemctl disable --now "$package"
         fi
     done
@@ -105,7 +105,7 @@ need_go_tool() {
     has "$1" || install_tool "$1" "$2=$4" go install "$3/cmd/$1@v$4"
 }
 
-for program in curl eatmydata git make mount npm openssl patch perl pgbouncer prometheus strace unzip; do
+for program in curl eatmydata git make mount nginx npm openssl patch perl pgbouncer prometheus strace unzip; do
     need "$program" has "$program"
 done
 need build-essential has c++

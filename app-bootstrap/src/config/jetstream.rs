@@ -93,8 +93,18 @@ impl Profile {
         let files = [keys::NATS_CREDENTIALS_FILE, keys::NATS_NKEY_FILE];
         let files = files.into_iter().filter_map(|key| self.find(key));
         let read = |path| library_input::CREDENTIALS.read(connection::beside(&self.file, path));
+        let settings = connection::settings(&self.file, Values(&self.settings));
+        let tls = settings
+            .ok()
+            .and_then(|settings| settings.preloaded_tls_files());
         files
             .flat_map(|path| read(path).unwrap_or_default())
+            .chain(
+                tls.into_iter()
+                    .flatten()
+                    .flatten()
+                    .flat_map(String::into_bytes),
+            )
             .collect()
     }
 }

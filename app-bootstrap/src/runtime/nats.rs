@@ -252,7 +252,7 @@ pub(crate) async fn open_and_test(
     Ok((operations, policy))
 }
 
-/// A digest of what only a new executor can change. The client itself reads the TLS files for each connection.
+/// A digest of what only a new executor can change. The client itself reads well-formed TLS files for each connection.
 fn digest(nats: &Nats) -> Sha256Digest {
     let policy = [
         "nats.groups.",
@@ -264,8 +264,13 @@ fn digest(nats: &Nats) -> Sha256Digest {
     });
     let files = [keys::NATS_CREDENTIALS_FILE, keys::NATS_NKEY_FILE].into_iter();
     let files = files.filter_map(|key| nats.path(key));
+    let tls = nats
+        .connection()
+        .ok()
+        .and_then(|settings| settings.preloaded_tls_files());
     let files: String = files
         .map(|file| changes::content(&Secret::File(file)))
+        .chain(tls.into_iter().flatten().flatten())
         .collect();
     changes::digest(settings, files.as_bytes())
 }

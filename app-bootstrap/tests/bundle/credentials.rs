@@ -186,6 +186,13 @@ fn verifies_the_server_and_presents_a_client_certificate() {
         assert_rejected(&plan(&plant, &url, &mutual[..2]), 9, "cannot connect");
         let other_ca = [&["--tls-ca", &client.0], &mutual[2..]].concat();
         assert_rejected(&plan(&plant, &url, &other_ca), 9, "certificate");
+        let [old, new] = [&client.0, &server.0].map(|ca| std::fs::read_to_string(ca).unwrap());
+        let joined = file(&plant, "joined.pem", &[old.trim_end(), &new].concat());
+        assert_accepted(&plan(
+            &plant,
+            &url,
+            &[&["--tls-ca", &joined], &mutual[2..]].concat(),
+        ));
         assert_accepted(&plan(
             &plant,
             &start(true).url(),

@@ -17,8 +17,17 @@ impl Captured<'_> {
             |found: &Attributes| REQUIRED.iter().all(|name| found.contains_key(*name));
         Some(binary(self))
             .filter(is_complete)
-            .or_else(|| structured(self.value?).filter(is_complete))
+            .or_else(|| structured(self.unframed_value()?).filter(is_complete))
             .unwrap_or_default()
+    }
+
+    /// The value without a leading schema id. A JSON Schema serializer writes plain JSON after the id.
+    #[doc(hidden)]
+    pub fn unframed_value(&self) -> Option<&[u8]> {
+        match super::SchemaId::split(self) {
+            Some((_, [body, []])) => Some(body),
+            _ => self.value,
+        }
     }
 }
 

@@ -204,7 +204,8 @@ impl Mapping {
         payload: &str,
     ) -> (Option<String>, bool) {
         let header = header_id(captured).filter(|_| !self.ignores_id_header);
-        if let Some(id) = header.or_else(|| cloud_event_id(captured)) {
+        let unframed = self.framed_cloud_event(captured);
+        if let Some(id) = header.or_else(|| cloud_event_id(unframed.as_ref().unwrap_or(captured))) {
             return (Some(id), false);
         }
         let apply = |rule: &IdRule| rule.id_of(record, captured, payload);
@@ -256,6 +257,24 @@ impl Mapping {
             && CloudEvent::is_structured(captured)
     }
 
+    /// The record without its schema id, if that precedes a structured `CloudEvent` whose type decides the contract. A record
+    /// that gets a contract in any other way is an ordinary one, because its id and body must not change.
+    pub(crate) fn framed_cloud_event<'a>(
+        &self,
+        captured: &'a Captured<'_>,
+    ) -> Option<Captured<'a>> {
+        let value = captured.unframed_value();
+        let needs_type =
+            self.default.is_none() && !self.types.is_empty() && !self.reads_schema_type;
+        let is_framed = value.map(<[u8]>::len) != captured.value.map(<[u8]>::len);
+        (needs_type && is_framed && self.header_type(captured).is_none())
+            .then(|| Captured {
+                value,
+                ..captured.clone()
+            })
+            .filter(CloudEvent::is_structured)
+    }
+
     fn mapped(&self, event_type: Option<&[u8]>) -> Option<&Target> {
         self.types.get(std::str::from_utf8(event_type?).ok()?)
     }
@@ -277,7 +296,10 @@ impl Mapping {
             return Some(captured.schema_type()?.as_bytes().into());
         }
         let attribute = || {
-            let raw = CloudEvent::of(captured)?.kind.into_bytes();
+            let unframed = self.framed_cloud_event(captured);
+            let raw = CloudEvent::of(unframed.as_ref().unwrap_or(captured))?
+                .kind
+                .into_bytes();
             // A mapping may spell out the quotes.
             let kind = match self.mapped(Some(&raw)) {
                 Some(_) => raw,

@@ -144,7 +144,7 @@ impl Subscription {
         };
         let malformed = |reason: &str| DecodeError::Unreadable(reason.to_owned());
         let (stored, text) = (captured.content, self.decode(record, &captured)?);
-        let (envelope, payload);
+        let (envelope, payload, data);
         captured.content = match (&text, stored) {
             (Some(json), _) => {
                 // An outbox's event was appended without its union's wrapper.
@@ -170,6 +170,15 @@ impl Subscription {
                 Content::Foreign(payload.as_bytes())
             }
         };
+        if matches!(captured.content, Content::Foreign(_))
+            && let Some(found) = self
+                .mapping
+                .framed_cloud_event(&captured)
+                .map(|event| external::payload(&event))
+        {
+            data = found.map_err(malformed)?;
+            captured.content = Content::Foreign(data.as_bytes());
+        }
         let (is_changed, mut is_by_rule) = (captured.content != stored, false);
         if let Content::Foreign(payload) = captured.content
             && (is_changed || record.headers.id.is_none() || self.mapping.ignores_id_header)

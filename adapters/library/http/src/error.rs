@@ -29,4 +29,7 @@ pub enum Error {
     /// The client certificate or its key is unreadable or invalid.
     #[error("cannot use the client certificate")]
     ClientCertificate(#[source] BoxError),
+    /// A trial handshake succeeded, but the server may still reject requests, as nginx does.
+    #[error("the server asked for a client certificate, and none is set")]
+    CertificateRequested,
 }

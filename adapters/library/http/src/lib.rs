@@ -17,6 +17,7 @@ pub use error::Error;
 pub use hyper::body::{Bytes, Incoming};
 pub use hyper::{Request, Response, StatusCode, Uri, header};
 pub use proxies::is_loopback;
+pub use tls::tls_config;
 
 use connector::Usage;
 use error::BoxError;
@@ -110,15 +111,18 @@ impl Client {
     /// Connects to an HTTPS server and sends no request.
     ///
     /// # Errors
-    /// [`Error::Connect`] or [`Error::Timeout`].
+    /// [`Error::Connect`], [`Error::Timeout`] or [`Error::CertificateRequested`].
     #[doc(hidden)]
     pub async fn handshake(&self, url: &Uri, time_limit: Duration) -> Result<(), Error> {
-        let connected = timeout(time_limit, self.pool.connector().oneshot(url.clone())).await;
+        let request = Arc::<tls::CertificateRequest>::default();
+        let connector = self.pool.connector(Arc::clone(&request));
+        let connected = timeout(time_limit, connector.oneshot(url.clone())).await;
         let stream = connected
             .map_err(|_| Error::Timeout(time_limit))?
-            .map_err(Error::Connect)?;
+            .map_err(connect_error)?;
         match timeout(ALERT_WAIT, TokioIo::new(stream).read_u8()).await {
             Ok(Err(error)) if is_tls_error(&error) => Err(Error::Connect(error.into())),
+            _ if request.0.get().is_some() => Err(Error::CertificateRequested),
             _ => Ok(()),
         }
     }
@@ -238,13 +242,19 @@ fn is_tls_error(error: &(dyn std::error::Error + 'static)) -> bool {
             .map(|inner| inner as &(dyn std::error::Error + 'static)),
         None => error.source(),
     };
-    error.is::<rustls::Error>() || cause.is_some_and(is_tls_error)
+    error.is::<rustls::Error>()
+        || error.is::<tls::UnsupportedCertificate>()
+        || cause.is_some_and(is_tls_error)
 }
 
 fn classify(error: legacy::Error) -> Error {
     if error.is_connect() {
-        Error::Connect(error.into())
+        connect_error(error.into())
     } else {
         Error::Exchange(error.into())
     }
+}
+
+fn connect_error(cause: BoxError) -> Error {
+    Error::Connect(tls::explain("the server's", cause))
 }

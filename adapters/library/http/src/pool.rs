@@ -110,13 +110,16 @@ impl Pool {
     }
 
     /// Opens a connection that no request uses.
-    pub(crate) fn connector(&self) -> HttpsConnector<Connector> {
+    pub(crate) fn connector(
+        &self,
+        request: Arc<crate::tls::CertificateRequest>,
+    ) -> HttpsConnector<Connector> {
         let tls = Arc::clone(&self.state().tls.value);
-        (
-            Connector::new(Arc::clone(&tls), Arc::clone(&self.proxies)),
-            tls,
-        )
-            .into()
+        let mut to_server = ClientConfig::clone(&tls);
+        if !tls.client_auth_cert_resolver.has_certs() {
+            to_server.client_auth_cert_resolver = request;
+        }
+        (Connector::new(tls, Arc::clone(&self.proxies)), to_server).into()
     }
 
     pub(crate) fn request_failed(&self) {

@@ -2,11 +2,12 @@
 
 use crate::error::{BoxError, Error};
 use hyper_rustls::ConfigBuilderExt as _;
-use rustls::client::WantsClientCert;
+use library_input::pem;
+use rustls::client::{ResolvesClientCert, WantsClientCert};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
-use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, SignatureScheme, sign::CertifiedKey};
 use std::panic::RefUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 type Builder = ConfigBuilder<ClientConfig, WantsClientCert>;
 
@@ -33,9 +34,14 @@ impl Roots {
             return Ok(Self::System);
         };
         let mut roots = RootCertStore::empty();
-        match roots.add_parsable_certificates(certificates(pem)) {
-            (0, _) => Err(Error::Certificates),
-            _ => Ok(Self::Private(roots)),
+        for (number, certificate) in certificates(pem) {
+            if certificate.is_none_or(|certificate| roots.add(certificate).is_err()) {
+                warn_of_block(number, "CA");
+            }
+        }
+        match roots.is_empty() {
+            true => Err(Error::Certificates),
+            false => Ok(Self::Private(roots)),
         }
     }
 
@@ -59,15 +65,80 @@ impl Roots {
 
 /// The PEM parser's own errors are dropped, because they can quote the key.
 pub(crate) fn present(builder: Builder, chain: &str, key: &str) -> Result<ClientConfig, BoxError> {
-    let chain = Vec::from_iter(certificates(chain));
+    let chain = Vec::from_iter(certificates(chain).filter_map(|(number, certificate)| {
+        if certificate.is_none() {
+            warn_of_block(number, "client certificate");
+        }
+        certificate
+    }));
     if chain.is_empty() {
         return Err("it must be one or more PEM certificates".into());
     }
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
+    let key = PrivateKeyDer::from_pem_slice(pem::separate(key).as_bytes())
         .map_err(|_| "its key must be an unencrypted PEM private key")?;
-    Ok(builder.with_client_auth_cert(chain, key)?)
+    builder
+        .with_client_auth_cert(chain, key)
+        .map_err(|error| explain("the client", error.into()))
 }
 
-fn certificates(pem: &str) -> impl Iterator<Item = CertificateDer<'static>> {
-    CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok)
+/// A configuration for another protocol's client. `identity` is a certificate chain with its key. All are PEM.
+///
+/// # Errors
+/// A certificate or the key is unusable.
+#[doc(hidden)]
+pub fn tls_config(ca: Option<&str>, identity: Option<(&str, &str)>) -> Result<ClientConfig, Error> {
+    let builder = Roots::parse(ca)?.load()?;
+    match identity {
+        Some((chain, key)) => present(builder, chain, key).map_err(Error::ClientCertificate),
+        None => Ok(builder.with_no_client_auth()),
+    }
+}
+
+fn certificates(text: &str) -> impl Iterator<Item = (usize, Option<CertificateDer<'static>>)> {
+    pem::certificates(text).map(|(number, block)| {
+        (
+            number,
+            CertificateDer::from_pem_slice(block.as_bytes()).ok(),
+        )
+    })
+}
+
+/// The other blocks may be all that a deployment needs, so this is no error.
+fn warn_of_block(number: usize, file: &str) {
+    tracing::warn!(
+        "PEM block {number} of a {file} file is not a readable certificate and is ignored; replace or remove it"
+    );
+}
+
+/// A certificate that OpenSSL accepts and rustls does not.
+#[derive(Debug, thiserror::Error)]
+#[error("{whose} certificate is {fault}; reissue it as version 3 with basicConstraints=CA:FALSE")]
+pub(crate) struct UnsupportedCertificate {
+    whose: &'static str,
+    fault: &'static str,
+}
+
+/// Replaces the errors for which rustls has no message. It does not export their type, so they are matched by name.
+pub(crate) fn explain(whose: &'static str, error: BoxError) -> BoxError {
+    let fault = match format!("{error:?}") {
+        name if name.contains("CaUsedAsEndEntity") => "a CA certificate",
+        name if name.contains("UnsupportedCertVersion") => "not X.509 version 3",
+        _ => return error,
+    };
+    Box::new(UnsupportedCertificate { whose, fault })
+}
+
+/// Presents no client certificate, and is set once a server has asked for one.
+#[derive(Debug, Default)]
+pub(crate) struct CertificateRequest(pub(crate) OnceLock<()>);
+
+impl ResolvesClientCert for CertificateRequest {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.0.get_or_init(|| ());
+        None
+    }
+
+    fn has_certs(&self) -> bool {
+        false
+    }
 }

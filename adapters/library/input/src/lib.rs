@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 #![doc(hidden)]
 
+pub mod pem;
 mod source;
 #[cfg(test)]
 mod tests;

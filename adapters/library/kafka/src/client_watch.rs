@@ -429,8 +429,9 @@ fn led_by(metadata: &Metadata, broker: i32) -> impl Iterator<Item = i32> {
         .map(|one| one.id())
 }
 
+/// Host names are case-insensitive.
 fn address(broker: &MetadataBroker) -> String {
-    match broker.host().trim_matches(['[', ']']) {
+    match broker.host().trim_matches(['[', ']']).to_ascii_lowercase() {
         host if host.contains(':') => format!("[{host}]:{}", broker.port()),
         host => format!("{host}:{}", broker.port()),
     }

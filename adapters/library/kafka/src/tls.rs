@@ -137,6 +137,17 @@ impl Tls {
 }
 
 impl ClientCertificate {
+    /// The validity period of the first certificate in a PEM text in Unix seconds, and its end in RFC 3339.
+    #[doc(hidden)]
+    pub fn validity(pem: &str) -> Option<(std::ops::Range<u64>, String)> {
+        let (_, first) = library_input::pem::certificates(pem).next()?;
+        let first = certificates(&first)?.pop()?;
+        let validity = Certificate::from_pem(first).ok()?.tbs_certificate.validity;
+        let [start, end] =
+            [validity.not_before, validity.not_after].map(|time| time.to_unix_duration().as_secs());
+        Some((start..end, validity.not_after.to_string()))
+    }
+
     /// Parses a PEM chain, the client's certificate first, and takes its PEM key. Whether the two match is checked
     /// when a client is created.
     ///
@@ -166,7 +177,7 @@ impl ClientCertificate {
         }
         Ok(Self {
             chain: blocks.concat().into(),
-            key,
+            key: library_input::pem::separate(pem).into(),
         })
     }
 }

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use utoipa::openapi::path::{Parameter, ParameterIn};
 use utoipa::{IntoParams, ToSchema};
 
-/// Selects a page of records. A record must match every filter that is present.
+/// Selects a page of records. A record must match every filter that is present. Unknown parameters are ignored.
 #[derive(Debug, Clone, Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, default)]
+#[serde(default)]
 #[non_exhaustive]
 pub struct RecordQuery {
     /// Only records of this subscription.
@@ -27,9 +27,14 @@ pub struct RecordQuery {
     /// The `next_cursor` of the previous page.
     #[schema(pattern = "^[0-9]{1,18}-[0-9]{1,18}$")]
     pub cursor: Option<String>,
-    /// The maximum number of records. The default is 1,000.
-    #[schema(minimum = 1, maximum = 1000)]
+    /// The maximum number of records. It is clamped to between 1 and 1,000, and the default is 1,000.
+    #[serde(deserialize_with = "clamped")]
+    #[schema(value_type = Option<i64>)]
     pub limit: Option<u32>,
+}
+
+fn clamped<'de, D: serde::Deserializer<'de>>(limit: D) -> Result<Option<u32>, D::Error> {
+    Ok(Option::<i64>::deserialize(limit)?.map(|limit| limit.clamp(1, 1_000) as u32))
 }
 
 impl IntoParams for RecordQuery {

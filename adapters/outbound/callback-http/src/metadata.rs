@@ -5,12 +5,13 @@
 use application_core::inbox::ports::Received;
 use application_core::wire::metadata::ATTRIBUTE_PREFIX;
 use library_http::header::{HeaderMap, HeaderName, HeaderValue};
-use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
 
 /// The limit for the names and encoded values together. Many servers accept only 8 KiB of headers.
 const MAX_BYTES: usize = 4_096;
 /// As in the HTTP binding of `CloudEvents`. Bytes outside ASCII are always encoded.
 const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
+const FRAGILE: [char; 2] = ['.', '_'];
 const STANDARD_ATTRIBUTES: [&str; 8] = [
     "id",
     "source",
@@ -23,23 +24,66 @@ const STANDARD_ATTRIBUTES: [&str; 8] = [
 ];
 
 /// Adds the event's schema type, its standard attributes, and the `forwarded` headers and extensions.
+///
+/// nginx and gunicorn drop names with dots or underscores, so such a header is repeated under an escaped name.
 pub(crate) fn add(headers: &mut HeaderMap, event: &Received, forwarded: &[String]) {
-    let (mut room, mut omitted) = (MAX_BYTES, 0_usize);
-    let mut add = |kind: &str, name: &str, value: &[u8]| {
-        let name = format!("countersign-{kind}-{name}");
-        let value = percent_encode(value, ENCODED).to_string();
-        let left = room.checked_sub(name.len() + value.len());
-        match (
-            left,
-            name.parse::<HeaderName>(),
-            value.parse::<HeaderValue>(),
-        ) {
-            (Some(left), Ok(name), Ok(value)) => {
-                room = left;
-                headers.insert(name, value);
-            }
-            _ => omitted += 1,
+    let mut room = MAX_BYTES;
+    let mut insert = |name: String, value: &str| {
+        let left = room.checked_sub(name.len() + value.len())?;
+        headers.insert(
+            name.parse::<HeaderName>().ok()?,
+            value.parse::<HeaderValue>().ok()?,
+        );
+        room = left;
+        Some(())
+    };
+    let (sent, omitted): (Vec<_>, Vec<_>) =
+        fields(event, forwarded)
+            .into_iter()
+            .partition(|(kind, name, value)| {
+                insert(format!("countersign-{kind}-{name}"), value).is_some()
+            });
+    let not_repeated = sent
+        .iter()
+        .filter(|(_, name, _)| needs_escaping(name, forwarded))
+        .filter(|(kind, name, value)| {
+            insert(
+                format!("countersign-escaped-{kind}-{}", escape(name)),
+                value,
+            )
+            .is_none()
+        })
+        .count();
+    for (name, count) in [
+        ("countersign-omitted-headers", omitted.len()),
+        ("countersign-omitted-escaped-headers", not_repeated),
+    ] {
+        if count > 0 {
+            headers.insert(name, count.into());
         }
+    }
+}
+
+/// Some servers turn dots and underscores into hyphens instead, which would merge the values of two listed names.
+fn needs_escaping(name: &str, forwarded: &[String]) -> bool {
+    let collides = |other: &String| {
+        other.contains(FRAGILE) && other.replace(FRAGILE, "-").eq_ignore_ascii_case(name)
+    };
+    name.contains(FRAGILE) || forwarded.iter().any(collides)
+}
+
+/// Percent-encodes all but letters and digits, with a hyphen in place of the percent sign.
+fn escape(name: &str) -> String {
+    percent_encode(name.as_bytes(), NON_ALPHANUMERIC)
+        .to_string()
+        .replace('%', "-")
+}
+
+/// The kind, name and encoded value of each header, in the order of their priority.
+fn fields<'a>(event: &Received, forwarded: &'a [String]) -> Vec<(&'static str, &'a str, String)> {
+    let mut fields = Vec::new();
+    let mut add = |kind, name: &'a str, value: &[u8]| {
+        fields.push((kind, name, percent_encode(value, ENCODED).to_string()))
     };
     if let Some(name) = event.schema_type() {
         add("schema", "type", name.as_bytes());
@@ -63,7 +107,5 @@ pub(crate) fn add(headers: &mut HeaderMap, event: &Received, forwarded: &[String
             add("header", name, value);
         }
     }
-    if omitted > 0 {
-        headers.insert("countersign-omitted-headers", omitted.into());
-    }
+    fields
 }

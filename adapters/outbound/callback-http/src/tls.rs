@@ -19,6 +19,11 @@ pub enum HandshakeError {
     /// The receiver did not answer.
     #[error("{0}")]
     Unreachable(String),
+    /// The receiver on this host completed the handshake without the certificate that it asked for.
+    #[error(
+        "{0} asked for a client certificate, and none is set, so it may reject every request; if it requires one, set the subscription's `certificate` and `key`"
+    )]
+    CertificateRequested(String),
 }
 
 impl Callback {
@@ -55,9 +60,14 @@ impl Callback {
             return Ok(());
         }
         let result = self.client.handshake(&self.url, HANDSHAKE_TIMEOUT).await;
-        result.map_err(|error| match error.is_tls() {
-            true => HandshakeError::Rejected(format!("{} {}", self.host(), explain(&error))),
-            false => HandshakeError::Unreachable(format!(
+        result.map_err(|error| match error {
+            library_http::Error::CertificateRequested => {
+                HandshakeError::CertificateRequested(self.host())
+            }
+            _ if error.is_tls() => {
+                HandshakeError::Rejected(format!("{} {}", self.host(), explain(&error)))
+            }
+            _ => HandshakeError::Unreachable(format!(
                 "{} cannot be reached from here, so TLS was not checked: {}",
                 self.host(),
                 chain(&error)

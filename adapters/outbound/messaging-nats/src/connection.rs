@@ -215,6 +215,19 @@ impl Settings {
         Ok((servers, self.with_tls(options)?))
     }
 
+    /// The texts of the CA, certificate and key files, if the client's own parser would miss a block in one. A connection
+    /// does not read such files again, so its owner replaces it when they change.
+    #[doc(hidden)]
+    pub fn preloaded_tls_files(&self) -> Option<[Option<String>; 3]> {
+        let files = [&self.ca_file, &self.certificate_file, &self.key_file];
+        let texts = files.map(|file| CERTIFICATES.read_to_string(file.as_ref()?).ok());
+        let is_needed = texts
+            .iter()
+            .flatten()
+            .any(|text| library_input::pem::needs_separating(text));
+        is_needed.then_some(texts)
+    }
+
     fn with_tls(&self, mut options: ConnectOptions) -> io::Result<ConnectOptions> {
         // The client reads these on every reconnect, where a wrong path would look like an outage.
         let files = [&self.ca_file, &self.certificate_file, &self.key_file];
@@ -240,6 +253,12 @@ impl Settings {
                 ));
             }
         };
+        if let Some([ca, certificate, key]) = self.preloaded_tls_files() {
+            let config =
+                library_http::tls_config(ca.as_deref(), certificate.as_deref().zip(key.as_deref()));
+            options =
+                options.tls_client_config(config.map_err(|error| invalid(error.to_string()))?);
+        }
         Ok(if self.tls_first {
             options.tls_first()
         } else {

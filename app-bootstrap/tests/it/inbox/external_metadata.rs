@@ -182,3 +182,26 @@ async fn rejects_wildcards_credentials_and_conflicting_settings() {
         reader.scene.edit(setting, "# setting");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn escaped_names_use_only_the_room_that_the_plain_ones_leave() {
+    let reader =
+        Reader::new("id = 'offset'\nforward-headers = ['big_one', 'A.b', 'a-b', 'c-d']").await;
+    let (requests, long) = (record_requests(&reader.billing), "x".repeat(1_500));
+    let headers = [
+        ("big_one", &*long),
+        ("A.b", "dot"),
+        ("a-b", "hyphen"),
+        ("c-d", &long),
+    ];
+    reader.send(b"k", Some(b"{}"), &headers).await;
+    let _serving = reader.scene.serve();
+    crate::wire::consumers::wait_for_offset(&reader.scene, 1).await;
+    let expected = json!([{
+        "countersign-header-big_one": long, "countersign-header-a.b": "dot",
+        "countersign-header-a-b": "hyphen", "countersign-header-c-d": long,
+        "countersign-escaped-header-a-2eb": "dot", "countersign-escaped-header-a-2db": "hyphen",
+        "countersign-omitted-escaped-headers": "1",
+    }]);
+    assert_eq!(requests("payload").1, expected);
+}

@@ -1,8 +1,11 @@
 //! A service in any language that is handed events.
 
+mod brokers;
+mod certificates;
 mod failing;
 mod networks;
 mod pause;
+mod proxy;
 mod records;
 
 use crate::health::watch;

@@ -123,7 +123,8 @@ impl<T: ToSchema + DeserializeOwned> FromRequestParts<Api> for Query<T> {
     async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Self, ApiError> {
         let query = parts.uri.query().unwrap_or_default();
         let mut values = Map::new();
-        for (name, text) in url::form_urlencoded::parse(query.as_bytes()) {
+        let parameters = url::form_urlencoded::parse(query.as_bytes());
+        for (name, text) in parameters.filter(|(name, _)| !validate::is_ignored::<T>(name)) {
             let value = match validate::is_integer::<T>(&name).then(|| text.parse::<i64>()) {
                 Some(Ok(number)) => number.into(),
                 _ => Value::from(text.into_owned()),

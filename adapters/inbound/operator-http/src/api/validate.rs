@@ -104,6 +104,12 @@ pub(crate) fn is_integer<T: ToSchema>(name: &str) -> bool {
     type_of(&compiled_for::<T>().schema["properties"][name]) == "integer"
 }
 
+/// Whether the type neither has this field nor rejects unknown ones.
+pub(crate) fn is_ignored<T: ToSchema>(name: &str) -> bool {
+    let schema = &compiled_for::<T>().schema;
+    schema["additionalProperties"] != false && schema["properties"][name].is_null()
+}
+
 /// The JSON pointer of a top-level field with a client-supplied name, escaped and truncated for display.
 pub(crate) fn pointer_to(name: &str) -> String {
     let name: String = name.chars().take(MAX_NAME).collect();

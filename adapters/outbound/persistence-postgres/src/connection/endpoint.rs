@@ -30,6 +30,7 @@ impl Endpoint {
         let needs_tunnel = setting(&options, "sslrootcert").is_some()
             || tls.crl.is_some()
             || hostaddr.is_some()
+            || tls.client_certificate().as_deref().is_some_and(library_input::pem::needs_separating)
             // sqlx panics in this mode if the program enables two rustls providers.
             || matches!(tls.mode, PgSslMode::VerifyCa);
         let upstream = (is_tcp && tls.is_required() && needs_tunnel).then(|| {

@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, oneshot};
-use tokio::time::{interval, timeout};
+use tokio::time::{interval, sleep_until, timeout};
 
 /// How long a task waits for sqlx alone, and how often it then looks for an idle connection.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -83,9 +83,9 @@ impl RecentFirst {
             drop(connection.detach());
         }
         let Some(logins) = &self.background_logins else {
-            return self.pool.acquire().await;
+            return acquire(self.pool.clone()).await;
         };
-        let mut attempt = Box::pin(self.pool.acquire());
+        let mut attempt = Box::pin(acquire(self.pool.clone()));
         if let Ok(result) = timeout(POLL_INTERVAL, &mut attempt).await {
             return result;
         }
@@ -151,6 +151,22 @@ impl RecentFirst {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// sqlx retries a login to a full server. PgBouncer has no SQLSTATE for being full, so that case is retried here.
+async fn acquire(pool: PgPool) -> sqlx::Result<Connection> {
+    let (limit, start) = (pool.options().get_acquire_timeout(), Instant::now());
+    let mut backoff = POLL_INTERVAL;
+    loop {
+        match pool.acquire().await {
+            Err(sqlx::Error::Database(error))
+                if error.message().starts_with("no more connections allowed")
+                    && start.elapsed() + backoff < limit => {}
+            result => return result,
+        }
+        sleep_until((Instant::now() + backoff).into()).await;
+        backoff = (2 * backoff).min(limit / 5);
     }
 }
 

@@ -6,6 +6,7 @@
 //! Invariant: a `sslrootcert` file is the only source of trust. Files are read for each connection.
 
 use application_core::Cause;
+use library_input::pem;
 use openssl::error::ErrorStack;
 use openssl::nid::Nid;
 use openssl::pkey::PKey;
@@ -67,6 +68,11 @@ impl Tls {
             certificate: pem("sslcert"),
             key: pem("sslkey"),
         }
+    }
+
+    /// The current PEM text of `sslcert`.
+    pub(super) fn client_certificate(&self) -> Option<String> {
+        self.certificate.as_ref()?.read("sslcert").ok()
     }
 
     /// Whether a server without TLS is rejected.
@@ -162,7 +168,8 @@ impl Tls {
                         .map_err(failed("use the chain in sslcert"))?;
                 }
                 // Without a passphrase, OpenSSL would prompt for one on the terminal.
-                let key = PKey::private_key_from_pem_passphrase(&key.read("sslkey")?, b"")
+                let key = pem::separate(&key.read("sslkey")?);
+                let key = PKey::private_key_from_pem_passphrase(key.as_bytes(), b"")
                     .map_err(|_| "sslkey is not an unencrypted PEM private key")?;
                 context
                     .set_private_key(&key)
@@ -210,20 +217,30 @@ impl Tls {
 
 impl Pem {
     /// Errors omit the path, in case a key was pasted in its place.
-    fn read(&self, parameter: &str) -> Result<Vec<u8>, Cause> {
+    fn read(&self, parameter: &str) -> Result<String, Cause> {
         match self {
-            Self::Inline(text) => Ok(text.clone().into_bytes()),
+            Self::Inline(text) => Ok(text.clone()),
             Self::File(path) => library_input::CERTIFICATES
                 .read(path)
+                .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
                 .map_err(|error| format!("cannot read the {parameter} file: {error}").into()),
         }
     }
 
     /// At least one certificate.
     fn certificates(&self, parameter: &str) -> Result<Vec<X509>, Cause> {
-        match X509::stack_from_pem(&self.read(parameter)?) {
-            Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-            _ => Err(format!("{parameter} does not contain PEM certificates").into()),
+        let mut certificates = Vec::new();
+        for (number, block) in pem::certificates(&self.read(parameter)?) {
+            let unreadable = |_| {
+                format!(
+                    "PEM block {number} of {parameter} is not a readable certificate; replace or remove it"
+                )
+            };
+            certificates.extend(X509::stack_from_pem(block.as_bytes()).map_err(unreadable)?);
+        }
+        match certificates.is_empty() {
+            true => Err(format!("{parameter} does not contain PEM certificates").into()),
+            false => Ok(certificates),
         }
     }
 }

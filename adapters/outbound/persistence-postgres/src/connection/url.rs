@@ -46,6 +46,12 @@ impl PostgresStore {
         self.pool.hosts().warnings.clone()
     }
 
+    /// The PEM client certificate that a new connection would present.
+    #[doc(hidden)]
+    pub fn client_certificate(&self) -> Option<String> {
+        super::tls::Tls::from_options(&self.pool.hosts().endpoints[0].options).client_certificate()
+    }
+
     /// The database's name.
     pub fn database(&self) -> String {
         let hosts = self.pool.hosts();

@@ -27,6 +27,10 @@ struct Pooler {
 
 impl Pooler {
     async fn start(server: &PgConnectOptions) -> Self {
+        Self::with(server, "").await
+    }
+
+    async fn with(server: &PgConnectOptions, more_settings: &str) -> Self {
         let folder = TempDir::new().expect("a folder");
         fs::set_permissions(&folder, Permissions::from_mode(0o777)).expect("open to the pooler");
         let (settings, users) = (
@@ -36,7 +40,7 @@ impl Pooler {
         fs::write(&users, format!("\"{}\" \"test\"\n", server.get_username())).expect("written");
         let text = format!(
             "[databases]\n* = host={} port={}\n[pgbouncer]\nlisten_port = {PORT}\nunix_socket_dir = {}\n\
-             auth_type = trust\nauth_file = {}\npool_mode = transaction\ndefault_pool_size = 2\n",
+             auth_type = trust\nauth_file = {}\npool_mode = transaction\ndefault_pool_size = 2\n{more_settings}\n",
             server.get_host(),
             server.get_port(),
             folder.path().display(),
@@ -44,6 +48,8 @@ impl Pooler {
         );
         fs::write(&settings, text).expect("written");
         let mut command = Command::new("pgbouncer");
+        // Debian installs it outside an ordinary user's path.
+        command.env("PATH", std::env::var("PATH").unwrap() + ":/usr/sbin");
         // It refuses to run as root.
         if fs::metadata("/proc/self").expect("a process").uid() == 0 {
             command.args(["-u", "nobody"]);
@@ -329,5 +335,20 @@ fn a_handler_cannot_commit_a_batch_through_a_pooler() {
             );
         }
         assert_eq!(ledger(place).await, (2, 2));
+    });
+}
+
+#[test]
+fn callers_share_the_open_connections_at_the_poolers_client_limit() {
+    run(async |place| {
+        let server = place.options(Login::Relay);
+        let pooler = Pooler::with(&server, "max_client_conn = 2").await;
+        let store =
+            PostgresStore::with_deadline(pooler.options(&server), 8, Duration::from_mins(1));
+        let mut callers = JoinSet::new();
+        for store in vec![store; 16] {
+            callers.spawn(async move { store.store_id().await.expect("a transaction") });
+        }
+        assert_eq!(callers.join_all().await.len(), 16);
     });
 }

@@ -223,3 +223,32 @@ async fn a_hold_names_apicurios_framing() {
         );
     }
 }
+
+/// A structured CloudEvent, and its bytes from a JSON Schema serializer.
+fn framed_cloud_event(id: &str, kind: &str) -> (Value, Vec<u8>) {
+    let event =
+        json!({"specversion": "1.0", "source": "/bank", "id": id, "type": kind, "data": {"n": id}});
+    let framed = format!("\0\0\0\0\x05{event}");
+    (event, framed.into())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn maps_filters_and_identifies_a_framed_cloud_event() {
+    let [(_, paid), (_, other)] =
+        [("1", "Paid"), ("2", "Other")].map(|(id, kind)| framed_cloud_event(id, kind));
+    let settings = "contracts = ['bank.in']\ntypes = ['Paid=bank.in']";
+    let (payloads, metadata) = deliver(settings, &[&other, &paid, &paid]).await;
+    assert_eq!(payloads, json!([{"n": "1"}]));
+    assert_eq!(metadata[0]["countersign-ce-source"], "/bank");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_framed_cloud_event_under_the_default_contract_keeps_its_id_and_body() {
+    let (event, framed) = framed_cloud_event("1", "Paid");
+    let settings =
+        "id = 'offset'\ncontracts = ['bank.in', 'external.record']\ntypes = ['Paid=bank.in']";
+    assert_eq!(
+        deliver(settings, &[&framed, &framed]).await.0,
+        json!([event, event])
+    );
+}

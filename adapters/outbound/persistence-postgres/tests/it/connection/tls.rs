@@ -258,7 +258,10 @@ fn verifies_each_connection_and_rereads_the_root_file() {
                 error.contains("failed verification against sslrootcert"),
                 "{error}"
             );
-            fs::copy("bundle.crt", "root.crt").expect("copied");
+            // The first certificate lacks its final line break.
+            let [old, new] =
+                ["private-ca.crt", "public-ca.crt"].map(|ca| fs::read_to_string(ca).expect("a CA"));
+            fs::write("root.crt", [old.trim_end(), &new].concat()).expect("written");
             apply(&inbox, "e-2").await.expect("applied");
         },
     );

@@ -1,0 +1,96 @@
+//! `preflight` with certificates as the `openssl` command writes them, against its test server.
+
+use crate::receiver::Receiver;
+use crate::scene::Scene;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use testkit::server::Program;
+
+/// Writes `ca.pem`, `other.pem` and `server.pem`, which all use the key in `key.pem`.
+const ISSUE: &str = "
+    openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out key.pem
+    issue() { openssl req -x509 -key key.pem -addext subjectAltName=IP:127.0.0.1 -subj \"/CN=$1\" -out \"$1.pem\" \"${@:2}\"; }
+    issue ca
+    issue other
+    issue server -CA ca.pem -CAkey key.pem -addext basicConstraints=CA:FALSE";
+
+/// OpenSSL 3.2 and later write version 1 only on request.
+const VERSION_1: &str = "
+    old() { openssl req -x509 -config /dev/null -key key.pem -subj /CN=old -out old.pem \"$@\"; }
+    old -x509v1 || old";
+
+/// Runs `prepare`, starts a server with these options, and returns the verdict and output of `preflight`.
+async fn preflight(prepare: &str, server: &str, files: &[(&str, &str)]) -> (bool, String) {
+    let (scene, [port]) = (Scene::ready().await, testkit::ports::reserve());
+    let made = Command::new("bash")
+        .args(["-ec", &format!("{ISSUE}\n{prepare}")])
+        .current_dir(scene.path())
+        .output()
+        .unwrap();
+    assert!(made.status.success(), "{made:?}");
+    let arguments = format!("s_server -www -accept 127.0.0.1:{port} -key key.pem {server}");
+    let mut openssl = Command::new("openssl");
+    openssl
+        .args(arguments.split(' '))
+        .current_dir(scene.path())
+        .stdout(Stdio::null());
+    let _server = Program::listening(&mut openssl, port);
+    let setting = |(key, file): &(&str, &str)| {
+        format!("{key} = 'secret://file{}/{file}'\n", scene.path().display())
+    };
+    let unused = Receiver::start(Duration::ZERO);
+    unused.subscribe(
+        &scene,
+        "billing",
+        &String::from_iter(files.iter().map(setting)),
+    );
+    scene.edit(
+        &format!("http://{}", unused.address),
+        &format!("https://127.0.0.1:{port}"),
+    );
+    let output = scene.output(&["preflight"]);
+    (
+        output.status.success(),
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_every_ca_of_a_concatenated_file_and_names_a_damaged_one() {
+    let join = r#"printf %s "$(cat other.pem)" "$(sed 3d other.pem)" "$(cat ca.pem)" > all.pem"#;
+    let (passed, printed) = preflight(join, "-cert server.pem", &[("ca", "all.pem")]).await;
+    assert!(
+        passed && printed.contains("TLS settings are usable") && printed.contains("PEM block 2"),
+        "{printed}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn explains_a_server_certificate_that_is_a_ca() {
+    let (passed, printed) = preflight("", "-cert ca.pem", &[("ca", "ca.pem")]).await;
+    let advice = "the server's certificate is a CA certificate; reissue it as version 3 with basicConstraints=CA:FALSE";
+    assert!(!passed && printed.contains(advice), "{printed}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn explains_a_client_certificate_of_version_1() {
+    let files = [
+        ("ca", "ca.pem"),
+        ("certificate", "old.pem"),
+        ("key", "key.pem"),
+    ];
+    let (passed, printed) = preflight(VERSION_1, "-cert server.pem", &files).await;
+    let advice = "the client certificate is not X.509 version 3; reissue it as version 3";
+    assert!(!passed && printed.contains(advice), "{printed}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn warns_if_the_server_asks_for_a_certificate_and_completes_the_handshake_without_one() {
+    let (passed, printed) = preflight("", "-cert server.pem -verify 1", &[("ca", "ca.pem")]).await;
+    assert!(
+        passed
+            && printed.contains("? subscription billing")
+            && printed.contains("asked for a client certificate"),
+        "{printed}"
+    );
+}

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a handler with external effects runs again only after it, or its reconciliation hook, has established
 //! that the earlier attempt had none. A worker that cannot renew its lease stops the handler before the lease expires.
+//! A command is not released for reconciliation while its handler is still running.
 
 use super::handler::{CommandHandler, Evidence, Execution, HandlerError, Step};
 use super::payload;
@@ -27,6 +28,9 @@ use std::time::Duration;
 const LEASE: Duration = Duration::from_secs(20);
 /// Between renewals of a lease, which also notice cancellations.
 const HEARTBEAT: Duration = Duration::from_secs(1);
+/// How long an external handler may keep running after it was told to stop. It fits into a lease that is not renewed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const STILL_RUNNING: &str = "the handler could not be stopped and may still have an effect; check its effect before resubmitting";
 /// Unexpected failures after which a command is not run again.
 const MAX_FAILURES: u32 = 5;
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
@@ -93,6 +97,10 @@ impl<Tx: Send + 'static> Executor<Tx> {
             self.keep_lease(claim, handler.external, &execution),
         )
         .await;
+        if !self.wait_for_calls(claim, &execution).await {
+            decision =
+                Decision::Abandon(UpdateKind::Uncertain, "uncertain", STILL_RUNNING.to_owned());
+        }
         loop {
             // An external handler's effects are for its hook to establish, but a failed hook would repeat its writes.
             let assumes_no_writes = match decision {
@@ -134,17 +142,50 @@ impl<Tx: Send + 'static> Executor<Tx> {
                     (kind, error, Executed::Abandoned(kind, message))
                 }
             };
-            let settlement = CommandSettlement {
-                updates: vec![outcome(kind, data.to_string())],
-                state: None,
-                cancellable: false,
-            };
+            let settlement = only_outcome(kind, &data);
             let settled = self.persist(|| self.queue.settle(None, claim, &settlement));
             return Ok(match settled.await? {
                 CommandSettled::Saved => executed,
                 _ => Executed::Superseded,
             });
         }
+    }
+
+    /// Saves `uncertain` for a command whose handler outlasts a shutdown, so that no other process runs it meanwhile.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn abandon(&self, claim: &ClaimedCommand) -> Result<Executed, StoreError> {
+        let (kind, error) = (
+            UpdateKind::Uncertain,
+            payload::error("uncertain", STILL_RUNNING, false),
+        );
+        Ok(
+            match self
+                .queue
+                .settle(None, claim, &only_outcome(kind, &error))
+                .await?
+            {
+                CommandSettled::Saved => Executed::Abandoned(kind, STILL_RUNNING.to_owned()),
+                _ => Executed::Superseded,
+            },
+        )
+    }
+
+    /// Keeps the lease until the command's calls have returned. Returns `false` if one is still running at the limit.
+    async fn wait_for_calls(&self, claim: &ClaimedCommand, execution: &Execution) -> bool {
+        let renew = async {
+            loop {
+                self.keep_lease(claim, true, execution).await;
+            }
+        };
+        let limit = async { first(self.timer.sleep(STOP_TIMEOUT), renew).await };
+        first(
+            execution.calls_ended().map(|()| true),
+            limit.map(|()| false),
+        )
+        .await
     }
 
     async fn decide(
@@ -336,6 +377,14 @@ fn outcome(kind: UpdateKind, data: String) -> Report {
         kind,
         name: None,
         data,
+    }
+}
+
+fn only_outcome(kind: UpdateKind, data: &Value) -> CommandSettlement {
+    CommandSettlement {
+        updates: vec![outcome(kind, data.to_string())],
+        state: None,
+        cancellable: false,
     }
 }
 

@@ -82,6 +82,7 @@ pub struct Execution {
     cancel: AbortHandle,
     cancelled: Shared<Abortable<Pending<()>>>,
     transaction: OnceLock<Box<dyn OwnedTransaction>>,
+    calls_ended: OnceLock<Shared<BoxFuture<'static, ()>>>,
 }
 
 #[derive(Default)]
@@ -105,6 +106,7 @@ impl Execution {
             cancel,
             cancelled: cancelled.shared(),
             transaction: OnceLock::new(),
+            calls_ended: OnceLock::new(),
         }
     }
 
@@ -160,6 +162,19 @@ impl Execution {
     pub fn watch(&self, transaction: Box<dyn OwnedTransaction>) {
         // A second step is an external handler after its hook, and its failures are in doubt anyway.
         drop(self.transaction.set(transaction));
+    }
+
+    /// Declares that a call can continue after its future is dropped. `ended` is first polled after the attempt's last
+    /// step, and completes when no call for this command is running.
+    #[doc(hidden)]
+    pub fn watch_calls(&self, ended: BoxFuture<'static, ()>) {
+        self.calls_ended.get_or_init(|| ended.shared());
+    }
+
+    pub(super) async fn calls_ended(&self) {
+        if let Some(ended) = self.calls_ended.get() {
+            ended.clone().await;
+        }
     }
 
     pub(super) async fn has_committed(&self) -> Result<bool, StoreError> {

@@ -38,4 +38,6 @@ pub use listener::OperatorServer;
 pub use request_scope::is_handling_request;
 pub use routers::{local, sessions, surface};
 pub use server::{Answer, Body, LocalServer, Page, pages};
+#[doc(hidden)]
+pub use sessions::REPLY_SCHEMA;
 pub use sessions::{SESSIONS, work};

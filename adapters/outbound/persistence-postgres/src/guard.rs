@@ -64,6 +64,9 @@ pub struct Released {
 }
 
 impl Guard {
+    /// The guard that [`Self::arm`] returns for a handler that may not commit.
+    pub const BORROWED: Self = Self { committable: None };
+
     /// Guards an open transaction. Unless `may_commit`, a COMMIT fails until the guard is released.
     ///
     /// # Errors

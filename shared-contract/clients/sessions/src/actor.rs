@@ -2,6 +2,7 @@
 //!
 //! Invariant: a command is admitted only if it has a handler and its input deserializes into the handler's type.
 
+use crate::calls::RunningCalls;
 use crate::error::{Declined, classify};
 use crate::step::UserStep;
 use crate::{
@@ -225,6 +226,7 @@ impl Actor {
     pub(crate) fn register(
         self,
         store: &PostgresStore,
+        calls: &RunningCalls,
         timeout: Duration,
         handlers: &mut BTreeMap<CommandRoute, CommandHandler<Transaction>>,
     ) -> Result<Arc<dyn sessions::Actor>, Vec<String>> {
@@ -239,10 +241,11 @@ impl Actor {
         } in self.commands
         {
             let hook = hooks.iter().position(|(of, _)| external && *of == name);
+            let calls = external.then_some(calls);
             let handler = CommandHandler {
-                run: step.into_step(store),
+                run: step.into_step(store, calls),
                 external,
-                reconcile: hook.map(|index| hooks.remove(index).1.into_step(store)),
+                reconcile: hook.map(|index| hooks.remove(index).1.into_step(store, calls)),
             };
             match (CommandName::parse(&name), &id) {
                 (Err(error), _) => findings.push(format!("`{name}`: {error}")),

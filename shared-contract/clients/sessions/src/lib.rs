@@ -38,12 +38,15 @@
 //! ```
 //!
 //! Clients speak the DASP draft over HTTP or WebSocket, and create a session by opening it under an id of their choice.
+//! [`client`] is such a client.
 //! The database user needs the role `countersign_session`, and `countersign_business` if a handler appends events.
 //!
 //! A handler's transaction commits at most once per command, together with its `completed` outcome.
 #![forbid(unsafe_code)]
 
 mod actor;
+mod calls;
+pub mod client;
 mod command;
 mod error;
 mod service;

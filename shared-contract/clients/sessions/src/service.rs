@@ -2,6 +2,7 @@
 //!
 //! Invariant: all state is in the database, so any number of processes can serve and run the same sessions.
 
+use crate::calls::RunningCalls;
 use crate::{Actor, Authenticator, ConfigurationError, Server, StoreError, Transaction};
 use application_core::clock::Timer;
 use application_core::sessions;
@@ -9,13 +10,14 @@ use application_core::sessions::ports::ClaimedCommand;
 use application_core::sessions::{Executed, Executor, Host, Refusal};
 use domain_core::identity::ClaimToken;
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use outbound_persistence_postgres::{PostgresSessions, PostgresStore};
 use sqlx::PgPool;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -26,6 +28,8 @@ const CONNECTIONS: u32 = 8;
 const POLL: Duration = Duration::from_millis(250);
 /// Between polls while the database is unavailable.
 const POLL_AFTER_ERROR: Duration = Duration::from_secs(2);
+/// How long a shutdown waits for a cancelled handler to reach an `await`.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A service's sessions. Clones share their connections.
 #[derive(Clone)]
@@ -33,6 +37,7 @@ pub struct Service {
     host: Host,
     store: Arc<PostgresSessions>,
     executor: Arc<Executor<Transaction>>,
+    calls: RunningCalls,
     concurrency: usize,
     drain_timeout: Duration,
 }
@@ -101,10 +106,10 @@ impl Builder {
         if self.timeout.is_zero() || self.timeout > Duration::from_hours(24) {
             findings.push("the timeout must be above zero and at most 24 hours".to_owned());
         }
-        let mut handlers = BTreeMap::new();
+        let (mut handlers, calls) = (BTreeMap::new(), RunningCalls::default());
         let mut actors: Vec<Arc<dyn sessions::Actor>> = Vec::new();
         for actor in self.actors {
-            match actor.register(&self.database, self.timeout, &mut handlers) {
+            match actor.register(&self.database, &calls, self.timeout, &mut handlers) {
                 Ok(actor) if actors.iter().any(|other| other.id() == actor.id()) => {
                     findings.push(format!("actor `{}` is registered twice", actor.id()));
                 }
@@ -127,6 +132,7 @@ impl Builder {
             host: Host::new(Arc::new(self.database), []).with_actors(store.clone(), actors),
             store,
             executor: Arc::new(executor),
+            calls,
             concurrency: self.concurrency as usize,
             drain_timeout: self.drain_timeout,
         })
@@ -177,10 +183,12 @@ impl Service {
     }
 
     /// Runs admitted commands until `shutdown`, and then gives running ones the drain timeout to finish. The rest are
-    /// recovered as after a crash. Database outages are logged and waited out.
+    /// recovered as after a crash, except that an external handler which blocks its thread ends as `uncertain`.
+    /// Database outages are logged and waited out.
     pub async fn run(&self, shutdown: impl Future<Output = ()>) {
         let mut shutdown = pin!(shutdown);
         let mut running = JoinSet::new();
+        let mut claims: Vec<Weak<ClaimedCommand>> = Vec::new();
         while shutdown.as_mut().now_or_never().is_none() {
             while running.try_join_next().is_some() {}
             let mut pause = POLL;
@@ -188,7 +196,10 @@ impl Service {
                 let worker = ClaimToken::from_random(*uuid::Uuid::new_v4().as_bytes());
                 match self.executor.claim(worker).await {
                     Ok(Some(claim)) => {
-                        running.spawn(execute(Arc::clone(&self.executor), claim));
+                        let (executor, claim) = (Arc::clone(&self.executor), Arc::new(claim));
+                        claims.retain(|claim| claim.strong_count() > 0);
+                        claims.push(Arc::downgrade(&claim));
+                        running.spawn(async move { log(&claim, executor.execute(&claim).await) });
                         continue;
                     }
                     Ok(None) => {}
@@ -212,13 +223,21 @@ impl Service {
                 commands,
                 "shutdown timed out; running commands will be recovered when their leases expire"
             );
+            let claims = Vec::from_iter(claims.iter().filter_map(Weak::upgrade));
             running.shutdown().await;
+            join_all(claims.iter().map(|claim| self.abandon_if_running(claim))).await;
+        }
+    }
+
+    async fn abandon_if_running(&self, claim: &ClaimedCommand) {
+        let ended = self.calls.clone().ended(claim.command.id.clone());
+        if timeout(CANCEL_TIMEOUT, ended).await.is_err() {
+            log(claim, self.executor.abandon(claim).await);
         }
     }
 }
 
-async fn execute(executor: Arc<Executor<Transaction>>, claim: ClaimedCommand) {
-    let executed = executor.execute(&claim).await;
+fn log(claim: &ClaimedCommand, executed: Result<Executed, StoreError>) {
     let (session, command) = (claim.command.session.as_str(), claim.command.id.as_str());
     let (name, attempt) = (claim.command.name.as_str(), claim.attempt);
     match executed {
@@ -263,7 +282,7 @@ async fn execute(executor: Arc<Executor<Transaction>>, claim: ClaimedCommand) {
     }
 }
 
-struct TokioTimer;
+pub(crate) struct TokioTimer;
 
 #[async_trait::async_trait]
 impl Timer for TokioTimer {

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a step's result counts only if its transaction is still open, or was committed by a step that owns it.
 
+use crate::calls::RunningCalls;
 use crate::command::to_value;
 use crate::error::classify;
 use crate::{Command, Error, Evidence, Transaction};
@@ -88,11 +89,16 @@ impl UserStep {
                 let result = function.start(&mut tx, command).await;
                 let error = match result.map(effect) {
                     Ok(Effect::Completed(output)) => return Ok(Evidence::Completed(tx, output)),
-                    Ok(Effect::None) => return Ok(Evidence::NoEffect),
+                    Ok(Effect::None) => None,
                     Ok(Effect::Unknown) => return Ok(Evidence::Unknown),
-                    Err(error) => error,
+                    Err(error) => Some(error),
                 };
-                Err(guard::explain_failure(&mut tx, error).await)
+                if let Some(error) = error {
+                    return Err(guard::explain_failure(&mut tx, error).await);
+                }
+                // A hook that ignored a failed lookup has established nothing.
+                Guard::BORROWED.release(&mut tx).await?;
+                Ok(Evidence::NoEffect)
             }
         };
         Self {
@@ -101,11 +107,25 @@ impl UserStep {
         }
     }
 
-    pub(crate) fn into_step(self, store: &PostgresStore) -> Step<Transaction> {
-        let shared = Arc::new((self, store.clone()));
+    /// `calls` is given for the steps of an external command.
+    pub(crate) fn into_step(
+        self,
+        store: &PostgresStore,
+        calls: Option<&RunningCalls>,
+    ) -> Step<Transaction> {
+        let (shared, calls) = (Arc::new((self, store.clone())), calls.cloned());
         Arc::new(move |tx, execution| {
+            let call = calls.as_ref().map(|calls| {
+                let command = &execution.command.id;
+                execution.watch_calls(Box::pin(calls.clone().ended(command.clone())));
+                let reason = "an earlier call is still running";
+                calls
+                    .begin(command)
+                    .ok_or_else(|| HandlerError::Transient(reason.to_owned()))
+            });
             let shared = Arc::clone(&shared);
             Box::pin(on_own_thread(async move {
+                let _running = call.transpose()?;
                 shared.0.run(&shared.1, tx, execution).await
             }))
         })

@@ -30,6 +30,8 @@ use tokio::sync::Semaphore;
 
 /// The path for posting messages and opening a WebSocket. Each session's event stream is below it.
 pub const SESSIONS: &str = "/internal/operations/messaging/sessions";
+/// The JSON Schema of every reply and update.
+pub const REPLY_SCHEMA: &str = include_str!("reply.schema.json");
 /// The limit for concurrent streaming clients. Each polls the store about once a second.
 const FOLLOWERS: usize = 64;
 /// The size limit of a page of updates. The first update is included whatever its size.

@@ -15,12 +15,8 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::{WebSocketStream, client_async};
 
-static REPLY: LazyLock<Schema> = LazyLock::new(|| {
-    let schema = include_str!(
-        "../../../../../adapters/inbound/operator-http/src/sessions/reply.schema.json"
-    );
-    Schema::compile(schema).unwrap()
-});
+static REPLY: LazyLock<Schema> =
+    LazyLock::new(|| Schema::compile(inbound_operator_http::REPLY_SCHEMA).unwrap());
 
 pub(crate) struct Client {
     socket: WebSocketStream<TcpStream>,

@@ -11,35 +11,33 @@ use std::process::{Child, Command, Stdio};
 /// Turns `run_restart` into the host process, on this database.
 const HOST: &str = "COUNTERSIGN_TEST_SESSION_HOST";
 
-/// Dropping it sends SIGKILL.
-struct Process {
-    child: Child,
-    address: SocketAddr,
-}
+/// Another process of this test binary. Dropping it sends SIGKILL.
+pub(crate) struct Process(Child);
 
 impl Process {
-    fn start(database: &Database) -> Self {
-        let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "recovery::run_restart", "--nocapture"])
-            .env(HOST, &database.name)
+    /// Runs a test with a variable that gives it another role.
+    pub(crate) fn start(test: &str, variable: &str, value: &str) -> Self {
+        let child = Command::new(std::env::current_exe().unwrap())
+            .args(["--exact", test, "--nocapture"])
+            .env(variable, value)
             .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut lines = BufReader::new(child.stdout.as_mut().unwrap()).lines();
-        let address =
-            lines.find_map(|line| line.unwrap().split_once("listening on ")?.1.parse().ok());
-        Self {
-            child,
-            address: address.unwrap(),
-        }
+            .spawn();
+        Self(child.unwrap())
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
+        self.0.kill().unwrap();
+        self.0.wait().unwrap();
     }
+}
+
+fn start_host(database: &Database) -> (Process, SocketAddr) {
+    let mut host = Process::start("recovery::run_restart", HOST, &database.name);
+    let mut lines = BufReader::new(host.0.stdout.as_mut().unwrap()).lines();
+    let address = lines.find_map(|line| line.unwrap().split_once("listening on ")?.1.parse().ok());
+    (host, address.unwrap())
 }
 
 #[tokio::test]
@@ -50,8 +48,8 @@ async fn run_restart() {
         return drop(tokio::time::timeout(DEADLINE * 3, std::future::pending::<()>()).await);
     }
     let database = Database::create().await;
-    let host = Process::start(&database);
-    let mut before = Client::connect(host.address).await;
+    let (host, address) = start_host(&database);
+    let mut before = Client::connect(address).await;
     before.start("done", "place", "").await;
     before.outcome("done").await;
     let cases = [
@@ -88,8 +86,8 @@ async fn run_restart() {
     drop(host);
     assert_eq!(database.effects().await, (1, 1));
 
-    let host = Process::start(&database);
-    let mut after = Client::connect(host.address).await;
+    let (host, address) = start_host(&database);
+    let mut after = Client::connect(address).await;
     after.source = before.source;
     assert_eq!(after.open("done").await["cursor"], 3);
     assert_eq!(after.updates("done", 0).await, saved);

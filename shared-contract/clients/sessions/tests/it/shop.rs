@@ -200,11 +200,13 @@ impl Drop for Shop {
     }
 }
 
+pub(crate) fn authenticator(customer: &str) -> Authenticator {
+    Authenticator::for_one(TOKEN, Principal::with_roles(customer.parse().unwrap(), []))
+}
+
 pub(crate) async fn listen(service: &Service, customer: &str) -> Server {
-    let principal = Principal::with_roles(customer.parse().unwrap(), []);
-    let authenticator = Authenticator::for_one(TOKEN, principal);
     service
-        .listen(([127, 0, 0, 1], 0).into(), authenticator)
+        .listen(([127, 0, 0, 1], 0).into(), authenticator(customer))
         .await
         .unwrap()
 }

@@ -1,0 +1,127 @@
+//! Sends one request over HTTP, and checks that the reply answers it.
+
+use super::message::{decode, validate};
+use super::{ClientError, HostError, Violation};
+use crate::{Error, PATH};
+use library_http::{Request, Uri, header};
+use serde_json::{Value, json};
+use shared_contract::json::{MAXIMUM_DEPTH, read};
+use std::sync::Arc;
+use std::time::Duration;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Twice the protocol's limit for a message.
+const REPLY_BYTES: usize = 2 << 20;
+
+/// A client of one host. Clones share their connections.
+#[derive(Clone)]
+pub struct Client {
+    http: library_http::Client,
+    url: Uri,
+    pub(super) source: String,
+    token: Arc<dyn Fn() -> String + Send + Sync>,
+}
+
+/// Why one request failed.
+pub(super) enum RequestError {
+    Temporary(Error),
+    Permanent(ClientError),
+}
+
+impl<E: Into<ClientError>> From<E> for RequestError {
+    fn from(error: E) -> Self {
+        match error.into() {
+            ClientError::Rejected(error) if error.retryable => Self::Temporary(error.into()),
+            error @ ClientError::Status(408 | 429 | 500..) => Self::Temporary(error.into()),
+            error => Self::Permanent(error),
+        }
+    }
+}
+
+impl Client {
+    /// `url` is the host's base URL, and `source` its [identity](crate::Service::source). `token` returns the bearer
+    /// token for each request. The client trusts the system's CAs and follows the proxy variables.
+    ///
+    /// # Errors
+    /// [`ClientError::Configuration`].
+    pub fn new(
+        url: &str,
+        source: &str,
+        token: impl Fn() -> String + Send + Sync + 'static,
+    ) -> Result<Self, ClientError> {
+        let url = format!("{}{PATH}", url.trim_end_matches('/').trim_end_matches(PATH));
+        let url = url
+            .parse::<Uri>()
+            .ok()
+            .filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
+        Ok(Self {
+            url: url.ok_or_else(|| misconfigured("expected a URL such as https://example.org"))?,
+            http: library_http::Client::from_environment().map_err(misconfigured)?,
+            source: source.to_owned(),
+            token: Arc::new(token),
+        })
+    }
+
+    /// Returns the data of the reply, which must have the type `reply_kind`.
+    pub(super) async fn request(
+        &self,
+        kind: &str,
+        reply_kind: &str,
+        data: &Value,
+    ) -> Result<Value, RequestError> {
+        let id = uuid::Uuid::new_v4().to_string();
+        let request = json!({
+            "specversion": "1.0", "id": id, "requestid": id, "source": "urn:countersign:client",
+            "type": format!("dasp.v1.{kind}"), "datacontenttype": "application/json", "data": data,
+        });
+        let mut reply = self.post(&request).await?;
+        // The cursor validates each update, so that those before a malformed one can be applied.
+        let events = reply
+            .pointer_mut("/data/events")
+            .and_then(Value::as_array_mut)
+            .map(std::mem::take);
+        validate(&reply)?;
+        if reply["requestid"] != id {
+            return Err(Violation::Malformed.into());
+        }
+        let mut answer = reply["data"].take();
+        match decode::<Option<HostError>>(&answer["error"])? {
+            // A host that cannot read its database may not know its source.
+            Some(error) if error.code == "unavailable" => return Err(error.into()),
+            _ if reply["source"] != self.source => return Err(Violation::OtherHost.into()),
+            Some(error) => return Err(error.into()),
+            None => {}
+        }
+        let mut repeated = ["session_id", "command_id", "actor_id", "profile", "after"].into_iter();
+        if reply["type"] != format!("dasp.v1.{reply_kind}")
+            || repeated.any(|field| answer[field] != data[field])
+        {
+            return Err(Violation::Malformed.into());
+        }
+        answer["events"] = events.into();
+        Ok(answer)
+    }
+
+    async fn post(&self, message: &Value) -> Result<Value, RequestError> {
+        let request = Request::post(&self.url)
+            .header(header::AUTHORIZATION, format!("Bearer {}", (self.token)()))
+            .header(header::CONTENT_TYPE, "application/cloudevents+json")
+            .extension(library_http::Idempotent)
+            .body(message.to_string())
+            .map_err(misconfigured)?;
+        let response = match self.http.fetch(request, REPLY_BYTES, REQUEST_TIMEOUT).await {
+            Ok(response) => response,
+            Err(library_http::Error::TooLarge(_)) => return Err(Violation::Malformed.into()),
+            Err(error) if error.is_tls() => return Err(misconfigured(error).into()),
+            Err(error) => return Err(RequestError::Temporary(error.into())),
+        };
+        match response.status().as_u16() {
+            200 => Ok(read(response.body(), MAXIMUM_DEPTH).map_err(|_| Violation::Malformed)?),
+            status => Err(ClientError::Status(status).into()),
+        }
+    }
+}
+
+fn misconfigured(cause: impl Into<Error>) -> ClientError {
+    ClientError::Configuration(cause.into())
+}

@@ -1,0 +1,235 @@
+//! The shipped client against a real host.
+
+use crate::client::order;
+use crate::database::{DEADLINE, Database, service_pool};
+use crate::recovery::Process;
+use crate::shop::{PROFILE, Shop, TOKEN, authenticator};
+use axum::body::{Body, to_bytes};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use countersign_sessions::Server;
+use countersign_sessions::client::{
+    Change, Client, ClientError, Cursor, Profile, Session, Status, Violation,
+};
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use tokio::time::timeout;
+
+/// Turns a test into the host or the client. It has the role, the database, the host's address and its source.
+const ROLE: &str = "COUNTERSIGN_TEST_SESSION_ROLE";
+const COMMANDS: i64 = 12;
+
+pub(crate) fn profile() -> Profile {
+    Profile::new("orders", PROFILE, "1").update("order.added")
+}
+
+fn client(address: SocketAddr, source: &str) -> Client {
+    Client::new(&format!("http://{address}"), source, || TOKEN.to_owned()).unwrap()
+}
+
+async fn read_to(session: &mut Session, sequence: u64) -> Cursor {
+    let mut cursor = session.start();
+    for expected in 1..=sequence {
+        cursor = session.next(&cursor).await.unwrap().cursor;
+        assert_eq!(cursor.sequence(), expected);
+    }
+    cursor
+}
+
+async fn violation(session: &mut Session, cursor: &Cursor) -> Violation {
+    match timeout(DEADLINE, session.next(cursor)).await.unwrap() {
+        Err(ClientError::Violation(violation)) => violation,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Submits each command after the outcome of the one before, and saves each update with its cursor.
+async fn run_client(mut session: Session, database: &str) {
+    let pool = service_pool(database);
+    // The lock waits for the last statement of a client that was killed.
+    let mut connection = pool.acquire().await.unwrap();
+    sqlx::query("SELECT pg_advisory_lock(2)")
+        .execute(&mut *connection)
+        .await
+        .unwrap();
+    let saved = sqlx::query_scalar("SELECT cursor FROM applied ORDER BY number DESC LIMIT 1");
+    let saved: Option<String> = saved.fetch_optional(&mut *connection).await.unwrap();
+    let mut cursor = saved.map_or(session.start(), |text| serde_json::from_str(&text).unwrap());
+    while let number @ ..=COMMANDS = cursor.sequence().cast_signed() / 3 + 1 {
+        session
+            .submit(&format!("c{number}"), "place", order(number, ""))
+            .await
+            .unwrap();
+        let update = session.next(&cursor).await.unwrap();
+        let cents = match update.change {
+            Change::Application { data, .. } => data["cents"].as_i64(),
+            _ => None,
+        };
+        cursor = update.cursor;
+        let save = sqlx::query("INSERT INTO applied SELECT count(*) + 1, $1, $2, $3 FROM applied");
+        let save = save
+            .bind(update.command_id)
+            .bind(cents)
+            .bind(json!(cursor).to_string());
+        save.execute(&mut *connection).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn survives_kills_of_both_sides() {
+    if let Ok(role) = std::env::var(ROLE) {
+        let [role, database, address, source] = Vec::from_iter(role.split(' ')).try_into().unwrap();
+        let address = address.parse().unwrap();
+        if role == "client" {
+            let session = client(address, source).session("s", profile());
+            return timeout(DEADLINE, run_client(session, database))
+                .await
+                .unwrap();
+        }
+        let shop = Shop::idle(database, |actor| actor).await.working();
+        let _server = shop
+            .service
+            .listen(address, authenticator("ada"))
+            .await
+            .unwrap();
+        return testkit::wait::pass(DEADLINE).await;
+    }
+    let (database, [port]) = (Database::create().await, testkit::ports::reserve());
+    let table = "CREATE TABLE applied (number bigint, command_id text, cents bigint, cursor text); \
+                 GRANT ALL ON applied TO countersign_business";
+    database.execute(table).await;
+    let source = Shop::idle(&database.name, |actor| actor)
+        .await
+        .service
+        .source()
+        .await
+        .unwrap();
+    let start = |role| {
+        let role = format!("{role} {} 127.0.0.1:{port} {source}", database.name);
+        Process::start("following::survives_kills_of_both_sides", ROLE, &role)
+    };
+    let (mut host, mut follower) = (start("host"), start("client"));
+    for number in [1, 10, 19] {
+        database
+            .wait_for(&format!("applied WHERE number >= {number}"))
+            .await;
+        drop(host);
+        database.expire_leases().await;
+        host = start("host");
+        database
+            .wait_for(&format!("applied WHERE number >= {number} + 5"))
+            .await;
+        drop(follower);
+        follower = start("client");
+    }
+    database
+        .wait_for(&format!("applied WHERE number = 3 * {COMMANDS}"))
+        .await;
+    let matching = "applied a JOIN countersign.command_update u ON (u.sequence, u.command_id) = (a.number, a.command_id)";
+    assert_eq!(database.count(matching).await, 3 * COMMANDS);
+    assert_eq!(
+        database.count("applied JOIN orders USING (cents)").await,
+        COMMANDS
+    );
+    assert_eq!(database.effects().await, (COMMANDS, COMMANDS));
+    drop((host, follower));
+    database.remove().await;
+}
+
+#[tokio::test]
+async fn retries_a_lost_receipt_and_replays_a_gap() {
+    let database = Database::create().await;
+    let shop = Shop::start(&database).await;
+    let faults = Arc::new(AtomicU32::new(0));
+    let injected = faults.clone();
+    let proxy = axum::middleware::map_response(move |response: Response| {
+        let faults = faults.clone();
+        async move {
+            let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
+            let mut reply: Value = serde_json::from_slice(&body).unwrap();
+            if reply["data"]["disposition"] == "accepted" {
+                return StatusCode::BAD_GATEWAY.into_response();
+            }
+            if reply["type"] == "dasp.v1.updates" && faults.fetch_add(1, SeqCst) == 0 {
+                reply["data"]["events"].as_array_mut().unwrap().remove(1);
+            }
+            Response::new(Body::from(reply.to_string()))
+        }
+    });
+    let routes = shop.service.router(authenticator("ada")).layer(proxy);
+    let server = Server::start(([127, 0, 0, 1], 0).into(), routes)
+        .await
+        .unwrap();
+    let mut session =
+        client(server.address(), &shop.service.source().await.unwrap()).session("s", profile());
+    let receipt = session.submit("c1", "place", order(5, "")).await.unwrap();
+    assert_eq!((receipt.sequence, receipt.is_duplicate), (1, true));
+    assert_eq!(
+        session.outcome("c1").await.unwrap().status,
+        Status::Completed
+    );
+    read_to(&mut session, 3).await;
+    assert_eq!(injected.load(SeqCst), 2);
+    // An application that failed to save an update gets it again.
+    assert_eq!(
+        read_to(&mut session, 1).await,
+        read_to(&mut session, 1).await
+    );
+    assert_eq!(database.effects().await, (1, 1));
+    database.remove().await;
+}
+
+#[tokio::test]
+async fn stops_at_a_rejection_an_unknown_update_and_a_changed_history() {
+    let database = Database::create().await;
+    let shop = Shop::start(&database).await;
+    let (address, source) = (shop.server.address(), shop.service.source().await.unwrap());
+    let client = client(address, &source);
+    let mut session = client.session("s", profile());
+    session.submit("c1", "place", order(5, "")).await.unwrap();
+    let conflict = session.submit("c1", "place", order(6, "")).await;
+    assert!(matches!(conflict, Err(ClientError::Rejected(error)) if error.code == "conflict"));
+    let stranger = Client::new(&format!("http://{address}"), &source, || "wrong".into()).unwrap();
+    assert!(matches!(
+        stranger.session("s", profile()).outcome("c1").await,
+        Err(ClientError::Status(401))
+    ));
+
+    let mut outdated = client.session("s", Profile::new("orders", PROFILE, "1"));
+    let first = read_to(&mut outdated, 1).await;
+    for _ in 0..2 {
+        assert_eq!(
+            violation(&mut outdated, &first).await,
+            Violation::UnknownUpdate(2, "order.added".into())
+        );
+    }
+    assert_eq!(
+        violation(&mut client.session("t", profile()), &first).await,
+        Violation::OtherSession
+    );
+
+    let last = read_to(&mut session, 3).await;
+    for (change, expected) in [
+        (
+            "UPDATE command_update SET data = '{}' WHERE sequence = 3",
+            Violation::ChangedDuplicate(3),
+        ),
+        (
+            "DELETE FROM command_update WHERE sequence = 3; UPDATE command_session SET head = 2",
+            Violation::HistoryLost(3),
+        ),
+        (
+            "DELETE FROM command_update WHERE sequence = 2; UPDATE command_session SET head = 1",
+            Violation::HistoryLost(3),
+        ),
+        ("UPDATE command_host SET id = DEFAULT", Violation::OtherHost),
+    ] {
+        let as_restore =
+            "SET LOCAL session_replication_role = replica; SET LOCAL search_path = countersign";
+        database.execute(&format!("{as_restore}; {change}")).await;
+        assert_eq!(violation(&mut session, &last).await, expected, "{change}");
+    }
+    database.remove().await;
+}

@@ -10,8 +10,8 @@ pub use bulk::advance_bulk;
 
 use crate::operator::ports::{
     ActionContext, ActionOutcome, Applied, BulkTransaction, CommandTransaction, ControlTransaction,
-    DispositionRequest, EventTransaction, Fence, InboxTransaction, InvalidData, OperatorAction,
-    Receipt, Refusal, StoredEvent,
+    DeliveryStatus, DispositionRequest, EventTransaction, Fence, InboxTransaction, InvalidData,
+    OperatorAction, Receipt, Refusal, StoredEvent,
 };
 use domain_core::authority::Authority;
 use domain_core::command::Command;
@@ -230,7 +230,7 @@ async fn dispose<T: ActionTransaction>(
     let Some(event) = tx.lock_event(&request.event_id).await? else {
         return Ok(Err(Refusal::NoEvent));
     };
-    let (before, failure) = (event.details.standing, event.details.failure.as_ref());
+    let before = event.details.standing;
     if request.disposition == Disposition::Requeue && has_invalid_payload(&event) {
         return Ok(Err(Refusal::State(State::Hold)));
     }
@@ -256,7 +256,26 @@ async fn dispose<T: ActionTransaction>(
     } else {
         return Ok(Err(Refusal::State(before.state)));
     }
-    Ok(Ok(Some(request.outcome(before, after, failure))))
+    Ok(Ok(Some(
+        disposition_outcome(tx, request, &event, after).await?,
+    )))
+}
+
+/// Identifies the event even after retention has removed it. It is kept permanently, so it has no aggregate id.
+async fn disposition_outcome<T: EventTransaction>(
+    tx: &mut T,
+    request: &DispositionRequest,
+    event: &StoredEvent,
+    after: DeliveryStatus,
+) -> Result<Value, T::Error> {
+    let details = &event.details;
+    let mut outcome = request.outcome(details.standing, after, details.failure.as_ref());
+    outcome["schemaSha256"] = tx.schema_hash(event).await?.into();
+    outcome["contract"] = details.contract.0.as_str().into();
+    outcome["version"] = details.contract.1.into();
+    outcome["destination"] = details.destination.as_str().into();
+    outcome["recordKey"] = details.key.as_str().into();
+    Ok(outcome)
 }
 
 /// Whether the event is held because its payload failed validation.

@@ -3,7 +3,7 @@
 //! Invariant: a batch commits with its progress and one audit entry per changed item, so work resumes after a crash
 //! with the next item.
 
-use super::{ActionTransaction, dispose, has_invalid_payload};
+use super::{ActionTransaction, dispose, disposition_outcome, has_invalid_payload};
 use crate::operator::actions::Rejection;
 use crate::operator::ports::{
     ActionContext, Applied, BulkItem, BulkProgress, BulkTransaction, DeliveryStatus,
@@ -166,18 +166,18 @@ async fn replace<T: ActionTransaction>(
     if !still_pending && !expired && !has_invalid_payload(&event) {
         return Ok(Err(Refusal::Changed(before).into()));
     }
-    let replaced = tx.replace_event(bulk, &event).await?;
-    Ok(replaced.map(|replacement| {
-        request.compensating_event = Some(replacement);
-        let after = DeliveryStatus {
-            row_version: before.row_version + 1,
-            state: State::Compensated,
-            ..before
-        };
-        let mut outcome = request.outcome(before, after, event.details.failure.as_ref());
-        // The replacement has taken over the position.
-        outcome["position"] = event.details.position.into();
-        outcome["appendedAtMicros"] = event.details.created_at.epoch_micros().into();
-        outcome
-    }))
+    request.compensating_event = match tx.replace_event(bulk, &event).await? {
+        Ok(replacement) => Some(replacement),
+        Err(rejection) => return Ok(Err(rejection)),
+    };
+    let after = DeliveryStatus {
+        row_version: before.row_version + 1,
+        state: State::Compensated,
+        ..before
+    };
+    let mut outcome = disposition_outcome(tx, &request, &event, after).await?;
+    // The replacement has taken over the position.
+    outcome["position"] = event.details.position.into();
+    outcome["appendedAtMicros"] = event.details.created_at.epoch_micros().into();
+    Ok(Ok(outcome))
 }

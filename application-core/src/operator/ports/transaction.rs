@@ -94,6 +94,11 @@ pub trait EventTransaction: CommandTransaction {
         cause: &EventId,
     ) -> Result<bool, Self::Error>;
 
+    /// The hash of the event's schema, or `None` if the store does not have its contract.
+    async fn schema_hash(&mut self, _event: &StoredEvent) -> Result<Option<String>, Self::Error> {
+        Ok(None)
+    }
+
     /// Writes an event's new status, and releases the events parked behind it if it no longer blocks them.
     async fn set_status(
         &mut self,

@@ -29,6 +29,13 @@ impl EventTransaction for Tx {
         Ok(!self.all(find).await?.is_empty())
     }
 
+    async fn schema_hash(&mut self, event: &StoredEvent) -> Result<Option<String>> {
+        let (contract, version) = &event.details.contract;
+        let find = "SELECT (SELECT schema_sha256 FROM countersign.outbox_contract WHERE contract_id = $1 AND payload_version = $2)";
+        let find = sqlx::query(find).bind(contract).bind(i64::from(*version));
+        Ok(self.one(find).await?.try_get(0)?)
+    }
+
     async fn set_status(&mut self, event: &StoredEvent, status: DeliveryStatus) -> Result<()> {
         let details = &event.details;
         let write = sqlx::query(include_str!("sql/dispose.sql"))

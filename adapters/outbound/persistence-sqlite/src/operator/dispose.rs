@@ -25,6 +25,13 @@ impl EventTransaction for Tx<'_> {
         Ok(find.fetch_optional(&mut *self.0).await?.is_some())
     }
 
+    async fn schema_hash(&mut self, event: &StoredEvent) -> Result<Option<String>> {
+        let (contract, version) = &event.details.contract;
+        let find = "SELECT schema_sha256 FROM outbox_contract WHERE contract_id = $1 AND payload_version = $2";
+        let find = sqlx::query_scalar(find).bind(contract).bind(version);
+        Ok(find.fetch_optional(&mut *self.0).await?)
+    }
+
     async fn set_status(&mut self, event: &StoredEvent, status: DeliveryStatus) -> Result<()> {
         let details = &event.details;
         let write = sqlx::query(include_str!("../sql/dispose.sql"))

@@ -35,6 +35,7 @@ pub const SEVERITIES: &[(&str, Severity)] = &[
     ("CDC_LAG", Page),
     ("CDC_SHADOW_FAILED", Ticket),
     ("CDC_WAL_RETAINED", Page),
+    ("CERTIFICATE_EXPIRING", Ticket),
     ("CITUS_UNGUARDED", Page),
     ("CLIENT_CLOSED", Page),
     ("CLUSTER_CHANGED", Page),

@@ -123,7 +123,7 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
     );
     runtime.spawn_relay(stores.relay.clone(), producer, contracts, relay);
     runtime.spawn_jobs(profile, &stores, broker.topic_watch(live, &stores));
-    let refresh = descriptor.refresh(
+    let refresh = descriptor.clone().refresh(
         stores.relay.clone(),
         runtime.health.clone(),
         runtime.metrics.clone(),
@@ -133,7 +133,7 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
         .spawn_background("catalog refresh", refresh);
     // SIGHUP forces a reload of the secrets, addresses and destinations.
     let reload = reloader.triggers();
-    reloader.spawn(&mut runtime, stores, broker);
+    reloader.spawn(&mut runtime, stores, broker, descriptor);
 
     let result = runtime
         .run(signals, SHUTDOWN_TIMEOUT, || reload.force.notify_one())

@@ -7,6 +7,7 @@
 //! their line numbers. Loading opens no file but the profile.
 
 mod cdc;
+mod certificates;
 mod formats;
 mod index;
 mod jetstream;

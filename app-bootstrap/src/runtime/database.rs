@@ -12,7 +12,7 @@ use application_core::health::HealthMonitor;
 use application_core::relay::{Observation, Observer as _};
 use application_core::store::StoreError;
 use outbound_persistence_postgres::{Destination, PostgresStore};
-use outbound_telemetry::log_health;
+use outbound_telemetry::log_entries;
 use secrecy::ExposeSecret as _;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -83,7 +83,7 @@ impl Stores {
                 }
                 Err(error) => health.observe(Observation::StoreAway(chain(&error))),
             }
-            log_health(health.take_log_lines());
+            log_entries(health.take_log_entries());
             ProcessTimer.sleep(RETRY_INTERVAL).await;
             // A URL may have been corrected meanwhile, in its secret or in the profile's file.
             let file = config::load(&profile.file).ok();

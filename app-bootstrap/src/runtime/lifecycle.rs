@@ -19,7 +19,7 @@ use application_core::relay::{Observer, Polling, Relay, Settings};
 use application_core::status::report_findings;
 use domain_core::identity::ClaimToken;
 use domain_core::lane::Limits;
-use outbound_telemetry::{Metrics, log_health};
+use outbound_telemetry::{Metrics, log_entries};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -231,7 +231,10 @@ impl Runtime {
             },
             () = signals.stop_again() => tracing::warn!("second signal received; exiting now, in-flight batches will be redelivered"),
         }
-        log_health(self.health.take_final_log_lines());
+        // Findings that disappear with the process have not cleared.
+        let mut last = self.health.take_log_entries();
+        last.retain(|entry| entry.line.level != application_core::health::Level::Info);
+        log_entries(last);
         Ok(result.and(drained)?)
     }
 }

@@ -4,6 +4,7 @@
 //! a [`ManagedBroker`] or through the relay's port.
 
 mod broker;
+mod certificates;
 mod changes;
 pub(crate) mod database;
 pub(crate) mod descriptor;

@@ -4,7 +4,7 @@ use super::broker::ManagedBroker;
 use super::descriptor::Descriptor;
 use super::lifecycle::Runtime;
 use super::reload::NewDestinations;
-use outbound_telemetry::log_health;
+use outbound_telemetry::log_entries;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +40,7 @@ impl Runtime {
                 health.set_findings("topic settings", status.findings.clone());
                 let new = new_destinations.as_mut();
                 if !new.is_some_and(|new| new.are_loading(&health, &status.destinations)) {
-                    log_health(health.take_log_lines());
+                    log_entries(health.take_log_entries());
                 }
                 if let Some(usage) = status.usage {
                     metrics.set_producer(usage);

@@ -4,8 +4,10 @@
 //! blocks its own repair nor that of another part.
 
 use super::broker::ManagedBroker;
+use super::certificates::Certificates;
 use super::changes::{self, Change, Changes, POLL_INTERVAL};
 use super::database::{self, DATABASE, OPERATOR_DATABASE, Stores};
+use super::descriptor::Descriptor;
 use super::intervals::capped;
 use super::lifecycle::Runtime;
 use super::live_profile::LiveProfile;
@@ -75,14 +77,23 @@ impl Reloader {
         runtime: &mut Runtime,
         stores: Stores,
         broker: Arc<dyn ManagedBroker>,
+        descriptor: Descriptor,
     ) {
         let (worker, health) = (runtime.worker.clone(), runtime.health.clone());
+        let (mut certificates, metrics) = (Certificates::default(), runtime.metrics.clone());
+        let mut report_certificates =
+            move |profile: &Profile, stores: &Stores, failing: &[Part]| {
+                certificates.refresh(profile, stores, failing, &metrics);
+                descriptor.set_certificates(certificates.clone());
+            };
+        report_certificates(&self.live.get(), &stores, &[]);
         runtime
             .supervisor
             .spawn_background("profile reload", async move {
                 let mut unannounced = BTreeSet::new();
                 loop {
                     let (changed, failing) = self.poll(&stores, broker.as_ref()).await;
+                    report_certificates(&self.live.get(), &stores, &failing);
                     health.set_findings("reload", Vec::from_iter(self.rejection()));
                     let secrets = changed.iter().filter(|part| **part != Part::Destinations);
                     unannounced.extend(secrets.map(Part::to_string));

@@ -25,7 +25,7 @@ pub use finding::{About, Finding};
 #[doc(hidden)]
 pub use progress::{DELIVERY_LIMIT, LaneHead};
 pub use readiness::Role;
-pub use report::{LaneReport, Level, Line, Reason, Report};
+pub use report::{LaneReport, Level, Line, LogEntry, Reason, Report};
 pub use state::HealthState;
 #[doc(hidden)]
 pub use subscription::SubscriptionHealth;
@@ -169,6 +169,12 @@ impl HealthMonitor {
     /// The changes since the last call. Call it about once a second.
     pub fn take_log_lines(&self) -> Vec<Line> {
         self.state().take_log_lines(self.clock.now())
+    }
+
+    /// The same with structured fields.
+    #[doc(hidden)]
+    pub fn take_log_entries(&self) -> Vec<LogEntry> {
+        self.state().take_log_entries(self.clock.now())
     }
 
     /// The same at shutdown, without recovery lines: findings that disappear with the process have not cleared.

@@ -1,6 +1,6 @@
 //! Health as the status endpoints and the log present it.
 
-use super::{Finding, Role};
+use super::{About, Finding, Role};
 use domain_core::instant::MonotonicInstant;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -77,4 +77,37 @@ pub struct Line {
     pub code: &'static str,
     /// The message.
     pub text: String,
+}
+
+/// A [`Line`] with the values of its structured fields.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct LogEntry {
+    /// The level, code and message.
+    pub line: Line,
+    /// The destination, subscription or component.
+    pub about: Option<About>,
+    /// The event that failed, or the first of several.
+    pub event_id: Option<String>,
+}
+
+impl From<Line> for LogEntry {
+    fn from(line: Line) -> Self {
+        Self {
+            line,
+            about: None,
+            event_id: None,
+        }
+    }
+}
+
+impl LogEntry {
+    pub(super) fn new(level: Level, code: &'static str, about: &About, text: &str) -> Self {
+        let text = format!("{about}: {text}");
+        Self {
+            about: Some(about.clone()),
+            ..Line { level, code, text }.into()
+        }
+    }
 }

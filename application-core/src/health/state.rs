@@ -6,7 +6,7 @@
 use super::finding::{RELAY_STARTING, TROUBLE};
 use super::progress::{LaneHead, Progress};
 use super::readiness::{Debounce, Readiness};
-use super::{About, Finding, LaneReport, Level, Line, Reason, Report, Role};
+use super::{About, Finding, LaneReport, Level, Line, LogEntry, Reason, Report, Role};
 use crate::relay::Observation;
 use crate::{BrokerKind, advice};
 use domain_core::failure::{Failure, FailureClass};
@@ -368,12 +368,24 @@ impl HealthState {
 
     /// The changes since the last call.
     pub fn take_log_lines(&mut self, now: MonotonicInstant) -> Vec<Line> {
+        self.take_log_entries(now)
+            .into_iter()
+            .map(|entry| entry.line)
+            .collect()
+    }
+
+    pub(super) fn take_log_entries(&mut self, now: MonotonicInstant) -> Vec<LogEntry> {
         let mut lines = Vec::new();
         let before = std::mem::take(&mut self.logged);
         let reasons = self.reasons(now);
         self.update_readiness(now, &reasons);
         if reasons.iter().all(|one| one.finding.code != STORE_AWAY) {
-            lines = self.progress.take_log_lines();
+            lines.extend(
+                self.progress
+                    .take_log_lines()
+                    .into_iter()
+                    .map(LogEntry::from),
+            );
         }
         for Reason { finding, since, .. } in reasons {
             let key = (finding.code, finding.about.clone());
@@ -383,11 +395,7 @@ impl HealthState {
             if started && since.until(now) < LOG_DELAY || LOGGED_AT_SOURCE.contains(&finding.code) {
                 continue;
             }
-            let line = |level| Line {
-                level,
-                code: finding.code,
-                text: format!("{}: {}", finding.about, finding.text),
-            };
+            let line = |level| LogEntry::new(level, finding.code, &finding.about, &finding.text);
             if finding.code == RELAY_STARTING && since.until(now) < SLOW_START {
                 if !std::mem::replace(&mut self.is_start_logged, true) {
                     lines.push(line(Level::Info));
@@ -408,14 +416,10 @@ impl HealthState {
                     self.logged_causes.clear();
                 }
                 let text = format!(
-                    "{about}: warning cleared after {} s ({code})",
+                    "warning cleared after {} s ({code})",
                     since.until(now).as_secs()
                 );
-                lines.push(Line {
-                    level: Level::Info,
-                    code,
-                    text,
-                });
+                lines.push(LogEntry::new(Level::Info, code, &about, &text));
             }
         }
         for (kind, failed) in std::mem::take(&mut self.unlogged) {
@@ -452,27 +456,30 @@ impl HealthState {
 fn failure_lines(
     (destination, state, class): &FailureKind,
     FailedEvents { count, first }: FailedEvents,
-) -> Vec<Line> {
-    let line = |text| Line {
-        level: Level::Error,
-        code: class.as_str(),
-        text,
+) -> Vec<LogEntry> {
+    let about = About::Destination(destination.clone());
+    let line = |event: &String, text: String| LogEntry {
+        event_id: Some(event.clone()),
+        ..LogEntry::new(Level::Error, class.as_str(), &about, &text)
     };
     let advice = advice(*class);
     if count > LOGGED_SINGLY {
-        let (_, reason) = &first[0];
+        let (event, reason) = &first[0];
         let text = format!(
-            "{destination}: {count} events failed ({state}) and block later events of their aggregates. First failure: \
+            "{count} events failed ({state}) and block later events of their aggregates. First failure: \
              {reason}. {advice} Details: `countersign events list`"
         );
-        return vec![line(text)];
+        return vec![line(event, text)];
     }
     let lines = first.iter().map(|(event, reason)| {
-        line(format!(
-            "{destination}: event {event} failed ({state}) and blocks later events of its \
+        line(
+            event,
+            format!(
+                "event {event} failed ({state}) and blocks later events of its \
              aggregate: {reason}. {advice} \
              Details: `countersign events show {event}`"
-        ))
+            ),
+        )
     });
     lines.collect()
 }

@@ -361,3 +361,21 @@ tests:
         eval_time: 5m
         exp_samples:
           - {labels: '{code="SECRETS_REFUSED", severity="ticket"}', value: 1}
+
+  - name: an expiring client certificate raises a ticket, unless it is short-lived and being renewed
+    interval: 1m
+    input_series:
+      - {series: 'countersign_client_certificate_expiry_timestamp_seconds{name="13 days left"}', values: '1123200+0x60'}
+      - {series: 'countersign_client_certificate_lifetime_seconds{name="13 days left"}', values: '31536000+0x60'}
+      - {series: 'countersign_client_certificate_expiry_timestamp_seconds{name="15 days left"}', values: '1296000+0x60'}
+      - {series: 'countersign_client_certificate_lifetime_seconds{name="15 days left"}', values: '31536000+0x60'}
+      - {series: 'countersign_client_certificate_expiry_timestamp_seconds{name="renewed"}', values: '3600+0x48 6480+0x12'}
+      - {series: 'countersign_client_certificate_lifetime_seconds{name="renewed"}', values: '3600+0x60'}
+      - {series: 'countersign_client_certificate_expiry_timestamp_seconds{name="not renewed"}', values: '3600+0x60'}
+      - {series: 'countersign_client_certificate_lifetime_seconds{name="not renewed"}', values: '3600+0x60'}
+    promql_expr_test:
+      - expr: count by (name, severity) (max_over_time(ALERTS{code="CERTIFICATE_EXPIRING",alertstate="firing"}[1h]))
+        eval_time: 58m
+        exp_samples:
+          - {labels: '{name="13 days left", severity="ticket"}', value: 1}
+          - {labels: '{name="not renewed", severity="ticket"}', value: 1}

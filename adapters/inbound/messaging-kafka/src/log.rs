@@ -15,7 +15,8 @@ macro_rules! report {
     ($status:expr, $level:ident, $code:expr, $($line:tt)+) => {
         if let Some(dropped) = $status.log.admit($code, std::time::Instant::now()) {
             let subscription = $status.log.subscription.as_str();
-            tracing::$level!(code = $code, subscription, suppressed = (dropped > 0).then_some(dropped), $($line)+);
+            let runbook = format!("runbooks/{}.md", $code);
+            tracing::$level!(code = $code, subscription, runbook, suppressed = (dropped > 0).then_some(dropped), $($line)+);
         }
     };
 }

@@ -317,6 +317,7 @@ impl ConsumerContext for Membership {
             .collect();
         let cooperative = matches!(client.rebalance_protocol(), RebalanceProtocol::Cooperative);
         let done = if code == RDKafkaRespErr::RD_KAFKA_RESP_ERR__ASSIGN_PARTITIONS {
+            self.shared.consume.observer.rebalanced();
             tracing::info!(partitions = ?numbers, "partitions assigned");
             self.seek(client, partitions);
             for partition in numbers {

@@ -1,15 +1,28 @@
 //! Writes health changes and the results of background jobs to the log.
 
-use application_core::health::{Level, Line};
+use application_core::health::{About, Level, Line, LogEntry};
 use application_core::jobs::Observation;
 
 /// Logs lines taken from a health monitor.
 pub fn log_health(lines: Vec<Line>) {
-    for Line { level, code, text } in lines {
+    log_entries(lines.into_iter().map(LogEntry::from).collect());
+}
+
+/// The same with structured fields.
+#[doc(hidden)]
+pub fn log_entries(entries: Vec<LogEntry>) {
+    for entry in entries {
+        let (Line { level, code, text }, event_id) = (entry.line, entry.event_id);
+        let (destination, subscription) = match &entry.about {
+            Some(About::Destination(name)) => (Some(name.as_str()), None),
+            Some(About::Subscription(name)) => (None, Some(name.as_str())),
+            _ => (None, None),
+        };
+        let runbook = format!("runbooks/{code}.md");
         match level {
-            Level::Info => tracing::info!(code, "{text}"),
-            Level::Warn => tracing::warn!(code, "{text}"),
-            Level::Error => tracing::error!(code, "{text}"),
+            Level::Info => tracing::info!(code, destination, subscription, "{text}"),
+            Level::Warn => tracing::warn!(code, destination, subscription, runbook, "{text}"),
+            Level::Error => tracing::error!(code, destination, event_id, runbook, "{text}"),
         }
     }
 }

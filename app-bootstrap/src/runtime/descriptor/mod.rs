@@ -8,6 +8,7 @@ use crate::config::{Environment, Profile};
 use crate::release::cards::{Card, Maturity, QUALIFICATION, Tuple};
 use crate::release::evidence::Status;
 use crate::runtime::BrokerStatus;
+use crate::runtime::certificates::Certificates;
 use crate::runtime::intervals::IntervalTimer;
 use application_core::clock::Timer as _;
 use application_core::health::{HealthMonitor, Report};
@@ -41,6 +42,8 @@ pub(crate) struct Descriptor {
     qualified: bool,
     tuple_id: String,
     cards: Vec<CardLine>,
+    /// Whether this process serves the operator API. Its card is selected either way.
+    operator_endpoint: bool,
     explicit_non_guarantees: BTreeSet<String>,
     /// Tells whether two processes have the same settings; secrets are in it by their places.
     settings_digest: String,
@@ -63,6 +66,7 @@ struct Live {
     catalog: Catalog,
     /// 0 while there is no producer.
     producer_generation: u64,
+    client_certificates: Certificates,
     /// The settings that the profile declares, by topic.
     unverified_topic_settings: BTreeMap<String, BTreeMap<String, String>>,
 }
@@ -129,6 +133,7 @@ impl Descriptor {
             qualified: !(production && QUALIFICATION),
             tuple_id: tuple.tuple_id.clone(),
             cards: tuple.cards.iter().map(line).collect(),
+            operator_endpoint: profile.operators.is_some(),
             explicit_non_guarantees: not.collect(),
             settings_digest: Sha256Digest::of(settings.as_bytes()).to_hex(),
             destinations: profile
@@ -172,6 +177,11 @@ impl Descriptor {
             live.producer_generation = broker.usage.map_or(0, |usage| usage.generation);
             live.unverified_topic_settings = broker.declared_settings;
         });
+    }
+
+    pub(super) fn set_certificates(&self, certificates: Certificates) {
+        self.live
+            .send_modify(|live| live.client_certificates = certificates);
     }
 
     /// Tells whether two processes have the same settings.

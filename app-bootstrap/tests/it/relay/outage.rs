@@ -207,7 +207,8 @@ async fn a_topic_that_is_no_longer_what_it_was_is_said_and_waited_for() {
 
     let complaints = relay.complaints();
     for code in ["DESTINATION_CHANGED", "DESTINATION_MISSING"] {
-        assert_eq!(complaints.matches(code).count(), 1, "{complaints}");
+        let lines = complaints.lines().filter(|line| line.contains(code));
+        assert_eq!(lines.count(), 1, "{complaints}");
     }
     let in_trouble = scene.run(&["events", "list"]);
     assert!(!in_trouble.contains("shop.order.placed"), "{in_trouble}");

@@ -3,10 +3,10 @@
 mod addresses;
 mod background;
 mod demo;
+mod descriptor;
 mod dev;
 mod dev_frameworks;
 mod missing_schema;
 mod prepare;
 mod reload;
-#[cfg(feature = "qualification")]
 mod supervision;

@@ -96,6 +96,9 @@ pub enum Observation<'o> {
 pub trait Observer: Send + Sync {
     /// MUST return quickly.
     fn observe(&self, observation: Observation<'_>);
+
+    /// The consumer group has given this member a new assignment.
+    fn rebalanced(&self) {}
 }
 
 /// Forwards to both observers.
@@ -103,6 +106,11 @@ impl<A: Observer + ?Sized, B: Observer + ?Sized> Observer for (Arc<A>, Arc<B>) {
     fn observe(&self, observation: Observation<'_>) {
         self.0.observe(observation);
         self.1.observe(observation);
+    }
+
+    fn rebalanced(&self) {
+        self.0.rebalanced();
+        self.1.rebalanced();
     }
 }
 

@@ -98,6 +98,15 @@ fn render(descriptor: &Value) -> String {
     lines.extend(map("unverifiedTopicSettings").map(|(topic, settings)| {
         format!("topic {topic}: settings declared in the profile but not verified: {settings}")
     }));
+    lines.extend(map("clientCertificates").map(|(key, validity)| {
+        format!(
+            "{key}: the client certificate expires at {}",
+            text(&validity["expiresAt"])
+        )
+    }));
+    if descriptor["operatorEndpoint"] == false {
+        lines.push("operator API: not served by this process".to_owned());
+    }
     lines.push(format!("capabilities: {}", field("tupleId")));
     lines.push(match descriptor["stampedCommit"].as_str() {
         Some(commit) => format!("build: stamped release of commit {commit}"),

@@ -26,6 +26,11 @@ impl ConsumerMetrics {
 }
 
 impl Observer for ConsumerMetrics {
+    fn rebalanced(&self) {
+        let labels = own([(CONSUMER, &*self.consumer)]);
+        self.metrics.rebalances.get_or_create(&labels).inc();
+    }
+
     fn observe(&self, observation: Observation<'_>) {
         match observation {
             Observation::Applied(_, answers) => {

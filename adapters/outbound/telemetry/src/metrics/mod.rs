@@ -4,6 +4,7 @@
 //! not provide is omitted rather than left stale.
 
 mod cdc;
+mod certificates;
 mod consumer;
 mod names;
 mod nats;
@@ -24,8 +25,8 @@ use application_core::relay::{Observation, Observer, Times};
 use domain_core::failure::Certainty;
 use names::{
     APPENDS, BLOCKED, CODE, CONSUMED, DESTINATION, DURATION, ERROR, FAILED, FAILURES, HELD, LAG,
-    LANES, LEASE_EXPIRIES, Metric, OLDEST, OUTCOME, PARKED, PENDING, READY, REASON, REQUEUED,
-    RETRIES, ROLE, SENT, STALLED_LANES, STATE, STEP, UNCOUNTED,
+    LANES, LEASE_EXPIRIES, Metric, OLDEST, OUTCOME, PARKED, PENDING, READY, REASON, REBALANCES,
+    REQUEUED, RETRIES, ROLE, SENT, STALLED_LANES, STATE, STEP, UNCOUNTED,
 };
 use producer::PRODUCER_GAUGES;
 use prometheus_client::encoding::text::encode;
@@ -53,6 +54,7 @@ pub struct Metrics {
     lease_expiries: Counter,
     consumed: Counters,
     retries: Counters,
+    rebalances: Counters,
     /// By metric name.
     gauges: BTreeMap<&'static str, Gauges>,
     /// Locked while several gauges change, so that a scrape sees all changes or none.
@@ -72,18 +74,20 @@ impl Metrics {
         let sent = Counters::default();
         let durations = Family::new_with_constructor(histogram as fn() -> Histogram);
         let (failures, lease_expiries) = (Counters::default(), Counter::default());
-        let (consumed, retries) = (Counters::default(), Counters::default());
+        let [consumed, retries, rebalances] = <[Counters; 3]>::default();
         registry.register(SENT.0, SENT.1, sent.clone());
         registry.register(DURATION.0, DURATION.1, durations.clone());
         registry.register(FAILURES.0, FAILURES.1, failures.clone());
         registry.register(LEASE_EXPIRIES.0, LEASE_EXPIRIES.1, lease_expiries.clone());
         registry.register(CONSUMED.0, CONSUMED.1, consumed.clone());
         registry.register(RETRIES.0, RETRIES.1, retries.clone());
+        registry.register(REBALANCES.0, REBALANCES.1, rebalances.clone());
         let process_gauges = [LANES, STALLED_LANES, READY, REASON, LAG, HELD];
         let gauges = process_gauges.into_iter().chain(PRODUCER_GAUGES);
         let gauges = gauges
             .chain(STORE_GAUGES)
             .chain(cdc::CDC_GAUGES)
+            .chain(certificates::GAUGES)
             .chain(names::RECONCILIATION_GAUGES);
         let gauges = gauges.map(|(name, about)| {
             let gauge = Gauges::default();
@@ -99,6 +103,7 @@ impl Metrics {
             lease_expiries,
             consumed,
             retries,
+            rebalances,
             gauges: gauges.collect(),
             registry: Mutex::new(registry),
             nats_ready: std::sync::OnceLock::new(),

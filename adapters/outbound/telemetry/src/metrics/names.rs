@@ -62,6 +62,18 @@ pub(super) const THROTTLE: Metric = (
     "countersign_producer_throttle_seconds",
     "Longest delay imposed by a broker quota in the last 15 seconds",
 );
+pub(super) const REBALANCES: Metric = (
+    "countersign_consumer_rebalances",
+    "Partition assignments that this process received from the consumer group",
+);
+pub(super) const CERTIFICATE_EXPIRY: Metric = (
+    "countersign_client_certificate_expiry_timestamp_seconds",
+    "Unix time at which the client certificate of this profile key expires",
+);
+pub(super) const CERTIFICATE_LIFETIME: Metric = (
+    "countersign_client_certificate_lifetime_seconds",
+    "Length of the client certificate's validity period",
+);
 pub(super) const GENERATION: Metric = (
     "countersign_producer_generation",
     "Number of the current Kafka producer; rises when it is replaced after a failure or a change of secrets",

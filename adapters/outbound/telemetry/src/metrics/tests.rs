@@ -112,6 +112,8 @@ fn everything() -> Arc<Metrics> {
     for observation in observations {
         consume::Observer::observe(&consuming, observation);
     }
+    consume::Observer::rebalanced(&consuming);
+    metrics.set_certificates([("kafka.certificate", 100..400)]);
     metrics.set_cdc(
         domain_core::cdc::ConnectorRole::Production,
         Some(Default::default()),

@@ -1,0 +1,29 @@
+//! The validity of the client certificates that are in use.
+
+use super::names::{CERTIFICATE_EXPIRY, CERTIFICATE_LIFETIME, Metric, NAME};
+use super::{Metrics, lock};
+use std::ops::Range;
+
+pub(super) const GAUGES: [Metric; 2] = [CERTIFICATE_EXPIRY, CERTIFICATE_LIFETIME];
+
+impl Metrics {
+    /// Replaces the certificates. Each has its profile key, and its validity period in Unix seconds.
+    #[doc(hidden)]
+    pub fn set_certificates<'a>(
+        &self,
+        certificates: impl IntoIterator<Item = (&'a str, Range<u64>)>,
+    ) {
+        let _registry = lock(&self.registry);
+        for (name, _) in GAUGES {
+            self.gauges[name].clear();
+        }
+        for (key, Range { start, end }) in certificates {
+            self.set(CERTIFICATE_EXPIRY, [(NAME, key)], end);
+            self.set(
+                CERTIFICATE_LIFETIME,
+                [(NAME, key)],
+                end.saturating_sub(start),
+            );
+        }
+    }
+}

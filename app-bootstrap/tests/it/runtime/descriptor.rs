@@ -1,0 +1,92 @@
+//! The operator endpoint, client certificates and rebalances in `describe` and the metrics.
+
+use crate::receiver::Receiver;
+use crate::scene::{Scene, eventually, get};
+use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+use serde_json::{Value, json};
+use std::time::Duration;
+use testkit::replace_file;
+
+async fn described(scene: &Scene) -> Value {
+    eventually("the relay starts", async || {
+        scene
+            .described()
+            .pop()
+            .filter(|it| it["runtimeState"] != "STARTING")
+    })
+    .await
+}
+
+/// Adds a subscription and a metrics endpoint. Returns the receiver's URL and the endpoint's address.
+fn subscribe(scene: &Scene, settings: &str) -> (String, String) {
+    let (receiver, [port]) = (Receiver::start(Duration::ZERO), testkit::ports::reserve());
+    receiver.subscribe(scene, "billing", settings);
+    let metrics = format!("127.0.0.1:{port}");
+    scene.edit(
+        "[kafka]",
+        &format!("[metrics]\nlisten = '{metrics}'\n[kafka]"),
+    );
+    (format!("http://{}", receiver.address), metrics)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn says_whether_the_operator_endpoint_is_served() {
+    let scene = Scene::ready().await;
+    let serving = scene.serve();
+    assert_eq!(described(&scene).await["operatorEndpoint"], false);
+    serving.stop().await;
+    scene.edit("[kafka]", "[operators]\nlisten = '127.0.0.1:0'\n[kafka]");
+    let _serving = scene.serve();
+    assert_eq!(described(&scene).await["operatorEndpoint"], true);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn counts_rebalances() {
+    let scene = Scene::ready().await;
+    let (_, metrics) = subscribe(&scene, "");
+    let serving = scene.serve();
+    serving.logged("partitions assigned").await;
+    let page = get(&metrics, "/metrics").unwrap();
+    let counter =
+        r#"countersign_consumer_rebalances_total{messaging_consumer_group_name="billing"} "#;
+    assert!(page.contains(counter), "{page}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shows_the_expiry_of_the_client_certificate_in_use() {
+    let (scene, key) = (Scene::ready().await, KeyPair::generate().unwrap());
+    let issue = |year, key: &KeyPair| {
+        let mut parameters = CertificateParams::default();
+        parameters.not_after = date_time_ymd(year, 1, 1);
+        replace_file(
+            scene.path().join("certificate"),
+            parameters.self_signed(key).unwrap().pem(),
+        );
+    };
+    issue(2100, &key);
+    replace_file(scene.path().join("key"), key.serialize_pem());
+    let setting = |name| {
+        format!(
+            "{name} = 'secret://file{}/{name}'\n",
+            scene.path().display()
+        )
+    };
+    let (url, metrics) = subscribe(&scene, &["certificate", "key"].map(setting).concat());
+    scene.edit(&url, &url.replace("http", "https"));
+    let serving = scene.serve_fast();
+    let expiry = async || described(&scene).await["clientCertificates"].take();
+    let until = |year| json!({ "subscriptions.billing.certificate": { "expiresAt": format!("{year}-01-01T00:00:00Z") } });
+    eventually("the certificate is listed", async || {
+        (expiry().await == until(2100)).then_some(())
+    })
+    .await;
+    let gauge = r#"certificate_expiry_timestamp_seconds{name="subscriptions.billing.certificate"} 4102444800"#;
+    assert!(get(&metrics, "/metrics").unwrap().contains(gauge));
+
+    issue(2101, &KeyPair::generate().unwrap());
+    serving.logged("SECRETS_REFUSED").await;
+    assert_eq!(expiry().await, until(2100));
+    issue(2102, &key);
+    serving.logged("secrets reloaded").await;
+    assert_eq!(expiry().await, until(2102));
+}

@@ -8,6 +8,7 @@ mod admin;
 #[cfg(feature = "containers")]
 mod containers;
 mod count;
+mod demo;
 mod deployable;
 mod dist;
 mod evidence;
@@ -87,6 +88,13 @@ enum Task {
         suite: Vec<Suite>,
         /// Run only the Rust tests whose name contains this. The slowest ones also need --release-tier.
         filter: Option<String>,
+    },
+    /// Show a component working. This builds it, and installs and starts any server that it needs.
+    Demo {
+        component: demo::Demo,
+        /// Use the programs and tools of the last test run.
+        #[arg(long)]
+        no_build: bool,
     },
     /// Run everything that a change must pass; the same as `test --all`.
     Ci,
@@ -172,6 +180,15 @@ fn perform(task: Task) -> Result<bool> {
             Action::Hold => services::hold(),
         },
         Task::Check => run::check(),
+        Task::Demo {
+            component,
+            no_build,
+        } => {
+            if !no_build {
+                component.prepare()?;
+            }
+            component.run()
+        }
         Task::Ci => Ok(run::suites(&Tier::Ci.suites(), &Selection::of(Tier::Ci))?.finish()),
         Task::Test {
             all,

@@ -43,7 +43,7 @@ pub(crate) enum Suite {
     Console,
     /// A little of every benchmark, to see that it works.
     Benches,
-    /// `countersign demo`, and the NATS example.
+    /// The README's demos.
     Demo,
     /// The pages that a reader types along with.
     Docs,
@@ -238,13 +238,13 @@ impl Suite {
                 vec![Step::new("benches, a little of each", command)]
             }
             Self::Demo => {
-                let command = Command::new(root().join("target/debug/countersign"));
-                let mut plant = Command::new(root().join("examples/plant-workers/run.sh"));
-                plant.env("PLANT_BUILD", root().join("target/debug"));
-                vec![
-                    step("demo", command, "demo"),
-                    Step::new("plant example", plant),
-                ]
+                let program = |name| Command::new(root().join("target/debug").join(name));
+                let mut steps = vec![step("demo", program("countersign"), "demo")];
+                steps.extend(
+                    ["demo journal", "demo sessions", "demo nats"]
+                        .map(|name| step(name, program("xtask"), &format!("{name} --no-build"))),
+                );
+                steps
             }
             Self::Docs => {
                 let mut steps = pages(Tier::Ci)?;

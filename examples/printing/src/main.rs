@@ -1,4 +1,4 @@
-//! Runs the print service on 127.0.0.1:8086 and prints into the folder `tray`.
+//! Runs the print service on `PRINTING_ADDRESS`, by default 127.0.0.1:8086, and prints into the folder `tray`.
 //!
 //! `DATABASE_URL` names a database that `countersign migrate` has set up. Clients authenticate with `PRINTING_TOKEN`.
 
@@ -20,9 +20,8 @@ async fn main() -> Result<(), Error> {
         .build()?;
     let source = service.source().await?;
     let authenticator = Authenticator::for_one(&token, Principal::with_roles("ada".parse()?, []));
-    let server = service
-        .listen(([127, 0, 0, 1], 8086).into(), authenticator)
-        .await?;
+    let address = variable("PRINTING_ADDRESS").unwrap_or_else(|_| "127.0.0.1:8086".to_owned());
+    let server = service.listen(address.parse()?, authenticator).await?;
     println!("{source} is listening on http://{}{PATH}", server.address());
     service
         .run(async { drop(tokio::signal::ctrl_c().await) })

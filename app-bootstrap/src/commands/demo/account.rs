@@ -32,6 +32,9 @@ pub(super) struct Account {
     refusals: Vec<String>,
     /// Events that are recorded as acknowledged and not at the broker.
     missing: Vec<String>,
+    /// With `--failure`, the lines that describe the failure and its resolution.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) incident: Vec<String>,
     /// Whether every event that was committed is recorded and applied, or in trouble with a reason.
     pub(super) accounted: bool,
 }
@@ -82,8 +85,8 @@ impl Account {
 
 impl fmt::Display for Account {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for refusal in &self.refusals {
-            writeln!(f, "{refusal}")?;
+        for line in self.refusals.iter().chain(&self.incident) {
+            writeln!(f, "{line}")?;
         }
         writeln!(
             f,

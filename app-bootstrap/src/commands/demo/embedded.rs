@@ -1,7 +1,7 @@
 //! The demo on two files: SQLite has the business and the outbox, a journal is the broker.
 
 use super::account::Account;
-use super::{commit, relay};
+use super::{Demo, commit, failure, relay};
 use crate::runtime::process::ProcessTimer;
 use anyhow::Context as _;
 use application_core::clock::Timer as _;
@@ -13,13 +13,12 @@ use outbound_journal::broker::{EnvelopePublished, MAX_ENVELOPE_BYTES};
 use outbound_persistence_sqlite::SqliteStore;
 use portfolio::Business;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) async fn run(folder: Option<PathBuf>, input: &str) -> anyhow::Result<Account> {
+pub(super) async fn run(demo: Demo, input: &str) -> anyhow::Result<Account> {
     let passing = tempfile::tempdir()?;
-    let folder = folder.unwrap_or_else(|| passing.path().to_owned());
+    let folder = demo.data_dir.unwrap_or_else(|| passing.path().to_owned());
     std::fs::create_dir_all(&folder)
         .with_context(|| format!("cannot create directory {}", folder.display()))?;
     let (file, journal) = (folder.join("countersign.db"), folder.join("events.journal"));
@@ -40,6 +39,10 @@ pub(super) async fn run(folder: Option<PathBuf>, input: &str) -> anyhow::Result<
 
     let business = Business::in_file(&file).await?;
     let refusals = commit(&business, input).await?;
+    let incident = match demo.failure {
+        true => failure::fail_and_requeue(&business, &store, broker.clone()).await?,
+        false => Vec::new(),
+    };
     let broken = async {
         while broker.journal().failure().is_none() {
             ProcessTimer.sleep(Duration::from_secs(1)).await;
@@ -75,5 +78,7 @@ pub(super) async fn run(folder: Option<PathBuf>, input: &str) -> anyhow::Result<
     let applied = business.applied().await?.unsigned_abs();
     let account = Account::of(&business, &*store, &times, applied, refusals).await;
     store.close().await;
-    account
+    let mut account = account?;
+    account.incident = incident;
+    Ok(account)
 }

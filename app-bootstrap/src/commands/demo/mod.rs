@@ -6,6 +6,7 @@
 mod account;
 mod broker;
 mod embedded;
+mod failure;
 mod server;
 
 use crate::config::Profile;
@@ -40,6 +41,9 @@ pub(crate) struct Demo {
     /// Keep the SQLite database and the journal in this directory, and resume from them on the next run
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Let one event fail and block its aggregate, then requeue it in an audited action
+    #[arg(long, conflicts_with_all = ["input", "data_dir"])]
+    failure: bool,
 }
 
 /// Runs the demo: on the profile's PostgreSQL and Kafka if there is one, otherwise on two files. Exit code 0
@@ -66,8 +70,13 @@ pub(crate) async fn run(
                 "--data-dir cannot be combined with --profile, which uses the profile's database"
             )
         }
+        Some(_) if demo.failure => {
+            anyhow::bail!(
+                "--failure cannot be combined with --profile, because it needs the embedded broker"
+            )
+        }
         Some(profile) => server::run(&profile, &input).await?,
-        None => embedded::run(demo.data_dir, &input).await?,
+        None => embedded::run(demo, &input).await?,
     };
     if json {
         writeln!(io::stdout(), "{}", serde_json::to_string(&account)?)?;

@@ -151,3 +151,24 @@ async fn on_a_server_the_topic_is_read_back() {
     let account: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(counts(&account), json!([12, 12, 1, 0, 0, 12, 0]));
 }
+
+#[test]
+fn a_failed_event_blocks_only_its_aggregate_until_it_is_requeued() {
+    let mut demo = Command::new(env!("CARGO_BIN_EXE_countersign"));
+    let output = demo
+        .args(["demo", "--failure"])
+        .env_remove("COUNTERSIGN_PROFILE")
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let printed = String::from_utf8(output.stdout).unwrap();
+    for expected in [
+        " 9 delivered",
+        " 1 failed",
+        " 2 parked",
+        "portfolio-0001 by demo-operator",
+        "12 applied by the consumer",
+    ] {
+        assert!(printed.contains(expected), "{expected}: {printed}");
+    }
+}

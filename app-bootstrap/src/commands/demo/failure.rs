@@ -1,0 +1,122 @@
+//! `demo --failure`: the broker rejects one event, and an operator requeues it.
+
+use anyhow::Context as _;
+use application_core::operator::ports::OperatorView as _;
+use application_core::operator::{Operators, Principal};
+use application_core::relay::ports::{Batch, BatchOutcome, Broker, PublishResult, TopicCheck};
+use contracts::Published;
+use domain_core::failure::{Certainty, Failure, FailureClass};
+use domain_core::identity::EventId;
+use domain_core::lane::Lane;
+use domain_core::trouble::{Disposition, State};
+use futures_util::future::{BoxFuture, ready};
+use inbound_operator_http::{Caller, api::BASE};
+use outbound_persistence_sqlite::SqliteStore;
+use portfolio::Business;
+use serde_json::json;
+use std::sync::Arc;
+
+/// The first of the built-in samples, so it is also the first of its batch.
+const REJECTED: &str = "portfolio-0001";
+
+/// Relays until only the failed event's aggregate is left, and requeues the event. Returns the lines to print.
+pub(super) async fn fail_and_requeue(
+    business: &Business,
+    store: &Arc<SqliteStore>,
+    broker: Arc<dyn Broker>,
+) -> anyhow::Result<Vec<String>> {
+    let contracts = Arc::new(Published::from_catalog(store.clone()));
+    super::relay(store, Arc::new(Rejecting(broker)), contracts).await?;
+    let mut states = Vec::new();
+    for id in business.committed().await? {
+        states.extend(
+            store
+                .story(&id.parse()?)
+                .await?
+                .map(|event| event.standing.state),
+        );
+    }
+    let count = |state| states.iter().filter(|other| **other == state).count();
+
+    let id = EventId::parse(REJECTED)?;
+    let failed = store
+        .story(&id)
+        .await?
+        .context("the first sample is missing")?;
+    let status = failed.standing;
+    let operators = Operators {
+        store: store.clone(),
+        view: store.clone(),
+    };
+    let api = Caller::Here(inbound_operator_http::local(
+        operators,
+        Principal::owner("demo-operator".parse()?),
+    ));
+    let requeue = json!({
+        "disposition": Disposition::Requeue.as_str(), "deliveryGeneration": status.generation, "rowVersion": status.row_version,
+        "reasonCode": "BROKER_FIXED", "reason": "The broker accepts the record now", "reference": "INC-1",
+    });
+    api.act(
+        &format!("{BASE}/outbox/{id}/dispositions"),
+        "demo-requeue",
+        &requeue,
+    )
+    .await?;
+    let audited = store
+        .history(&id)
+        .await?
+        .decisions
+        .pop()
+        .context("the requeue was not audited")?;
+    let (number, entry) = (audited.number, audited.entry);
+    Ok(vec![
+        format!("The broker rejects event {id}:"),
+        format!("{:>6} failed ({})", count(status.state), status.state),
+        format!(
+            "{:>6} parked behind it, because they have the same aggregate",
+            failed.blocks
+        ),
+        format!(
+            "{:>6} delivered, because they have other aggregates",
+            count(State::DeliveryRecorded)
+        ),
+        "An operator fixes the broker and requeues the event:".to_owned(),
+        format!(
+            "       audit entry {number}: {} {} by {}",
+            entry.act, entry.subject, entry.operator
+        ),
+        "Delivery resumes:".to_owned(),
+    ])
+}
+
+struct Rejecting(Arc<dyn Broker>);
+
+#[async_trait::async_trait]
+impl Broker for Rejecting {
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
+        if batch
+            .events
+            .first()
+            .is_none_or(|event| event.event_id != REJECTED)
+        {
+            return self.0.publish(batch);
+        }
+        let reason = "the demo rejected this record to show a failure";
+        let failure = Failure::new(Certainty::NotAccepted, FailureClass::RecordRefused, reason);
+        Box::pin(ready(PublishResult::nothing(BatchOutcome::Refused(
+            failure,
+        ))))
+    }
+
+    fn reachable(&self) -> Result<(), Failure> {
+        self.0.reachable()
+    }
+
+    fn ready(&self, lane: &Lane) -> Result<(), Failure> {
+        self.0.ready(lane)
+    }
+
+    async fn check_topic(&self, lane: &Lane) -> TopicCheck {
+        self.0.check_topic(lane).await
+    }
+}

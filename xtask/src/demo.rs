@@ -1,0 +1,63 @@
+//! `cargo xtask demo`: shows a component working, with the binaries of the test build.
+
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use crate::server::Server;
+use crate::step::Step;
+use crate::{deployable, nextest, ports, root, setup};
+
+/// A component. The outbox has `countersign demo`.
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Demo {
+    /// Append to a journal, replay it, and detect a changed byte.
+    Journal,
+    /// Submit commands and follow their session across a restart of the host.
+    Sessions,
+    /// Run a contract on a NATS cluster, with a Rust and a TypeScript worker.
+    Nats,
+}
+
+impl Demo {
+    /// Installs its tools and builds its programs.
+    pub(crate) fn prepare(self) -> Result<()> {
+        let targets: &[&str] = match self {
+            Self::Journal => &["--example=owners"],
+            Self::Sessions => &["--example=print-client", "--bin=printing"],
+            Self::Nats => &["--example=plant-worker"],
+        };
+        if self != Self::Journal {
+            setup::install([])?;
+        }
+        let mut build = nextest::on_build("build --bin=countersign");
+        build.args(targets);
+        Step::build("the demo's build", build)
+    }
+
+    pub(crate) fn run(self) -> Result<bool> {
+        let script = match self {
+            Self::Journal => "adapters/outbound/journal/examples/demo.sh",
+            Self::Sessions => "examples/printing/demo.sh",
+            Self::Nats => "examples/plant-workers/run.sh",
+        };
+        let build = deployable::path()?.with_file_name("");
+        let mut command = Command::new(root().join(script));
+        command
+            .arg(&build)
+            .env("PLANT_BUILD", &build)
+            .env("PATH", setup::path());
+        // The server stops when this is dropped.
+        let mut postgres = None;
+        if self == Self::Sessions {
+            let [port] = ports::reserve();
+            let server = postgres.insert(Server::spawn("postgres", port, &[], &[])?);
+            server.wait()?;
+            command.env("DATABASE_URL", server.url());
+        }
+        Ok(command
+            .status()
+            .with_context(|| format!("start {script}"))?
+            .success())
+    }
+}

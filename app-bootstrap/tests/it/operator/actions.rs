@@ -314,7 +314,8 @@ async fn every_way_leaves_the_same_audit_trail() {
         "{applied}"
     );
 
-    let rows = "SELECT subject, (to_jsonb(a) - '{number,acted_at,seal,command_id,subject,operator}'::text[])::text \
+    let rows = "SELECT subject, (to_jsonb(a) - '{number,acted_at,seal,command_id,subject,operator}'::text[])::text, \
+                       (SELECT partition_key_text FROM countersign.outbox_event WHERE event_id = subject) \
                   FROM countersign.outbox_audit a WHERE subject = ANY ($1) ORDER BY number";
     let rows = sqlx::query(rows)
         .bind(&events)
@@ -326,6 +327,7 @@ async fn every_way_leaves_the_same_audit_trail() {
         .map(|row| {
             row.get::<String, _>(1)
                 .replace(row.get::<&str, _>(0), "EVENT")
+                .replace(row.get::<&str, _>(2), "KEY")
         })
         .collect();
     assert_eq!(rows.len(), 4);

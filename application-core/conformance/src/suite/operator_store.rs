@@ -94,8 +94,16 @@ pub async fn every_step_and_no_other(subject: &dyn StoreSubject) {
             };
             let requeued = i64::from(*disposition == Disposition::Requeue);
             let outcome = disposed.expect("there is such a step").outcome;
-            let said = request.outcome(before.standing, after.standing, before.failure.as_ref());
-            assert_eq!(outcome, said.to_string(), "{step}");
+            let outcome: serde_json::Value = serde_json::from_str(&outcome).expect("JSON");
+            let mut wanted =
+                request.outcome(before.standing, after.standing, before.failure.as_ref());
+            wanted["contract"] = before.contract.0.as_str().into();
+            wanted["version"] = before.contract.1.into();
+            wanted["destination"] = before.destination.as_str().into();
+            wanted["recordKey"] = before.key.as_str().into();
+            // A store need not keep schemas.
+            wanted["schemaSha256"] = outcome["schemaSha256"].clone();
+            assert_eq!(outcome, wanted, "{step}");
             assert_eq!(after.standing.state, expected, "{step}");
             assert_eq!(
                 after.standing.generation,

@@ -11,7 +11,7 @@ use serde_json::Value;
 use sqlx::AssertSqlSafe;
 
 /// Roles belong to the server, so the dump only refers to them.
-const ROLES: &str = "
+pub(crate) const ROLES: &str = "
     DO $$ DECLARE role text; BEGIN
         FOREACH role IN ARRAY ARRAY['business', 'relay', 'operator', 'reader', 'consumer', 'executor'] LOOP
             BEGIN

@@ -1,6 +1,6 @@
 //! The newest release's Rust programs. Those of older releases, and the client suites, are in `release_tier`.
 
-pub(crate) const NEWEST: &str = "464a1b6c";
+pub(crate) const NEWEST: &str = "95f545d4";
 
 /// One test per Rust program of a release, so that they run in parallel.
 macro_rules! tests {

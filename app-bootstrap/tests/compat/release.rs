@@ -10,12 +10,20 @@ pub(crate) struct Release {
 }
 
 const FIXTURES: &str = "app-bootstrap/tests/compat/fixtures";
+/// The code that writes stored data, as Git pathspecs.
+const PRODUCT: [&str; 4] = [
+    "*/src/*.rs",
+    "adapters/*/src/*",
+    "adapters/*/migrations/*",
+    ":!xtask",
+];
 
 /// Every recorded release, oldest first.
 pub(crate) fn releases() -> Vec<Release> {
     let entries = fs::read_dir(root().join(FIXTURES)).unwrap();
     let mut releases: Vec<_> = entries
         .map(Result::unwrap)
+        .filter(|entry| entry.path().is_dir())
         .map(|entry| Release {
             commit: entry.file_name().into_string().unwrap(),
             fixtures: entry.path(),
@@ -35,20 +43,21 @@ pub(crate) fn oldest_and_newest<T>(mut items: Vec<T>) -> Vec<T> {
     items
 }
 
-/// The checked-out commit, if `COUNTERSIGN_RECORD_RELEASE` asks to record it.
+/// The [`requested`] release, for a test that records by running this build. It must have that release's product code.
 pub(crate) fn recording() -> Option<Release> {
-    std::env::var_os("COUNTERSIGN_RECORD_RELEASE")?;
-    let outside_the_suite = ":!app-bootstrap/tests/compat";
-    let recorded_script = ":!adapters/outbound/persistence-postgres/packaged/[0-9]*";
-    let status = ["status", "--porcelain", "--"];
+    let release = requested()?;
+    let commit = &release.commit;
     let changes = run(git()
-        .args(status)
-        .args([outside_the_suite, recorded_script]));
-    assert!(
-        changes.is_empty(),
-        "record from an unmodified commit:\n{changes}"
-    );
-    let commit = run(git().args(["rev-parse", "--short", "HEAD"]))
+        .args(["diff", "--name-only", commit, "--"])
+        .args(PRODUCT));
+    assert!(changes.is_empty(), "changed since {commit}:\n{changes}");
+    Some(release)
+}
+
+/// The commit that `COUNTERSIGN_RECORD_RELEASE` asks to record.
+pub(crate) fn requested() -> Option<Release> {
+    let name = std::env::var("COUNTERSIGN_RECORD_RELEASE").ok()?;
+    let commit = run(git().args(["rev-parse", "--short", &name]))
         .trim()
         .to_owned();
     let fixtures = root().join(FIXTURES).join(&commit);

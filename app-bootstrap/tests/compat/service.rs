@@ -33,6 +33,7 @@ pub(crate) struct Receiver {
 
 struct Accepted {
     id: String,
+    head: String,
     body: Vec<u8>,
 }
 
@@ -56,7 +57,7 @@ impl Receiver {
                 let status = status(id);
                 if status == 200 {
                     let id = id.to_owned();
-                    shared.lock().unwrap().push(Accepted { id, body });
+                    shared.lock().unwrap().push(Accepted { id, head, body });
                     respond(stream, status, "");
                 } else {
                     respond(stream, status, &format!("cannot process {id}"));
@@ -84,6 +85,13 @@ impl Receiver {
         let accepted = self.accepted.lock().unwrap();
         let event = accepted.iter().find(|it| it.id == id).unwrap();
         serde_json::from_slice(&event.body).unwrap()
+    }
+
+    /// A request header of an event that has been accepted.
+    pub(crate) fn header(&self, id: &str, name: &str) -> Option<String> {
+        let accepted = self.accepted.lock().unwrap();
+        let event = accepted.iter().find(|it| it.id == id).unwrap();
+        header(&event.head, name).map(str::to_owned)
     }
 }
 

@@ -6,10 +6,11 @@ mod docs;
 mod nameable;
 mod planted;
 mod program;
+mod storage;
 mod syntax;
 
 use crate::libraries::{Libraries, Package};
-use crate::release::{checkout, oldest_and_newest, recording, releases, run};
+use crate::release::{checkout, oldest_and_newest, releases, requested, run};
 use docs::{Crate, list};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -18,20 +19,18 @@ use std::fs;
 #[test]
 fn released_rust_items_still_exist() {
     let libraries = Libraries::current();
-    if let Some(release) = recording() {
+    if let Some(release) = requested() {
         let tree = checkout(&release.commit, "api");
         let mut packages = Package::all(&tree);
         let released = libraries.with_released(&packages, "metadata");
         packages.retain(|package| !package.directory.starts_with(tree.join("examples")));
-        fs::write(
-            release.fixtures.join("api.rs"),
-            record(&released, &packages),
-        )
-        .unwrap();
+        storage::save(&release, &record(&released, &packages));
     }
     let output = tempfile::tempdir().unwrap();
     for release in oldest_and_newest(releases()) {
-        run(&mut libraries.check(&release.fixtures.join("api.rs"), output.path()));
+        let program = output.path().join(format!("api_{}.rs", release.commit));
+        fs::write(&program, storage::load(&release)).unwrap();
+        run(&mut libraries.check(&program, output.path()));
     }
 }
 

@@ -12,10 +12,13 @@ mod formats;
 mod identities;
 mod missed_rows;
 mod nats;
+mod paused;
+mod receipts;
 mod reconciliation;
 mod schedule_keys;
 mod scheduling;
 mod snapshot;
+mod unions;
 
 use crate::interface::Interface;
 use crate::release::{oldest_and_newest, read, recording, releases};
@@ -29,7 +32,9 @@ async fn scenario(name: &str, record: impl AsyncFn(&Path), resume: impl AsyncFn(
     if let Some(release) = recording() {
         let scratch = tempfile::tempdir().unwrap();
         record(scratch.path()).await;
-        snapshot::replace_dump_with_patch(scratch.path(), &release.fixtures);
+        if scratch.path().join("dump.sql").exists() {
+            snapshot::replace_dump_with_patch(scratch.path(), &release.fixtures);
+        }
         crate::release::copy_directory(scratch.path(), &release.fixtures.join(name));
     }
     let fixtures = releases().into_iter().map(|it| it.fixtures.join(name));

@@ -49,7 +49,10 @@ impl Pooler {
         fs::write(&settings, text).expect("written");
         let mut command = Command::new("pgbouncer");
         // Debian installs it outside an ordinary user's path.
-        command.env("PATH", std::env::var("PATH").unwrap() + ":/usr/sbin");
+        command.env(
+            "PATH",
+            std::env::var("PATH").expect("a path") + ":/usr/sbin",
+        );
         // It refuses to run as root.
         if fs::metadata("/proc/self").expect("a process").uid() == 0 {
             command.args(["-u", "nobody"]);

@@ -11,6 +11,10 @@ DECLARE
     purged bigint;
     newest timestamptz;
 BEGIN
+    IF retention < '31 days' THEN
+        RAISE WARNING 'purging receipts after % can let an event be applied twice', retention
+            USING HINT = 'An event can be sent again for 30 days. Pass the retention of the inbox, which is at least 31 days.';
+    END IF;
     IF NOT pg_try_advisory_xact_lock('inbox_receipt'::regclass::oid::int, hashtext(consumer)) THEN
         RETURN 0;
     END IF;

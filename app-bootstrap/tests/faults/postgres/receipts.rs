@@ -127,3 +127,18 @@ async fn works_without_roles_after_a_restore_and_under_another_administrator() {
     let owners = "SELECT DISTINCT tableowner FROM pg_tables WHERE schemaname = 'countersign'";
     assert_eq!(value(&scene.url, owners).await, "billing");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_warns_of_a_retention_below_31_days() {
+    let scene = Scene::new().await;
+    scene.run(&INSTALL);
+    for (days, warns) in [(30, true), (31, false)] {
+        let purge = format!("SELECT countersign.purge_receipts('billing', '{days} days')");
+        let output = std::process::Command::new("psql")
+            .args([&scene.url, "-Xc", &purge])
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(output.stderr.starts_with(b"WARNING"), warns, "{days}");
+    }
+}

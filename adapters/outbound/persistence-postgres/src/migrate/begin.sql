@@ -68,7 +68,7 @@ BEGIN
         );
     END IF;
     -- A receipts-only schema has this row, which stops the releases that cannot extend it.
-    IF EXISTS (SELECT FROM countersign.migration WHERE version = 1 AND checksum = 'receipts 1') THEN
+    IF EXISTS (SELECT FROM countersign.migration WHERE version = 1 AND checksum IN ('receipts 1', 'receipts 2')) THEN
         DELETE FROM countersign.migration WHERE version = 1;
     END IF;
 END $$

@@ -13,26 +13,26 @@ use serde::Deserialize;
 /// A crate's product code depends on crates of lower ranks only: so an adapter never uses another adapter, and
 /// suites and tools are for tests alone. The first beginning that fits a crate's folder decides.
 const RANKS: [(&str, u8); 19] = [
-    ("application-core/conformance", 9),
-    ("shared-contract/clients/rust", 4),
+    ("application-core/conformance", 10),
+    ("shared-contract/clients/rust", 5),
     // What a service that consumes by itself is composed of.
-    ("shared-contract/clients/consumer", 5),
-    ("shared-contract/clients/best-effort", 5),
-    ("shared-contract/clients/operations", 5),
-    ("shared-contract/clients/sessions", 5),
-    ("shared-contract/clients/testing", 5),
-    ("shared-contract/clients/relay", 7),
-    ("examples/printing", 6),
-    ("examples/orders", 8),
+    ("shared-contract/clients/consumer", 6),
+    ("shared-contract/clients/best-effort", 6),
+    ("shared-contract/clients/operations", 6),
+    ("shared-contract/clients/sessions", 6),
+    ("shared-contract/clients/testing", 6),
+    ("shared-contract/clients/relay", 8),
+    ("examples/printing", 7),
+    ("examples/orders", 9),
     ("domain-core", 0),
     ("shared-contract", 0),
     ("application-core", 1),
-    ("adapters/library/http", 2),
+    ("adapters/library/http", 3),
     ("adapters/library/input", 2),
-    ("adapters/library/", 3),
-    ("adapters/", 4),
-    ("examples/", 5),
-    ("app-bootstrap", 6),
+    ("adapters/library/", 4),
+    ("adapters/", 5),
+    ("examples/", 6),
+    ("app-bootstrap", 7),
 ];
 
 /// The highest rank of crates that know no runtime and no driver.

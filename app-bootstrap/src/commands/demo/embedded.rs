@@ -39,17 +39,24 @@ pub(super) async fn run(demo: Demo, input: &str) -> anyhow::Result<Account> {
 
     let business = Business::in_file(&file).await?;
     let refusals = commit(&business, input).await?;
-    let incident = match demo.failure {
-        true => failure::fail_and_requeue(&business, &store, broker.clone()).await?,
-        false => Vec::new(),
-    };
+    let contracts = Arc::new(Published::from_catalog(store.clone()));
+    let mut incident = Vec::new();
+    if demo.failure {
+        relay(
+            &store,
+            Arc::new(failure::Rejecting(broker.clone())),
+            contracts.clone(),
+        )
+        .await?;
+        incident = failure::requeue(&business, &store).await?;
+    }
     let broken = async {
         while broker.journal().failure().is_none() {
             ProcessTimer.sleep(Duration::from_secs(1)).await;
         }
     };
     tokio::select! {
-        relayed = relay(&store, broker.clone(), Arc::new(Published::from_catalog(store.clone()))) => relayed?,
+        relayed = relay(&store, broker.clone(), contracts) => relayed?,
         () = broken => anyhow::bail!("cannot write to {}; check the disk and run the demo again", journal.display()),
     }
 

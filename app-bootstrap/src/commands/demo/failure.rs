@@ -4,7 +4,6 @@ use anyhow::Context as _;
 use application_core::operator::ports::OperatorView as _;
 use application_core::operator::{Operators, Principal};
 use application_core::relay::ports::{Batch, BatchOutcome, Broker, PublishResult, TopicCheck};
-use contracts::Published;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::EventId;
 use domain_core::lane::Lane;
@@ -19,14 +18,11 @@ use std::sync::Arc;
 /// The first of the built-in samples, so it is also the first of its batch.
 const REJECTED: &str = "portfolio-0001";
 
-/// Relays until only the failed event's aggregate is left, and requeues the event. Returns the lines to print.
-pub(super) async fn fail_and_requeue(
+/// Describes the outbox after a relay through [`Rejecting`], and requeues the failed event. Returns the lines to print.
+pub(super) async fn requeue(
     business: &Business,
     store: &Arc<SqliteStore>,
-    broker: Arc<dyn Broker>,
 ) -> anyhow::Result<Vec<String>> {
-    let contracts = Arc::new(Published::from_catalog(store.clone()));
-    super::relay(store, Arc::new(Rejecting(broker)), contracts).await?;
     let mut states = Vec::new();
     for id in business.committed().await? {
         states.extend(
@@ -89,7 +85,8 @@ pub(super) async fn fail_and_requeue(
     ])
 }
 
-struct Rejecting(Arc<dyn Broker>);
+/// A broker that rejects one event.
+pub(super) struct Rejecting(pub(super) Arc<dyn Broker>);
 
 #[async_trait::async_trait]
 impl Broker for Rejecting {

@@ -1,10 +1,8 @@
 //! The validity of the client certificates that are in use.
 
-use super::names::{CERTIFICATE_EXPIRY, CERTIFICATE_LIFETIME, Metric, NAME};
+use super::names::{CERTIFICATE_EXPIRY, CERTIFICATE_GAUGES, CERTIFICATE_LIFETIME, NAME};
 use super::{Metrics, lock};
 use std::ops::Range;
-
-pub(super) const GAUGES: [Metric; 2] = [CERTIFICATE_EXPIRY, CERTIFICATE_LIFETIME];
 
 impl Metrics {
     /// Replaces the certificates. Each has its profile key, and its validity period in Unix seconds.
@@ -14,7 +12,7 @@ impl Metrics {
         certificates: impl IntoIterator<Item = (&'a str, Range<u64>)>,
     ) {
         let _registry = lock(&self.registry);
-        for (name, _) in GAUGES {
+        for (name, _) in CERTIFICATE_GAUGES {
             self.gauges[name].clear();
         }
         for (key, Range { start, end }) in certificates {

@@ -87,7 +87,7 @@ impl Metrics {
         let gauges = gauges
             .chain(STORE_GAUGES)
             .chain(cdc::CDC_GAUGES)
-            .chain(certificates::GAUGES)
+            .chain(names::CERTIFICATE_GAUGES)
             .chain(names::RECONCILIATION_GAUGES);
         let gauges = gauges.map(|(name, about)| {
             let gauge = Gauges::default();

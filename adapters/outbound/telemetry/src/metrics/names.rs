@@ -74,6 +74,7 @@ pub(super) const CERTIFICATE_LIFETIME: Metric = (
     "countersign_client_certificate_lifetime_seconds",
     "Length of the client certificate's validity period",
 );
+pub(super) const CERTIFICATE_GAUGES: [Metric; 2] = [CERTIFICATE_EXPIRY, CERTIFICATE_LIFETIME];
 pub(super) const GENERATION: Metric = (
     "countersign_producer_generation",
     "Number of the current Kafka producer; rises when it is replaced after a failure or a change of secrets",

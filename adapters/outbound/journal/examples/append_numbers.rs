@@ -1,6 +1,6 @@
-//! Appends numbers to the journal named on the command line, for ever, and prints each sequence
-//! once its record is committed. Stop it as you like: what it printed is in the file. It ends by itself
-//! when a write or sync fails, and says how the appends under way ended.
+//! Appends numbers to the journal named on the command line, and prints each sequence once its record is committed.
+//! However the process is stopped, every printed record is in the file. If a write or sync fails, it prints the
+//! outcomes of the in-flight appends and exits.
 //!
 //! `cargo run -p outbound-journal --example append_numbers -- numbers.journal`
 #![forbid(unsafe_code)]
@@ -16,12 +16,12 @@ use outbound_journal::{
     AppendOutcome, Codec, Event, EventType, EventVersion, Journal, Limits, Registry, WritingCodec,
 };
 
-/// Appends that are under way together.
+/// The number of concurrent appends.
 const BATCH: i64 = 5;
 
 static EVENT_TYPE: EventType = EventType::literal("Numbered");
 
-/// A number was counted, at the second that it says.
+/// A number, stored as the seconds of the event's timestamp.
 #[derive(Debug)]
 struct Numbered(OccurredAt);
 

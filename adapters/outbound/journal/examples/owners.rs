@@ -1,10 +1,9 @@
-//! A register of asset owners that is nothing but its facts.
+//! An event-sourced register of asset owners.
 //!
 //! `cargo run -p outbound-journal --example owners -- owners.journal "Ada Lovelace" "Acme Ltd"`
 //!
-//! Registers the named owners, and shows every owner the journal knows: a consumer rebuilds the list
-//! from the file on each start. Owners who come while it is online are welcomed; a replay welcomes
-//! nobody again.
+//! Registers the named owners and lists all owners in the journal. A consumer rebuilds the list from the file on each
+//! start. It welcomes only the owners registered while it is online, so a replay repeats no side effect.
 #![forbid(unsafe_code)]
 
 use std::error::Error;
@@ -66,7 +65,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             return Err(format!("not committed: {outcome:?}").into());
         }
     }
-    // What was just appended is durable; the list has it once the subscription has come so far.
+    // The appends are durable, but the list includes them only once the subscription has caught up.
     if let Some(last) = journal.head().sequence() {
         subscription.barrier(last)?;
     }

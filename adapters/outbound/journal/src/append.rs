@@ -1,8 +1,7 @@
-//! What becomes of an append, and how its caller learns of it.
+//! The outcome of an append, and its delivery to the caller.
 //!
-//! Invariant: every append ends in exactly one [`AppendOutcome`], whatever happens to the writer
-//! thread; `Committed` means synced, and what is not known is `Uncertain`, never a failure. Dropping
-//! an [`Append`] withdraws nothing.
+//! Invariant: every append ends in exactly one [`AppendOutcome`], even if the writer thread dies. `Committed` means
+//! synced. An unknown result is reported as `Uncertain`, never as a failure. Dropping an [`Append`] does not cancel it.
 
 use std::fmt;
 use std::future::Future;
@@ -35,26 +34,26 @@ pub struct NewRecord {
 pub enum AppendOutcome {
     /// The record is written and synced, and readers see it.
     Committed {
-        /// Its place in the journal.
+        /// The record's position in the journal.
         sequence: Sequence,
     },
-    /// The record was not written and took no sequence. The journal goes on.
+    /// The record was rejected and used no sequence number. The journal remains usable.
     Refused(Refusal),
-    /// The record's batch failed while it was written or synced. Whether the record is in the file
-    /// is unknown until a next process opens it. The journal is latched.
+    /// Writing or syncing the record's batch failed, and the journal is latched. Whether the record is in the file is
+    /// unknown until another process opens it.
     Uncertain(Arc<CommitFailure>),
-    /// The journal was latched before the record's turn. The record was not written.
+    /// An earlier failure latched the journal. The record was not written.
     Latched(Arc<CommitFailure>),
 }
 
-/// Why a record was refused before it took a sequence.
+/// Why a record was rejected before it was assigned a sequence number.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
     /// The registry does not know the event, or its codec refuses the payload.
     #[error("the record does not match any schema in the journal's registry")]
     Schema(#[source] schema::Error),
-    /// The record would take more than [`crate::MAX_RECORD_BYTES`] at the sequence due.
+    /// The record would exceed [`crate::MAX_RECORD_BYTES`] at the next sequence number.
     #[error("record {sequence} would be {size} bytes, which exceeds the limit of 1024")]
     Oversize {
         /// The sequence the record would have got.
@@ -62,7 +61,7 @@ pub enum Refusal {
         /// Bytes it would take at that sequence, header included.
         size: usize,
     },
-    /// As many records wait as [`crate::Limits`] allows.
+    /// The append queue has reached its bound in [`crate::Limits`].
     #[error("the append queue is full; retry later or raise the queue limit")]
     QueueFull,
     /// The journal was closed.
@@ -84,44 +83,44 @@ pub enum CommitFailure {
         offset: u64,
         /// Size of the batch.
         bytes: usize,
-        /// The operating system's word.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// A write took only a part, as on a full disk.
+    /// A write was partial, for example because the disk is full.
     #[error("short write at offset {offset}: {written} of {bytes} bytes; check for a full disk")]
     ShortWrite {
         /// File offset of the batch.
         offset: u64,
         /// Size of the batch.
         bytes: usize,
-        /// Bytes taken.
+        /// Bytes written.
         written: usize,
     },
     /// A sync failed.
     #[error("cannot sync the journal file to disk")]
     Sync(#[source] io::Error),
-    /// The writer thread came to an end in the middle of its work.
+    /// The writer thread ended unexpectedly.
     #[error("the writer thread ended unexpectedly")]
     WriterEnded,
 }
 
-/// An append under way: a future, or [`Append::wait`] for threads.
+/// An in-flight append. Await it, or block with [`Append::wait`].
 #[must_use = "the record is appended regardless, but the outcome is lost unless this is awaited"]
 pub struct Append {
     slot: Arc<Slot>,
 }
 
-/// Takes the outcome of one append to whoever asked for it.
+/// Delivers the outcome of one append to its caller.
 pub(crate) struct Ticket {
     answer: Option<Box<dyn FnOnce(AppendOutcome) + Send>>,
 }
 
-/// The outcome, once there is one, and who is to be woken then.
+/// The outcome, once known, and the task to wake.
 type Slot = Mutex<(Option<AppendOutcome>, Option<Waker>)>;
 
 impl Append {
-    /// A pending append and the ticket that ends it.
+    /// Creates a pending append and the ticket that completes it.
     pub(crate) fn pending() -> (Append, Ticket) {
         let slot = Arc::new(Slot::default());
         let filled = Arc::clone(&slot);
@@ -193,8 +192,8 @@ impl Ticket {
 
     fn deliver(&mut self, outcome: AppendOutcome) {
         if let Some(answer) = self.answer.take() {
-            // A panic of one caller's callback must not cost the others their answers. The panic
-            // hook has reported it by then.
+            // A panic in one caller's callback must not prevent the other outcomes from being delivered. The panic hook
+            // has already reported it.
             _ = catch_unwind(AssertUnwindSafe(move || answer(outcome)));
         }
     }

@@ -1,9 +1,8 @@
-//! One journal a process and file: the in-process guard and the latch.
+//! Exclusive write access to a journal file, and the latch that blocks a failed file.
 //!
-//! Invariant: at most one writer holds a file, keyed by (device, inode) inside the process and by an
-//! exclusive lock between processes. A latched file stays claimed for the life of the process, with its
-//! descriptor and lock, so that neither this process nor, through a reused inode, another file can be
-//! taken for it.
+//! Invariant: a file has at most one writer, enforced by (device, inode) within the process and by an exclusive lock
+//! across processes. A latched file keeps its claim, descriptor and lock until the process exits. The process therefore
+//! cannot reopen it, and no other file can reuse its inode and be mistaken for it.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -11,7 +10,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::error::OpenError;
-use crate::place::{Access, FileIdentity, Lock};
+use crate::opened_file::{Access, FileIdentity, Lock};
 
 static CLAIMS: Mutex<BTreeMap<FileIdentity, Claimed>> = Mutex::new(BTreeMap::new());
 
@@ -20,7 +19,7 @@ struct Claimed {
     latched: bool,
 }
 
-/// The right to write one file. Dropping it gives the file free, unless it was latched.
+/// Exclusive write access to one file. Dropping it releases the file, unless the file is latched.
 #[derive(Debug)]
 pub(crate) struct Claim(FileIdentity);
 
@@ -47,7 +46,7 @@ impl Claim {
         }
     }
 
-    /// Fails the file closed for the life of this process.
+    /// Blocks the file from being reopened until this process exits.
     pub(crate) fn latch(&self) {
         if let Some(claimed) = claims().get_mut(&self.0) {
             claimed.latched = true;
@@ -59,7 +58,7 @@ impl Drop for Claim {
     fn drop(&mut self) {
         let mut claims = claims();
         if claims.get(&self.0).is_some_and(|claimed| !claimed.latched) {
-            // The lock goes with it, before anybody here can claim the file again.
+            // This also releases the lock, before another thread can claim the file.
             claims.remove(&self.0);
         }
     }

@@ -1,7 +1,6 @@
 //! Errors of opening a journal. Appending has outcomes instead: see [`crate::AppendOutcome`].
 //!
-//! Invariant: paths and system errors are named, content never is, and no message repeats its
-//! source.
+//! Invariant: messages include paths and system errors but never record content, and do not repeat their source error.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,12 +11,12 @@ use crate::rejection::ReadError;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The path cannot be opened, created or looked at.
+    /// The path cannot be opened, created or inspected.
     #[error("cannot open the journal {path}")]
     Open {
         /// The path as given.
         path: PathBuf,
-        /// The operating system's word.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -26,10 +25,10 @@ pub enum OpenError {
     NotARegularFile {
         /// The path as given.
         path: PathBuf,
-        /// What is there.
+        /// The file type found.
         found: &'static str,
     },
-    /// The file lies on a network file system, whose locks and syncs are not this machine's.
+    /// The file is on a network file system, where locks and syncs depend on another machine.
     #[error("{path} is on {file_system}; a journal requires a local file system")]
     RemoteFileSystem {
         /// The path as given.
@@ -52,18 +51,18 @@ pub enum OpenError {
         /// The path as given.
         path: PathBuf,
     },
-    /// Somebody else holds the file: another process, or an offline reader of this one.
+    /// Another process, or an offline reader in this one, has locked the file.
     #[error("{path} is locked by another reader or writer; stop it or wait for it to finish")]
     Locked {
         /// The path as given.
         path: PathBuf,
     },
-    /// The lock could not be asked for.
+    /// The lock system call failed.
     #[error("cannot lock {path}")]
     Lock {
         /// The path as given.
         path: PathBuf,
-        /// The operating system's word.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -73,11 +72,11 @@ pub enum OpenError {
     Sync {
         /// The path as given.
         path: PathBuf,
-        /// The operating system's word.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// The history is refused or unreadable.
+    /// The existing records are invalid or unreadable.
     #[error("the journal {path} failed verification")]
     History {
         /// The path as given.

@@ -1,8 +1,8 @@
-//! Takes the valid part of a damaged journal to a new file.
+//! Copies the valid prefix of a damaged journal to a new file.
 //!
-//! Invariant: the damaged file is only read, an existing file is never written to, and a file stands
-//! under the new name only once it is whole and synced. What a registry alone refuses is no damage: it
-//! ends the export and not the prefix.
+//! Invariant: the damaged file is only read, no existing file is overwritten, and the new file gets its name only once
+//! it is complete and synced. A record that fails only schema validation is not damage: it fails the export instead of
+//! ending the prefix.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
@@ -12,16 +12,16 @@ use std::sync::Arc;
 use domain_core::journal::ChainHead;
 
 use crate::error::OpenError;
-use crate::place::{Access, Lock, Place};
+use crate::opened_file::{Access, Lock, OpenedFile};
 use crate::rejection::{Layer, ReadError, Rejection};
 use crate::scan::{Scanner, Schemas, Source, Watch};
 
-/// What was taken over.
+/// The result of an export.
 #[derive(Debug)]
 pub struct Exported {
     /// Head of the new file.
     pub head: ChainHead,
-    /// Bytes of the old file that lie behind it.
+    /// The number of trailing bytes that were not exported.
     pub left_out: u64,
     /// Why they were left out; `None` when the whole file was valid.
     pub reason: Option<ReadError>,
@@ -34,18 +34,17 @@ pub enum ExportError {
     /// The damaged journal cannot be opened or locked.
     #[error("cannot read the journal")]
     Open(#[source] OpenError),
-    /// A record is whole and chained, and the registry does not know it or what is in it. Another
-    /// registry may.
+    /// A record is intact but does not match the registry. It may match another registry.
     #[error(
         "an intact record does not match the registry; use the registry that the journal was written with"
     )]
     Schema(#[source] Rejection),
-    /// The new file cannot be made or written, or something stands under its name.
+    /// The new file already exists, or cannot be created or written.
     #[error("cannot write {path}")]
     Write {
         /// The file.
         path: PathBuf,
-        /// The operating system's word.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -53,20 +52,20 @@ pub enum ExportError {
 
 /// Writes the valid prefix of `from` to the new file `to`, which must not exist.
 ///
-/// What the page cache shows is what is taken, so the prefix holds every acknowledged record, and may
-/// hold whole records of a batch that was never acknowledged: in the new file they count. `from` is
-/// locked shared and left as it is, damage included. `watch` is told now and then how many bytes are
-/// taken over, and of how many.
+/// The prefix is read through the page cache. It contains every acknowledged record, and may contain whole records of
+/// an unacknowledged batch, which count as committed in the new file. `from` is locked in shared mode and not modified.
+/// `watch` is called periodically with the bytes copied and the total.
 ///
 /// # Errors
-/// [`ExportError`]. An unreadable place of the damaged file is no error: it ends the prefix.
+/// [`ExportError`]. A read error in the damaged file only ends the prefix.
 pub fn export_valid(
     from: &Path,
     to: &Path,
     schemas: Schemas,
     mut watch: impl FnMut(u64, u64),
 ) -> Result<Exported, ExportError> {
-    let Place { file, .. } = Place::open(from, Access::Read).map_err(ExportError::Open)?;
+    let OpenedFile { file, .. } =
+        OpenedFile::open(from, Access::Read).map_err(ExportError::Open)?;
     let file = Arc::new(file);
     let _lock = Lock::take(Arc::clone(&file), from, Access::Read).map_err(ExportError::Open)?;
     let length = file.metadata().map(|metadata| metadata.len());
@@ -87,7 +86,8 @@ pub fn export_valid(
         Some(parent) if parent != Path::new("") => parent,
         _ => Path::new("."),
     };
-    // It goes with this value unless it is given its name; until then nobody takes it for a journal.
+    // The temporary file is deleted on drop unless it is renamed. Its suffix keeps it from being mistaken for a
+    // journal.
     let draft = tempfile::Builder::new()
         .suffix(".partial")
         .tempfile_in(folder)
@@ -104,7 +104,7 @@ pub fn export_valid(
         reason => reason,
     };
     let published = draft.as_file().sync_all().and_then(|()| {
-        // Nothing is replaced that came to stand there meanwhile.
+        // Do not overwrite a file that was created in the meantime.
         draft
             .persist_noclobber(to)
             .map_err(|refused| refused.error)?;
@@ -134,6 +134,6 @@ pub(crate) fn copy_valid(
             Err(reason) => return Ok((scanner.head(), Some(reason))),
         }
         out.write_all(scanner.last_stored())?;
-        scanner.tell(length, watch);
+        scanner.report_progress(length, watch);
     }
 }

@@ -1,13 +1,12 @@
-//! What must hold before a history is shown to anybody: it is synced, valid, and on the disk.
+//! Verifies that a journal's existing records are synced, valid and on disk before they become visible.
 //!
-//! A record that sits in the page cache only could be validated, shown and then lost with the power,
-//! and its sequence given out again. So file and directory are synced first. That alone proves
-//! nothing after an *earlier* failed sync: the kernel may have marked pages clean that never reached
-//! the disk, and the next sync succeeds without writing them. Only the last batch of a file can be
-//! in that state, since its writer latched; so as much as a batch can be is read back from the disk
-//! itself and compared.
+//! A record that is only in the page cache could be validated, read and then lost in a power failure, and its sequence
+//! number reused. The file and its directory are therefore synced first. That is not enough after an *earlier* failed
+//! sync: the kernel may have marked unwritten pages clean, so the next sync succeeds without writing them. Only the
+//! file's last batch can be affected, because its writer latched. So the last [`MAX_BATCH_BYTES`] are read directly
+//! from the disk and compared with the page cache.
 //!
-//! Invariant: no head leaves this module before all three held, in this order.
+//! Invariant: a head is returned only after all three checks have passed, in this order.
 
 use std::fs::File;
 use std::io;
@@ -16,28 +15,28 @@ use domain_core::journal::ChainHead;
 
 use crate::error::OpenError;
 use crate::limits::MAX_BATCH_BYTES;
-use crate::place::Location;
+use crate::opened_file::Location;
 use crate::rejection::{Fault, NotOnDisk, ReadError, Rejection};
 use crate::scan::{Scanner, Schemas, Source, Watch};
 use crate::storage::Storage;
 
-/// Whether the end of a history was compared with what the disk holds.
+/// Whether the end of the journal was compared with the disk.
 ///
-/// A file system may take the request and answer from the page cache all the same (tmpfs, ZFS and
-/// ext4 with `data=journal` do): the comparison then shows nothing.
+/// Some file systems accept direct reads but serve them from the page cache (tmpfs, ZFS, and ext4 with `data=journal`).
+/// The comparison then proves nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadBack {
-    /// The last bytes were read past the page cache and are the same.
+    /// The last bytes were read directly from the disk and match the page cache.
     Compared {
-        /// How many.
+        /// The number of bytes compared.
         bytes: u64,
     },
-    /// The file system offers no reads past the page cache. After a failed sync of an earlier
-    /// process, records of its last batch may be shown that a loss of power takes away.
+    /// The file system does not support direct reads. If an earlier process's sync failed, records of its last batch
+    /// may be visible although a power failure would lose them.
     Unavailable,
 }
 
-/// A history that may be shown.
+/// A verified history.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct History {
     pub(crate) head: ChainHead,
@@ -69,7 +68,7 @@ pub(crate) fn open(
         })
 }
 
-/// Validates what the page cache shows, then compares its end with the disk.
+/// Validates the cached contents, then compares their end with the disk.
 pub(crate) fn check(
     cached: &(impl Source + ?Sized),
     disk: Option<&(impl Source + ?Sized)>,
@@ -85,7 +84,7 @@ pub(crate) fn check(
     Ok(History { head, read_back })
 }
 
-/// Compares the end of what the page cache shows, as much as a batch can be, with the disk.
+/// Compares the end of the cached contents, up to the maximum batch size, with the disk.
 pub(crate) fn compare(
     cached: &(impl Source + ?Sized),
     disk: &(impl Source + ?Sized),
@@ -117,11 +116,11 @@ pub(crate) fn common_prefix(one: &[u8], other: &[u8]) -> usize {
     (equal + rest.take_while(|(a, b)| a == b).count()).min(one.len())
 }
 
-/// Covers the blocks of every disk this is likely to meet; one that asks for more refuses the read.
+/// The alignment for direct reads. It suits common disks; one with larger blocks rejects the read.
 const BLOCK: usize = 4_096;
 
-/// Reads so many bytes, or through the source's end, as reads past the page cache want it: from the start
-/// of a block, in whole blocks, into memory that is aligned to them.
+/// Reads `wanted` bytes, or to the end of the source, as direct I/O requires: whole blocks, from a block boundary, into
+/// aligned memory.
 fn read_blocks(source: &(impl Source + ?Sized), offset: u64, wanted: usize) -> io::Result<Vec<u8>> {
     let blocks = wanted.next_multiple_of(BLOCK);
     let mut buffer = vec![0; blocks + BLOCK];
@@ -143,7 +142,7 @@ fn read_blocks(source: &(impl Source + ?Sized), offset: u64, wanted: usize) -> i
 
 /// Names the record that holds the first differing byte.
 fn not_on_disk(cached: &(impl Source + ?Sized), length: u64, at: u64) -> ReadError {
-    // Every layer has accepted these bytes a moment ago, so the chain alone finds the place.
+    // These bytes have just been validated, so the schema check can be skipped.
     let mut scanner = Scanner::new(cached, Schemas::Unchecked);
     let mut record = scanner.head();
     while scanner.head().end_offset() <= at {
@@ -169,11 +168,13 @@ mod tests {
         let path = folder.path().join("bytes");
         let bytes: Vec<u8> = (0..200_000_u32).map(|at| (at * 31 / 7) as u8).collect();
         std::fs::write(&path, &bytes).expect("written");
-        let place = crate::place::Place::open(&path, crate::place::Access::Read).expect("opened");
-        place.file.sync_all().expect("synced");
-        let direct = place.location.reopen_direct().expect("opened");
+        let opened_file =
+            crate::opened_file::OpenedFile::open(&path, crate::opened_file::Access::Read)
+                .expect("opened");
+        opened_file.file.sync_all().expect("synced");
+        let direct = opened_file.location.reopen_direct().expect("opened");
         // The folder for temporary files may lie on a file system without direct reads.
-        let direct = direct.unwrap_or(place.file);
+        let direct = direct.unwrap_or(opened_file.file);
         for (block, wanted) in [(0, 1), (0, 200_000), (1, 5_000), (48, 9_000)] {
             let offset = block * BLOCK;
             let read = read_blocks(&direct, offset as u64, wanted).expect("read");

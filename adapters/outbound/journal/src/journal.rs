@@ -1,8 +1,7 @@
 //! One journal file, open for appending.
 //!
-//! Invariant: a journal exists only after its file and directory were synced, in that order, its
-//! whole history passed every layer and its end was read back past the page cache; so what readers
-//! are shown was on the disk before.
+//! Invariant: readers see only records that are on disk. Opening syncs the file and then its directory, validates every
+//! record, and compares the end of the file with the disk.
 
 use std::fmt;
 use std::path::Path;
@@ -16,7 +15,7 @@ use crate::claim::Claim;
 use crate::error::OpenError;
 use crate::history::{self, History, ReadBack};
 use crate::limits::Limits;
-use crate::place::{Access, Location, Place};
+use crate::opened_file::{Access, Location, OpenedFile};
 use crate::published::Published;
 use crate::reader::Reader;
 use crate::scan::Schemas;
@@ -28,14 +27,14 @@ use crate::writer::{Pending, Queue, Writer};
 
 /// A hash-chained journal with its writer thread. Share it as `Arc<Journal>`.
 ///
-/// Dropping it, or [`Journal::close`], commits what was appended before and gives the file free.
+/// Dropping it, or calling [`Journal::close`], commits the queued records and releases the file.
 pub struct Journal {
     queue: Arc<Queue>,
     pub(crate) published: Arc<Published>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) location: Location,
     read_back: ReadBack,
-    // Outside the mutex, which is held for as long as somebody waits for the writer.
+    // Outside the mutex, which is held while a thread joins the writer.
     writer: ThreadId,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -57,7 +56,7 @@ impl Journal {
         Journal::open_with_storage(path, registry, limits, |storage| Box::new(storage))
     }
 
-    /// Like [`Journal::open`], with something around the file that the writer writes to.
+    /// Like [`Journal::open`], but wraps the storage that the writer uses.
     ///
     /// # Errors
     /// As for [`Journal::open`].
@@ -67,7 +66,7 @@ impl Journal {
         limits: Limits,
         wrap: impl FnOnce(FileStorage) -> Box<dyn Storage>,
     ) -> Result<Journal, OpenError> {
-        let Place { file, location } = Place::open(path, Access::Write)?;
+        let OpenedFile { file, location } = OpenedFile::open(path, Access::Write)?;
         let file = Arc::new(file);
         let directory = location.directory()?;
         let claim = Claim::take(path, location.identity, Arc::clone(&file))?;
@@ -100,19 +99,18 @@ impl Journal {
         })
     }
 
-    /// Appends a record. The schema is checked before this returns; the rest is the writer's.
+    /// Appends a record. The schema is checked before this returns, and the writer thread does the rest.
     ///
-    /// Dropping the returned future withdraws nothing.
+    /// Dropping the returned future does not cancel the append.
     pub fn append(&self, record: NewRecord) -> Append {
         let (append, ticket) = Append::pending();
         self.submit(record, ticket);
         append
     }
 
-    /// Appends an event in the version that is written today. An event that no codec of the journal's
-    /// registry writes is refused before anything is appended.
+    /// Appends an event in its current version. The event is rejected if the registry has no codec that writes it.
     ///
-    /// Dropping the returned future withdraws nothing.
+    /// Dropping the returned future does not cancel the append.
     pub fn append_event(&self, event: &dyn Event) -> Append {
         match self.registry.record_of(event) {
             Ok(record) => self.append(record),
@@ -124,9 +122,10 @@ impl Journal {
         }
     }
 
-    /// Appends a record and calls back with its outcome: on the writer thread, which waits for the
-    /// callback's return, or on this one when the record is refused at once. A callback should be
-    /// brief and must wait for nothing that only the writer brings about: another append, a later
+    /// Appends a record and passes its outcome to a callback.
+    ///
+    /// The callback runs on the writer thread and blocks it, or on the calling thread if the record is rejected
+    /// immediately. Keep it short. It must not wait for anything that depends on the writer: another append, a later
     /// head, or a subscription, whose consumer may itself be waiting for an append.
     pub fn append_with(
         &self,
@@ -136,13 +135,13 @@ impl Journal {
         self.submit(record, Ticket::new(on_outcome));
     }
 
-    /// Where the journal stands: everything before is synced and readable.
+    /// The current head. All records up to it are synced and readable.
     pub fn head(&self) -> ChainHead {
         self.published.head()
     }
 
-    /// Blocks until the journal holds more than `records` records, ended, or `patience` is over, and
-    /// returns the head at that moment. Not for async tasks.
+    /// Blocks until the journal has more than `records` records, the writer ends, or `patience` elapses. Returns the
+    /// head at that moment. Do not call it from async tasks.
     pub fn wait_beyond(&self, records: u64, patience: Duration) -> ChainHead {
         self.published.wait_beyond(records, patience)
     }
@@ -158,26 +157,25 @@ impl Journal {
         self.queue.failure()
     }
 
-    /// A reader from the first record on, with a descriptor and a buffer of its own.
+    /// Opens a reader at the first record, with its own descriptor and buffer.
     ///
     /// # Errors
-    /// [`OpenError::Open`] when the file is gone from its path or another lies there.
+    /// [`OpenError::Open`] if the file was removed or replaced.
     pub fn reader(&self) -> Result<Reader, OpenError> {
         let file = self.location.reopen()?;
         let schemas = Schemas::Registry(Arc::clone(&self.registry));
         Ok(Reader::new(file, schemas, Arc::clone(&self.published)))
     }
 
-    /// Takes no more records, commits those taken, gives the file free and returns when all of that
-    /// is done, whoever else closes it at the same time. Called from an append's callback it returns
-    /// at once, and the rest follows.
+    /// Stops accepting records, commits the queued ones and releases the file. Returns when that is complete, even if
+    /// another thread is closing the journal too. From an append callback it returns immediately, and closing completes
+    /// later.
     ///
-    /// Subscriptions end there: whoever waits for one is told. Consumers are not waited for: one
-    /// callback of each may still be under way or just begin, and none follows it. The next process
-    /// replays. A consumer that fails from now on, as one does whose append is refused, counts as
-    /// ended and not as degraded.
+    /// Subscriptions end and their waiters are woken. Closing does not wait for consumers: each may still run one last
+    /// callback. The next process replays the events. A consumer that fails from now on, for example because its append
+    /// is rejected, counts as ended rather than degraded.
     pub fn close(&self) {
-        // First, so that whoever is refused because of it can see why.
+        // First, so that a caller whose append is rejected can see that the journal is closing.
         self.published.close();
         self.queue.close();
         if thread::current().id() == self.writer {

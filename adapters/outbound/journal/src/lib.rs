@@ -1,42 +1,39 @@
-//! A hash-chained journal in one file: append-only, synced before it answers, validated whole when
-//! it opens. With the feature `broker` it is the relay's embedded broker.
+//! A hash-chained, append-only journal in one file. Appends are synced before they are acknowledged, and the whole file
+//! is validated on open. With the `broker` feature it is the relay's embedded broker.
 //!
 //! A journal is a file of records
 //! (at most [`MAX_RECORD_BYTES`] each, canonical PDE, chained by SHA-256) with one writer and any
 //! number of readers:
 //!
-//! - [`Journal`] holds the file exclusively and appends with group commit. An append ends in exactly
-//!   one [`AppendOutcome`]; committed, refused, uncertain and latched are apart.
-//! - [`Reader`] reads beside the writer up to the published head, [`OfflineReader`] a file nobody
-//!   writes.
-//! - [`Registry`] holds the codecs of the file's events, for every version that files hold. The
-//!   journal constructs none. [`facts`] is one such registry.
-//! - [`Journal::subscribe`] gives a [`Consumer`] what happened and then what happens, each event once
-//!   and in order; see [`subscription`]. `examples/owners.rs` is a whole program.
+//! - [`Journal`] locks the file exclusively and appends with group commit. An append ends in exactly one
+//!   [`AppendOutcome`]: committed, refused, uncertain or latched.
+//! - [`Reader`] reads concurrently with the writer, up to the published head. [`OfflineReader`] reads a file that has
+//!   no writer.
+//! - [`Registry`] holds a codec for every stored version of each event. The caller supplies it; [`facts`] is one
+//!   example.
+//! - [`Journal::subscribe`] delivers past events and then new ones to a [`Consumer`], once each and in order. See
+//!   [`subscription`], and `examples/owners.rs` for a complete program.
 //!
-//! # What is promised, and what is not
+//! # Guarantees and limits
 //!
-//! `Committed` means that the record's batch was written and that `fdatasync` returned success for
-//! it. A write or sync that fails, or takes less than it was given, latches the file for the life of
-//! the process: nothing is retried, repaired or truncated, and what became of that batch is unknown
-//! until another process opens the file.
+//! `Committed` means that the record's batch was written and `fdatasync` succeeded. A failed or short write, or a
+//! failed sync, *latches* the file: it accepts no more records until the process exits. Nothing is retried, repaired or
+//! truncated, and the batch's fate is unknown until another process opens the file.
 //!
-//! Opening syncs the file and its directory, validates every record and reads the last batch back past
-//! the page cache: after an *earlier process's* failed sync the kernel may have marked pages clean that
-//! never reached the disk, and such a history is refused (layer `durability`). Where the file system has
-//! no direct reads (`O_DIRECT`), and on other systems than Linux, that check is missing: a history may
-//! then validate from the page cache and lose its last batch with the power. [`ReadBack`] says which.
+//! Opening syncs the file and its directory, validates every record, and reads the last batch directly from the disk.
+//! After an *earlier process's* failed sync, the kernel may have marked unwritten pages clean; such a file is rejected
+//! (layer `durability`). This check needs Linux and a file system with `O_DIRECT`. Without it, a journal may validate
+//! from the page cache and lose its last batch in a power failure. [`ReadBack`] reports whether the check ran.
 //!
-//! A chain cannot show that whole records were removed from its end: such a file opens, shorter. Only a
-//! head noted elsewhere shows it. A file that ends *inside* a record is refused, naming the layer
-//! (`framing`: truncated tail) and the offset. Nothing is repaired in place; [`export_valid`] writes the
-//! valid prefix to a new file.
+//! A hash chain cannot detect whole records removed from its end: such a file opens normally. To detect that, save the
+//! head elsewhere. A file that ends *inside* a record is rejected with the layer (`framing`: truncated tail) and the
+//! offset. Nothing is repaired in place; [`export_valid`] writes the valid prefix to a new file.
 //!
-//! A subscription's `processed_through` and barriers speak of this process alone. Nothing of them is
-//! stored: each process replays.
+//! A subscription's `processed_through` and barriers apply only to the current process. They are not stored, so each
+//! process replays.
 //!
-//! Invariant: the module boundaries are the layers. [`pde`] knows no records, records know no files,
-//! files know no events, and the chain's rules are [`domain_core::journal`]'s.
+//! Invariant: the modules are layered. [`pde`] does not depend on records, records do not depend on files, and files do
+//! not depend on events. The chain's rules are in [`domain_core::journal`].
 #![forbid(unsafe_code)]
 
 pub mod broker;
@@ -56,7 +53,7 @@ mod export;
 mod history;
 mod journal;
 mod limits;
-mod place;
+mod opened_file;
 mod published;
 mod reader;
 mod record;

@@ -1,11 +1,11 @@
-//! Bounds of one journal's writer.
+//! Limits on the writer's batches and queue.
 //!
-//! Invariant: a batch holds at least one record of any size and never more than [`MAX_BATCH_BYTES`],
-//! whoever wrote it: so much of a file's end can be uncertain, and so much is read back at open.
+//! Invariant: a batch can hold at least one record of any size, and no writer exceeds [`MAX_BATCH_BYTES`]. That bounds
+//! how much of a file's end can be uncertain, and so how much is read back on open.
 
 use crate::record::MAX_RECORD_BYTES;
 
-/// Most bytes that any writer puts into one batch: 1 MiB.
+/// The maximum batch size for any writer: 1 MiB.
 pub const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// How much one batch and the queue in front of it may hold.
@@ -13,29 +13,29 @@ pub const MAX_BATCH_BYTES: usize = 1 << 20;
 pub struct Limits {
     pub(crate) max_batch_records: usize,
     pub(crate) max_batch_bytes: usize,
-    /// Those of the batch under way do not count.
+    /// Excludes the in-flight batch.
     pub(crate) max_queued_records: usize,
 }
 
-/// A bound that lets nothing through, or more than may be uncertain.
+/// A limit is out of range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{name} must be from {least} to {most}, got {value}")]
 pub struct InvalidLimit {
-    /// Which bound.
+    /// The limit's name.
     pub name: &'static str,
     /// Its value.
     pub value: usize,
-    /// The least it can be.
+    /// The minimum.
     pub least: usize,
-    /// The most it can be.
+    /// The maximum.
     pub most: usize,
 }
 
 impl Limits {
-    /// Checks the bounds: records of one batch, bytes of one batch, records that wait.
+    /// Validates the limits on records per batch, bytes per batch and queued records.
     ///
-    /// At most `max_batch_bytes` can be uncertain after a failure. A waiting record takes somewhat
-    /// over 1 KiB of memory at most.
+    /// At most `max_batch_bytes` can be uncertain after a failure. A queued record uses at most slightly over 1 KiB of
+    /// memory.
     ///
     /// # Errors
     /// [`InvalidLimit`] for a count of 0, and for fewer batch bytes than one record may take or more
@@ -68,7 +68,7 @@ impl Limits {
     }
 }
 
-/// 4,096 records or 1 MiB a batch, 8,192 records waiting.
+/// 4,096 records or 1 MiB per batch, and 8,192 queued records.
 impl Default for Limits {
     fn default() -> Limits {
         Limits {

@@ -1,10 +1,9 @@
-//! The head that readers may see, and where each subscription stands behind it.
+//! The head that is visible to readers, and each subscription's progress.
 //!
-//! Invariant: the head is one value (sequence, end offset, checksum), replaced only after the bytes
-//! before it were synced. Under the same lock each commit is entered into every subscription's queue,
-//! and subscriptions take their seats; so a commit is either before a subscription's first head or
-//! in its queue, never both and never neither. No I/O, callback or await happens under it.
-//! Subscriptions end when the journal is closed and its writer has ended, and not before.
+//! Invariant: the head (sequence, end offset, checksum) is replaced atomically, and only after its bytes are synced.
+//! One lock covers both adding a commit to every subscription's queue and registering a subscription. Each commit is
+//! therefore either before a subscription's first head or in its queue, never both. No I/O, callback or await runs
+//! under that lock. Subscriptions end only when the journal is closed and its writer has ended.
 
 use std::sync::{Arc, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -18,39 +17,39 @@ use crate::sync::{Condvar, Mutex, MutexGuard};
 
 pub(crate) struct Published {
     state: Mutex<State>,
-    // Something was published, or nothing more will be.
+    // Signalled when a head is published, or when no more will be.
     changed: Condvar,
-    // A subscription came so far as somebody waits for, or never will.
+    // Signalled when a subscription reaches an awaited record, or can no longer reach it.
     progressed: Condvar,
 }
 
 struct State {
     head: ChainHead,
-    // A commit failed: no head will follow, and what was published is still delivered.
+    // A commit failed. No new head will be published, but published records are still delivered.
     latched: bool,
     // The writer is gone.
     ended: bool,
     // The journal is being closed. Subscriptions go on until the writer has ended.
     closing: bool,
-    // Nobody ever gives a seat up.
-    seats: Vec<Seat>,
+    // One per subscription. Entries are never removed.
+    subscribers: Vec<Subscriber>,
 }
 
-struct Seat {
-    // A weak reference keeps the address from being given to another consumer, and nothing else.
+struct Subscriber {
+    // Held only so that the address cannot be reused by another consumer.
     consumer: Weak<dyn Consumer>,
     queue: Queue,
     progress: Progress,
-    // The least record that somebody waits for. Waking costs a system call, and a switch to whoever
-    // finds that it is too early: too much for every record.
+    // The lowest sequence number that a thread is waiting for. Waking the waiters after every record would cost a
+    // system call and a context switch each time.
     awaited: Option<u64>,
 }
 
-/// What a subscription does next.
+/// A subscription's next step.
 pub(crate) enum Next {
     /// Processes these records.
     Batch(Batch),
-    /// Reads the file through this head; what follows it comes through the queue.
+    /// Reads the file up to this head. Later records arrive through the queue.
     InFile { through: ChainHead },
     /// Ends.
     Closed,
@@ -64,7 +63,7 @@ impl Published {
                 latched: false,
                 ended: false,
                 closing: false,
-                seats: Vec::new(),
+                subscribers: Vec::new(),
             }),
             changed: Condvar::new(),
             progressed: Condvar::new(),
@@ -75,34 +74,33 @@ impl Published {
         self.lock().head
     }
 
-    /// Shows records that were synced.
+    /// Makes synced records visible.
     pub(crate) fn publish(&self, batch: &Batch) {
         let mut state = self.lock();
         state.head = batch.after;
-        for seat in &mut state.seats {
+        for seat in &mut state.subscribers {
             seat.queue.offer(batch);
         }
         drop(state);
         self.changed.notify_all();
     }
 
-    /// No head will follow. Subscriptions go on through this one, and nobody waits for a later one.
+    /// Marks the head as final. Subscriptions still receive records up to it, and waits for later ones end.
     pub(crate) fn latch(&self) {
-        self.tell_all(|state| state.latched = true);
+        self.update_and_notify(|state| state.latched = true);
     }
 
-    /// The writer is gone, and the file free unless it is latched.
+    /// Marks the writer as ended. The file has been released unless it is latched.
     pub(crate) fn end(&self) {
-        self.tell_all(|state| state.ended = true);
+        self.update_and_notify(|state| state.ended = true);
     }
 
-    /// Ends the subscriptions and whoever waits for them: at once when the writer is gone, else with
-    /// it.
+    /// Ends the subscriptions and wakes their waiters, as soon as the writer has ended.
     pub(crate) fn close(&self) {
-        self.tell_all(|state| state.closing = true);
+        self.update_and_notify(|state| state.closing = true);
     }
 
-    /// Whether closing has begun. Whoever was refused as closed finds that it has.
+    /// Whether closing has begun. Always true once an append has been rejected as closed.
     pub(crate) fn is_closing(&self) -> bool {
         self.lock().closing
     }
@@ -112,8 +110,8 @@ impl Published {
         self.lock().is_closed()
     }
 
-    /// Gives a consumer a seat and the records from `replay_from` on: through the returned head from
-    /// the file, and what follows through the seat's queue.
+    /// Registers a consumer from `replay_from` on. It must read the file up to the returned head, and receives later
+    /// records through its queue.
     pub(crate) fn join(
         &self,
         consumer: &Arc<dyn Consumer>,
@@ -125,30 +123,30 @@ impl Published {
             return Err(SubscribeError::Closed);
         }
         let address = Arc::as_ptr(consumer);
-        let mut seats = state.seats.iter();
-        if seats.any(|seat| std::ptr::addr_eq(seat.consumer.as_ptr(), address)) {
+        let mut subscribers = state.subscribers.iter();
+        if subscribers.any(|seat| std::ptr::addr_eq(seat.consumer.as_ptr(), address)) {
             return Err(SubscribeError::Duplicate);
         }
         let head = state.head;
         let progress =
             Progress::registered(replay_from, head.records()).map_err(SubscribeError::Range)?;
-        state.seats.push(Seat {
+        state.subscribers.push(Subscriber {
             consumer: Arc::downgrade(consumer),
             queue: Queue::joined(bounds),
             progress,
             awaited: None,
         });
-        Ok((state.seats.len() - 1, head))
+        Ok((state.subscribers.len() - 1, head))
     }
 
-    /// Waits for what a subscription does next.
+    /// Blocks until the subscription has a next step.
     pub(crate) fn next(&self, seat: usize) -> Next {
         let mut state = self.lock();
         loop {
             if state.is_closed() {
                 return Next::Closed;
             }
-            match state.seats[seat].queue.take() {
+            match state.subscribers[seat].queue.take() {
                 Taken::Batch(batch) => return Next::Batch(batch),
                 Taken::Rejoined => {
                     return Next::InFile {
@@ -161,31 +159,31 @@ impl Published {
         }
     }
 
-    /// Gathers nothing more for a subscription, which keeps its seat.
+    /// Stops queueing records for a subscription, which stays registered.
     pub(crate) fn leave(&self, seat: usize) {
-        self.lock().seats[seat].queue.leave();
+        self.lock().subscribers[seat].queue.leave();
     }
 
     pub(crate) fn progress(&self, seat: usize) -> Progress {
-        self.lock().seats[seat].progress
+        self.lock().subscribers[seat].progress
     }
 
-    /// Takes a subscription's step; says whether subscriptions go on.
+    /// Applies a step to a subscription's progress. Returns `false` once subscriptions have ended.
     pub(crate) fn step(&self, seat: usize, step: Step) -> Result<bool, IllegalStep> {
         let mut state = self.lock();
-        let seat = &mut state.seats[seat];
+        let seat = &mut state.subscribers[seat];
         seat.progress = seat.progress.next(step)?;
         let processed_through = seat.progress.processed_through();
         if step == Step::Failed || seat.awaited.is_some_and(|least| least <= processed_through) {
-            // Wakes all; those who are too early say again what they wait for.
+            // Wake all waiters. Those that need a later record register again.
             seat.awaited = None;
             self.progressed.notify_all();
         }
         Ok(!state.is_closed())
     }
 
-    /// Waits until a subscription's cursor reaches `minimum`, or never will. `may_wait` is false for
-    /// whoever moves the cursor.
+    /// Waits until a subscription's cursor reaches `minimum`, or can no longer reach it. `may_wait` is false on the
+    /// subscription's own thread.
     pub(crate) fn barrier(
         &self,
         seat: usize,
@@ -194,7 +192,7 @@ impl Published {
     ) -> Result<(), BarrierError> {
         let mut state = self.lock();
         loop {
-            let progress = state.seats[seat].progress;
+            let progress = state.subscribers[seat].progress;
             let processed_through = progress.processed_through();
             match progress.barrier(minimum) {
                 Barrier::Reached => return Ok(()),
@@ -211,16 +209,16 @@ impl Published {
             if !may_wait {
                 return Err(BarrierError::OwnCallback);
             }
-            let awaited = &mut state.seats[seat].awaited;
+            let awaited = &mut state.subscribers[seat].awaited;
             *awaited = Some(awaited.map_or(minimum.value(), |least| least.min(minimum.value())));
             state = wait(&self.progressed, state);
         }
     }
 
-    /// Whether somebody waits inside a barrier.
+    /// Whether a thread is waiting in a barrier.
     #[cfg(test)]
     pub(crate) fn is_awaited(&self, seat: usize) -> bool {
-        self.lock().seats[seat].awaited.is_some()
+        self.lock().subscribers[seat].awaited.is_some()
     }
 
     /// Waits for a head of more than `records` records, at most `patience` long.
@@ -241,7 +239,7 @@ impl Published {
         }
     }
 
-    fn tell_all(&self, change: impl FnOnce(&mut State)) {
+    fn update_and_notify(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.lock());
         self.changed.notify_all();
         self.progressed.notify_all();

@@ -1,8 +1,7 @@
-//! Independent readers, each with a descriptor and one fixed buffer of 1,024 bytes of its own.
+//! Independent readers, each with its own descriptor and a fixed 1,024-byte buffer.
 //!
-//! Invariant: every record is checked again, through all layers, when it is read. A reader beside a
-//! writer never looks past the published head; an offline reader never past the history it
-//! validated.
+//! Invariant: every record is fully validated again when it is read. A [`Reader`] never reads past the published head,
+//! and an [`OfflineReader`] never past the history that it validated.
 
 use std::fmt;
 use std::fs::File;
@@ -14,19 +13,19 @@ use domain_core::journal::ChainHead;
 
 use crate::error::OpenError;
 use crate::history::{self, History, ReadBack};
-use crate::place::{Access, Lock, Place};
+use crate::opened_file::{Access, Lock, OpenedFile};
 use crate::published::Published;
 use crate::rejection::ReadError;
 use crate::scan::{Record, Scanner, Schemas};
 use crate::storage::FileStorage;
 
-/// Reads beside the writer, up to the published head. It outlives the journal it came from.
+/// Reads concurrently with the writer, up to the published head. It can outlive its journal.
 pub struct Reader {
     scanner: Scanner<File>,
     published: Arc<Published>,
 }
 
-/// Reads a journal that nobody writes, under a shared lock.
+/// Reads a journal that has no writer, under a shared lock.
 pub struct OfflineReader {
     scanner: Scanner<Arc<File>>,
     end: ChainHead,
@@ -51,8 +50,8 @@ impl Reader {
         self.scanner.next(limit)
     }
 
-    /// Blocks until there is a next record, or the journal ended, or `patience` is over, and says
-    /// whether there is one. Not for async tasks.
+    /// Blocks until a record is available, the writer ends, or `patience` elapses. Returns whether a record is
+    /// available. Do not call it from async tasks.
     pub fn wait_for_next(&self, patience: Duration) -> bool {
         let read = self.position().records();
         self.published.wait_beyond(read, patience).records() > read
@@ -65,11 +64,11 @@ impl Reader {
 }
 
 impl OfflineReader {
-    /// Opens and validates a journal without writing to it, as a writer does: synced, valid through
-    /// every layer, and its end read back past the page cache.
+    /// Opens a journal read-only, with the same checks as a writer: it syncs the file, validates every record and
+    /// compares the end with the disk.
     ///
-    /// The file is locked shared: readers may be several, and while a writer holds the file it is
-    /// refused with [`OpenError::Locked`].
+    /// The lock is shared, so several readers can coexist. Opening fails with [`OpenError::Locked`] while a writer
+    /// holds the file.
     ///
     /// # Errors
     /// [`OpenError`], as for [`crate::Journal::open`].
@@ -77,8 +76,7 @@ impl OfflineReader {
         OfflineReader::open_watched(path, schemas, |_, _| {})
     }
 
-    /// Like [`OfflineReader::open`]; `watch` is told now and then how many bytes are validated, and of
-    /// how many.
+    /// Like [`OfflineReader::open`], but calls `watch` periodically with the bytes validated and the total.
     ///
     /// # Errors
     /// As for [`OfflineReader::open`].
@@ -87,7 +85,7 @@ impl OfflineReader {
         schemas: Schemas,
         mut watch: impl FnMut(u64, u64),
     ) -> Result<OfflineReader, OpenError> {
-        let Place { file, location } = Place::open(path, Access::Read)?;
+        let OpenedFile { file, location } = OpenedFile::open(path, Access::Read)?;
         let file = Arc::new(file);
         let lock = Lock::take(Arc::clone(&file), path, Access::Read)?;
         let mut storage = FileStorage::new(Arc::clone(&file), location.directory()?);

@@ -1,7 +1,7 @@
-//! Why history is refused: which record, where, and by which layer.
+//! Validation errors for stored records.
 //!
-//! Invariant: every refusal names its layer, the sequence that was due and the byte offset,
-//! and never content.
+//! Invariant: every error names the layer, the expected sequence number and the byte offset, and never includes
+//! content.
 
 use std::fmt;
 use std::io;
@@ -22,24 +22,24 @@ pub enum Layer {
     Integrity,
     /// Event type, version and payload.
     Schema,
-    /// What the page cache shows, against what the disk holds.
+    /// Agreement between the page cache and the disk.
     Durability,
 }
 
-/// One record of the file is refused, and with it the file.
+/// An invalid record, which makes the whole file invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}: record {sequence} at byte {offset} is invalid", .fault.layer())]
 pub struct Rejection {
-    /// The sequence that was due at this place.
+    /// The sequence number expected at this offset.
     pub sequence: u64,
     /// File offset of the record's first byte.
     pub offset: u64,
-    /// What is wrong, by layer.
+    /// The fault, by layer.
     #[source]
     pub fault: Fault,
 }
 
-/// What is wrong with a refused record.
+/// Why a record is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fault {
@@ -60,7 +60,7 @@ pub enum Fault {
     Durability(NotOnDisk),
 }
 
-/// A record is in the page cache and not on the disk, as an earlier failed sync leaves it.
+/// A record is in the page cache but not on disk, typically after an earlier failed sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the file on disk differs from the page cache from byte {at}; an earlier sync probably failed"
@@ -82,7 +82,7 @@ pub enum ReadError {
     Io {
         /// Offset of the failed read.
         offset: u64,
-        /// The operating system's word.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -136,7 +136,7 @@ impl Rejection {
         }
     }
 
-    /// Whether the file merely ends inside a record, as an interrupted write leaves it.
+    /// Whether the only fault is that the file ends inside a record, as after an interrupted write.
     pub const fn is_truncated_tail(&self) -> bool {
         matches!(
             self.fault,

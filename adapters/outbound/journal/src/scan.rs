@@ -1,8 +1,8 @@
-//! Walks a journal front to back through one fixed buffer of 1,024 bytes that is refilled.
+//! Scans a journal sequentially through a fixed 1,024-byte buffer.
 //!
-//! Invariant: a record is handed out only after framing, PDE, integrity (checksum, chain,
-//! contiguity) and schema held, in that order, and no byte at or past the caller's limit is read.
-//! After a refusal the scanner stays where it is and refuses again.
+//! Invariant: a record is returned only after it passes the framing, PDE, integrity (checksum, chain, contiguity) and
+//! schema checks, in that order. No byte at or past the caller's limit is read. After an error the scanner does not
+//! advance, and returns the same error again.
 
 use std::fs::File;
 use std::io;
@@ -27,7 +27,7 @@ pub enum Schemas {
 /// One record that passed every layer. It borrows the reader's buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
-    /// Its place in the journal, from 1.
+    /// The record's position in the journal, from 1.
     pub sequence: Sequence,
     /// File offset of its first byte.
     pub offset: u64,
@@ -39,10 +39,10 @@ pub struct Record<'a> {
     pub payload: &'a [u8],
 }
 
-/// Told now and then how many bytes are done, and of how many.
+/// A progress callback, called periodically with the bytes processed and the total.
 pub(crate) type Watch<'a> = &'a mut dyn FnMut(u64, u64);
 
-/// Bytes at offsets, shared by files and test images.
+/// Positioned reads, implemented by files and test images.
 pub(crate) trait Source {
     /// Reads at most `buffer.len()` bytes; 0 means that the source ends here.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
@@ -71,7 +71,7 @@ pub(crate) struct Scanner<S> {
     schemas: Schemas,
     head: ChainHead,
     buffer: Box<[u8; MAX_RECORD_BYTES]>,
-    // The bytes of the file from the head's end offset on that are in the buffer.
+    // `buffer[start..end]` holds the file's bytes from the head's end offset on.
     start: usize,
     end: usize,
     // Where the record before `start` begins; meaningless after a refill.
@@ -91,7 +91,7 @@ impl<S: Source> Scanner<S> {
         }
     }
 
-    /// Goes on behind `head`, which this source is known to hold.
+    /// Continues after `head`, which must be a valid position in this source.
     pub(crate) fn resume(&mut self, head: ChainHead) {
         self.head = head;
         (self.start, self.end) = (0, 0);
@@ -110,20 +110,20 @@ impl<S: Source> Scanner<S> {
     /// Reads on through `limit` and returns the head reached.
     pub(crate) fn run(&mut self, limit: u64, watch: Watch<'_>) -> Result<ChainHead, ReadError> {
         while self.next(limit)?.is_some() {
-            self.tell(limit, watch);
+            self.report_progress(limit, watch);
         }
         Ok(self.head)
     }
 
-    /// Tells how far the scanner is, every so many records.
-    pub(crate) fn tell(&self, limit: u64, watch: Watch<'_>) {
+    /// Reports progress periodically.
+    pub(crate) fn report_progress(&self, limit: u64, watch: Watch<'_>) {
         const EVERY: u64 = 1 << 14;
         if self.head.records().is_multiple_of(EVERY) {
             watch(self.head.end_offset(), limit);
         }
     }
 
-    /// The next record that ends at or before `limit`; `None` when the head stands there.
+    /// The next record that ends at or before `limit`, or `None` at the limit.
     pub(crate) fn next(&mut self, limit: u64) -> Result<Option<Record<'_>>, ReadError> {
         let offset = self.head.end_offset();
         if offset >= limit {
@@ -179,7 +179,7 @@ impl<S: Source> Scanner<S> {
         }
     }
 
-    /// Moves what is left to the front and reads behind it; `false` when nothing more is there.
+    /// Moves the unread bytes to the front of the buffer and reads more. Returns `false` if there are no more.
     fn refill(&mut self, limit: u64) -> Result<bool, ReadError> {
         self.buffer.copy_within(self.start..self.end, 0);
         self.end -= self.start;

@@ -154,8 +154,7 @@ fn every_byte_changed_to_every_other_value_is_refused() {
             layers[rejection.layer() as usize] += 1;
         }
     }
-    // Each layer above the schema is needed for some of them; none of them gets to the schema, since
-    // the checksum stands before it.
+    // Every layer before the schema catches some mutations. None reaches the schema, because the checksum fails first.
     assert_eq!(layers.iter().sum::<usize>(), image.len() * 255);
     assert!(layers[..3].iter().all(|count| *count > 0), "{layers:?}");
     assert_eq!(layers[3], 0, "{layers:?}");
@@ -182,7 +181,7 @@ fn a_cut_inside_a_record_is_a_truncated_tail_and_between_records_opens_shorter()
 }
 
 #[test]
-fn a_tail_of_zeros_is_no_record() {
+fn rejects_a_tail_of_zeros() {
     let (mut image, ends) = small();
     image.extend_from_slice(&[0; 40]);
     let rejection = rejection(&image);
@@ -221,10 +220,10 @@ fn records_swapped_dropped_repeated_or_spliced_from_elsewhere_are_refused() {
 }
 
 #[test]
-fn a_record_that_is_sealed_over_a_wrong_sequence_is_refused() {
+fn rejects_a_wrong_sequence_with_a_valid_checksum() {
     let (image, ends) = journal(&[payload(1, None), payload(2, None)]);
     let mut forged = image.clone();
-    // The sequence of the second record stands behind its header and two checksums.
+    // The second record's sequence number follows its header and two checksums.
     let sequence_at = ends[0] + 3 + 34 + 34 + 1;
     assert_eq!(forged[sequence_at], 2);
     forged[sequence_at] = 3;
@@ -274,7 +273,7 @@ fn a_sealed_record_of_another_schema_is_refused_by_the_schema_layer() {
 }
 
 #[test]
-fn nothing_past_the_limit_is_looked_at() {
+fn ignores_damage_past_the_limit() {
     let (mut image, ends) = small();
     let limit = ends[1] as u64;
     for byte in &mut image[ends[1]..] {
@@ -292,11 +291,11 @@ fn nothing_past_the_limit_is_looked_at() {
         scanner.next(image.len() as u64),
         Err(ReadError::Rejected(_))
     ));
-    // And it stays there.
+    // The scanner does not advance past the error.
     assert!(scanner.next(image.len() as u64).is_err());
 }
 
-/// Remembers how far it was asked.
+/// Records the highest offset read.
 struct Watched<'a> {
     image: &'a [u8],
     furthest: Cell<u64>,
@@ -311,8 +310,8 @@ impl Source for Watched<'_> {
 }
 
 #[test]
-fn nothing_past_the_limit_is_even_read() {
-    // What lies there may be half of a batch being written, and would go stale in the buffer.
+fn never_reads_past_the_limit() {
+    // Bytes past the limit may belong to a partly written batch, and would go stale in the buffer.
     let (image, ends) = small();
     let watched = Watched {
         image: &image,
@@ -328,7 +327,7 @@ fn nothing_past_the_limit_is_even_read() {
 }
 
 #[test]
-fn a_refusal_says_layer_sequence_and_place() {
+fn error_names_layer_sequence_and_offset() {
     let (image, ends) = small();
     let rejection = rejection(&image[..ends[1] + 5]);
     assert_eq!(

@@ -1,18 +1,16 @@
-//! What the writer asks of the disk: one positioned write and one sync a batch.
+//! The writer's disk interface: one positioned write and one sync per batch.
 //!
-//! Invariant: every call is one attempt. Nothing in this crate repeats a failed or short one, since
-//! after it nobody knows what the disk holds.
+//! Invariant: a failed or short call is never retried, because the disk's contents are unknown afterwards.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::Arc;
 
-/// The writing side of one journal file. Tests put an implementation that fails around
-/// [`FileStorage`].
+/// The write side of one journal file. Tests wrap [`FileStorage`] to inject failures.
 pub trait Storage: Send {
-    /// Writes at a byte offset, once. Returns how many bytes were taken; the writer treats fewer
-    /// than given as a failure, as a full disk reports itself that way first.
+    /// Writes once at a byte offset and returns the number of bytes written. The writer treats a short write as a
+    /// failure, because it is the first sign of a full disk.
     ///
     /// # Errors
     /// MUST report any failure; whether bytes reached the file is then unknown.
@@ -21,18 +19,17 @@ pub trait Storage: Send {
     /// Returns once everything written, and the size needed to read it back, is on the disk.
     ///
     /// # Errors
-    /// MUST report any failure; what the disk holds is then unknown.
+    /// MUST report any failure. The disk's contents are then unknown.
     fn sync_data(&mut self) -> io::Result<()>;
 
-    /// Like [`Storage::sync_data`] for the file with all its metadata, and then for its name. Called at
-    /// open.
+    /// Like [`Storage::sync_data`], but syncs all the file's metadata and then its directory. Called on open.
     ///
     /// # Errors
     /// As for [`Storage::sync_data`].
     fn sync_all(&mut self) -> io::Result<()>;
 }
 
-/// The file itself.
+/// Storage backed by the real file.
 #[derive(Debug)]
 pub struct FileStorage {
     file: Arc<File>,
@@ -47,7 +44,7 @@ impl FileStorage {
 
 impl Storage for FileStorage {
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<usize> {
-        // A file without a name would be gone with this process, acknowledged records and all.
+        // An unlinked file would vanish when this process exits, along with its acknowledged records.
         if self.file.metadata()?.nlink() == 0 {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,

@@ -1,8 +1,8 @@
-//! What threads of a journal share and wait on.
+//! The synchronization primitives that the crate uses.
 //!
-//! Invariant: locks, condition variables, channels and threads of this crate come from here. Built
-//! with `--cfg shuttle` they are those of a scheduler that tries interleavings (`tests/model.rs`).
-//! The claims of files are not: they outlive a tried interleaving, and nothing waits under them.
+//! Invariant: all locks, condition variables, channels and threads are imported from here, so that `--cfg shuttle` can
+//! substitute its model-checking scheduler (`tests/model.rs`). File claims are the exception: they outlive a single
+//! interleaving, and nothing waits while holding their lock.
 
 #[cfg(not(shuttle))]
 pub(crate) use std::{

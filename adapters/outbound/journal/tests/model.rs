@@ -1,10 +1,9 @@
-//! The shipped journal under a scheduler that tries interleavings of its threads.
+//! Model-checks the journal with Shuttle, which explores thread interleavings.
 //!
 //! `RUSTFLAGS="--cfg shuttle" cargo test -p outbound-journal --test model --target-dir target/shuttle`
 //!
-//! Writer, subscriptions, producers and waiting callers run as in the product, on a real file whose
-//! syncs the test answers; only locks, condition variables, channels and threads are the
-//! scheduler's. A failing schedule is printed and can be replayed.
+//! The writer, subscriptions, producers and waiters run the production code on a real file with stubbed syncs. Only
+//! locks, condition variables, channels and threads are replaced. A failing schedule is printed and can be replayed.
 #![cfg(shuttle)]
 #![forbid(unsafe_code)]
 
@@ -56,68 +55,69 @@ impl Storage for Syncs {
     }
 }
 
-/// Notes what it is told and fails where it is to.
+/// Records its calls, and fails at a chosen one.
 struct Witness {
-    told: Mutex<Vec<Told>>,
-    fails_at: Option<Told>,
+    calls: Mutex<Vec<Call>>,
+    fails_at: Option<Call>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Told {
+enum Call {
     Event(u64),
     Online,
 }
 
 impl Witness {
-    fn failing_at(fails_at: Option<Told>) -> Arc<Witness> {
+    fn failing_at(fails_at: Option<Call>) -> Arc<Witness> {
         Arc::new(Witness {
-            told: Mutex::new(Vec::new()),
+            calls: Mutex::new(Vec::new()),
             fails_at,
         })
     }
 
-    fn note(&self, told: Told) -> Result<(), ConsumerError> {
-        if self.fails_at == Some(told) {
+    fn note(&self, calls: Call) -> Result<(), ConsumerError> {
+        if self.fails_at == Some(calls) {
             return Err("it is to fail".into());
         }
-        self.told.lock().expect("unpoisoned").push(told);
+        self.calls.lock().expect("unpoisoned").push(calls);
         Ok(())
     }
 
-    /// How many events it was told of: all of them in order, each once, and online at most once.
+    /// Returns the number of events received. Asserts that they arrived in order, once each, with at most one `online`
+    /// call.
     fn events(&self) -> u64 {
-        let told = self.told.lock().expect("unpoisoned").clone();
-        let (online, events): (Vec<Told>, Vec<Told>) =
-            told.iter().partition(|told| **told == Told::Online);
-        assert!(online.len() <= 1, "{told:?}");
+        let calls = self.calls.lock().expect("unpoisoned").clone();
+        let (online, events): (Vec<Call>, Vec<Call>) =
+            calls.iter().partition(|calls| **calls == Call::Online);
+        assert!(online.len() <= 1, "{calls:?}");
         let count = events.len() as u64;
         assert!(
-            events.into_iter().eq((1..=count).map(Told::Event)),
-            "{told:?}"
+            events.into_iter().eq((1..=count).map(Call::Event)),
+            "{calls:?}"
         );
         count
     }
 
     fn was_online(&self) -> bool {
-        let told = self.told.lock().expect("unpoisoned");
-        told.contains(&Told::Online)
+        let calls = self.calls.lock().expect("unpoisoned");
+        calls.contains(&Call::Online)
     }
 }
 
 impl Consumer for Witness {
     fn apply(&self, sequence: Sequence, _event: &dyn Event) -> Result<(), ConsumerError> {
-        self.note(Told::Event(sequence.value()))
+        self.note(Call::Event(sequence.value()))
     }
 
     fn online(&self) -> Result<(), ConsumerError> {
-        self.note(Told::Online)
+        self.note(Call::Online)
     }
 }
 
-/// Runs a story under many schedules, each on a new journal whose syncs fail after so many.
-fn try_interleavings(syncs: u64, story: impl Fn(&Arc<Journal>) + Send + Sync + 'static) {
+/// Runs a scenario under many schedules, each with a new journal whose first `syncs` syncs succeed.
+fn try_interleavings(syncs: u64, scenario: impl Fn(&Arc<Journal>) + Send + Sync + 'static) {
     let dir = tempdir().expect("a directory");
-    let story = Arc::new(story);
+    let scenario = Arc::new(scenario);
     let files = Arc::new(AtomicU64::new(0));
     let run = {
         let path = dir.path().to_owned();
@@ -132,7 +132,7 @@ fn try_interleavings(syncs: u64, story: impl Fn(&Arc<Journal>) + Send + Sync + '
             let opened =
                 Journal::open_with_storage(&path, facts::registry(), Limits::default(), storage);
             let journal = Arc::new(opened.expect("it opens"));
-            story(&journal);
+            scenario(&journal);
             journal.close();
             std::fs::remove_file(path).expect("removable");
         }
@@ -202,7 +202,7 @@ fn registration_and_cut_over_lose_and_repeat_nothing() {
 }
 
 #[test]
-fn whoever_closes_returns_after_the_writer_and_subscriptions_end_no_sooner() {
+fn close_and_subscriptions_wait_for_the_writer() {
     for by_callback in [false, true] {
         try_interleavings(u64::MAX, move |journal| {
             let subscription = subscribe(journal, &Witness::failing_at(None), u64::MAX);
@@ -234,7 +234,7 @@ fn whoever_closes_returns_after_the_writer_and_subscriptions_end_no_sooner() {
             let heads = [closing(), closing()].map(|closer| closer.join().expect("it ends"));
             let committed = match taken.wait() {
                 AppendOutcome::Committed { sequence } => sequence.value(),
-                // The callback was faster.
+                // The callback closed the journal first.
                 AppendOutcome::Refused(Refusal::Closed) if by_callback => 1,
                 other => panic!("{other:?}"),
             };
@@ -249,7 +249,7 @@ fn whoever_closes_returns_after_the_writer_and_subscriptions_end_no_sooner() {
     }
 }
 
-/// Answers the first records with one of its own, and fails when that is refused.
+/// Appends a record in response to each of the first records, and fails if the append is rejected.
 struct Appending(Arc<Journal>);
 
 impl Consumer for Appending {
@@ -322,8 +322,8 @@ fn a_poisoned_journal_delivers_what_was_committed_and_nothing_else() {
 }
 
 #[test]
-fn a_barrier_learns_of_progress_failure_and_closing() {
-    for fails_at in [Some(Told::Event(2)), Some(Told::Online), None] {
+fn barrier_wakes_on_progress_failure_and_close() {
+    for fails_at in [Some(Call::Event(2)), Some(Call::Online), None] {
         try_interleavings(u64::MAX, move |journal| {
             let witness = Witness::failing_at(fails_at);
             let subscription = subscribe(journal, &witness, u64::MAX);
@@ -336,8 +336,8 @@ fn a_barrier_learns_of_progress_failure_and_closing() {
             if fails_at.is_none() {
                 journal.close();
             }
-            let told = waiting.join().expect("it ends");
-            match told {
+            let calls = waiting.join().expect("it ends");
+            match calls {
                 Err(BarrierError::Degraded { processed_through }) => {
                     assert!(fails_at.is_some());
                     assert_eq!(processed_through, witness.events());
@@ -346,7 +346,7 @@ fn a_barrier_learns_of_progress_failure_and_closing() {
                 Err(BarrierError::Closed { .. }) => assert!(fails_at.is_none()),
                 other => panic!("there are three records: {other:?}"),
             }
-            if fails_at == Some(Told::Online) {
+            if fails_at == Some(Call::Online) {
                 assert!(!witness.was_online());
             }
         });

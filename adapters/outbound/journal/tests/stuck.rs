@@ -1,5 +1,4 @@
-//! One subscriber that is stuck for a million appends, in a process of its own so that its memory can
-//! be looked at.
+//! Blocks one subscriber during a million appends. It is a separate binary so that its memory can be measured.
 //!
 //! Syncs are left out: they take most of an append's time and would hide what a subscriber costs.
 #![forbid(unsafe_code)]
@@ -46,7 +45,7 @@ impl Storage for Unsynced {
     }
 }
 
-/// Stuck in its first event until it is let go, then counts on.
+/// Blocks in its first event until released, then counts events.
 struct Stuck {
     entered: Sender<()>,
     go: Mutex<Receiver<()>>,
@@ -75,9 +74,8 @@ fn open(path: &Path) -> Journal {
     Journal::open_with_storage(path, facts::registry(), limits, storage).expect("it opens")
 }
 
-/// Appends one slice, waits until all of it is committed, and returns the processor time that it took: what
-/// else runs on the machine does not change that, as it does the time on the clock. An append that waited
-/// for a subscriber would not return.
+/// Appends one slice, waits for its commit, and returns the CPU time used, which other load on the machine does not
+/// affect. If an append waited for the subscriber, this would never return.
 fn append(journal: &Journal, record: &NewRecord) -> f64 {
     let begun = processor_time();
     for _ in 1..SLICE {
@@ -94,7 +92,7 @@ fn processor_time() -> f64 {
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
-/// Bytes of this process in memory.
+/// The process's resident memory in bytes.
 #[cfg(target_os = "linux")]
 fn resident() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").expect("readable");
@@ -131,7 +129,7 @@ fn a_stuck_subscriber_changes_neither_append_rate_nor_memory_and_misses_nothing(
     let mut settled = None;
     for slice in 0..APPENDS / SLICE {
         let with = append(&subscribed, &record);
-        // Neighbours are compared, since the processor's speed changes; some are enough.
+        // Compare adjacent slices, because CPU speed varies. A sample is enough.
         if slice % 4 == 0 {
             ratios.push(with / append(&alone, &record));
         }

@@ -1,8 +1,8 @@
-//! Group commit against what the disk allows.
+//! Compares group commit with the disk's raw throughput.
 //!
-//! Three take turns: the journal with 64 async producers, each of which waits for its record; a raw loop
-//! that writes and syncs the very batch sizes of the journal's last turn to a file of its own; and a
-//! raw loop of one record a sync.
+//! Three workloads alternate: the journal with 64 async producers that each await their record, a raw loop that writes
+//! and syncs the batch sizes of the journal's last turn to a separate file, and a raw loop that syncs after every
+//! record.
 
 use std::fs::File;
 use std::io;
@@ -19,13 +19,13 @@ use crate::{Extent, event};
 
 const PRODUCERS: u64 = 64;
 
-/// Notes how large each batch is.
-struct Noted {
+/// Records the size of each batch.
+struct SizeRecorder {
     file: FileStorage,
     sizes: Arc<Mutex<Vec<usize>>>,
 }
 
-impl Storage for Noted {
+impl Storage for SizeRecorder {
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<usize> {
         self.sizes.lock().expect("unpoisoned").push(bytes.len());
         self.file.write_at(bytes, offset)
@@ -40,7 +40,7 @@ impl Storage for Noted {
     }
 }
 
-/// A file that is written and synced without anything around it.
+/// A file that is written and synced directly, without the journal.
 struct Raw {
     file: File,
     end: u64,
@@ -72,7 +72,7 @@ pub(crate) fn measure(folder: &Path, extent: &Extent, figures: &mut Figures) {
         &folder.join("group"),
         facts::registry(),
         Limits::default(),
-        |file| Box::new(Noted { file, sizes: noted }),
+        |file| Box::new(SizeRecorder { file, sizes: noted }),
     );
     let journal = Arc::new(journal.expect("it opens"));
     let mut replayed = Raw::create(&folder.join("raw"));

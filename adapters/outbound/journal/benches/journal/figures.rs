@@ -1,6 +1,4 @@
-//! The figures of a run, as lines and as JSON.
-//!
-//! Invariant: a ratio names what it is a ratio to.
+//! A run's results, as text and as JSON. Every ratio names its baseline.
 
 use std::path::Path;
 
@@ -36,7 +34,6 @@ impl Figures {
     }
 }
 
-/// The value in the middle.
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values[values.len() / 2]

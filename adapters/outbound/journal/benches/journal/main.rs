@@ -1,8 +1,8 @@
-//! Group commit beside a raw loop and beside one record a sync, and how fast a journal is validated and
-//! replayed. `cargo xtask bench journal` runs it; figures go to `target/bench/journal.json`.
+//! Benchmarks group commit, validation and replay. Run it with `cargo xtask bench journal`; the results go to
+//! `target/bench/journal.json`.
 //!
-//! Invariant: what is compared runs in turns of a fraction of a second on the same disk, since a disk's
-//! syncs take twice as long from one minute to the next; ratios are medians over neighbouring turns.
+//! Sync latency can double from one minute to the next, so the compared workloads alternate on the same disk in turns
+//! of under a second. Ratios are medians over adjacent turns.
 #![forbid(unsafe_code)]
 
 mod commit;
@@ -16,15 +16,15 @@ use std::path::Path;
 use std::time::Duration;
 use uuid::Uuid;
 
-/// How much is measured.
+/// The size of a run.
 struct Extent {
-    /// Turns of each of the three that are compared.
+    /// Turns for each of the three workloads.
     turns: usize,
     /// How long a turn takes.
     turn: Duration,
     /// Records of the journal that is validated and replayed.
     records: u64,
-    /// How often it is.
+    /// How many times that journal is validated and replayed.
     readings: usize,
 }
 
@@ -35,7 +35,7 @@ const WHOLE: Extent = Extent {
     readings: 9,
 };
 
-/// Shows that the benchmark works, and nothing else.
+/// A smoke test. Its figures are meaningless.
 const QUICK: Extent = Extent {
     turns: 3,
     turn: Duration::from_millis(20),
@@ -45,20 +45,20 @@ const QUICK: Extent = Extent {
 
 fn main() {
     // Cargo adds `--bench`.
-    let said = |option| std::env::args().any(|argument| argument == option);
-    let quick = said("--quick");
+    let has_flag = |option| std::env::args().any(|argument| argument == option);
+    let quick = has_flag("--quick");
     let extent = if quick { QUICK } else { WHOLE };
-    // A folder for temporary files may lie in memory, where a sync is nothing.
+    // The temporary directory may be a tmpfs, where a sync does nothing.
     let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target/bench");
     std::fs::create_dir_all(&target).expect("a folder for the figures");
     let folder = tempfile::tempdir_in(&target).expect("a folder");
 
     let mut figures = Figures::default();
-    // Halves, for whoever works on one of them.
-    if !said("--reading-alone") {
+    // Either half can be run alone.
+    if !has_flag("--reading-alone") {
         commit::measure(folder.path(), &extent, &mut figures);
     }
-    if !said("--commit-alone") {
+    if !has_flag("--commit-alone") {
         read::measure(folder.path(), &extent, &mut figures);
     }
     figures.write(&target.join("journal.json"));

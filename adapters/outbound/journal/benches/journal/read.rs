@@ -12,7 +12,7 @@ use outbound_journal::{Consumer, Event, Journal, Limits, SubscribeOptions, facts
 use crate::figures::{Figures, median};
 use crate::{Extent, event};
 
-/// Counts what it is given.
+/// Counts the events it receives.
 #[derive(Default)]
 struct Counting(AtomicU64);
 
@@ -63,7 +63,7 @@ pub(crate) fn measure(folder: &Path, extent: &Extent, figures: &mut Figures) {
 /// Appends without waiting for each record, as many at once as the queue takes.
 fn fill(path: &Path, records: u64) {
     let journal = open(path);
-    // Fewer than may wait for the writer.
+    // Below the append queue's limit.
     let at_once = 8_000;
     let mut number = 0;
     while number < records {
@@ -72,7 +72,7 @@ fn fill(path: &Path, records: u64) {
             .map(|number| journal.append_event(&event(number)))
             .collect();
         for append in appends {
-            // The count at the end says that all were committed.
+            // The final count verifies that every append was committed.
             _ = append.wait();
         }
         number = until;

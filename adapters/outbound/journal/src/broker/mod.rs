@@ -1,10 +1,10 @@
-//! The journal as embedded broker: its file, and with the feature `broker` the relay's way into it.
+//! The embedded broker: its file format and, with the `broker` feature, the relay's publisher.
 //!
-//! A broker's file holds one event, [`EnvelopePublished`] version 1. A consumer reads it as any journal, and
-//! each record by [`EnvelopePublished::read`]. What the headers `id`, `contract-id` and `payload-version` say
-//! elsewhere is in the envelope; `tracestate` is not carried.
+//! A broker file holds one event type, [`EnvelopePublished`] version 1. Consumers read it like any journal and decode
+//! each record with [`EnvelopePublished::read`]. The values that other brokers carry in the `id`, `contract-id` and
+//! `payload-version` headers are in the envelope. `tracestate` is not stored.
 //!
-//! Invariant: the exact envelope bytes come back out as they went in.
+//! Invariant: envelopes are read back byte for byte.
 
 #[cfg(feature = "broker")]
 mod publisher;

@@ -1,7 +1,7 @@
-//! Publishing to a journal: one partition, where an event is acknowledged when its record is synced.
+//! Publishes to a journal, which acts as one partition. An event is acknowledged once its record is synced.
 //!
-//! Invariant: a window is appended whole up to its first event that does not fit, and a journal that failed
-//! once takes nothing more. So what is acknowledged is always the beginning.
+//! Invariant: the acknowledged events are always a prefix of the batch. A batch is appended up to its first oversized
+//! event, and a journal that has failed accepts no more records.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,13 +22,13 @@ use super::registry;
 use crate::facts::Occurrence;
 use crate::{AppendOutcome, Journal, Limits, OpenError};
 
-/// How long a disk may take for a window.
+/// The timeout for writing and syncing a batch.
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// Publishes to a journal. An event's offset is the number of its record.
 pub struct JournalBroker {
     journal: Arc<Journal>,
-    /// The last window, when it was handed over whole.
+    /// The ID of the last batch, if all its events were appended.
     whole: Mutex<Option<[u8; 16]>>,
 }
 
@@ -38,7 +38,7 @@ impl JournalBroker {
     /// # Errors
     /// As for [`Journal::open`].
     pub fn open(path: &Path) -> Result<Self, OpenError> {
-        // The relay bounds what is under way; a record refused for a full queue would leave a gap.
+        // The relay already bounds in-flight events, and a record rejected for a full queue would leave a gap.
         let limits = Limits {
             max_queued_records: usize::MAX,
             ..Limits::default()
@@ -69,7 +69,7 @@ impl JournalBroker {
 impl Broker for JournalBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let since = Instant::now();
-        // Held until everything is appended: the order of the calls is that of the records.
+        // Held until the whole batch is appended, so that records are in call order.
         let mut whole = self.whole.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut appends, mut end) = (Vec::new(), BatchOutcome::Complete);
         if batch.follows.is_some() && batch.follows != *whole {
@@ -183,7 +183,7 @@ fn closed(certainty: Certainty, reason: &str) -> Failure {
     )
 }
 
-/// For people who read the journal; nothing is decided by it.
+/// The record's timestamp, which is informational only.
 #[expect(clippy::disallowed_methods, reason = "a remark in the record")]
 fn now() -> OccurredAt {
     let since = SystemTime::now()
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_disk_acknowledges_nothing_more() {
+    fn acknowledges_nothing_after_a_disk_failure() {
         let folder = tempfile::tempdir().expect("a folder");
         let (file, limits) = (folder.path().join("j"), Limits::default());
         let journal = Journal::open_with_storage(&file, registry(), limits, |file| {

@@ -7,8 +7,8 @@
 //! 7 envelope             BYTES, the exact document
 //! ```
 //!
-//! Invariant: exactly these seven values, and an envelope of at most [`MAX_ENVELOPE_BYTES`] fits a
-//! record whatever the other values and the sequence are.
+//! Invariant: the payload has exactly these seven values. An envelope of up to [`MAX_ENVELOPE_BYTES`] fits in a record
+//! regardless of the other values and the sequence number.
 
 use std::fmt;
 
@@ -27,10 +27,9 @@ const TRACEPARENT_BYTES: usize = 55;
 
 /// Largest envelope that a broker's record holds: 811 bytes.
 ///
-/// It is what 1,024 bytes leave beside the record's six fields, the other values of the payload and
-/// the length bytes, each at its widest: the last sequence there is, the furthest instant, and a
-/// traceparent. Nearer the start of a file, or without a traceparent, more would fit; a bound that
-/// depends on neither is the one to hold contracts to.
+/// This is 1,024 bytes minus the worst-case size of the record's six fields, the payload's other values and the length
+/// bytes. The worst case has the highest sequence number, the most distant timestamp and a traceparent. Other records
+/// have more room, but contracts are checked against a bound that always holds.
 pub const MAX_ENVELOPE_BYTES: usize = {
     let mut envelope = 0;
     while widest_record(envelope + 1) <= MAX_RECORD_BYTES {
@@ -39,9 +38,9 @@ pub const MAX_ENVELOPE_BYTES: usize = {
     envelope
 };
 
-/// Bytes of the widest record around an envelope.
+/// The worst-case record size for an envelope of this length.
 const fn widest_record(envelope: usize) -> usize {
-    // Stored bodies: seconds reach further into the past than into the future.
+    // The earliest timestamp has a larger magnitude than the latest.
     let seconds = code::int_len(31_557_014_167_219_200 - 1);
     let nanos = code::int_len(999_999_999);
     let nulls = 2;
@@ -54,7 +53,7 @@ const fn widest_record(envelope: usize) -> usize {
 /// One published envelope.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EnvelopePublished {
-    /// When it was published; neither a note nor a correlation, which are in the envelope.
+    /// The publication time. The note and correlation ID are unset, because the envelope carries them.
     pub occurrence: Occurrence,
     /// The partition key; its text is the digest's 64 hexadecimal characters.
     pub partition_key: Sha256Digest,

@@ -1,4 +1,4 @@
-//! The broker's one schema and its bound.
+//! Tests the broker's record schema and size limit.
 
 use super::*;
 use crate::broker::registry;
@@ -28,7 +28,7 @@ fn the_largest_envelope_fits_the_widest_record_and_one_byte_more_does_not() {
 }
 
 #[test]
-fn what_is_written_is_read_back_and_shown_as_one_line() {
+fn round_trips_and_prints_on_one_line() {
     let mut event = widest(3);
     let read = |event: &EnvelopePublished| {
         let record = registry().record_of(event).expect("canonical");

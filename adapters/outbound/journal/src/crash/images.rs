@@ -1,12 +1,12 @@
-//! What a disk may hold of a file after the power went while one batch was not synced.
+//! The possible disk contents after a power loss with one unsynced batch.
 //!
-//! Sectors are written whole or not at all, in any order. What was not written reads as zeros, since
-//! the file only grows; the sector in which the batch begins keeps what was synced of it.
+//! Sectors are written atomically, in any order. Unwritten sectors read as zeros, because the file only grows. The
+//! sector in which the batch begins keeps its previously synced bytes.
 
 use super::recording::Batch;
 
 const SECTOR: usize = 512;
-/// Up to so many unsynced sectors every subset is looked at.
+/// Up to this many unsynced sectors, every subset is tested.
 const ALL_SUBSETS: usize = 12;
 const SAMPLES: u64 = 10_000;
 
@@ -15,8 +15,8 @@ pub(super) fn sectors(batch: &Batch) -> usize {
     batch.end.div_ceil(SECTOR) - batch.durable / SECTOR
 }
 
-/// Calls back with every image that is to be looked at.
-pub(super) fn each(written: &[u8], batch: &Batch, mut look: impl FnMut(&str, &[u8])) {
+/// Calls `visit` with each disk image to test.
+pub(super) fn each(written: &[u8], batch: &Batch, mut visit: impl FnMut(&str, &[u8])) {
     let cache = &written[..batch.end];
     let first = batch.durable / SECTOR;
     let sectors = sectors(batch);
@@ -30,12 +30,11 @@ pub(super) fn each(written: &[u8], batch: &Batch, mut look: impl FnMut(&str, &[u
             image[from..to].copy_from_slice(&cache[from..to]);
             reached = to;
         }
-        look(name, &image);
-        // The size may have stayed behind, up to the last sector that was written, or have been
-        // rounded up.
-        look(name, &image[..reached]);
+        visit(name, &image);
+        // The file size may lag, down to the last written sector, or may have been rounded up.
+        visit(name, &image[..reached]);
         image.resize(batch.end.next_multiple_of(4_096), 0);
-        look(name, &image);
+        visit(name, &image);
     };
     if sectors <= ALL_SUBSETS {
         for subset in 0_u32..1 << sectors {
@@ -43,9 +42,9 @@ pub(super) fn each(written: &[u8], batch: &Batch, mut look: impl FnMut(&str, &[u
                 subset & (1 << sector) != 0
             });
         }
-        // Sizes that no sector explains.
+        // File sizes that are not on a sector boundary.
         for length in batch.durable..=batch.end {
-            look(&format!("cut at {length}"), &cache[..length]);
+            visit(&format!("cut at {length}"), &cache[..length]);
         }
     } else {
         for length in 0..=sectors {

@@ -1,12 +1,11 @@
-//! Simulated loss of power, and of syncs: what every possible disk image opens as.
+//! Simulates power loss and failed syncs, and opens every disk image that could result.
 //!
-//! The writes and syncs are those of the real writer ([`recording`]); from them follow the image in the
-//! page cache and the images that a disk may hold ([`images`]); what judges them is what opens a journal
-//! and what exports one.
+//! [`recording`] captures the real writer's writes and syncs. [`images`] derives the possible disk contents from them.
+//! Each image then goes through the production code for opening and exporting a journal.
 //!
-//! Invariant, for each image: it opens with every acknowledged record, followed by whole records of the
-//! one unacknowledged batch; or it is refused by the layer that can see the damage, at the first damaged
-//! record, and the export still holds every acknowledged one.
+//! Invariant: an image either opens with every acknowledged record, followed only by whole records of the one
+//! unacknowledged batch, or is rejected at the first damaged record by the layer that can detect the damage. In the
+//! second case the export still contains every acknowledged record.
 
 mod images;
 mod recording;
@@ -32,9 +31,9 @@ impl Source for Image<'_> {
     }
 }
 
-/// How often each end was seen, so that no case is believed that never came up.
+/// Counts each outcome, so that a test can assert that every case occurred.
 #[derive(Debug, Default)]
-struct Seen {
+struct OutcomeCounts {
     opened: usize,
     torn: usize,
     framing: usize,
@@ -42,7 +41,7 @@ struct Seen {
     durability: usize,
 }
 
-/// Opens what the page cache shows over what the disk holds; without one there are no direct reads.
+/// Opens a journal from its page cache and disk contents. `disk` is `None` if direct reads are unsupported.
 fn open(cache: &[u8], disk: Option<&[u8]>) -> Result<(u64, ReadBack), Rejection> {
     let disk = disk.map(Image);
     let opened = history::check(
@@ -74,8 +73,8 @@ fn exported(cache: &[u8]) -> (Vec<u8>, u64) {
     (copy, head.records())
 }
 
-/// A disk after its power went: the page cache is read from it anew.
-fn after_power_loss(written: &Recording, batch: &Batch, image: &[u8], seen: &mut Seen) {
+/// Checks a disk image after a power loss, when the page cache is reloaded from the disk.
+fn after_power_loss(written: &Recording, batch: &Batch, image: &[u8], seen: &mut OutcomeCounts) {
     let truth = &written.bytes[..batch.end];
     let same = history::common_prefix(truth, image);
     let whole = written.ends.iter().take_while(|end| **end <= same).count();
@@ -110,8 +109,7 @@ fn after_power_loss(written: &Recording, batch: &Batch, image: &[u8], seen: &mut
     }
 }
 
-/// The layer that must refuse a damaged record which begins here, told by its header alone; `None` when
-/// the frame holds and only what is inside can show the damage.
+/// The layer that must reject this damaged record, judging by its header. `None` if the frame is intact.
 fn expected_layer(record: &[u8]) -> Option<Layer> {
     let framed = match *record {
         [0x91, low, high, ..] => 3 + usize::from(u16::from_le_bytes([low, high])),
@@ -120,9 +118,9 @@ fn expected_layer(record: &[u8]) -> Option<Layer> {
     (framed > record.len() || framed > crate::MAX_RECORD_BYTES).then_some(Layer::Framing)
 }
 
-/// A sync that failed while the machine went on: the page cache shows the whole batch and calls it
-/// clean, and the next sync succeeds without writing anything.
-fn after_failed_sync(written: &Recording, batch: &Batch, disk: &[u8], seen: &mut Seen) {
+/// Checks a disk image after a failed sync without a reboot. The page cache holds the whole batch and marks it clean,
+/// so the next sync succeeds without writing.
+fn after_failed_sync(written: &Recording, batch: &Batch, disk: &[u8], seen: &mut OutcomeCounts) {
     let cache = &written.bytes[..batch.end];
     let length = cache.len() as u64;
     match history::compare(&Image(cache), &Image(disk), length) {
@@ -140,11 +138,11 @@ fn after_failed_sync(written: &Recording, batch: &Batch, disk: &[u8], seen: &mut
 }
 
 /// Every image of every batch of one writer whose last sync fails.
-fn every_image(written: &Recording) -> Seen {
-    let mut seen = Seen::default();
+fn every_image(written: &Recording) -> OutcomeCounts {
+    let mut seen = OutcomeCounts::default();
     for batch in &written.batches {
         if !batch.synced {
-            // The same page cache lies over each disk below: valid, and with every acknowledged record.
+            // Every disk image below has this page cache, which is valid and holds every acknowledged record.
             let (_, records) = exported(&written.bytes[..batch.end]);
             assert_eq!(records, written.ends.len() as u64);
         }
@@ -159,7 +157,7 @@ fn every_image(written: &Recording) -> Seen {
     seen
 }
 
-/// Says which image a failed assertion is about.
+/// Names the image when an assertion fails.
 struct Context<'a>(&'a str);
 
 impl Drop for Context<'_> {
@@ -170,38 +168,38 @@ impl Drop for Context<'_> {
     }
 }
 
-fn assert_every_end_was_seen(seen: &Seen) {
+fn assert_every_outcome_occurred(seen: &OutcomeCounts) {
     assert!(seen.opened > 0 && seen.torn > 0, "{seen:?}");
     assert!(seen.framing > 0 && seen.inside > 0, "{seen:?}");
     assert!(seen.durability > 0, "{seen:?}");
 }
 
 #[test]
-fn every_subset_of_twelve_unsynced_sectors_opens_or_is_refused_rightly() {
+fn recovers_or_rejects_every_subset_of_twelve_unsynced_sectors() {
     let written = record_writer(&[(2, 20), (3, 300), (13, 340)]);
     assert_eq!(images::sectors(&written.batches[2]), 12);
-    assert_every_end_was_seen(&every_image(&written));
+    assert_every_outcome_occurred(&every_image(&written));
 }
 
 #[test]
-fn prefixes_holes_and_samples_of_many_unsynced_sectors_do_so_too() {
+fn recovers_or_rejects_prefixes_holes_and_samples_of_a_large_batch() {
     let written = record_writer(&[(1, 20), (40, 340)]);
     assert!(images::sectors(&written.batches[1]) > 30);
-    assert_every_end_was_seen(&every_image(&written));
+    assert_every_outcome_occurred(&every_image(&written));
 }
 
-/// Where the check is missing, what it is for happens: the batch is shown and may be lost.
+/// Without the read-back check, the batch becomes visible although it may be lost.
 #[test]
-fn without_direct_reads_a_failed_sync_goes_unseen_and_the_journal_says_that_it_did_not_look() {
+fn reports_read_back_as_unavailable_without_direct_reads() {
     let written = record_writer(&[(4, 120), (4, 120)]);
     let records = written.ends.len() as u64;
     let opened = open(&written.bytes, None).expect("the page cache is valid");
     assert_eq!(opened, (records, ReadBack::Unavailable));
 }
 
-/// Only what one batch can be is read back, and no writer writes more.
+/// The read-back covers the largest batch that a writer can write.
 #[test]
-fn a_difference_is_found_from_the_first_byte_of_the_largest_batch_on() {
+fn detects_a_difference_at_the_first_byte_of_the_largest_batch() {
     let written = record_writer(&[(100, 900), (1_040, 900)]);
     let failed = written.batches.last().expect("a batch");
     assert!(failed.end - failed.durable > 1_000_000, "nearly a mebibyte");

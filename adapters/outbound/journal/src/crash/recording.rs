@@ -1,7 +1,7 @@
-//! What the writer really does, taken down: its writes and syncs, in order, against a disk in memory.
+//! Records the real writer's writes and syncs, in order, against an in-memory disk.
 //!
-//! The writer runs to its end on the calling thread. Its first batch waits for it and each sync brings
-//! the next one, so that every byte and every order are the same each time.
+//! The writer runs to completion on the calling thread. The first batch is queued in advance and each sync queues the
+//! next, so the recording is deterministic.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -12,16 +12,16 @@ use tempfile::tempdir;
 use crate::append::{AppendOutcome, NewRecord, Ticket};
 use crate::claim::Claim;
 use crate::limits::Limits;
+use crate::opened_file::{Access, OpenedFile};
 use crate::pde::Integer;
-use crate::place::{Access, Place};
 use crate::published::Published;
 use crate::record::{EventType, EventVersion, Payload};
 use crate::storage::Storage;
 use crate::writer::{Pending, Queue, Writer};
 
-/// One batch that was written, and what was known when it was.
+/// One written batch, and the journal's state at the time.
 pub(super) struct Batch {
-    /// Everything that was synced before: the whole file.
+    /// The file's length before the batch, all of it synced.
     pub(super) durable: usize,
     /// Where the batch ends.
     pub(super) end: usize,
@@ -31,7 +31,7 @@ pub(super) struct Batch {
     pub(super) synced: bool,
 }
 
-/// A writer's whole life.
+/// Everything that one writer wrote.
 pub(super) struct Recording {
     /// Every byte written, in file order.
     pub(super) bytes: Vec<u8>,
@@ -115,12 +115,12 @@ impl Storage for Recorder {
     }
 }
 
-/// A record with so many bytes of filler.
+/// A record with `filler` bytes of padding.
 fn record(number: usize, filler: usize) -> NewRecord {
     let payload = Payload::encode(|values| {
         values
             .integer(Some(Integer::from(number as u64)))
-            // Without zeros, so that a hole is never what was written there.
+            // Non-zero, so that an unwritten sector always differs from the data.
             .bytes(Some(&vec![0x5a; filler]));
     });
     NewRecord {
@@ -130,12 +130,17 @@ fn record(number: usize, filler: usize) -> NewRecord {
     }
 }
 
-/// Appends batches of so many records with so much filler; the last batch's sync reports a failure.
+/// Appends batches, each given as (record count, padding bytes). The last batch's sync fails.
 pub(super) fn record_writer(batches: &[(usize, usize)]) -> Recording {
     let folder = tempdir().expect("a folder");
     let path = folder.path().join("claimed");
-    let place = Place::open(&path, Access::Write).expect("a file to claim");
-    let claim = Claim::take(&path, place.location.identity, Arc::new(place.file)).expect("free");
+    let opened_file = OpenedFile::open(&path, Access::Write).expect("a file to claim");
+    let claim = Claim::take(
+        &path,
+        opened_file.location.identity,
+        Arc::new(opened_file.file),
+    )
+    .expect("free");
 
     let queue = Arc::new(Queue::new(Limits::default()));
     let published = Arc::new(Published::new(ChainHead::EMPTY));

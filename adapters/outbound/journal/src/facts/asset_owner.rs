@@ -7,7 +7,7 @@
 //! 7 name                 UTF-8
 //! ```
 //!
-//! Invariant: exactly these seven values, and an owner's type by its name, never by a number.
+//! Invariant: the payload has exactly these seven values, and the owner type is stored by name, not by number.
 
 use domain_core::instant::OccurredAt;
 use uuid::Uuid;
@@ -22,11 +22,11 @@ static EVENT_TYPE: EventType = EventType::literal("AssetOwnerRegistered");
 /// A person was registered as an owner of assets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AssetOwnerRegistered {
-    /// When, and what is remarked of it.
+    /// The timestamp, note and correlation ID.
     pub occurrence: Occurrence,
     /// The owner's identity.
     pub asset_owner_id: Uuid,
-    /// What kind of person the owner is.
+    /// Whether the owner is a natural or a legal person.
     pub asset_owner_type: AssetOwnerType,
     /// The owner's name.
     pub name: String,
@@ -46,7 +46,7 @@ pub enum AssetOwnerType {
 pub struct AssetOwnerRegisteredV1;
 
 impl AssetOwnerType {
-    /// The name that stands in files.
+    /// The name stored in the file.
     pub const fn name(self) -> &'static str {
         match self {
             AssetOwnerType::NaturalPerson => "NATURAL_PERSON",

@@ -5,11 +5,10 @@
 //! 5 target version       integer, from 1
 //! ```
 //!
-//! A journal begins in format 1 and no header says so. The change is an ordinary event of the same
-//! envelope and chain.
+//! A journal has no file header and implicitly starts in format 1. A format change is an ordinary record in the chain.
 //!
-//! Invariant: a target other than [`SUPPORTED_FORMAT`] is refused, before it is appended and in
-//! history, so that no record is ever read in a format that it was not written in.
+//! Invariant: a target other than [`SUPPORTED_FORMAT`] is rejected both on append and on read, so no record is read in
+//! the wrong format.
 
 use std::num::NonZeroU64;
 
@@ -26,10 +25,10 @@ static EVENT_TYPE: EventType = EventType::literal("JournalFormatVersionChanged")
 /// The one journal format that this build writes and reads.
 pub const SUPPORTED_FORMAT: NonZeroU64 = NonZeroU64::MIN;
 
-/// The journal goes on in this format.
+/// Marks a change of the journal format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournalFormatVersionChanged {
-    /// When, and what is remarked of it.
+    /// The timestamp, note and correlation ID.
     pub occurrence: Occurrence,
     /// The format of the records that follow.
     pub target: NonZeroU64,

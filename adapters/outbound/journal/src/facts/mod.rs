@@ -7,8 +7,8 @@
 //!
 //! The first four values of each are the event's [`Occurrence`].
 //!
-//! Invariant: what stands in files is pinned by `golden/facts.journal`, which a script beside it
-//! writes on its own. A payload that must change gets a next version and a codec beside the old one.
+//! Invariant: the stored format is pinned by `golden/facts.journal`, which an independent script generates. To change a
+//! payload, add a version and a codec, and keep the old codec.
 
 mod asset_owner;
 mod format;

@@ -1,4 +1,4 @@
-//! What every fact says of itself.
+//! The metadata common to all facts.
 //!
 //! ```text
 //! 1 occurredAt seconds   integer, −31557014167219200..=31556889864403199
@@ -15,12 +15,12 @@ use uuid::Uuid;
 use crate::pde::{Encoder, Integer};
 use crate::schema::{Error, Fields};
 
-/// When a fact happened, and what is remarked of it.
+/// A fact's timestamp, note and correlation ID.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Occurrence {
     /// The domain's own time. It does not order the journal.
     pub occurred_at: OccurredAt,
-    /// A remark for people.
+    /// A free-text note.
     pub note: Option<String>,
     /// Groups the independently meaningful facts of one workflow.
     pub correlation_id: Option<Uuid>,

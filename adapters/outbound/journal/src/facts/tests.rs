@@ -1,4 +1,4 @@
-//! Each value of each fact, altered on its own.
+//! Alters one payload value at a time and checks the validation result.
 
 use super::*;
 use crate::pde::{Ascii, Encoder, Integer};
@@ -44,7 +44,7 @@ fn refused(result: Result<(), Error>) -> &'static str {
 }
 
 #[test]
-fn the_common_values_are_held_to_their_ranges() {
+fn validates_the_ranges_of_common_values() {
     for event in [OWNER, FORMAT] {
         assert_eq!(altered(event, 9, |_| ()), Ok(()), "unaltered");
         for seconds in [-31_557_014_167_219_200, 31_556_889_864_403_199] {
@@ -57,7 +57,7 @@ fn the_common_values_are_held_to_their_ranges() {
         for nanos in [-1, 1_000_000_000, i64::MAX] {
             assert_eq!(refused(altered(event, 2, number(nanos))), "occurredAt");
         }
-        // A null is that of its value's own type.
+        // A null must have its field's type.
         assert_eq!(refused(altered(event, 3, |e| _ = e.ascii(None))), "note");
         assert_eq!(refused(altered(event, 3, |e| _ = e.bytes(None))), "note");
         let id = |bytes: &'static [u8]| altered(event, 4, move |e| _ = e.bytes(Some(bytes)));
@@ -73,7 +73,7 @@ fn the_common_values_are_held_to_their_ranges() {
 }
 
 #[test]
-fn an_owner_has_an_identity_a_known_type_by_name_and_a_name() {
+fn validates_the_owner_id_type_and_name() {
     let id = |value: Option<&'static [u8]>| altered(OWNER, 5, move |e| _ = e.bytes(value));
     for wrong in [id(None), id(Some(&[0; 15])), id(Some(&[0; 17]))] {
         assert_eq!(refused(wrong), "assetOwnerId");

@@ -16,12 +16,12 @@ impl Encoder {
         Encoder::default()
     }
 
-    /// Writes behind what is there.
+    /// Creates an encoder that appends to `bytes`.
     pub(crate) fn behind(bytes: Vec<u8>) -> Encoder {
         Encoder { bytes }
     }
 
-    /// What was written so far.
+    /// The bytes encoded so far.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -31,7 +31,7 @@ impl Encoder {
         self.bytes
     }
 
-    /// Writes a truth value or its null.
+    /// Writes a boolean or its null.
     pub fn boolean(&mut self, value: Option<bool>) -> &mut Encoder {
         self.bytes.push(match value {
             None => code::BOOL_NULL,
@@ -117,8 +117,8 @@ impl Encoder {
         self
     }
 
-    /// Writes any value. An object's body is copied as it is: a [`Reader`](super::Reader) has
-    /// bounded it, and [`check`](super::check) vouches for what is inside.
+    /// Writes any value. An object's body is copied unchanged: a [`Reader`](super::Reader) has checked its bounds, and
+    /// [`check`](super::check) validates its contents.
     pub fn value(&mut self, value: Value<'_>) -> &mut Encoder {
         match value {
             Value::Bool(value) => self.boolean(value),

@@ -8,10 +8,9 @@
 //! occur. The one width that is not minimal, the two length bytes of a record's own header, belongs
 //! to the framing layer.
 //!
-//! Invariant: [`Encoder`] and [`Reader`] are inverse. What one writes the other reads as the same
-//! value, and what the reader accepts the encoder writes back byte for byte. A float keeps its width
-//! and its bits (their width is part of the value), and the body of a UTC value is carried, not
-//! interpreted: both may stand in a payload, and a schema says what they mean.
+//! Invariant: [`Encoder`] and [`Reader`] are inverses. Every encoded value decodes to itself, and every accepted input
+//! re-encodes byte for byte. A float keeps its width and its bits, and the body of a UTC value is not interpreted. Both
+//! may appear in a payload, whose schema defines their meaning.
 
 pub(crate) mod code;
 mod encode;
@@ -22,7 +21,7 @@ pub use read::{Error, ErrorKind, MAX_DEPTH, Reader, check};
 
 pub(crate) use read::{check_inside, check_nested};
 
-/// One value as it stands in encoded bytes. `None` is the typed null of its kind.
+/// One decoded value. `None` is the null of its type.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Value<'a> {
     /// Codes 0 to 2.

@@ -1,7 +1,7 @@
-//! Reads values strictly: whatever the encoder would not have written is refused.
+//! A strict decoder, which rejects any input that the encoder could not have produced.
 //!
-//! Invariant: no input makes the reader panic, allocate or look past the slice it was given, and
-//! work is linear in the slice. Errors carry a position, never content.
+//! Invariant: no input makes the reader panic, allocate or read outside its slice, and the work is linear in the
+//! slice's length. Errors carry a position, never content.
 
 use super::{Ascii, Float, Integer, Object, Utc, Value, code};
 
@@ -15,11 +15,11 @@ pub const MAX_DEPTH: usize = 32;
 pub struct Error {
     /// Offset of the offending value from where the outermost reader began.
     pub at: usize,
-    /// What is wrong with it.
+    /// The rule that the value violates.
     pub kind: ErrorKind,
 }
 
-/// What a value breaks.
+/// The ways in which a value can be invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ErrorKind {
     /// The value needs more bytes than there are.
@@ -34,7 +34,7 @@ pub enum ErrorKind {
     /// ASCII text with a byte above 127.
     #[error("text is not valid ASCII")]
     NotAscii,
-    /// UTF-8 text that is not.
+    /// Text that is not valid UTF-8.
     #[error("text is not valid UTF-8")]
     NotUtf8,
     /// Objects nested deeper than [`MAX_DEPTH`].
@@ -45,7 +45,7 @@ pub enum ErrorKind {
     LeftOver,
 }
 
-/// Takes values off a slice, front to back.
+/// Reads values sequentially from a slice.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     input: &'a [u8],
@@ -77,10 +77,10 @@ impl<'a> Reader<'a> {
         self.position
     }
 
-    /// Reads the next value. The inside of an object is bounded but not yet looked at.
+    /// Reads the next value. An object's bounds are checked, but not its contents.
     ///
     /// # Errors
-    /// [`Error`] at the value's first byte. The reader does not move then.
+    /// [`Error`] at the value's first byte. The reader does not advance.
     #[inline]
     pub fn value(&mut self) -> Result<Value<'a>, Error> {
         let start = self.position;
@@ -223,7 +223,7 @@ pub(crate) fn check_nested(outermost: Reader<'_>) -> Result<(), Error> {
     check_values(outermost, 0)
 }
 
-/// Checks what is inside an outermost value that is an object.
+/// Validates the contents of a top-level object.
 pub(crate) fn check_inside(object: Object<'_>) -> Result<(), Error> {
     check_values(object.values(), 1)
 }

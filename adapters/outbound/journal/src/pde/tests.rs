@@ -323,7 +323,7 @@ proptest! {
         let mut encoder = Encoder::new();
         write(&mut encoder, &tree);
         let bytes = encoder.into_bytes();
-        check(&bytes).expect("what the encoder writes is canonical");
+        check(&bytes).expect("the encoder's output is canonical");
 
         let mut back = read(Reader::new(&bytes)).expect("and readable");
         prop_assert_eq!(back.len(), 1);
@@ -336,7 +336,7 @@ proptest! {
     }
 
     #[test]
-    fn whatever_is_accepted_is_written_back_byte_for_byte(
+    fn accepted_input_reencodes_byte_for_byte(
         bytes in proptest::collection::vec(prop_oneof![0..=24_u8, 48..=52_u8, 90..=107_u8, 143..=146_u8], 0..40)
     ) {
         if check(&bytes).is_ok() {
@@ -347,7 +347,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_the_reader_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
+    fn arbitrary_input_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
         if let Err(error) = check(&bytes) {
             prop_assert!(error.at < bytes.len());
         }

@@ -1,7 +1,6 @@
-//! Writes one record behind a chain head.
+//! Encodes the record that follows a chain head.
 //!
-//! Invariant: fields 2 to 6 are encoded once, where they will stand; the hash covers those very
-//! bytes and only then fills field 1.
+//! Invariant: fields 2 to 6 are encoded once, in place. Field 1 is then filled with the hash of exactly those bytes.
 
 use std::mem;
 
@@ -16,11 +15,11 @@ use crate::pde::{Ascii, Encoder, Integer, code};
 pub(crate) enum NotWritten {
     /// It would take more than [`MAX_RECORD_BYTES`] at the sequence it was about to get.
     Oversize { sequence: Sequence, size: usize },
-    /// The journal holds the last sequence there is.
+    /// The sequence numbers are exhausted.
     Exhausted,
 }
 
-/// What a record that fits will be.
+/// The sequence number and size of a record that fits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Fit {
     pub(crate) sequence: Sequence,
@@ -73,7 +72,7 @@ pub(crate) fn fit(
 
 /// Appends to `batch` the record that follows `head`; returns its sequence and the head after it.
 ///
-/// `payload_len` is the payload's true length: of one that cannot fit the bytes need not be there.
+/// `payload_len` is the payload's real length. The bytes of an oversized payload may have been dropped.
 pub(crate) fn write(
     batch: &mut Vec<u8>,
     head: &ChainHead,

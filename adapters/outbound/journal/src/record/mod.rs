@@ -10,10 +10,9 @@
 //! 90 LL … | 91 LL LL …         6 payload object, minimal width
 //! ```
 //!
-//! Invariant: the six fields fill the declared length exactly and the whole record, header included,
-//! takes at most [`MAX_RECORD_BYTES`]. The
-//! header is *not* under the hash. It is guarded by the exact fill and by the bound: another length
-//! cuts the sixth field, or leaves bytes over, or exceeds the bound, or reaches past the file.
+//! Invariant: the six fields fill the declared length exactly, and the record including its header is at most
+//! [`MAX_RECORD_BYTES`]. The header is *not* hashed. A corrupt length is still detected, because it truncates the sixth
+//! field, leaves trailing bytes, exceeds the limit or extends past the end of the file.
 
 mod encode;
 mod read;
@@ -31,7 +30,7 @@ pub(crate) use encode::fit;
 pub(crate) use encode::{NotWritten, worst_encoded_len, write};
 pub(crate) use read::{HEADER_BYTES, framed_len, framing_fault, parse};
 
-/// Most bytes a record takes, its header included.
+/// The maximum size of a record, including its header.
 pub const MAX_RECORD_BYTES: usize = 1_024;
 
 /// The stable short name of an event: 1 to 32 ASCII bytes, never the name of a domain class.
@@ -52,7 +51,7 @@ pub struct EventVersion(NonZeroU32);
 pub struct Payload(Vec<u8>);
 
 impl EventType {
-    /// Most characters an event type has.
+    /// The maximum length of an event type.
     pub const MAX_LEN: usize = 32;
 
     /// Checks length and characters.
@@ -142,7 +141,7 @@ impl Payload {
         &self.0
     }
 
-    /// Gives the encoded object away.
+    /// Returns the encoded object.
     pub fn into_bytes(self) -> Vec<u8> {
         self.0
     }

@@ -1,7 +1,7 @@
-//! Takes one record apart: first its frame, then its PDE, then the shape of its six fields.
+//! Parses one record: first its frame, then its PDE encoding, then its six fields.
 //!
-//! Invariant: the layers are checked in this order and never mixed. A frame that declares too much
-//! or is cut is refused before any field is decoded, and nothing is handed on of a record that fails.
+//! Invariant: errors are reported in this order of layers. An oversized or truncated frame is rejected before any field
+//! is decoded, and no part of an invalid record is returned.
 
 use domain_core::hashing::Sha256Digest;
 use domain_core::journal::{ChainBreak, Link};
@@ -13,15 +13,15 @@ use crate::rejection::Fault;
 /// Bytes of a record's own header: the object code and two length bytes.
 pub(crate) const HEADER_BYTES: usize = 3;
 
-/// The bytes at a record's place do not frame a record.
+/// A record's frame is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FramingError {
-    /// The file ends inside a record, as an interrupted write leaves it.
+    /// The file ends inside a record, for example after an interrupted write.
     #[error(
         "truncated tail: the record needs {needed} bytes, but only {present} remain in the file"
     )]
     TruncatedTail {
-        /// Bytes the record takes, or a header's when not even that is there.
+        /// The record's size, or the header's size if the header itself is incomplete.
         needed: usize,
         /// Bytes there are from the record's start to the end.
         present: usize,
@@ -45,7 +45,7 @@ pub enum IntegrityError {
     Field {
         /// The field's name in the format.
         name: &'static str,
-        /// What the format asks for.
+        /// The requirement that the field violates.
         expected: &'static str,
     },
     /// More than six fields.
@@ -66,9 +66,9 @@ pub(crate) struct Parsed<'a> {
     pub(crate) payload: &'a [u8],
 }
 
-/// Bytes the record takes whose first bytes are `available`; `at_end` when the source holds no more.
+/// The size of the record that starts with `available`. `at_end` means that the source has no more bytes.
 ///
-/// `Ok(None)` asks for more bytes.
+/// Returns `Ok(None)` if more bytes are needed.
 pub(crate) fn framed_len(available: &[u8], at_end: bool) -> Result<Option<usize>, FramingError> {
     let truncated = |needed| {
         let present = available.len();
@@ -102,17 +102,17 @@ pub(crate) fn framing_fault(error: FramingError, available: &[u8]) -> Fault {
     let mut fields = Reader::nested(body, HEADER_BYTES);
     let is_complete = matches!(error, FramingError::TruncatedTail { .. })
         && (0..6).all(|_| fields.value().is_ok())
-        && take_apart(&available[..HEADER_BYTES + fields.position()]).is_ok();
+        && parse_fields(&available[..HEADER_BYTES + fields.position()]).is_ok();
     match is_complete {
         true => shape("length", "the size of the record's six fields"),
         false => Fault::Framing(error),
     }
 }
 
-/// Takes a whole framed record apart. Offsets in errors count from the record's first byte.
+/// Parses a complete framed record. Offsets in errors are relative to the record's first byte.
 pub(crate) fn parse(record: &[u8]) -> Result<Parsed<'_>, Fault> {
-    take_apart(record).map_err(|found| {
-        // The PDE layer speaks first, so that no field is believed of a body that is not PDE.
+    parse_fields(record).map_err(|found| {
+        // A PDE error takes precedence, because the fields of a malformed body are meaningless.
         match pde::check_nested(Reader::nested(&record[HEADER_BYTES..], HEADER_BYTES)) {
             Err(error) => Fault::Pde(error),
             Ok(()) => found,
@@ -120,9 +120,8 @@ pub(crate) fn parse(record: &[u8]) -> Result<Parsed<'_>, Fault> {
     })
 }
 
-/// Reads each value once. Whatever it accepts is canonical PDE throughout; what is wrong with a record
-/// that it refuses is for [`parse`] to say.
-fn take_apart(record: &[u8]) -> Result<Parsed<'_>, Fault> {
+/// Parses in a single pass and accepts only canonical PDE. On failure, [`parse`] determines which fault to report.
+fn parse_fields(record: &[u8]) -> Result<Parsed<'_>, Fault> {
     let body = &record[HEADER_BYTES..];
     let mut fields = Reader::nested(body, HEADER_BYTES);
     let checksum = checksum(&mut fields, "checksum")?;

@@ -1,4 +1,4 @@
-//! The record's bytes against the format as it is written down, and its bound.
+//! Tests the record encoding against the documented format, and its size limit.
 
 use domain_core::hashing::Sha256Digest;
 use domain_core::journal::{ChainHead, Sequence};
@@ -33,7 +33,7 @@ fn record_after(head: &ChainHead, event_type: &EventType, payload: &Payload) -> 
 }
 
 #[test]
-fn a_record_is_laid_out_as_the_format_says() {
+fn layout_matches_the_documented_format() {
     let payload = Payload::encode(|values| _ = values.integer(Some(Integer::from(7_u64))))
         .expect("canonical");
     let record = record_after(&ChainHead::EMPTY, &name("Seven"), &payload);
@@ -51,7 +51,7 @@ fn a_record_is_laid_out_as_the_format_says() {
 }
 
 #[test]
-fn what_was_written_is_parsed_back() {
+fn round_trips_a_record() {
     let long = name("ABCDEFGHIJKLMNOPQRSTUVWXYZ012345");
     let payload = payload_of(300);
     let record = record_after(&ChainHead::EMPTY, &long, &payload);
@@ -95,7 +95,7 @@ fn the_worst_case_is_that_of_the_last_sequence() {
 }
 
 #[test]
-fn framing_asks_for_more_until_the_end_and_then_says_truncated() {
+fn framing_needs_more_bytes_until_eof_then_reports_truncation() {
     assert_eq!(framed_len(&[], false), Ok(None));
     assert_eq!(framed_len(&[0x91, 10], false), Ok(None));
     assert_eq!(
@@ -120,7 +120,7 @@ fn framing_asks_for_more_until_the_end_and_then_says_truncated() {
 }
 
 #[test]
-fn framing_refuses_other_codes_and_lengths_before_looking_further() {
+fn framing_rejects_invalid_codes_and_lengths_early() {
     for code in (0..=255).filter(|code| *code != 0x91) {
         assert_eq!(
             framed_len(&[code], false),
@@ -242,7 +242,7 @@ fn a_seventh_field_is_refused() {
 }
 
 #[test]
-fn a_body_that_is_not_pde_is_refused_by_that_layer_with_its_place() {
+fn reports_invalid_pde_with_its_offset() {
     let mut record = record_after(&ChainHead::EMPTY, &name("Event"), &payload_of(3));
     let last = record.len() - 1;
     record.truncate(last);

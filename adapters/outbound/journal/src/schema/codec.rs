@@ -1,4 +1,4 @@
-//! How one event stands in one persistent version.
+//! Codecs, each for one stored version of one event.
 
 use super::{Error, Event, Fields};
 use crate::pde;
@@ -6,10 +6,9 @@ use crate::record::{EventType, EventVersion};
 
 /// Reads one event in one persistent version.
 ///
-/// A historical version keeps its codec for as long as files hold it; the codec then translates to
-/// today's [`Codec::Event`].
+/// Keep an old version's codec for as long as files contain that version. It converts to the current [`Codec::Event`].
 pub trait Codec: Send + Sync + 'static {
-    /// The event as the domain knows it today.
+    /// The event's current domain type.
     type Event: Event;
 
     /// The stable name, field 4 of its records.

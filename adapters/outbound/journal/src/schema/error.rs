@@ -1,4 +1,4 @@
-//! What the schema layer refuses.
+//! Schema validation errors.
 //!
 //! Invariant: errors name fields, never their content.
 
@@ -32,7 +32,7 @@ pub enum Error {
     Field {
         /// The value's name in the schema.
         name: &'static str,
-        /// What the schema asks for.
+        /// The requirement that the value violates.
         expected: &'static str,
     },
     /// The two values of an instant are out of range.
@@ -50,7 +50,7 @@ pub enum Error {
         /// Number of values of the schema.
         expected: usize,
     },
-    /// The payload is not the encoding that the layer below vouches for.
+    /// The payload is not canonical PDE.
     #[error("cannot decode the payload")]
     Encoding(#[source] pde::Error),
 }

@@ -1,7 +1,6 @@
-//! What the journal tells: facts, as the domain knows them today.
+//! The trait for domain events stored in a journal.
 //!
-//! Invariant: two events are of one kind when their concrete types are the same, never by name or by
-//! persistent version.
+//! Invariant: an event's kind is its concrete Rust type, not its name or stored version.
 
 use std::any::Any;
 use std::fmt;
@@ -17,13 +16,13 @@ pub trait Event: Any + fmt::Debug + Send + Sync {
     /// When it happened, by the domain's clock. It does not order the journal.
     fn occurred_at(&self) -> OccurredAt;
 
-    /// A remark for people.
+    /// A free-text note.
     fn note(&self) -> Option<&str> {
         None
     }
 
-    /// Groups the independently meaningful events of one workflow. It promises neither how many
-    /// there are nor that they come together; what cannot be separated belongs in one event.
+    /// Groups the independently meaningful events of one workflow. It guarantees neither their number nor their
+    /// atomicity, so put inseparable facts in one event.
     fn correlation_id(&self) -> Option<Uuid> {
         None
     }

@@ -10,10 +10,9 @@ use uuid::Uuid;
 use super::Error;
 use crate::pde::{self, Reader, Value};
 
-/// Takes the positional values off a payload, typed.
+/// Reads a payload's values in order.
 ///
-/// Each method takes the next value and returns [`Error`] when that is anything but what the method names;
-/// a null is something else than a required value.
+/// Each method reads the next value and returns [`Error`] if it has another type, or if a required value is null.
 #[derive(Clone, Debug)]
 pub struct Fields<'a> {
     reader: Reader<'a>,
@@ -77,7 +76,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Required bytes of one exact length; `expected` says it in the error.
+    /// Required bytes of an exact length. `expected` describes them in the error.
     pub fn exact_bytes<const N: usize>(
         &mut self,
         name: &'static str,

@@ -1,13 +1,11 @@
-//! The schema layer: which events a journal file knows, what their payloads hold, and what they are
-//! to the domain today.
+//! The schema layer: a journal's event types, their payloads and their mapping to domain types.
 //!
-//! Codecs are given to the journal, never constructed in it. A file has one [`Registry`],
-//! given at open; a record outside it is refused, on append and in history alike. A codec is found by the stable event type and persistent version that the
-//! record carries, and yields the event as the domain knows it now, whatever its version; so the
-//! names of domain types carry no versions.
+//! The caller supplies one [`Registry`] of codecs when it opens a file. A record that does not match it is rejected,
+//! both on append and on read. A codec is selected by the record's event type and stored version, and always yields the
+//! current domain type, so domain type names carry no version.
 //!
-//! Invariant: a schema is judged only on a payload that is canonical PDE, and it judges the whole
-//! payload: exact types, ranges and the exact number of values.
+//! Invariant: schemas are checked only on canonical PDE, and cover the whole payload: exact types, ranges and the
+//! number of values.
 
 mod codec;
 mod error;

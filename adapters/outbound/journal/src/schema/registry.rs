@@ -11,14 +11,13 @@ use crate::append::NewRecord;
 use crate::pde;
 use crate::record::{EventType, EventVersion, Payload};
 
-/// Finds codecs: by event type and version for what was read, by the event's own type for what is
-/// to be written.
+/// Looks up codecs: by event type and version for reading, and by Rust type for writing.
 #[derive(Clone, Default)]
 pub struct Registry {
     entries: Vec<Entry>,
 }
 
-/// One codec as a registry holds it: without the type of its event.
+/// A type-erased codec.
 #[derive(Clone)]
 pub struct Entry {
     event_type: EventType,
@@ -31,10 +30,10 @@ pub struct Entry {
 
 type Validate = dyn Fn(Fields<'_>) -> Result<(), Error> + Send + Sync;
 type Decode = dyn Fn(Fields<'_>) -> Result<Box<dyn Event>, Error> + Send + Sync;
-/// `None` for another's event.
+/// Returns `None` for an event of another type.
 type Encode = dyn Fn(&dyn Event) -> Option<Result<Payload, pde::Error>> + Send + Sync;
 
-/// Two codecs ask for the same place.
+/// Two codecs conflict.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidRegistry {
@@ -65,7 +64,7 @@ impl Entry {
         Entry::of(Arc::new(codec))
     }
 
-    /// The codec that writes its event today, and reads what it wrote.
+    /// A codec that both writes and reads its event's current version.
     pub fn writing<C: WritingCodec>(codec: C) -> Entry {
         let codec = Arc::new(codec);
         let mut entry = Entry::of(Arc::clone(&codec));
@@ -139,12 +138,12 @@ impl Registry {
     /// Checks one payload object, given with its header.
     ///
     /// # Errors
-    /// [`Error::NoCodec`], or what the codec finds.
+    /// [`Error::NoCodec`], or the codec's error.
     pub fn validate(&self, event_type: &str, version: u32, payload: &[u8]) -> Result<(), Error> {
         self.find(event_type, version)?.validate(payload)
     }
 
-    /// Reads one payload object, given with its header, as today's event.
+    /// Decodes one payload object, including its header, to the current domain type.
     ///
     /// # Errors
     /// As for [`Registry::validate`].
@@ -157,7 +156,7 @@ impl Registry {
         self.find(event_type, version)?.decode(payload)
     }
 
-    /// The record that would hold an event, in the version that is written today.
+    /// Encodes an event in its current version.
     ///
     /// # Errors
     /// [`Error::NoWriter`] for an event that no codec writes; [`Error::Encoding`] when the codec

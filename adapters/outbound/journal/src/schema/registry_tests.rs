@@ -102,7 +102,7 @@ fn measured(payload: &Payload, version: u32) -> TreeMeasured {
 }
 
 #[test]
-fn every_version_yields_todays_event_and_the_newest_is_written() {
+fn reads_every_version_and_writes_the_newest() {
     let historical = Payload::encode(|values| {
         values.integer(Some(Integer::from(31_i64)));
     })
@@ -126,7 +126,7 @@ fn every_version_yields_todays_event_and_the_newest_is_written() {
 }
 
 #[test]
-fn a_version_is_judged_by_its_own_codec() {
+fn validates_each_version_with_its_own_codec() {
     let metres = Payload::encode(|values| {
         values.integer(Some(Integer::from(31_i64)));
     })
@@ -158,7 +158,7 @@ fn an_event_without_a_writing_codec_has_no_record() {
 }
 
 #[test]
-fn no_two_codecs_ask_for_one_place() {
+fn rejects_conflicting_codecs() {
     let twice = Registry::new([Entry::reading(MetresV1), Entry::reading(MetresV1)]);
     assert!(matches!(twice, Err(InvalidRegistry::ReadTwice { .. })));
 

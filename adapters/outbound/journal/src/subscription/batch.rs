@@ -19,8 +19,8 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// The records in their order. The encoder vouches for them, so that nothing is hashed again;
-    /// `None` stands for what it cannot have written.
+    /// Iterates over the records without rehashing them, because they come straight from the encoder. Yields `None` for
+    /// bytes that the encoder cannot have written.
     pub(super) fn iter(&self) -> impl Iterator<Item = Option<Record<'_>>> {
         let mut rest = &self.bytes[..];
         let mut offset = self.before.end_offset();
@@ -36,12 +36,12 @@ impl Batch {
             rest = behind;
             let at = offset;
             offset += length as u64;
-            Some(taken_apart(record, at))
+            Some(parse_record(record, at))
         })
     }
 }
 
-fn taken_apart(record: &[u8], offset: u64) -> Option<Record<'_>> {
+fn parse_record(record: &[u8], offset: u64) -> Option<Record<'_>> {
     let parsed = record::parse(record).ok()?;
     Some(Record {
         sequence: Sequence::new(parsed.link.sequence).ok()?,

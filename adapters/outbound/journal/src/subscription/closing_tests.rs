@@ -1,4 +1,4 @@
-//! What closing does to a subscription at a moment that only the inside of the crate can choose.
+//! Closes the journal at points in a subscription's life that the public API cannot select.
 
 use std::path::Path;
 use std::sync::Mutex;
@@ -18,11 +18,11 @@ use crate::subscription::BarrierError;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Notes the records it is given.
+/// Collects the sequence numbers that it receives.
 #[derive(Default)]
-struct Notes(Mutex<Vec<u64>>);
+struct Collector(Mutex<Vec<u64>>);
 
-impl Consumer for Notes {
+impl Consumer for Collector {
     fn apply(&self, sequence: Sequence, _event: &dyn Event) -> Result<(), ConsumerError> {
         self.0.lock().expect("unpoisoned").push(sequence.value());
         Ok(())
@@ -45,23 +45,23 @@ fn journal_of(records: usize, path: &Path) -> Journal {
     journal
 }
 
-fn seated(journal: &Journal, consumer: &Arc<Notes>, replay_from: u64) -> Worker {
+fn registered(journal: &Journal, consumer: &Arc<Collector>, replay_from: u64) -> Worker {
     let consumer = Arc::clone(consumer) as Arc<dyn Consumer>;
     let options = SubscribeOptions {
         replay_from: Sequence::new(replay_from).expect("in range"),
         ..SubscribeOptions::default()
     };
     let file = journal.location.reopen().expect("it is there");
-    Worker::seated(journal, consumer, options, file).expect("a seat")
+    Worker::registered(journal, consumer, options, file).expect("a seat")
 }
 
 #[test]
-fn a_replay_stops_on_its_way_to_its_first_record_and_before_it() {
+fn closing_stops_a_replay_before_its_first_record() {
     let dir = tempdir().expect("a directory");
     for replay_from in [1, 3] {
         let journal = journal_of(3, &dir.path().join(replay_from.to_string()));
-        let notes = Arc::new(Notes::default());
-        let mut worker = seated(&journal, &notes, replay_from);
+        let notes = Arc::new(Collector::default());
+        let mut worker = registered(&journal, &notes, replay_from);
         journal.close();
         assert!(matches!(worker.follow(), Err(Halt::Closed)));
         assert_eq!(worker.scanner.head().records(), 1, "it read no further");
@@ -70,10 +70,10 @@ fn a_replay_stops_on_its_way_to_its_first_record_and_before_it() {
 }
 
 #[test]
-fn closing_wakes_who_waits_for_a_subscription() {
+fn closing_wakes_barrier_waiters() {
     let dir = tempdir().expect("a directory");
     let journal = journal_of(1, &dir.path().join("j"));
-    let seat = seated(&journal, &Arc::new(Notes::default()), 1).seat();
+    let seat = registered(&journal, &Arc::new(Collector::default()), 1).seat();
     let waiting = thread::spawn({
         let published = Arc::clone(&journal.published);
         move || published.barrier(seat, Sequence::FIRST, true)

@@ -1,4 +1,4 @@
-//! Who is given events.
+//! The trait that subscribers implement.
 
 use std::error::Error;
 
@@ -6,33 +6,31 @@ use domain_core::journal::Sequence;
 
 use crate::schema::Event;
 
-/// Why a consumer did not take an event.
+/// Why a consumer failed to process an event.
 pub type ConsumerError = Box<dyn Error + Send + Sync>;
 
-/// Rebuilds and keeps up a model from a journal's events.
+/// Builds and maintains a model from a journal's events.
 ///
-/// Its identity is that of its `Arc`, whatever it compares equal to. The calls of one subscription
-/// come one after another, on a thread of their own; they may block, append to the journal and wait
-/// for other subscriptions.
+/// A consumer is identified by its `Arc` pointer, not by equality. A subscription's callbacks run sequentially on a
+/// dedicated thread. They may block, append to the journal and wait for other subscriptions.
 ///
-/// A consumer is given the same events again in every process that subscribes it. It rebuilds its
-/// state from them; it must not repeat what they once caused outside of it.
+/// Every process that subscribes the consumer replays the same events. The consumer must rebuild its state from them
+/// without repeating their external side effects.
 pub trait Consumer: Send + Sync + 'static {
-    /// What log lines call it.
+    /// The consumer's name in logs.
     fn name(&self) -> &str {
         std::any::type_name::<Self>()
     }
 
-    /// Takes one event in.
+    /// Applies one event.
     ///
     /// # Errors
-    /// Any error, and a panic too, degrades the subscription, and this event and all later ones
-    /// count as not processed. The consumer MUST then have left its visible model as it was before
-    /// the call.
+    /// An error or panic degrades the subscription, and this event and all later ones count as unprocessed. The
+    /// consumer MUST then leave its visible model unchanged.
     fn apply(&self, sequence: Sequence, event: &dyn Event) -> Result<(), ConsumerError>;
 
-    /// What happened before is through; from the return on the consumer acts on what happens. Called
-    /// once. It should make ready and do nothing that cannot be undone.
+    /// Called once, when the replay is complete. Events after this call are live. It should only prepare, and do
+    /// nothing irreversible.
     ///
     /// # Errors
     /// As for [`Consumer::apply`]: the subscription degrades and never comes online.

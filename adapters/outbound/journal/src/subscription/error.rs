@@ -13,7 +13,7 @@ pub enum SubscribeError {
     /// The same `Arc` was subscribed before; a degraded subscription counts too.
     #[error("the consumer is already subscribed to this journal")]
     Duplicate,
-    /// The replay would begin behind the next record.
+    /// The replay would start after the next record.
     #[error("the replay's start is beyond the end of the journal")]
     Range(#[source] ReplayBeyondHead),
     /// The journal was closed.
@@ -31,12 +31,12 @@ pub enum SubscribeError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BarrierError {
-    /// The subscription is degraded and will not come further.
+    /// The subscription is degraded and will not advance.
     #[error(
         "the subscription is degraded: it stopped on an error after record {processed_through}"
     )]
     Degraded {
-        /// Its safe cursor.
+        /// The last record that it processed.
         processed_through: u64,
     },
     /// A write or sync failed, and the journal ends before the record.
@@ -45,12 +45,12 @@ pub enum BarrierError {
         /// How many records there are.
         head: u64,
     },
-    /// The journal was closed before the subscription came so far.
+    /// The journal was closed before the subscription reached the record.
     #[error(
         "the journal was closed when the subscription had processed records through {processed_through}"
     )]
     Closed {
-        /// Where the subscription stood then. A callback under way may still move it by one.
+        /// The subscription's cursor at that time. A running callback may still advance it by one.
         processed_through: u64,
     },
     /// The subscription's own callback would wait for itself.

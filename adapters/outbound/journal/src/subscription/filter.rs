@@ -1,7 +1,7 @@
-//! Which events a consumer wants.
+//! Selects the events that a consumer receives.
 //!
-//! Invariant: events are told apart by their exact concrete type. A filter is a value of its own,
-//! so nobody can change one that a subscription goes by.
+//! Invariant: events are matched by their exact concrete type. A subscription owns its filter, so the filter cannot
+//! change after subscribing.
 
 use std::any::TypeId;
 
@@ -24,7 +24,7 @@ impl Filter {
         Filter::all().and::<E>()
     }
 
-    /// Events of the type `E` too. Of an empty filter this makes [`Filter::only`].
+    /// Adds events of type `E`. On an empty filter this equals [`Filter::only`].
     #[must_use]
     pub fn and<E: Event>(mut self) -> Filter {
         self.wanted.push(TypeId::of::<E>());

@@ -1,17 +1,14 @@
-//! Subscriptions: a consumer is given the journal's events from a record of its choice on, first
-//! what happened, then what happens.
+//! Subscriptions deliver a journal's events to a consumer, from a chosen record on: first a replay, then live events.
 //!
-//! Each subscription has a thread, a reader and a queue of its own. Its thread reads the file through
-//! the head that stood at registration, while what is committed since gathers in the queue, and then
-//! drains the queue. A queue that is full makes nobody wait and loses nothing: it is emptied, and the
-//! thread reads on from the file through the head at which the queue was joined again.
+//! Each subscription has its own thread, reader and queue. The thread reads the file up to the head at registration,
+//! while newer commits accumulate in the queue, and then drains the queue. A full queue neither blocks the writer nor
+//! loses events: it is cleared, and the thread reads from the file up to the head at which the queue resumed.
 //!
-//! After the replay the head of one moment is chosen as the cut-over. When everything through it was
-//! processed, the consumer is asked to be ready ([`Consumer::online`]); the next record comes after
-//! that, whenever it was committed.
+//! After the replay, the current head becomes the cut-over point. Once all records up to it are processed,
+//! [`Consumer::online`] is called. Later records are delivered after that call, whenever they were committed.
 //!
-//! Invariant: a consumer is given every record that its filter wants once, in order, one call after
-//! another. What goes wrong with one subscription stays with it.
+//! Invariant: a consumer receives each record that matches its filter once, in order, in sequential calls. A failure in
+//! one subscription does not affect the others.
 
 mod batch;
 mod consumer;

@@ -1,19 +1,18 @@
-//! What is committed and not yet taken by one subscription.
+//! The committed records that one subscription has not yet read.
 //!
-//! Invariant: a queue never holds more than its bounds, and what it holds is without a gap: either
-//! everything committed since it was joined and not yet taken, or nothing.
+//! Invariant: the queue stays within its bounds and has no gaps. It holds either all unread records committed since it
+//! was joined, or none.
 
 use std::collections::VecDeque;
 
 use super::batch::Batch;
 
-/// How much may wait for one consumer. The bytes are shared among the subscriptions of a journal that
-/// wait for the same records.
+/// The limits of one consumer's queue. Subscriptions that queue the same records share the bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueueBounds {
-    /// Most records.
+    /// The maximum number of records.
     pub records: u64,
-    /// Most bytes, as in the file.
+    /// The maximum size in bytes, as stored in the file.
     pub bytes: u64,
 }
 
@@ -34,25 +33,24 @@ pub(crate) struct Queue {
 
 enum State {
     Joined(VecDeque<Batch>),
-    /// Something did not fit; the file has it.
+    /// The queue overflowed, so records must be read from the file.
     Behind,
     /// The subscription is degraded.
     Left,
 }
 
-/// What a queue gives its subscription.
+/// The result of reading from the queue.
 pub(crate) enum Taken {
     /// The next committed records.
     Batch(Batch),
-    /// None wait.
+    /// The queue is empty.
     Nothing,
-    /// Some are missing. From now on the queue gathers again: what is in the file by now must be read
-    /// there.
+    /// The queue had overflowed and now accepts records again. Those committed so far must be read from the file.
     Rejoined,
 }
 
 impl Queue {
-    /// A queue that gathers what is committed from now on.
+    /// A queue that collects commits from now on.
     pub(crate) fn joined(bounds: QueueBounds) -> Queue {
         Queue {
             bounds,
@@ -60,12 +58,12 @@ impl Queue {
         }
     }
 
-    /// Enters a batch, or empties the queue when there is no room.
+    /// Adds a batch, or clears the queue if the batch does not fit.
     pub(crate) fn offer(&mut self, batch: &Batch) {
         let State::Joined(waiting) = &mut self.state else {
             return;
         };
-        // The batches follow one another, so two heads say how much waits.
+        // Batches are contiguous, so two heads give the queue's size.
         let first = waiting.front().unwrap_or(batch).before;
         let records = batch.after.records() - first.records();
         let bytes = batch.after.end_offset() - first.end_offset();
@@ -87,7 +85,7 @@ impl Queue {
         }
     }
 
-    /// Lets go of what waits and gathers nothing more.
+    /// Drops the queued records and accepts no more.
     pub(crate) fn leave(&mut self) {
         self.state = State::Left;
     }

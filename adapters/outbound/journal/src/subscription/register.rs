@@ -1,8 +1,7 @@
-//! Subscribing, and what a subscriber holds.
+//! Registers subscriptions.
 //!
-//! Invariant: nothing that could fail is left to do when a consumer takes its place, so there is no
-//! way back from it. There is no unsubscribing either: a process that no longer wants a consumer
-//! closes the journal.
+//! Invariant: every fallible step precedes the registration, so it never needs a rollback. There is no way to
+//! unsubscribe other than closing the journal.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,16 +14,15 @@ use crate::journal::Journal;
 use crate::published::Published;
 use crate::sync::{mpsc, thread};
 
-/// What a consumer is given.
+/// The options of a subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubscribeOptions {
-    /// The first record of the replay: at the latest the one that comes next. There is no index:
-    /// what lies before is read and checked on the way there, unless nothing is to be replayed.
+    /// The first record to replay, at most the next one to be appended. There is no index, so earlier records are read
+    /// and validated first, unless there is nothing to replay.
     pub replay_from: Sequence,
     /// The wanted events.
     pub filter: Filter,
-    /// How much waits in memory for a consumer that is slower than the journal. What is more is read
-    /// from the file again.
+    /// The in-memory backlog allowed for a slow consumer. Beyond it, records are read from the file.
     pub queue: QueueBounds,
 }
 
@@ -39,7 +37,7 @@ impl Default for SubscribeOptions {
     }
 }
 
-/// A consumer's place in a journal. Dropping it changes nothing.
+/// A handle to a subscription. Dropping it does not unsubscribe.
 #[derive(Clone)]
 pub struct Subscription {
     published: Arc<Published>,
@@ -54,7 +52,7 @@ impl Journal {
     /// an `Arc` of the journal keeps it open until [`Journal::close`] is called.
     ///
     /// # Errors
-    /// [`SubscribeError`]. The consumer is given nothing then.
+    /// [`SubscribeError`]. The consumer then receives no events.
     pub fn subscribe(
         &self,
         consumer: Arc<dyn Consumer>,
@@ -65,27 +63,27 @@ impl Journal {
         let thread = thread::Builder::new()
             .name("journal-subscription".to_owned())
             .spawn(move || {
-                // Without a worker the consumer was refused.
+                // No worker arrives if the registration failed.
                 if let Ok(worker) = started.recv() {
                     worker.run();
                 }
             })
             .map_err(SubscribeError::Thread)?;
-        let worker = Worker::seated(self, consumer, options, file)?;
+        let worker = Worker::registered(self, consumer, options, file)?;
         let subscription = Subscription {
             published: Arc::clone(&self.published),
             seat: worker.seat(),
             worker: thread.thread().id(),
         };
-        // The thread waits for exactly this.
+        // Cannot fail, because the thread is waiting for this message.
         _ = start.send(worker);
         Ok(subscription)
     }
 }
 
 impl Subscription {
-    /// The last record through which everything was applied or found irrelevant, from the first
-    /// record of the replay on; one less than that record while there is none.
+    /// The last record up to which all records were applied or filtered out. Initially one less than the first record
+    /// of the replay.
     pub fn processed_through(&self) -> u64 {
         self.published.progress(self.seat).processed_through()
     }
@@ -95,12 +93,11 @@ impl Subscription {
         self.published.progress(self.seat).state()
     }
 
-    /// Blocks until everything through `minimum` was processed. The consumer may be further by then:
-    /// this is no view of the past. Not for async tasks.
+    /// Blocks until all records up to `minimum` are processed. The consumer may be further ahead by then, so this does
+    /// not give a snapshot. Do not call it from async tasks.
     ///
     /// # Errors
-    /// [`BarrierError`] when that will not happen any more. A cursor that has come so far is enough
-    /// in any state.
+    /// [`BarrierError`] if the record can no longer be reached. If it has been reached, the call succeeds in any state.
     pub fn barrier(&self, minimum: Sequence) -> Result<(), BarrierError> {
         let may_wait = thread::current().id() != self.worker;
         self.published.barrier(self.seat, minimum, may_wait)

@@ -1,9 +1,8 @@
 //! The thread of one subscription.
 //!
-//! Invariant: whatever ends the work but the journal's closing goes through one guard: an error, a
-//! panic, a record that cannot be read. The cursor stays at the last record that was processed, the
-//! subscription is degraded, its queue is let go of, and the cause is logged once. What fails while
-//! the journal is closed is put down to that: the next process replays it.
+//! Invariant: consumer errors, panics and unreadable records all take one failure path. The cursor stays at the last
+//! processed record, the subscription is degraded, its queue is dropped, and the cause is logged once. A failure while
+//! the journal is closing is attributed to the shutdown, and the next process replays the record.
 
 use std::any::Any;
 use std::convert::Infallible;
@@ -22,13 +21,13 @@ use crate::schema::Registry;
 
 pub(super) struct Worker {
     scanner: Scanner<File>,
-    // What the queue does not have is read from the file through here.
+    // Records up to this head are not in the queue and must be read from the file.
     file_through: ChainHead,
-    desk: Desk,
+    dispatcher: Dispatcher,
 }
 
-/// Gives one record after another to the consumer.
-struct Desk {
+/// Delivers records to the consumer.
+struct Dispatcher {
     consumer: Arc<dyn Consumer>,
     filter: Filter,
     registry: Arc<Registry>,
@@ -63,8 +62,8 @@ enum Failure {
 }
 
 impl Worker {
-    /// Gives the consumer its seat. The worker is to run then.
-    pub(super) fn seated(
+    /// Registers the consumer. The caller must then run the worker.
+    pub(super) fn registered(
         journal: &Journal,
         consumer: Arc<dyn Consumer>,
         options: SubscribeOptions,
@@ -73,7 +72,7 @@ impl Worker {
         let replay_from = options.replay_from;
         let published = Arc::clone(&journal.published);
         let (seat, head) = published.join(&consumer, replay_from, options.queue)?;
-        // The desk holds each record to its schema, so that it is read once.
+        // The dispatcher checks the schema, so that each payload is read only once.
         let mut scanner = Scanner::new(file, Schemas::Unchecked);
         if replay_from.value() > head.records() {
             // Nothing is to be replayed, and the chain is known to hold up to here.
@@ -82,7 +81,7 @@ impl Worker {
         Ok(Worker {
             scanner,
             file_through: head,
-            desk: Desk {
+            dispatcher: Dispatcher {
                 consumer,
                 filter: options.filter,
                 registry: Arc::clone(&journal.registry),
@@ -94,7 +93,7 @@ impl Worker {
     }
 
     pub(super) fn seat(&self) -> usize {
-        self.desk.seat
+        self.dispatcher.seat
     }
 
     pub(super) fn run(mut self) {
@@ -104,9 +103,9 @@ impl Worker {
             Err(panic) => Some(Failure::Panic(message(&*panic))),
         };
         if let Some(failure) = failure {
-            self.desk.fail(&failure);
+            self.dispatcher.fail(&failure);
         }
-        self.desk.published.leave(self.desk.seat);
+        self.dispatcher.published.leave(self.dispatcher.seat);
     }
 
     /// Replay, cut-over, and then whatever is committed.
@@ -114,21 +113,21 @@ impl Worker {
         let registration_head = self.file_through;
         self.process_through(&registration_head)?;
 
-        let cut_over = self.desk.published.head();
+        let cut_over = self.dispatcher.published.head();
         let at = cut_over.records();
-        self.desk.step(Step::CutOver { at })?;
+        self.dispatcher.step(Step::CutOver { at })?;
         self.process_through(&cut_over)?;
-        self.desk
+        self.dispatcher
             .consumer
             .online()
             .map_err(|source| Halt::Failed(Failure::Online(source)))?;
-        self.desk.step(Step::Readied)?;
+        self.dispatcher.step(Step::Readied)?;
         loop {
             self.process_some(u64::MAX)?;
         }
     }
 
-    /// Processes everything through a head that was published, and no more.
+    /// Processes all records up to a published head, and no further.
     fn process_through(&mut self, goal: &ChainHead) -> Result<(), Halt> {
         while self.scanner.head().records() < goal.records() {
             self.process_some(goal.end_offset())?;
@@ -136,23 +135,23 @@ impl Worker {
         Ok(())
     }
 
-    /// Processes the next records: from the file, up to `end`, when it is owed some, else from the queue.
+    /// Processes the next records: from the file, up to `end`, if the queue lacks them, and otherwise from the queue.
     fn process_some(&mut self, end: u64) -> Result<(), Halt> {
         let owed = self.file_through.end_offset();
         if self.scanner.head().end_offset() < owed {
             let unread = |source| Halt::Failed(Failure::Read(source));
             while let Some(record) = self.scanner.next(end.min(owed)).map_err(unread)? {
-                self.desk.process(&record)?;
+                self.dispatcher.process(&record)?;
             }
             return Ok(());
         }
-        match self.desk.published.next(self.desk.seat) {
+        match self.dispatcher.published.next(self.dispatcher.seat) {
             Next::Batch(batch) => {
                 for record in batch.iter() {
                     let record = record.ok_or(Halt::Failed(Failure::Batch))?;
-                    self.desk.process(&record)?;
+                    self.dispatcher.process(&record)?;
                 }
-                // Should the queue fail to hold what follows, the file is read from here.
+                // If the queue overflows later, reading the file resumes here.
                 self.scanner.resume(batch.after);
                 Ok(())
             }
@@ -165,10 +164,10 @@ impl Worker {
     }
 }
 
-impl Desk {
+impl Dispatcher {
     fn process(&self, record: &Record<'_>) -> Result<(), Halt> {
         let sequence = record.sequence;
-        // From the first processed record on each step tells of the closing.
+        // After the first processed record, each step reports the closing instead.
         if sequence <= self.replay_from && self.published.is_closed() {
             return Err(Halt::Closed);
         }
@@ -218,7 +217,7 @@ impl Desk {
             return;
         }
         let before = self.published.progress(self.seat);
-        // The only illegal one is from degraded, which nobody else can bring about.
+        // This step is illegal only if the subscription is already degraded, and only this thread degrades it.
         _ = self.published.step(self.seat, Step::Failed);
         tracing::error!(
             consumer,

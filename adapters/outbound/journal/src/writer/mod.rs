@@ -1,14 +1,14 @@
-//! The one thread that writes a journal: group commit.
+//! The writer thread, which implements group commit.
 //!
-//! A round drains the queue, refuses what must be refused, encodes and chains the rest, writes it
-//! with one positioned write, syncs once, publishes the head and answers. While a sync runs the next
-//! batch gathers, so the disk's own speed sets the batch size; no timer is involved. Producers that wait
-//! for each record append again as soon as they are answered: the writer lets them run before it takes
-//! the next batch, or they would fall into two groups that wait for each other's syncs.
+//! Each round drains the queue, rejects invalid records, encodes and chains the rest, writes them with one positioned
+//! write, syncs once, publishes the head and delivers the outcomes. The next batch accumulates during the sync, so disk
+//! speed sets the batch size without a timer. Producers that await each record append again as soon as they are
+//! acknowledged. The writer yields to them before taking the next batch; otherwise they would split into two groups
+//! that wait for each other's syncs.
 //!
-//! Invariant: a head is published only after its bytes were synced. A failed, short or interrupted
-//! step ends the writer: its batch is `Uncertain`, what still waits is `Latched` and never written,
-//! and nothing is retried, repaired or truncated.
+//! Invariant: a head is published only after its bytes are synced. A failed, short or interrupted write or sync ends
+//! the writer. Its batch becomes `Uncertain`, queued records become `Latched` and are never written, and nothing is
+//! retried, repaired or truncated.
 
 mod queue;
 
@@ -33,11 +33,11 @@ pub(crate) struct Writer {
     published: Arc<Published>,
     head: ChainHead,
     batch: Vec<u8>,
-    // The last field, and so dropped after the others: who learns of the end finds the file free.
+    // Declared last so that it is dropped last: the file is released before the end is signalled.
     _end: End,
 }
 
-/// Says that the writer is gone.
+/// Signals the writer's end when dropped.
 struct End(Arc<Published>);
 
 impl Drop for End {
@@ -97,7 +97,7 @@ impl Writer {
         }
     }
 
-    /// Fills the batch behind the head; answers what is refused and returns who waits for the rest.
+    /// Encodes the batch that follows the head. Answers rejected records, and returns the tickets of the others.
     fn encode(&mut self, pending: Vec<Pending>) -> (ChainHead, Vec<(Ticket, Sequence)>) {
         self.batch.clear();
         let mut head = self.head;
@@ -157,9 +157,9 @@ impl Writer {
         self.storage.sync_data().map_err(CommitFailure::Sync)
     }
 
-    /// Fails the journal closed and returns what will never be written.
+    /// Latches the journal and returns the queued records, which will never be written.
     fn latch(&mut self, failure: &Arc<CommitFailure>) -> Vec<Pending> {
-        // The file first: from the moment a caller can learn of the failure, no open succeeds.
+        // Latch the file first, so that no open succeeds once a caller can see the failure.
         self.claim.latch();
         let waiting = self.queue.latch(failure);
         self.published.latch();

@@ -1,8 +1,7 @@
-//! The records that wait for the writer.
+//! The writer's input queue.
 //!
-//! Invariant: the queue never holds more than its bound, in memory either: the payload of a record
-//! that cannot fit is let go of at once and only its size waits for its turn. Once latched or closed
-//! the queue takes nothing more.
+//! Invariant: the queue is bounded in both records and memory. An oversized payload is dropped immediately, and only
+//! its size is queued. A latched or closed queue accepts no more records.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
@@ -13,10 +12,10 @@ use crate::limits::Limits;
 use crate::record::{self, EventType, EventVersion, MAX_RECORD_BYTES};
 use crate::sync::{Condvar, Mutex, MutexGuard, thread};
 
-/// How often in a row the writer lets other threads run though none of them appends.
+/// The maximum number of consecutive yields without a new append.
 const IDLE_YIELDS: u32 = 10;
 
-/// How long it does so at the most: on a busy machine each time may take a neighbour's whole time slice.
+/// The maximum total time to yield. On a busy machine each yield can last a whole time slice.
 const YIELDING: Duration = Duration::from_millis(1);
 
 pub(crate) struct Pending {
@@ -26,7 +25,7 @@ pub(crate) struct Pending {
     pub(crate) payload: Vec<u8>,
     pub(crate) payload_len: usize,
     pub(crate) ticket: Ticket,
-    // The most this record adds to a batch.
+    // An upper bound on the bytes that this record adds to a batch.
     charge: usize,
 }
 
@@ -38,10 +37,10 @@ pub(crate) struct Queue {
 
 struct State {
     pending: VecDeque<Pending>,
-    door: Door,
+    admission: Admission,
 }
 
-enum Door {
+enum Admission {
     Open,
     Closed,
     Latched(Arc<CommitFailure>),
@@ -78,29 +77,29 @@ impl Queue {
             limits,
             state: Mutex::new(State {
                 pending: VecDeque::new(),
-                door: Door::Open,
+                admission: Admission::Open,
             }),
             work: Condvar::new(),
         }
     }
 
-    /// Takes a record in, or answers it at once.
+    /// Queues a record, or rejects it immediately.
     pub(crate) fn push(&self, pending: Pending) {
-        // Answers run callbacks, so they are given after the lock is gone.
+        // Outcomes run callbacks, so deliver them after releasing the lock.
         let (pending, outcome) = {
             let mut state = self.lock();
-            match &state.door {
-                Door::Open if state.pending.len() < self.limits.max_queued_records => {
-                    // The writer waits for nothing but the first record.
+            match &state.admission {
+                Admission::Open if state.pending.len() < self.limits.max_queued_records => {
+                    // The writer sleeps only while the queue is empty.
                     if state.pending.is_empty() {
                         self.work.notify_one();
                     }
                     state.pending.push_back(pending);
                     return;
                 }
-                Door::Open => (pending, AppendOutcome::Refused(Refusal::QueueFull)),
-                Door::Closed => (pending, AppendOutcome::Refused(Refusal::Closed)),
-                Door::Latched(failure) => {
+                Admission::Open => (pending, AppendOutcome::Refused(Refusal::QueueFull)),
+                Admission::Closed => (pending, AppendOutcome::Refused(Refusal::Closed)),
+                Admission::Latched(failure) => {
                     let failure = Arc::clone(failure);
                     (pending, AppendOutcome::Latched(failure))
                 }
@@ -109,18 +108,18 @@ impl Queue {
         pending.ticket.answer(outcome);
     }
 
-    /// How many records wait.
+    /// The number of queued records.
     pub(crate) fn waiting(&self) -> usize {
         self.lock().pending.len()
     }
 
     /// Waits for records and takes as many as one batch holds; `None` once closed and empty.
     ///
-    /// While fewer wait than `expected`, other threads are let run first, for as long as more come.
+    /// While fewer than `expected` are queued, yields to other threads for as long as more records arrive.
     pub(crate) fn next_batch(&self, expected: usize) -> Option<Vec<Pending>> {
         let mut state = self.lock();
         while state.pending.is_empty() {
-            if !matches!(state.door, Door::Open) {
+            if !matches!(state.admission, Admission::Open) {
                 return None;
             }
             state = self
@@ -153,26 +152,26 @@ impl Queue {
         Some(state.pending.drain(..taken).collect())
     }
 
-    /// Takes no more records; those inside are still committed.
+    /// Stops accepting records. Queued records are still committed.
     pub(crate) fn close(&self) {
         let mut state = self.lock();
-        if matches!(state.door, Door::Open) {
-            state.door = Door::Closed;
+        if matches!(state.admission, Admission::Open) {
+            state.admission = Admission::Closed;
         }
         self.work.notify_one();
     }
 
-    /// Takes no more records and gives up those inside.
+    /// Stops accepting records and returns the queued ones.
     pub(crate) fn latch(&self, failure: &Arc<CommitFailure>) -> Vec<Pending> {
         let mut state = self.lock();
-        state.door = Door::Latched(Arc::clone(failure));
+        state.admission = Admission::Latched(Arc::clone(failure));
         state.pending.drain(..).collect()
     }
 
     pub(crate) fn failure(&self) -> Option<Arc<CommitFailure>> {
-        match &self.lock().door {
-            Door::Latched(failure) => Some(Arc::clone(failure)),
-            Door::Open | Door::Closed => None,
+        match &self.lock().admission {
+            Admission::Latched(failure) => Some(Arc::clone(failure)),
+            Admission::Open | Admission::Closed => None,
         }
     }
 

@@ -1,4 +1,4 @@
-//! The example that appends for ever, run as a process of its own, and what it leaves behind.
+//! Runs the `append_numbers` example as a child process and checks the file that it leaves.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use outbound_journal::{OpenError, Schemas, export_valid};
 
 use crate::numbered::{contents, open, registry, rejection};
 
-/// Appends that the example has under way together.
+/// The example's number of concurrent appends.
 pub(crate) const AT_ONCE: u64 = 5;
 
 /// An example program, which cargo builds beside the tests.
@@ -18,26 +18,34 @@ pub(crate) fn example(name: &str) -> PathBuf {
     profile.join("examples").join(name)
 }
 
-/// An appender that ended by itself.
+/// The result of an appender that exited on its own.
 pub(crate) struct Ended {
-    /// The last sequence that it was told is committed; 0 when there was none.
+    /// The last acknowledged sequence number, or 0.
     pub(crate) acknowledged: u64,
     pub(crate) uncertain: usize,
     pub(crate) latched: usize,
-    pub(crate) said: String,
+    pub(crate) stderr_text: String,
 }
 
-/// Runs a command that ends with an appender's end.
+/// Runs a command until its appender exits.
 pub(crate) fn run(command: &mut Command) -> Ended {
     let Output {
         status,
         stdout,
         stderr,
     } = command.output().expect("it starts");
-    let said = String::from_utf8(stderr).expect("text");
-    assert!(!status.success(), "it ends when its journal fails: {said}");
+    let stderr_text = String::from_utf8(stderr).expect("text");
+    assert!(
+        !status.success(),
+        "it ends when its journal fails: {stderr_text}"
+    );
     let printed = String::from_utf8(stdout).expect("text");
-    let count = |word| said.lines().filter(|line| line.starts_with(word)).count();
+    let count = |word| {
+        stderr_text
+            .lines()
+            .filter(|line| line.starts_with(word))
+            .count()
+    };
     Ended {
         acknowledged: printed
             .lines()
@@ -45,13 +53,13 @@ pub(crate) fn run(command: &mut Command) -> Ended {
             .map_or(0, |line| line.parse().expect("a sequence")),
         uncertain: count("uncertain: "),
         latched: count("latched: "),
-        said,
+        stderr_text,
     }
 }
 
-/// Holds what a process left behind to the invariant, and returns how many records there are: the file
-/// opens with every acknowledged record and at most one turn of others, which now count; or it ends
-/// inside a record behind them, and the export, which then takes its place, holds them.
+/// Checks the file that a process left, and returns its record count. The file must open with every acknowledged record
+/// and at most one round of unacknowledged ones. If its tail is torn, it is replaced by its export, which must satisfy
+/// the same condition.
 pub(crate) fn accounted_for(path: &Path, acknowledged: u64) -> u64 {
     if let Err(OpenError::History { .. }) = open(path) {
         let torn = rejection(open(path));

@@ -1,4 +1,4 @@
-//! Appends that go well, are refused, or wait.
+//! Successful, rejected and queued appends.
 
 use std::future::Future;
 use std::pin::pin;
@@ -147,7 +147,7 @@ fn batches_are_bounded_in_records_and_bytes() {
 }
 
 #[test]
-fn a_full_queue_refuses_and_a_batch_under_way_does_not_count() {
+fn full_queue_rejects_appends_and_excludes_the_in_flight_batch() {
     let dir = tempdir().expect("a directory");
     let limits = Limits::new(10, 10_240, 2).expect("valid");
     let (gate, journal) = hooked::gated(&dir.path().join("j"), limits);
@@ -165,7 +165,7 @@ fn a_full_queue_refuses_and_a_batch_under_way_does_not_count() {
 }
 
 #[test]
-fn nothing_is_shown_before_its_sync_returned() {
+fn records_are_invisible_until_synced() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
     let (gate, journal) = hooked::gated(&path, Limits::default());
@@ -190,7 +190,7 @@ fn nothing_is_shown_before_its_sync_returned() {
 }
 
 #[test]
-fn dropping_an_append_withdraws_nothing_and_closing_commits_what_waits() {
+fn dropped_appends_are_still_committed_on_close() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
     let (gate, journal) = hooked::gated(&path, Limits::default());
@@ -202,16 +202,16 @@ fn dropping_an_append_withdraws_nothing_and_closing_commits_what_waits() {
     journal.close();
     assert_eq!(refused(journal.append(numbered(3)).wait()), Refusal::Closed);
     assert_eq!(contents(&path), [(1, 1), (2, 2)]);
-    // A closed journal gave the file free though its handle lives on.
+    // Closing released the file, although the handle still exists.
     assert_eq!(open(&path).expect("free").head().records(), 2);
-    // And nobody waits for records that cannot come.
+    // Waiting for more records returns immediately.
     let begun = Instant::now();
     assert_eq!(journal.wait_beyond(5, PATIENCE).records(), 2);
     assert!(begun.elapsed() < PATIENCE);
 }
 
 #[test]
-fn a_panic_in_one_callback_costs_nobody_else_an_answer() {
+fn callback_panic_does_not_affect_other_appends() {
     let dir = tempdir().expect("a directory");
     let (gate, journal) = hooked::gated(&dir.path().join("j"), Limits::default());
     let first = journal.append(numbered(1));
@@ -289,7 +289,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 #[test]
-fn an_append_is_a_future_of_any_executor() {
+fn append_future_needs_no_runtime() {
     let dir = tempdir().expect("a directory");
     let (gate, journal) = hooked::gated(&dir.path().join("j"), Limits::default());
     let append = journal.append(numbered(1));
@@ -297,7 +297,7 @@ fn an_append_is_a_future_of_any_executor() {
     let opener = thread::spawn(move || drop(gate));
     assert_eq!(committed(block_on(append)), 1);
     opener.join().expect("it ended");
-    // One that is answered before it is polled.
+    // An append that completes before it is polled.
     let refused_at_once = journal.append(NewRecord {
         version: EventVersion::new(9).expect("valid"),
         ..numbered(2)
@@ -309,7 +309,7 @@ fn an_append_is_a_future_of_any_executor() {
 }
 
 #[test]
-fn a_reader_is_refused_when_another_file_took_the_path() {
+fn reader_fails_if_the_file_was_replaced() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
     let journal = open(&path).expect("it opens");

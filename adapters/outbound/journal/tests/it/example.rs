@@ -1,4 +1,4 @@
-//! The example program, run as its heading says.
+//! Runs the `owners` example as its documentation describes.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,5 +1,4 @@
-//! The fact journal's golden file, byte for byte.
-//! `golden/facts_journal.py` writes the same bytes on its own.
+//! Compares against the fact journal's golden file, which `golden/facts_journal.py` generates independently.
 
 use std::fs;
 use std::path::Path;

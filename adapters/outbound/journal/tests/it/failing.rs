@@ -10,7 +10,6 @@ use tempfile::tempdir;
 use crate::hooked::{self, Hooks};
 use crate::numbered::{committed, contents, number_of, numbered, open, rejection};
 
-/// What a disk without room says.
 fn no_space() -> io::Error {
     io::Error::from(io::ErrorKind::StorageFull)
 }
@@ -29,8 +28,7 @@ fn latched(outcome: AppendOutcome) -> String {
     }
 }
 
-/// The journal is closed to this process, whatever the file is called, and keeps showing what it
-/// had published.
+/// Asserts that this process cannot reopen the journal under any name, and that published records stay readable.
 fn assert_latched(path: &Path, journal: Journal, published: &[(u64, i64)]) {
     assert!(journal.failure().is_some());
     latched(journal.append(numbered(99)).wait());
@@ -60,7 +58,7 @@ fn assert_latched(path: &Path, journal: Journal, published: &[(u64, i64)]) {
     );
 }
 
-/// The file as a next process finds it: the same bytes under another inode.
+/// Simulates a new process by copying the file to another inode.
 fn as_next_process(path: &Path) -> std::path::PathBuf {
     let copy = path.with_extension("next");
     fs::copy(path, &copy).expect("copied");
@@ -71,7 +69,7 @@ fn as_next_process(path: &Path) -> std::path::PathBuf {
 fn a_failed_sync_makes_its_batch_uncertain_and_the_queue_latched() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
-    // Two records a batch, so that some of the queue is in the failing batch and some behind it.
+    // Two records per batch, so that some queued records are in the failing batch and some follow it.
     let limits = Limits::new(2, 10_240, 100).expect("valid");
     let (gate, journal) = hooked::gated(&path, limits);
     let first = journal.append(numbered(1));
@@ -100,8 +98,7 @@ fn a_failed_sync_makes_its_batch_uncertain_and_the_queue_latched() {
         other => panic!("{other:?}"),
     }
     assert_latched(&path, journal, &[(1, 1)]);
-    // The unknown batch was in the file after all; to the next process it counts. What was
-    // latched is not there.
+    // The uncertain batch did reach the file, so the next process sees it. The latched records were never written.
     assert_eq!(contents(&as_next_process(&path)), [(1, 1), (2, 2), (3, 3)]);
 }
 
@@ -134,7 +131,7 @@ fn a_failed_write_is_uncertain_and_not_tried_again() {
 }
 
 #[test]
-fn a_disk_that_is_full_in_the_middle_of_a_record_leaves_a_tail_that_is_refused() {
+fn disk_full_mid_record_leaves_a_truncated_tail() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
     let mut calls = 0;
@@ -143,7 +140,7 @@ fn a_disk_that_is_full_in_the_middle_of_a_record_leaves_a_tail_that_is_refused()
             calls += 1;
             match calls {
                 1 => file.write_at(bytes, offset),
-                // The kernel takes what fits and reports the rest with the next write.
+                // The kernel writes as much as fits and reports the error on the next write.
                 2 => file.write_at(&bytes[..40], offset),
                 _ => Err(no_space()),
             }
@@ -166,7 +163,7 @@ fn a_disk_that_is_full_in_the_middle_of_a_record_leaves_a_tail_that_is_refused()
 }
 
 #[test]
-fn a_disk_without_any_room_is_uncertain_too() {
+fn write_to_a_full_disk_is_uncertain() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
     let hooks = Hooks {
@@ -193,7 +190,7 @@ fn a_writer_that_panics_latches_and_still_answers() {
 }
 
 #[test]
-fn other_journals_of_the_process_go_on() {
+fn failure_does_not_affect_other_journals() {
     let dir = tempdir().expect("a directory");
     let broken = dir.path().join("broken");
     let sound = dir.path().join("sound");
@@ -228,9 +225,9 @@ fn a_latched_file_cannot_be_replaced_by_one_that_gets_its_inode() {
     }
 }
 
-/// What is written into a file without a name is lost with the process, so nothing is.
+/// Records written to an unlinked file would be lost when the process exits.
 #[test]
-fn a_removed_file_takes_no_further_record() {
+fn rejects_appends_after_the_file_is_removed() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
     let journal = crate::numbered::open(&path).expect("it opens");

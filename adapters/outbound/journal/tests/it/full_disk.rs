@@ -1,4 +1,4 @@
-//! A file system without room: a tmpfs of a few pages, in a mount namespace of the test's own.
+//! Tests a full file system, using a small tmpfs in a private mount namespace.
 
 use std::process::Command;
 
@@ -7,8 +7,7 @@ use tempfile::tempdir;
 use crate::appender::{accounted_for, example, run};
 use crate::numbered;
 
-/// Puts the journal onto the file system, fills what is left of it, appends until that fails, and takes
-/// the journal out again.
+/// Copies the journal to the tmpfs, fills the remaining space, appends until that fails, and copies the journal back.
 const SCRIPT: &str = r#"
 set -e
 mount -t tmpfs -o size=64k tmpfs "$1/full"
@@ -30,8 +29,8 @@ fn a_journal_opens_on_a_full_disk_and_fails_closed_when_its_last_page_is_full() 
         .args(["--user", "--map-root-user", "--mount", "sh", "-c", SCRIPT])
         .arg(example("append_numbers"))
         .arg(dir.path()));
-    // The page that the journal had begun took some more records.
-    assert!(ended.acknowledged > 4, "{}", ended.said);
-    assert!(ended.uncertain > 0, "{}", ended.said);
+    // A few more records fit in the journal's partly used last page.
+    assert!(ended.acknowledged > 4, "{}", ended.stderr_text);
+    assert!(ended.uncertain > 0, "{}", ended.stderr_text);
     accounted_for(&path, ended.acknowledged);
 }

@@ -1,4 +1,4 @@
-//! A storage that does what a test tells it, around the real file.
+//! Wraps the real file with hooks that tests control.
 
 use std::io;
 use std::path::Path;
@@ -17,7 +17,7 @@ type Sync = dyn FnMut(&mut FileStorage) -> io::Result<()> + Send;
 /// How long a test waits for something that must happen.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Waits until something holds that nobody is told of.
+/// Polls until the condition holds.
 pub(crate) fn until(expected: &str, holds: impl Fn() -> bool) {
     let begun = Instant::now();
     while !holds() {
@@ -43,7 +43,7 @@ impl Default for Hooks {
 }
 
 impl Hooks {
-    /// The page cache is enough: for tests of many records.
+    /// Skips syncs, for tests with many records.
     pub(crate) fn unsynced() -> Hooks {
         Hooks {
             sync_data: Box::new(|_| Ok(())),
@@ -93,7 +93,7 @@ pub(crate) fn open_with(
     })
 }
 
-/// A journal whose writer stops in every sync until the gate lets it go on.
+/// A journal whose writer blocks in every sync until the gate releases it.
 pub(crate) fn gated(path: &Path, limits: Limits) -> (Gate, Journal) {
     let (gate, sync_data) = Gate::new();
     let hooks = Hooks {
@@ -144,7 +144,7 @@ impl Gate {
         (Gate { entered, go }, Box::new(sync))
     }
 
-    /// Waits until the writer stands in a sync.
+    /// Waits until the writer is blocked in a sync.
     pub(crate) fn await_sync(&self) {
         self.entered.recv_timeout(PATIENCE).expect("a sync begins");
     }

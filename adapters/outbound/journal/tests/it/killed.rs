@@ -1,8 +1,7 @@
 //! SIGKILL in the middle of appending.
 //!
-//! SIGKILL ends the process and keeps the page cache: this shows that acknowledged records are in
-//! the file and that a killed writer's file opens, or is refused as torn behind them. It does not
-//! show that they were on the disk; what lost power does is simulated beside the writer.
+//! The page cache survives SIGKILL. This test shows that acknowledged records are in the file, and that the file either
+//! opens or has a torn tail after them. It does not show that they reached the disk; `src/crash` simulates power loss.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -16,7 +15,7 @@ use crate::hooked::PATIENCE;
 use crate::numbered::open;
 
 #[test]
-fn every_acknowledged_record_of_a_killed_process_is_there() {
+fn acknowledged_records_survive_sigkill() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
     let mut last_acknowledged = 0;

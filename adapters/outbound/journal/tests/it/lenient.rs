@@ -1,4 +1,4 @@
-//! Codecs of other builds: one that takes what this one refuses, and one that wrote in another way.
+//! Codecs that simulate other builds: some accept payloads that this build rejects, and one writes another version.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ static FORMAT_CHANGED: EventType = EventType::literal("JournalFormatVersionChang
 static COUNTED: EventType = EventType::literal("Counted");
 static OWNER_REGISTERED: EventType = EventType::literal("AssetOwnerRegistered");
 
-/// Takes any target.
+/// Accepts any target format.
 struct AnyTarget;
 
-/// Looks at nothing.
+/// Accepts any payload.
 struct AnyOwner;
 
 #[derive(Debug)]

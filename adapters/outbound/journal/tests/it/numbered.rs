@@ -1,6 +1,6 @@
 //! `Numbered` v1, the event of these tests: one integer, then bytes.
 //!
-//! It happened at the second that its number says.
+//! Its timestamp, in seconds, equals its number.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -64,7 +64,7 @@ pub(crate) fn registry() -> Arc<Registry> {
     Arc::new(Registry::of(NumberedV1))
 }
 
-/// A record with this number and so many bytes beside it.
+/// A record with this number and `filler` bytes of padding.
 pub(crate) fn filled(number: i64, filler: usize) -> NewRecord {
     let payload = Payload::encode(|values| {
         NumberedV1.encode(&Numbered { number, filler }, values);
@@ -92,7 +92,7 @@ pub(crate) fn committed(outcome: AppendOutcome) -> u64 {
     }
 }
 
-/// Writes a journal of these numbers and gives the file free.
+/// Writes a journal of these numbers and closes it.
 pub(crate) fn write(path: &Path, numbers: impl IntoIterator<Item = i64>) {
     let journal = open(path).expect("a new journal");
     for number in numbers {
@@ -105,7 +105,7 @@ pub(crate) fn number_of(payload: &[u8]) -> i64 {
     fields.signed("number").expect("a number")
 }
 
-/// Every (sequence, number) of a file that nobody writes.
+/// Every (sequence, number) in a closed journal.
 pub(crate) fn contents(path: &Path) -> Vec<(u64, i64)> {
     let schemas = Schemas::Registry(registry());
     let mut reader = OfflineReader::open(path, schemas).expect("a valid journal");
@@ -116,7 +116,7 @@ pub(crate) fn contents(path: &Path) -> Vec<(u64, i64)> {
     records
 }
 
-/// Why opening was refused, when it was for its history.
+/// Extracts the validation error from a failed open.
 pub(crate) fn rejection<T: std::fmt::Debug>(opened: Result<T, OpenError>) -> Rejection {
     match opened {
         Err(OpenError::History {

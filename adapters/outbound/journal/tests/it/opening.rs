@@ -1,4 +1,4 @@
-//! What may be opened, by whom, and what is refused.
+//! Opening a journal: locks, file types and damaged files.
 
 use std::fs::{self, File};
 use std::io;
@@ -45,7 +45,7 @@ fn history_is_continued_after_a_reopen() {
 }
 
 #[test]
-fn an_offline_reader_does_not_create_what_is_not_there() {
+fn offline_reader_does_not_create_a_missing_file() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
     match offline(&path) {
@@ -73,7 +73,7 @@ fn a_second_writer_is_refused_under_every_name_of_the_file() {
 }
 
 #[test]
-fn a_lock_of_somebody_else_is_respected_and_a_refused_open_claims_nothing() {
+fn respects_a_foreign_lock_and_leaves_no_claim() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
     numbered::write(&path, [1]);
@@ -86,7 +86,7 @@ fn a_lock_of_somebody_else_is_respected_and_a_refused_open_claims_nothing() {
 }
 
 #[test]
-fn readers_share_a_file_that_nobody_writes_and_keep_a_writer_out() {
+fn offline_readers_share_the_file_and_block_writers() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
     numbered::write(&path, [1, 2]);
@@ -135,7 +135,7 @@ fn only_regular_files_are_opened() {
 }
 
 #[test]
-fn a_symbolic_link_to_nothing_creates_nothing() {
+fn dangling_symlink_creates_no_file() {
     let dir = tempdir().expect("a directory");
     let (link, target) = (dir.path().join("link"), dir.path().join("target"));
     symlink(&target, &link).expect("a link");

@@ -1,4 +1,4 @@
-//! Many producers at once, and readers beside them.
+//! Concurrent producers and readers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -86,6 +86,6 @@ fn a_reader_outlives_its_journal() {
     assert_eq!(committed(next.append(numbered(8)).wait()), 2);
     let record = reader.next_record().expect("readable").expect("there");
     assert_eq!(number_of(record.payload), 7);
-    // The next journal's records are not this reader's.
+    // The reader does not see records appended after the reopen.
     assert_eq!(reader.next_record().expect("readable"), None);
 }

@@ -1,4 +1,4 @@
-//! What users of the crate can name, held to a file; and what must not exist.
+//! Compares the public API with a snapshot, and checks that forbidden items do not exist.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! A consumer that notes its calls and does what a test tells it.
+//! A consumer that records its calls and runs a test-defined reaction.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Condvar, Mutex};
@@ -11,18 +11,18 @@ use outbound_journal::{Consumer, Event, Journal, SubscribeOptions, Subscription}
 use crate::hooked::{PATIENCE, until};
 use crate::numbered::Numbered;
 
-/// One call of a consumer: what it was told.
+/// One call that a consumer received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Told {
-    /// Record and number; 0 for another event than [`Numbered`].
+pub(crate) enum Call {
+    /// The sequence and the number. The number is 0 for events other than [`Numbered`].
     Event(u64, i64),
     Online,
 }
 
-type Reaction = dyn Fn(Told) -> Result<(), ConsumerError> + Send + Sync;
+type Reaction = dyn Fn(Call) -> Result<(), ConsumerError> + Send + Sync;
 
 pub(crate) struct Recorder {
-    told: Mutex<Vec<Told>>,
+    calls: Mutex<Vec<Call>>,
     more: Condvar,
     reaction: Box<Reaction>,
 }
@@ -32,35 +32,35 @@ impl Recorder {
         Recorder::reacting(|_| Ok(()))
     }
 
-    /// Reacts to a call before it counts as noted.
+    /// Runs `reaction` before each call is recorded.
     pub(crate) fn reacting(
-        reaction: impl Fn(Told) -> Result<(), ConsumerError> + Send + Sync + 'static,
+        reaction: impl Fn(Call) -> Result<(), ConsumerError> + Send + Sync + 'static,
     ) -> Arc<Recorder> {
         Arc::new(Recorder {
-            told: Mutex::new(Vec::new()),
+            calls: Mutex::new(Vec::new()),
             more: Condvar::new(),
             reaction: Box::new(reaction),
         })
     }
 
-    pub(crate) fn told(&self) -> Vec<Told> {
-        self.told.lock().expect("unpoisoned").clone()
+    pub(crate) fn calls(&self) -> Vec<Call> {
+        self.calls.lock().expect("unpoisoned").clone()
     }
 
-    /// Waits until so many calls were noted, and returns all.
-    pub(crate) fn await_calls(&self, count: usize) -> Vec<Told> {
-        let told = self.told.lock().expect("unpoisoned");
-        let (told, waited) = self
+    /// Waits until `count` calls are recorded, and returns all calls.
+    pub(crate) fn await_calls(&self, count: usize) -> Vec<Call> {
+        let calls = self.calls.lock().expect("unpoisoned");
+        let (calls, waited) = self
             .more
-            .wait_timeout_while(told, PATIENCE, |told| told.len() < count)
+            .wait_timeout_while(calls, PATIENCE, |calls| calls.len() < count)
             .expect("unpoisoned");
-        assert!(!waited.timed_out(), "told only {told:?}");
-        told.clone()
+        assert!(!waited.timed_out(), "told only {calls:?}");
+        calls.clone()
     }
 
-    fn note(&self, told: Told) -> Result<(), ConsumerError> {
-        (self.reaction)(told)?;
-        self.told.lock().expect("unpoisoned").push(told);
+    fn note(&self, calls: Call) -> Result<(), ConsumerError> {
+        (self.reaction)(calls)?;
+        self.calls.lock().expect("unpoisoned").push(calls);
         self.more.notify_all();
         Ok(())
     }
@@ -69,11 +69,11 @@ impl Recorder {
 impl Consumer for Recorder {
     fn apply(&self, sequence: Sequence, event: &dyn Event) -> Result<(), ConsumerError> {
         let number = event.downcast_ref::<Numbered>().map_or(0, |it| it.number);
-        self.note(Told::Event(sequence.value(), number))
+        self.note(Call::Event(sequence.value(), number))
     }
 
     fn online(&self) -> Result<(), ConsumerError> {
-        self.note(Told::Online)
+        self.note(Call::Online)
     }
 }
 
@@ -85,9 +85,9 @@ pub(crate) fn subscribe(journal: &Journal, consumer: &Arc<Recorder>) -> Subscrip
         .expect("subscribed")
 }
 
-/// Waits until the subscription let go of its consumer, which is called no more then.
+/// Waits until the subscription has dropped its consumer, after which there are no more calls.
 pub(crate) fn await_release(consumer: &Arc<Recorder>) {
-    until("the consumer is let go of", || {
+    until("the consumer is dropped", || {
         Arc::strong_count(consumer) == 1
     });
 }
@@ -102,7 +102,7 @@ pub(crate) fn sequence(value: u64) -> Sequence {
     Sequence::new(value).expect("in range")
 }
 
-/// What a barrier says, which must say something in time.
+/// Calls the barrier with a timeout.
 pub(crate) fn barrier(subscription: &Subscription, minimum: u64) -> Result<(), BarrierError> {
     let (answer, answered) = channel();
     let subscription = subscription.clone();
@@ -110,28 +110,28 @@ pub(crate) fn barrier(subscription: &Subscription, minimum: u64) -> Result<(), B
     answered.recv_timeout(PATIENCE).expect("it ends")
 }
 
-/// Events `from..=through` as [`crate::numbered::write`] numbers them: by their place.
-pub(crate) fn events(places: impl IntoIterator<Item = u64>) -> Vec<Told> {
-    places
+/// The calls expected for these sequence numbers, where each event's number equals its sequence.
+pub(crate) fn events(sequences: impl IntoIterator<Item = u64>) -> Vec<Call> {
+    sequences
         .into_iter()
-        .map(|place| Told::Event(place, place as i64))
+        .map(|place| Call::Event(place, place as i64))
         .collect()
 }
 
-/// Holds a callback until the test lets it go.
+/// Blocks a callback until the test releases it.
 pub(crate) struct Hold {
     entered: Receiver<()>,
     go: Sender<()>,
 }
 
 impl Hold {
-    /// The hold, and what the callback calls.
+    /// Returns the hold and the function for the callback to call.
     pub(crate) fn new() -> (Hold, impl Fn() + Send + Sync + 'static) {
         let (enter, entered) = channel();
         let (go, proceed) = channel();
         let proceed = Mutex::new(proceed);
         let held = move || {
-            // A test that is over holds nobody.
+            // Do not block after the test has ended.
             if enter.send(()).is_ok() {
                 _ = proceed.lock().expect("unpoisoned").recv();
             }
@@ -144,6 +144,6 @@ impl Hold {
     }
 
     pub(crate) fn release(&self) {
-        self.go.send(()).expect("somebody is held");
+        self.go.send(()).expect("a callback is blocked");
     }
 }

@@ -1,4 +1,4 @@
-//! Every scenario of the journal's requirements, under its name there.
+//! The scenarios of the journal's requirements, named as they are there.
 
 use std::fs;
 use std::io;
@@ -22,7 +22,7 @@ use uuid::Uuid;
 use crate::hooked::{self, Hooks};
 use crate::lenient::{self, Counted};
 use crate::numbered::{Numbered, NumberedV1, committed, numbered, open, rejection, write};
-use crate::recorder::{Hold, Recorder, Told, await_online, barrier, events, subscribe};
+use crate::recorder::{Call, Hold, Recorder, await_online, barrier, events, subscribe};
 
 #[test]
 fn failed_force() {
@@ -45,7 +45,7 @@ fn failed_force() {
         assert!(matches!(later, AppendOutcome::Latched(_)), "{later:?}");
     }
     assert_eq!(journal.head().records(), 1);
-    // What was published before is still delivered, and nothing more ever.
+    // Records published before the failure are still delivered, and no later ones.
     assert_eq!(barrier(&subscription, 1), Ok(()));
     let late = subscribe(&journal, &Recorder::new());
     for subscription in [&subscription, &late] {
@@ -53,9 +53,9 @@ fn failed_force() {
         assert_eq!(barrier(subscription, 2), ended);
     }
     journal.close();
-    let told = recorder.told();
-    assert!(told.contains(&Told::Event(1, 1)), "{told:?}");
-    assert!(!told.contains(&Told::Event(2, 2)), "{told:?}");
+    let calls = recorder.calls();
+    assert!(calls.contains(&Call::Event(1, 1)), "{calls:?}");
+    assert!(!calls.contains(&Call::Event(2, 2)), "{calls:?}");
 }
 
 #[test]
@@ -65,8 +65,8 @@ fn corrupt_history() {
     write(&path, 1..=3);
     let intact = fs::read(&path).expect("readable");
     let each = intact.len() / 3;
-    // The second record: its first byte, a checksum's length, its sequence, and bytes of its name
-    // and payload, which only the checksum knows.
+    // Damages the second record: its first byte, a checksum's length, its sequence, and bytes of its name and payload
+    // that only the checksum covers.
     let damages = [
         (0, 0x92, Layer::Framing),
         (3, 0x00, Layer::Pde),
@@ -84,7 +84,7 @@ fn corrupt_history() {
         assert_eq!((refused.sequence, refused.offset), (2, each as u64));
     }
     fs::write(&path, &intact).expect("writable");
-    // Intact records of events that the registry does not know are no history of its file.
+    // Intact records are rejected too if the registry does not know their event type.
     let strangers = Journal::open(&path, facts::registry(), Limits::default());
     let refused = rejection(strangers);
     assert_eq!((refused.layer(), refused.sequence), (Layer::Schema, 1));
@@ -118,8 +118,8 @@ fn historical_codec() {
     let recorder = Recorder::new();
     let subscription = subscribe(&journal, &recorder);
     assert_eq!(barrier(&subscription, 2), Ok(()));
-    let told = recorder.told();
-    assert_eq!(told[..2], [Told::Event(1, 700), Told::Event(2, 8)]);
+    let calls = recorder.calls();
+    assert_eq!(calls[..2], [Call::Event(1, 700), Call::Event(2, 8)]);
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn chained_format_event() {
     let reopened = Journal::open(&path, facts::registry(), Limits::default());
     assert_eq!(reopened.expect("chained").head().records(), 2);
 
-    // A later build left a change behind that this one must not read past.
+    // A newer build wrote a format change, which this build must not read past.
     let path = dir.path().join("newer");
     let newer = Journal::open(&path, lenient::registry(), Limits::default()).expect("it opens");
     for (target, sequence) in [(1, 1), (2, 2)] {
@@ -210,8 +210,8 @@ fn late_subscriber() {
         committed(journal.append(numbered(number)).wait());
     }
     let (hold, held) = Hold::new();
-    let early = Recorder::reacting(move |told| {
-        if told == Told::Event(4, 4) {
+    let early = Recorder::reacting(move |calls| {
+        if calls == Call::Event(4, 4) {
             held();
         }
         Ok(())
@@ -229,14 +229,15 @@ fn late_subscriber() {
     hold.release();
     assert_eq!(barrier(&early_subscription, 5), Ok(()));
 
-    let without_online = |told: Vec<Told>| -> Vec<Told> {
-        told.into_iter()
-            .filter(|told| *told != Told::Online)
+    let without_online = |calls: Vec<Call>| -> Vec<Call> {
+        calls
+            .into_iter()
+            .filter(|calls| *calls != Call::Online)
             .collect()
     };
-    assert_eq!(early.told()[3], Told::Online);
-    assert_eq!(without_online(early.told()), events(1..=5));
-    assert_eq!(without_online(late.told()), events(1..=5));
+    assert_eq!(early.calls()[3], Call::Online);
+    assert_eq!(without_online(early.calls()), events(1..=5));
+    assert_eq!(without_online(late.calls()), events(1..=5));
 }
 
 #[test]
@@ -277,14 +278,14 @@ fn filtered_progress() {
         .expect("subscribed");
     assert_eq!(
         recorder.await_calls(2),
-        [Told::Event(1_000, 1_000), Told::Online]
+        [Call::Event(1_000, 1_000), Call::Online]
     );
     for _ in 1_050..1_100 {
         append(&owner);
     }
     assert_eq!(barrier(&subscription, 1_100), Ok(()));
     assert_eq!(subscription.processed_through(), 1_100);
-    assert_eq!(recorder.told().len(), 2);
+    assert_eq!(recorder.calls().len(), 2);
 }
 
 #[test]
@@ -293,8 +294,8 @@ fn append_during_readiness_callback() {
     let journal = open(&dir.path().join("j")).expect("it opens");
     committed(journal.append(numbered(1)).wait());
     let (hold, held) = Hold::new();
-    let recorder = Recorder::reacting(move |told| {
-        if told == Told::Online {
+    let recorder = Recorder::reacting(move |calls| {
+        if calls == Call::Online {
             held();
         }
         Ok(())
@@ -309,20 +310,20 @@ fn append_during_readiness_callback() {
     assert_eq!(barrier(&subscription, 3), Ok(()));
     assert_eq!(subscription.state(), SubscriptionState::Online);
     let expected = [
-        Told::Event(1, 1),
-        Told::Online,
-        Told::Event(2, 2),
-        Told::Event(3, 3),
+        Call::Event(1, 1),
+        Call::Online,
+        Call::Event(2, 2),
+        Call::Event(3, 3),
     ];
-    assert_eq!(recorder.told(), expected);
+    assert_eq!(recorder.calls(), expected);
 }
 
 #[test]
 fn consumer_throws() {
     let dir = tempdir().expect("a directory");
     let journal = open(&dir.path().join("j")).expect("it opens");
-    let failing = Recorder::reacting(|told| match told {
-        Told::Event(3, _) => Err("the model does not take it".into()),
+    let failing = Recorder::reacting(|calls| match calls {
+        Call::Event(3, _) => Err("the model does not take it".into()),
         _ => Ok(()),
     });
     let other = Recorder::new();
@@ -339,7 +340,7 @@ fn consumer_throws() {
     assert_eq!(barrier(&failed, 2), Ok(()), "the safe cursor is kept");
     assert_eq!(failed.state(), SubscriptionState::Degraded);
     await_online(&unharmed);
-    assert!(!failing.told().contains(&Told::Event(4, 4)));
+    assert!(!failing.calls().contains(&Call::Event(4, 4)));
 }
 
 fn occurrence() -> Occurrence {

@@ -1,4 +1,4 @@
-//! What those scenarios leave out: blocked, slow, failing and refused consumers.
+//! Blocked, slow, failing and rejected consumers, which `scenarios.rs` does not cover.
 
 use std::fs::File;
 use std::io;
@@ -15,7 +15,7 @@ use tempfile::tempdir;
 
 use crate::hooked::{self, Hooks, until};
 use crate::numbered::{committed, numbered, open};
-use crate::recorder::{Hold, Recorder, Told, await_release, barrier, events, sequence, subscribe};
+use crate::recorder::{Call, Hold, Recorder, await_release, barrier, events, sequence, subscribe};
 
 fn append(journal: &Journal, numbers: impl IntoIterator<Item = i64>) {
     for number in numbers {
@@ -23,22 +23,22 @@ fn append(journal: &Journal, numbers: impl IntoIterator<Item = i64>) {
     }
 }
 
-/// What a consumer was told that was ready for record `from`.
-fn online_before(from: u64, through: u64) -> Vec<Told> {
-    let mut told = events(1..from);
-    told.push(Told::Online);
-    told.extend(events(from..=through));
-    told
+/// The calls expected by a consumer that went online just before record `from`.
+fn online_before(from: u64, through: u64) -> Vec<Call> {
+    let mut calls = events(1..from);
+    calls.push(Call::Online);
+    calls.extend(events(from..=through));
+    calls
 }
 
 #[test]
-fn two_blocked_callbacks_stop_nothing_else() {
+fn blocked_callbacks_do_not_stall_the_writer_or_other_subscriptions() {
     let dir = tempdir().expect("a directory");
     let journal = open(&dir.path().join("j")).expect("it opens");
     let blocked = [(); 2].map(|()| {
         let (hold, held) = Hold::new();
-        let recorder = Recorder::reacting(move |told| {
-            if told == Told::Event(2, 2) {
+        let recorder = Recorder::reacting(move |calls| {
+            if calls == Call::Event(2, 2) {
                 held();
             }
             Ok(())
@@ -62,7 +62,7 @@ fn two_blocked_callbacks_stop_nothing_else() {
         assert_eq!(subscription.state(), SubscriptionState::Online);
         hold.release();
         assert_eq!(barrier(subscription, 50), Ok(()));
-        assert_eq!(recorder.told(), online_before(1, 50));
+        assert_eq!(recorder.calls(), online_before(1, 50));
     }
 }
 
@@ -73,8 +73,8 @@ fn a_consumer_that_falls_behind_reads_on_from_the_file_and_stays_online() {
     let journal =
         hooked::open_with(&path, crate::numbered::registry(), Hooks::unsynced()).expect("it opens");
     let (hold, held) = Hold::new();
-    let recorder = Recorder::reacting(move |told| {
-        if matches!(told, Told::Event(1 | 500, _)) {
+    let recorder = Recorder::reacting(move |calls| {
+        if matches!(calls, Call::Event(1 | 500, _)) {
             held();
         }
         Ok(())
@@ -90,7 +90,7 @@ fn a_consumer_that_falls_behind_reads_on_from_the_file_and_stays_online() {
         .subscribe(recorder.clone(), options)
         .expect("subscribed");
     recorder.await_calls(1);
-    // Twice too many for the queue, and a third time few enough.
+    // The first two rounds overflow the queue, and the third fits.
     for through in [500, 1_000, 1_005] {
         append(&journal, journal.head().records() as i64 + 1..=through);
         if through < 1_005 {
@@ -103,10 +103,10 @@ fn a_consumer_that_falls_behind_reads_on_from_the_file_and_stays_online() {
         }
     }
     assert_eq!(barrier(&subscription, 1_005), Ok(()));
-    assert_eq!(recorder.told(), online_before(1, 1_005));
+    assert_eq!(recorder.calls(), online_before(1, 1_005));
 }
 
-/// Equal to every other of its kind.
+/// All instances compare equal.
 #[derive(PartialEq, Eq)]
 struct Twin;
 
@@ -117,7 +117,7 @@ impl Consumer for Twin {
 }
 
 #[test]
-fn a_consumer_is_known_by_its_arc_and_keeps_its_place() {
+fn identifies_consumers_by_arc_and_rejects_duplicates() {
     let dir = tempdir().expect("a directory");
     let journal = open(&dir.path().join("j")).expect("it opens");
     append(&journal, 1..=1);
@@ -138,7 +138,7 @@ fn a_consumer_is_known_by_its_arc_and_keeps_its_place() {
 }
 
 #[test]
-fn a_replay_begins_where_it_is_asked_to_but_leaves_no_gap() {
+fn replay_starts_at_the_requested_record_without_a_gap() {
     let dir = tempdir().expect("a directory");
     let journal = open(&dir.path().join("j")).expect("it opens");
     append(&journal, 1..=3);
@@ -165,7 +165,7 @@ fn a_replay_begins_where_it_is_asked_to_but_leaves_no_gap() {
     for (first, (recorder, subscription)) in &begun {
         assert_eq!(barrier(subscription, 5), Ok(()));
         let expected = &online_before(4, 5)[*first as usize - 1..];
-        assert_eq!(recorder.told(), expected);
+        assert_eq!(recorder.calls(), expected);
     }
 }
 
@@ -217,12 +217,12 @@ fn a_callback_may_append_and_wait_but_not_for_itself() {
 }
 
 #[test]
-fn closing_ends_delivery_and_answers_who_waits() {
+fn closing_ends_delivery_and_wakes_waiters() {
     let dir = tempdir().expect("a directory");
     let journal = open(&dir.path().join("j")).expect("it opens");
     let (hold, held) = Hold::new();
-    let recorder = Recorder::reacting(move |told| {
-        if told == Told::Event(2, 2) {
+    let recorder = Recorder::reacting(move |calls| {
+        if calls == Call::Event(2, 2) {
             held();
         }
         Ok(())
@@ -239,7 +239,7 @@ fn closing_ends_delivery_and_answers_who_waits() {
     assert_eq!(barrier(&subscription, 1), Ok(()));
     hold.release();
     await_release(&recorder);
-    assert_eq!(recorder.told(), online_before(1, 2));
+    assert_eq!(recorder.calls(), online_before(1, 2));
     let late = journal.subscribe(Recorder::new(), SubscribeOptions::default());
     assert!(matches!(late, Err(SubscribeError::Closed)), "{late:?}");
 }
@@ -251,8 +251,8 @@ fn a_consumer_that_is_refused_because_the_journal_closes_is_not_degraded() {
     let (hold, held) = Hold::new();
     let recorder = Recorder::reacting({
         let journal = Arc::downgrade(&journal);
-        move |told| {
-            if told == Told::Event(1, 1) {
+        move |calls| {
+            if calls == Call::Event(1, 1) {
                 held();
                 let journal = journal.upgrade().ok_or("it is gone")?;
                 return match journal.append(numbered(3)).wait() {
@@ -266,7 +266,7 @@ fn a_consumer_that_is_refused_because_the_journal_closes_is_not_degraded() {
     let subscription = subscribe(&journal, &recorder);
     append(&journal, 1..=1);
     hold.await_entry();
-    // The writer is kept in a callback: the journal takes nothing more, and subscriptions go on.
+    // Block the writer in a callback. The journal then rejects appends, while subscriptions continue.
     let (writer, in_callback) = Hold::new();
     journal.append_with(numbered(2), {
         let journal = Arc::clone(&journal);
@@ -293,8 +293,8 @@ fn a_callback_may_close_the_journal() {
     append(&journal, 1..=2);
     let recorder = Recorder::reacting({
         let journal = Arc::clone(&journal);
-        move |told| {
-            if told == Told::Event(1, 1) {
+        move |calls| {
+            if calls == Call::Event(1, 1) {
                 journal.close();
             }
             Ok(())
@@ -327,7 +327,7 @@ fn a_file_that_changed_under_a_subscription_degrades_it_alone() {
             processed_through: 1
         })
     );
-    assert_eq!(recorder.told(), events(1..=1));
+    assert_eq!(recorder.calls(), events(1..=1));
     append(&journal, 4..=4);
 
     std::fs::remove_file(&path).expect("removable");
@@ -351,7 +351,7 @@ impl io::Write for Log {
     }
 }
 
-/// Fails in a way of its own, under a name of its own.
+/// A consumer whose name selects how it fails.
 struct Failing(&'static str);
 
 impl Consumer for Failing {
@@ -377,7 +377,7 @@ impl Consumer for Failing {
 }
 
 #[test]
-fn every_failure_keeps_the_cursor_and_is_logged_with_all_that_is_asked_for() {
+fn every_failure_keeps_the_cursor_and_logs_its_context() {
     tracing_subscriber::fmt()
         .with_ansi(false)
         .with_writer(|| Log)
@@ -399,7 +399,7 @@ fn every_failure_keeps_the_cursor_and_is_logged_with_all_that_is_asked_for() {
         let subscription = journal
             .subscribe(consumer, SubscribeOptions::default())
             .expect("subscribed");
-        // The cut-over is the head of its moment, so what follows is appended behind it.
+        // The cut-over uses the current head, so wait for it before appending more.
         let settled = match state {
             "Online" => SubscriptionState::Online,
             _ => SubscriptionState::Degraded,
@@ -430,7 +430,7 @@ fn every_failure_keeps_the_cursor_and_is_logged_with_all_that_is_asked_for() {
     assert_eq!(barrier(&witness, 2), Ok(()));
 }
 
-/// The one line that names this consumer. It follows the degradation, so it is waited for.
+/// Waits for the one log line that names this consumer, which is written after it degrades.
 fn logged(consumer: &str) -> String {
     let begun = std::time::Instant::now();
     loop {

@@ -1,4 +1,4 @@
-//! A journal with its subscriptions does what a vector does, whatever is done to it in which order.
+//! A property test: under any sequence of operations, a journal and its subscriptions behave like a `Vec`.
 
 use std::io;
 use std::sync::Arc;
@@ -14,15 +14,15 @@ use tempfile::tempdir;
 
 use crate::hooked::{self, Hooks};
 use crate::numbered::{contents, filled, numbered, registry};
-use crate::recorder::{Recorder, Told, barrier};
+use crate::recorder::{Call, Recorder, barrier};
 
 #[derive(Clone, Debug)]
-enum Act {
+enum Operation {
     /// Appends these without waiting in between.
     Append(Vec<Append>),
-    /// Subscribes from so far behind the next record, or before it, with room for so many.
+    /// Subscribes `back` records before the next one (after it, if negative), with a queue of `room` records.
     Subscribe { back: i64, room: u64 },
-    /// Closes the journal and opens it again, with syncs that fail after so many.
+    /// Closes and reopens the journal.
     Reopen,
 }
 
@@ -33,16 +33,16 @@ enum Append {
     Stranger,
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn operation() -> impl Strategy<Value = Operation> {
     let append = prop_oneof![
         8 => any::<i32>().prop_map(|number| Append::Number(i64::from(number))),
         1 => Just(Append::Oversize),
         1 => Just(Append::Stranger),
     ];
     prop_oneof![
-        6 => vec(append, 1..12).prop_map(Act::Append),
-        3 => (-2_i64..30, 0_u64..12).prop_map(|(back, room)| Act::Subscribe { back, room }),
-        1 => Just(Act::Reopen),
+        6 => vec(append, 1..12).prop_map(Operation::Append),
+        3 => (-2_i64..30, 0_u64..12).prop_map(|(back, room)| Operation::Subscribe { back, room }),
+        1 => Just(Operation::Reopen),
     ]
 }
 
@@ -52,7 +52,7 @@ struct Follower {
     from: usize,
 }
 
-/// Syncs succeed, without syncing, until one fails.
+/// Skips the first `syncs` syncs, then fails.
 fn hooks(mut syncs: u32) -> Hooks {
     Hooks {
         sync_data: Box::new(move |_| {
@@ -65,7 +65,7 @@ fn hooks(mut syncs: u32) -> Hooks {
     }
 }
 
-/// Appends to both; `false` when the journal was latched by it.
+/// Appends to both the journal and the model. Returns `false` if the journal latched.
 fn append(journal: &Journal, vector: &mut Vec<i64>, appends: &[Append]) -> bool {
     let record = |append| match append {
         Append::Number(number) => numbered(number),
@@ -123,18 +123,18 @@ fn subscribe(journal: &Journal, vector: &[i64], back: i64, room: u64) -> Option<
     }
 }
 
-/// Each follower was told of the vector from its first record on, and once that it is online.
+/// Asserts that each follower received the model's records from its starting point, and went online once.
 fn check(followers: &[Follower], vector: &[i64]) {
     for follower in followers {
         if let Ok(last) = Sequence::new(vector.len() as u64) {
             assert_eq!(barrier(&follower.subscription, last.value()), Ok(()));
         }
-        let expected: Vec<Told> = (follower.from..=vector.len())
-            .map(|place| Told::Event(place as u64, vector[place - 1]))
+        let expected: Vec<Call> = (follower.from..=vector.len())
+            .map(|place| Call::Event(place as u64, vector[place - 1]))
             .collect();
-        let told = follower.recorder.await_calls(expected.len() + 1);
-        let (online, events): (Vec<Told>, Vec<Told>) =
-            told.into_iter().partition(|told| *told == Told::Online);
+        let calls = follower.recorder.await_calls(expected.len() + 1);
+        let (online, events): (Vec<Call>, Vec<Call>) =
+            calls.into_iter().partition(|calls| *calls == Call::Online);
         assert_eq!((online.len(), events), (1, expected));
     }
 }
@@ -143,22 +143,22 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn a_journal_is_a_vector(acts in vec(act(), 1..40), syncs in 0_u32..80) {
+    fn journal_behaves_like_a_vec(operations in vec(operation(), 1..40), syncs in 0_u32..80) {
         let dir = tempdir().expect("a directory");
         let path = dir.path().join("j");
         let open = || hooked::open_with(&path, registry(), hooks(syncs)).expect("it opens");
         let (mut journal, mut vector, mut followers) = (open(), Vec::new(), Vec::new());
-        for act in acts {
-            match act {
-                Act::Append(appends) => {
+        for operation in operations {
+            match operation {
+                Operation::Append(appends) => {
                     if !append(&journal, &mut vector, &appends) {
                         break;
                     }
                 }
-                Act::Subscribe { back, room } => {
+                Operation::Subscribe { back, room } => {
                     followers.extend(subscribe(&journal, &vector, back, room));
                 }
-                Act::Reopen => {
+                Operation::Reopen => {
                     check(&followers, &vector);
                     followers.clear();
                     journal.close();
@@ -167,15 +167,15 @@ proptest! {
                 }
             }
         }
-        // After a failure too: late subscribers and what was published before it.
+        // Even after a failure, a late subscriber receives the records published before it.
         followers.extend(subscribe(&journal, &vector, i64::MAX, 3));
         check(&followers, &vector);
         drop(journal);
-        // A latched file stays locked for as long as this process lives; its bytes are free.
+        // A latched file stays locked until this process exits, so read a copy.
         let copy = dir.path().join("copy");
         std::fs::copy(&path, &copy).expect("copied");
         let stored: Vec<i64> = contents(&copy).into_iter().map(|(_, number)| number).collect();
-        // Behind a failed sync whole records of its batch may lie, which nobody was told of.
+        // After a failed sync, the file may also hold unacknowledged records of that batch.
         prop_assert!(stored.starts_with(&vector));
     }
 }

@@ -1,4 +1,4 @@
-//! The suite that every broker passes. A journal is one partition, so each lane has one of its own here.
+//! Runs the broker conformance suite. A journal is one partition, so each lane gets its own journal.
 
 use application_core::relay::ports::{Batch, Broker, PublishResult, TopicCheck};
 use conformance::suite::{Arrived, BrokerCase, BrokerSubject};

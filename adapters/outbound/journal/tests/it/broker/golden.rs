@@ -1,4 +1,4 @@
-//! The golden file, byte for byte. `golden/broker_journal.py` writes the same bytes on its own.
+//! Compares against the golden file, which `golden/broker_journal.py` generates independently.
 
 use std::fs;
 use std::path::Path;
@@ -85,7 +85,7 @@ fn the_golden_records_are_the_golden_bytes() {
 }
 
 #[test]
-fn the_checked_in_file_validates_where_it_lies_and_for_a_stranger_without_schemas() {
+fn golden_file_validates_in_place_with_and_without_schemas() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/broker.journal");
     for schemas in [Schemas::Registry(broker::registry()), Schemas::Unchecked] {
         let reader = OfflineReader::open(&path, schemas).expect("valid");

@@ -1,7 +1,7 @@
-//! Where a journal lies: opening the right kind of file, locking it and knowing it again.
+//! Opens, locks and identifies journal files.
 //!
-//! Invariant: only regular files on local file systems are opened, and what was opened is identified
-//! by (device, inode), never by its name. Symbolic links are followed; what they lead to is judged.
+//! Invariant: only regular files on local file systems are opened, and a file is identified by (device, inode), never
+//! by name. Symbolic links are followed, and the checks apply to their target.
 
 use std::fs::{File, FileType, Metadata, OpenOptions, TryLockError};
 use std::io;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use crate::error::OpenError;
 
-/// The identity of a file, whatever it is called.
+/// A file's identity, independent of its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FileIdentity {
     device: u64,
@@ -27,14 +27,14 @@ impl FileIdentity {
     }
 }
 
-/// A regular local file, opened, and where it lies.
+/// An open regular file on a local file system, and its location.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct OpenedFile {
     pub(crate) file: File,
     pub(crate) location: Location,
 }
 
-/// Where a file lies and which file it is.
+/// A file's path and identity.
 #[derive(Debug)]
 pub(crate) struct Location {
     /// Absolute and without symbolic links.
@@ -42,19 +42,19 @@ pub(crate) struct Location {
     pub(crate) identity: FileIdentity,
 }
 
-/// What to do with the file.
+/// The mode in which a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
     Read,
-    /// Read and write; the file is made when it is not there.
+    /// Read and write, creating the file if it is missing.
     Write,
 }
 
-impl Place {
+impl OpenedFile {
     /// Opens `path`, which must lead to a regular file on a local file system.
-    pub(crate) fn open(path: &Path, access: Access) -> Result<Place, OpenError> {
-        // Looked at before it is opened, since opening some devices has effects of its own, and
-        // again through the descriptor, since names can change in between.
+    pub(crate) fn open(path: &Path, access: Access) -> Result<OpenedFile, OpenError> {
+        // Check the file type before opening, because opening a device can have side effects. Check it again through
+        // the descriptor, because the path can change in between.
         let file = match std::fs::metadata(path) {
             Ok(metadata) => {
                 require_regular(path, metadata.file_type())?;
@@ -72,23 +72,22 @@ impl Place {
             .canonicalize()
             .map_err(|source| unopened(path, source))?;
         let identity = FileIdentity::of(&metadata);
-        Ok(Place {
+        Ok(OpenedFile {
             file,
             location: Location { path, identity },
         })
     }
 }
 
-/// The lock of an open file: shared by readers, a writer's own.
+/// A file lock: shared for readers, exclusive for a writer.
 ///
-/// Invariant: the lock ends with this value. Closing the file alone would not end it: a process that
-/// another thread is just starting has a copy of the descriptor, and with it the lock, until it executes
-/// its program.
+/// Dropping it unlocks explicitly. Closing the file is not enough: a child process that another thread is spawning
+/// holds a copy of the descriptor, and with it the lock, until it calls `exec`.
 #[derive(Debug)]
 pub(crate) struct Lock(Arc<File>);
 
 impl Lock {
-    /// Locks the file, or says at once that somebody else holds it.
+    /// Locks the file, or fails immediately if it is already locked.
     pub(crate) fn take(file: Arc<File>, path: &Path, access: Access) -> Result<Lock, OpenError> {
         let locked = match access {
             Access::Read => file.try_lock_shared(),
@@ -108,7 +107,7 @@ impl Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // A failure leaves the lock to the last closing.
+        // If this fails, the lock is released when the last descriptor closes.
         _ = self.0.unlock();
     }
 }
@@ -116,7 +115,7 @@ impl Drop for Lock {
 impl Location {
     /// Opens the same file once more, for reading.
     pub(crate) fn reopen(&self) -> Result<File, OpenError> {
-        let file = Place::open(&self.path, Access::Read)?.file;
+        let file = OpenedFile::open(&self.path, Access::Read)?.file;
         let metadata = file
             .metadata()
             .map_err(|source| unopened(&self.path, source))?;
@@ -124,8 +123,7 @@ impl Location {
         Ok(file)
     }
 
-    /// Opens the same file for reads that go to the disk, not to the page cache; `None` where the
-    /// file system has no such thing.
+    /// Reopens the file for direct reads, which bypass the page cache. `None` if the file system does not support them.
     #[cfg(target_os = "linux")]
     pub(crate) fn reopen_direct(&self) -> Result<Option<File>, OpenError> {
         let direct = NON_BLOCKING | rustix::fs::OFlags::DIRECT.bits() as i32;
@@ -171,7 +169,7 @@ impl Location {
 
 fn create(path: &Path) -> Result<File, OpenError> {
     match open_with(path, Access::Write, true) {
-        // Somebody else made it in the meantime; the lock will say who may write.
+        // Another process created it in the meantime. The lock decides which one may write.
         Err(OpenError::Open { source, .. }) if source.kind() == io::ErrorKind::AlreadyExists => {
             open_with(path, Access::Write, false)
         }
@@ -186,7 +184,7 @@ fn open_with(path: &Path, access: Access, create_new: bool) -> Result<File, Open
         .write(access == Access::Write)
         .create_new(create_new)
         .mode(0o600)
-        // A FIFO put in the file's place between look and open must not block us.
+        // Do not block if the file was replaced by a FIFO after the check.
         .custom_flags(NON_BLOCKING);
     options.open(path).map_err(|source| unopened(path, source))
 }
@@ -235,13 +233,13 @@ fn require_local(path: &Path, file: &File) -> Result<(), OpenError> {
     }
 }
 
-/// File systems are told apart on Linux alone; elsewhere the operator answers for the place.
+/// File system types are detected only on Linux. Elsewhere the operator must ensure that the file is local.
 #[cfg(not(target_os = "linux"))]
 fn require_local(_path: &Path, _file: &File) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Magic numbers of statfs(2) whose locks and syncs are another machine's promise.
+/// Recognizes network file systems by their statfs(2) magic number.
 #[cfg(target_os = "linux")]
 const fn remote_file_system(magic: u32) -> Option<&'static str> {
     match magic {
@@ -260,13 +258,19 @@ const fn remote_file_system(magic: u32) -> Option<&'static str> {
 mod tests {
     use super::*;
 
-    /// A copy of the descriptor is what a starting process holds until it executes its program.
+    /// A spawned process holds a copy of the descriptor until it calls `exec`.
     #[test]
-    fn a_lock_ends_though_a_starting_process_still_has_the_descriptor() {
+    fn releases_the_lock_while_a_duplicate_descriptor_is_open() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("j");
         for access in [Access::Read, Access::Write] {
-            let open = || Arc::new(Place::open(&path, Access::Write).expect("it opens").file);
+            let open = || {
+                Arc::new(
+                    OpenedFile::open(&path, Access::Write)
+                        .expect("it opens")
+                        .file,
+                )
+            };
             let lock = Lock::take(open(), &path, access).expect("free");
             let inherited = lock.0.try_clone().expect("a copy");
             let refused = Lock::take(open(), &path, Access::Write);
@@ -282,7 +286,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn network_file_systems_are_told_from_local_ones() {
+    fn detects_network_file_systems() {
         assert_eq!(remote_file_system(0x6969), Some("nfs"));
         assert_eq!(remote_file_system(0xff53_4d42), Some("cifs"));
         for local in [0xef53, 0x5846_5342, 0x9123_683e, 0x0102_1994, 0x794c_7630] {

@@ -1,9 +1,7 @@
-//! How long a bundle of many contracts takes: `cargo run --release -p outbound-contract-asyncapi
-//! --example many`.
+//! Measures reading and checking a large bundle: `cargo run --release -p outbound-contract-asyncapi --example many`.
 //!
-//! It tells processor time, which other work on the machine changes little. Each contract has ten
-//! channels, a stream and a consumer; it sends on five of them to the next contract, with which it is
-//! linked.
+//! It reports CPU time, which other load on the machine hardly affects. Each contract has ten channels, a stream and a
+//! consumer, and sends on five of the channels to the next contract, to which it is linked.
 
 use domain_core::hashing::Sha256Digest;
 use outbound_contract_asyncapi::{Bundle, Options};
@@ -34,7 +32,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Seconds that this thread has run, as Linux counts them.
+/// This thread's CPU time in seconds, from Linux's scheduler statistics.
 fn processor() -> Result<f64, Box<dyn std::error::Error>> {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat")?;
     let nanoseconds = text.split(' ').next().unwrap_or_default().parse::<f64>()?;
@@ -42,7 +40,7 @@ fn processor() -> Result<f64, Box<dyn std::error::Error>> {
 }
 
 fn write(folder: &Path, contracts: usize) -> std::io::Result<()> {
-    // From the last to the first, as each has the digest of the next one.
+    // In reverse order, because each contract contains the digest of the next.
     let mut next = None;
     for at in (0..contracts).rev() {
         let text = contract(at, next.as_deref()).unwrap_or_default();
@@ -61,7 +59,7 @@ fn contract(at: usize, next: Option<&str>) -> Result<String, std::fmt::Error> {
     for number in 0..5 {
         let ends = [("out", Some(at), "send"), ("in", before, "receive")];
         for (name, team, action) in ends {
-            // The first contract hears a team that has none.
+            // The first contract receives from a team that has no contract.
             let team = team.map_or("none".to_owned(), |team| format!("team{team}"));
             let name = format!("{name}{number}");
             writeln!(

@@ -1,4 +1,4 @@
-//! A folder of contracts, read, locked and proved.
+//! Reads, locks and checks a directory of contracts.
 
 use crate::code::{READ_ASYNCAPI, READ_PROFILE};
 use crate::documents::{Documents, is_application};
@@ -32,43 +32,43 @@ const PROFILE_MAPS: [&str; 7] = [
     "/pipelines",
 ];
 
-/// The first server that keeps what the profile relies on.
+/// The oldest nats-server version with the guarantees that the profile relies on.
 const OLDEST_SERVER: [u32; 3] = [2, 11, 0];
 
-/// Files whose documents are all of a known form.
+/// A bundle whose documents have all been parsed and validated against their schemas.
 #[derive(Debug)]
 pub struct Bundle {
     folder: PathBuf,
     pub(crate) files: Files,
     pub(crate) documents: Documents,
     pub(crate) profiles: BTreeMap<String, Profile>,
-    /// Links and names that are for the phase after reading.
+    /// Findings about symbolic links and file names, which the LOCK phase reports.
     paths: Vec<Finding>,
 }
 
-/// Why there is no answer, or what the answer is.
+/// Why a bundle cannot be read or fails its checks.
 #[derive(Debug, thiserror::Error)]
 pub enum Refused {
     /// The folder cannot be read or written.
     #[error("cannot read or write {}", .0.display())]
     Folder(PathBuf, #[source] std::io::Error),
-    /// Rules are broken; never empty.
+    /// The rule violations; never empty.
     #[error("{} findings", .0.len())]
     Findings(Vec<Finding>),
 }
 
-/// What a check compares the bundle with.
+/// The options of a check.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options<'a> {
     /// Hex SHA-256 that the lock must have.
     pub expected: Option<&'a str>,
     /// The bundle that was distributed before.
     pub previous: Option<&'a Bundle>,
-    /// Leaves bindings that may not fit to the runtime.
+    /// Defers bindings whose compatibility cannot be proved to a check at run time.
     pub runtime_schema_check: bool,
 }
 
-/// What was written by `lock`.
+/// The lock file that [`Bundle::lock`] wrote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Locked {
     /// The lock file.
@@ -80,7 +80,7 @@ pub struct Locked {
 }
 
 impl Bundle {
-    /// Reads a folder and judges the form of each document.
+    /// Reads a directory and validates each document against its schema.
     pub fn read(folder: &Path) -> Result<Self, Refused> {
         let (mut findings, mut paths) = (Findings::default(), Findings::default());
         let unusable = |error| Refused::Folder(folder.to_owned(), error);
@@ -162,7 +162,7 @@ impl Bundle {
         })
     }
 
-    /// Proves the bundle, phase by phase.
+    /// Runs every phase of checks.
     pub fn check(&self, options: &Options<'_>) -> Result<Proof, Refused> {
         self.proved(options).map(|model| Proof::of(&model))
     }
@@ -177,7 +177,7 @@ impl Bundle {
         warnings.located(|file| self.files.text(file))
     }
 
-    /// The contracts after every phase found nothing.
+    /// Runs every phase, and returns the model if all pass.
     pub(crate) fn proved(&self, options: &Options<'_>) -> Result<Model<'_>, Refused> {
         let mut findings = Findings::default();
         lock::check(self, options.expected, &mut findings);
@@ -186,7 +186,7 @@ impl Bundle {
         self.model(&PHASES, options.runtime_schema_check)
     }
 
-    /// Contracts that may still be under work: names mean something, and no more is sure.
+    /// The model of possibly unfinished contracts. Only names, references and token types are checked.
     pub(crate) fn draft(&self) -> Result<Model<'_>, Refused> {
         self.model(&PHASES[..DRAFT], false)
     }
@@ -220,7 +220,7 @@ impl Bundle {
     }
 }
 
-/// One document, each form judged only after the one before it.
+/// Validates one application document against AsyncAPI and then the profile, stopping at the first stage that fails.
 fn application(documents: &Documents, path: &str, findings: &mut Findings) -> Option<Profile> {
     let document = documents.0.get(path)?;
     let errors = validate::errors_by_member(&validate::ASYNCAPI, document, &ASYNCAPI_MAPS);
@@ -276,11 +276,11 @@ fn application(documents: &Documents, path: &str, findings: &mut Findings) -> Op
     Profile::deserialize(extension).map_err(misread).ok()
 }
 
-/// What was proved, and what only the deployment can keep.
+/// A summary of a successful check, with the obligations left to the deployment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proof {
     counts: Vec<(usize, &'static str)>,
-    /// Binding and what it must see to.
+    /// Each obligation, with its server binding.
     left: Vec<(String, String)>,
 }
 

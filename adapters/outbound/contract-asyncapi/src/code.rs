@@ -1,11 +1,11 @@
-//! The registry of codes.
+//! The registry of finding codes.
 //!
-//! Invariant: a code keeps its name and its meaning for good; `docs/reference/nats-codes.md` has the
-//! same list, and each has a fixture that fails with it beside one that passes.
+//! Invariant: a code never changes its name or meaning. `docs/reference/nats-codes.md` has the same list, and each code
+//! has a failing and a passing fixture.
 
 use std::fmt;
 
-/// The stable name of one rule. Its first word is the phase that judges it.
+/// The stable name of one rule. Its first word is the phase that checks it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Code(&'static str);
 
@@ -15,7 +15,7 @@ impl Code {
         self.0
     }
 
-    /// What breaks the rule.
+    /// A description of the violation.
     pub fn meaning(self) -> &'static str {
         ALL.iter()
             .find(|(code, _)| *code == self)
@@ -33,7 +33,7 @@ macro_rules! codes {
     ($($name:ident $meaning:literal)*) => {
         $(#[doc = $meaning] pub const $name: Code = Code(stringify!($name));)*
 
-        /// Every code with what breaks its rule, in the order in which phases judge.
+        /// Every code with its description, in the order of the phases.
         pub const ALL: &[(Code, &str)] = &[$(($name, $meaning)),*];
     };
 }

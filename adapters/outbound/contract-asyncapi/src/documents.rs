@@ -9,22 +9,22 @@ use crate::strict;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Values of all documents together; a map or a long JSON pointer counts for more.
-pub(crate) const MOST_VALUES: usize = 8_000_000;
+/// The limit on values in all documents together. A map or a long JSON pointer counts as several.
+pub(crate) const MAX_VALUES: usize = 8_000_000;
 
-/// References that lead to references.
+/// The maximum length of a chain of references.
 const LONGEST_CHAIN: usize = 32;
 
-/// Why a chain of references is refused that never ends.
-pub(crate) const CIRCLE: &str = "The references form a cycle; make one of them a value.";
+/// The message for a cyclic chain of references.
+pub(crate) const CYCLE_MESSAGE: &str = "The references form a cycle; make one of them a value.";
 
 /// Values by path inside the bundle.
 #[derive(Debug, Default)]
 pub(crate) struct Documents(pub(crate) BTreeMap<String, Value>);
 
-/// A value and where it stands.
+/// A value with its file and JSON pointer.
 #[derive(Clone, Debug)]
-pub(crate) struct Spot<'a> {
+pub(crate) struct Node<'a> {
     documents: &'a Documents,
     pub(crate) file: &'a str,
     pub(crate) pointer: String,
@@ -45,7 +45,7 @@ impl Documents {
     /// Parses the YAML and JSON files. One that cannot be parsed is left out, with a finding.
     pub(crate) fn parse(files: &Files, findings: &mut Findings) -> Self {
         let mut documents = Self::default();
-        let mut budget = MOST_VALUES;
+        let mut budget = MAX_VALUES;
         for (path, bytes) in &files.0 {
             let json = path.ends_with(".json");
             if !json && !path.ends_with(".yaml") && !path.ends_with(".yml") {
@@ -71,10 +71,10 @@ impl Documents {
         documents
     }
 
-    /// What stands in a file at a pointer.
-    pub(crate) fn spot(&self, file: &str, pointer: &str) -> Option<Spot<'_>> {
+    /// The value at a JSON pointer in a file.
+    pub(crate) fn node(&self, file: &str, pointer: &str) -> Option<Node<'_>> {
         let (file, document) = self.0.get_key_value(file)?;
-        Some(Spot {
+        Some(Node {
             documents: self,
             file,
             pointer: pointer.to_owned(),
@@ -83,19 +83,19 @@ impl Documents {
     }
 }
 
-impl<'a> Spot<'a> {
-    /// A member as it is written.
+impl<'a> Node<'a> {
+    /// A member, without following its reference.
     pub(crate) fn member(&self, key: &str) -> Option<Self> {
         let value = self.value.get(key)?;
         Some(self.below(&crate::strict::escaped(key), value))
     }
 
-    /// A member, behind its reference if it has one.
+    /// A member, following its reference if it has one.
     pub(crate) fn get(&self, key: &str) -> Option<Self> {
         self.member(key)?.resolved().ok()
     }
 
-    /// All members with their keys, as they are written.
+    /// All members with their keys, without following references.
     pub(crate) fn members(&self) -> impl Iterator<Item = (&'a str, Self)> + '_ {
         let members = self.value.as_object().into_iter().flatten();
         members.map(|(key, value)| {
@@ -106,7 +106,7 @@ impl<'a> Spot<'a> {
         })
     }
 
-    /// All items of a list, as they are written.
+    /// All items of a list, without following references.
     pub(crate) fn items(&self) -> impl Iterator<Item = Self> + '_ {
         let items = self.value.as_array().into_iter().flatten().enumerate();
         items.map(|(position, value)| self.below(&position.to_string(), value))
@@ -122,7 +122,7 @@ impl<'a> Spot<'a> {
         (self.file, &self.pointer)
     }
 
-    /// What the references here lead to in the end, or why they lead nowhere.
+    /// Follows a chain of references to its value, or explains why it is broken.
     pub(crate) fn resolved(&self) -> Result<Self, String> {
         let mut here = self.clone();
         for _ in 0..LONGEST_CHAIN {
@@ -131,10 +131,10 @@ impl<'a> Spot<'a> {
             };
             here = here.target(reference)?;
         }
-        Err(CIRCLE.to_owned())
+        Err(CYCLE_MESSAGE.to_owned())
     }
 
-    /// What one reference from here leads to.
+    /// Follows one reference from this location.
     pub(crate) fn target(&self, reference: &str) -> Result<Self, String> {
         let (path, pointer) = reference.split_once('#').unwrap_or((reference, ""));
         let file = match path {
@@ -174,7 +174,7 @@ impl<'a> Spot<'a> {
     }
 }
 
-/// A path relative to a file, as a path inside the bundle; `None` if it leads out.
+/// Resolves a path relative to `file`. Returns `None` if it leaves the bundle.
 fn joined(file: &str, path: &str) -> Option<String> {
     let mut parts: Vec<&str> = file.split('/').collect();
     parts.pop();

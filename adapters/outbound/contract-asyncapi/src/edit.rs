@@ -5,7 +5,7 @@ use serde_json::Value;
 
 /// Parses a document, or returns `None` if it is not strict YAML.
 pub(crate) fn parse(text: &str) -> Option<Value> {
-    strict::read(text, false, &mut { crate::documents::MOST_VALUES }).ok()
+    strict::read(text, false, &mut { crate::documents::MAX_VALUES }).ok()
 }
 
 /// Sets the members at these JSON pointers to strings that need no escaping.

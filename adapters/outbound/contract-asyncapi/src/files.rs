@@ -1,8 +1,8 @@
 //! The files of a bundle, read once.
 //!
-//! Invariant: nothing outside the folder is opened, no link is followed, and neither a large file nor
-//! many small ones take more memory than the bounds here. Digests and documents come from the same
-//! bytes, so a file that changes meanwhile cannot pass for the one that was locked.
+//! Invariant: no file outside the directory is opened, no symbolic link is followed, and memory is bounded by the
+//! limits here. Digests and documents come from the same bytes, so a concurrently modified file cannot pass as the
+//! locked one.
 
 use crate::code::{LOCK_PATH, READ_SYNTAX};
 use crate::finding::Findings;
@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-/// The largest file.
-const MOST_FILE_BYTES: u64 = 8 << 20;
-/// All files together.
-const MOST_BYTES: u64 = 128 << 20;
-const MOST_FILES: usize = 20_000;
-const DEEPEST: usize = 16;
+/// The size limit of one file.
+const MAX_FILE_BYTES: u64 = 8 << 20;
+/// The size limit of all files together.
+const MAX_BYTES: u64 = 128 << 20;
+const MAX_FILES: usize = 20_000;
+const MAX_DEPTH: usize = 16;
 
 /// The name of the lock, at the root.
 pub(crate) const LOCK: &str = "bundle.lock.json";
@@ -26,16 +26,16 @@ pub(crate) const LOCK: &str = "bundle.lock.json";
 pub(crate) struct Files(pub(crate) BTreeMap<String, Vec<u8>>);
 
 impl Files {
-    /// Reads a folder. Findings about size belong to the first phase, those about paths to the second.
+    /// Reads a directory. Findings about size belong to the READ phase, and those about paths to LOCK.
     pub(crate) fn open(
         folder: &Path,
         sizes: &mut Findings,
         paths: &mut Findings,
     ) -> io::Result<Self> {
         let mut files = Self::default();
-        let mut left = MOST_BYTES;
+        let mut left = MAX_BYTES;
         let mut seen = BTreeMap::new();
-        // Folders still to look into, with their paths inside the bundle.
+        // The directories still to be read, relative to the bundle.
         let mut folders = vec![String::new()];
         while let Some(inside) = folders.pop() {
             for entry in std::fs::read_dir(folder.join(&inside))? {
@@ -55,27 +55,27 @@ impl Files {
                         format!("The path differs from `{twin}` only in case; rename one of them.");
                     paths.add(LOCK_PATH, (&path, ""), reason);
                 }
-                if seen.len() > MOST_FILES || path.split('/').count() > DEEPEST {
+                if seen.len() > MAX_FILES || path.split('/').count() > MAX_DEPTH {
                     let reason = format!(
-                        "The bundle exceeds {MOST_FILES} files or {DEEPEST} directory levels; split it."
+                        "The bundle exceeds {MAX_FILES} files or {MAX_DEPTH} directory levels; split it."
                     );
                     sizes.add(READ_SYNTAX, (&path, ""), reason);
                     return Ok(files);
                 }
-                // Of the entry itself, not of what a link leads to.
+                // The entry's own type; symbolic links are not followed.
                 let kind = entry.file_type()?;
                 if kind.is_dir() {
                     folders.push(path);
                 } else if kind.is_file() {
-                    let bound = MOST_FILE_BYTES.min(left);
+                    let bound = MAX_FILE_BYTES.min(left);
                     let mut bytes = Vec::new();
                     let file = std::fs::File::open(entry.path())?;
                     file.take(bound + 1).read_to_end(&mut bytes)?;
                     if bytes.len() as u64 > bound {
                         let reason = format!(
                             "The size limit is {} MiB per file and {} MiB per bundle; make the file smaller.",
-                            MOST_FILE_BYTES >> 20,
-                            MOST_BYTES >> 20
+                            MAX_FILE_BYTES >> 20,
+                            MAX_BYTES >> 20
                         );
                         sizes.add(READ_SYNTAX, (&path, ""), reason);
                         continue;
@@ -91,7 +91,7 @@ impl Files {
         Ok(files)
     }
 
-    /// The text of a file, if it is one.
+    /// A file's text, if it exists and is UTF-8.
     pub(crate) fn text(&self, path: &str) -> Option<&str> {
         std::str::from_utf8(self.0.get(path)?).ok()
     }
@@ -107,7 +107,7 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
     Sha256Digest::of(bytes).to_hex()
 }
 
-/// Whether every system takes the path for the same file below the bundle's folder.
+/// Checks that a path names the same file inside the bundle on every operating system.
 pub(crate) fn plain(path: &str) -> Result<(), &'static str> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-+@/".contains(&byte);
     if path.split('/').any(|part| matches!(part, "" | "." | "..")) {

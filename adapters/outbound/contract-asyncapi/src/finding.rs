@@ -1,7 +1,7 @@
-//! What a check found, and where.
+//! Rule violations and their locations.
 //!
-//! Invariant: a finding names the file and the JSON pointer; the line and column are those of the
-//! deepest part of that pointer which the file has.
+//! Invariant: a finding names a file and a JSON pointer. Its line and column are those of the pointer's deepest prefix
+//! that exists in the file.
 
 use crate::code::Code;
 use crate::strict;
@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// Further findings of a phase are dropped.
-const MOST_FINDINGS: usize = 2_000;
+const MAX_FINDINGS: usize = 2_000;
 /// Longer pointers and messages are cut, in bytes.
 const LONGEST_TEXT: usize = 2_000;
 
-/// One broken rule at one place.
+/// One rule violation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finding {
     /// Path inside the bundle.
@@ -27,7 +27,7 @@ pub struct Finding {
     pub code: Code,
     /// RFC 6901; empty for the whole document.
     pub pointer: String,
-    /// What is wrong and what to change.
+    /// The problem and its fix.
     pub message: String,
 }
 
@@ -42,10 +42,10 @@ impl Findings {
         (file, pointer): (&str, impl Into<String>),
         message: impl Into<String>,
     ) {
-        if self.0.len() == MOST_FINDINGS {
+        if self.0.len() == MAX_FINDINGS {
             return;
         }
-        // A hostile name must not steer the terminal that shows it.
+        // Keep a malicious name from sending control sequences to the terminal.
         let shown = |text: &str| {
             let kept = &text[..text.floor_char_boundary(LONGEST_TEXT)];
             kept.replace(char::is_control, "\u{fffd}")
@@ -72,9 +72,9 @@ impl Findings {
         self.0.is_empty()
     }
 
-    /// Sorted by place, with lines and columns from the texts.
+    /// Adds lines and columns from the files' text, and sorts by location.
     pub(crate) fn located<'a>(mut self, text: impl Fn(&str) -> Option<&'a str>) -> Vec<Finding> {
-        // Where a pointer leads nowhere, the place of what should have it is told.
+        // If a pointer does not exist, use the location of its nearest ancestor.
         let above = |pointer: &str| {
             let ends: Vec<usize> = pointer.match_indices('/').map(|(end, _)| end).collect();
             let parents = ends.into_iter().rev().map(|end| pointer[..end].to_owned());
@@ -109,7 +109,7 @@ impl Findings {
     }
 }
 
-/// As a line of JSON has it.
+/// The format of `--json` output.
 impl Serialize for Finding {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         use serde::ser::SerializeStruct as _;
@@ -124,7 +124,7 @@ impl Serialize for Finding {
     }
 }
 
-/// As compilers print theirs, so that editors find the place.
+/// The format that compilers use, so that editors can jump to the location.
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.file)?;

@@ -1,14 +1,14 @@
-//! Whether what a binding takes fits where it goes.
+//! Checks whether a binding's source is compatible with its destination.
 //!
-//! Invariant: `Yes` is a proof for every value; what is not proved is `Unproved`, never `Yes`.
+//! Invariant: `Yes` means compatible for every possible value. If that cannot be proved, the result is `Unproved`.
 
-use crate::documents::Spot;
+use crate::documents::Node;
 use crate::model::Model;
 use crate::schema::ANNOTATIONS;
 use serde_json::{Value, json};
 
-/// Values of a literal's schema, references followed, beyond which nothing is proved.
-const MOST_VALUES: usize = 1_000;
+/// A literal is not checked against a schema that has more values than this after inlining its references.
+const MAX_VALUES: usize = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fit {
@@ -17,12 +17,12 @@ pub(crate) enum Fit {
     Unproved,
 }
 
-/// What a source can be.
+/// The set of values that a source can produce.
 #[derive(Clone, Debug)]
 pub(crate) enum Source<'a> {
     /// Any value of a schema.
-    Schema(Spot<'a>),
-    /// Text of so many bytes, all ASCII.
+    Schema(Node<'a>),
+    /// ASCII text with a minimum and a maximum length.
     Text(usize, usize),
     /// An integer up to 2^53-1.
     Integer(u64),
@@ -41,11 +41,11 @@ impl<'a> Source<'a> {
         }
     }
 
-    pub(crate) fn fits(&self, model: &Model<'_>, destination: &Spot<'a>) -> Fit {
+    pub(crate) fn fits(&self, model: &Model<'_>, destination: &Node<'a>) -> Fit {
         match self {
             Self::Schema(source) => {
                 let identities = [source, destination].map(|one| model.schemas.identity(one));
-                // An integer may be what a number is.
+                // An integer can also be a number, so treat the two types alike.
                 let kind = |schema| match kind(schema) {
                     Some("integer") => Some("number"),
                     kind => kind,
@@ -70,11 +70,11 @@ impl<'a> Source<'a> {
                 [*least as f64, 9_007_199_254_740_991.0],
             ),
             Self::Literal(value) => {
-                let mut left = MOST_VALUES;
+                let mut left = MAX_VALUES;
                 let Some(schema) = inlined(destination, &mut left) else {
                     return Fit::Unproved;
                 };
-                // Linear in time, whatever the schema's patterns are.
+                // This engine runs in linear time for any pattern.
                 let patterns = jsonschema::PatternOptions::regex().size_limit(1 << 20);
                 let options = jsonschema::options()
                     .offline()
@@ -89,13 +89,13 @@ impl<'a> Source<'a> {
     }
 }
 
-/// The one type that a schema allows, if it says so.
-fn kind<'a>(schema: &Spot<'a>) -> Option<&'a str> {
+/// The schema's type, if it declares exactly one.
+fn kind<'a>(schema: &Node<'a>) -> Option<&'a str> {
     schema.resolved().ok()?.text("type")
 }
 
 /// Whether all values between two bounds are of these types and within the schema's own bounds.
-fn bounded(destination: &Spot<'_>, types: &[&str], keys: [&str; 2], bounds: [f64; 2]) -> Fit {
+fn bounded(destination: &Node<'_>, types: &[&str], keys: [&str; 2], bounds: [f64; 2]) -> Fit {
     let Ok(schema) = destination.resolved() else {
         return Fit::Unproved;
     };
@@ -134,19 +134,19 @@ fn within(always: bool, never: bool) -> Fit {
 }
 
 /// The schema without references; `None` if it is recursive or large.
-fn inlined(spot: &Spot<'_>, left: &mut usize) -> Option<Value> {
+fn inlined(node: &Node<'_>, left: &mut usize) -> Option<Value> {
     *left = left.checked_sub(1)?;
-    let spot = spot.resolved().ok()?;
-    Some(match spot.value {
+    let node = node.resolved().ok()?;
+    Some(match node.value {
         Value::Object(_) => {
             let mut members = serde_json::Map::new();
-            for (key, member) in spot.members() {
+            for (key, member) in node.members() {
                 members.insert(key.to_owned(), inlined(&member, left)?);
             }
             Value::Object(members)
         }
         Value::Array(_) => {
-            let items = spot.items().map(|item| inlined(&item, left));
+            let items = node.items().map(|item| inlined(&item, left));
             json!(items.collect::<Option<Vec<_>>>()?)
         }
         scalar => scalar.clone(),

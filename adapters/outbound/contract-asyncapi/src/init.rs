@@ -2,7 +2,7 @@
 
 use crate::bundle::{Bundle, Refused};
 use crate::code::{READ_PROFILE, READ_SYNTAX};
-use crate::documents::{Documents, Spot, is_application};
+use crate::documents::{Documents, Node, is_application};
 use crate::files::Files;
 use crate::finding::Findings;
 use crate::{edit, update_imports};
@@ -78,7 +78,7 @@ fn extend<'a>(files: &'a Files, findings: &mut Findings) -> Vec<(&'a str, String
     let applications = files.0.keys().filter(|path| is_application(path));
     let mut extended = Vec::new();
     for path in applications {
-        let (Some(root), Some(text)) = (documents.spot(path, ""), files.text(path)) else {
+        let (Some(root), Some(text)) = (documents.node(path, ""), files.text(path)) else {
             continue;
         };
         if root.value.get("x-nats-contract").is_some() {
@@ -107,11 +107,11 @@ fn extend<'a>(files: &'a Files, findings: &mut Findings) -> Vec<(&'a str, String
 }
 
 /// Lists the ids that cannot be keys of the profile.
-fn invalid_ids(root: &Spot<'_>) -> Option<String> {
+fn invalid_ids(root: &Node<'_>) -> Option<String> {
     let channels = root.get("channels");
     let parameters = channels
         .iter()
-        .flat_map(Spot::members)
+        .flat_map(Node::members)
         .filter_map(|(_, channel)| channel.resolved().ok()?.get("parameters"));
     let maps: Vec<_> = parameters
         .chain(channels.clone())
@@ -122,12 +122,12 @@ fn invalid_ids(root: &Spot<'_>) -> Option<String> {
             && id.starts_with(|first: char| first.is_ascii_alphabetic())
             && domain_core::subject::is_token(id)
     };
-    let ids = maps.iter().flat_map(Spot::members).map(|(id, _)| id);
+    let ids = maps.iter().flat_map(Node::members).map(|(id, _)| id);
     let invalid: BTreeSet<_> = ids.filter(|id| !is_name(id)).collect();
     (!invalid.is_empty()).then(|| format!("`{}`", Vec::from_iter(invalid).join("`, `")))
 }
 
-fn with_profile(root: &Spot<'_>, text: &str) -> Option<String> {
+fn with_profile(root: &Node<'_>, text: &str) -> Option<String> {
     let mut lines = Vec::new();
     if root.value.get("id").is_none() {
         let title = root.value["info"]["title"].as_str().unwrap_or_default();
@@ -180,19 +180,19 @@ fn with_profile(root: &Spot<'_>, text: &str) -> Option<String> {
 
 /// Maps the members of `key`, following references.
 fn members(
-    spot: &Spot<'_>,
+    node: &Node<'_>,
     key: &str,
-    mut map: impl FnMut(&Spot<'_>) -> Value,
+    mut map: impl FnMut(&Node<'_>) -> Value,
 ) -> Map<String, Value> {
-    let section = spot.get(key);
-    let members = section.iter().flat_map(Spot::members);
+    let section = node.get(key);
+    let members = section.iter().flat_map(Node::members);
     members
         .filter_map(|(name, member)| Some((name.to_owned(), map(&member.resolved().ok()?))))
         .collect()
 }
 
 /// A parameter takes the values of its `enum`, or else any token.
-fn channel_profile(channel: &Spot<'_>, types: &mut Map<String, Value>) -> Value {
+fn channel_profile(channel: &Node<'_>, types: &mut Map<String, Value>) -> Value {
     let parameters = members(channel, "parameters", |parameter| {
         let kind = match parameter.value.get("enum") {
             Some(values) => json!({"kind": "enum", "values": values}),
@@ -212,7 +212,7 @@ fn channel_profile(channel: &Spot<'_>, types: &mut Map<String, Value>) -> Value 
 }
 
 /// Every operation starts on Core NATS, which needs no stream.
-fn operation_profile(operation: &Spot<'_>) -> Value {
+fn operation_profile(operation: &Node<'_>) -> Value {
     if operation.text("action") != Some("send") {
         return json!({"subscribe": {"api": "core"}});
     }

@@ -1,8 +1,7 @@
-//! Contracts of NATS applications: AsyncAPI 3.1.0 documents with the profile `x-nats-contract`, in a
-//! locked folder.
+//! Contracts for NATS applications: AsyncAPI 3.1.0 documents with the `x-nats-contract` profile, in a locked directory.
 //!
-//! Invariant: nothing here opens a connection or a file outside of that folder, and what is called
-//! proved holds for every value that the contracts allow.
+//! Invariant: this crate opens no connection and no file outside that directory. A property that it reports as proved
+//! holds for every value that the contracts allow.
 #![forbid(unsafe_code)]
 
 mod bundle;

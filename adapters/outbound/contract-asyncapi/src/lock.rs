@@ -1,4 +1,4 @@
-//! LOCK: the bundle is exactly what was locked, and nothing that must stay elsewhere.
+//! LOCK: the bundle matches its lock file and contains no credentials.
 
 use crate::bundle::Bundle;
 use crate::code::{
@@ -11,7 +11,7 @@ use crate::validate::PROFILE;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The version of the lock's own form.
+/// The version of the lock file's format.
 const VERSION: &str = "0.2.0-draft";
 
 #[derive(Deserialize, Serialize)]
@@ -28,7 +28,7 @@ struct Entry {
     sha256: String,
 }
 
-/// The lock of these files, which are all but the lock itself.
+/// The lock file's text for these digests, which cover every file except the lock itself.
 pub(crate) fn text(files: &BTreeMap<String, String>) -> serde_json::Result<String> {
     let entries = files.iter().map(|(path, sha256)| Entry {
         path: path.clone(),
@@ -41,7 +41,7 @@ pub(crate) fn text(files: &BTreeMap<String, String>) -> serde_json::Result<Strin
     Ok(serde_json::to_string_pretty(&lock)? + "\n")
 }
 
-/// Compares the lock with the files, both ways.
+/// Reports both missing or modified files and unlisted ones.
 pub(crate) fn check(bundle: &Bundle, expected: Option<&str>, findings: &mut Findings) {
     let Some(bytes) = bundle.files.0.get(LOCK) else {
         let reason = "The lock file is missing; create it with `countersign bundle lock`.";
@@ -95,7 +95,7 @@ pub(crate) fn check(bundle: &Bundle, expected: Option<&str>, findings: &mut Find
     }
 }
 
-/// What holds before a lock is written, too.
+/// Checks for reused versions and for credentials. This also runs before a lock is written.
 pub(crate) fn contents(bundle: &Bundle, previous: Option<&Bundle>, findings: &mut Findings) {
     let before = previous.map(identities).unwrap_or_default();
     let mut seen: BTreeMap<_, &str> = BTreeMap::new();
@@ -117,7 +117,7 @@ pub(crate) fn contents(bundle: &Bundle, previous: Option<&Bundle>, findings: &mu
     }
     for (path, bytes) in &bundle.files.0 {
         if let Some(what) = credential(&String::from_utf8_lossy(bytes)) {
-            // Not where, as the place might be quoted with what stands there.
+            // Report no position, because tools may quote the line and so the secret.
             let reason = format!("The file contains {what}; remove the secret and rotate it.");
             findings.add(LOCK_CREDENTIAL, (path, ""), reason);
         }
@@ -132,7 +132,7 @@ fn identities(bundle: &Bundle) -> BTreeMap<(&str, &str), String> {
 }
 
 impl Bundle {
-    /// Files of applications with id and version.
+    /// Each application's file, id and version.
     fn applications(&self) -> impl Iterator<Item = (&str, (&str, &str))> {
         let documents = self.documents.0.iter();
         let applications = documents.filter(|(path, _)| is_application(path));
@@ -143,7 +143,7 @@ impl Bundle {
     }
 }
 
-/// Whatever looks like one; a false alarm costs less than a leak.
+/// Detects text that looks like a credential. A false positive costs less than a leak.
 fn credential(text: &str) -> Option<&'static str> {
     if text.contains("PRIVATE KEY-----") {
         return Some("a private key");

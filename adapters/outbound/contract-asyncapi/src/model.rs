@@ -1,9 +1,9 @@
-//! Contracts as the rules see them: what AsyncAPI says and what the profile adds, side by side.
+//! The model that the rules check, which joins each AsyncAPI document with its profile.
 //!
-//! Invariant: building it never fails. What is missing or wrong is left out or kept as an error, and
-//! the rule that is about it says so.
+//! Invariant: building the model never fails. A missing or invalid part is omitted or stored as an error, for the
+//! relevant rule to report.
 
-use crate::documents::{Documents, Spot, is_application};
+use crate::documents::{Documents, Node, is_application};
 use crate::files::Files;
 use crate::profile::{self, Profile, Reference};
 use crate::schema::{self, Identity, Recursive, Schemas};
@@ -15,7 +15,7 @@ pub(crate) struct Model<'a> {
     pub(crate) documents: &'a Documents,
     pub(crate) contracts: Vec<Contract<'a>>,
     pub(crate) schemas: Schemas,
-    /// Whether a source that may not fit is left to the runtime.
+    /// Whether sources that cannot be proved compatible are checked at run time instead.
     pub(crate) runtime_schema_check: bool,
     files: &'a Files,
     positions: BTreeMap<&'a str, usize>,
@@ -26,7 +26,7 @@ pub(crate) struct Contract<'a> {
     pub(crate) sha256: String,
     pub(crate) id: &'a str,
     pub(crate) version: &'a str,
-    pub(crate) root: Spot<'a>,
+    pub(crate) root: Node<'a>,
     pub(crate) profile: &'a Profile,
     pub(crate) domains: BTreeMap<&'a str, Result<Domain, DomainError>>,
     pub(crate) channels: BTreeMap<&'a str, Channel<'a>>,
@@ -34,19 +34,19 @@ pub(crate) struct Contract<'a> {
 }
 
 pub(crate) struct Channel<'a> {
-    /// `None` if it is unknown until a message comes.
+    /// `None` for a reply channel, whose address comes with the request.
     pub(crate) address: Option<&'a str>,
-    /// As AsyncAPI lists them.
+    /// The parameters that the AsyncAPI document declares.
     pub(crate) parameters: BTreeSet<&'a str>,
     pub(crate) pattern: Option<Result<Pattern, PatternError>>,
-    pub(crate) messages: BTreeMap<&'a str, Spot<'a>>,
+    pub(crate) messages: BTreeMap<&'a str, Node<'a>>,
 }
 
 pub(crate) struct Operation<'a> {
     pub(crate) sends: bool,
     pub(crate) channel: &'a str,
-    pub(crate) messages: Vec<Spot<'a>>,
-    pub(crate) spot: Spot<'a>,
+    pub(crate) messages: Vec<Node<'a>>,
+    pub(crate) node: Node<'a>,
 }
 
 impl<'a> Model<'a> {
@@ -60,7 +60,7 @@ impl<'a> Model<'a> {
         let contracts: Vec<_> = applications
             .filter_map(|path| {
                 let sha256 = files.sha256(path)?;
-                Contract::new(documents.spot(path, "")?, sha256, profiles.get(path)?)
+                Contract::new(documents.node(path, "")?, sha256, profiles.get(path)?)
             })
             .collect();
         let positions = contracts.iter().enumerate();
@@ -86,12 +86,12 @@ impl<'a> Model<'a> {
         self.files.sha256(file)
     }
 
-    /// The operation that a contract means, with the contract that has it.
+    /// Resolves a reference to a local or imported operation.
     pub(crate) fn operation<'m>(
         &'m self,
         contract: &'m Contract<'a>,
         reference: &'m Reference,
-    ) -> Option<Of<'m, 'a>> {
+    ) -> Option<OperationRef<'m, 'a>> {
         let (contract, name) = match reference {
             Reference::Local(name) => (contract, name),
             Reference::Imported {
@@ -105,8 +105,8 @@ impl<'a> Model<'a> {
         contract.own(name)
     }
 
-    /// Equal for messages of which a receiver takes one for the other.
-    pub(crate) fn message(&self, message: &Spot<'a>) -> Result<Vec<Identity>, Recursive> {
+    /// A message's identity. Messages with equal identities are interchangeable for a receiver.
+    pub(crate) fn message(&self, message: &Node<'a>) -> Result<Vec<Identity>, Recursive> {
         schema::parts(message)
             .iter()
             .map(|part| self.schemas.identity(part))
@@ -116,7 +116,7 @@ impl<'a> Model<'a> {
 
 /// An operation with its name, channel and contract.
 #[derive(Clone, Copy)]
-pub(crate) struct Of<'m, 'a> {
+pub(crate) struct OperationRef<'m, 'a> {
     pub(crate) contract: &'m Contract<'a>,
     pub(crate) name: &'m str,
     pub(crate) operation: &'m Operation<'a>,
@@ -124,12 +124,12 @@ pub(crate) struct Of<'m, 'a> {
     pub(crate) profile: &'a profile::Operation,
 }
 
-impl<'m> Of<'m, '_> {
+impl<'m> OperationRef<'m, '_> {
     pub(crate) fn pattern(&self) -> Option<&'m Pattern> {
         self.channel.pattern.as_ref()?.as_ref().ok()
     }
 
-    /// Whether the answer goes to an address that is unknown until the request comes.
+    /// Whether the reply goes to an address that comes with the request.
     pub(crate) fn has_native_reply(&self) -> bool {
         let channel = self.operation.reply_channel();
         let channel = channel.and_then(|name| self.contract.channels.get(name));
@@ -138,7 +138,7 @@ impl<'m> Of<'m, '_> {
 }
 
 impl<'a> Contract<'a> {
-    fn new(root: Spot<'a>, sha256: String, profile: &'a Profile) -> Option<Self> {
+    fn new(root: Node<'a>, sha256: String, profile: &'a Profile) -> Option<Self> {
         let domains: BTreeMap<_, _> = profile
             .token_types
             .iter()
@@ -147,7 +147,7 @@ impl<'a> Contract<'a> {
         let of = |key| root.get(key);
         let channels: BTreeMap<_, _> = of("channels")
             .iter()
-            .flat_map(Spot::members)
+            .flat_map(Node::members)
             .filter_map(|(name, channel)| {
                 let known = profile.channels.get(name);
                 Some((
@@ -158,7 +158,7 @@ impl<'a> Contract<'a> {
             .collect();
         let operations = of("operations")
             .iter()
-            .flat_map(Spot::members)
+            .flat_map(Node::members)
             .filter_map(|(name, operation)| {
                 Some((name, Operation::new(operation.resolved().ok()?, &channels)?))
             })
@@ -176,15 +176,15 @@ impl<'a> Contract<'a> {
         })
     }
 
-    /// The place of something in the profile.
+    /// The file and JSON pointer of a location in the profile.
     pub(crate) fn at(&self, pointer: impl std::fmt::Display) -> (&'a str, String) {
         (self.file, format!("/x-nats-contract{pointer}"))
     }
 
-    /// An operation of this contract that the profile knows too.
-    pub(crate) fn own<'m>(&'m self, name: &str) -> Option<Of<'m, 'a>> {
+    /// An operation of this contract, if the profile also declares it.
+    pub(crate) fn own<'m>(&'m self, name: &str) -> Option<OperationRef<'m, 'a>> {
         let (name, operation) = self.operations.get_key_value(name)?;
-        Some(Of {
+        Some(OperationRef {
             contract: self,
             name,
             operation,
@@ -194,14 +194,14 @@ impl<'a> Contract<'a> {
     }
 
     /// A schema that the profile points to, such as `#/components/schemas/Ask`.
-    pub(crate) fn schema(&self, pointer: &str) -> Option<Spot<'a>> {
+    pub(crate) fn schema(&self, pointer: &str) -> Option<Node<'a>> {
         self.root.target(pointer).ok()?.resolved().ok()
     }
 }
 
 impl<'a> Channel<'a> {
     fn new(
-        spot: &Spot<'a>,
+        node: &Node<'a>,
         profile: Option<&profile::Channel>,
         domains: &BTreeMap<&str, Result<Domain, DomainError>>,
     ) -> Self {
@@ -209,18 +209,18 @@ impl<'a> Channel<'a> {
             let kind = profile?.parameters.get(name)?;
             domains.get(kind.as_str())?.clone().ok()
         };
-        let address = spot.text("address");
+        let address = node.text("address");
         Self {
             address,
-            parameters: spot
+            parameters: node
                 .get("parameters")
                 .map(|all| all.members().map(|(name, _)| name).collect())
                 .unwrap_or_default(),
             pattern: address.map(|address| Pattern::parse(address, domain_of)),
-            messages: spot
+            messages: node
                 .get("messages")
                 .iter()
-                .flat_map(Spot::members)
+                .flat_map(Node::members)
                 .filter_map(|(name, message)| Some((name, message.resolved().ok()?)))
                 .collect(),
         }
@@ -236,31 +236,31 @@ fn named(value: &Value) -> Option<&str> {
 impl<'a> Operation<'a> {
     /// The channel of the standard reply.
     pub(crate) fn reply_channel(&self) -> Option<&'a str> {
-        named(self.spot.get("reply")?.value.get("channel")?)
+        named(self.node.get("reply")?.value.get("channel")?)
     }
 
-    fn new(spot: Spot<'a>, channels: &BTreeMap<&'a str, Channel<'a>>) -> Option<Self> {
-        let channel = named(spot.value.get("channel")?)?;
+    fn new(node: Node<'a>, channels: &BTreeMap<&'a str, Channel<'a>>) -> Option<Self> {
+        let channel = named(node.value.get("channel")?)?;
         let all = &channels.get(channel)?.messages;
-        let messages = match spot.value.get("messages").and_then(|some| some.as_array()) {
-            // What is none of the channel's is told by OPERATION.
-            Some(_) => spot
+        let messages = match node.value.get("messages").and_then(|some| some.as_array()) {
+            // The OPERATION phase reports messages that are not the channel's.
+            Some(_) => node
                 .get("messages")
                 .iter()
-                .flat_map(Spot::items)
+                .flat_map(Node::items)
                 .filter_map(|message| {
                     let target = message.resolved().ok()?;
-                    let same = |one: &&Spot<'a>| one.place() == target.place();
+                    let same = |one: &&Node<'a>| one.place() == target.place();
                     all.values().find(same).cloned()
                 })
                 .collect(),
             None => all.values().cloned().collect(),
         };
         Some(Self {
-            sends: spot.text("action") == Some("send"),
+            sends: node.text("action") == Some("send"),
             channel,
             messages,
-            spot,
+            node,
         })
     }
 }

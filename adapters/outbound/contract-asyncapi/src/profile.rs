@@ -1,7 +1,7 @@
-//! `x-nats-contract` as types.
+//! The `x-nats-contract` profile as Rust types.
 //!
-//! Invariant: `schemas/contract.schema.json` has judged a document before it becomes these, so what is
-//! optional here is missing for a reason that a rule looks at.
+//! Invariant: a document is validated against `schemas/contract.schema.json` before it is deserialized. The rules check
+//! whether an optional field may be absent.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -121,7 +121,7 @@ pub(crate) struct Operation {
     pub(crate) request_reply: Option<Value>,
 }
 
-/// Core, unless it names a stream or a consumer.
+/// Core NATS, unless it names a stream or a consumer.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Transport {
     pub(crate) stream: Option<String>,

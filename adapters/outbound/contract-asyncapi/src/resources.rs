@@ -1,4 +1,4 @@
-//! Streams and consumers as a server should have them.
+//! The streams and consumers that a server must have.
 
 use crate::bundle::{Bundle, Options, Refused};
 use crate::model::{Contract, Model};
@@ -21,26 +21,26 @@ pub struct Resource {
     pub config: Value,
 }
 
-/// Why there is no list.
+/// Why the resources cannot be listed.
 #[derive(Debug, thiserror::Error)]
 pub enum ResourcesError {
-    /// The bundle is not proved.
+    /// The bundle fails its checks.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// The bundle has other bindings.
+    /// No binding of the bundle was selected.
     #[error("no matching binding was selected; the bundle has these bindings: {0}")]
     Binding(String),
-    /// A consumer is made for each value of a parameter that may have any.
+    /// A consumer is created per value of a parameter, but no values were given.
     #[error("consumer {0} is created once for each value of `{1}`; specify the values")]
     Values(String, String),
-    /// A value is no token of the parameter.
+    /// A value does not match the parameter's token type.
     #[error("`{value}` is not a valid `{parameter}`; expected {domain}")]
     Value {
-        /// What was given.
+        /// The given value.
         value: String,
-        /// For which parameter.
+        /// The parameter's name.
         parameter: String,
-        /// What it takes.
+        /// A description of the token type.
         domain: String,
     },
 }
@@ -57,7 +57,7 @@ impl Bundle {
         versions.max_by_key(numbers).cloned().unwrap_or_default()
     }
 
-    /// What one binding's server should have, streams first. Consumers per value of a parameter need
+    /// Lists one binding's streams and then its consumers. A consumer that is created per parameter value needs
     /// `values`, unless the parameter is an enumeration.
     pub fn resources(
         &self,
@@ -78,7 +78,7 @@ impl Bundle {
                 return Err(ResourcesError::Binding(bindings));
             }
         };
-        // Several contracts may describe one of them; who owns it decides.
+        // Several contracts may describe one resource. The owner's description wins.
         let mut resources: BTreeMap<(bool, String, Option<String>), Resource> = BTreeMap::new();
         let here = model.contracts.iter();
         for contract in here.filter(|contract| contract.profile.deployment.binding == binding) {
@@ -132,7 +132,7 @@ fn of(
     Ok(resources)
 }
 
-/// Name and filter of the consumer, or of each one if it has a placeholder.
+/// The consumer's name and filter, expanded for each value if it has a placeholder.
 fn named(
     contract: &Contract<'_>,
     key: &str,

@@ -4,7 +4,7 @@ use crate::code::ALL;
 use crate::finding::Finding;
 use serde_json::{Value, json};
 
-/// One run with all rules; `folder` is the bundle's, as the repository has it.
+/// One SARIF run with all rules. `folder` is the bundle's path within the repository.
 pub fn sarif(folder: &str, findings: &[Finding]) -> Value {
     let rules = ALL
         .iter()
@@ -15,7 +15,7 @@ pub fn sarif(folder: &str, findings: &[Finding]) -> Value {
             "" | "." => finding.file.clone(),
             folder => format!("{folder}/{}", finding.file),
         };
-        // A finding about the whole file stands at its beginning.
+        // A finding about the whole file is placed at its start.
         let region = json!({
             "startLine": finding.line.max(1),
             "startColumn": finding.column.max(1),

@@ -1,18 +1,18 @@
-//! Payload schemas: whether two are equal, and what stands at a place of one.
+//! Compares payload schemas and looks up their fields.
 //!
-//! Invariant: schemas are equal only if they agree in everything but annotations once their references
-//! are followed. Each referenced schema is judged once, however often it is used.
+//! Invariant: two schemas are equal only if, after following references, they differ at most in annotations. Each
+//! referenced schema is processed once, however often it is used.
 
 use crate::code::READ_SCHEMA;
-use crate::documents::{Documents, Spot, reference};
+use crate::documents::{Documents, Node, reference};
 use crate::finding::Findings;
 use domain_core::hashing::Sha256Digest;
 use serde_json::Value;
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 
-/// Schemas inside schemas, references followed.
-const DEEPEST: usize = 256;
+/// The nesting limit for schemas, after following references.
+const MAX_DEPTH: usize = 256;
 
 pub(crate) const ANNOTATIONS: [&str; 8] = [
     "title",
@@ -25,7 +25,7 @@ pub(crate) const ANNOTATIONS: [&str; 8] = [
     "writeOnly",
 ];
 
-/// Keywords that one of the two drafts does not know or reads in its own way.
+/// Keywords that Draft 07 and 2020-12 do not both interpret in the same way.
 const DISPUTED: [&str; 18] = [
     "$id",
     "$anchor",
@@ -47,26 +47,26 @@ const DISPUTED: [&str; 18] = [
     "unevaluatedProperties",
 ];
 
-/// Equal for equal schemas, and for no others.
+/// A digest that is equal exactly for equal schemas.
 pub(crate) type Identity = Sha256Digest;
 
-/// The schema leads back to itself, or is too deep to tell.
+/// The schema is recursive, or too deeply nested to tell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Recursive;
 
-/// What a value of a schema document is.
+/// The role of a value within a schema document.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     Schema,
     /// Schemas by name or in a list.
     Schemas,
-    /// A list whose order means nothing.
+    /// An unordered list.
     Set,
     Data,
 }
 
 impl Role {
-    /// What a member is; `None` for an annotation.
+    /// A member's role, or `None` for an annotation.
     pub(crate) fn of_member(self, key: &str, value: &Value) -> Option<Self> {
         match self {
             Self::Schemas => Some(Self::Schema),
@@ -91,31 +91,31 @@ impl Role {
     }
 }
 
-/// Compares schemas and remembers those behind references.
+/// Compares schemas, and caches the digests of referenced ones.
 #[derive(Debug, Default)]
 pub(crate) struct Schemas {
-    /// `None` while a schema is under way.
+    /// `None` while a schema's digest is being computed.
     known: RefCell<HashMap<(String, String), Option<Identity>>>,
 }
 
 impl Schemas {
-    pub(crate) fn identity(&self, schema: &Spot<'_>) -> Result<Identity, Recursive> {
+    pub(crate) fn identity(&self, schema: &Node<'_>) -> Result<Identity, Recursive> {
         self.digest(schema, Role::Schema, 0)
     }
 
     /// The first place at which two schemas differ, as a pointer that follows references, and the value of each there.
     pub(crate) fn difference<'a>(
         &self,
-        pair: [Option<Spot<'a>>; 2],
+        pair: [Option<Node<'a>>; 2],
         role: Role,
     ) -> Option<(String, [Option<&'a Value>; 2])> {
-        let pair = pair.map(|spot| match role {
-            Role::Schema => spot?.resolved().ok(),
-            _ => spot,
+        let pair = pair.map(|node| match role {
+            Role::Schema => node?.resolved().ok(),
+            _ => node,
         });
         let here = (
             String::new(),
-            pair.each_ref().map(|spot| Some(spot.as_ref()?.value)),
+            pair.each_ref().map(|node| Some(node.as_ref()?.value)),
         );
         let [Some(one), Some(other)] = &pair else {
             return Some(here);
@@ -152,12 +152,12 @@ impl Schemas {
         inner.or(Some(here))
     }
 
-    fn digest(&self, spot: &Spot<'_>, role: Role, depth: usize) -> Result<Identity, Recursive> {
-        if depth > DEEPEST {
+    fn digest(&self, node: &Node<'_>, role: Role, depth: usize) -> Result<Identity, Recursive> {
+        if depth > MAX_DEPTH {
             return Err(Recursive);
         }
-        if role == Role::Schema && reference(spot.value).is_some() {
-            let target = spot.resolved().map_err(|_| Recursive)?;
+        if role == Role::Schema && reference(node.value).is_some() {
+            let target = node.resolved().map_err(|_| Recursive)?;
             let key = (target.file.to_owned(), target.pointer.clone());
             if let Some(known) = self.known.borrow().get(&key) {
                 return known.ok_or(Recursive);
@@ -168,10 +168,10 @@ impl Schemas {
             return Ok(identity);
         }
         let mut text = Vec::new();
-        match spot.value {
+        match node.value {
             Value::Object(_) => {
                 text.push(b'{');
-                let mut members: Vec<_> = spot.members().collect();
+                let mut members: Vec<_> = node.members().collect();
                 members.sort_by_key(|(key, _)| *key);
                 for (key, member) in members {
                     if let Some(role) = role.of_member(key, member.value) {
@@ -188,7 +188,7 @@ impl Schemas {
                 } else {
                     Role::Data
                 };
-                let mut items = spot
+                let mut items = node
                     .items()
                     .map(|item| self.digest(&item, inner, depth + 1))
                     .collect::<Result<Vec<_>, _>>()?;
@@ -207,14 +207,14 @@ impl Schemas {
     }
 }
 
-/// A plain closed object: what may be built field by field.
+/// A plain closed object, which bindings can build field by field.
 pub(crate) struct Fields<'a> {
-    pub(crate) properties: Vec<(&'a str, Spot<'a>)>,
+    pub(crate) properties: Vec<(&'a str, Node<'a>)>,
     pub(crate) required: HashSet<&'a str>,
 }
 
 /// Reads a schema as a closed object without conditions or alternatives.
-pub(crate) fn fields<'a>(schema: &Spot<'a>) -> Option<Fields<'a>> {
+pub(crate) fn fields<'a>(schema: &Node<'a>) -> Option<Fields<'a>> {
     let schema = schema.resolved().ok()?;
     let known = ["type", "additionalProperties", "properties", "required"];
     let plain = schema
@@ -239,7 +239,7 @@ pub(crate) fn fields<'a>(schema: &Spot<'a>) -> Option<Fields<'a>> {
 }
 
 /// The schema of a field that every value of this schema has.
-pub(crate) fn required_field<'a>(schema: &Spot<'a>, pointer: &str) -> Option<Spot<'a>> {
+pub(crate) fn required_field<'a>(schema: &Node<'a>, pointer: &str) -> Option<Node<'a>> {
     let mut here = schema.resolved().ok()?;
     for step in pointer.split('/').skip(1) {
         let step = step.replace("~1", "/").replace("~0", "~");
@@ -257,7 +257,7 @@ pub(crate) fn required_field<'a>(schema: &Spot<'a>, pointer: &str) -> Option<Spo
 }
 
 /// The name of a schema's required property, if it has exactly one.
-pub(crate) fn sole_required<'a>(schema: &Spot<'a>) -> Option<&'a str> {
+pub(crate) fn sole_required<'a>(schema: &Node<'a>) -> Option<&'a str> {
     match schema.value.get("required")?.as_array()?.as_slice() {
         [name] => name.as_str(),
         _ => None,
@@ -265,7 +265,7 @@ pub(crate) fn sole_required<'a>(schema: &Spot<'a>) -> Option<&'a str> {
 }
 
 /// The schemas of a message's payload and headers, including the headers that its traits add.
-pub(crate) fn parts<'a>(message: &Spot<'a>) -> Vec<Spot<'a>> {
+pub(crate) fn parts<'a>(message: &Node<'a>) -> Vec<Node<'a>> {
     let mut parts = Vec::from_iter(payload(message));
     parts.extend(message.get("headers"));
     for one in message.get("traits").iter().flat_map(|all| all.items()) {
@@ -275,7 +275,7 @@ pub(crate) fn parts<'a>(message: &Spot<'a>) -> Vec<Spot<'a>> {
 }
 
 /// The schema of a message's payload.
-pub(crate) fn payload<'a>(message: &Spot<'a>) -> Option<Spot<'a>> {
+pub(crate) fn payload<'a>(message: &Node<'a>) -> Option<Node<'a>> {
     let payload = message.get("payload")?;
     match payload.value.get("schemaFormat") {
         Some(_) => payload.get("schema"),
@@ -285,14 +285,14 @@ pub(crate) fn payload<'a>(message: &Spot<'a>) -> Option<Spot<'a>> {
 
 /// READ_SCHEMA for one application and all schemas that it uses.
 ///
-/// `seen` has what other applications led to.
+/// `seen` holds the schemas already checked for other applications.
 pub(crate) fn check<'a>(
     documents: &'a Documents,
     application: &str,
     seen: &mut HashSet<(&'a str, String)>,
     findings: &mut Findings,
 ) {
-    let Some(root) = documents.spot(application, "") else {
+    let Some(root) = documents.node(application, "") else {
         return;
     };
     let default = root.text("defaultContentType");
@@ -329,16 +329,16 @@ pub(crate) fn check<'a>(
 }
 
 fn check_keywords<'a>(
-    mut left: Vec<Spot<'a>>,
+    mut left: Vec<Node<'a>>,
     seen: &mut HashSet<(&'a str, String)>,
     findings: &mut Findings,
 ) {
-    let mut values: Vec<(Spot<'a>, Role)> = Vec::new();
-    while let Some((spot, role)) = values.pop().or_else(|| Some((left.pop()?, Role::Schema))) {
+    let mut values: Vec<(Node<'a>, Role)> = Vec::new();
+    while let Some((node, role)) = values.pop().or_else(|| Some((left.pop()?, Role::Schema))) {
         if role == Role::Schema {
-            if reference(spot.value).is_some() {
-                // A broken reference is for the phase that resolves them.
-                let Ok(target) = spot.resolved() else {
+            if reference(node.value).is_some() {
+                // The RESOLVE phase reports broken references.
+                let Ok(target) = node.resolved() else {
                     continue;
                 };
                 if seen.insert((target.file, target.pointer.clone())) {
@@ -346,19 +346,19 @@ fn check_keywords<'a>(
                 }
                 continue;
             }
-            if let Some(format) = spot.text("schemaFormat") {
+            if let Some(format) = node.text("schemaFormat") {
                 let known = ["application/vnd.aai.asyncapi", "application/schema+"];
                 if known.iter().any(|known| format.starts_with(known)) {
-                    left.extend(spot.member("schema"));
+                    left.extend(node.member("schema"));
                 } else {
                     let reason =
                         "Only JSON Schema is supported; describe the payload with JSON Schema.";
-                    findings.add(READ_SCHEMA, spot.place(), reason);
+                    findings.add(READ_SCHEMA, node.place(), reason);
                 }
                 continue;
             }
         }
-        for (key, member) in spot.members() {
+        for (key, member) in node.members() {
             let disputed = DISPUTED.contains(&key) || (key == "items" && member.value.is_array());
             if role == Role::Schema && disputed {
                 let reason = format!(
@@ -372,7 +372,7 @@ fn check_keywords<'a>(
             }
         }
         if role == Role::Schemas {
-            let objects = spot.items().filter(|item| item.value.is_object());
+            let objects = node.items().filter(|item| item.value.is_object());
             values.extend(objects.map(|item| (item, Role::Schema)));
         }
     }

@@ -1,12 +1,12 @@
-//! Bounds what contracts expand to. References let a small file describe many channels and messages.
+//! Bounds the expanded size of contracts. References let a small file describe many channels and messages.
 
 use crate::code::READ_SYNTAX;
-use crate::documents::{Documents, Spot, is_application};
+use crate::documents::{Documents, Node, is_application};
 use crate::finding::Findings;
 use serde_json::Value;
 
 /// Subject tokens, parameters and messages of all channels, operations, token types and streams together.
-const MOST_PARTS: usize = 400_000;
+const MAX_PARTS: usize = 400_000;
 
 /// A token type can be expanded to 256 values, which take as much memory as this many parts.
 const TOKEN_TYPE: usize = 40;
@@ -15,7 +15,7 @@ const TOKEN_TYPE: usize = 40;
 pub(crate) fn check(documents: &Documents, findings: &mut Findings) -> bool {
     let mut parts = 0;
     let applications = documents.0.keys().filter(|path| is_application(path));
-    for root in applications.filter_map(|path| documents.spot(path, "")) {
+    for root in applications.filter_map(|path| documents.node(path, "")) {
         let profile = &root.value["x-nats-contract"];
         parts += TOKEN_TYPE * profile["tokenTypes"].as_object().map_or(0, |all| all.len());
         let streams = profile["streams"].as_object().into_iter().flatten();
@@ -23,8 +23,8 @@ pub(crate) fn check(documents: &Documents, findings: &mut Findings) -> bool {
             let artifact = stream["artifact"]["path"]
                 .as_str()
                 .zip(stream["pointer"].as_str());
-            let external = artifact.and_then(|(path, pointer)| documents.spot(path, pointer));
-            let config = external.map_or(&stream["config"], |spot| spot.value);
+            let external = artifact.and_then(|(path, pointer)| documents.node(path, pointer));
+            let config = external.map_or(&stream["config"], |node| node.value);
             parts += config["subjects"]
                 .as_array()
                 .into_iter()
@@ -47,14 +47,14 @@ pub(crate) fn check(documents: &Documents, findings: &mut Findings) -> bool {
                     }
                     _ => count(&member, "messages"),
                 };
-                if parts > MOST_PARTS {
+                if parts > MAX_PARTS {
                     break;
                 }
             }
         }
-        if parts > MOST_PARTS {
+        if parts > MAX_PARTS {
             let reason = format!(
-                "With references followed, the contracts have more than {MOST_PARTS} channels, operations, subject \
+                "With references followed, the contracts have more than {MAX_PARTS} channels, operations, subject \
                  tokens and messages; split the bundle, or list each operation's `messages`."
             );
             findings.add(READ_SYNTAX, (root.file, ""), reason);
@@ -69,8 +69,8 @@ fn tokens(subject: &Value) -> usize {
 }
 
 /// The number of members or items. One with a long JSON pointer counts for more, since each copy holds that pointer.
-fn count(spot: &Spot<'_>, key: &str) -> usize {
-    let Some(holder) = spot.get(key) else {
+fn count(node: &Node<'_>, key: &str) -> usize {
+    let Some(holder) = node.get(key) else {
         return 0;
     };
     let mut count = 0;
@@ -78,7 +78,7 @@ fn count(spot: &Spot<'_>, key: &str) -> usize {
         .members()
         .map(|(_, one)| one)
         .chain(holder.items())
-        .take(MOST_PARTS + 1)
+        .take(MAX_PARTS + 1)
     {
         count += 1 + one.resolved().map_or(0, |target| {
             target.pointer.len().max(one.pointer.len()) / 512

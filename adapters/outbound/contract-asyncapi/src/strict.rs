@@ -1,34 +1,33 @@
-//! YAML and JSON without what readers disagree about.
+//! Parses the unambiguous subset of YAML and JSON.
 //!
-//! Invariant: a value that comes out is what every JSON or YAML 1.2 reader makes of the text, and its
-//! size is within a bound that the caller gave.
+//! Invariant: every JSON or YAML 1.2 parser would produce the same value, and its size is within the caller's budget.
 
 use granit_parser::{Event, Parser, ScalarStyle, Span, StrInput};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
-/// Values inside values.
-const DEEPEST: usize = 64;
+/// The nesting limit.
+const MAX_DEPTH: usize = 64;
 
 /// Line and column of some JSON pointers; a member's is that of its key.
 pub(crate) type Places = BTreeMap<String, Option<(usize, usize)>>;
 
-/// What a map takes of the budget, as it needs more memory than a few scalars.
+/// A map's cost against the budget. It needs more memory than a few scalars.
 const MAP: usize = 8;
 
-/// Why a text is refused.
+/// A parse error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refusal {
     /// Line and column, from 1.
     pub(crate) place: (usize, usize),
-    /// What is wrong and what to do.
+    /// The problem and its fix.
     pub(crate) reason: String,
 }
 
-/// Reads one document of at most `budget` values and takes what it used off the budget.
+/// Parses one document of at most `budget` values, and deducts its size from the budget.
 pub(crate) fn read(text: &str, json: bool, budget: &mut usize) -> Result<Value, Vec<Refusal>> {
     if json {
-        // YAML takes more than JSON does.
+        // The YAML parser accepts more than JSON allows, so check the JSON syntax first.
         serde_json::from_str::<serde::de::IgnoredAny>(text).map_err(|error| {
             vec![Refusal {
                 place: (error.line(), error.column().max(1)),
@@ -49,11 +48,11 @@ pub(crate) fn read(text: &str, json: bool, budget: &mut usize) -> Result<Value, 
     }
 }
 
-/// Fills in where the pointers stand in a text that `read` takes.
+/// Fills in the line and column of each pointer in a document.
 pub(crate) fn locate(text: &str, places: &mut Places) {
     let mut reader = Reader::new(text, usize::MAX);
     reader.places = Some(std::mem::take(places));
-    // What cannot be read has no place; what came before it has.
+    // On a parse error, the pointers found so far keep their locations, and the rest get none.
     let _ = reader.document();
     *places = reader.places.unwrap_or_default();
 }
@@ -74,7 +73,7 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn new(text: &'a str, budget: usize) -> Self {
-        // Another crate of the build may have the parser tell comments.
+        // Set explicitly, because another crate's features could enable comment events.
         let options = granit_parser::options! {
             emit_comments: false,
             emit_unresolved_aliases: true,
@@ -140,13 +139,13 @@ impl<'a> Reader<'a> {
                 "The bundle contains too many values, or very long keys; split it.",
             )
         })?;
-        if self.depth == DEEPEST {
+        if self.depth == MAX_DEPTH {
             return Err(refusal(
                 place,
                 "Values are nested more than 64 levels deep; flatten them.",
             ));
         }
-        self.stands(place);
+        self.record_location(place);
         if event.anchor_id().is_some() || event.is_alias() {
             self.refuse(
                 place,
@@ -194,7 +193,7 @@ impl<'a> Reader<'a> {
                 self.refuse(place, "YAML merge keys are not supported; use $ref.");
             }
             let end = self.enter(&escaped(&key));
-            self.stands(place);
+            self.record_location(place);
             let (event, at) = self.next()?;
             let value = self.value(event, at)?;
             self.pointer.truncate(end);
@@ -205,7 +204,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Plain text as YAML 1.2 has it, but numbers as JSON has them.
+    /// Interprets a plain scalar as YAML 1.2 does, but accepts only JSON's number syntax.
     fn plain(&mut self, text: &str, place: (usize, usize)) -> Value {
         match text {
             "" | "~" | "null" => return Value::Null,
@@ -236,7 +235,7 @@ impl<'a> Reader<'a> {
         Value::String(text.to_owned())
     }
 
-    /// Appends a step to the pointer and says how long it was.
+    /// Appends a step to the pointer and returns its previous length.
     fn enter(&mut self, step: &str) -> usize {
         let end = self.pointer.len();
         self.pointer.push('/');
@@ -244,8 +243,8 @@ impl<'a> Reader<'a> {
         end
     }
 
-    /// The first place of a pointer that somebody asks for.
-    fn stands(&mut self, place: (usize, usize)) {
+    /// Records the first location of the current pointer, if it was requested.
+    fn record_location(&mut self, place: (usize, usize)) {
         let wanted = self
             .places
             .as_mut()
@@ -256,7 +255,7 @@ impl<'a> Reader<'a> {
     }
 
     fn refuse(&mut self, place: (usize, usize), reason: &str) {
-        // A hostile file has millions; nobody reads the hundredth.
+        // A malicious file could have millions of errors.
         if self.refusals.len() < 100 {
             self.refusals.push(refusal(place, reason));
         }
@@ -290,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn what_readers_agree_about_is_read() {
+    fn parses_unambiguous_yaml() {
         let text = "a: 1.5\nb: [x, 2.11.0, 'no', no, 5d0c]\nc: {d: null, e: 9223372036854775807}\n";
         let value = read(text, false, &mut 1000).unwrap();
         assert_eq!(
@@ -306,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn every_doubt_is_refused_with_its_place() {
+    fn rejects_ambiguous_yaml_with_its_location() {
         let found = reasons("a: &x 1\nb: *x\na: !!str 2\nc: 0x1F\n? [k]\n: 1\n");
         let expected = [
             "1:7 YAML anchors",
@@ -320,7 +319,7 @@ mod tests {
         for (found, expected) in found.iter().zip(expected) {
             assert!(found.starts_with(expected), "{found} instead of {expected}");
         }
-        // Other readers take them for a truth value, nothing and a number.
+        // Other parsers read these as a boolean, null and a number.
         for word in ["True", "NULL", "-.Inf"] {
             assert!(
                 reasons(&format!("a: {word}"))[0].contains("quote the string"),
@@ -338,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_those_of_keys_and_items() {
+    fn locates_keys_and_items() {
         let pointers = ["/a", "/a/0", "/a/0/b~1c", "/a/1", "/b"];
         let mut places: Places = pointers.map(|pointer| (pointer.to_owned(), None)).into();
         locate("a:\n  - {b/c: 1}\n  - 2\n", &mut places);

@@ -1,6 +1,6 @@
-//! The bundled JSON Schemas and what breaks them, in few words.
+//! The embedded JSON Schemas, and short messages for their violations.
 //!
-//! Invariant: a schema never leads to another file or the network.
+//! Invariant: validation never loads another file or uses the network.
 
 use jsonschema::error::ValidationErrorKind;
 use jsonschema::{ValidationError, Validator};
@@ -31,11 +31,11 @@ pub(crate) static CONSUMER: LazyLock<Validator> = LazyLock::new(|| definition("c
 pub(crate) static WORKFLOW: LazyLock<Validator> =
     LazyLock::new(|| compiled(&parsed(include_str!("../schemas/open-workflow-1.0.3.json"))));
 
-/// Errors that are reported for one value.
-const MOST_ERRORS: usize = 100;
+/// The maximum number of errors reported for one value.
+const MAX_ERRORS: usize = 100;
 
 /// The largest [`weight`] whose errors are listed. A unit takes up to about 100 bytes.
-const MOST_WEIGHT: usize = 2_000_000;
+const MAX_WEIGHT: usize = 2_000_000;
 
 /// Estimates the memory that listing a value's errors takes. The validator keeps the errors of every failed
 /// alternative at every level, each with its path, so this grows with the square of the depth.
@@ -60,7 +60,7 @@ pub(crate) fn errors_by_member(
     document: &Value,
     maps: &[&str],
 ) -> Vec<(String, String)> {
-    if weight(document, 0, 0) <= MOST_WEIGHT || validator.is_valid(document) {
+    if weight(document, 0, 0) <= MAX_WEIGHT || validator.is_valid(document) {
         return errors(validator, document);
     }
     let mut rest = document.clone();
@@ -87,7 +87,7 @@ pub(crate) fn errors_by_member(
                 };
                 found.push((at, reason));
             }
-            if found.len() >= MOST_ERRORS {
+            if found.len() >= MAX_ERRORS {
                 return found;
             }
         }
@@ -100,16 +100,16 @@ pub(crate) fn errors_by_member(
     }
 }
 
-/// Pointer and sentence for each error.
+/// Returns a JSON pointer and a message for each error.
 pub(crate) fn errors(validator: &Validator, value: &Value) -> Vec<(String, String)> {
     if validator.is_valid(value) {
         return Vec::new();
     }
-    if weight(value, 0, 0) > MOST_WEIGHT {
+    if weight(value, 0, 0) > MAX_WEIGHT {
         let reason = "The value is invalid, and too large or too deeply nested to say where; split it with $ref.";
         return vec![(String::new(), reason.to_owned())];
     }
-    let found = validator.iter_errors(value).take(MOST_ERRORS);
+    let found = validator.iter_errors(value).take(MAX_ERRORS);
     found
         .map(|error| {
             let error = deepest(&error);
@@ -119,8 +119,8 @@ pub(crate) fn errors(validator: &Validator, value: &Value) -> Vec<(String, Strin
         .collect()
 }
 
-/// Of alternatives that all fail, the one with the fewest errors was meant, or the one that came
-/// furthest. That there is no reference instead of the value is never what is wrong.
+/// If all alternatives fail, reports the one with the fewest errors, or the one that matched deepest. The `$ref`
+/// alternative is never reported.
 fn deepest<'e, 'i>(error: &'e ValidationError<'i>) -> &'e ValidationError<'i> {
     let context = match error.kind() {
         ValidationErrorKind::AnyOf { context } | ValidationErrorKind::OneOfNotValid { context } => {
@@ -168,7 +168,7 @@ fn sentence(error: &ValidationError<'_>) -> String {
         ValidationErrorKind::Pattern { pattern } => {
             format!("The value must match the pattern {pattern}.")
         }
-        // The value itself may be long and is where the finding points.
+        // Omit the value, which may be long. The finding already points to it.
         _ => format!("Invalid value: {}.", error.masked_with("the value")),
     }
 }
@@ -185,7 +185,7 @@ fn definition(name: &str) -> Validator {
 }
 
 /// # Panics
-/// When a schema of this build is no schema; a test compiles each.
+/// If an embedded schema is invalid. A test compiles each one.
 fn compiled(schema: &Value) -> Validator {
     jsonschema::options()
         .offline()

@@ -1,12 +1,11 @@
-//! What a bundle looks like from outside: who fits whom, what changed, who talks to whom.
+//! Reports on a bundle: compatible operations, changes between versions, and the topology.
 //!
-//! Invariant: these say what is there and judge nothing but the parts they show, so that they work on
-//! contracts that are not finished.
+//! Invariant: a report checks only the parts that it shows, so it also works on unfinished contracts.
 
 use crate::bundle::{Bundle, Refused};
 use crate::code::READ_SYNTAX;
 use crate::finding::Findings;
-use crate::model::{Contract, Model, Of};
+use crate::model::{Contract, Model, OperationRef};
 use crate::profile::Source;
 use crate::rules::{links, native};
 use domain_core::subject::Index;
@@ -16,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The number of pairs can grow with the square of a bundle's size.
-const MOST_PAIRS: usize = 200_000;
+const MAX_PAIRS: usize = 200_000;
 
 /// A sending and a receiving operation that share subjects.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -27,7 +26,7 @@ pub struct Pair {
     pub receive: String,
     /// Whether a link ties them together.
     pub linked: bool,
-    /// Why they do not fit, if so.
+    /// Why they are incompatible, if they are.
     pub differs: Option<String>,
 }
 
@@ -45,11 +44,11 @@ impl fmt::Display for Pair {
 /// A difference between two bundles.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Change {
-    /// Whether a linked counterpart no longer fits.
+    /// Whether the change breaks a linked counterpart.
     pub breaks: bool,
     /// Contract, and operation if it is about one.
     pub subject: String,
-    /// What is different.
+    /// A description of the change.
     pub text: String,
 }
 
@@ -60,11 +59,11 @@ impl fmt::Display for Change {
     }
 }
 
-fn title(of: &Of<'_, '_>) -> String {
+fn title(of: &OperationRef<'_, '_>) -> String {
     format!("{} {}", of.contract.id, of.name)
 }
 
-fn operations<'m, 'a>(contract: &'m Contract<'a>) -> impl Iterator<Item = Of<'m, 'a>> {
+fn operations<'m, 'a>(contract: &'m Contract<'a>) -> impl Iterator<Item = OperationRef<'m, 'a>> {
     contract
         .operations
         .keys()
@@ -91,7 +90,7 @@ fn linked<'m>(model: &'m Model<'_>) -> BTreeSet<(End<'m>, End<'m>)> {
 }
 
 impl Bundle {
-    /// Operations of different contracts that share subjects, and whether they fit.
+    /// Lists the operations of different contracts that share subjects, and whether they are compatible.
     pub fn pairs(&self) -> Result<Vec<Pair>, Refused> {
         let model = self.draft()?;
         let mut receivers = Index::default();
@@ -110,10 +109,10 @@ impl Bundle {
                 if receive.contract.file == send.contract.file {
                     continue;
                 }
-                if pairs.len() == MOST_PAIRS {
+                if pairs.len() == MAX_PAIRS {
                     let mut findings = Findings::default();
                     let reason = format!(
-                        "More than {MOST_PAIRS} pairs of operations share subjects; split the bundle."
+                        "More than {MAX_PAIRS} pairs of operations share subjects; split the bundle."
                     );
                     findings.add(READ_SYNTAX, (send.contract.file, ""), reason);
                     return Err(Refused::Findings(findings.located(|_| None)));
@@ -140,10 +139,10 @@ impl Bundle {
         Ok(pairs)
     }
 
-    /// What is different in a newer bundle.
+    /// Lists the changes in a newer bundle.
     pub fn changes(&self, newer: &Self) -> Result<Vec<Change>, Refused> {
         let (old, new) = (self.draft()?, newer.draft()?);
-        // A bundle may hold several versions of a contract; those are told apart by the version.
+        // A bundle may hold several versions of a contract. Those are matched by version too.
         let mut several = BTreeSet::new();
         for model in [&old, &new] {
             let mut seen = BTreeSet::new();
@@ -219,7 +218,7 @@ impl Bundle {
         Ok(changes)
     }
 
-    /// A Mermaid flowchart of applications and what goes between them.
+    /// A Mermaid flowchart of the applications and the subjects between them.
     pub fn topology(&self) -> Result<String, Refused> {
         let model = self.draft()?;
         let mut lines = vec!["flowchart LR".to_owned()];
@@ -262,7 +261,10 @@ impl Bundle {
     }
 }
 
-fn differences(old: (&Model<'_>, &Of<'_, '_>), new: (&Model<'_>, &Of<'_, '_>)) -> Vec<String> {
+fn differences(
+    old: (&Model<'_>, &OperationRef<'_, '_>),
+    new: (&Model<'_>, &OperationRef<'_, '_>),
+) -> Vec<String> {
     let ((before, one), (after, other)) = (old, new);
     let mut texts = Vec::new();
     if one.operation.sends != other.operation.sends {
@@ -281,7 +283,7 @@ fn differences(old: (&Model<'_>, &Of<'_, '_>), new: (&Model<'_>, &Of<'_, '_>)) -
         (None, None) => {}
         _ => texts.push("address changed between null and a subject".to_owned()),
     }
-    let messages = |model: &Model<'_>, of: &Of<'_, '_>| -> BTreeSet<_> {
+    let messages = |model: &Model<'_>, of: &OperationRef<'_, '_>| -> BTreeSet<_> {
         of.operation
             .messages
             .iter()

@@ -1,10 +1,10 @@
-//! Texts that each generated type must take or refuse, for the tests of both languages.
+//! Test cases for the generated types, shared by both languages.
 
 use super::module::{Module, Part, Template};
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-/// One case a line: module, type, text, and whether the type takes it.
+/// One case per line: the module, the type, a text, and whether the type must accept it.
 pub(super) fn json(modules: &[Module<'_>]) -> String {
     let mut lines = Vec::new();
     for module in modules {
@@ -25,7 +25,7 @@ pub(super) fn json(modules: &[Module<'_>]) -> String {
     format!("[\n{}\n]\n", lines.join(",\n"))
 }
 
-/// A text that fits, and others that miss it by a little.
+/// One valid text and several near misses.
 fn texts(template: &Template<'_>) -> BTreeSet<String> {
     let example: Vec<String> = template
         .parts

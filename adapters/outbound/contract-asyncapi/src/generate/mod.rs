@@ -1,7 +1,7 @@
-//! Code for the subjects, filters and interactions of a bundle.
+//! Generates code for a bundle's subjects, filters and interactions.
 //!
-//! Invariant: equal contracts give equal bytes, and the code needs nothing but its language. The cases
-//! that its tests run come from the algebra that proved the contracts, not from the templates.
+//! Invariant: the output is deterministic and has no dependencies. Its test cases come from the subject algebra that
+//! checks the contracts, not from the templates.
 
 mod cases;
 mod module;
@@ -14,7 +14,7 @@ pub(crate) use names::check;
 use crate::bundle::{Bundle, Options, Refused};
 use module::Module;
 
-/// What to generate.
+/// The target language.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Language {
     /// A module folder, `mod.rs` and a file for each contract.
@@ -33,7 +33,7 @@ pub struct Generated {
 }
 
 impl Bundle {
-    /// Generates code for all contracts, which are proved first.
+    /// Checks the bundle, and generates code for all its contracts.
     pub fn generate(
         &self,
         language: Language,

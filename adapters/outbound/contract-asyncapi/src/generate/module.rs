@@ -5,10 +5,10 @@ use crate::model::Contract;
 use crate::profile::{Interaction, TokenType};
 use domain_core::subject::Domain;
 
-/// What both languages say of a contract.
+/// The input of both languages' templates.
 pub(super) struct Module<'m> {
     pub(super) name: String,
-    /// Contract, version and digest, for people who look for the source.
+    /// The source contract's id, version and digest.
     pub(super) source: String,
     pub(super) file: &'m str,
     pub(super) tokens: Vec<Token<'m>>,
@@ -32,7 +32,7 @@ pub(super) struct Template<'m> {
 }
 
 pub(super) enum Part<'m> {
-    /// A token as it is, or a wildcard of a filter.
+    /// A literal token, or a filter's wildcard.
     Literal(&'m str),
     Parameter {
         name: &'m str,

@@ -1,15 +1,15 @@
-//! GENERATE: names of contracts as identifiers of both languages.
+//! GENERATE: converts a contract's names to Rust and TypeScript identifiers.
 
 use crate::code::GENERATE_NAME;
 use crate::finding::Findings;
 use crate::model::{Contract, Model};
 use std::collections::BTreeMap;
 
-/// Types that generated code uses, and what it defines itself.
+/// The type names that generated code already uses or defines.
 const TAKEN: &str = "\
     Err FromStr Interaction Mismatch None Ok Option Result Self Some String Vec Array Object";
 
-/// Words that one of the languages keeps for itself.
+/// The reserved words of either language.
 const RESERVED: &str = "\
     abstract arguments as async await become box break case catch class const continue crate debugger \
     default delete do dyn else enum eval export extends extern false final finally fn for function gen \
@@ -43,7 +43,7 @@ fn capitalized(word: &str) -> String {
     first.to_ascii_uppercase() + rest
 }
 
-/// `AskSubject` of `ask` and `subject`.
+/// Joins `ask` and `subject` to `AskSubject`.
 pub(super) fn type_name(parts: &[&str]) -> String {
     let words = parts.iter().flat_map(|part| words(part));
     words.map(|word| capitalized(&word)).collect()
@@ -69,7 +69,7 @@ fn free(name: String) -> String {
     }
 }
 
-/// The folder of a contract names its module; one at the root has the end of its id.
+/// A module is named after its contract's directory or, at the root, after the last part of its id.
 pub(super) fn module(contract: &Contract<'_>) -> String {
     let folders = contract.file.split('/');
     let folders = folders.filter(|part| !part.starts_with("asyncapi"));
@@ -122,7 +122,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                 claim(type_name(&[name, filter, "filter"]), at);
             }
             for parameter in channel.parameters.keys() {
-                // A field is apart from those of other types.
+                // Each type has its own namespace for fields.
                 let at = format!("/channels/{name}/parameters/{parameter}");
                 claim(format!("{name}.{}", snake(parameter)), at);
             }

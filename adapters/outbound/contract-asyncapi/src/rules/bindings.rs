@@ -1,13 +1,13 @@
-//! BINDING: every field that is built has a source, and the source fits.
+//! BINDING: every field of a constructed message has a compatible source.
 
 use crate::code::{
     BINDING_COMPOSED, BINDING_CORRELATION, BINDING_MISSING, BINDING_OVERLAP, BINDING_TYPE,
     BINDING_UNPROVED, Code,
 };
-use crate::documents::Spot;
+use crate::documents::Node;
 use crate::finding::Findings;
 use crate::fit::{Fit, Source};
-use crate::model::{Model, Of};
+use crate::model::{Model, OperationRef};
 use crate::profile::{Bindings, InteractionSource, Named};
 use crate::rules::interactions::{self, Parts};
 use crate::schema::{fields, payload};
@@ -52,8 +52,8 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
 
 type Add<'f> = dyn FnMut(Code, String, String) + 'f;
 
-/// Whether subject and payload are complete, whatever the sources are.
-fn built<S>(of: &Of<'_, '_>, bindings: &Bindings<S>, add: &mut Add<'_>) {
+/// Checks that the bindings cover the subject and the payload, regardless of their sources.
+fn built<S>(of: &OperationRef<'_, '_>, bindings: &Bindings<S>, add: &mut Add<'_>) {
     for parameter in &of.channel.parameters {
         if !bindings.subject.contains_key(*parameter) {
             let reason =
@@ -87,8 +87,8 @@ fn built<S>(of: &Of<'_, '_>, bindings: &Bindings<S>, add: &mut Add<'_>) {
     }
 }
 
-/// Below a place that some binding begins, each required or begun field follows.
-fn descend<S>(schema: &Spot<'_>, pointer: &str, bindings: &Named<S>, add: &mut Add<'_>) {
+/// Checks a partly bound object: each field that is required or partly bound must be bound completely.
+fn descend<S>(schema: &Node<'_>, pointer: &str, bindings: &Named<S>, add: &mut Add<'_>) {
     if bindings.contains_key(pointer) {
         return;
     }
@@ -143,8 +143,8 @@ fn descend<S>(schema: &Spot<'_>, pointer: &str, bindings: &Named<S>, add: &mut A
     }
 }
 
-/// The schema where a binding goes, optional fields included.
-pub(crate) fn destination<'a>(schema: &Spot<'a>, pointer: &str) -> Option<Spot<'a>> {
+/// The schema of a binding's destination, which may be an optional field.
+pub(crate) fn destination<'a>(schema: &Node<'a>, pointer: &str) -> Option<Node<'a>> {
     let mut here = schema.resolved().ok()?;
     for step in pointer.split('/').skip(1) {
         let fields = fields(&here)?;
@@ -179,7 +179,12 @@ fn correlation(parts: &Parts<'_, '_>, add: &mut Add<'_>) {
     }
 }
 
-fn types<'a>(model: &Model<'a>, parts: &Parts<'_, 'a>, request: &Of<'_, 'a>, add: &mut Add<'_>) {
+fn types<'a>(
+    model: &Model<'a>,
+    parts: &Parts<'_, 'a>,
+    request: &OperationRef<'_, 'a>,
+    add: &mut Add<'_>,
+) {
     let bindings = &parts.interaction.bindings;
     for (name, source) in &bindings.subject {
         let at = format!("/bindings/subject/{name}");
@@ -223,8 +228,8 @@ fn types<'a>(model: &Model<'a>, parts: &Parts<'_, 'a>, request: &Of<'_, 'a>, add
     }
 }
 
-/// The tokens of a subject parameter.
-pub(crate) fn parameter<'m>(of: &Of<'m, '_>, name: &str) -> Option<&'m Domain> {
+/// The token type of a subject parameter.
+pub(crate) fn parameter<'m>(of: &OperationRef<'m, '_>, name: &str) -> Option<&'m Domain> {
     let kind = of
         .contract
         .profile
@@ -235,7 +240,7 @@ pub(crate) fn parameter<'m>(of: &Of<'m, '_>, name: &str) -> Option<&'m Domain> {
     of.contract.domains.get(kind.as_str())?.as_ref().ok()
 }
 
-/// Whether some value is a token of the domain; each is judged again before publication.
+/// Whether the source can produce a valid token. Each actual value is checked again before it is published.
 fn may_name(parts: &Parts<'_, '_>, source: &InteractionSource, domain: &Domain) -> bool {
     match source {
         InteractionSource::Literal(value) => {
@@ -268,7 +273,7 @@ fn source_of<'a>(parts: &Parts<'_, 'a>, source: &'a InteractionSource) -> Option
         InteractionSource::Context(field) => Source::context(field),
         InteractionSource::Branch(field) => match field.as_str() {
             "attempt" | "fence" => Source::Integer(1),
-            // The manifest has one for each branch.
+            // The manifest has one input for each branch.
             "input" => {
                 let manifest = schema(parts.interaction.dispatch.branches_input.as_ref()?)?;
                 Source::Schema(destination(&manifest.get("items")?, "/input")?)
@@ -288,10 +293,10 @@ fn source_of<'a>(parts: &Parts<'_, 'a>, source: &'a InteractionSource) -> Option
     })
 }
 
-/// Adapters take the application's values as they are.
+/// Checks the adapters' schemas. Adapters receive the application's values unchanged.
 fn adapters(model: &Model<'_>, parts: &Parts<'_, '_>, add: &mut Add<'_>) {
     let interaction = parts.interaction;
-    let message = |of: &Option<Of<'_, '_>>| -> Option<crate::schema::Identity> {
+    let message = |of: &Option<OperationRef<'_, '_>>| -> Option<crate::schema::Identity> {
         let payload = payload(of.as_ref()?.operation.messages.first()?)?;
         model.schemas.identity(&payload).ok()
     };

@@ -1,9 +1,9 @@
-//! COMPLETION: when an interaction is decided, and how the rest is called off.
+//! COMPLETION: when an interaction is decided, and how its remaining branches are cancelled.
 
 use crate::code::{COMPLETION_CANCEL, COMPLETION_MODE, COMPLETION_SUCCESS, COMPLETION_THRESHOLD};
 use crate::finding::Findings;
 use crate::fit::{Fit, Source};
-use crate::model::{Model, Of};
+use crate::model::{Model, OperationRef};
 use crate::profile::{Completion, DispatchMode, Quorum};
 use crate::rules::interactions::{self, Parts};
 use crate::schema::{payload, required_field};
@@ -51,7 +51,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     }
 }
 
-/// Which fields a mode has.
+/// Checks the fields that the mode requires and forbids.
 fn mode(parts: &Parts<'_, '_>, completion: &Completion) -> Option<String> {
     let gathers = completion.mode != "none";
     let cancels = completion.remaining.as_deref() == Some("cooperative");
@@ -113,11 +113,12 @@ fn cancellation(
 ) -> Vec<&'static str> {
     let fixed = |name: &str| {
         let file = "profile/cancellation.schema.json";
-        let schema = model.documents.spot(file, &format!("/$defs/{name}"))?;
+        let schema = model.documents.node(file, &format!("/$defs/{name}"))?;
         model.schemas.identity(&schema).ok()
     };
     let carries = |name: &Option<String>, sends: bool, schema: &str| {
-        let of: Option<Of<'_, '_>> = name.as_ref().and_then(|name| parts.contract.own(name));
+        let of: Option<OperationRef<'_, '_>> =
+            name.as_ref().and_then(|name| parts.contract.own(name));
         of.is_some_and(|of| {
             let [message] = of.operation.messages.as_slice() else {
                 return false;

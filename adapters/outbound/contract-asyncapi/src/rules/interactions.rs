@@ -1,4 +1,4 @@
-//! INTERACTION: who is asked, over what, and whether the promise can be kept.
+//! INTERACTION: the audience, dispatch and delivery settings are consistent, and can provide their guarantees.
 
 use crate::code::{
     Code, INTERACTION_AUDIENCE, INTERACTION_CORRELATION, INTERACTION_DELIVERY,
@@ -6,7 +6,7 @@ use crate::code::{
     INTERACTION_RETENTION,
 };
 use crate::finding::Findings;
-use crate::model::{Contract, Model, Of};
+use crate::model::{Contract, Model, OperationRef};
 use crate::profile::{
     Delivery, DispatchMode, InputSource, Interaction, InteractionSource, Reference,
 };
@@ -19,10 +19,10 @@ pub(crate) struct Parts<'m, 'a> {
     pub(crate) contract: &'m Contract<'a>,
     pub(crate) name: &'a str,
     pub(crate) interaction: &'a Interaction,
-    pub(crate) request: Option<Of<'m, 'a>>,
-    pub(crate) receiver: Option<Of<'m, 'a>>,
-    pub(crate) result: Option<Of<'m, 'a>>,
-    pub(crate) sender: Option<Of<'m, 'a>>,
+    pub(crate) request: Option<OperationRef<'m, 'a>>,
+    pub(crate) receiver: Option<OperationRef<'m, 'a>>,
+    pub(crate) result: Option<OperationRef<'m, 'a>>,
+    pub(crate) sender: Option<OperationRef<'m, 'a>>,
 }
 
 /// Every interaction of every contract.
@@ -52,7 +52,7 @@ impl<'a> Parts<'_, 'a> {
 
 type Rule = fn(&Model<'_>, &Parts<'_, '_>) -> Vec<(&'static str, String)>;
 
-/// Each rule says what is wrong and at which member of the interaction.
+/// Each rule returns its violations, as a member of the interaction and a message.
 const RULES: [(Code, Rule); 8] = [
     (INTERACTION_OPERATIONS, operations),
     (INTERACTION_INPUT, inputs),
@@ -74,8 +74,8 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     }
 }
 
-/// What a list of conditions and sentences says; a condition that holds is a mistake.
-fn said<const N: usize>(
+/// Returns the message of each condition that is true.
+fn violations<const N: usize>(
     member: &'static str,
     mistakes: [(bool, &str); N],
 ) -> Vec<(&'static str, String)> {
@@ -116,7 +116,7 @@ fn operations(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, St
         } else {
             (theirs, ours)
         };
-        let is = |of: &Of<'_, '_>, reference: &Reference| {
+        let is = |of: &OperationRef<'_, '_>, reference: &Reference| {
             let found = model.operation(parts.contract, reference);
             found.is_some_and(|found| {
                 (found.contract.file, found.name) == (of.contract.file, of.name)
@@ -124,7 +124,7 @@ fn operations(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, St
         };
         let mut links = parts.contract.profile.links.iter();
         let linked = links.any(|link| is(send, &link.send) && is(receive, &link.receive));
-        found.extend(said(
+        found.extend(violations(
             member,
             [
                 (
@@ -184,7 +184,7 @@ fn audience(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
     let unknown =
         |name: &Option<String>| name.as_ref().is_some_and(|name| !inputs.contains_key(name));
     let online = parts.interaction.delivery.mode != "durable-per-recipient";
-    said(
+    violations(
         "/audience",
         [
             (
@@ -222,7 +222,7 @@ fn dispatch(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
     let peer = InteractionSource::Branch("peerId".to_owned());
     let addressed =
         target.is_some_and(|name| interaction.bindings.subject.get(name) == Some(&peer));
-    said(
+    violations(
         "/dispatch",
         [
             (
@@ -273,7 +273,7 @@ fn delivery(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
     if state == "memory" {
         let wrong = mode != "online-best-effort" || restart != "fail-unknown";
         let again = *max_attempts != 1 || *retry_backoff_ms != 0;
-        said(
+        violations(
             "/delivery",
             [
                 (
@@ -288,10 +288,10 @@ fn delivery(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
         )
     } else {
         let wrong = mode != "durable-per-recipient" || restart != "resume";
-        // Nothing is delivered where results are gathered alone.
+        // An interaction that only gathers results delivers nothing.
         let delivers = parts.request.is_some();
         let adapters = (delivers && adapter.is_none()) || state_store.is_none();
-        said(
+        violations(
             "/delivery",
             [
                 (
@@ -314,7 +314,7 @@ fn ownership(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)
         .ownership
         .as_ref()
         .is_some_and(|ownership| ownership.renew_every_ms.saturating_mul(2) >= ownership.lease_ms);
-    said(
+    violations(
         "/delivery",
         [
             (
@@ -364,7 +364,7 @@ fn retention(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, Str
     );
     let mut found = Vec::new();
     if let (Some(request), Some(receiver)) = (&parts.request, &parts.receiver) {
-        // The name has the placeholders of the filter, so the filter tells whether peers are apart.
+        // The name has the same placeholders as the filter, so the filter shows whether each peer has its own consumer.
         let target = parts
             .interaction
             .dispatch
@@ -384,16 +384,16 @@ fn retention(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, Str
         });
         let apart = "Each peer needs its own consumer; put the peer's {parameter} in filter_subject and \
             durable_name.";
-        found.extend(said(
+        found.extend(violations(
             "/requestOperation",
             [(!kept(native::published(model, request)), &stream)],
         ));
-        found.extend(said("/receiverOperation", [(!own, apart)]));
+        found.extend(violations("/receiverOperation", [(!own, apart)]));
     }
     if let (Some(result), Some(sender)) = (&parts.result, &parts.sender) {
         let read = native::consumer(model, result).map(|consumer| consumer.stream);
-        found.extend(said("/resultOperation", [(!kept(read), &stream)]));
-        found.extend(said(
+        found.extend(violations("/resultOperation", [(!kept(read), &stream)]));
+        found.extend(violations(
             "/senderOperation",
             [(!kept(native::published(model, sender)), &stream)],
         ));
@@ -432,7 +432,7 @@ fn correlation(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, S
             .get(result.operation.channel);
         let identified = channel.is_some_and(|channel| channel.publisher_identity.is_some());
         let verifier = parts.interaction.correlation.verifier.is_some();
-        found.extend(said(
+        found.extend(violations(
             "/correlation",
             [
                 (

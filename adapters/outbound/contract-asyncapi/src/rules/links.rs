@@ -1,9 +1,9 @@
-//! LINK: two ends of a link say and take the same.
+//! LINK: both ends of a link agree on subjects and payloads.
 
 use crate::code::{LINK_DIRECTION, LINK_PAYLOAD, LINK_SUBJECTS, LINK_UNPROVED};
-use crate::documents::Spot;
+use crate::documents::Node;
 use crate::finding::Findings;
-use crate::model::{Model, Of};
+use crate::model::{Model, OperationRef};
 use crate::schema::{self, Role};
 use domain_core::subject::{Domain, Segment};
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
         for (position, link) in contract.profile.links.iter().enumerate() {
             let at = || contract.at(format_args!("/links/{position}"));
             let ends = [&link.send, &link.receive].map(|end| model.operation(contract, end));
-            // An operation that the profile lacks is for the operations' phase.
+            // The OPERATION phase reports operations that the profile lacks.
             let [Some(send), Some(receive)] = ends else {
                 continue;
             };
@@ -40,10 +40,13 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     }
 }
 
-/// Why the languages differ.
-pub(crate) fn subjects(send: &Of<'_, '_>, receive: &Of<'_, '_>) -> Option<String> {
+/// Explains how the two operations' sets of subjects differ, if they do.
+pub(crate) fn subjects(
+    send: &OperationRef<'_, '_>,
+    receive: &OperationRef<'_, '_>,
+) -> Option<String> {
     let (Some(ours), Some(theirs)) = (send.pattern(), receive.pattern()) else {
-        // Two native inboxes.
+        // At least one is a reply channel without an address.
         return (send.channel.address != receive.channel.address).then(|| {
             "Only one of the two channels has a null address; give both the same address."
                 .to_owned()
@@ -65,8 +68,8 @@ pub(crate) fn subjects(send: &Of<'_, '_>, receive: &Of<'_, '_>) -> Option<String
     }
 }
 
-/// What keeps an operation from a subject.
-fn limit(subject: &str, of: &Of<'_, '_>) -> String {
+/// Explains why an operation does not match a subject.
+fn limit(subject: &str, of: &OperationRef<'_, '_>) -> String {
     let address = of.channel.address.unwrap_or_default();
     let segments = of.pattern().map_or(&[][..], |pattern| pattern.segments());
     let tokens: Vec<&str> = subject.split('.').collect();
@@ -92,11 +95,11 @@ fn bound(domain: &Domain, token: &str) -> String {
     }
 }
 
-/// Why a message that is sent has no counterpart.
+/// Reports sent messages that do not match exactly one received message.
 pub(crate) fn payloads<'a>(
     model: &Model<'a>,
-    send: &Of<'_, 'a>,
-    receive: &Of<'_, 'a>,
+    send: &OperationRef<'_, 'a>,
+    receive: &OperationRef<'_, 'a>,
 ) -> Result<Option<String>, crate::schema::Recursive> {
     let mut known: BTreeMap<_, usize> = BTreeMap::new();
     for message in &receive.operation.messages {
@@ -120,12 +123,16 @@ pub(crate) fn payloads<'a>(
     Ok(None)
 }
 
-fn name<'s>(message: &'s Spot<'_>) -> &'s str {
+fn name<'s>(message: &'s Node<'_>) -> &'s str {
     message.pointer.rsplit('/').next().unwrap_or_default()
 }
 
 /// Compares a sent message with the received one of the same name, or else with the first.
-fn difference<'a>(model: &Model<'a>, sent: &Spot<'a>, receive: &Of<'_, 'a>) -> Option<String> {
+fn difference<'a>(
+    model: &Model<'a>,
+    sent: &Node<'a>,
+    receive: &OperationRef<'_, 'a>,
+) -> Option<String> {
     let messages = &receive.operation.messages;
     let received = messages
         .iter()

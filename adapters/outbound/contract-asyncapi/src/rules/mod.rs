@@ -1,6 +1,6 @@
 //! The rules, phase by phase.
 //!
-//! Invariant: a phase reports all that it finds, and runs only if those before it found nothing.
+//! Invariant: a phase reports all its findings, and runs only if the earlier phases had none.
 
 mod bindings;
 mod completion;
@@ -17,10 +17,10 @@ mod workflows;
 use crate::finding::Findings;
 use crate::model::Model;
 
-/// Judges one word of codes.
+/// Checks the codes that share one prefix.
 pub(crate) type Phase = fn(&Model<'_>, &mut Findings);
 
-/// After READ and LOCK, which need no model.
+/// The phases after READ and LOCK, which need no model.
 pub(crate) const PHASES: [Phase; 12] = [
     resolve::check,
     subjects::tokens,
@@ -36,5 +36,5 @@ pub(crate) const PHASES: [Phase; 12] = [
     crate::generate::check,
 ];
 
-/// How many of them a draft must pass to be looked at.
+/// The number of phases that a draft must pass.
 pub(crate) const DRAFT: usize = 2;

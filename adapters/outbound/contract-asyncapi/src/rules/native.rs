@@ -1,20 +1,20 @@
-//! NATIVE: every stream and consumer is one that a server takes as it is written.
+//! NATIVE: a server accepts every stream and consumer as written.
 //!
-//! Invariant: what passes here is accepted by nats-server 2.11 and 2.15 without a change, as far as the
-//! server has the room and the replicas.
+//! Invariant: nats-server 2.11 and 2.15 accept a configuration that passes unchanged, given enough storage and
+//! replicas.
 
 use crate::code::{NATIVE_AUTHORITY, NATIVE_CONFIG, NATIVE_FILTER, NATIVE_SUBJECTS, NATIVE_WINDOW};
 use crate::finding::Findings;
-use crate::model::{Contract, Model, Of};
+use crate::model::{Contract, Model, OperationRef};
 use crate::profile::{Native, Source};
 use crate::validate;
 use domain_core::subject::{Index, Pattern, PatternError};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// What the server takes for a window, in nanoseconds.
+/// The server's minimum for `duplicate_window` and `max_age`, in nanoseconds.
 const SHORTEST: u64 = 100_000_000;
-/// What the server takes for a consumer's name, in bytes.
+/// The server's limit on a consumer's name, in bytes.
 const LONGEST_NAME: usize = 255;
 
 /// A stream's native configuration, in the contract or in a locked file.
@@ -71,12 +71,12 @@ impl<'a> Consumer<'a> {
     }
 }
 
-/// The configuration, wherever it stands.
+/// The configuration, whether inline or in an external file.
 pub(crate) fn config<'a>(model: &Model<'a>, native: &'a Native) -> Option<&'a Value> {
     match &native.source {
         Source::Contract { config } => Some(config),
         Source::External { artifact, pointer } => {
-            Some(model.documents.spot(&artifact.path, pointer)?.value)
+            Some(model.documents.node(&artifact.path, pointer)?.value)
         }
     }
 }
@@ -90,18 +90,18 @@ pub(crate) fn stream<'a>(
 }
 
 /// The stream that an operation publishes to.
-pub(crate) fn published<'a>(model: &Model<'a>, of: &Of<'_, 'a>) -> Option<Stream<'a>> {
+pub(crate) fn published<'a>(model: &Model<'a>, of: &OperationRef<'_, 'a>) -> Option<Stream<'a>> {
     let name = of.profile.publish.as_ref()?.stream.as_ref()?;
     stream(model, of.contract, name)
 }
 
 /// The consumer that an operation reads.
-pub(crate) fn consumer<'a>(model: &Model<'a>, of: &Of<'_, 'a>) -> Option<Consumer<'a>> {
+pub(crate) fn consumer<'a>(model: &Model<'a>, of: &OperationRef<'_, 'a>) -> Option<Consumer<'a>> {
     let name = of.profile.subscribe.as_ref()?.consumer.as_ref()?;
     Consumer::of(model, of.contract, name)
 }
 
-/// What a consumer receives. Its placeholders are those of the channel that an operation reads with it.
+/// The subjects that a consumer receives. Its placeholders are the parameters of the channel that is read through it.
 pub(crate) fn filter(
     contract: &Contract<'_>,
     name: &str,
@@ -122,7 +122,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
         fields(model, contract, findings);
     }
     if !findings.is_empty() {
-        // The rest reads the fields.
+        // The remaining checks need valid fields.
         return;
     }
     let mut bindings: BTreeMap<&str, Vec<&Contract<'_>>> = BTreeMap::new();
@@ -153,7 +153,7 @@ fn fields(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
             let place = |pointer: &str| place(contract, (kind, name, native), pointer);
             let mut errors = validate::errors(schema, config);
             if errors.is_empty() {
-                // JSON Schema takes 1e9 for an integer, and no server does.
+                // JSON Schema accepts 1e9 as an integer, but the server does not.
                 let members = config.as_object().into_iter().flatten();
                 let wrong = members.filter(|(_, it)| it.is_number() && it.as_u64().is_none());
                 errors.extend(wrong.map(|(field, _)| {
@@ -224,7 +224,7 @@ fn durable_name(contract: &Contract<'_>, consumer: &str, config: &Value) -> Opti
     };
     let (name, filter) = (names("durable_name"), names("filter_subject"));
     if name != filter || name.len() > 1 {
-        // Two could make one name of different values.
+        // With two placeholders, different values could expand to the same name.
         let reason =
             "durable_name and filter_subject must use the same placeholder, and at most one.";
         return Some(reason.to_owned());
@@ -247,7 +247,7 @@ fn durable_name(contract: &Contract<'_>, consumer: &str, config: &Value) -> Opti
     })
 }
 
-/// NATIVE_AUTHORITY: one owner and one description for each name of a binding.
+/// NATIVE_AUTHORITY: within a binding, each resource has one owner and one configuration.
 fn owners(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings) {
     let mut known: HashMap<(&str, &str), (&Value, bool, &str)> = HashMap::new();
     for contract in contracts {
@@ -291,7 +291,7 @@ fn owners(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Finding
     }
 }
 
-/// NATIVE_AUTHORITY, too: a consumer for each value must not get the name of another one.
+/// NATIVE_AUTHORITY: a consumer's name must not expand to another consumer's name.
 fn names(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings) {
     let mut streams: HashMap<&str, BTreeSet<&str>> = HashMap::new();
     for contract in contracts {
@@ -319,7 +319,7 @@ fn names(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings
     }
 }
 
-/// Whether two names with at most one placeholder each agree before and after it. A value has one character at least.
+/// Whether two names, each with at most one placeholder, can expand to the same text. A value is never empty.
 fn may_equal(one: &str, other: &str) -> bool {
     let ends = |name: &'_ str| -> (usize, usize) {
         let begin = name.find('{').unwrap_or(name.len());
@@ -338,8 +338,8 @@ fn may_equal(one: &str, other: &str) -> bool {
         && one.as_bytes()[one.len() - suffix..] == other.as_bytes()[other.len() - suffix..]
 }
 
-/// NATIVE_SUBJECTS: no message is stored twice, and none of the server's own. Nor is a native request,
-/// as the stream's acknowledgement would be its first answer.
+/// NATIVE_SUBJECTS: streams must not overlap or capture system subjects. Nor may they capture a request, because the
+/// stream's acknowledgement would be its first reply.
 fn subjects(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings) {
     let mut index = Index::default();
     let mut seen = HashMap::new();
@@ -375,7 +375,7 @@ fn subjects(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findi
     for contract in contracts {
         let operations = contract.operations.keys();
         let operations = operations.filter_map(|name| contract.own(name));
-        for of in operations.filter(Of::has_native_reply) {
+        for of in operations.filter(OperationRef::has_native_reply) {
             let taken = of.pattern().map(|pattern| index.meeting(pattern));
             if let Some(subject) = taken.into_iter().flatten().min() {
                 let at = contract.at(format_args!("/operations/{}", of.name));
@@ -388,7 +388,7 @@ fn subjects(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findi
     }
 }
 
-/// NATIVE_FILTER: the server takes a filter that leaves the stream, and then nothing ever comes.
+/// NATIVE_FILTER: the server accepts a filter outside the stream's subjects, but delivers nothing for it.
 fn consumers(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings) {
     // The filters on each work queue, with the consumer's name.
     let mut queues: HashMap<&str, Index<&str>> = HashMap::new();
@@ -437,7 +437,7 @@ mod tests {
     use super::may_equal;
 
     #[test]
-    fn names_are_apart_if_they_begin_or_end_otherwise() {
+    fn names_with_different_prefixes_or_suffixes_cannot_collide() {
         for (one, other, equal) in [
             ("worker-{peer}", "worker-a", true),
             ("worker-{peer}", "{peer}-a", true),

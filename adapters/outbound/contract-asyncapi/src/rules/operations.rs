@@ -1,8 +1,8 @@
-//! OPERATION: AsyncAPI and the profile say the same about each operation, and its stream can carry it.
+//! OPERATION: AsyncAPI and the profile agree on each operation, and its stream covers its subjects.
 
 use crate::code::{OPERATION_COVERAGE, OPERATION_QUEUE, OPERATION_REPLY, OPERATION_STREAM};
 use crate::finding::Findings;
-use crate::model::{Model, Of};
+use crate::model::{Model, OperationRef};
 use crate::rules::native;
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                 findings.add(OPERATION_COVERAGE, at, reason);
                 continue;
             }
-            let listed = of.operation.spot.value.get("messages");
+            let listed = of.operation.node.value.get("messages");
             let listed = listed.and_then(|some| some.as_array()).map(Vec::len);
             if listed.is_some_and(|listed| listed != of.operation.messages.len()) {
                 let reason = "Each of the operation's messages must be a message of its channel.";
@@ -43,8 +43,8 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     }
 }
 
-/// A native request and a reply channel without an address belong together.
-fn reply(of: &Of<'_, '_>) -> Option<&'static str> {
+/// Checks that `requestReply` and a reply channel without an address occur together.
+fn reply(of: &OperationRef<'_, '_>) -> Option<&'static str> {
     let unknown = of.has_native_reply();
     let core = of
         .profile
@@ -57,7 +57,7 @@ fn reply(of: &Of<'_, '_>) -> Option<&'static str> {
         (Some(_), false) => {
             Some("requestReply requires a reply whose channel has `address: null`.")
         }
-        // The answering side has the same reply and no requestReply.
+        // The responder has the same reply channel, but no `requestReply`.
         (None, true) if of.operation.sends => Some(
             "The reply channel has a null address; add requestReply, or give the channel an address.",
         ),
@@ -65,8 +65,8 @@ fn reply(of: &Of<'_, '_>) -> Option<&'static str> {
     }
 }
 
-fn queue(of: &Of<'_, '_>) -> Option<&'static str> {
-    let binding = of.operation.spot.get("bindings")?.get("nats")?;
+fn queue(of: &OperationRef<'_, '_>) -> Option<&'static str> {
+    let binding = of.operation.node.get("bindings")?.get("nats")?;
     let version = binding.text("bindingVersion");
     let subscribes = of.profile.subscribe.as_ref();
     let core = subscribes.is_some_and(|subscribe| subscribe.consumer.is_none());
@@ -79,8 +79,8 @@ fn queue(of: &Of<'_, '_>) -> Option<&'static str> {
     }
 }
 
-/// An address that the operation's stream or consumer does not take in.
-fn missed(model: &Model<'_>, of: &Of<'_, '_>) -> Option<String> {
+/// Reports a subject that the operation's stream or consumer does not cover.
+fn missed(model: &Model<'_>, of: &OperationRef<'_, '_>) -> Option<String> {
     let pattern = of.pattern()?;
     if let Some(stream) = native::published(model, of) {
         let subject = pattern.missed_by(&stream.subjects())?;

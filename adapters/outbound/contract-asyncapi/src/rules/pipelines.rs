@@ -1,10 +1,10 @@
-//! PIPELINE: each step takes what the one before it gives.
+//! PIPELINE: each step accepts the previous step's output.
 
 use crate::code::{Code, PIPELINE_OUTPUT_UNSUPPORTED, PIPELINE_STEP, PIPELINE_TYPE};
-use crate::documents::Spot;
+use crate::documents::Node;
 use crate::finding::Findings;
 use crate::fit::{Fit, Source};
-use crate::model::{Contract, Model, Of};
+use crate::model::{Contract, Model, OperationRef};
 use crate::profile::{InputSource, Interaction, StageSource, Step};
 use crate::rules::bindings::{destination, parameter};
 use crate::schema::{fields, payload, required_field};
@@ -43,8 +43,8 @@ struct Stage<'m, 'a> {
 }
 
 impl<'a> Stage<'_, 'a> {
-    /// Only an aggregated interaction gives a value; an acknowledgement is none.
-    fn output(&self) -> Option<Spot<'a>> {
+    /// Only an aggregated interaction has an output. An acknowledgement is not one.
+    fn output(&self) -> Option<Node<'a>> {
         let interaction = self
             .contract
             .profile
@@ -58,7 +58,7 @@ impl<'a> Stage<'_, 'a> {
         self.contract.schema(adapter.output_schema.as_ref()?)
     }
 
-    fn check(&self, before: Option<Spot<'a>>, add: &mut Add<'_>) {
+    fn check(&self, before: Option<Node<'a>>, add: &mut Add<'_>) {
         let step = self.step;
         let mut input = before;
         if let Some(adapter) = &step.input_adapter {
@@ -110,14 +110,14 @@ impl<'a> Stage<'_, 'a> {
         }
     }
 
-    fn same(&self, one: &Spot<'_>, other: &Spot<'_>) -> bool {
+    fn same(&self, one: &Node<'_>, other: &Node<'_>) -> bool {
         let identities = [one, other].map(|schema| self.model.schemas.identity(schema));
         identities[0].is_ok() && identities[0] == identities[1]
     }
 
-    /// An interaction takes the closed object of its arguments. Tokens are any text here and judged
-    /// before they are published.
-    fn arguments(&self, interaction: &Interaction, input: Option<Spot<'a>>, add: &mut Add<'_>) {
+    /// An interaction's input is the closed object of its arguments. A token argument may be any string here, and is
+    /// checked before it is published.
+    fn arguments(&self, interaction: &Interaction, input: Option<Node<'a>>, add: &mut Add<'_>) {
         let inputs = interaction.inputs.iter();
         let arguments: Vec<_> = inputs
             .filter(|(_, input)| input.source == InputSource::Argument)
@@ -153,9 +153,9 @@ impl<'a> Stage<'_, 'a> {
 
     fn bindings(
         &self,
-        of: &Of<'_, 'a>,
-        message: Option<Spot<'a>>,
-        input: Option<&Spot<'a>>,
+        of: &OperationRef<'_, 'a>,
+        message: Option<Node<'a>>,
+        input: Option<&Node<'a>>,
         add: &mut Add<'_>,
     ) {
         let bindings = &self.step.bindings;

@@ -1,17 +1,17 @@
-//! RESOLVE: every name, reference and import leads to what it means.
+//! RESOLVE: every name, reference and import resolves.
 
 use crate::code::{RESOLVE_CYCLE, RESOLVE_IMPORT, RESOLVE_NAME, RESOLVE_REFERENCE};
-use crate::documents::{CIRCLE, Spot, reference};
+use crate::documents::{CYCLE_MESSAGE, Node, reference};
 use crate::finding::Findings;
 use crate::model::{Contract, Model};
 use crate::profile::{Artifact, InteractionSource, Named, Reference, Source};
 use std::collections::{BTreeMap, HashSet};
 
 pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
-    let in_circles = circles(model);
+    let in_cycles = cycles(model);
     let mut seen = HashSet::new();
     for contract in &model.contracts {
-        imports(model, contract, &in_circles, findings);
+        imports(model, contract, &in_cycles, findings);
         references(contract.root.clone(), &mut seen, findings);
         artifacts(model, contract, findings);
         names(model, contract, findings);
@@ -21,13 +21,13 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
 fn imports(
     model: &Model<'_>,
     contract: &Contract<'_>,
-    in_circles: &HashSet<(&str, &str)>,
+    in_cycles: &HashSet<(&str, &str)>,
     findings: &mut Findings,
 ) {
     for (alias, import) in &contract.profile.imports {
         let at = contract.at(format_args!("/imports/{alias}"));
         let found = model.contract(&import.path);
-        if in_circles.contains(&(contract.file, import.path.as_str())) {
+        if in_cycles.contains(&(contract.file, import.path.as_str())) {
             let reason = format!(
                 "Importing {} creates a cycle; remove one of the imports.",
                 import.path
@@ -57,15 +57,15 @@ fn imports(
     }
 }
 
-/// The imports, as pairs of files, that close a circle when contracts are visited depth first.
-fn circles<'m>(model: &'m Model<'_>) -> HashSet<(&'m str, &'m str)> {
+/// The imports, as pairs of files, that close a cycle in a depth-first search.
+fn cycles<'m>(model: &'m Model<'_>) -> HashSet<(&'m str, &'m str)> {
     let paths = |file: &str| -> Vec<&'m str> {
         let contract = model.contract(file);
         let imports = contract.iter().flat_map(|one| one.profile.imports.values());
         imports.map(|import| import.path.as_str()).collect()
     };
     let mut found = HashSet::new();
-    // Whether a contract is still on the way down.
+    // Whether each visited contract is still on the search path.
     let mut open = BTreeMap::new();
     for start in &model.contracts {
         let mut way = vec![(start.file, paths(start.file))];
@@ -95,19 +95,22 @@ fn circles<'m>(model: &'m Model<'_>) -> HashSet<(&'m str, &'m str)> {
 }
 
 /// Follows every `$ref` below a document once.
-fn references<'a>(root: Spot<'a>, seen: &mut HashSet<(&'a str, String)>, findings: &mut Findings) {
+fn references<'a>(root: Node<'a>, seen: &mut HashSet<(&'a str, String)>, findings: &mut Findings) {
     let mut left = vec![(root, false)];
-    while let Some((spot, names)) = left.pop() {
-        if let (false, Some(reference)) = (names, reference(spot.value)) {
-            if spot.members().count() > 1 {
+    while let Some((node, names)) = left.pop() {
+        if let (false, Some(reference)) = (names, reference(node.value)) {
+            if node.members().count() > 1 {
                 let reason = "Keys next to `$ref` are ignored; remove them.";
-                findings.add(RESOLVE_REFERENCE, spot.place(), reason);
+                findings.add(RESOLVE_REFERENCE, node.place(), reason);
             }
-            // Of a chain that breaks further on, only the broken one is reported.
-            let circle = spot.resolved().err().filter(|reason| reason == CIRCLE);
-            match (spot.target(reference), circle) {
+            // If a chain breaks further on, only the broken reference is reported.
+            let cycle = node
+                .resolved()
+                .err()
+                .filter(|reason| reason == CYCLE_MESSAGE);
+            match (node.target(reference), cycle) {
                 (Err(reason), _) | (_, Some(reason)) => {
-                    findings.add(RESOLVE_REFERENCE, spot.place(), reason);
+                    findings.add(RESOLVE_REFERENCE, node.place(), reason);
                 }
                 (Ok(target), None) => {
                     if seen.insert((target.file, target.pointer.clone())) {
@@ -117,25 +120,25 @@ fn references<'a>(root: Spot<'a>, seen: &mut HashSet<(&'a str, String)>, finding
             }
             continue;
         }
-        for (key, member) in spot.members() {
-            // Data may look like a reference; members of `properties` have any name.
+        for (key, member) in node.members() {
+            // Skip example data, which may look like a reference. Members of `properties` can have any name.
             let data = ["const", "default", "enum", "example", "examples"].contains(&key);
             if nests(&member) && (names || !(data || key.starts_with("x-"))) {
                 left.push((member, !names && key == "properties"));
             }
         }
-        left.extend(spot.items().filter(nests).map(|item| (item, false)));
+        left.extend(node.items().filter(nests).map(|item| (item, false)));
     }
 }
 
 /// Whether a value can contain a reference.
-fn nests(spot: &Spot<'_>) -> bool {
-    let items = spot.value.as_array();
-    spot.value.is_object()
+fn nests(node: &Node<'_>) -> bool {
+    let items = node.value.as_array();
+    node.value.is_object()
         || items.is_some_and(|items| items.iter().any(|item| item.is_object() || item.is_array()))
 }
 
-/// Locked files that the profile names beside contracts.
+/// Checks the locked artifacts that the profile names.
 fn artifacts(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
     let profile = contract.profile;
     let mut check = |at: String, artifact: &Artifact, pointer: &str| {
@@ -149,7 +152,7 @@ fn artifacts(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings
                     "{file} has sha256 {actual}; run `countersign bundle lock --update-imports`."
                 )
             }
-            Some(_) if model.documents.spot(file, pointer).is_none() => {
+            Some(_) if model.documents.node(file, pointer).is_none() => {
                 let reason = format!("`{pointer}` does not exist in {file}; correct the pointer.");
                 return findings.add(RESOLVE_REFERENCE, contract.at(at), reason);
             }
@@ -172,7 +175,7 @@ fn artifacts(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings
     }
 }
 
-/// Reports names that lead nowhere.
+/// Reports undeclared names.
 struct Names<'f, 'a> {
     contract: &'f Contract<'a>,
     findings: &'f mut Findings,

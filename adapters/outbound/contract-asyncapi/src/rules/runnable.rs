@@ -2,7 +2,7 @@
 
 use super::{interactions, native};
 use crate::code::{BINDING_CORRELATION, BINDING_TYPE, INTERACTION_RETENTION};
-use crate::documents::Spot;
+use crate::documents::Node;
 use crate::finding::Findings;
 use crate::model::{Contract, Model};
 use crate::profile::Interaction;
@@ -105,7 +105,7 @@ pub(crate) fn aggregation_mismatch(
     })
 }
 
-fn allows(schema: Option<&Spot<'_>>, kind: &str) -> bool {
+fn allows(schema: Option<&Node<'_>>, kind: &str) -> bool {
     match schema.and_then(|it| it.value.get("type")) {
         Some(Value::Array(kinds)) => kinds.iter().any(|it| it == kind),
         declared => declared.is_none_or(|it| it == kind),

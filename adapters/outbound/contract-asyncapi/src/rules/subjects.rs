@@ -1,4 +1,4 @@
-//! TOKEN and CHANNEL: what each contract may say on the wire, and that nobody else says the same.
+//! TOKEN and CHANNEL: token types and addresses are valid, and unlinked channels share no subjects.
 
 use crate::code::{
     CHANNEL_ADDRESS, CHANNEL_FILTER, CHANNEL_FOREIGN, CHANNEL_OVERLAP, CHANNEL_PARAMETERS,
@@ -70,7 +70,7 @@ fn address(contract: &Contract<'_>, name: &str, channel: &Channel<'_>, findings:
     }
 }
 
-/// Whether some native request is answered on this channel, seen from either side.
+/// Whether this is the reply channel of a request, on either the requester's or the responder's side.
 fn answers(contract: &Contract<'_>, channel: &str) -> bool {
     contract.operations.iter().any(|(name, operation)| {
         let profile = contract.profile.operations.get(*name);
@@ -129,8 +129,8 @@ fn overlap(contract: &Contract<'_>, findings: &mut Findings) {
     }
 }
 
-/// Channels of two contracts may share subjects only if links tie them together, directly or through
-/// others. That they are equal then is for the links' own phase.
+/// Channels of two contracts may share subjects only if they are linked, directly or transitively. The LINK phase
+/// checks that their subjects are equal.
 fn foreign(model: &Model<'_>, findings: &mut Findings) {
     let mut groups = Groups::default();
     for contract in &model.contracts {
@@ -177,7 +177,7 @@ fn foreign(model: &Model<'_>, findings: &mut Findings) {
     }
 }
 
-/// Channels that links tie together.
+/// A union-find structure of linked channels.
 #[derive(Default)]
 struct Groups<'m>(HashMap<(&'m str, &'m str), (&'m str, &'m str)>);
 
@@ -192,7 +192,7 @@ impl<'m> Groups<'m> {
     fn join(&mut self, one: (&'m str, &'m str), other: (&'m str, &'m str)) {
         let (one, other) = (self.of(one), self.of(other));
         if one != other {
-            // The least stands for all, so that no order of links matters.
+            // The smallest member is the representative, so the order of links does not matter.
             self.0.insert(one.max(other), one.min(other));
         }
     }

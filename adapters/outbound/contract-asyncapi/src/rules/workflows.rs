@@ -1,7 +1,7 @@
-//! WORKFLOW: a locked workflow is one, and calls interactions as they are. It is never run here.
+//! WORKFLOW: each locked workflow is valid and calls its interactions correctly. Workflows are never run here.
 
 use crate::code::{WORKFLOW_CALL, WORKFLOW_DOCUMENT};
-use crate::documents::Spot;
+use crate::documents::Node;
 use crate::finding::Findings;
 use crate::model::{Contract, Model};
 use crate::profile::{InputSource, Workflow};
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     for contract in &model.contracts {
         for workflow in contract.profile.workflows.values() {
-            let Some(document) = model.documents.spot(&workflow.artifact.path, "") else {
+            let Some(document) = model.documents.node(&workflow.artifact.path, "") else {
                 continue;
             };
             let errors = validate::errors(&validate::WORKFLOW, document.value);
@@ -26,13 +26,13 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     }
 }
 
-/// Calls such as `inspect:1.0.0@default`, wherever a task stands.
-fn calls(contract: &Contract<'_>, document: Spot<'_>, findings: &mut Findings) {
+/// Checks calls such as `inspect:1.0.0@default`, at any depth.
+fn calls(contract: &Contract<'_>, document: Node<'_>, findings: &mut Findings) {
     let mut left = vec![document];
-    while let Some(spot) = left.pop() {
-        left.extend(spot.members().map(|(_, member)| member));
-        left.extend(spot.items());
-        let call = spot
+    while let Some(node) = left.pop() {
+        left.extend(node.members().map(|(_, member)| member));
+        left.extend(node.items());
+        let call = node
             .text("call")
             .and_then(|call| call.strip_suffix("@default"));
         let Some((name, version)) = call.and_then(|call| call.split_once(':')) else {
@@ -44,7 +44,7 @@ fn calls(contract: &Contract<'_>, document: Spot<'_>, findings: &mut Findings) {
                 "{} {} has no interaction `{name}:{version}`; correct the call.",
                 contract.id, contract.version
             );
-            findings.add(WORKFLOW_CALL, spot.place(), reason);
+            findings.add(WORKFLOW_CALL, node.place(), reason);
             continue;
         };
         let inputs = interaction.inputs.iter();
@@ -52,29 +52,29 @@ fn calls(contract: &Contract<'_>, document: Spot<'_>, findings: &mut Findings) {
             .filter(|(_, input)| input.source == InputSource::Argument)
             .map(|(name, _)| name.as_str())
             .collect();
-        let with = spot.member("with");
+        let with = node.member("with");
         let given: BTreeSet<&str> = with
             .iter()
-            .flat_map(Spot::members)
+            .flat_map(Node::members)
             .map(|(name, _)| name)
             .collect();
         if given != wanted {
             let wanted = Vec::from_iter(wanted).join(", ");
             findings.add(
                 WORKFLOW_CALL,
-                spot.place(),
+                node.place(),
                 format!("The call must pass exactly these arguments: {wanted}."),
             );
         }
     }
 }
 
-/// Schemas in the workflow are those that the contract gives for it.
+/// Checks that the workflow's schemas equal those that the contract declares for it.
 fn schemas(
     model: &Model<'_>,
     contract: &Contract<'_>,
     workflow: &Workflow,
-    document: &Spot<'_>,
+    document: &Node<'_>,
     findings: &mut Findings,
 ) {
     let ends = [

@@ -1,8 +1,8 @@
 //! The executor's definitions, from the checked model.
 
 use super::payload::Validators;
-use crate::documents::Spot;
-use crate::model::{Contract, Model, Of};
+use crate::documents::Node;
+use crate::model::{Contract, Model, OperationRef};
 use crate::profile::{self, DispatchMode, InputSource, InteractionSource, StageSource};
 use crate::rules::native;
 use crate::schema;
@@ -203,12 +203,12 @@ impl<'m, 'a> Converter<'m, 'a> {
         let reply = of.profile.request_reply.as_ref().map(|options| {
             let listed = of
                 .operation
-                .spot
+                .node
                 .get("reply")
                 .and_then(|reply| reply.get("messages"));
             let mut messages: Vec<_> = listed
                 .iter()
-                .flat_map(Spot::items)
+                .flat_map(Node::items)
                 .filter_map(|one| one.resolved().ok())
                 .collect();
             if messages.is_empty() {
@@ -315,7 +315,7 @@ impl<'m, 'a> Converter<'m, 'a> {
         name.map(|name| self.adapter(name)).transpose()
     }
 
-    fn operation(&self, name: &str) -> Result<Of<'m, 'a>> {
+    fn operation(&self, name: &str) -> Result<OperationRef<'m, 'a>> {
         required(self.contract.own(name), name)
     }
 
@@ -325,7 +325,7 @@ impl<'m, 'a> Converter<'m, 'a> {
     }
 
     /// A channel without messages, or a message without a payload schema, allows any payload.
-    fn payloads(&mut self, messages: &[Spot<'a>]) -> Result<Vec<SchemaId>> {
+    fn payloads(&mut self, messages: &[Node<'a>]) -> Result<Vec<SchemaId>> {
         if messages.is_empty() {
             return Ok(vec![self.validators.add(None)?]);
         }
@@ -349,7 +349,7 @@ pub(super) fn domain(contract: &Contract<'_>, token_type: &str) -> Option<Domain
     contract.domains.get(token_type)?.clone().ok()
 }
 
-fn address(of: &Of<'_, '_>) -> Result<Address> {
+fn address(of: &OperationRef<'_, '_>) -> Result<Address> {
     let template = required(of.channel.address, &format!("the address of {}", of.name))?;
     let channel = of.contract.profile.channels.get(of.operation.channel);
     let tokens = template.split('.').map(|token| {

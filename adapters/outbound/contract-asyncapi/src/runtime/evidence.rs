@@ -34,7 +34,7 @@ pub struct Trust<'a> {
 pub enum WithoutEvidence {
     /// Trusts every subject; for development.
     Accept,
-    /// Refuses whatever needs evidence.
+    /// Rejects anything that needs evidence.
     Refuse,
 }
 
@@ -159,7 +159,7 @@ impl Evidence {
         &self.document.account_id
     }
 
-    /// Who attests.
+    /// The issuer of the evidence.
     pub fn issuer(&self) -> &str {
         &self.document.issuer
     }

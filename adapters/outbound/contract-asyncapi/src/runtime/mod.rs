@@ -158,7 +158,7 @@ fn closure_digest(model: &Model<'_>, contract: &model::Contract<'_>) -> String {
             .into_iter()
             .flat_map(|found| found.profile.imports.values());
         files.extend(imports.map(|import| import.path.as_str()));
-        let Some(root) = model.documents.spot(file, "") else {
+        let Some(root) = model.documents.node(file, "") else {
             continue;
         };
         let mut values = vec![root.value];

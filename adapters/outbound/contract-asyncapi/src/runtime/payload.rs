@@ -2,7 +2,7 @@
 //!
 //! Invariant: a validator is self-contained, its work is bounded, and its errors contain no payload values.
 
-use crate::documents::{Spot, reference};
+use crate::documents::{Node, reference};
 use crate::schema::Role;
 use application_core::nats::definition::SchemaId;
 use application_core::nats::ports::Schemas;
@@ -18,12 +18,12 @@ pub(super) struct Validators(HashMap<SchemaId, Validator>);
 #[derive(Default)]
 struct Targets<'a> {
     numbers: HashMap<(&'a str, String), usize>,
-    spots: Vec<Spot<'a>>,
+    nodes: Vec<Node<'a>>,
 }
 
 impl Validators {
     /// Compiles a schema, once. `None` allows any value.
-    pub(super) fn add(&mut self, schema: Option<&Spot<'_>>) -> Result<SchemaId, String> {
+    pub(super) fn add(&mut self, schema: Option<&Node<'_>>) -> Result<SchemaId, String> {
         let id = schema.map_or_else(String::new, |schema| {
             format!("{}#{}", schema.file, schema.pointer)
         });
@@ -61,11 +61,11 @@ impl Schemas for Validators {
 }
 
 /// Copies the schema and everything that it references into one document.
-fn self_contained(schema: &Spot<'_>) -> Result<Value, String> {
+fn self_contained(schema: &Node<'_>) -> Result<Value, String> {
     let mut targets = Targets::default();
     let mut root = targets.reference_to(schema)?;
     let mut definitions = Map::new();
-    while let Some(target) = targets.spots.get(definitions.len()).cloned() {
+    while let Some(target) = targets.nodes.get(definitions.len()).cloned() {
         let copy = targets.copy(&target, Role::Schema)?;
         definitions.insert(definitions.len().to_string(), copy);
     }
@@ -74,31 +74,31 @@ fn self_contained(schema: &Spot<'_>) -> Result<Value, String> {
 }
 
 impl<'a> Targets<'a> {
-    fn reference_to(&mut self, schema: &Spot<'a>) -> Result<Value, String> {
+    fn reference_to(&mut self, schema: &Node<'a>) -> Result<Value, String> {
         let target = schema.resolved()?;
         let key = (target.file, target.pointer.clone());
         let number = *self.numbers.entry(key).or_insert_with(|| {
-            self.spots.push(target);
-            self.spots.len() - 1
+            self.nodes.push(target);
+            self.nodes.len() - 1
         });
         Ok(json!({"$ref": format!("#/$defs/{number}")}))
     }
 
-    fn copy(&mut self, spot: &Spot<'a>, role: Role) -> Result<Value, String> {
-        match (role, spot.value) {
-            (Role::Schema, value) if reference(value).is_some() => self.reference_to(spot),
+    fn copy(&mut self, node: &Node<'a>, role: Role) -> Result<Value, String> {
+        match (role, node.value) {
+            (Role::Schema, value) if reference(value).is_some() => self.reference_to(node),
             (Role::Schema, value) if value.get("schemaFormat").is_some() => self.reference_to(
-                &spot
+                &node
                     .member("schema")
                     .ok_or("schemaFormat requires a schema")?,
             ),
-            (Role::Schemas, Value::Array(_)) => spot
+            (Role::Schemas, Value::Array(_)) => node
                 .items()
                 .map(|item| self.copy(&item, Role::Schema))
                 .collect(),
             (Role::Schema | Role::Schemas, Value::Object(_)) => {
                 let mut copy = Map::new();
-                for (key, member) in spot.members() {
+                for (key, member) in node.members() {
                     // Definitions are copied when they are referenced.
                     let unused =
                         role == Role::Schema && ["$schema", "$defs", "definitions"].contains(&key);

@@ -8,7 +8,7 @@ use domain_core::subject::{Domain, Pattern};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
-/// Whoever configures a stream or a push consumer can make the server publish on any subject.
+/// A user who can configure a stream or a push consumer can make the server publish on any subject.
 const CONFIGURING: [&str; 5] = [
     "STREAM.CREATE.>",
     "STREAM.UPDATE.>",
@@ -259,7 +259,7 @@ fn wildcards(template: &str) -> String {
     tokens.collect::<Vec<_>>().join(".")
 }
 
-/// The subject that matches exactly what both match.
+/// The filter that matches exactly the subjects that both filters match.
 fn intersection(left: &str, right: &str) -> Option<String> {
     let (mut left, mut right) = (left.split('.'), right.split('.'));
     let mut common = Vec::new();

@@ -22,7 +22,7 @@ fn edits(list: &Value) -> Vec<Vec<&str>> {
     .collect()
 }
 
-/// What a bundle of the fixtures ends with.
+/// The findings for one fixture's bundle.
 fn outcome(both: &Value, case: &Value) -> Vec<Finding> {
     let plant = Plant::new();
     let first = edits(both).into_iter().chain(edits(case));
@@ -60,7 +60,7 @@ fn each_code_has_a_fixture_that_fails_with_it_alone_and_one_that_passes() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    // What users read, in one place to review. Written anew if the variable is set.
+    // A snapshot of all messages, for review. Set `UPDATE_FINDINGS` to regenerate it.
     let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/findings.txt");
     if std::env::var_os("UPDATE_FINDINGS").is_some() {
         std::fs::write(golden, &shown).unwrap();

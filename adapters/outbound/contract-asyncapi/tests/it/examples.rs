@@ -5,9 +5,9 @@ use outbound_contract_asyncapi::{Bundle, code};
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// The specification's own examples are sound, and say nothing about NATS.
+/// The specification's examples are valid AsyncAPI, but have no NATS profile.
 #[test]
-fn the_examples_of_asyncapi_are_read_and_miss_the_profile_alone() {
+fn asyncapi_examples_lack_only_the_profile() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/asyncapi-3.1.0");
     let bundle = tempfile::tempdir().unwrap();
     let mut count = 0;

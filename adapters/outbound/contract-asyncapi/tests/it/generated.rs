@@ -1,11 +1,11 @@
-//! Generated code compiles without anything of ours and agrees with the algebra.
+//! Generated code compiles without dependencies and agrees with the subject algebra.
 
 use crate::plant::Plant;
 use outbound_contract_asyncapi::{Bundle, Generated, Language, Options};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Everything that a template can have: enumerations, filters, words of the languages.
+/// A bundle that uses every template feature: enumerations, filters and reserved words.
 fn bundle() -> Plant {
     let plant = Plant::new();
     plant.edit(&["P", "    Op: {kind", "    Team: {kind: enum, values: [north, south-2]}\n    Code: {kind: token, alphabet: ascii, first: any, minLength: 3, maxLength: 9, prefix: x_}\n    Op: {kind"]);
@@ -40,7 +40,7 @@ fn run(command: &mut Command) -> String {
 }
 
 #[test]
-fn rust_compiles_and_holds_the_cases() {
+fn rust_compiles_and_passes_its_cases() {
     let folder = tempfile::tempdir().unwrap();
     write(&generate(&bundle(), Language::Rust), folder.path());
     let program = folder.path().join("contracts");
@@ -61,7 +61,7 @@ fn rust_compiles_and_holds_the_cases() {
 }
 
 #[test]
-fn typescript_compiles_and_holds_the_cases() {
+fn typescript_compiles_and_passes_its_cases() {
     let folder = tempfile::tempdir().unwrap();
     write(&generate(&bundle(), Language::TypeScript), folder.path());
     run(Command::new("node")

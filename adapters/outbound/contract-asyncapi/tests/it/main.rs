@@ -1,4 +1,4 @@
-//! The rules on files.
+//! Tests the rules against bundles on disk.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod codes;

@@ -1,4 +1,4 @@
-//! Interactions that are unlike the example's, and right.
+//! Valid interactions that differ from the example's.
 
 use crate::plant::Plant;
 use outbound_contract_asyncapi::Options;
@@ -25,7 +25,7 @@ fn passes(edits: &[[&str; 3]]) -> Plant {
 }
 
 #[test]
-fn one_eligible_peer_is_asked_and_may_be_replaced() {
+fn accepts_one_eligible_dispatch() {
     passes(&[
         [
             "P",
@@ -61,7 +61,7 @@ fn declared_branches_bring_their_own_input() {
 }
 
 #[test]
-fn results_can_be_gathered_that_others_asked_for() {
+fn accepts_gathering_without_a_request() {
     let plant = passes(&[
         [
             "P",
@@ -102,7 +102,7 @@ fn results_can_be_gathered_that_others_asked_for() {
 }
 
 #[test]
-fn questions_in_memory_need_no_adapters_and_questions_without_answers_no_verifier() {
+fn in_memory_needs_no_adapters_and_no_results_need_no_verifier() {
     passes(&[
         [
             "P",
@@ -129,9 +129,9 @@ fn questions_in_memory_need_no_adapters_and_questions_without_answers_no_verifie
     ]);
 }
 
-/// A message that is none of the channel's used to leave the operation without any, and its link was proved.
+/// Otherwise the operation would have no messages, and its link would pass trivially.
 #[test]
-fn an_operation_has_messages_of_its_channel() {
+fn operation_messages_must_belong_to_its_channel() {
     const ASK: &str = "sendAsk: {action: send, channel: {$ref: '#/channels/ask'}";
     let with = |message: &str| format!("{ASK}, messages: [{{$ref: '{message}'}}]");
     passes(&[["P", ASK, &with("#/channels/ask/messages/ask")]]);

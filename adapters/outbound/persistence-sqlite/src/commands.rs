@@ -1,6 +1,6 @@
-//! Commands that are done once, however often they are asked for.
+//! Sessions and idempotent commands.
 //!
-//! Invariant: one transaction writes at a time, so whoever comes later reads what was saved before.
+//! Invariant: SQLite has one writer at a time, so a later transaction sees every earlier admission.
 
 use crate::SqliteStore;
 use crate::columns::fetch;
@@ -149,7 +149,7 @@ impl CommandStore for SqliteStore {
     }
 }
 
-/// Writes an admission down, unless the command is known.
+/// Records a command's admission, unless its id is already known.
 pub(crate) async fn admit(tx: &mut SqliteConnection, command: &Command) -> Result<Receipt> {
     let known = "SELECT sequence, (session, name, data) = ($2, $3, $4) AS equal \
                    FROM command_update WHERE command_id = $1 AND kind = 'ACCEPTED'";
@@ -192,7 +192,7 @@ pub(crate) async fn outcome(
     fetch(from, outcome).await?.first(rows::update)
 }
 
-/// Writes the session's next update; `None` when there is no room for it.
+/// Appends the session's next update. Returns `None` if the session is full.
 pub(crate) async fn append(
     tx: &mut SqliteConnection,
     session: &SessionId,

@@ -1,7 +1,7 @@
-//! The one place where the driver's errors become ours.
+//! Converts the driver's errors to [`StoreError`].
 //!
-//! Invariant: an error is told apart by its result code, never by its words. SQLite's messages name tables,
-//! columns and rules, and quote no value.
+//! Invariant: errors are classified by result code, never by message. SQLite's messages name tables, columns and
+//! constraints, but quote no values.
 
 use application_core::operator::ports::InvalidData;
 use application_core::store::StoreError;
@@ -15,11 +15,11 @@ pub(crate) struct Fault(StoreError);
 /// Primary result codes (<https://www.sqlite.org/rescode.html>).
 const BUSY: i32 = 5;
 const INPUT_OUTPUT: i32 = 10;
-/// A missing table, a damaged file, a broken constraint, a value of another type, a file of something else.
+/// ERROR (such as a missing table), CORRUPT, CONSTRAINT, MISMATCH and NOTADB.
 const REFUSALS: [i32; 5] = [1, 11, 19, 20, 26];
 
 impl Fault {
-    /// The store's own rules refuse.
+    /// A violation of the store's own rules.
     pub(crate) fn refused(what: impl Into<String>) -> Self {
         Self(StoreError::Refused {
             what: what.into(),
@@ -27,7 +27,8 @@ impl Fault {
         })
     }
 
-    /// An error in answer to COMMIT: a failed synchronization may leave the whole of it in the log.
+    /// Classifies an error from COMMIT. After a failed sync the transaction may still be in the WAL, so its outcome is
+    /// unknown.
     pub(crate) fn of_commit(error: sqlx::Error) -> Self {
         match code(&error) {
             None | Some(INPUT_OUTPUT) => Self(StoreError::OutcomeUnknown(error.into())),
@@ -62,7 +63,7 @@ impl From<Fault> for StoreError {
     }
 }
 
-/// Whether another transaction kept the lock for longer than was waited.
+/// Whether the wait for another transaction's lock timed out.
 pub(crate) fn is_busy(error: &sqlx::Error) -> bool {
     code(error) == Some(BUSY)
 }

@@ -1,4 +1,4 @@
-//! The inbox: events are applied in windows, each window one transaction of the caller's handler.
+//! The inbox. Events are applied in batches, and the handler runs in the batch's transaction.
 //!
 //! Invariant: an event's inbox row is inserted before its effect, and both are committed together.
 
@@ -27,7 +27,7 @@ const THIS_RECORD: &str = "consumer_id = $1 AND effect_generation = $2 AND topic
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
 const ENDED: &str = "the handler rolled its transaction back. Its later writes may have committed, and a retry would repeat them";
 
-/// The file as one consumer sees it.
+/// One consumer's inbox in a SQLite file.
 pub struct SqliteInbox {
     store: SqliteStore,
     consumer: Consumer,
@@ -39,7 +39,7 @@ pub struct SqliteInbox {
 }
 
 impl SqliteStore {
-    /// The inbox of a consumer. So many records of a partition may be stored under holds.
+    /// Creates a consumer's inbox, which stores at most `most_stored` held or blocked records per partition.
     pub fn inbox(&self, consumer: Consumer, handler: Handler<Tx>, most_stored: u32) -> SqliteInbox {
         SqliteInbox {
             store: self.clone(),
@@ -84,7 +84,8 @@ impl SqliteInbox {
             return Ok(Some(tx));
         }
         if tx.is_in_transaction() {
-            // It fails if the handler has begun a transaction, and otherwise makes sqlx's count true again.
+            // This fails if the handler has begun a new transaction. Otherwise it makes sqlx's transaction depth
+            // correct again.
             drop(tx.execute("BEGIN").await);
             if self.applied_hash(&mut tx, event).await?.is_some() {
                 self.commit_warning.call_once(|| {
@@ -165,7 +166,7 @@ impl SqliteInbox {
             .map_err(fault)?;
         let answer = if taken.rows_affected() == 1 {
             if let Some(at) = record.timestamp {
-                self.check_memory(&mut tx, at).await?;
+                self.check_purge_horizon(&mut tx, at).await?;
             }
             match self.handle(tx, event).await? {
                 Some(returned) => tx = returned,
@@ -210,8 +211,8 @@ impl SqliteInbox {
         rekey.execute(&mut **tx).await.map(drop)
     }
 
-    /// Whether an event that was written then would be known, had it been applied.
-    async fn check_memory(&self, tx: &mut Tx, written: i64) -> Result<(), ApplyError> {
+    /// Fails if the record predates the purge horizon, because its inbox row may have been deleted.
+    async fn check_purge_horizon(&self, tx: &mut Tx, written: i64) -> Result<(), ApplyError> {
         let forgotten = "SELECT before / 1000 FROM inbox_forgotten WHERE consumer_id = $1 AND effect_generation = $2";
         let forgotten: Option<i64> = sqlx::query_scalar(forgotten)
             .bind(self.consumer.id.as_str())
@@ -229,7 +230,7 @@ impl SqliteInbox {
         )))
     }
 
-    /// The statement that stores a record, if there is room: in trouble, or behind one that is.
+    /// The statement that stores a failed or blocked record, if there is room.
     fn store_record<'q>(
         &'q self,
         record: &'q Record,
@@ -288,7 +289,7 @@ impl Inbox for SqliteInbox {
         }
         match commit(tx).await.map_err(StoreError::from) {
             Ok(()) => Ok(answers),
-            // Keys that wait for the commit belong to the effects.
+            // A deferred constraint that fails at commit is the handler's failure.
             Err(StoreError::Refused { what, .. }) => Err(ApplyError::Failed(Trouble::new(
                 TroubleClass::HandlerFailed,
                 what,

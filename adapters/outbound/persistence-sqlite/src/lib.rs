@@ -1,7 +1,7 @@
-//! The outbox in a SQLite file, beside the business tables: the relay's side and the operators' side.
+//! The outbox store for SQLite, in the same file as the application's tables. It serves the relay and operators.
 //!
-//! Invariant: every write of the store is one `BEGIN IMMEDIATE` transaction, and everything goes through one
-//! lane. Events get in through the `countersign` client alone, in their writer's own transaction.
+//! Invariant: every write is one `BEGIN IMMEDIATE` transaction, and there is a single lane. Events are appended only by
+//! the `countersign` client, in the application's transaction.
 #![forbid(unsafe_code)]
 
 mod columns;

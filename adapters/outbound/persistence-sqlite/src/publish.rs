@@ -1,4 +1,4 @@
-//! Publishing what an append must know.
+//! Publishes the contracts and destinations that appends need.
 
 use crate::SqliteStore;
 use crate::errors::Fault;
@@ -29,11 +29,10 @@ impl Catalog for SqliteStore {
 }
 
 impl SqliteStore {
-    /// Publishes contracts with their destinations, which take envelopes of so many bytes, with or without
-    /// tenants. The same again changes nothing.
+    /// Publishes contracts and their destinations, with an envelope size limit and a tenant mode. It is idempotent.
     ///
     /// # Errors
-    /// [`StoreError::Refused`] for a change of a published contract; nothing is published then.
+    /// [`StoreError::Refused`] if a published contract would change. Nothing is published then.
     pub async fn publish(
         &self,
         contracts: &[PublishedContract],

@@ -1,7 +1,7 @@
-//! The relay's side of the store.
+//! The relay's operations: leases, fetches and writes.
 //!
-//! Invariant: an entry that stands already is done; anything else needs the lease, and what was read needs the
-//! revision it was read at (L2, L6).
+//! Invariant: repeating a stored write succeeds. Any other write needs the lease, and a write that is based on a fetch
+//! needs that fetch's revision (L2, L6).
 
 use crate::SqliteStore;
 use crate::errors::Fault;
@@ -18,7 +18,7 @@ use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, SqliteConnection};
 use std::time::Duration;
 
-/// Bytes of documents that one reading may bring; it brings one event at least.
+/// The size limit of one fetch. A fetch always returns at least one event.
 const BYTES: i64 = 1 << 20;
 
 #[async_trait::async_trait]
@@ -44,9 +44,9 @@ impl RelayStore for SqliteStore {
 }
 
 async fn lease(store: &SqliteStore, lease: &LeaseRequest) -> Result<Vec<Lane>, Fault> {
-    // Who leaves with nothing under way gives the lane back.
-    let stays = !lease.leaving || !lease.busy.is_empty();
-    let duration = if stays {
+    // A leaving worker with no batch in flight releases the lane.
+    let keeps_lane = !lease.leaving || !lease.busy.is_empty();
+    let duration = if keeps_lane {
         lease.duration
     } else {
         Duration::ZERO
@@ -69,7 +69,7 @@ async fn lease(store: &SqliteStore, lease: &LeaseRequest) -> Result<Vec<Lane>, F
     held.iter().map(lane).collect()
 }
 
-/// One statement, one snapshot, always from the first event that waits (L3).
+/// Fetches in one statement, and so one snapshot, always from the first pending event (L3).
 async fn read(store: &SqliteStore, ask: &FetchRequest) -> Result<Vec<FetchedLane>, Fault> {
     let rows = sqlx::query(include_str!("sql/read.sql"))
         .bind(list(&ask.under_way))
@@ -84,14 +84,14 @@ async fn read(store: &SqliteStore, ask: &FetchRequest) -> Result<Vec<FetchedLane
         lane: ask.lane,
         revision: Revision {
             acts: first.try_get("revision")?,
-            // No other copy of the file takes its place while it is open.
+            // An open file cannot be replaced by a restored copy, so there is no rollback to detect.
             last: (0, 0),
         },
-        events: rows.iter().map(waiting_event).collect::<Result<_, _>>()?,
+        events: rows.iter().map(pending_event).collect::<Result<_, _>>()?,
     }])
 }
 
-fn waiting_event(row: &SqliteRow) -> Result<PendingEvent, Fault> {
+fn pending_event(row: &SqliteRow) -> Result<PendingEvent, Fault> {
     let hash: &[u8] = row.try_get("envelope_sha256")?;
     // The clock may have been set back meanwhile.
     let age = u64::try_from(row.try_get::<i64, _>("age")?).unwrap_or(0);
@@ -148,11 +148,12 @@ async fn put(
             failure,
             ..
         } => {
-            // One that was never opened here was sent before a restore forgot it: its positions may be others by now.
+            // A batch that is not recorded as opened predates a restore, and its positions may now belong to other
+            // events.
             let settles = held && is_opened(tx, *window).await?;
             let phase = if settles { "SETTLED" } else { "LATE" };
             let end = Some((offsets.as_slice(), &**producer, failure.as_ref()));
-            // A window that stands already changes nothing.
+            // Repeating a recorded settlement changes nothing.
             if write_window(tx, *window, phase, positions, end).await? && settles {
                 let gone = "DELETE FROM outbox_waiting WHERE position IN (SELECT value FROM json_each($1))";
                 sqlx::query(gone).bind(list(positions)).execute(tx).await?;
@@ -209,7 +210,7 @@ async fn is_opened(tx: &mut SqliteConnection, window: [u8; 16]) -> Result<bool, 
     Ok(opened.fetch_optional(tx).await?.is_some())
 }
 
-/// Tells whether the window is new.
+/// Records a batch's phase, and returns whether the row is new.
 async fn write_window(
     tx: &mut SqliteConnection,
     window: [u8; 16],
@@ -232,14 +233,14 @@ async fn write_window(
     Ok(write.execute(tx).await?.rows_affected() == 1)
 }
 
-/// Events leave the lane; those that have left it already stay where they are.
+/// Moves events out of the lane. Events that have already left it are unaffected.
 async fn park(tx: &mut SqliteConnection, positions: &[i64]) -> Result<(), Fault> {
     let park = sqlx::query(include_str!("sql/park.sql")).bind(list(positions));
     park.execute(tx).await?;
     Ok(())
 }
 
-/// Numbers as the statements take them.
+/// Encodes numbers as one JSON parameter.
 fn list(numbers: &[i64]) -> String {
     serde_json::json!(numbers).to_string()
 }

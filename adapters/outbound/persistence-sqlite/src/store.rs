@@ -1,4 +1,4 @@
-//! The file: opening it, its schema, and how transactions begin and end.
+//! Opens and migrates the file, and begins and commits transactions.
 
 use crate::errors::{Fault, is_busy};
 use crate::layout1;
@@ -15,7 +15,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// A name of its own: the business tables in the same file may be migrated by the same library.
+/// A separate history table, because the application may also use sqlx to migrate its tables in this file.
 const TABLE: &str = "outbox_migration";
 
 const MIGRATIONS: [(&str, &str); 4] = [
@@ -28,7 +28,7 @@ const MIGRATIONS: [(&str, &str); 4] = [
     ("host", include_str!("../migrations/0004_host.sql")),
 ];
 
-/// How long a transaction waits for the one that writes.
+/// How long a transaction waits for the write lock.
 pub(crate) const WAIT: Duration = Duration::from_secs(10);
 
 /// The outbox in one file. Clones share its connections.
@@ -38,7 +38,7 @@ pub struct SqliteStore {
 }
 
 impl SqliteStore {
-    /// Opens the file; creates it, and brings its tables up to date, where needed. A layout 1 outbox is imported.
+    /// Opens the file, creating and migrating it if needed. A layout 1 outbox is imported.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -72,8 +72,8 @@ impl SqliteStore {
         migrations: &[(&'static str, &'static str)],
         report: impl FnMut(String) + Send,
     ) -> Result<Self, StoreError> {
-        // For its owner alone, as payloads are; what is wrong with the path, SQLite says. An existing file is not
-        // touched: closing it again would give up locks that this process holds on it.
+        // Create the file readable only by its owner, because it holds payloads. SQLite reports any problem with the
+        // path. An existing file is not opened here: closing it would release this process's POSIX locks on it.
         let mut file = OpenOptions::new();
         drop(file.write(true).create_new(true).mode(0o600).open(path));
         let options = SqliteConnectOptions::new()
@@ -82,7 +82,7 @@ impl SqliteStore {
             .synchronous(SqliteSynchronous::Full)
             .busy_timeout(WAIT)
             .disable_statement_logging();
-        // The file remembers its journal mode: readers and the writer do not wait for each other.
+        // WAL mode is persistent, and keeps readers and the writer from blocking each other.
         let first = options
             .clone()
             .create_if_missing(true)
@@ -119,12 +119,12 @@ impl SqliteStore {
         &self.pool
     }
 
-    /// Begins a transaction that may write; nobody else writes until it ends.
+    /// Begins a transaction that holds the write lock.
     pub(crate) async fn begin(&self) -> Result<Transaction<'static, Sqlite>, Fault> {
         Ok(self.pool.begin_with("BEGIN IMMEDIATE").await?)
     }
 
-    /// A connection that waits this long for the one that writes.
+    /// Opens a connection that waits this long for the write lock.
     pub(crate) async fn connect(&self, wait: Duration) -> Result<SqliteConnection, Fault> {
         let options = SqliteConnectOptions::clone(&self.pool.connect_options());
         Ok(options.busy_timeout(wait).connect().await?)
@@ -135,7 +135,7 @@ pub(crate) async fn commit(tx: Transaction<'_, Sqlite>) -> Result<(), Fault> {
     tx.commit().await.map_err(Fault::of_commit)
 }
 
-/// All in one transaction, so that two processes that open a new file do not meet halfway.
+/// Migrates in one transaction, so that two processes can open a new file concurrently.
 async fn migrate(
     connection: &mut SqliteConnection,
     table: &'static str,
@@ -161,7 +161,7 @@ async fn migrate(
             MigrateError::Execute(error) | MigrateError::ExecuteMigration(error, _) => {
                 Fault::from(error).into()
             }
-            // Applied with another content, or by a later version.
+            // A migration was applied with different content, or by a later version.
             other => StoreError::Unavailable(Cause::from(other)),
         })?;
     if has_layout1 {

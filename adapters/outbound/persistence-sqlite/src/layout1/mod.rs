@@ -19,7 +19,7 @@ const SHARED_NAMES: [&str; 4] = [
 ];
 /// Events read at a time. An envelope is at most 1 MiB.
 const PAGE: i64 = 50;
-/// Events between two lines of progress.
+/// Progress is reported after this many events.
 const REPORT_EVERY: i64 = 5_000;
 
 /// Frees the current layout's table names, and returns whether the file has layout 1.

@@ -1,4 +1,4 @@
-//! The audit, each row sealed together with the one before. One transaction writes at a time.
+//! The audit log, in which each row's hash covers the previous row. SQLite's single writer serializes the appends.
 
 use crate::SqliteStore;
 use crate::columns::Columns;
@@ -10,7 +10,7 @@ use domain_core::instant::DatabaseInstant;
 use sqlx::sqlite::SqliteRow;
 use sqlx::{QueryBuilder, Row as _, SqliteConnection};
 
-/// Writes an entry down.
+/// Appends an entry to the chain.
 pub(crate) async fn write(tx: &mut SqliteConnection, entry: AuditEntry) -> Result<()> {
     let now = sqlx::query("SELECT now FROM outbox_clock")
         .fetch_one(&mut *tx)

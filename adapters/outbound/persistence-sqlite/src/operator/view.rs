@@ -162,7 +162,7 @@ pub(super) fn bind<'q>(query: Statement<'q>, filter: &Filter) -> Statement<'q> {
         .bind(filter.aggregate.as_ref().map(ToString::to_string))
 }
 
-/// A list as one parameter.
+/// Encodes a list as one JSON parameter.
 fn texts<T: AsRef<str>>(values: Option<&[T]>) -> Option<String> {
     let list = |values: &[T]| {
         let texts: Vec<_> = values.iter().map(AsRef::as_ref).collect();

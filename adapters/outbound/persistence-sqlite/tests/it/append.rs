@@ -1,7 +1,7 @@
-//! A refused append and its business row: neither is there afterwards, whatever the caller does.
+//! After a failed append, neither the event nor the business row can be committed.
 
+use crate::database::{self, TestDatabase};
 use crate::golden;
-use crate::place::{self, Place};
 use countersign::{Contract, Error, Event, Outbox};
 use serde::Serialize;
 use sqlx::sqlite::SqliteConnectOptions;
@@ -27,17 +27,17 @@ impl Event for OrderPlaced {
 }
 
 const GOOD: OrderPlaced = OrderPlaced { total: 42.5 };
-/// Written as null, which the schema has no room for: refused before the database is asked.
+/// NaN is serialized as null, which violates the schema, so the append fails before it reaches the database.
 const BAD: OrderPlaced = OrderPlaced { total: f64::NAN };
 
-fn run<F: Future<Output = ()>>(test: impl FnOnce(Place) -> F) {
-    place::run(&golden::contracts(), async |place| {
-        place
+fn run<F: Future<Output = ()>>(test: impl FnOnce(TestDatabase) -> F) {
+    database::run(&golden::contracts(), async |database| {
+        database
             .business
             .execute("CREATE TABLE orders (id TEXT PRIMARY KEY)")
             .await
             .expect("a business table");
-        test(place).await;
+        test(database).await;
     });
 }
 
@@ -46,17 +46,17 @@ async fn insert(connection: &mut SqliteConnection, id: &str) {
     insert.execute(connection).await.expect("inserted");
 }
 
-/// Business rows and events, by id.
-async fn left(pool: &SqlitePool) -> (Vec<String>, u32) {
+/// The ids of the committed business rows, and the number of events.
+async fn committed_rows(pool: &SqlitePool) -> (Vec<String>, u32) {
     let orders = sqlx::query_scalar("SELECT id FROM orders ORDER BY id").fetch_all(pool);
     let events = sqlx::query_scalar("SELECT count(*) FROM outbox_event").fetch_one(pool);
     (orders.await.expect("orders"), events.await.expect("events"))
 }
 
 #[test]
-fn who_ignores_a_refusal_commits_nothing() {
-    run(async |place| {
-        let (outbox, pool) = (Outbox::new(), &place.business);
+fn ignoring_a_failed_append_aborts_the_commit() {
+    run(async |database| {
+        let (outbox, pool) = (Outbox::new(), &database.business);
         let mut tx = pool.begin().await.expect("begun");
         insert(&mut tx, "kept").await;
         let id = outbox
@@ -79,16 +79,16 @@ fn who_ignores_a_refusal_commits_nothing() {
                 .expect_err("refused");
             insert(&mut tx, "lost too").await;
             assert!(tx.commit().await.is_err());
-            assert_eq!(left(pool).await, only);
+            assert_eq!(committed_rows(pool).await, only);
         }
     });
 }
 
-/// A timeout of the caller may end an append when it is half done.
+/// A caller's timeout can cancel an append halfway.
 #[test]
-fn who_drops_an_append_commits_no_row_without_its_event() {
-    run(async |place| {
-        let (outbox, pool) = (Outbox::new(), &place.business);
+fn cancelled_append_never_commits_a_row_without_its_event() {
+    run(async |database| {
+        let (outbox, pool) = (Outbox::new(), &database.business);
         let mut appended = 0;
         for steps in 1..20 {
             let mut tx = pool.begin().await.expect("begun");
@@ -100,12 +100,12 @@ fn who_drops_an_append_commits_no_row_without_its_event() {
                     if futures_util::poll!(append.as_mut()).is_ready() {
                         break;
                     }
-                    // Meanwhile the step ends.
-                    left(pool).await;
+                    // Let the current step finish.
+                    committed_rows(pool).await;
                 }
             }
             appended += usize::from(tx.commit().await.is_ok());
-            let (orders, events) = left(pool).await;
+            let (orders, events) = committed_rows(pool).await;
             assert_eq!((orders.len(), events as usize), (appended, appended));
         }
         assert!(
@@ -116,9 +116,9 @@ fn who_drops_an_append_commits_no_row_without_its_event() {
 }
 
 #[test]
-fn a_savepoint_takes_the_refusal_only_with_its_row() {
-    run(async |place| {
-        let (outbox, pool) = (Outbox::new(), &place.business);
+fn savepoint_rollback_undoes_a_failed_append_with_its_row() {
+    run(async |database| {
+        let (outbox, pool) = (Outbox::new(), &database.business);
         let mut tx = pool.begin().await.expect("begun");
         insert(&mut tx, "before").await;
         let mut inner = tx.begin().await.expect("a savepoint");
@@ -137,7 +137,7 @@ fn a_savepoint_takes_the_refusal_only_with_its_row() {
             .expect("appended");
         tx.commit().await.expect("nothing refused is left in it");
         let only = (vec!["before".to_owned()], 1);
-        assert_eq!(left(pool).await, only);
+        assert_eq!(committed_rows(pool).await, only);
 
         let mut tx = pool.begin().await.expect("begun");
         let mut inner = tx.begin().await.expect("a savepoint");
@@ -151,26 +151,26 @@ fn a_savepoint_takes_the_refusal_only_with_its_row() {
             .await
             .expect("SQLite looks at the end of the whole transaction");
         assert!(tx.commit().await.is_err());
-        assert_eq!(left(pool).await, only);
+        assert_eq!(committed_rows(pool).await, only);
     });
 }
 
 #[test]
-fn an_append_waits_for_whoever_writes() {
-    run(async |place| {
-        let options = SqliteConnectOptions::clone(&place.business.connect_options());
+fn append_waits_for_the_write_lock() {
+    run(async |database| {
+        let options = SqliteConnectOptions::clone(&database.business.connect_options());
         let mut hasty = SqliteConnection::connect_with(&options.busy_timeout(Duration::ZERO))
             .await
             .expect("connected");
         let mut tx = hasty.begin().await.expect("begun");
-        let mut other = place.business.begin().await.expect("begun");
+        let mut other = database.business.begin().await.expect("begun");
         insert(&mut other, "other").await;
         let append = Outbox::new();
         let append = append.append(&mut tx, "a", 1, &GOOD);
         let release = async {
-            // Long enough for the append to have met the lock.
+            // Long enough for the append to reach the lock.
             for _ in 0..100 {
-                left(&place.business).await;
+                committed_rows(&database.business).await;
             }
             other.commit().await.expect("committed");
         };
@@ -179,14 +179,14 @@ fn an_append_waits_for_whoever_writes() {
         insert(&mut tx, "mine").await;
         tx.commit().await.expect("committed");
         let both = ["mine", "other"].map(str::to_owned).to_vec();
-        assert_eq!(left(&place.business).await, (both, 1));
+        assert_eq!(committed_rows(&database.business).await, (both, 1));
     });
 }
 
 #[test]
-fn without_foreign_keys_nothing_is_appended() {
-    run(async |place| {
-        let options = SqliteConnectOptions::clone(&place.business.connect_options());
+fn append_fails_without_foreign_keys() {
+    run(async |database| {
+        let options = SqliteConnectOptions::clone(&database.business.connect_options());
         let mut connection = SqliteConnection::connect_with(&options.foreign_keys(false))
             .await
             .expect("connected");

@@ -1,6 +1,6 @@
-//! The suites that every store passes.
+//! Runs the store conformance suite.
 
-use crate::place::{self, Place};
+use crate::database::{self, TestDatabase};
 use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
 use application_core::relay::ports::PublishedContract;
 use application_core::relay::ports::RelayStore;
@@ -13,7 +13,7 @@ use sqlx::{AssertSqlSafe, Sqlite, Transaction};
 use std::sync::Arc;
 use std::time::Duration;
 
-struct Subject(Place);
+struct Subject(TestDatabase);
 
 #[async_trait::async_trait]
 impl StoreSubject for Subject {
@@ -106,7 +106,7 @@ impl Writer for Business {
             index: append.event_index,
             causation_id: append.causation_id.as_deref(),
             tenant_id: append.tenant_id.as_deref(),
-            ..place::append(
+            ..database::append(
                 &append.contract,
                 append.version.cast_signed(),
                 &append.payload,
@@ -150,14 +150,16 @@ fn published() -> [PublishedContract; 3] {
 }
 
 fn run(_: &str, case: StoreCase) {
-    place::run(&published(), async |place| case(&Subject(place)).await);
+    database::run(&published(), async |database| {
+        case(&Subject(database)).await
+    });
 }
 
 conformance::store!(run);
 
 #[test]
 fn the_catalog_publishes_atomically() {
-    place::run(&[], async |place| {
-        conformance::suite::catalog::publishes_atomically(&place.store).await;
+    database::run(&[], async |database| {
+        conformance::suite::catalog::publishes_atomically(&database.store).await;
     });
 }

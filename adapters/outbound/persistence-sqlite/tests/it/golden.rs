@@ -1,6 +1,6 @@
-//! The golden vectors, which hold every way into an outbox to the same bytes.
+//! The golden vectors, for which every client must produce the same bytes.
 
-use crate::place;
+use crate::database;
 use application_core::relay::ports::PublishedContract;
 use countersign::{Append, Error, Writer as _};
 use serde_json::Value;
@@ -39,7 +39,7 @@ pub(crate) fn contracts() -> Vec<PublishedContract> {
     contracts.collect()
 }
 
-/// Appends what a vector says and hands over what stood in the outbox then; nothing is kept.
+/// Appends a vector's event, returns its stored envelope, hash and key, and rolls back.
 async fn append(pool: &SqlitePool, given: &Value) -> Result<(String, String, String), Error> {
     let text = |name: &str| given[name].as_str();
     let number = |name: &str| {
@@ -62,7 +62,7 @@ async fn append(pool: &SqlitePool, given: &Value) -> Result<(String, String, Str
         traceparent: text("traceparent"),
         tracestate: text("tracestate"),
         tenant_id: text("tenant_id"),
-        ..place::append(
+        ..database::append(
             contract,
             number("version").unwrap_or(1),
             text("payload").expect("a payload"),
@@ -78,13 +78,13 @@ async fn append(pool: &SqlitePool, given: &Value) -> Result<(String, String, Str
 }
 
 #[test]
-fn every_valid_append_makes_its_bytes() {
-    place::run(&contracts(), async |place| {
+fn valid_vectors_produce_the_golden_bytes() {
+    database::run(&contracts(), async |database| {
         let golden = golden("valid.json");
         let vectors = golden["vectors"].as_array().expect("vectors");
         for vector in vectors {
             let name = &vector["name"];
-            let stored = append(&place.business, &vector["append"]).await;
+            let stored = append(&database.business, &vector["append"]).await;
             let (envelope, hash, key) = stored.unwrap_or_else(|error| panic!("{name}: {error}"));
             assert_eq!(envelope, vector["envelope"], "{name}");
             assert_eq!(hash, vector["envelope_sha256"], "{name}");
@@ -95,13 +95,13 @@ fn every_valid_append_makes_its_bytes() {
 }
 
 #[test]
-fn every_invalid_append_is_refused_by_name() {
-    place::run(&contracts(), async |place| {
+fn invalid_vectors_name_the_invalid_argument() {
+    database::run(&contracts(), async |database| {
         let golden = golden("invalid.json");
         let cases = golden["refused"].as_array().expect("cases");
         for case in cases {
             let name = &case["name"];
-            let refused = append(&place.business, &case["append"]).await;
+            let refused = append(&database.business, &case["append"]).await;
             let Err(Error::Refused(findings)) = refused else {
                 panic!("{name}: {refused:?}");
             };
@@ -126,14 +126,14 @@ fn every_invalid_append_is_refused_by_name() {
 
 #[test]
 fn stores_the_golden_trace_context() {
-    place::run(&contracts(), async |place| {
+    database::run(&contracts(), async |database| {
         for case in golden("trace-context.json").as_array().expect("cases") {
             let event = Append {
                 traceparent: case["given"][0].as_str(),
                 tracestate: case["given"][1].as_str(),
-                ..place::append("shop.order.placed", 1, "{}")
+                ..database::append("shop.order.placed", 1, "{}")
             };
-            let mut tx = place.business.begin().await.expect("begun");
+            let mut tx = database.business.begin().await.expect("begun");
             tx.append(&event).await.expect("appended");
             let stored = "SELECT traceparent, tracestate FROM outbox_event";
             let stored = sqlx::query_as::<_, (Option<String>, Option<String>)>(stored);

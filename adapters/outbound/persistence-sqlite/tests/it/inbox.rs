@@ -1,6 +1,6 @@
-//! The suite that every inbox passes.
+//! Runs the inbox conformance suite.
 
-use crate::place::{self, Place};
+use crate::database::{self, TestDatabase};
 use application_core::inbox::ports::{Consumer, Handler, Inbox};
 use application_core::operator::ports::{OperatorStore, OperatorView};
 use conformance::suite::{InboxCase, InboxSubject};
@@ -10,70 +10,77 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 struct Subject {
-    place: Place,
-    mended: Arc<AtomicBool>,
+    database: TestDatabase,
+    fixed: Arc<AtomicBool>,
 }
 
 #[async_trait::async_trait]
 impl InboxSubject for Subject {
     fn inbox(&self, consumer: &Consumer, most_stored: u32) -> Arc<dyn Inbox> {
-        let mended = Arc::clone(&self.mended);
+        let fixed = Arc::clone(&self.fixed);
         let handler: Handler<Transaction<'static, Sqlite>> = Arc::new(move |mut tx, event| {
-            let mended = Arc::clone(&mended);
+            let fixed = Arc::clone(&fixed);
             Box::pin(async move {
                 let insert = sqlx::query("INSERT INTO effect VALUES ($1)");
                 insert
                     .bind(event.event_id.as_str())
                     .execute(&mut *tx)
                     .await?;
-                if event.event_id.as_str() == "bad" && !mended.load(Ordering::Relaxed) {
+                if event.event_id.as_str() == "bad" && !fixed.load(Ordering::Relaxed) {
                     return Err("it is bad".into());
                 }
                 Ok(tx)
             })
         });
         Arc::new(
-            self.place
+            self.database
                 .store
                 .inbox(consumer.clone(), handler, most_stored),
         )
     }
 
     fn operator(&self) -> &dyn OperatorStore {
-        &self.place.store
+        &self.database.store
     }
 
     fn view(&self) -> &dyn OperatorView {
-        &self.place.store
+        &self.database.store
     }
 
     fn mend(&self) {
-        self.mended.store(true, Ordering::Relaxed);
+        self.fixed.store(true, Ordering::Relaxed);
     }
 
     async fn effects(&self) -> Vec<String> {
         let effects = sqlx::query_scalar("SELECT event_id FROM effect ORDER BY rowid");
-        effects.fetch_all(&self.place.business).await.expect("read")
+        effects
+            .fetch_all(&self.database.business)
+            .await
+            .expect("read")
     }
 
     async fn pass(&self, time: Duration) {
         let back = sqlx::query("UPDATE inbox_consumption SET applied_at = applied_at - $1");
         let back = back.bind(i64::try_from(time.as_micros()).expect("short"));
-        back.execute(&self.place.business).await.expect("older now");
+        back.execute(&self.database.business)
+            .await
+            .expect("older now");
     }
 
     async fn acts(&self) -> u64 {
         let acts = sqlx::query_scalar("SELECT count(*) FROM outbox_audit");
-        acts.fetch_one(&self.place.business).await.expect("audited")
+        acts.fetch_one(&self.database.business)
+            .await
+            .expect("audited")
     }
 }
 
 fn run(_: &str, case: InboxCase) {
-    place::run(&[], async |place| {
+    database::run(&[], async |database| {
         let table = sqlx::query("CREATE TABLE effect (event_id TEXT NOT NULL)");
-        table.execute(&place.business).await.expect("a table");
-        let mended = Arc::default();
-        case(&Subject { place, mended }).await;
+        table.execute(&database.business).await.expect("a table");
+        let fixed = Arc::default();
+        case(&Subject { database, fixed }).await;
     });
 }
 

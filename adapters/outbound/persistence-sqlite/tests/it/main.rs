@@ -2,9 +2,9 @@
 
 mod append;
 mod conformance;
+mod database;
 mod golden;
 mod inbox;
 mod interactions;
 mod many;
 mod misbehaviour;
-mod place;

@@ -1,15 +1,15 @@
-//! Looking at events however many are in trouble.
+//! Queries over many failed events.
 
-use crate::place::run;
+use crate::database::run;
 use application_core::operator::ports::OperatorView as _;
 use sqlx::{AssertSqlSafe, Executor as _};
 
-/// Whoever has more events in trouble than can be looked at hears that there are more.
+/// If there are more failed events than the query scans, the result says so.
 #[test]
-fn causes_that_were_not_looked_at_are_not_passed_over_in_silence() {
-    run(&[], async |place| {
-        let mut business = place.business.acquire().await.expect("a connection");
-        // Trouble without events is enough here.
+fn reports_when_failure_groups_are_truncated() {
+    run(&[], async |database| {
+        let mut business = database.business.acquire().await.expect("a connection");
+        // Delivery rows without events are enough here.
         let free = business.execute("PRAGMA foreign_keys = OFF").await;
         free.expect("allowed");
         for (first, last, more) in [(1, 9_999, false), (10_000, 10_001, true)] {
@@ -21,7 +21,7 @@ fn causes_that_were_not_looked_at_are_not_passed_over_in_silence() {
             );
             let done = business.execute(AssertSqlSafe(trouble)).await;
             done.expect("written");
-            let groups = place.store.groups(None, None).await.expect("an answer");
+            let groups = database.store.groups(None, None).await.expect("an answer");
             assert_eq!(groups.groups[0].count, last.min(10_000));
             assert_eq!(groups.more, more);
         }

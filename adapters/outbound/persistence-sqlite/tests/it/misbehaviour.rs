@@ -35,7 +35,7 @@ async fn every_event_is_applied_once_or_not_acknowledged() {
         let inbox = store.inbox(consumer("a"), handler, 100);
         let inbox = inbox.with_handler_timeout(Duration::from_secs(2));
 
-        // As a consumer does, it applies single events after a failure, and gives one up after its second.
+        // Like a consumer, apply events singly after a failure, and give an event up after its second failure.
         let ids = ["a", "b", "c", "x", "d", "e", "f"];
         let events = Vec::from_iter(
             ids.iter()

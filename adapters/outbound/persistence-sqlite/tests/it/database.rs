@@ -1,4 +1,4 @@
-//! A file of its own for each test.
+//! A temporary database file for each test.
 
 use application_core::relay::ports::PublishedContract;
 use countersign::{Append, Contract};
@@ -10,15 +10,15 @@ use tempfile::TempDir;
 
 const FILE: &str = "business.db";
 
-pub(crate) struct Place {
+pub(crate) struct TestDatabase {
     pub(crate) store: SqliteStore,
-    /// The business side's own connections, with the driver's defaults.
+    /// The application's own connections, with the driver's defaults.
     pub(crate) business: SqlitePool,
     folder: TempDir,
 }
 
-impl Place {
-    /// The same file, as a new process opens it.
+impl TestDatabase {
+    /// Reopens the file, as a new process would.
     pub(crate) async fn open(&self) -> SqliteStore {
         let file = self.folder.path().join(FILE);
         SqliteStore::open(file).await.expect("opened")
@@ -28,7 +28,7 @@ impl Place {
 /// Runs a test with an empty outbox that knows these contracts.
 pub(crate) fn run<F: Future<Output = ()>>(
     contracts: &[PublishedContract],
-    test: impl FnOnce(Place) -> F,
+    test: impl FnOnce(TestDatabase) -> F,
 ) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -42,16 +42,16 @@ pub(crate) fn run<F: Future<Output = ()>>(
             .await
             .expect("published");
         let business = SqlitePool::connect_lazy_with(SqliteConnectOptions::new().filename(&file));
-        let place = Place {
+        let database = TestDatabase {
             store,
             business,
             folder,
         };
-        test(place).await;
+        test(database).await;
     });
 }
 
-/// An append that says nothing more than it must.
+/// An append with only the required arguments.
 pub(crate) fn append<'a>(contract: &str, version: i32, payload: &'a str) -> Append<'a> {
     let name = Box::leak(contract.into());
     Append {

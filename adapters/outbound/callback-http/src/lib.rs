@@ -1,9 +1,8 @@
-//! Hands events to a service in any language: each is a `POST` of its exact document, signed as
-//! [Standard Webhooks](https://www.standardwebhooks.com) says, for which most languages have a library.
+//! Delivers events as webhooks. Each is a `POST` of the exact envelope, signed according to [Standard
+//! Webhooks](https://www.standardwebhooks.com), which has libraries for most languages.
 //!
-//! Invariant: an answer of 200 to 299 means that the event is done with, and nothing else does. The event's id is
-//! the message's id, the same at every repetition, a replay's too. Neither the
-//! secret, the path nor an answer's body appears in an error: a path or query may hold a token.
+//! Invariant: only a 2xx response acknowledges an event. The `webhook-id` is the event id, in every retry and replay.
+//! Errors never contain the secret, the response body, or the URL's path or query, which may hold a token.
 #![forbid(unsafe_code)]
 
 mod headers;
@@ -32,26 +31,26 @@ use tokio::time::timeout;
 
 /// The default time limit of a request.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// Bytes of an answer that are read, so that its connection can be used again.
-const ANSWER_BYTES: usize = 64 << 10;
+/// The number of response bytes that are drained so that the connection can be reused.
+const DRAIN_BYTES: usize = 64 << 10;
 
-/// Why there is no callback.
+/// Why a [`Callback`] cannot be created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CallbackError {
-    /// Not the address of a service.
+    /// The URL is not a valid http or https URL.
     #[error("must be an http or https URL, such as https://billing.internal/events")]
     Url,
-    /// Nothing that a message can be signed with.
+    /// The signing secret is malformed.
     #[error(
         "the signing secret must be 24 to 64 bytes in base64, optionally prefixed with `whsec_`"
     )]
     Secret,
-    /// The machine has no authorities for TLS.
+    /// The system's CA certificates cannot be loaded.
     #[error("cannot load the system CA certificates; install them or set SSL_CERT_FILE")]
     Authorities,
 }
 
-/// A service that takes events.
+/// A webhook endpoint.
 pub struct Callback {
     client: Client,
     url: Uri,
@@ -63,7 +62,7 @@ pub struct Callback {
 }
 
 impl Callback {
-    /// Takes an address and the secret that the service knows too.
+    /// Creates a callback from the receiver's URL and the shared signing secret.
     ///
     /// # Errors
     /// [`CallbackError`].
@@ -141,10 +140,10 @@ impl Callback {
         self.client.route(&self.url)
     }
 
-    /// Hands an event over; returns when the service has done with it.
+    /// Posts an event and waits for the receiver to acknowledge it.
     ///
     /// # Errors
-    /// Why it has not: [`Later`] when the service is not there or says that it is busy.
+    /// [`Later`] if the receiver is unreachable or busy, and otherwise its rejection.
     pub async fn deliver(&self, event: &Received) -> Result<(), Cause> {
         self.send(event)
             .await
@@ -194,7 +193,7 @@ impl Endpoint for Callback {
                         false => Some(response::read(&mut answer, now()).await),
                     };
                     // Reading the body to its end lets the connection be reused.
-                    let rest = Limited::new(answer.into_body(), ANSWER_BYTES).collect();
+                    let rest = Limited::new(answer.into_body(), DRAIN_BYTES).collect();
                     tokio::spawn(timeout(self.timeout, rest));
                     if failure.is_none() {
                         return Ok(());
@@ -234,10 +233,10 @@ fn sign(key: &hmac::Key, id: &str, time: u64, body: &[u8]) -> String {
     format!("v1,{}", STANDARD.encode(signing.sign()))
 }
 
-/// The receiver compares it with its own clock, to refuse what is old.
+/// The wall-clock time, which the receiver compares with its own clock to reject replayed requests.
 #[expect(
     clippy::disallowed_methods,
-    reason = "the time is told to another machine"
+    reason = "the timestamp is sent to another machine"
 )]
 fn now() -> Duration {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -254,9 +253,9 @@ mod tests {
 
     const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 
-    /// The example of the libraries that check it.
+    /// The test vector of the Standard Webhooks libraries.
     #[test]
-    fn a_signature_is_what_others_expect() {
+    fn signature_matches_the_reference_vector() {
         let key = key(SECRET).expect("a key");
         let signed = sign(
             &key,
@@ -289,7 +288,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_success_is_success_and_only_a_refusal_is_the_events_fault() {
+    async fn classifies_responses_and_connection_failures() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!(
             "http://{}/events?token=hunter2",
@@ -315,7 +314,7 @@ mod tests {
             assert_eq!(delivered.is_ok(), done, "{status}");
             if let Err(error) = delivered {
                 assert_eq!(error.is::<Later>(), is_later, "{status}");
-                // It goes to logs, holds and dead letters.
+                // This message ends up in logs, holds and dead letters.
                 assert_eq!(
                     error.to_string(),
                     format!(
@@ -325,7 +324,7 @@ mod tests {
                 );
             }
         }
-        // What comes after the status changes nothing, and is not waited for.
+        // The status decides the result, without waiting for the body.
         let endless = async {
             let (mut stream, _) = listener.accept().await.expect("a connection");
             let _ = stream.read(&mut [0; 4096]).await.expect("a request");
@@ -334,15 +333,18 @@ mod tests {
             stream
         };
         let (delivered, _stream) = tokio::join!(callback.deliver(&event), endless);
-        delivered.expect("it is done with");
+        delivered.expect("the event is acknowledged");
         let closing = async { drop(listener.accept().await.expect("a connection")) };
         let (closed, ()) = tokio::join!(callback.deliver(&event), closing);
         let closed = closed.expect_err("nobody answered");
         assert!(closed.is::<Later>(), "{closed}");
-        let said = "127.0.0.1 closed the connection without a response";
-        assert_eq!(closed.to_string(), said);
+        let expected = "127.0.0.1 closed the connection without a response";
+        assert_eq!(closed.to_string(), expected);
         drop(listener);
-        let gone = callback.deliver(&event).await.expect_err("nobody is there");
+        let gone = callback
+            .deliver(&event)
+            .await
+            .expect_err("the port is closed");
         assert!(gone.is::<Later>(), "{gone}");
         let gone = gone.to_string();
         assert!(gone.starts_with("127.0.0.1 cannot be reached: "), "{gone}");

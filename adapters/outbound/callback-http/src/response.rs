@@ -1,4 +1,4 @@
-//! What an unsuccessful response means, following the Standard Webhooks specification.
+//! Classifies unsuccessful responses, following the Standard Webhooks specification.
 
 use application_core::inbox::ports::Response;
 use domain_core::inbox::schedule::FailureKind;

@@ -3,6 +3,24 @@
 //! Replacing a client is the only recovery that works after every outage. A running one can lose all of its brokers, keeps
 //! dialling its coordinator's old address, and follows another cluster that takes a broker's address.
 //!
+//! # States
+//!
+//! A client is checked with a Metadata request every five seconds, and every second while it is not healthy. If several
+//! states apply, the last one in this table wins.
+//!
+//! | State | Entered when | Left when | Replaced |
+//! |---|---|---|---|
+//! | healthy | it is created, or a check succeeds | another state is entered | never |
+//! | failing | a check finds no broker | a check succeeds, or only times out | after failing for `PATIENCE` while the cluster is reachable |
+//! | moved | a broker has another address than at first | never | once the cluster is reachable |
+//! | foreign | it has, or may have, reached another cluster | never | once the cluster is reachable |
+//!
+//! A foreign client must not send, and its results do not count. Every replacement is delayed by up to a second of
+//! jitter.
+//!
+//! Separately, each partition is *unconfirmed* until its leader has reported its cluster id, or has not answered in
+//! time. Any new connection makes all partitions unconfirmed again.
+//!
 //! Invariant: a client is replaced only after the [`ClusterWatch`] has reached the cluster, so an outage creates no clients.
 
 use crate::cluster_watch::{ClusterWatch, id_at, lock};

@@ -1,5 +1,21 @@
 //! A consumer's topic incarnation and checkpoints.
 //!
+//! An *incarnation* is a cluster id and a topic id; offsets are meaningful only within one. Each member *attaches*
+//! before it reads, which compares the incarnation that it observes with the stored one:
+//!
+//! | State | Observed | Transition | Outcome |
+//! |---|---|---|---|
+//! | new | any | stores the ids: attached | `Ready` |
+//! | attached | the same ids | none | `Ready` |
+//! | attached | a new topic id | replaces the incarnation (`topic_recreated`) | `Ready` |
+//! | attached | a topic id that was replaced earlier | none; the member retries | `StaleMetadata` |
+//! | attached or stopped | another cluster id | sets `found_cluster_id`: stopped | `ClusterChanged` |
+//! | stopped | the stored cluster id | clears `found_cluster_id`: attached | `Ready` |
+//! | accepted | the accepted cluster id | replaces the incarnation (`cluster_changed`): attached | `Ready` |
+//!
+//! An operator's `subscriptions reset` moves a stopped subscription to accepted. Replacing the incarnation discards the
+//! checkpoints, cancels the replays that were counted in the old one, and moves stored records to negative offsets.
+//!
 //! Invariant: members attach under the subscription's row lock, so a change is applied and audited once.
 
 use super::handle::PostgresInbox;

@@ -1,5 +1,15 @@
 //! Applies a changed plan to an adopted table, and repairs its trigger after DDL.
 //!
+//! An update applies to an `ACTIVE` adoption, which stays active. It takes two transactions:
+//!
+//! | From | Transaction | To |
+//! |---|---|---|
+//! | old trigger, old mapping | 1. Validates the change and notes any missed rows. Reinstalls the trigger if it is missing or disabled, or if the key column or the view has changed. | new trigger, old mapping |
+//! | new trigger, old mapping | 2. Returns `QUARANTINED` and `BLOCKED` rows to `WAITING`, stores the mapping, renames columns in queued rows and writes the audit entry. | new trigger, new mapping |
+//!
+//! If the first transaction cannot lock the table in time, it rolls back and the update returns `Lock::Busy`. After a
+//! failure between the two, repeating the update completes it. Each of the [`Repairs`] is a single transaction.
+//!
 //! Invariant: the trigger changes before the mapping, in a transaction of its own, so the table is not locked while
 //! queued rows are rewritten. Rows in between stay queued, because the old mapping rejects them.
 

@@ -300,11 +300,11 @@ cards:
     explicitNonGuarantees:
       - "exactly-once effects outside the inbox transaction: an HTTP callback can be repeated"
     requiredScenarios:
-      - "shared-contract/clients/consumer/tests/it/applying.rs::effects_come_once_in_order_and_before_their_offset"
-      - "shared-contract/clients/consumer/tests/it/trouble.rs::a_poisoned_key_is_held_until_an_operator_acts"
-      - "app-bootstrap/tests/it/inbox/subscriptions.rs::a_service_is_handed_every_event_and_a_refused_one_is_held"
-      - "shared-contract/clients/consumer/tests/it/trouble.rs::every_kind_of_poison_has_its_class"
-      - "shared-contract/clients/consumer/tests/it/replaying.rs::effects_are_made_anew_when_somebody_else_approves"
+      - "shared-contract/clients/consumer/tests/it/applying.rs::applies_once_in_order_before_committing_offsets"
+      - "shared-contract/clients/consumer/tests/it/poison.rs::holds_a_poisoned_key_until_an_operator_acts"
+      - "app-bootstrap/tests/it/inbox/subscriptions.rs::delivers_every_event_and_holds_a_rejected_one"
+      - "shared-contract/clients/consumer/tests/it/poison.rs::classifies_each_kind_of_poison_record"
+      - "shared-contract/clients/consumer/tests/it/replaying.rs::reprocessing_needs_a_second_approver"
       - "app-bootstrap/tests/faults/chaos.rs::every_event_is_accounted_for_whatever_fails"
     runbookIds: ["CONSUMER_WAITS", "RECORDS_HELD"]
     owner: "application-core"
@@ -323,11 +323,11 @@ cards:
     explicitNonGuarantees:
       - "recovery of records that the topic's retention has deleted"
     requiredScenarios:
-      - "shared-contract/clients/consumer/tests/it/applying.rs::effects_come_once_in_order_and_before_their_offset"
+      - "shared-contract/clients/consumer/tests/it/applying.rs::applies_once_in_order_before_committing_offsets"
       - "shared-contract/clients/consumer/tests/it/membership.rs::a_cooperative_rebalance_loses_and_reorders_nothing"
       - "shared-contract/clients/consumer/tests/it/membership.rs::an_eager_rebalance_loses_and_reorders_nothing"
-      - "shared-contract/clients/consumer/tests/it/trouble.rs::lost_offsets_are_an_incident"
-      - "shared-contract/clients/consumer/tests/it/applying.rs::a_store_that_is_away_is_waited_for"
+      - "shared-contract/clients/consumer/tests/it/poison.rs::deleted_offsets_stall_the_partition_and_raise_an_incident"
+      - "shared-contract/clients/consumer/tests/it/applying.rs::waits_for_an_unavailable_database"
       - "shared-contract/clients/consumer/tests/it/applying.rs::a_blocked_handler_holds_its_offset_but_not_a_rebalance"
       - "app-bootstrap/tests/production/principals.rs::relay_consumer_and_dead_letters_use_separate_principals"
     runbookIds: ["CONSUMER_WAITS", "THROTTLED"]
@@ -345,8 +345,8 @@ cards:
     explicitNonGuarantees:
       - "deduplication after the inbox's retention period"
     requiredScenarios:
-      - "shared-contract/clients/consumer/tests/it/applying.rs::a_repetition_has_no_effect"
-      - "shared-contract/clients/consumer/tests/it/applying.rs::a_store_that_is_away_is_waited_for"
+      - "shared-contract/clients/consumer/tests/it/applying.rs::duplicates_have_no_effect"
+      - "shared-contract/clients/consumer/tests/it/applying.rs::waits_for_an_unavailable_database"
       - "adapters/outbound/persistence-postgres/tests/it/inbox.rs::whoever_ignores_an_error_commits_nothing"
     evidenceTasks: ["cargo xtask test", "cargo xtask evidence", "cargo xtask matrix"]
     runbookIds: ["INBOX_KEEPS_ALL", "STORE_AWAY"]
@@ -366,9 +366,9 @@ cards:
       - "order for a key after one of its records is dead-lettered"
       - "that a dead-lettered event is ever applied"
     requiredScenarios:
-      - "shared-contract/clients/consumer/tests/it/trouble.rs::a_dead_letter_has_one_identity"
-      - "shared-contract/clients/consumer/tests/it/trouble.rs::without_its_dead_letter_topic_a_record_is_held"
-      - "shared-contract/clients/consumer/tests/it/replaying.rs::dead_letters_are_taken_up"
+      - "shared-contract/clients/consumer/tests/it/poison.rs::dead_letter_id_is_stable"
+      - "shared-contract/clients/consumer/tests/it/poison.rs::holds_a_record_if_the_dead_letter_topic_is_missing"
+      - "shared-contract/clients/consumer/tests/it/replaying.rs::replays_dead_letters"
       - "application-core/conformance/tests/it/consume.rs::a_dead_letter_is_passed_only_when_it_is_acknowledged"
     runbookIds: ["DEAD_LETTER", "RECORDS_HELD"]
     owner: "inbound-messaging-kafka"

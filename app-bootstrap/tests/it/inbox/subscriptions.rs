@@ -1,4 +1,4 @@
-//! A service in any language that is handed events.
+//! Webhook subscriptions.
 
 mod brokers;
 mod certificates;
@@ -14,7 +14,8 @@ use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Reads one request and answers it: 503 to the first of all, 422 for the aggregate `order-2`. Notes whom it accepted.
+/// Answers one request: 503 if `busy`, 422 for the aggregate `order-2`, and otherwise success. Records the accepted
+/// events.
 async fn answer(mut stream: TcpStream, accepted: Arc<Mutex<Vec<String>>>, busy: bool) {
     let (mut request, mut part) = (Vec::new(), [0; 4096]);
     while !request.ends_with(b"}}") {
@@ -38,12 +39,12 @@ async fn answer(mut stream: TcpStream, accepted: Arc<Mutex<Vec<String>>>, busy: 
         }
     };
     let answer = format!("HTTP/1.1 {status} Any\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
-    // Whoever was killed does not listen.
+    // The sender may have been killed.
     let _ = stream.write_all(answer.as_bytes()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_is_handed_every_event_and_a_refused_one_is_held() {
+async fn delivers_every_event_and_holds_a_rejected_one() {
     let scene = Scene::ready().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let subscription = format!(
@@ -96,10 +97,10 @@ async fn a_service_is_handed_every_event_and_a_refused_one_is_held() {
 
     let listed = scene.run(&["inbox", "list"]);
     let (record, _) = listed.split_once(' ').unwrap();
-    let told = scene.run(&["inbox", "show", record]);
+    let printed_status = scene.run(&["inbox", "show", record]);
     assert!(
-        told.contains(&format!("countersign inbox retry {record}")),
-        "{told}"
+        printed_status.contains(&format!("countersign inbox retry {record}")),
+        "{printed_status}"
     );
     let why = ["--reference", "INC-1", "--reason", "nobody needs it"];
     let skip = [&["inbox", "skip", record][..], &why].concat();
@@ -113,5 +114,5 @@ async fn a_service_is_handed_every_event_and_a_refused_one_is_held() {
     assert_eq!(serving.stop().await, Some(0));
     let mut accepted = accepted.lock().unwrap().clone();
     accepted.dedup();
-    assert_eq!(accepted.len(), 4, "each once, while nobody is killed");
+    assert_eq!(accepted.len(), 4, "no duplicates without a crash");
 }

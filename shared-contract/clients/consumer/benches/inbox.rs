@@ -1,27 +1,24 @@
-//! How fast events are applied, beside a bare consumer that runs the same statements in transactions of the same
-//! size, commits the same offsets, and has no inbox. With `--peers` also beside Watermill, the usual library of services in
-//! Go, with a table of its own for what was done; that needs Go.
+//! Measures how fast events are applied. The baseline is a bare consumer without an inbox, which runs the same
+//! statements in transactions of the same size and commits the same offsets. `--peers` adds Watermill, a common Go
+//! library, with its own deduplication table; this needs Go.
 //!
-//! Invariant: both read the same topic on the same services in one run, and no figure decides whether it passes.
+//! All read the same topic on the same servers in one run. No figure can fail the benchmark.
 #![forbid(unsafe_code)]
 #![expect(
     clippy::unwrap_used,
     reason = "a benchmark that cannot go on ends here"
 )]
-#![expect(
-    clippy::disallowed_methods,
-    reason = "there is a pause between two looks"
-)]
+#![expect(clippy::disallowed_methods, reason = "polling needs a sleep")]
 
 #[expect(dead_code, reason = "the tests use more of it")]
-#[path = "../tests/it/scene.rs"]
-mod scene;
+#[path = "../tests/it/fixture.rs"]
+mod fixture;
 
+use fixture::{ConsumerFixture, LIMIT, PARTITIONS, environment};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::message::Message as _;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
-use scene::{LIMIT, PARTITIONS, Scene, environment};
 use serde_json::Value;
 use sqlx::Executor as _;
 use std::path::Path;
@@ -38,30 +35,30 @@ async fn main() {
     let asked = |word: &str| std::env::args().any(|argument| argument == word);
     let quick = asked("--quick");
     let events = if quick { 2_000 } else { 100_000 };
-    let scene = Scene::new().await;
+    let fixture = ConsumerFixture::new().await;
     for sequence in 1..=events / AGGREGATES {
         for aggregate in 0..AGGREGATES {
-            scene.order(&format!("a{aggregate}"), sequence);
+            fixture.order(&format!("a{aggregate}"), sequence);
         }
-        scene.flush();
+        fixture.flush();
     }
     let mut figures = serde_json::Map::new();
     let mut best = [0.0_f64; 4];
     let names = ["bare", "inbox", "one by one", "watermill"];
     let measured = if asked("--peers") { 4 } else { 2 };
-    // Each twice, in turns: the first one warms the machine up.
+    // Two alternating rounds. The first is a warm-up.
     for round in 0..2 {
         for (place, name) in names.into_iter().enumerate().take(measured) {
-            scene
+            fixture
                 .pool
                 .execute("TRUNCATE effect; TRUNCATE countersign.inbox_consumption")
                 .await
                 .unwrap();
             let rate = match place {
-                0 => bare(&scene, events).await,
-                1 => inbox(&scene, events, round, WINDOW).await,
-                2 => inbox(&scene, events, round, 1).await,
-                _ => watermill(&scene, events).await,
+                0 => bare(&fixture, events).await,
+                1 => inbox(&fixture, events, round, WINDOW).await,
+                2 => inbox(&fixture, events, round, 1).await,
+                _ => watermill(&fixture, events).await,
             };
             println!("{name:<10} {rate:>10.0} events/s");
             best[place] = best[place].max(rate);
@@ -91,7 +88,7 @@ async fn main() {
     std::fs::write(folder.join("inbox.json"), text).unwrap();
 }
 
-/// From the first effect to the last, so that joining a group counts for nobody.
+/// Measures from the first effect to the last, which excludes joining the group.
 async fn rate(events: u32, done: impl Fn() -> u64) -> f64 {
     let until = Instant::now() + LIMIT * 4;
     let mut first = None;
@@ -110,25 +107,25 @@ async fn rate(events: u32, done: impl Fn() -> u64) -> f64 {
     }
 }
 
-async fn inbox(scene: &Scene, events: u32, round: u32, window: usize) -> f64 {
-    let mut configuration = scene.configuration();
-    configuration.group = Some(format!("{}-{round}-{window}", scene.topic));
+async fn inbox(fixture: &ConsumerFixture, events: u32, round: u32, window: usize) -> f64 {
+    let mut configuration = fixture.configuration();
+    configuration.group = Some(format!("{}-{round}-{window}", fixture.topic));
     configuration.window_records = window;
-    let consumer = scene.consume(configuration);
-    let standing = Arc::clone(&consumer.standing);
-    let rate = rate(events, || standing.progress().applied).await;
+    let consumer = fixture.consume(configuration);
+    let status = Arc::clone(&consumer.status);
+    let rate = rate(events, || status.progress().applied).await;
     consumer.stop().await;
     rate
 }
 
-/// The same work in Go, a transaction an event, as Watermill hands them over.
-async fn watermill(scene: &Scene, events: u32) -> f64 {
+/// The same work in Go, with one transaction per event, as Watermill delivers them.
+async fn watermill(fixture: &ConsumerFixture, events: u32) -> f64 {
     let database = environment("COUNTERSIGN_TEST_POSTGRES_URL");
     let (server, _) = database.rsplit_once('/').unwrap();
     let mut command = Command::new("go");
     command
-        .args(["run", ".", &scene.brokers, &scene.topic])
-        .arg(format!("{server}/{}", scene.topic))
+        .args(["run", ".", &fixture.brokers, &fixture.topic])
+        .arg(format!("{server}/{}", fixture.topic))
         .arg(events.to_string())
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("benches/watermill"))
         .stderr(Stdio::inherit());
@@ -139,22 +136,26 @@ async fn watermill(scene: &Scene, events: u32) -> f64 {
     rate.trim().parse().unwrap()
 }
 
-async fn bare(scene: &Scene, events: u32) -> f64 {
+async fn bare(fixture: &ConsumerFixture, events: u32) -> f64 {
     let done = Arc::new(AtomicU64::new(0));
     let tasks: Vec<_> = (0..PARTITIONS)
         .map(|partition| {
             let mut config = ClientConfig::new();
             let consumer: BaseConsumer = config
-                .set("bootstrap.servers", &scene.brokers)
-                .set("group.id", format!("{}-bare", scene.topic))
+                .set("bootstrap.servers", &fixture.brokers)
+                .set("group.id", format!("{}-bare", fixture.topic))
                 .set("enable.auto.commit", "false")
                 .create()
                 .unwrap();
             let mut one = TopicPartitionList::new();
-            one.add_partition_offset(&scene.topic, partition, Offset::Beginning)
+            one.add_partition_offset(&fixture.topic, partition, Offset::Beginning)
                 .unwrap();
             consumer.assign(&one).unwrap();
-            let (pool, topic, done) = (scene.pool.clone(), scene.topic.clone(), Arc::clone(&done));
+            let (pool, topic, done) = (
+                fixture.pool.clone(),
+                fixture.topic.clone(),
+                Arc::clone(&done),
+            );
             tokio::spawn(async move {
                 loop {
                     let (mut window, mut next) = (Vec::new(), 0);
@@ -173,14 +174,14 @@ async fn bare(scene: &Scene, events: u32) -> f64 {
                     }
                     let mut tx = pool.begin().await.unwrap();
                     for event in &window {
-                        let note =
+                        let insert =
                             "INSERT INTO effect (event_id, aggregate, sequence) SELECT $1, $2, $3
                  WHERE NOT EXISTS (SELECT FROM bad WHERE event_id = $1)";
-                        let note = sqlx::query(note)
+                        let insert = sqlx::query(insert)
                             .bind(event["eventId"].as_str())
                             .bind(event["aggregate"]["id"].as_str())
                             .bind(event["aggregate"]["sequence"].as_i64());
-                        note.execute(&mut *tx).await.unwrap();
+                        insert.execute(&mut *tx).await.unwrap();
                     }
                     tx.commit().await.unwrap();
                     let mut offsets = TopicPartitionList::new();

@@ -1,4 +1,4 @@
-//! The handlers of one consumer, in the one shape that the inbox calls.
+//! A consumer's handlers, adapted to the signature that the inbox calls.
 
 use crate::{Error, Received, Transaction};
 use application_core::SendHandler;
@@ -45,7 +45,7 @@ impl Handlers {
                 );
                 Box::pin(span.in_scope(|| (handler.call)(tx, event)).instrument(span))
             }
-            // The subscription has let it through, so there is one.
+            // Unreachable in practice, because the subscription accepts only events that have a handler.
             None => Box::pin(async {
                 Err("no handler is registered for the event's contract version".into())
             }),
@@ -67,7 +67,7 @@ impl Registered {
         R: Future<Output = Result<Transaction, Error>> + Send + 'static,
     {
         let call: Handler<Transaction> = Arc::new(move |tx, event| {
-            // The serializer's own words may quote a value.
+            // serde's error message may quote a payload value.
             let payload = serde_json::from_str(event.payload()).map_err(|error| {
                 let column = error.column();
                 format!(

@@ -102,7 +102,7 @@ pub type Transaction = sqlx::Transaction<'static, Postgres>;
 /// dependency is unavailable.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// Connections to the database: as many partitions are worked on at once.
+/// The default number of database connections, which limits the partitions processed at once.
 const CONNECTIONS: u32 = 8;
 const HANDLER_TIMEOUTS: RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_hours(24);

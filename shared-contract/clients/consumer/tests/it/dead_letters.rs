@@ -1,6 +1,6 @@
 //! The headers of a dead letter, and a dead-letter topic that rejects it.
 
-use crate::scene::{LIMIT, Scene, document, eventually};
+use crate::fixture::{ConsumerFixture, LIMIT, document, eventually};
 use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -14,11 +14,11 @@ const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forwards_the_trace_context_but_no_unknown_header() {
-    let scene = Scene::new().await;
-    let dead_letters = format!("{}.dead", scene.topic);
-    scene.create_topic(&dead_letters, 1).await;
+    let fixture = ConsumerFixture::new().await;
+    let dead_letters = format!("{}.dead", fixture.topic);
+    fixture.create_topic(&dead_letters, 1).await;
     let mut client = ClientConfig::new();
-    client.set("bootstrap.servers", &scene.brokers);
+    client.set("bootstrap.servers", &fixture.brokers);
     let headers = [(header::TRACEPARENT, TRACEPARENT), ("x-unknown", "1")];
     let headers = headers
         .iter()
@@ -27,20 +27,20 @@ async fn forwards_the_trace_context_but_no_unknown_header() {
             all.insert(Header { key, value })
         });
     let envelope = document("a", 1, 2, r#"{"total":1}"#);
-    let record = FutureRecord::to(&scene.topic).key("a").payload(&envelope);
+    let record = FutureRecord::to(&fixture.topic).key("a").payload(&envelope);
     let producer: FutureProducer = client.create().unwrap();
     producer.send(record.headers(headers), LIMIT).await.unwrap();
 
-    let mut configuration = scene.configuration();
+    let mut configuration = fixture.configuration();
     configuration.dead_letter_topic = Some(dead_letters.clone());
     let received = Arc::new(OnceLock::new());
     let traceparent = Arc::clone(&received);
-    let consumer = scene.consume_with(configuration, move |_, order| {
+    let consumer = fixture.consume_with(configuration, move |_, order| {
         traceparent.get_or_init(|| order.event.record.headers.traceparent.clone());
         async { Err("rejected".into()) }
     });
     eventually("a dead letter", async || {
-        (consumer.standing.progress().dead_letters == 1).then_some(())
+        (consumer.status.progress().dead_letters == 1).then_some(())
     })
     .await;
     consumer.stop().await;
@@ -63,22 +63,22 @@ async fn forwards_the_trace_context_but_no_unknown_header() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holds_a_record_that_the_dead_letter_topic_rejects() {
-    let scene = Scene::new().await;
-    let dead_letters = format!("{}.dead", scene.topic);
+    let fixture = ConsumerFixture::new().await;
+    let dead_letters = format!("{}.dead", fixture.topic);
     let topic =
         NewTopic::new(&dead_letters, 1, TopicReplication::Fixed(1)).set("max.message.bytes", "100");
-    let admin = scene.admin();
+    let admin = fixture.admin();
     let created = admin.create_topics([&topic], &AdminOptions::new()).await;
     assert_eq!(created.unwrap(), [Ok(dead_letters.clone())]);
-    scene.send("a", b"malformed");
-    scene.flush();
+    fixture.send("a", b"malformed");
+    fixture.flush();
 
-    let mut configuration = scene.configuration();
+    let mut configuration = fixture.configuration();
     configuration.dead_letter_topic = Some(dead_letters);
-    let consumer = scene.consume(configuration);
-    consumer.says("Message size too large").await;
-    scene.held(1).await;
-    scene.caught_up().await;
-    assert_eq!(consumer.standing.progress().dead_letters, 0);
+    let consumer = fixture.consume(configuration);
+    consumer.reports("Message size too large").await;
+    fixture.held(1).await;
+    fixture.caught_up().await;
+    assert_eq!(consumer.status.progress().dead_letters, 0);
     consumer.stop().await;
 }

@@ -1,6 +1,6 @@
-//! What an operator learns from a handler's error.
+//! The cause that an operator sees for each kind of handler error.
 
-use crate::scene::{OrderPlaced, Scene};
+use crate::fixture::{ConsumerFixture, OrderPlaced};
 use anyhow::Context as _;
 use countersign_consumer::{Consumer, Later, Policy, Received, Transaction};
 use sqlx::{Executor as _, Row as _};
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// Each key, and words of the cause with which its event is held.
+/// Each key, and text that its hold's reason must contain.
 const CAUSES: [(&str, &str); 6] = [
     ("value", "SQLSTATE 22P02"),
     ("context", "SQLSTATE 22P02"),
@@ -45,18 +45,18 @@ async fn each_error_has_its_own_cause_with_and_without_anyhow() {
     let groups = [(&CAUSES[..3], "later"), (&CAUSES[3..], "wrapped")];
     let cases = groups.map(|group| [(group, true), (group, false)]);
     for ((causes, postponed), through_anyhow) in cases.concat() {
-        let scene = Scene::new().await;
+        let fixture = ConsumerFixture::new().await;
         let trigger = "CREATE FUNCTION reject() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'rejected'; END $$;
             CREATE CONSTRAINT TRIGGER reject AFTER INSERT ON bad INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION reject()";
-        scene.pool.execute(trigger).await.unwrap();
+        fixture.pool.execute(trigger).await.unwrap();
         for key in causes.iter().map(|(key, _)| *key).chain([postponed]) {
-            scene.order(key, 1);
+            fixture.order(key, 1);
         }
-        scene.flush();
+        fixture.flush();
         let calls = Arc::new(AtomicU32::new(0));
         let mut policy = Policy::default();
         policy.retry_schedule = vec![Duration::from_millis(10)];
-        let consumer = Consumer::with_pool("notes", &scene.pool)
+        let consumer = Consumer::with_pool("notes", &fixture.pool)
             .handle(async move |tx, order: Received<OrderPlaced>| {
                 let key = order.event.aggregate.id().as_str();
                 let failed = fail(tx, key, &calls).await;
@@ -66,17 +66,17 @@ async fn each_error_has_its_own_cause_with_and_without_anyhow() {
                 })
             })
             .by_key(policy)
-            .subscribe(scene.configuration())
+            .subscribe(fixture.configuration())
             .unwrap();
         let finished = async {
-            scene.held(causes.len()).await;
+            fixture.held(causes.len()).await;
             let count = "SELECT count(*) FROM countersign.inbox_consumption";
-            crate::scene::eventually("every event is applied or held", async || {
+            crate::fixture::eventually("every event is applied or held", async || {
                 let applied: i64 = sqlx::query_scalar(count)
-                    .fetch_one(&scene.pool)
+                    .fetch_one(&fixture.pool)
                     .await
                     .unwrap();
-                let held = i64::try_from(scene.holds().await.len()).unwrap();
+                let held = i64::try_from(fixture.holds().await.len()).unwrap();
                 (applied + held == 4).then_some(())
             })
             .await;
@@ -84,13 +84,13 @@ async fn each_error_has_its_own_cause_with_and_without_anyhow() {
         consumer.run(finished).await.unwrap();
 
         let reasons = Vec::from_iter(
-            scene
+            fixture
                 .holds()
                 .await
                 .into_iter()
                 .map(|hold| hold.trouble.reason),
         );
-        assert_eq!(scene.count().await, 1, "{reasons:#?}");
+        assert_eq!(fixture.count().await, 1, "{reasons:#?}");
         for (key, cause) in causes {
             assert!(
                 reasons.iter().any(|reason| reason.contains(cause)),

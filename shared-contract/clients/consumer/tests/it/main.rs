@@ -1,29 +1,26 @@
-//! The consumer on a real Kafka and a real PostgreSQL.
+//! The consumer against real Kafka and PostgreSQL servers.
 //!
-//! Invariant: a service that is not there fails the case, never skips it. Every case has a database, a topic and
-//! groups of its own, and judges by what is committed in them.
+//! A missing server fails a test instead of skipping it. Each test has its own database, topic and groups, and asserts
+//! on their committed state.
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-#![expect(
-    clippy::disallowed_methods,
-    reason = "there is a pause between two looks at a condition"
-)]
+#![expect(clippy::disallowed_methods, reason = "polling needs a sleep")]
 
 mod applying;
 mod by_key;
 mod dead_letters;
 mod errors;
+mod fixture;
 mod membership;
 mod misbehaviour;
 mod moves;
 mod panics;
+mod poison;
 mod pools;
 mod replaying;
 mod restores;
-mod scene;
 mod security;
 mod shutdown;
 mod testing;
-mod trouble;
 
 use testkit::kafka::{brokers, kafka_process};
 use testkit::log;

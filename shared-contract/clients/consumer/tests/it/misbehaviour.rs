@@ -1,7 +1,7 @@
 //! Every misbehaviour in every kind of handler. The oracle is the effects table against the committed offsets.
 
+use crate::fixture::{ConsumerFixture, document, environment, eventually};
 use crate::log;
-use crate::scene::{Scene, document, environment, eventually};
 use countersign_consumer::{Consumer, Policy, Received, Transaction};
 use serde_json::Value;
 use sqlx::{Executor as _, PgPool};
@@ -13,7 +13,7 @@ use testkit::misbehaviour::{Error, Misbehaviour};
 const BATCH: [&str; 7] = ["a", "b", "c", "x", "d", "e", "f"];
 
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct HandlerMode {
     borrows: bool,
     by_key: bool,
 }
@@ -21,18 +21,20 @@ struct Place {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_event_is_applied_once_or_held_with_its_cause() {
     log::capture();
-    let places = [(false, false), (false, true), (true, false), (true, true)];
-    let [a, b, c, d] = places.map(|(borrows, by_key)| check(Place { borrows, by_key }));
+    let modes = [(false, false), (false, true), (true, false), (true, true)];
+    let [a, b, c, d] = modes.map(|(borrows, by_key)| check(HandlerMode { borrows, by_key }));
     let wrong = <[_; 4]>::from(tokio::join!(a, b, c, d)).concat();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert!(log::count("a handler commits its own transaction") > 0);
 }
 
-async fn check(place: Place) -> Vec<String> {
+async fn check(mode: HandlerMode) -> Vec<String> {
     let brokers = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
-    let scene = Scene::with_partitions(brokers, Misbehaviour::ALL.len().try_into().unwrap()).await;
+    let fixture =
+        ConsumerFixture::with_partitions(brokers, Misbehaviour::ALL.len().try_into().unwrap())
+            .await;
     let repeatable = "ALTER TABLE effect DROP CONSTRAINT effect_event_id_key";
-    scene.pool.execute(repeatable).await.unwrap();
+    fixture.pool.execute(repeatable).await.unwrap();
     for (partition, misbehaviour) in (0..).zip(Misbehaviour::ALL) {
         for letter in BATCH {
             let (key, contract) = (
@@ -40,21 +42,21 @@ async fn check(place: Place) -> Vec<String> {
                 format!("test.{}", misbehaviour.name()),
             );
             let event = document(&key, 1, 1, "{}").replace("shop.order.placed", &contract);
-            scene.send_to(Some(partition), &key, event.as_bytes());
+            fixture.send_to(Some(partition), &key, event.as_bytes());
         }
     }
-    scene.flush();
+    fixture.flush();
 
-    let pool = PgPool::connect_lazy_with((*scene.pool.connect_options()).clone());
-    let mut consumer = match place.borrows {
-        true => Consumer::with_pool("notes", &scene.pool)
+    let pool = PgPool::connect_lazy_with((*fixture.pool.connect_options()).clone());
+    let mut consumer = match mode.borrows {
+        true => Consumer::with_pool("notes", &fixture.pool)
             .handle_any(async move |tx, event| handle(tx, event, &pool).await),
-        false => Consumer::new("notes", &scene.pool).on_any(move |mut tx, event| {
+        false => Consumer::new("notes", &fixture.pool).on_any(move |mut tx, event| {
             let pool = pool.clone();
             async move { handle(&mut tx, event, &pool).await.map(|()| tx) }
         }),
     };
-    if place.by_key {
+    if mode.by_key {
         let mut policy = Policy::default();
         policy.retry_schedule = vec![Duration::from_millis(10)];
         consumer = consumer.by_key(policy);
@@ -62,20 +64,20 @@ async fn check(place: Place) -> Vec<String> {
     let consumer = consumer
         .connections(4)
         .handler_timeout(Duration::from_secs(3));
-    let consumer = consumer.subscribe(scene.configuration()).unwrap();
+    let consumer = consumer.subscribe(fixture.configuration()).unwrap();
     let settled = async {
-        scene.caught_up().await;
+        fixture.caught_up().await;
         let retrying = "SELECT FROM countersign.inbox_hold WHERE trouble IS NULL";
         eventually("no retry is pending", async || {
-            let retrying = scene.pool.fetch_optional(retrying).await.unwrap();
+            let retrying = fixture.pool.fetch_optional(retrying).await.unwrap();
             retrying.is_none().then_some(())
         })
         .await;
     };
     consumer.run(settled).await.unwrap();
 
-    let effects = scene.effects().await;
-    let holds = scene.holds().await.into_iter();
+    let effects = fixture.effects().await;
+    let holds = fixture.holds().await.into_iter();
     let holds: BTreeMap<_, _> = holds
         .map(|hold| (hold.record.to_string(), hold.trouble.reason))
         .collect();
@@ -84,20 +86,20 @@ async fn check(place: Place) -> Vec<String> {
         for (offset, letter) in BATCH.into_iter().enumerate() {
             let id = format!("{}-1", key(misbehaviour, letter));
             let applied = effects.iter().filter(|effect| **effect == id).count();
-            let held = holds.get(&format!("notes:{}:{partition}:{offset}", scene.topic));
-            let expected = misbehaves(misbehaviour, letter).then(|| cause(misbehaviour, place));
+            let held = holds.get(&format!("notes:{}:{partition}:{offset}", fixture.topic));
+            let expected = misbehaves(misbehaviour, letter).then(|| cause(misbehaviour, mode));
             let is_right = match (held, expected.flatten()) {
                 (None, None) => applied == 1,
                 (None, Some(_)) => false,
                 (Some(held), Some(cause)) => applied <= 1 && held.contains(cause),
                 // Nothing shows which handler of a batch sent the ROLLBACK.
                 (Some(held), None) => {
-                    let is_suspect = misbehaviour == Misbehaviour::SendsRollback && !place.by_key;
+                    let is_suspect = misbehaviour == Misbehaviour::SendsRollback && !mode.by_key;
                     applied <= 1 && is_suspect && held.contains("may have committed")
                 }
             };
             if !is_right {
-                wrong.push(format!("{place:?} {id}: {applied} effects, held: {held:?}"));
+                wrong.push(format!("{mode:?} {id}: {applied} effects, held: {held:?}"));
             }
         }
     }
@@ -108,19 +110,19 @@ fn key(misbehaviour: Misbehaviour, letter: &str) -> String {
     format!("{}-{letter}", misbehaviour.name())
 }
 
-/// A blind commit is the worst if every call makes one.
+/// A blind commit does the most damage if every call makes one.
 fn misbehaves(misbehaviour: Misbehaviour, letter: &str) -> bool {
     letter == "x" || misbehaviour == Misbehaviour::CommitsBlindly
 }
 
-/// Words of the cause with which the event is held, unless it is applied.
-fn cause(misbehaviour: Misbehaviour, place: Place) -> Option<&'static str> {
+/// Text that the hold's reason must contain, or `None` if the event must be applied.
+fn cause(misbehaviour: Misbehaviour, mode: HandlerMode) -> Option<&'static str> {
     match misbehaviour {
         Misbehaviour::Nothing | Misbehaviour::UsesSavepoint | Misbehaviour::BlocksThread => None,
         Misbehaviour::SwallowsError => Some("ignored a failed statement"),
         Misbehaviour::Panics => Some("panicked"),
         Misbehaviour::Hangs => Some("timed out after 3s"),
-        _ if misbehaviour.commits() && !place.borrows => None,
+        _ if misbehaviour.commits() && !mode.borrows => None,
         _ => Some("may have committed"),
     }
 }

@@ -1,52 +1,52 @@
 //! A consumer whose events move to another topic.
 
-use crate::scene::{Scene, note};
+use crate::fixture::{ConsumerFixture, record_effect};
 use countersign_consumer::Consumer;
 use domain_core::inbox::Resume;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_members_finish_a_declared_previous_topic_and_take_its_held_records_along() {
-    let mut scene = Scene::new().await;
-    let send = |scene: &Scene, sequence| {
-        (0..8).for_each(|number| scene.order(&format!("a{number}"), sequence));
-        scene.flush();
+    let mut fixture = ConsumerFixture::new().await;
+    let send = |fixture: &ConsumerFixture, sequence| {
+        (0..8).for_each(|number| fixture.order(&format!("a{number}"), sequence));
+        fixture.flush();
     };
-    scene.mark_bad("a0-1").await;
-    send(&scene, 1);
-    let consumer = scene.consume(scene.configuration());
-    scene.applied(7).await;
-    scene.held(1).await;
+    fixture.mark_bad("a0-1").await;
+    send(&fixture, 1);
+    let consumer = fixture.consume(fixture.configuration());
+    fixture.applied(7).await;
+    fixture.held(1).await;
     consumer.stop().await;
-    send(&scene, 2);
+    send(&fixture, 2);
 
-    let (old, mut configuration) = (scene.topic.clone(), scene.configuration());
-    scene.topic = format!("{old}.new");
-    configuration.topic.clone_from(&scene.topic);
-    scene.create_topic(&scene.topic, 2).await;
-    send(&scene, 3);
+    let (old, mut configuration) = (fixture.topic.clone(), fixture.configuration());
+    fixture.topic = format!("{old}.new");
+    configuration.topic.clone_from(&fixture.topic);
+    fixture.create_topic(&fixture.topic, 2).await;
+    send(&fixture, 3);
     let [first, second] = [(); 2].map(|()| {
-        let consumer = Consumer::new("notes", &scene.pool).on(note);
+        let consumer = Consumer::new("notes", &fixture.pool).on(record_effect);
         consumer
             .subscribe(configuration.clone())
             .unwrap()
             .moved_from(&old)
     });
     let checks = async {
-        scene.applied(21).await;
-        let holds = scene.held(1).await;
-        assert_eq!(holds[0].record.topic, scene.topic);
-        scene.mend().await;
-        scene.resume(&holds[0], Resume::Retry).await;
-        scene.applied(24).await;
+        fixture.applied(21).await;
+        let holds = fixture.held(1).await;
+        assert_eq!(holds[0].record.topic, fixture.topic);
+        fixture.clear_bad().await;
+        fixture.resume(&holds[0], Resume::Retry).await;
+        fixture.applied(24).await;
     };
     tokio::select! {
         ended = first.run(checks) => ended.unwrap(),
         ended = second.run(std::future::pending()) => panic!("{ended:?}"),
     }
-    scene.assert_order().await;
+    fixture.assert_order().await;
     let moves = sqlx::query_scalar(
         "SELECT count(*) FROM countersign.outbox_audit WHERE act = 'topic_moved'",
     );
-    let moves: i64 = moves.fetch_one(&scene.pool).await.unwrap();
+    let moves: i64 = moves.fetch_one(&fixture.pool).await.unwrap();
     assert_eq!(moves, 1);
 }

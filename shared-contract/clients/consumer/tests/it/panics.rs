@@ -1,6 +1,6 @@
 //! A panic outside the handler.
 
-use crate::scene::{LIMIT, Scene, note};
+use crate::fixture::{ConsumerFixture, LIMIT, record_effect};
 use application_core::inbox::consume::{Observation, Observer};
 use countersign_consumer::{Consumer, ConsumerError};
 use std::sync::Arc;
@@ -15,12 +15,12 @@ impl Observer for PanickingObserver {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn run_fails_when_a_partition_task_panics() {
-    let scene = Scene::new().await;
-    scene.order("a", 1);
-    scene.flush();
-    let consumer = Consumer::new("notes", &scene.pool)
-        .on(note)
-        .subscribe(scene.configuration())
+    let fixture = ConsumerFixture::new().await;
+    fixture.order("a", 1);
+    fixture.flush();
+    let consumer = Consumer::new("notes", &fixture.pool)
+        .on(record_effect)
+        .subscribe(fixture.configuration())
         .unwrap()
         .observed_by(Arc::new(PanickingObserver));
 

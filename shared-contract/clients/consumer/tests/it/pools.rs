@@ -1,14 +1,14 @@
 //! Handlers that rely on how the application's pool sets up its sessions.
 
+use crate::fixture::{ConsumerFixture, OrderPlaced, eventually, record_effect};
 use crate::log;
-use crate::scene::{OrderPlaced, Scene, eventually, note};
 use countersign_consumer::{Consumer, Received};
 use sqlx::postgres::{PgConnectOptions, PgPoolOptions};
 use sqlx::{AssertSqlSafe, Executor as _, PgPool};
 
 /// A user who owns both tables, and a pool whose sessions act as a role that row security applies to.
-async fn tenant_pool(scene: &Scene) -> PgPool {
-    let name = &scene.topic;
+async fn tenant_pool(fixture: &ConsumerFixture) -> PgPool {
+    let name = &fixture.topic;
     let setup = format!(
         r#"CREATE ROLE "{name}-tenant" IN ROLE countersign_consumer;
            CREATE ROLE "{name}" LOGIN PASSWORD 'first' IN ROLE "{name}-tenant";
@@ -19,7 +19,7 @@ async fn tenant_pool(scene: &Scene) -> PgPool {
            GRANT USAGE ON SCHEMA tenant TO "{name}-tenant";
            GRANT ALL ON tenant.seen, tenant.secret, effect, bad TO "{name}-tenant""#
     );
-    scene.pool.execute(AssertSqlSafe(setup)).await.unwrap();
+    fixture.pool.execute(AssertSqlSafe(setup)).await.unwrap();
     let session = format!(
         r#"SET ROLE "{name}-tenant"; SET search_path = tenant; SET default_transaction_isolation = serializable"#
     );
@@ -28,52 +28,52 @@ async fn tenant_pool(scene: &Scene) -> PgPool {
             let session = AssertSqlSafe(session.clone());
             Box::pin(async move { connection.execute(session).await.map(drop) })
         })
-        .connect_lazy_with(login(scene, "first"))
+        .connect_lazy_with(login(fixture, "first"))
 }
 
-fn login(scene: &Scene, password: &str) -> PgConnectOptions {
-    let options = (*scene.pool.connect_options()).clone();
-    options.username(&scene.topic).password(password)
+fn login(fixture: &ConsumerFixture, password: &str) -> PgConnectOptions {
+    let options = (*fixture.pool.connect_options()).clone();
+    options.username(&fixture.topic).password(password)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn handlers_run_in_the_pools_sessions_and_follow_its_password() {
-    let scene = Scene::new().await;
-    let (pool, name) = (tenant_pool(&scene).await, &scene.topic);
+    let fixture = ConsumerFixture::new().await;
+    let (pool, name) = (tenant_pool(&fixture).await, &fixture.topic);
     let consumer = Consumer::with_pool("notes", &pool)
         .handle(async |tx, _: Received<OrderPlaced>| {
             let record = "INSERT INTO seen SELECT current_user, current_setting('transaction_isolation'), count(*) FROM secret";
             tx.execute(record).await?;
             Ok(())
         })
-        .subscribe(scene.configuration())
+        .subscribe(fixture.configuration())
         .unwrap();
     let apply = async |sequence| {
-        scene.order("a", sequence);
-        scene.flush();
-        scene.caught_up().await;
+        fixture.order("a", sequence);
+        fixture.flush();
+        fixture.caught_up().await;
     };
     let rotate = async {
         apply(1).await;
         let rotate = format!(r#"ALTER ROLE "{name}" PASSWORD 'second'"#);
-        scene.pool.execute(AssertSqlSafe(rotate)).await.unwrap();
-        pool.set_connect_options(login(&scene, "second"));
+        fixture.pool.execute(AssertSqlSafe(rotate)).await.unwrap();
+        pool.set_connect_options(login(&fixture, "second"));
         let disconnect =
             "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = $1";
         sqlx::query(disconnect)
             .bind(name)
-            .execute(&scene.pool)
+            .execute(&fixture.pool)
             .await
             .unwrap();
         apply(2).await;
         // Only the consumer's own connections hold a record.
-        scene.send("b", b"not an event");
-        scene.flush();
-        scene.held(1).await;
+        fixture.send("b", b"not an event");
+        fixture.flush();
+        fixture.held(1).await;
     };
     consumer.run(rotate).await.unwrap();
 
-    let seen = sqlx::query_as("SELECT * FROM tenant.seen").fetch_all(&scene.pool);
+    let seen = sqlx::query_as("SELECT * FROM tenant.seen").fetch_all(&fixture.pool);
     let seen: Vec<(String, String, i64)> = seen.await.unwrap();
     let expected = (format!("{name}-tenant"), "serializable".to_owned(), 0);
     assert_eq!(seen, [expected.clone(), expected]);
@@ -82,13 +82,13 @@ async fn handlers_run_in_the_pools_sessions_and_follow_its_password() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn separate_connections_warn_about_each_setting_that_differs() {
     log::capture();
-    let scene = Scene::new().await;
-    let consumer = Consumer::new("notes", &tenant_pool(&scene).await).on(note);
-    let consumer = consumer.subscribe(scene.configuration()).unwrap();
-    scene.order("a", 1);
-    scene.flush();
+    let fixture = ConsumerFixture::new().await;
+    let consumer = Consumer::new("notes", &tenant_pool(&fixture).await).on(record_effect);
+    let consumer = consumer.subscribe(fixture.configuration()).unwrap();
+    fixture.order("a", 1);
+    fixture.flush();
     let warned = async {
-        scene.applied(1).await;
+        fixture.applied(1).await;
         for setting in ["role", "search path", "isolation level"] {
             let warning = format!("setting=\"{setting}\"");
             eventually(&warning, async || (log::count(&warning) == 1).then_some(())).await;

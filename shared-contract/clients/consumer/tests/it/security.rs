@@ -1,20 +1,25 @@
-//! Whom the brokers let in.
+//! Authentication and ACLs.
 
 use crate::brokers::{Brokers, Door, USERS};
+use crate::fixture::{ConsumerFixture, PARTITIONS};
 use crate::kafka_process;
-use crate::scene::{PARTITIONS, Scene};
 use application_core::inbox::ports::GroupStore as _;
 use countersign_consumer::{Authorities, Configuration, Connection, Credentials, Security};
 use domain_core::instant::DatabaseInstant;
 use inbound_messaging_kafka::GroupSurvey;
 use std::time::UNIX_EPOCH;
 
-fn secure(scene: &Scene, brokers: &Brokers, user: &str, password: &str) -> Configuration {
+fn secure(
+    fixture: &ConsumerFixture,
+    brokers: &Brokers,
+    user: &str,
+    password: &str,
+) -> Configuration {
     let micros = UNIX_EPOCH.elapsed().unwrap().as_micros();
     let now = DatabaseInstant::from_epoch_micros(i64::try_from(micros).unwrap());
     let authorities = Authorities::parse(&brokers.authority.pem, now).unwrap();
     let credentials = Credentials::new(user.into(), password.into(), authorities).unwrap();
-    let mut configuration = scene.configuration();
+    let mut configuration = fixture.configuration();
     configuration.connection = Connection {
         brokers: brokers.addresses(Door::Safe),
         security: Security::Scram(credentials),
@@ -23,22 +28,23 @@ fn secure(scene: &Scene, brokers: &Brokers, user: &str, password: &str) -> Confi
     configuration
 }
 
-/// Without its password or its rights a consumer takes nothing and says why; once it has them it goes on by itself.
+/// With a wrong password or missing ACLs, a consumer reads nothing and reports the cause. It resumes automatically once
+/// the ACLs are granted.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_not_let_in_consumes_nothing_and_says_why() {
+async fn reports_authentication_and_acl_failures_and_recovers() {
     let (brokers, _turn) = Brokers::exclusive().await;
-    let scene = Scene::at(brokers.addresses(Door::Plain).join(",")).await;
-    scene.order("a", 1);
-    scene.flush();
+    let fixture = ConsumerFixture::at(brokers.addresses(Door::Plain).join(",")).await;
+    fixture.order("a", 1);
+    fixture.flush();
     let [(user, password), stranger] = USERS;
-    let guessed = scene.consume(secure(&scene, brokers, user, "guessed"));
-    guessed.says("uthentication").await;
+    let guessed = fixture.consume(secure(&fixture, brokers, user, "guessed"));
+    guessed.reports("uthentication").await;
     guessed.stop().await;
 
-    let consumer = scene.consume(secure(&scene, brokers, user, password));
-    consumer.says("uthoriz").await;
-    assert_eq!(scene.count().await, 0);
-    let (server, topic) = (brokers.controller().to_string(), scene.topic.clone());
+    let consumer = fixture.consume(secure(&fixture, brokers, user, password));
+    consumer.reports("uthoriz").await;
+    assert_eq!(fixture.count().await, 0);
+    let (server, topic) = (brokers.controller().to_string(), fixture.topic.clone());
     let principal = format!("User:{user}");
     let change = async |how: &[&str]| {
         let to = ["--bootstrap-server", &server, "--topic", &topic];
@@ -55,23 +61,23 @@ async fn who_is_not_let_in_consumes_nothing_and_says_why() {
         tokio::task::spawn_blocking(change).await.unwrap();
     };
     change(&["--add", "--consumer", "--group", &topic]).await;
-    scene.applied(1).await;
+    fixture.applied(1).await;
     consumer.owns(usize::try_from(PARTITIONS).unwrap()).await;
     // Another database sees this member with the group's ACLs alone. Without them, it does not take the group for empty.
-    let copy = Scene::at(scene.brokers.clone()).await;
+    let copy = ConsumerFixture::at(fixture.brokers.clone()).await;
     let group = [topic.clone()];
     for ((user, password), is_refused) in [(stranger, false), ((user, password), true)] {
-        let login = |_: &str| Ok(secure(&scene, brokers, user, password).connection);
+        let login = |_: &str| Ok(secure(&fixture, brokers, user, password).connection);
         let mut survey = GroupSurvey::new(&topic);
         survey.run(&copy.store, &group, &login).await.unwrap();
         assert_eq!(copy.store.refusal().await.unwrap().is_some(), is_refused);
         assert_eq!(copy.store.unchecked_groups(&group).await.unwrap(), group);
     }
-    // It says so when it may read no more, and when it may again, though nothing comes.
-    consumer.is_well().await;
+    // It reports both the loss of read access and its return, even on an idle topic.
+    consumer.becomes_healthy().await;
     change(&["--remove", "--force", "--operation", "Read"]).await;
-    consumer.says("uthoriz").await;
+    consumer.reports("uthoriz").await;
     change(&["--add", "--operation", "Read"]).await;
-    consumer.is_well().await;
+    consumer.becomes_healthy().await;
     consumer.stop().await;
 }

@@ -1,7 +1,7 @@
 //! The helpers with which users test their handlers.
 
+use crate::fixture::{ConsumerFixture, OrderPlaced};
 use crate::log;
-use crate::scene::{OrderPlaced, Scene};
 use countersign_consumer::testing::{Delivery, TestInbox};
 use countersign_consumer::{Consumer, Received};
 use serde_json::json;
@@ -33,8 +33,8 @@ fn the_builder_sets_the_metadata_and_names_what_is_invalid() {
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_through_the_inbox_and_calls_the_handler_in_a_span() {
     log::capture();
-    let scene = Scene::new().await;
-    let consumer = Consumer::with_pool("revenue", &scene.pool).handle(
+    let fixture = ConsumerFixture::new().await;
+    let consumer = Consumer::with_pool("revenue", &fixture.pool).handle(
         async |tx, received: Received<OrderPlaced>| {
             tracing::info!("inside the handler");
             let id = received.event.event_id.as_str();
@@ -82,7 +82,7 @@ async fn delivers_through_the_inbox_and_calls_the_handler_in_a_span() {
         );
     }
     let effects: Vec<String> = sqlx::query_scalar("SELECT event_id FROM effect")
-        .fetch_all(&scene.pool)
+        .fetch_all(&fixture.pool)
         .await
         .unwrap();
     assert_eq!(effects, ["e-1"]);

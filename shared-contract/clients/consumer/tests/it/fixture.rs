@@ -1,4 +1,4 @@
-//! A database with an outbox and a table of effects, a topic, and consumers that come and go.
+//! The fixture of these tests: a database with an inbox and a table of effects, a topic, and consumers.
 
 pub(crate) use testkit::environment;
 pub(crate) use testkit::wait::{LIMIT, eventually};
@@ -41,7 +41,7 @@ pub(crate) struct OrderPlaced {
     total: f64,
 }
 
-pub(crate) struct Scene {
+pub(crate) struct ConsumerFixture {
     pub(crate) pool: PgPool,
     pub(crate) store: PostgresStore,
     pub(crate) topic: String,
@@ -50,12 +50,12 @@ pub(crate) struct Scene {
     producer: BaseProducer,
 }
 
-impl Scene {
+impl ConsumerFixture {
     pub(crate) async fn new() -> Self {
         Self::at(environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")).await
     }
 
-    /// The same with brokers of the test's own.
+    /// Like [`Self::new`], with the test's own brokers.
     pub(crate) async fn at(brokers: String) -> Self {
         Self::with_partitions(brokers, PARTITIONS).await
     }
@@ -76,7 +76,7 @@ impl Scene {
 
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", &brokers);
-        let scene = Self {
+        let fixture = Self {
             pool,
             store,
             topic: name,
@@ -84,19 +84,19 @@ impl Scene {
             partitions,
             producer: config.create().unwrap(),
         };
-        scene.create_topic(&scene.topic, partitions).await;
+        fixture.create_topic(&fixture.topic, partitions).await;
         // A leader appears in the metadata before it accepts records. The retry of a first batch would follow the second.
         eventually("every leader answers", async || {
-            let client = scene.producer.client();
+            let client = fixture.producer.client();
             let answers = |partition| {
                 client
-                    .fetch_watermarks(&scene.topic, partition, LIMIT)
+                    .fetch_watermarks(&fixture.topic, partition, LIMIT)
                     .is_ok()
             };
             (0..partitions).all(answers).then_some(())
         })
         .await;
-        scene
+        fixture
     }
 
     pub(crate) fn admin(&self) -> AdminClient<DefaultClientContext> {
@@ -114,7 +114,7 @@ impl Scene {
             .await;
     }
 
-    /// Changes the scene's topic.
+    /// The topic, for administrative changes.
     pub(crate) fn kafka(&self) -> Topic {
         Topic::new(&self.brokers, &self.topic)
     }
@@ -124,14 +124,14 @@ impl Scene {
         self.send_to(None, key, value);
     }
 
-    /// The same to a partition, if one is given.
+    /// Sends any bytes, to a specific partition if one is given.
     pub(crate) fn send_to(&self, partition: Option<i32>, key: &str, value: &[u8]) {
         let mut record = BaseRecord::to(&self.topic).key(key).payload(value);
         record.partition = partition;
         loop {
             record = match self.producer.send(record) {
                 Ok(()) => return,
-                // What was acknowledged counts until it is polled for.
+                // Acknowledged records occupy the queue until they are polled.
                 Err((error, back)) => {
                     let full = Some(RDKafkaErrorCode::QueueFull);
                     assert_eq!(error.rdkafka_error_code(), full, "{error}");
@@ -142,7 +142,7 @@ impl Scene {
         }
     }
 
-    /// Sends what is no event, with a header.
+    /// Sends a malformed record with a header.
     pub(crate) fn foreign(&self, key: &[u8], header: &str, value: &[u8]) {
         let value = Some(value);
         let headers = OwnedHeaders::new().insert(Header { key: header, value });
@@ -168,7 +168,7 @@ impl Scene {
             Connection::plaintext(&self.brokers.split(',').collect::<Vec<_>>()),
             &self.topic,
         );
-        // Groups are the cluster's, so that tests would meet there.
+        // Group names are global to the cluster, so each test needs its own.
         configuration.group = Some(self.topic.clone());
         configuration.tries = Tries {
             most: 2,
@@ -177,24 +177,28 @@ impl Scene {
         configuration
     }
 
-    /// A member of the group that notes each event, and refuses those that are bad.
-    pub(crate) fn consume(&self, configuration: Configuration) -> Running {
-        self.consume_with(configuration, note)
+    /// Starts a group member that records each event, and fails on those marked as bad.
+    pub(crate) fn consume(&self, configuration: Configuration) -> RunningConsumer {
+        self.consume_with(configuration, record_effect)
     }
 
-    pub(crate) fn consume_with<F, R>(&self, configuration: Configuration, handler: F) -> Running
+    pub(crate) fn consume_with<F, R>(
+        &self,
+        configuration: Configuration,
+        handler: F,
+    ) -> RunningConsumer
     where
         F: Fn(Transaction, Received<OrderPlaced>) -> R + Send + Sync + 'static,
         R: Future<Output = Result<Transaction, countersign_consumer::Error>> + Send + 'static,
     {
         let consumer = Consumer::new("notes", &self.pool).on(handler);
         let consumer = consumer.subscribe(configuration).unwrap();
-        let standing = consumer.status();
+        let status = consumer.status();
         let (stop, stopped) = oneshot::channel::<()>();
         let running =
             tokio::spawn(async move { consumer.run(async { drop(stopped.await) }).await });
-        Running {
-            standing,
+        RunningConsumer {
+            status,
             stop,
             running,
         }
@@ -222,7 +226,7 @@ impl Scene {
         assert_eq!(self.count().await, events);
     }
 
-    /// Every aggregate's effects came in the order of its events.
+    /// Asserts that each aggregate's effects are in sequence order.
     pub(crate) async fn assert_order(&self) {
         let wrong = "SELECT count(*) FROM (SELECT sequence, lag(sequence, 1, 0::bigint) OVER
             (PARTITION BY aggregate ORDER BY number) AS before FROM effect) AS pairs WHERE sequence <> before + 1";
@@ -238,7 +242,7 @@ impl Scene {
         bad.execute(&self.pool).await.unwrap();
     }
 
-    pub(crate) async fn mend(&self) {
+    pub(crate) async fn clear_bad(&self) {
         self.pool.execute("TRUNCATE bad").await.unwrap();
     }
 
@@ -267,12 +271,12 @@ impl Scene {
         assert!(done.is_ok(), "{done:?}");
     }
 
-    /// Does what an operator may do.
+    /// Performs an operator action.
     pub(crate) async fn perform(
         &self,
         operator: &str,
         id: &str,
-        deed: &OperatorAction,
+        action: &OperatorAction,
     ) -> Result<ActionOutcome, Refusal> {
         let act = ActionContext {
             operator: OperatorId::parse(operator).unwrap(),
@@ -283,14 +287,14 @@ impl Scene {
             approval: ActReference::parse("approval-1").ok(),
         };
         let id = CommandId::parse(id).unwrap();
-        self.store.perform(&id, &act, deed).await.unwrap()
+        self.store.perform(&id, &act, action).await.unwrap()
     }
 
-    /// How far the group has committed, by partition, and how far each partition goes.
+    /// Each partition's committed offset and end offset.
     pub(crate) async fn lag(&self) -> BTreeMap<i32, (i64, i64)> {
         let (brokers, topic) = (self.brokers.clone(), self.topic.clone());
         let partitions = self.partitions;
-        let look = move || {
+        let fetch_offsets = move || {
             let mut config = ClientConfig::new();
             config
                 .set("bootstrap.servers", &brokers)
@@ -311,7 +315,7 @@ impl Scene {
             });
             lag.collect()
         };
-        tokio::task::spawn_blocking(look).await.unwrap()
+        tokio::task::spawn_blocking(fetch_offsets).await.unwrap()
     }
 
     pub(crate) async fn caught_up(&self) {
@@ -323,25 +327,25 @@ impl Scene {
     }
 }
 
-/// What a service would do: an effect of its own, unless the business refuses.
-pub(crate) async fn note(
+/// The standard handler: inserts an effect, or fails if the event is marked as bad.
+pub(crate) async fn record_effect(
     mut tx: Transaction,
     order: Received<OrderPlaced>,
 ) -> Result<Transaction, countersign_consumer::Error> {
     let event = &order.event;
-    let note = "INSERT INTO effect (event_id, aggregate, sequence) SELECT $1, $2, $3
+    let insert = "INSERT INTO effect (event_id, aggregate, sequence) SELECT $1, $2, $3
                  WHERE NOT EXISTS (SELECT FROM bad WHERE event_id = $1)";
-    let note = sqlx::query(note)
+    let insert = sqlx::query(insert)
         .bind(event.event_id.as_str())
         .bind(event.aggregate.id().as_str())
         .bind(event.order.sequence().value());
-    if note.execute(&mut *tx).await?.rows_affected() == 0 {
+    if insert.execute(&mut *tx).await?.rows_affected() == 0 {
         return Err("the business refuses it".into());
     }
     Ok(tx)
 }
 
-/// An event's document, as the outbox writes it.
+/// An event's envelope, as the outbox writes it.
 pub(crate) fn document(aggregate: &str, sequence: u32, version: u32, payload: &str) -> String {
     let id = format!("{aggregate}-{sequence}");
     format!(
@@ -349,42 +353,42 @@ pub(crate) fn document(aggregate: &str, sequence: u32, version: u32, payload: &s
     )
 }
 
-pub(crate) struct Running {
-    pub(crate) standing: Arc<ConsumerStatus>,
+pub(crate) struct RunningConsumer {
+    pub(crate) status: Arc<ConsumerStatus>,
     stop: oneshot::Sender<()>,
     running: JoinHandle<Result<(), ConsumerError>>,
 }
 
-impl Running {
-    /// Stops it in good order.
+impl RunningConsumer {
+    /// Stops the consumer gracefully.
     pub(crate) async fn stop(self) {
         drop(self.stop);
         self.running.await.unwrap().unwrap();
     }
 
-    /// Waits until it ends by itself.
+    /// Waits until the consumer fails.
     pub(crate) async fn ended(self) -> ConsumerError {
         self.running.await.unwrap().unwrap_err()
     }
 
-    /// Waits until it owns so many partitions.
+    /// Waits until the consumer owns this many partitions.
     pub(crate) async fn owns(&self, partitions: usize) {
-        let owned = async || (self.standing.partitions().len() == partitions).then_some(());
+        let owned = async || (self.status.partitions().len() == partitions).then_some(());
         eventually(&format!("{partitions} partitions"), owned).await;
     }
 
-    /// Waits until nothing keeps it from consuming.
-    pub(crate) async fn is_well(&self) {
-        let well = async || self.standing.reasons().is_empty().then_some(());
-        eventually("all is well", well).await;
+    /// Waits until the consumer reports no problem.
+    pub(crate) async fn becomes_healthy(&self) {
+        let well = async || self.status.reasons().is_empty().then_some(());
+        eventually("the consumer is healthy", well).await;
     }
 
-    /// Waits until it says why it stands still.
-    pub(crate) async fn says(&self, words: &str) -> String {
-        let said = async || {
-            let reasons = self.standing.reasons();
+    /// Waits until the consumer reports a problem that contains `words`, and returns it.
+    pub(crate) async fn reports(&self, words: &str) -> String {
+        let reported = async || {
+            let reasons = self.status.reasons();
             reasons.into_iter().find(|reason| reason.contains(words))
         };
-        eventually(words, said).await
+        eventually(words, reported).await
     }
 }

@@ -41,7 +41,7 @@ enum Setup {
     SmallBudget,
 }
 
-struct World {
+struct SubscriptionFaultRun {
     /// Dropped before the scene, which owns its log.
     serving: Option<Serving>,
     scene: Scene,
@@ -88,27 +88,27 @@ mod release_tier {
 
 async fn run(seed: u64, setup: Setup) {
     println!("COUNTERSIGN_FAULT_SEED={seed}");
-    let mut world = World::with_late_topic(seed, setup).await;
+    let mut fault_run = SubscriptionFaultRun::with_late_topic(seed, setup).await;
     // With a dead-letter topic, no record is held that could be erased.
     let last = if setup == Setup::Default {
         "erase"
     } else {
         "stall"
     };
-    for action in world.choices.shuffled(["kill", "truncate", last]) {
-        world.write(15, None).await;
+    for action in fault_run.choices.shuffled(["kill", "truncate", last]) {
+        fault_run.write(15, None).await;
         match action {
-            "kill" => world.kill().await,
-            "truncate" => world.truncate_new_partition().await,
-            "stall" => world.stall().await,
-            _ => world.erase().await,
+            "kill" => fault_run.kill().await,
+            "truncate" => fault_run.truncate_new_partition().await,
+            "stall" => fault_run.stall().await,
+            _ => fault_run.erase().await,
         }
     }
-    world.settle().await;
-    world.check(seed).await;
+    fault_run.settle().await;
+    fault_run.check(seed).await;
 }
 
-impl World {
+impl SubscriptionFaultRun {
     /// The topic is created and written after the subscription has missed it, while no process runs.
     async fn with_late_topic(seed: u64, setup: Setup) -> Self {
         let scene = Scene::migrated().await;
@@ -149,7 +149,7 @@ impl World {
         rows(&scene, "inbox_awaited_topic", 1).await;
         assert_eq!(serving.stop().await, Some(0));
         scene.create_topic(&scene.topic, 2).await;
-        let mut world = Self {
+        let mut fault_run = Self {
             scene,
             billing,
             _registry: registry,
@@ -160,9 +160,9 @@ impl World {
             requests,
             truncated: BTreeSet::new(),
         };
-        world.write(10, None).await;
-        world.serve();
-        world
+        fault_run.write(10, None).await;
+        fault_run.serve();
+        fault_run
     }
 
     fn serve(&mut self) {
@@ -176,8 +176,8 @@ impl World {
     /// Withholds the responses until one partition has had to give its buffer to another.
     async fn stall(&mut self) {
         self.settle().await;
-        let rewinds = |world: &Self| {
-            world
+        let rewinds = |fault_run: &Self| {
+            fault_run
                 .serving
                 .as_ref()
                 .unwrap()

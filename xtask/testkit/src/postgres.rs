@@ -43,6 +43,16 @@ pub async fn create(server: &str, name: &str, template: &str) {
     execute(server, &create).await;
 }
 
+/// Creates an empty database on the shared server.
+pub async fn create_empty(name: &str) {
+    create(&server(), name, "template1").await;
+}
+
+/// Drops a database on the shared server, and ends its sessions.
+pub async fn drop_database(name: &str) {
+    execute(&server(), &format!("DROP DATABASE {name} WITH (FORCE)")).await;
+}
+
 /// Creates a migrated database on the shared server.
 pub async fn create_migrated(name: &str) {
     create_from_template(name, "migrated", async |url| {

@@ -1,7 +1,7 @@
 //! Faults at each commit of a pipeline and its interaction.
 
+use super::harness::{INPUT, PlantHarness, Process, on_version};
 use super::proxy::{contains, proxy};
-use super::scene::{INPUT, Process, Scene, on_version};
 use crate::server::{VERSIONS, until};
 use rustix::process::Signal;
 use serde_json::json;
@@ -51,9 +51,9 @@ impl Trap {
 }
 
 /// Starts one pipeline for each commit, with the fault at that commit, and then has `serve` finish them all.
-fn at_every_commit(mut scene: Scene, fault: Fault) {
-    let url = scene.database.clone().unwrap();
-    scene.execute(&url, ANNOUNCE).unwrap();
+fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
+    let url = harness.database.clone().unwrap();
+    harness.execute(&url, ANNOUNCE).unwrap();
     let trap: Arc<Mutex<Option<Trap>>> = Arc::default();
     let (shared, mut proxied) = (trap.clone(), url::Url::parse(&url).unwrap());
     let upstream = format!(
@@ -75,16 +75,16 @@ fn at_every_commit(mut scene: Scene, fault: Fault) {
     });
     proxied.set_host(Some("127.0.0.1")).unwrap();
     proxied.set_port(Some(port)).unwrap();
-    scene.write_profile("proxied", &scene.nats.urls(), Some(proxied.as_str()));
-    scene.workers();
+    harness.write_profile("proxied", &harness.nats.urls(), Some(proxied.as_str()));
+    harness.workers();
 
     let mut keys = Vec::new();
     for name in ["inspect", "approveSite"] {
         for revision in 1.. {
             let key = format!("{name}-{revision}");
-            scene.execute(&url, "INSERT INTO public.earlier SELECT operation_id FROM countersign.interaction_operation").unwrap();
+            harness.execute(&url, "INSERT INTO public.earlier SELECT operation_id FROM countersign.interaction_operation").unwrap();
             let mut armed = trap.lock().unwrap();
-            let process = scene.spawn(
+            let process = harness.spawn(
                 "proxied",
                 &[
                     "operation",
@@ -119,21 +119,24 @@ fn at_every_commit(mut scene: Scene, fault: Fault) {
             }
         }
         if name == "inspect" {
-            scene.lose_leader();
+            harness.lose_leader();
         }
     }
 
-    let _executor = scene.serve();
+    let _executor = harness.serve();
     let ids: Vec<_> = keys
         .iter()
-        .map(|key| scene.start("approveSite", key))
+        .map(|key| harness.start("approveSite", key))
         .collect();
     for id in &ids {
-        assert_eq!(scene.succeeded(id)["steps"][1]["state"], json!("SUCCEEDED"));
+        assert_eq!(
+            harness.succeeded(id)["steps"][1]["state"],
+            json!("SUCCEEDED")
+        );
     }
     let count = ids.len() as u64;
     assert_eq!(
-        (scene.stored("ask"), scene.stored("notice")),
+        (harness.stored("ask"), harness.stored("notice")),
         (count * 3, count),
         "each message is stored once"
     );
@@ -142,20 +145,29 @@ fn at_every_commit(mut scene: Scene, fault: Fault) {
 #[test]
 fn resumes_after_sigkill_before_every_commit() {
     on_version(VERSIONS[0], |deployment| {
-        at_every_commit(Scene::on_postgres(deployment, &[]), Fault::KillBeforeCommit)
+        at_every_commit(
+            PlantHarness::on_postgres(deployment, &[]),
+            Fault::KillBeforeCommit,
+        )
     });
 }
 
 #[test]
 fn resumes_after_sigkill_after_every_commit() {
     on_version(VERSIONS[1], |deployment| {
-        at_every_commit(Scene::on_postgres(deployment, &[]), Fault::KillAfterCommit)
+        at_every_commit(
+            PlantHarness::on_postgres(deployment, &[]),
+            Fault::KillAfterCommit,
+        )
     });
 }
 
 #[test]
 fn resumes_after_losing_the_reply_to_every_commit() {
     on_version(VERSIONS[1], |deployment| {
-        at_every_commit(Scene::on_postgres(deployment, &[]), Fault::LoseCommitReply)
+        at_every_commit(
+            PlantHarness::on_postgres(deployment, &[]),
+            Fault::LoseCommitReply,
+        )
     });
 }

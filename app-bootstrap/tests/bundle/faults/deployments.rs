@@ -1,6 +1,6 @@
 //! Starting, stopping and replacing processes in an orderly way, and deleting streams and consumers.
 
-use super::scene::{INPUT, PEERS, Process, Scene, on_each_version};
+use super::harness::{INPUT, PEERS, PlantHarness, Process, on_each_version};
 use crate::server::{Message, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -55,8 +55,8 @@ struct Responder {
 }
 
 impl Responder {
-    fn start(scene: &Scene) -> Self {
-        let mut connection = TcpStream::connect(("127.0.0.1", scene.nats.port())).unwrap();
+    fn start(harness: &PlantHarness) -> Self {
+        let mut connection = TcpStream::connect(("127.0.0.1", harness.nats.port())).unwrap();
         let subscribe = b"CONNECT {\"verbose\":false}\r\nSUB plans.next 1\r\nPING\r\n";
         connection.write_all(subscribe).unwrap();
         let mut reader = BufReader::new(connection.try_clone().unwrap());
@@ -96,9 +96,11 @@ fn exit_code(process: &mut Process) -> Option<i32> {
 }
 
 /// Waits until the result consumer has delivered `count` messages and awaits no acknowledgement.
-fn wait_until_consumed(scene: &Scene, count: u64) {
+fn wait_until_consumed(harness: &PlantHarness, count: u64) {
     until("the results are consumed", || {
-        let info = scene.nats.answer("CONSUMER.INFO.CREW.planner", &json!({}));
+        let info = harness
+            .nats
+            .answer("CONSUMER.INFO.CREW.planner", &json!({}));
         let idle = info["num_pending"] == 0 && info["num_ack_pending"] == 0;
         (idle && info["delivered"]["consumer_seq"].as_u64() >= Some(count)).then_some(())
     });
@@ -107,27 +109,27 @@ fn wait_until_consumed(scene: &Scene, count: u64) {
 #[test]
 fn commands_leave_the_requests_of_other_pipelines_to_serve() {
     on_each_version(|deployment| {
-        let scene = Scene::on_sqlite(deployment, &REQUESTS);
-        let (responder, _serve) = (Responder::start(&scene), scene.serve());
-        scene.answering.send_replace(false);
-        scene.workers();
+        let harness = PlantHarness::on_sqlite(deployment, &REQUESTS);
+        let (responder, _serve) = (Responder::start(&harness), harness.serve());
+        harness.answering.send_replace(false);
+        harness.workers();
         let ids: Vec<_> = (0..8)
-            .map(|key| scene.start("approveSite", &key.to_string()))
+            .map(|key| harness.start("approveSite", &key.to_string()))
             .collect();
         let mut commands = ["--key=a", "--key=b"].map(|key| {
             let arguments = ["operation", "start", "inspect", key, "--input", INPUT];
-            scene.spawn("direct", &arguments)
+            harness.spawn("direct", &arguments)
         });
         until("the commands are waiting", || {
-            (scene.stored("ask") == 30).then_some(())
+            (harness.stored("ask") == 30).then_some(())
         });
-        scene.answering.send_replace(true);
+        harness.answering.send_replace(true);
         for command in &mut commands {
             assert_eq!(exit_code(command), Some(0));
         }
         (0..8).for_each(|index| responder.reply(index));
         for id in &ids {
-            scene.succeeded(id);
+            harness.succeeded(id);
         }
         assert_eq!(responder.count(), 8);
     });
@@ -136,16 +138,16 @@ fn commands_leave_the_requests_of_other_pipelines_to_serve() {
 #[test]
 fn stopping_finishes_the_request_in_flight_and_leaves_the_next_step() {
     on_each_version(|deployment| {
-        let scene = Scene::on_sqlite(deployment, &REQUESTS);
-        let responder = Responder::start(&scene);
-        let mut command = scene.spawn("direct", &PLAN_TWICE);
+        let harness = PlantHarness::on_sqlite(deployment, &REQUESTS);
+        let responder = Responder::start(&harness);
+        let mut command = harness.spawn("direct", &PLAN_TWICE);
         responder.received(0);
         command.signal(Signal::INT);
-        scene.logged("waiting for steps in flight");
+        harness.logged("waiting for steps in flight");
         responder.reply(0);
         assert_eq!((exit_code(&mut command), responder.count()), (Some(11), 1));
 
-        let mut serve = scene.serve();
+        let mut serve = harness.serve();
         responder.received(1);
         serve.signal(Signal::TERM);
         // Longer than the shutdown timeout of an executor without requests.
@@ -155,7 +157,10 @@ fn stopping_finishes_the_request_in_flight_and_leaves_the_next_step() {
         });
         responder.reply(1);
         assert_eq!(exit_code(&mut serve), Some(0));
-        assert_eq!(exit_code(&mut scene.spawn("direct", &PLAN_TWICE)), Some(0));
+        assert_eq!(
+            exit_code(&mut harness.spawn("direct", &PLAN_TWICE)),
+            Some(0)
+        );
         assert_eq!(responder.count(), 2);
     });
 }
@@ -163,17 +168,20 @@ fn stopping_finishes_the_request_in_flight_and_leaves_the_next_step() {
 #[test]
 fn no_wait_leaves_a_request_to_serve_and_a_reload_does_not_interrupt_it() {
     on_each_version(|deployment| {
-        let scene = Scene::on_sqlite(deployment, &REQUESTS);
-        let responder = Responder::start(&scene);
-        let mut command = scene.spawn("direct", &[&PLAN_TWICE[..], &["--no-wait"]].concat());
+        let harness = PlantHarness::on_sqlite(deployment, &REQUESTS);
+        let responder = Responder::start(&harness);
+        let mut command = harness.spawn("direct", &[&PLAN_TWICE[..], &["--no-wait"]].concat());
         assert_eq!((exit_code(&mut command), responder.count()), (Some(0), 0));
 
-        let _serve = scene.serve();
+        let _serve = harness.serve();
         responder.received(0);
-        scene.edit_profile("direct", "[nats]", "[nats]\nretention = '1d'");
-        scene.logged("secrets reloaded");
+        harness.edit_profile("direct", "[nats]", "[nats]\nretention = '1d'");
+        harness.logged("secrets reloaded");
         (0..2).for_each(|index| responder.reply(index));
-        assert_eq!(exit_code(&mut scene.spawn("direct", &PLAN_TWICE)), Some(0));
+        assert_eq!(
+            exit_code(&mut harness.spawn("direct", &PLAN_TWICE)),
+            Some(0)
+        );
         assert_eq!(responder.count(), 2);
     });
 }
@@ -181,9 +189,9 @@ fn no_wait_leaves_a_request_to_serve_and_a_reload_does_not_interrupt_it() {
 #[test]
 fn a_second_signal_abandons_the_request_in_flight() {
     on_each_version(|deployment| {
-        let scene = Scene::on_sqlite(deployment, &REQUESTS);
-        let (responder, mut serve) = (Responder::start(&scene), scene.serve());
-        let mut command = scene.spawn("direct", &[&PLAN_TWICE[..], &["--no-wait"]].concat());
+        let harness = PlantHarness::on_sqlite(deployment, &REQUESTS);
+        let (responder, mut serve) = (Responder::start(&harness), harness.serve());
+        let mut command = harness.spawn("direct", &[&PLAN_TWICE[..], &["--no-wait"]].concat());
         assert_eq!(exit_code(&mut command), Some(0));
         responder.received(0);
         let status = until("serve ends", || {
@@ -197,21 +205,22 @@ fn a_second_signal_abandons_the_request_in_flight() {
 #[test]
 fn two_bundle_versions_share_a_result_consumer() {
     on_each_version(|deployment| {
-        let scene = Scene::on_sqlite(deployment, &[["P", "max_deliver: 100", "max_deliver: 3"]]);
-        scene.write_next_version();
-        let _new = scene.spawn("next", &["serve"]);
-        scene.workers();
-        let start = |key: u32| scene.start("inspect", &key.to_string());
+        let harness =
+            PlantHarness::on_sqlite(deployment, &[["P", "max_deliver: 100", "max_deliver: 3"]]);
+        harness.write_next_version();
+        let _new = harness.spawn("next", &["serve"]);
+        harness.workers();
+        let start = |key: u32| harness.start("inspect", &key.to_string());
         // The new version alone receives the first results.
         let mut ids: Vec<_> = (0..8).map(start).collect();
-        wait_until_consumed(&scene, 24);
-        let _old = scene.serve();
-        scene.succeeded(&ids[0]);
+        wait_until_consumed(&harness, 24);
+        let _old = harness.serve();
+        harness.succeeded(&ids[0]);
         ids.extend((8..16).map(start));
         let arguments = ["operation", "start", "inspect", "--key=a", "--input", INPUT];
-        assert_eq!(exit_code(&mut scene.spawn("next", &arguments)), Some(0));
+        assert_eq!(exit_code(&mut harness.spawn("next", &arguments)), Some(0));
         for id in &ids {
-            assert_eq!(scene.succeeded(id)["ignored"], json!({}));
+            assert_eq!(harness.succeeded(id)["ignored"], json!({}));
         }
     });
 }
@@ -223,37 +232,40 @@ fn results_that_the_consumer_lost_count_at_the_deadline() {
             ["P", "deadlineMs: 1800000", "deadlineMs: 8000"],
             ["P", "recoveryGraceMs: 600000", "recoveryGraceMs: 0"],
         ];
-        let scene = Scene::on_sqlite(deployment, &edits);
+        let harness = PlantHarness::on_sqlite(deployment, &edits);
         // With another store, this executor discards every result.
-        scene.write_next_version();
-        scene.edit_profile("next", "[nats]", "[nats]\nstate-file = 'other.db'");
-        let other = scene.spawn("next", &["serve"]);
-        scene.wait_for_executor();
-        let id = scene.start("inspect", "key");
+        harness.write_next_version();
+        harness.edit_profile("next", "[nats]", "[nats]\nstate-file = 'other.db'");
+        let other = harness.spawn("next", &["serve"]);
+        harness.wait_for_executor();
+        let id = harness.start("inspect", "key");
         for peer in PEERS {
-            scene.answer(peer, &scene.approval(peer));
+            harness.answer(peer, &harness.approval(peer));
         }
-        wait_until_consumed(&scene, 3);
+        wait_until_consumed(&harness, 3);
         drop(other);
-        let _serve = scene.serve();
-        assert_eq!(scene.succeeded(&id)["output"], json!({"approvals": 3}));
+        let _serve = harness.serve();
+        assert_eq!(harness.succeeded(&id)["output"], json!({"approvals": 3}));
     });
 }
 
 #[test]
 fn readiness_fails_while_a_stream_or_consumer_is_deleted() {
     on_each_version(|deployment| {
-        let (scene, [port]) = (Scene::on_sqlite(deployment, &[]), testkit::ports::reserve());
+        let (harness, [port]) = (
+            PlantHarness::on_sqlite(deployment, &[]),
+            testkit::ports::reserve(),
+        );
         let address = format!("127.0.0.1:{port}");
         let listen = format!("metrics.listen = '{address}'\n[nats]");
-        scene.edit_profile("direct", "[nats]", &listen);
+        harness.edit_profile("direct", "[nats]", &listen);
         let becomes_ready = |ready: bool| {
             let status = if ready { "200" } else { "503" };
             until("the readiness changes", || {
                 get(&address, "/readyz").filter(|page| page.split(' ').nth(1) == Some(status))
             });
         };
-        let _serve = scene.serve();
+        let _serve = harness.serve();
         becomes_ready(true);
         for (call, name) in [
             ("CONSUMER.DELETE.CREW.planner", "consumer planner of"),
@@ -263,14 +275,14 @@ fn readiness_fails_while_a_stream_or_consumer_is_deleted() {
             ),
             ("STREAM.DELETE.CREW", "\"stream CREW does not exist"),
         ] {
-            let deleted: Value = scene.nats.answer(call, &json!({}));
+            let deleted: Value = harness.nats.answer(call, &json!({}));
             assert_eq!(deleted["success"], true, "{deleted}");
             becomes_ready(false);
-            scene.logged(name);
-            scene.provision();
+            harness.logged(name);
+            harness.provision();
             becomes_ready(true);
         }
-        scene.workers();
-        scene.succeeded(&scene.start("approveSite", "key"));
+        harness.workers();
+        harness.succeeded(&harness.start("approveSite", "key"));
     });
 }

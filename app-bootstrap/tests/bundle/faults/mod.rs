@@ -4,12 +4,12 @@
 
 mod commits;
 mod deployments;
+mod harness;
 mod proxy;
-mod scene;
 
 use crate::server::{VERSIONS, until};
+use harness::{INPUT, PEERS, PlantHarness, on_each_version, with_nodes};
 use rustix::process::Signal;
-use scene::{INPUT, PEERS, Scene, on_each_version, with_nodes};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::UNIX_EPOCH;
@@ -58,14 +58,17 @@ fn wait_past(time_ms: u64) {
 #[test]
 fn republishes_after_a_lost_acknowledgement_without_a_duplicate() {
     on_each_version(|deployment| {
-        let mut scene = Scene::on_sqlite(deployment, &[]);
+        let mut harness = PlantHarness::on_sqlite(deployment, &[]);
         let lost = AtomicBool::new(false);
-        let port = proxy::proxy(format!("127.0.0.1:{}", scene.nats.port()), move |history| {
-            // The proxy stays down from the first acknowledgement on, or the command might confirm its own retry.
-            let acknowledged = proxy::contains(history, "{\"stream\":\"CREW\"");
-            lost.fetch_or(acknowledged, Ordering::SeqCst) || acknowledged
-        });
-        scene.write_profile("proxied", &[format!("nats://127.0.0.1:{port}")], None);
+        let port = proxy::proxy(
+            format!("127.0.0.1:{}", harness.nats.port()),
+            move |history| {
+                // The proxy stays down from the first acknowledgement on, or the command might confirm its own retry.
+                let acknowledged = proxy::contains(history, "{\"stream\":\"CREW\"");
+                lost.fetch_or(acknowledged, Ordering::SeqCst) || acknowledged
+            },
+        );
+        harness.write_profile("proxied", &[format!("nats://127.0.0.1:{port}")], None);
         let arguments = [
             "--json",
             "operation",
@@ -77,27 +80,27 @@ fn republishes_after_a_lost_acknowledgement_without_a_duplicate() {
             INPUT,
             "--no-wait",
         ];
-        let started = crate::ended(&mut scene.command("proxied", &arguments));
+        let started = crate::ended(&mut harness.command("proxied", &arguments));
         assert_eq!(started.code, Some(0), "{}", started.err);
         let id = serde_json::from_str::<Value>(&started.out).unwrap()["id"]
             .as_str()
             .unwrap()
             .to_owned();
-        let unconfirmed = scene.wait_for(&id, "the timeout is recorded", |operation| {
+        let unconfirmed = harness.wait_for(&id, "the timeout is recorded", |operation| {
             operation["lastError"].is_string()
         });
         assert!(
-            !all_branches_are(&unconfirmed, "DISPATCHED") && scene.stored("ask") > 0,
+            !all_branches_are(&unconfirmed, "DISPATCHED") && harness.stored("ask") > 0,
             "{unconfirmed}"
         );
-        scene.lose_leader();
-        let _executor = scene.serve();
-        scene.wait_for(&id, "the requests are confirmed", |operation| {
+        harness.lose_leader();
+        let _executor = harness.serve();
+        harness.wait_for(&id, "the requests are confirmed", |operation| {
             all_branches_are(operation, "DISPATCHED")
         });
-        scene.workers();
-        assert_eq!(scene.succeeded(&id)["output"], json!({"approvals": 3}));
-        assert_eq!(scene.stored("ask"), 3);
+        harness.workers();
+        assert_eq!(harness.succeeded(&id)["output"], json!({"approvals": 3}));
+        assert_eq!(harness.stored("ask"), 3);
     });
 }
 
@@ -110,39 +113,39 @@ fn reports_a_full_stream_and_resumes_when_it_has_room() {
         } else {
             deployment.nodes
         };
-        let mut scene = Scene::on_sqlite(
-            scene::Deployment {
+        let mut harness = PlantHarness::on_sqlite(
+            harness::Deployment {
                 nodes,
                 ..deployment
             },
             &[],
         );
-        let limit = |scene: &Scene, messages: u64| {
+        let limit = |harness: &PlantHarness, messages: u64| {
             until("the stream is updated", || {
-                let mut config = scene
+                let mut config = harness
                     .nats
                     .answer("STREAM.INFO.CREW", &json!({}))
                     .get("config")?
                     .clone();
                 config["max_msgs"] = messages.into();
-                scene
+                harness
                     .nats
                     .answer("STREAM.UPDATE.CREW", &config)
                     .get("config")
                     .cloned()
             })
         };
-        limit(&scene, 1);
-        let _executor = scene.serve();
-        let id = scene.start("inspect", "key");
-        scene.wait_for(&id, "the refusal is reported", |operation| {
+        limit(&harness, 1);
+        let _executor = harness.serve();
+        let id = harness.start("inspect", "key");
+        harness.wait_for(&id, "the refusal is reported", |operation| {
             operation["lastError"].to_string().contains("10077")
         });
-        assert_eq!(scene.stored("ask"), 1);
-        scene.lose_leader();
-        limit(&scene, 100);
-        scene.workers();
-        let operation = scene.succeeded(&id);
+        assert_eq!(harness.stored("ask"), 1);
+        harness.lose_leader();
+        limit(&harness, 100);
+        harness.workers();
+        let operation = harness.succeeded(&id);
         assert!(
             operation["branches"]
                 .as_array()
@@ -151,24 +154,24 @@ fn reports_a_full_stream_and_resumes_when_it_has_room() {
                 .all(|branch| branch["attempt"] == 1),
             "{operation}"
         );
-        assert_eq!(scene.stored("ask"), 3);
+        assert_eq!(harness.stored("ask"), 3);
     });
 }
 
 #[test]
 fn ignores_forged_repeated_stale_and_invalid_results() {
     on_each_version(|deployment| {
-        let mut scene = Scene::on_sqlite(deployment, &[]);
-        let _executor = scene.serve();
-        let id = scene.start("inspect", "key");
-        let [east, north, south] = PEERS.map(|peer| scene.approval(peer));
+        let mut harness = PlantHarness::on_sqlite(deployment, &[]);
+        let _executor = harness.serve();
+        let id = harness.start("inspect", "key");
+        let [east, north, south] = PEERS.map(|peer| harness.approval(peer));
         let changed = |field: &str, value: Value| {
             let mut answer = north.clone();
             answer[field] = value;
             answer
         };
-        scene.answer("east", &east);
-        scene.lose_leader();
+        harness.answer("east", &east);
+        harness.lose_leader();
         let bad = [
             ("duplicate", "east", east),
             ("wrong-peer", "east", north.clone()),
@@ -178,11 +181,11 @@ fn ignores_forged_repeated_stale_and_invalid_results() {
             ("invalid", "north", changed("approved", json!("true"))),
             ("unknown-branch", "north", changed("branch", json!("other"))),
         ];
-        scene.answer("north", &json!("not an answer"));
+        harness.answer("north", &json!("not an answer"));
         for (_, peer, answer) in &bad {
-            scene.answer(peer, answer);
+            harness.answer(peer, answer);
         }
-        let operation = scene.wait_for(&id, "every bad result is counted", |operation| {
+        let operation = harness.wait_for(&id, "every bad result is counted", |operation| {
             let sent = |reason| bad.iter().filter(|(other, ..)| *other == reason).count() as u64;
             bad.iter()
                 .all(|(reason, ..)| operation["ignored"][reason].as_u64() >= Some(sent(*reason)))
@@ -191,9 +194,9 @@ fn ignores_forged_repeated_stale_and_invalid_results() {
             (&operation["state"], &operation["votes"]["succeeded"]),
             (&json!("RUNNING"), &json!(1))
         );
-        scene.answer("north", &north);
-        scene.answer("south", &south);
-        assert_eq!(scene.succeeded(&id)["output"], json!({"approvals": 3}));
+        harness.answer("north", &north);
+        harness.answer("south", &south);
+        assert_eq!(harness.succeeded(&id)["output"], json!({"approvals": 3}));
     });
 }
 
@@ -205,22 +208,22 @@ fn judges_results_by_when_they_were_stored_after_sigkill() {
             "deadlineMs: 1800000, onTimeout: fail",
             "deadlineMs: 8000, onTimeout: partial",
         ]];
-        let mut scene = Scene::on_sqlite(deployment, &edits);
-        scene.replace_leader();
-        let killed = scene.serve();
-        scene.wait_for_executor();
-        let id = scene.start("inspect", "key");
-        let [east, north, south] = PEERS.map(|peer| scene.approval(peer));
-        scene.answer("east", &east);
-        let voted = scene.wait_for(&id, "one peer has voted", |operation| {
+        let mut harness = PlantHarness::on_sqlite(deployment, &edits);
+        harness.replace_leader();
+        let killed = harness.serve();
+        harness.wait_for_executor();
+        let id = harness.start("inspect", "key");
+        let [east, north, south] = PEERS.map(|peer| harness.approval(peer));
+        harness.answer("east", &east);
+        let voted = harness.wait_for(&id, "one peer has voted", |operation| {
             operation["votes"]["succeeded"] == 1
         });
         drop(killed);
-        scene.answer("north", &north);
+        harness.answer("north", &north);
         wait_past(voted["deadlineMs"].as_u64().unwrap() + 1);
-        scene.answer("south", &south);
-        let _executor = scene.serve();
-        let operation = scene.wait_for(&id, "it is decided", |operation| {
+        harness.answer("south", &south);
+        let _executor = harness.serve();
+        let operation = harness.wait_for(&id, "it is decided", |operation| {
             operation["state"] != "RUNNING" && operation["ignored"]["late"].is_u64()
         });
         assert_eq!(
@@ -233,21 +236,21 @@ fn judges_results_by_when_they_were_stored_after_sigkill() {
 #[test]
 fn fences_a_silent_peer_while_an_executor_is_stopped_past_the_lease() {
     on_each_version(|deployment| {
-        let mut scene = Scene::on_postgres(deployment, &[LEASES, ONE_ELIGIBLE].concat());
-        scene.replace_leader();
-        scene.answering.send_replace(false);
-        let (first, east) = (scene.serve(), scene.worker("east"));
-        scene.worker("north");
-        scene.wait_for_executor();
-        let id = scene.start("inspect", "first");
-        let old = scene.approval("east");
+        let mut harness = PlantHarness::on_postgres(deployment, &[LEASES, ONE_ELIGIBLE].concat());
+        harness.replace_leader();
+        harness.answering.send_replace(false);
+        let (first, east) = (harness.serve(), harness.worker("east"));
+        harness.worker("north");
+        harness.wait_for_executor();
+        let id = harness.start("inspect", "first");
+        let old = harness.approval("east");
         wait_past(
-            scene.wait_for(&id, "it is shown", |_| true)["createdMs"]
+            harness.wait_for(&id, "it is shown", |_| true)["createdMs"]
                 .as_u64()
                 .unwrap()
                 + 6000,
         );
-        let renewed = scene.wait_for(&id, "it is shown", |_| true);
+        let renewed = harness.wait_for(&id, "it is shown", |_| true);
         assert_eq!(
             renewed["branches"][0]["attempt"], 1,
             "a pulling peer keeps its claim"
@@ -255,17 +258,17 @@ fn fences_a_silent_peer_while_an_executor_is_stopped_past_the_lease() {
 
         first.signal(Signal::STOP);
         east.abort();
-        let second = scene.serve();
-        scene.wait_for(&id, "the branch moves", |operation| {
+        let second = harness.serve();
+        harness.wait_for(&id, "the branch moves", |operation| {
             operation["branches"][0]["peer"] == "north"
         });
-        scene.answer("east", &old);
-        let fenced = scene.wait_for(&id, "the old fence is ignored", |operation| {
+        harness.answer("east", &old);
+        let fenced = harness.wait_for(&id, "the old fence is ignored", |operation| {
             operation["ignored"]["stale"].is_u64()
         });
         assert_eq!(fenced["state"], "RUNNING");
-        scene.answering.send_replace(true);
-        let decided = scene.succeeded(&id);
+        harness.answering.send_replace(true);
+        let decided = harness.succeeded(&id);
         assert_eq!(
             (
                 &decided["branches"][0]["result"]["peer"],
@@ -276,9 +279,9 @@ fn fences_a_silent_peer_while_an_executor_is_stopped_past_the_lease() {
 
         drop(second);
         first.signal(Signal::CONT);
-        scene.worker("east");
-        scene.succeeded(&scene.start("inspect", "second"));
-        let after = scene.succeeded(&id);
+        harness.worker("east");
+        harness.succeeded(&harness.start("inspect", "second"));
+        let after = harness.succeeded(&id);
         assert_eq!(
             (&after["decidedMs"], &after["branches"]),
             (&decided["decidedMs"], &decided["branches"])
@@ -289,47 +292,47 @@ fn fences_a_silent_peer_while_an_executor_is_stopped_past_the_lease() {
 #[test]
 fn keeps_its_votes_and_asks_again_after_the_broker_is_emptied() {
     on_each_version(|deployment| {
-        let mut scene = Scene::on_sqlite(deployment, &LEASES);
-        let _executor = scene.serve();
-        scene.worker("east");
-        let id = scene.start("inspect", "key");
-        let before = scene.wait_for(&id, "one peer has voted", |operation| {
+        let mut harness = PlantHarness::on_sqlite(deployment, &LEASES);
+        let _executor = harness.serve();
+        harness.worker("east");
+        let id = harness.start("inspect", "key");
+        let before = harness.wait_for(&id, "one peer has voted", |operation| {
             let dispatched = |index: usize| operation["branches"][index]["state"] == "DISPATCHED";
             operation["votes"]["succeeded"] == 1 && dispatched(1) && dispatched(2)
         });
-        scene.nats.wipe();
-        scene.provision();
-        scene.lose_leader();
+        harness.nats.wipe();
+        harness.provision();
+        harness.lose_leader();
         // The stream has a request again only after a lease has lapsed.
         for peer in ["north", "south"] {
-            assert!(scene.approval(peer)["attempt"].as_u64() > Some(1));
+            assert!(harness.approval(peer)["attempt"].as_u64() > Some(1));
         }
         assert_eq!(
-            scene.wait_for(&id, "it is shown", |_| true)["votes"]["succeeded"],
+            harness.wait_for(&id, "it is shown", |_| true)["votes"]["succeeded"],
             1
         );
-        scene.worker("north");
-        scene.worker("south");
-        assert_eq!(scene.succeeded(&id)["branches"][0], before["branches"][0]);
+        harness.worker("north");
+        harness.worker("south");
+        assert_eq!(harness.succeeded(&id)["branches"][0], before["branches"][0]);
     });
 }
 
 #[test]
 fn two_executors_finish_each_pipeline_once_when_the_cluster_loses_its_leader() {
     with_nodes(3, |deployment| {
-        let mut scene = Scene::on_postgres(deployment, &[]);
-        let _executors = [scene.serve(), scene.serve()];
-        scene.answering.send_replace(false);
-        scene.workers();
+        let mut harness = PlantHarness::on_postgres(deployment, &[]);
+        let _executors = [harness.serve(), harness.serve()];
+        harness.answering.send_replace(false);
+        harness.workers();
         let mut ids: Vec<_> = ["a", "b", "c"]
-            .map(|key| scene.start("approveSite", key))
+            .map(|key| harness.start("approveSite", key))
             .into();
-        scene.answering.send_replace(true);
-        scene.lose_leader();
-        ids.extend(["d", "e", "f"].map(|key| scene.start("approveSite", key)));
+        harness.answering.send_replace(true);
+        harness.lose_leader();
+        ids.extend(["d", "e", "f"].map(|key| harness.start("approveSite", key)));
         for id in &ids {
-            scene.succeeded(id);
+            harness.succeeded(id);
         }
-        assert_eq!((scene.stored("ask"), scene.stored("notice")), (18, 6));
+        assert_eq!((harness.stored("ask"), harness.stored("notice")), (18, 6));
     });
 }

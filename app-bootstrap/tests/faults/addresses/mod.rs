@@ -86,7 +86,7 @@ mod release_tier {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_relay_makes_at_most_five_connections_a_second() {
-        let mut world = World::start(false).await;
+        let mut fault_run = AddressFaultRun::start(false).await;
         // A refused connection cannot be counted.
         for fault in [
             Fault::AcceptAndClose,
@@ -94,50 +94,50 @@ mod release_tier {
             Fault::EmptyMetadata,
             Fault::RebootstrapRequired,
         ] {
-            world.delivers(LIMIT).await;
-            let (before, start) = (world.network.connections(), Instant::now());
-            world.inject((fault, Scope::All, 20)).await;
+            fault_run.delivers(LIMIT).await;
+            let (before, start) = (fault_run.network.connections(), Instant::now());
+            fault_run.inject((fault, Scope::All, 20)).await;
             let rate =
-                (world.network.connections() - before) as f64 / start.elapsed().as_secs_f64();
+                (fault_run.network.connections() - before) as f64 / start.elapsed().as_secs_f64();
             println!("{fault:?}: {rate:.1} connections a second");
             assert!(rate > 0.0 && rate <= 5.0);
         }
-        world.delivers(LIMIT).await;
+        fault_run.delivers(LIMIT).await;
     }
 }
 
 async fn run(steps: &[Step], time_to_resume: fn(Fault) -> Duration) {
-    let mut world = World::start(true).await;
-    world.traffic(Duration::from_secs(2)).await;
-    world.delivers(LIMIT).await;
-    rows(&world.scene, "inbox_hold", 0).await;
-    let threads = world.threads();
+    let mut fault_run = AddressFaultRun::start(true).await;
+    fault_run.traffic(Duration::from_secs(2)).await;
+    fault_run.delivers(LIMIT).await;
+    rows(&fault_run.scene, "inbox_hold", 0).await;
+    let threads = fault_run.threads();
     for &step in steps {
         println!("{step:?}");
-        world.inject(step).await;
+        fault_run.inject(step).await;
         let start = Instant::now();
         if matches!(step, (Fault::OtherCluster, Scope::All, _)) {
-            world.await_return().await;
+            fault_run.await_return().await;
         }
-        world
+        fault_run
             .delivers(time_to_resume(step.0).saturating_sub(start.elapsed()))
             .await;
         println!("resumed after {:.1?}", start.elapsed());
         // A member that cannot reach its coordinator keeps fetching until its session times out.
-        world
+        fault_run
             .traffic((SESSION_TIMEOUT * 4 / 3).saturating_sub(start.elapsed()))
             .await;
-        world.delivers(LIMIT).await;
+        fault_run.delivers(LIMIT).await;
     }
-    world.check(steps).await;
+    fault_run.check(steps).await;
     eventually(&format!("at most {threads} Kafka threads"), async || {
-        (world.threads() <= threads).then_some(())
+        (fault_run.threads() <= threads).then_some(())
     })
     .await;
-    assert_eq!(world.serving.stop().await, Some(0));
+    assert_eq!(fault_run.serving.stop().await, Some(0));
 }
 
-struct World {
+struct AddressFaultRun {
     /// Dropped before the scene, which owns its log.
     serving: Serving,
     scene: Scene,
@@ -147,7 +147,7 @@ struct World {
     _turn: Turn,
 }
 
-impl World {
+impl AddressFaultRun {
     async fn start(subscribes: bool) -> Self {
         let other = Server::other_kafka();
         let (brokers, turn) = Brokers::exclusive().await;

@@ -18,7 +18,7 @@ const SETTINGS: &[&str] = &[
     "--jit=off",
 ];
 
-pub(super) struct Database {
+pub(super) struct RestorableServer {
     server: Server,
     /// The primary's port. A replaced server's own URL does not have it.
     port: u16,
@@ -38,7 +38,7 @@ pub(super) struct Backup {
 #[derive(Clone)]
 pub(super) struct Sql(pub(super) PgPool);
 
-impl Database {
+impl RestorableServer {
     pub(super) async fn start() -> Self {
         let folder = new_folder("postgres");
         std::fs::create_dir(&folder).unwrap();

@@ -24,7 +24,7 @@ enum Action {
     Republish,
 }
 
-struct World {
+struct JetStreamSystem {
     relay: Option<Serving>,
     shop: StreamScene,
     appended: u32,
@@ -40,14 +40,14 @@ async fn accounts_for_every_event_on_jetstream() {
     };
     let shop = StreamScene::ready(1).await;
     shop.scene.edit("[nats]", "relay.lease = '2s'\n[nats]");
-    let mut world = World {
+    let mut system = JetStreamSystem {
         relay: Some(shop.scene.serve_fast()),
         shop,
         appended: 0,
         committed: BTreeSet::new(),
     };
-    world.append().await;
-    world.settle().await;
+    system.append().await;
+    system.settle().await;
     let mut choices = Choices(crate::Bounds::of_environment().seed);
     for action in choices.shuffled([
         KillRelay,
@@ -60,20 +60,20 @@ async fn accounts_for_every_event_on_jetstream() {
     ]) {
         println!("{action:?}");
         match action {
-            KillRelay => world.kill_relay().await,
-            PurgeStream => world.purge_stream().await,
-            RecreateStream => world.recreate_stream().await,
-            RestoreDatabase => world.restore_database().await,
-            RestoreStream => world.restore_stream(0).await,
-            RestoreStreamUnderLoad => world.restore_stream(2).await,
-            Republish => world.republish().await,
+            KillRelay => system.kill_relay().await,
+            PurgeStream => system.purge_stream().await,
+            RecreateStream => system.recreate_stream().await,
+            RestoreDatabase => system.restore_database().await,
+            RestoreStream => system.restore_stream(0).await,
+            RestoreStreamUnderLoad => system.restore_stream(2).await,
+            Republish => system.republish().await,
         }
-        world.append().await;
-        world.settle().await;
+        system.append().await;
+        system.settle().await;
     }
 }
 
-impl World {
+impl JetStreamSystem {
     async fn append(&mut self) {
         let numbers = self.appended + 1..=self.appended + BURST;
         self.committed

@@ -11,13 +11,13 @@ mod kafka;
 mod operator;
 mod oracle;
 mod soak;
+mod system;
 mod webhook;
-mod world;
 
 use crate::Choices;
 use actions::{ACTIONS, Action};
 use std::time::Instant;
-use world::World;
+use system::SystemUnderTest;
 
 /// The seed yields a failing receiver, a killed process, added partitions, a restore and a recreated topic. Choose
 /// another one with these if a change to [`ACTIONS`] alters that.
@@ -29,9 +29,9 @@ async fn accounts_for_every_event_after_a_short_seed() {
 /// Runs `count` generated actions.
 async fn run_seed(seed: u64, count: usize) {
     let (mut choices, mut left) = (Choices(seed).branch(), 0..count);
-    run(seed, |world| {
+    run(seed, |system| {
         left.next()?;
-        let allowed = ACTIONS.iter().filter(|action| (action.is_allowed)(world));
+        let allowed = ACTIONS.iter().filter(|action| (action.is_allowed)(system));
         let lots = allowed.flat_map(|action| std::iter::repeat_n(action, action.weight));
         let lots: Vec<_> = lots.collect();
         Some((lots[choices.below(lots.len())], choices.below(48)))
@@ -56,7 +56,10 @@ fn parse(step: &str) -> (&'static Action, usize) {
     (action, pick.expect("a step is NAME or NAME:NUMBER"))
 }
 
-async fn run(seed: u64, mut next: impl FnMut(&World) -> Option<(&'static Action, usize)>) {
+async fn run(
+    seed: u64,
+    mut next: impl FnMut(&SystemUnderTest) -> Option<(&'static Action, usize)>,
+) {
     // Dropped last, so that it prints after the logs of the processes.
     let mut history = History {
         seed,
@@ -64,20 +67,20 @@ async fn run(seed: u64, mut next: impl FnMut(&World) -> Option<(&'static Action,
     };
     let start = Instant::now();
     let announce = |step: &str| println!("{:5.1} s {step}", start.elapsed().as_secs_f32());
-    let mut world = World::start(&mut Choices(seed)).await;
-    while let Some((action, pick)) = next(&world) {
+    let mut system = SystemUnderTest::start(&mut Choices(seed)).await;
+    while let Some((action, pick)) = next(&system) {
         let step = format!("{}:{pick}", action.name);
-        assert!((action.is_allowed)(&world), "{step} is not allowed now");
+        assert!((action.is_allowed)(&system), "{step} is not allowed now");
         announce(&step);
         history.steps.push(step);
-        (action.run)(&mut world, pick).await;
-        world.writers.commit(4).await;
+        (action.run)(&mut system, pick).await;
+        system.writers.commit(4).await;
     }
     announce("final check");
-    world.writers.stop().await;
-    oracle::settle(&mut world).await;
-    let events = world.committed().await.len();
-    world.end().await;
+    system.writers.stop().await;
+    oracle::settle(&mut system).await;
+    let events = system.committed().await.len();
+    system.end().await;
     announce(&format!("seed {seed} passed with {events} events"));
 }
 

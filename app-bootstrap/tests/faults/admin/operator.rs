@@ -4,7 +4,7 @@
 //! repaired, and so fails the run.
 
 use super::application::Ids;
-use super::world::World;
+use super::system::SystemUnderTest;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 use testkit::service::billing::REASON;
@@ -29,30 +29,30 @@ pub(super) struct Status {
 }
 
 impl Status {
-    pub(super) fn read(world: &World) -> Self {
+    pub(super) fn read(system: &SystemUnderTest) -> Self {
         // Read first, so that the lists below include the results of a finished verification.
-        let deployment = world.query("status").pop().expect("`status` answers");
+        let deployment = system.query("status").pop().expect("`status` answers");
         let mut problems = deployment["problems"].as_array().unwrap().iter();
         let is_verifying = problems.any(|problem| {
             problem["code"] == "VERIFICATION_PENDING" && problem["about"] == "shop-events"
         });
-        let processes = world.processes.iter();
-        let processes = processes.map(|process| world.readiness(process).unwrap_or_default());
-        let status = world.query("reconciliation status").pop();
+        let processes = system.processes.iter();
+        let processes = processes.map(|process| system.readiness(process).unwrap_or_default());
+        let status = system.query("reconciliation status").pop();
         let status = status.expect("`reconciliation status` answers");
         let mut accounts = status["accounts"].as_array().unwrap().clone();
         accounts.retain(|account| account["destination"] == "shop-events");
         let list = |counts: &[&str], command| {
             let has_any = |account: &Value| counts.iter().any(|count| account[count] != 0);
             match accounts.iter().any(has_any) {
-                true => world.query(command),
+                true => system.query(command),
                 false => Vec::new(),
             }
         };
         Self {
             is_verifying,
             processes: processes.collect(),
-            subscriptions: world.query("subscriptions list"),
+            subscriptions: system.query("subscriptions list"),
             discrepancies: list(
                 &["missing", "unexplained"],
                 "reconciliation list --limit 100000",
@@ -112,21 +112,21 @@ impl Status {
 }
 
 /// Runs the commands that this status calls for.
-pub(super) async fn respond(world: &mut World, status: &Status) {
+pub(super) async fn respond(system: &mut SystemUnderTest, status: &Status) {
     for line in &status.subscriptions {
         let name = text(&line["name"]);
         // A restore brings a retired subscription back.
-        if world.former_names.contains_key(name) {
-            retire(world, name).await;
+        if system.former_names.contains_key(name) {
+            retire(system, name).await;
             continue;
         }
         if line["state"] == "LOG_TRUNCATED" {
-            assert!(world.losses.caused > 0, "false alarm: {line}");
-            attempt(world, &format!("subscriptions reset {name}"));
+            assert!(system.losses.caused > 0, "false alarm: {line}");
+            attempt(system, &format!("subscriptions reset {name}"));
         }
         if line["held"] != 0 {
             let retry = "inbox retry --all --no-input --failure HANDLER_FAILED --subscription";
-            attempt(world, &format!("{retry} {name}"));
+            attempt(system, &format!("{retry} {name}"));
         }
     }
     let (unexplained, missing): (Vec<_>, Vec<_>) = status
@@ -134,68 +134,68 @@ pub(super) async fn respond(world: &mut World, status: &Status) {
         .iter()
         .partition(|one| is_unexplained(one));
     if !unexplained.is_empty() {
-        attempt(world, "reconciliation acknowledge --kind UNEXPLAINED");
+        attempt(system, "reconciliation acknowledge --kind UNEXPLAINED");
     }
-    let repaired_at = world.books.repaired_at;
+    let repaired_at = system.books.repaired_at;
     let is_overdue = repaired_at.is_none_or(|time| time.elapsed() > REPAIR_INTERVAL);
     if missing
         .iter()
         .any(|one| is_overdue || one["resentAt"].is_null())
     {
-        attempt(world, "reconciliation repair");
-        world.books.repaired_at = Some(Instant::now());
+        attempt(system, "reconciliation repair");
+        system.books.repaired_at = Some(Instant::now());
     }
-    let dead_letters = world.kafka.written(&dead_letter_topic(world)).await;
-    if dead_letters > world.books.replayed_dead_letters {
-        replay_dead_letters(world).await;
+    let dead_letters = system.kafka.written(&dead_letter_topic(system)).await;
+    if dead_letters > system.books.replayed_dead_letters {
+        replay_dead_letters(system).await;
     }
 }
 
 /// Retires a former subscription, and transfers its records if it was renamed. Returns whether that was accepted.
-pub(super) async fn retire(world: &World, name: &str) -> bool {
+pub(super) async fn retire(system: &SystemUnderTest, name: &str) -> bool {
     // Stands in for the minute that has to pass since its last report.
     let age = format!(
         "UPDATE countersign.inbox_partition SET reported_at = reported_at - interval '1 hour' WHERE consumer_id = '{name}'"
     );
-    world.sql.execute(&age).await;
-    let transfer = world.former_names[name].as_ref();
+    system.sql.execute(&age).await;
+    let transfer = system.former_names[name].as_ref();
     let transfer = transfer.map_or_else(String::new, |to| format!(" --transfer-to {to}"));
     attempt(
-        world,
+        system,
         &format!("subscriptions retire {name}{transfer} --approval CHG-1"),
     )
 }
 
-pub(super) fn dead_letter_topic(world: &World) -> String {
-    world.webhooks[1].dead_letter_topic.clone().unwrap()
+pub(super) fn dead_letter_topic(system: &SystemUnderTest) -> String {
+    system.webhooks[1].dead_letter_topic.clone().unwrap()
 }
 
-pub(super) async fn replay_dead_letters(world: &mut World) {
-    let topic = dead_letter_topic(world);
-    world.books.replayed_dead_letters = world.kafka.written(&topic).await;
-    let selection = format!("{} --topic {topic}", world.webhooks[1].name);
-    replay(world, &selection).await;
+pub(super) async fn replay_dead_letters(system: &mut SystemUnderTest) {
+    let topic = dead_letter_topic(system);
+    system.books.replayed_dead_letters = system.kafka.written(&topic).await;
+    let selection = format!("{} --topic {topic}", system.webhooks[1].name);
+    replay(system, &selection).await;
 }
 
 /// Counts, begins and awaits a replay. Returns its id.
-pub(super) async fn replay(world: &mut World, selection: &str) -> String {
-    let id = world.unique_name("replay");
+pub(super) async fn replay(system: &mut SystemUnderTest, selection: &str) -> String {
+    let id = system.unique_name("replay");
     let column =
         |name| format!("(SELECT {name} FROM countersign.inbox_replay WHERE replay_id = '{id}')");
     let counted = format!("{} IS NOT NULL", column("matched"));
     let done = format!("{} = 'DONE'", column("state"));
     println!("        operator: replay {selection}");
-    world.operate(&format!("replay count {selection} --key {id}"));
-    world.sql.wait_until(&counted).await;
-    world.operate(&format!("replay begin {id}"));
-    world.sql.wait_until(&done).await;
+    system.operate(&format!("replay count {selection} --key {id}"));
+    system.sql.wait_until(&counted).await;
+    system.operate(&format!("replay begin {id}"));
+    system.sql.wait_until(&done).await;
     id
 }
 
 /// Runs a command that the product may refuse, because the status has changed since it was read.
-fn attempt(world: &World, command: &str) -> bool {
+fn attempt(system: &SystemUnderTest, command: &str) -> bool {
     let arguments: Vec<_> = command.split(' ').chain(REASON).collect();
-    let output = world.scene.output(&arguments);
+    let output = system.scene.output(&arguments);
     let message = String::from_utf8_lossy(&output.stderr);
     let refusal = message.lines().last().filter(|_| !output.status.success());
     println!(

@@ -6,8 +6,8 @@
 
 use super::application::{Ids, LEDGER, PAID, PLACED};
 use super::operator::{Status, dead_letter_topic, respond};
+use super::system::SystemUnderTest;
 use super::webhook::Behaviour;
-use super::world::World;
 use crate::pass;
 use domain_core::severity::Severity;
 use std::collections::BTreeMap;
@@ -35,43 +35,43 @@ struct Account {
 }
 
 /// Ends the test's own faults, follows the product's advice, and checks everything that was committed before the call.
-pub(super) async fn settle(world: &mut World) {
-    for webhook in &mut world.webhooks {
+pub(super) async fn settle(system: &mut SystemUnderTest) {
+    for webhook in &mut system.webhooks {
         webhook.behave(Behaviour::Accept);
     }
-    if !world.is_consuming() {
-        let (processes, _) = world.stop_all().await;
-        world.start_all(processes, true);
+    if !system.is_consuming() {
+        let (processes, _) = system.stop_all().await;
+        system.start_all(processes, true);
     }
-    if world.needs_repair() {
-        world.scene.await_topic_check("shop-events").await;
+    if system.needs_repair() {
+        system.scene.await_topic_check("shop-events").await;
     }
     // In this order, a record without an event can only belong to a lost commit.
-    let records = Ids::from_iter(world.kafka.event_ids(&world.scene.topic).await);
-    let due = events(world).await;
+    let records = Ids::from_iter(system.kafka.event_ids(&system.scene.topic).await);
+    let due = events(system).await;
     let lost_commits = &records - &due.iter().map(|event| event.id.clone()).collect();
 
-    poll(world, async |world, status| {
-        let is_idle = world.writers.are_stopped();
+    poll(system, async |system, status| {
+        let is_idle = system.writers.are_stopped();
         let mut problems = status.alarms(is_idle);
         let claims_completion = is_idle && problems.is_empty();
-        for (name, ids) in missing(world, &due).await {
+        for (name, ids) in missing(system, &due).await {
             let problem = format!("{name} lacks {}", sample(&ids));
             // A dead letter counts as reported.
-            let is_excusable = name == world.webhooks[1].name;
+            let is_excusable = name == system.webhooks[1].name;
             assert!(!claims_completion || is_excusable, "healthy, but {problem}");
             problems.push(problem);
         }
-        if problems.is_empty() && !world.books.topic_has_changed {
+        if problems.is_empty() && !system.books.topic_has_changed {
             // A purge is noticed at the next reading of the offsets.
-            let records = Ids::from_iter(world.kafka.event_ids(&world.scene.topic).await);
+            let records = Ids::from_iter(system.kafka.event_ids(&system.scene.topic).await);
             let ids: Ids = due.iter().map(|event| event.id.clone()).collect();
-            let absent = &(&ids - &records) - &world.books.erased;
+            let absent = &(&ids - &records) - &system.books.erased;
             if !absent.is_empty() {
                 problems.push(format!("the topic lacks {}", sample(&absent)));
             }
         }
-        let unlisted = &lost_commits - &world.books.reported_unexplained;
+        let unlisted = &lost_commits - &system.books.reported_unexplained;
         if !unlisted.is_empty() {
             problems.push(format!(
                 "lost commits are not listed: {}",
@@ -79,20 +79,20 @@ pub(super) async fn settle(world: &mut World) {
             ));
         }
         if !problems.is_empty() {
-            respond(world, status).await;
+            respond(system, status).await;
         }
         problems
     })
     .await;
-    world.losses.repaired = world.losses.caused;
-    check_receptions(world, &due).await;
+    system.losses.repaired = system.losses.caused;
+    check_receptions(system, &due).await;
 }
 
 /// Waits until reconciliation lists every event that is missing, with no operator's help. There must be one.
-pub(super) async fn await_report(world: &mut World) {
-    let due = events(world).await;
-    poll(world, async |world, status| {
-        let missing = missing(world, &due).await;
+pub(super) async fn await_report(system: &mut SystemUnderTest) {
+    let due = events(system).await;
+    poll(system, async |system, status| {
+        let missing = missing(system, &due).await;
         assert!(!missing.is_empty(), "no event was lost");
         let unlisted = missing.into_iter().filter_map(|(name, ids)| {
             let ids = &ids - &status.missing(&name);
@@ -101,17 +101,17 @@ pub(super) async fn await_report(world: &mut World) {
         unlisted.collect()
     })
     .await;
-    for process in &world.processes {
-        world.await_finding(process, "EVENTS_MISSING").await;
+    for process in &system.processes {
+        system.await_finding(process, "EVENTS_MISSING").await;
     }
 }
 
 /// Fails if a process reports a code that pages. The caller knows that nothing is missing or stalled.
-pub(super) fn assert_no_page(world: &World) {
-    for readiness in world
+pub(super) fn assert_no_page(system: &SystemUnderTest) {
+    for readiness in system
         .processes
         .iter()
-        .filter_map(|process| world.readiness(process))
+        .filter_map(|process| system.readiness(process))
     {
         for reason in readiness["reasons"].as_array().unwrap() {
             let severity = Severity::of(reason["code"].as_str().unwrap());
@@ -121,16 +121,19 @@ pub(super) fn assert_no_page(world: &World) {
 }
 
 /// Reads the status until `judge` finds no problem. A false report fails at once.
-async fn poll(world: &mut World, mut judge: impl AsyncFnMut(&mut World, &Status) -> Vec<String>) {
+async fn poll(
+    system: &mut SystemUnderTest,
+    mut judge: impl AsyncFnMut(&mut SystemUnderTest, &Status) -> Vec<String>,
+) {
     let (start, mut next_notice) = (Instant::now(), Duration::from_secs(15));
     loop {
-        let status = Status::read(world);
-        world
+        let status = Status::read(system);
+        system
             .books
             .reported_unexplained
             .extend(status.unexplained());
-        check_for_false_alarms(world).await;
-        let problems = judge(world, &status).await;
+        check_for_false_alarms(system).await;
+        let problems = judge(system, &status).await;
         if problems.is_empty() {
             return;
         }
@@ -147,26 +150,26 @@ async fn poll(world: &mut World, mut judge: impl AsyncFnMut(&mut World, &Status)
     }
 }
 
-async fn check_for_false_alarms(world: &World) {
+async fn check_for_false_alarms(system: &SystemUnderTest) {
     let found = "SELECT event_id, kind, consumer_id, event_id IN (SELECT event_id FROM written) FROM discrepancy";
-    for (id, kind, consumer, exists) in world
+    for (id, kind, consumer, exists) in system
         .sql
         .rows::<(String, String, String, bool)>(found)
         .await
     {
         let is_plausible = match kind.as_str() {
             "UNEXPLAINED" => !exists,
-            _ => world.books.exposed.contains(&id),
+            _ => system.books.exposed.contains(&id),
         };
         assert!(is_plausible, "false alarm: {id} is {kind} {consumer}");
     }
 }
 
-async fn check_receptions(world: &World, due: &[Event]) {
-    let records = Ids::from_iter(world.kafka.event_ids(&world.scene.topic).await);
-    let dead_letters = world.kafka.event_ids(&dead_letter_topic(world)).await;
-    let mut accounts = accounts(world).await;
-    let submitted = world.writers.submitted();
+async fn check_receptions(system: &SystemUnderTest, due: &[Event]) {
+    let records = Ids::from_iter(system.kafka.event_ids(&system.scene.topic).await);
+    let dead_letters = system.kafka.event_ids(&dead_letter_topic(system)).await;
+    let mut accounts = accounts(system).await;
+    let submitted = system.writers.submitted();
     let foreign = &records - &submitted;
     assert!(foreign.is_empty(), "never committed here: {foreign:?}");
     accounts[1].late.extend(dead_letters);
@@ -181,9 +184,9 @@ async fn check_receptions(world: &World, due: &[Event]) {
     }
 }
 
-async fn events(world: &World) -> Vec<Event> {
+async fn events(system: &SystemUnderTest) -> Vec<Event> {
     let query = "SELECT event_id, contract, aggregate, sequence FROM written";
-    let rows = world.sql.rows(query).await.into_iter();
+    let rows = system.sql.rows(query).await.into_iter();
     let events = rows.map(|(id, contract, aggregate, sequence)| Event {
         id,
         contract,
@@ -194,28 +197,28 @@ async fn events(world: &World) -> Vec<Event> {
 }
 
 /// The events that each consumer still lacks.
-async fn missing(world: &World, due: &[Event]) -> BTreeMap<String, Ids> {
-    let accounts = accounts(world).await.into_iter();
+async fn missing(system: &SystemUnderTest, due: &[Event]) -> BTreeMap<String, Ids> {
+    let accounts = accounts(system).await.into_iter();
     let missing = accounts.map(|account| (account.name.clone(), account.missing(due)));
     missing.filter(|(_, ids)| !ids.is_empty()).collect()
 }
 
 /// The webhooks' accounts in their order, then the Rust consumer's.
-async fn accounts(world: &World) -> Vec<Account> {
-    let webhooks = world.webhooks.iter().map(|webhook| Account {
+async fn accounts(system: &SystemUnderTest) -> Vec<Account> {
+    let webhooks = system.webhooks.iter().map(|webhook| Account {
         name: webhook.name.clone(),
         contracts: webhook.contracts,
         received: webhook.received(),
-        excused: &webhook.excused | &world.books.erased,
+        excused: &webhook.excused | &system.books.erased,
         late: webhook.late.clone(),
         before_removal: webhook.before_removal.clone(),
     });
     let ledger = Account {
         name: LEDGER.to_owned(),
         contracts: &[PLACED, PAID],
-        received: world.effects().await,
-        excused: world.books.erased.clone(),
-        late: world.books.late_in_ledger.clone(),
+        received: system.effects().await,
+        excused: system.books.erased.clone(),
+        late: system.books.late_in_ledger.clone(),
         before_removal: Ids::new(),
     };
     webhooks.chain([ledger]).collect()

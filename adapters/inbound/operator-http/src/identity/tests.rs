@@ -7,7 +7,7 @@ use serde_json::json;
 use std::io::Write as _;
 
 /// An issuer with one key.
-struct World {
+struct TestIssuer {
     pair: EcdsaKeyPair,
     file: tempfile::NamedTempFile,
 }
@@ -23,7 +23,7 @@ fn now() -> u64 {
     now.duration_since(std::time::UNIX_EPOCH).unwrap().as_secs()
 }
 
-impl World {
+impl TestIssuer {
     fn new() -> Self {
         let random = SystemRandom::new();
         let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
@@ -80,11 +80,11 @@ fn claims() -> Value {
 
 #[tokio::test]
 async fn a_valid_token_speaks_for_its_subject_with_the_roles_that_mean_something_here() {
-    let world = World::new();
-    let door = world.doorkeeper();
+    let test_issuer = TestIssuer::new();
+    let door = test_issuer.doorkeeper();
     let header = json!({ "alg": "ES256", "kid": "k1" });
     let ada = door
-        .recognize(&world.token(&header, &claims()))
+        .recognize(&test_issuer.token(&header, &claims()))
         .await
         .unwrap();
     assert_eq!(ada.name.as_str(), "ada@example.com");
@@ -93,7 +93,7 @@ async fn a_valid_token_speaks_for_its_subject_with_the_roles_that_mean_something
     others["aud"] = json!(["billing", "countersign"]);
     others["roles"] = json!("baker on-call");
     assert!(
-        door.recognize(&world.token(&header, &others))
+        door.recognize(&test_issuer.token(&header, &others))
             .await
             .unwrap()
             .may(Permission::Read)
@@ -101,7 +101,7 @@ async fn a_valid_token_speaks_for_its_subject_with_the_roles_that_mean_something
     others["roles"] = json!({ "on-call": true });
     assert!(
         !door
-            .recognize(&world.token(&header, &others))
+            .recognize(&test_issuer.token(&header, &others))
             .await
             .unwrap()
             .may(Permission::Read)
@@ -110,8 +110,8 @@ async fn a_valid_token_speaks_for_its_subject_with_the_roles_that_mean_something
 
 #[tokio::test]
 async fn every_other_token_is_nobodys() {
-    let world = World::new();
-    let door = world.doorkeeper();
+    let test_issuer = TestIssuer::new();
+    let door = test_issuer.doorkeeper();
     let good = json!({ "alg": "ES256", "kid": "k1" });
     for (claim, value) in [
         ("exp", json!("1999999999")),
@@ -137,7 +137,7 @@ async fn every_other_token_is_nobodys() {
     ] {
         let mut claims = claims();
         claims[claim] = value.clone();
-        let token = world.token(&good, &claims);
+        let token = test_issuer.token(&good, &claims);
         assert!(door.recognize(&token).await.is_none(), "{claim} {value}");
     }
     for header in [
@@ -154,12 +154,12 @@ async fn every_other_token_is_nobodys() {
         json!({ "alg": "ES256", "kid": "k1", "crit": [] }),
         json!({ "alg": "ES256", "kid": "k1", "b64": false }),
     ] {
-        let token = world.token(&header, &claims());
+        let token = test_issuer.token(&header, &claims());
         assert!(door.recognize(&token).await.is_none(), "{header}");
     }
-    let token = world.token(&good, &claims());
+    let token = test_issuer.token(&good, &claims());
     let (message, _) = token.rsplit_once('.').unwrap();
-    let other = World::new().token(&good, &claims());
+    let other = TestIssuer::new().token(&good, &claims());
     for forged in [
         other,
         format!("{message}."),
@@ -176,7 +176,10 @@ async fn every_other_token_is_nobodys() {
             .as_bytes(),
     );
     let message = format!("{header}.{}", encoded(claims().to_string().as_bytes()));
-    let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, world.pair.public_key().as_ref());
+    let key = ring::hmac::Key::new(
+        ring::hmac::HMAC_SHA256,
+        test_issuer.pair.public_key().as_ref(),
+    );
     let signature = encoded(ring::hmac::sign(&key, message.as_bytes()).as_ref());
     assert!(
         door.recognize(&format!("{message}.{signature}"))
@@ -196,14 +199,14 @@ async fn the_one_time_token_is_its_owners() {
 
 #[tokio::test]
 async fn reads_roles_from_nested_claims_and_from_names_with_dots() {
-    let world = World::new();
+    let test_issuer = TestIssuer::new();
     let mut claims = claims();
     claims["realm_access"] = json!({ "roles": ["on-call"] });
     claims["resource_access"] = json!({ "shop.relay": { "roles": ["on-call"] } });
     claims["https://example.com/roles"] = json!(["on-call"]);
     claims["both"] = json!({ "roles": ["on-call"] });
     claims["both.roles"] = json!([]);
-    let token = world.token(&json!({ "alg": "ES256", "kid": "k1" }), &claims);
+    let token = test_issuer.token(&json!({ "alg": "ES256", "kid": "k1" }), &claims);
     for (path, granted) in [
         ("realm_access.roles", true),
         ("resource_access.shop.relay.roles", true),
@@ -213,20 +216,20 @@ async fn reads_roles_from_nested_claims_and_from_names_with_dots() {
         ("missing.roles", false),
         ("roles.", false),
     ] {
-        let principal = world.with_roles_claim(path).recognize(&token).await;
+        let principal = test_issuer.with_roles_claim(path).recognize(&token).await;
         assert_eq!(principal.unwrap().may(Permission::Read), granted, "{path}");
     }
 }
 
 #[tokio::test]
 async fn tells_the_reasons_for_a_rejection_apart() {
-    let world = World::new();
-    let authenticator = world.doorkeeper();
+    let test_issuer = TestIssuer::new();
+    let authenticator = test_issuer.doorkeeper();
     let header = json!({ "alg": "ES256", "kid": "k1" });
     let with = |header: &Value, name: &str, value: Value| {
         let mut claims = claims();
         claims[name] = value;
-        world.token(header, &claims)
+        test_issuer.token(header, &claims)
     };
     let other_key = json!({ "alg": "ES256", "kid": "k2" });
     for (token, reason, detail) in [
@@ -286,12 +289,12 @@ async fn tells_the_reasons_for_a_rejection_apart() {
             "32768",
         ),
         (
-            world.token(&other_key, &claims()),
+            test_issuer.token(&other_key, &claims()),
             Reason::UnknownKey,
             r#""k2""#,
         ),
         (
-            World::new().token(&header, &claims()),
+            TestIssuer::new().token(&header, &claims()),
             Reason::BadSignature,
             "ES256",
         ),
@@ -322,8 +325,8 @@ fn names_every_ordinary_subject_distinctly() {
 
 #[tokio::test]
 async fn names_the_operator_by_a_verified_email_address() {
-    let world = World::new();
-    let Authenticator::Tokens(mut tokens) = world.doorkeeper() else {
+    let test_issuer = TestIssuer::new();
+    let Authenticator::Tokens(mut tokens) = test_issuer.doorkeeper() else {
         unreachable!()
     };
     tokens.name_claim = "email".to_owned();
@@ -346,8 +349,8 @@ async fn names_the_operator_by_a_verified_email_address() {
 
 #[tokio::test]
 async fn preflight_needs_a_key_that_can_verify_a_token() {
-    let world = World::new();
-    let authenticator = world.doorkeeper();
+    let test_issuer = TestIssuer::new();
+    let authenticator = test_issuer.doorkeeper();
     assert_eq!(
         authenticator.preflight().await,
         [("operators.keys", Ok(()))]
@@ -365,7 +368,7 @@ async fn preflight_needs_a_key_that_can_verify_a_token() {
         ("<html>", "not a valid JWKS"),
         ("", "not a valid JWKS"),
     ] {
-        std::fs::write(world.file.path(), text).unwrap();
+        std::fs::write(test_issuer.file.path(), text).unwrap();
         let (_, result) = authenticator.preflight().await.remove(0);
         assert!(result.unwrap_err().contains(expected), "{text}");
     }
@@ -373,8 +376,8 @@ async fn preflight_needs_a_key_that_can_verify_a_token() {
 
 #[tokio::test]
 async fn leaves_the_process_wide_jwt_provider_to_the_host() {
-    let world = World::new();
-    let token = world.token(&json!({ "alg": "ES256", "kid": "k1" }), &claims());
-    assert!(world.doorkeeper().recognize(&token).await.is_some());
+    let test_issuer = TestIssuer::new();
+    let token = test_issuer.token(&json!({ "alg": "ES256", "kid": "k1" }), &claims());
+    assert!(test_issuer.doorkeeper().recognize(&token).await.is_some());
     assert!(jsonwebtoken::crypto::CryptoProvider::try_get_default().is_none());
 }

@@ -1,6 +1,6 @@
 //! Records that consumers hold, and who may decide about them.
 
-use crate::world::{World, ask, get, order, post};
+use crate::harness::{ApiHarness, ask, get, order, post};
 use application_core::inbox::ports::Inbox as _;
 use axum::http::StatusCode;
 use conformance::suite::inbox::{consumer, event};
@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 const INBOX: &str = "/internal/operations/messaging/inbox";
 const RECORD: &str = "revenue:shop.events:0:1";
 
-async fn hold(world: &World) {
-    let inbox = world.store.inboxes.inbox(&consumer("revenue"), 100);
+async fn hold(harness: &ApiHarness) {
+    let inbox = harness.store.inboxes.inbox(&consumer("revenue"), 100);
     let trouble = Trouble::new(TroubleClass::HandlerFailed, "no stock");
     let record = event("e-1", "k", 1).record;
     inbox.hold(&record, &trouble).await.unwrap();
@@ -25,9 +25,9 @@ fn decision(disposition: &str, version: i64) -> Value {
 
 #[tokio::test]
 async fn a_held_record_is_seen_and_let_go() {
-    let world = World::new().await;
-    hold(&world).await;
-    let router = world.guarded();
+    let harness = ApiHarness::new().await;
+    hold(&harness).await;
+    let router = harness.guarded();
     let (status, held) = ask(&router, get(INBOX)).await;
     assert_eq!(status, StatusCode::OK, "{held}");
     let record = &held["records"][0];
@@ -92,8 +92,8 @@ async fn a_held_record_is_seen_and_let_go() {
 
 #[tokio::test]
 async fn it_needs_the_same_permissions_as_an_event() {
-    let world = World::new().await;
-    hold(&world).await;
+    let harness = ApiHarness::new().await;
+    hold(&harness).await;
     let skip = || {
         let mut skip = decision("SKIP_WITH_GAP", 1);
         skip["approval"] = json!("CHG-1");
@@ -102,10 +102,10 @@ async fn it_needs_the_same_permissions_as_an_event() {
     let read = [Permission::Read];
     let dispose = [Permission::Read, Permission::Dispose];
     for (router, code) in [
-        (world.with(&read, None), Code::MISSING_PERMISSION),
-        (world.with(&dispose, None), Code::MISSING_PERMISSION),
+        (harness.with(&read, None), Code::MISSING_PERMISSION),
+        (harness.with(&dispose, None), Code::MISSING_PERMISSION),
         (
-            world.with(Permission::ALL, Some("shop-events")),
+            harness.with(Permission::ALL, Some("shop-events")),
             Code::BEYOND_ROLE,
         ),
     ] {
@@ -113,9 +113,9 @@ async fn it_needs_the_same_permissions_as_an_event() {
         assert_eq!(problem["code"], code.as_str(), "{problem}");
     }
     // A topic's records belong to everybody who sends there.
-    let limited = world.with(Permission::ALL, Some("shop-events"));
+    let limited = harness.with(Permission::ALL, Some("shop-events"));
     let (_, problem) = ask(&limited, get(INBOX)).await;
     assert_eq!(problem["code"], Code::BEYOND_ROLE.as_str());
-    let (status, _) = ask(&world.with(Permission::ALL, None), skip()).await;
+    let (status, _) = ask(&harness.with(Permission::ALL, None), skip()).await;
     assert_eq!(status, StatusCode::OK);
 }

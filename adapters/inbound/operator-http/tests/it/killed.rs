@@ -1,7 +1,7 @@
 //! A service in a process of its own that is killed at each of its writes, and another that goes on with what is left.
 
 use crate::sessions::client::{Events, ask, begin, message, open, print};
-use crate::sessions::printing::{LIMIT, Place, Service, on_both};
+use crate::sessions::printing::{LIMIT, Service, ServiceStorage, on_both};
 use inbound_operator_http::{SESSIONS, work};
 use serde_json::{Value, json};
 use std::future::pending;
@@ -23,8 +23,8 @@ struct Apart {
 }
 
 impl Apart {
-    fn start(place: &Place, step: &str) -> Self {
-        let apart = format!("{} {} {step}", place.database, place.folder.display());
+    fn start(storage: &ServiceStorage, step: &str) -> Self {
+        let apart = format!("{} {} {step}", storage.database, storage.folder.display());
         let mut process = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "killed::run_admission", "--nocapture"])
             .env(APART, apart)
@@ -59,11 +59,11 @@ async fn serve(apart: &str) {
     let [database, folder, step] = apart.split(' ').collect::<Vec<_>>()[..] else {
         panic!("{apart}")
     };
-    let place = Place {
+    let storage = ServiceStorage {
         folder: folder.into(),
         database: database.to_owned(),
     };
-    let service = Service::start(&place).await;
+    let service = Service::start(&storage).await;
     service.gate.close(step);
     // Where it stands still before anything is dispatched, nobody else may do that.
     if !["admission", "admitted"].contains(&step) {
@@ -96,7 +96,7 @@ async fn run_admission() {
     if let Ok(apart) = std::env::var(APART) {
         return serve(&apart).await;
     }
-    on_both(async |place| {
+    on_both(async |storage| {
         let mut before = Vec::new();
         for (step, ended, printed) in [
             ("admission", "completed", 1),
@@ -105,14 +105,14 @@ async fn run_admission() {
             ("printed", "uncertain", 1),
             ("ended", "completed", 1),
         ] {
-            let mut killed = Apart::start(place, step);
+            let mut killed = Apart::start(storage, step);
             ask(killed.address, "session.open", open("printing")).await;
             let command = message("command", "r1", &print(step, 1)).to_string();
             let lost = begin(killed.address, "POST", SESSIONS, "accept: */*", &command).await;
             hear(&mut killed.said, "it stands still");
             drop((killed, lost));
 
-            let next = Apart::start(place, "");
+            let next = Apart::start(storage, "");
             let (_, receipt) = ask(next.address, "command", print(step, 1)).await;
             let new = step == "admission";
             assert_eq!(
@@ -136,7 +136,7 @@ async fn run_admission() {
             );
             let status = &now[before.len() + 1]["data"]["payload"]["status"];
             assert_eq!(
-                (status, place.printed(step)),
+                (status, storage.printed(step)),
                 (&json!(ended), printed),
                 "{step}"
             );

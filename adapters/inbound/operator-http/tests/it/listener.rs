@@ -1,6 +1,6 @@
 //! Clients that do not speak as they should, over a real connection.
 
-use crate::world::{OUTBOX, TOKEN, World};
+use crate::harness::{ApiHarness, OUTBOX, TOKEN};
 use inbound_operator_http::OperatorServer;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -23,8 +23,8 @@ async fn send(server: &OperatorServer, head: &str, body: &str) -> String {
 
 #[tokio::test]
 async fn a_connection_has_one_request() {
-    let world = World::new().await;
-    let server = OperatorServer::start("127.0.0.1:0".parse().unwrap(), world.guarded());
+    let harness = ApiHarness::new().await;
+    let server = OperatorServer::start("127.0.0.1:0".parse().unwrap(), harness.guarded());
     let server = server.await.unwrap();
     let mut stream = TcpStream::connect(server.address()).await.unwrap();
     let requests = "GET / HTTP/1.1\r\nhost: a\r\n\r\n".repeat(3);
@@ -38,8 +38,8 @@ async fn a_connection_has_one_request() {
 
 #[tokio::test]
 async fn who_is_slow_or_says_two_things_is_refused() {
-    let world = World::new().await;
-    let server = OperatorServer::start("127.0.0.1:0".parse().unwrap(), world.guarded());
+    let harness = ApiHarness::new().await;
+    let server = OperatorServer::start("127.0.0.1:0".parse().unwrap(), harness.guarded());
     let server = server.await.unwrap();
     for (head, body, status) in [
         ("content-length: 2", "{}", "400"),
@@ -57,8 +57,8 @@ async fn who_is_slow_or_says_two_things_is_refused() {
 
 #[tokio::test]
 async fn whoever_says_nothing_keeps_nobody_waiting() {
-    let world = World::new().await;
-    let server = OperatorServer::start("127.0.0.1:0".parse().unwrap(), world.guarded());
+    let harness = ApiHarness::new().await;
+    let server = OperatorServer::start("127.0.0.1:0".parse().unwrap(), harness.guarded());
     let server = server.await.unwrap();
     let mut silent = Vec::new();
     for _ in 0..300 {

@@ -2,12 +2,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
+mod harness;
 mod inbox;
 mod killed;
 mod listener;
 mod operator;
 mod sessions;
-mod world;
 
 use inbound_operator_http::{Answer, Body, LocalServer, Page, fetch, sockets};
 use std::os::unix::fs::PermissionsExt as _;

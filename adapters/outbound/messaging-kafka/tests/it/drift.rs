@@ -1,10 +1,10 @@
 //! Topics that change or disappear under a running adapter.
 
 use crate::brokers::SOON;
+use crate::harness::configuration;
 use crate::sending::event;
 use crate::shared_topic::bootstrap;
 use crate::shared_topic::{SharedTopic, batch, lane, probe_until};
-use crate::world::configuration;
 use application_core::relay::ports::{BatchOutcome, Broker as _, TopicCheck};
 use domain_core::failure::FailureClass;
 use outbound_messaging_kafka::{Connection, LogWatch};

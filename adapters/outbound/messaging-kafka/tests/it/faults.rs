@@ -2,9 +2,9 @@
 //! nobody has to act, and readiness tells the truth meanwhile.
 
 use crate::brokers::{Brokers, Door, SOON, Turn};
+use crate::harness::{PARTITIONS, RelayHarness, TIMEOUT, configuration, plain};
 use crate::sending::event;
 use crate::shared_topic::{batch, probe_until};
-use crate::world::{PARTITIONS, TIMEOUT, World, configuration, plain};
 use application_core::relay::ports::{BatchOutcome, Broker as _};
 use domain_core::failure::FailureClass;
 use outbound_messaging_kafka::{Evidence, Kafka, Security, TopicBinding};
@@ -16,21 +16,21 @@ fn everywhere(partition: i32) -> Vec<i32> {
 }
 
 /// A relay that has sent something on a topic of its own, with the brokers that it went to.
-async fn at_work(replicas: impl Fn(i32) -> Vec<i32>) -> (&'static Brokers, Turn, World) {
+async fn at_work(replicas: impl Fn(i32) -> Vec<i32>) -> (&'static Brokers, Turn, RelayHarness) {
     let (brokers, turn) = Brokers::exclusive().await;
     let topic = brokers.topic(PARTITIONS, replicas).await;
-    let mut world = World::start(brokers, Door::Plain, &topic);
-    world.append(500);
-    world.settled().await;
-    (brokers, turn, world)
+    let mut harness = RelayHarness::start(brokers, Door::Plain, &topic);
+    harness.append(500);
+    harness.settled().await;
+    (brokers, turn, harness)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leaders_move_and_connections_are_cut() {
     let (brokers, _turn) = Brokers::exclusive().await;
     let topic = brokers.topic(PARTITIONS, everywhere).await;
-    let mut world = World::start(brokers, Door::Cut, &topic);
-    world.append(3_000);
+    let mut harness = RelayHarness::start(brokers, Door::Cut, &topic);
+    harness.append(3_000);
     for broker in [2, 3] {
         if broker == 2 {
             brokers.kill(broker);
@@ -40,12 +40,12 @@ async fn leaders_move_and_connections_are_cut() {
         let others = brokers.until(&topic, "others lead", |(_, leader)| {
             leader > 0 && leader != broker
         });
-        world.append_during(others).await;
+        harness.append_during(others).await;
         brokers.resume(broker);
     }
     // How much a connection passes is drawn, so events go on until enough of them were cut.
-    world.append_during(brokers.cut_more(6)).await;
-    world.judge(brokers, &[]).await;
+    harness.append_during(brokers.cut_more(6)).await;
+    harness.judge(brokers, &[]).await;
 }
 
 /// The leader stays up throughout, so `acks=1` would acknowledge the second record.
@@ -68,45 +68,45 @@ async fn acknowledges_nothing_that_the_follower_lacks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stalls_below_the_minimum_in_sync_replicas_and_recovers() {
-    let (brokers, _turn, mut world) = at_work(|_| vec![1, 2]).await;
+    let (brokers, _turn, mut harness) = at_work(|_| vec![1, 2]).await;
     brokers.freeze(2);
     // Until the follower has left the in-sync replicas, a send would time out instead of being rejected.
-    brokers.until_in_sync(&world.topic, &[1]).await;
-    world.append(500);
-    let pending = world.waiting_lanes();
-    world
+    brokers.until_in_sync(&harness.topic, &[1]).await;
+    harness.append(500);
+    let pending = harness.waiting_lanes();
+    harness
         .becomes_unready(0, FailureClass::BrokerUnavailable)
         .await;
-    assert_eq!(world.waiting_lanes(), pending);
+    assert_eq!(harness.waiting_lanes(), pending);
     brokers.resume(2);
-    world.judge(brokers, &[]).await;
+    harness.judge(brokers, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outage_longer_than_every_deadline_costs_nothing() {
-    let (brokers, _turn, mut world) = at_work(everywhere).await;
+    let (brokers, _turn, mut harness) = at_work(everywhere).await;
     for broker in [2, 3, 1] {
         brokers.freeze(broker);
     }
-    world.append(500);
-    world
+    harness.append(500);
+    harness
         .becomes_unready(0, FailureClass::BrokerUnavailable)
         .await;
     // Longer than a window may take, and than its records may wait in the client.
-    world.append_for(TIMEOUT * 7).await;
-    assert!(world.unready(0).is_some());
+    harness.append_for(TIMEOUT * 7).await;
+    assert!(harness.unready(0).is_some());
     for broker in [1, 2, 3] {
         brokers.resume(broker);
     }
     // The brokers find each other again first.
     brokers
-        .until(&world.topic, "every partition is led", |(_, leader)| {
+        .until(&harness.topic, "every partition is led", |(_, leader)| {
             leader > 0
         })
         .await;
     let back = Instant::now();
-    world
-        .until("it goes on", || world.unready(0).is_none())
+    harness
+        .until("it goes on", || harness.unready(0).is_none())
         .await;
     // Who is calm looks only once a minute.
     assert!(
@@ -114,23 +114,23 @@ async fn an_outage_longer_than_every_deadline_costs_nothing() {
         "{:?}",
         back.elapsed()
     );
-    world.judge(brokers, &[]).await;
+    harness.judge(brokers, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_best_effort_send_to_brokers_that_hang_is_indeterminate() {
     use application_core::relay::best_effort::{BestEffortBroker as _, Outcome};
-    let (brokers, _turn, world) = at_work(everywhere).await;
-    let kafka = outbound_messaging_kafka::Kafka::start(plain(brokers, Door::Plain, &world.topic))
+    let (brokers, _turn, harness) = at_work(everywhere).await;
+    let kafka = outbound_messaging_kafka::Kafka::start(plain(brokers, Door::Plain, &harness.topic))
         .expect("valid");
     kafka.partitions().await.expect("the topic is usable");
-    let (destination, record) = (world.lane(0).destination, Default::default());
+    let (destination, record) = (harness.lane(0).destination, Default::default());
     let first = Outcome::from(kafka.send_once(&destination, &record).await);
     (1..=3).for_each(|broker| brokers.freeze(broker));
     let second = Outcome::from(kafka.send_once(&destination, &record).await);
     (1..=3).for_each(|broker| brokers.resume(broker));
     brokers
-        .until(&world.topic, "every partition is led", |(_, leader)| {
+        .until(&harness.topic, "every partition is led", |(_, leader)| {
             leader > 0
         })
         .await;
@@ -144,42 +144,42 @@ async fn a_best_effort_send_to_brokers_that_hang_is_indeterminate() {
 /// The reload itself asks the brokers, and what was under way belongs to the old producer.
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_that_are_read_while_brokers_hang_cost_nothing() {
-    let (brokers, _turn, mut world) = at_work(everywhere).await;
+    let (brokers, _turn, mut harness) = at_work(everywhere).await;
     for broker in [2, 3, 1] {
         brokers.freeze(broker);
     }
-    world.append(500);
-    world
+    harness.append(500);
+    harness
         .becomes_unready(0, FailureClass::BrokerUnavailable)
         .await;
-    let renewed = plain(brokers, Door::Plain, &world.topic);
-    world.kafka.renew(renewed).await.expect("taken unseen");
-    world.append(500);
+    let renewed = plain(brokers, Door::Plain, &harness.topic);
+    harness.kafka.renew(renewed).await.expect("taken unseen");
+    harness.append(500);
     for broker in [1, 2, 3] {
         brokers.resume(broker);
     }
-    world.judge(brokers, &[]).await;
+    harness.judge(brokers, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn looking_for_dead_brokers_takes_no_processor() {
-    let (brokers, _turn, mut world) = at_work(everywhere).await;
+    let (brokers, _turn, mut harness) = at_work(everywhere).await;
     for broker in [2, 3, 1] {
         brokers.kill(broker);
     }
-    world
+    harness
         .becomes_unready(0, FailureClass::BrokerUnavailable)
         .await;
     let before = processor_time();
-    world.append_for(Duration::from_secs(10)).await;
+    harness.append_for(Duration::from_secs(10)).await;
     let used = processor_time() - before;
     // It once kept a processor busy.
     assert!(used < Duration::from_secs(5), "{used:?} in 10 s");
     for broker in [1, 2, 3] {
         brokers.resume(broker);
     }
-    world.append(100);
-    world.judge(brokers, &[]).await;
+    harness.append(100);
+    harness.judge(brokers, &[]).await;
 }
 
 /// What this process has used so far; Linux counts hundredths of a second.
@@ -198,20 +198,20 @@ fn processor_time() -> Duration {
 async fn one_partition_without_a_leader_keeps_no_other_waiting() {
     // The first partition lives on the third broker alone.
     let alone = |partition| vec![if partition == 0 { 3 } else { 1 }];
-    let (brokers, _turn, mut world) = at_work(alone).await;
+    let (brokers, _turn, mut harness) = at_work(alone).await;
     brokers.kill(3);
-    world.append(1_000);
-    world
+    harness.append(1_000);
+    harness
         .becomes_unready(0, FailureClass::BrokerUnavailable)
         .await;
-    let waits = world.lane(0).number;
-    let others = || world.waiting_lanes().iter().all(|lane| *lane == waits);
-    world.until("the others go on", others).await;
-    world
-        .until("another one is ready", || world.unready(1).is_none())
+    let waits = harness.lane(0).number;
+    let others = || harness.waiting_lanes().iter().all(|lane| *lane == waits);
+    harness.until("the others go on", others).await;
+    harness
+        .until("another one is ready", || harness.unready(1).is_none())
         .await;
     brokers.resume(3);
-    world.judge(brokers, &[]).await;
+    harness.judge(brokers, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -229,54 +229,54 @@ async fn one_record_that_is_too_large_costs_no_other() {
         ("customer-events", &roomy, TopicBinding::MESSAGE_BYTES),
     ];
     let plain = configuration(brokers.addresses(Door::Plain), Security::Plaintext, &topics);
-    let mut world = World::with(plain);
+    let mut harness = RelayHarness::with(plain);
     // Several batches of each lane are under way at once, and the refused one is in their middle.
-    world.append(4_000);
-    let refused_there = world.append_one("large", 60_000);
-    world.append(4_000);
-    let refused_here = world.append_one("larger", 1_100_000);
-    world.append(4_000);
-    world.settled_but(2).await;
-    let troubles = world.troubles();
+    harness.append(4_000);
+    let refused_there = harness.append_one("large", 60_000);
+    harness.append(4_000);
+    let refused_here = harness.append_one("larger", 1_100_000);
+    harness.append(4_000);
+    harness.settled_but(2).await;
+    let troubles = harness.troubles();
     assert_eq!(troubles.len(), 2, "{troubles:?}");
     for (_, failure) in &troubles {
         assert_eq!(failure.class, FailureClass::RecordTooLarge);
         assert!(failure.reason.contains("too large"), "{failure}");
     }
-    world.judge(brokers, &[refused_there, refused_here]).await;
+    harness.judge(brokers, &[refused_there, refused_here]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_limit_that_is_lowered_for_a_while_exhausts_nothing() {
-    let (brokers, _turn, mut world) = at_work(everywhere).await;
+    let (brokers, _turn, mut harness) = at_work(everywhere).await;
     brokers
-        .set(&world.topic, &[("max.message.bytes", "400")])
+        .set(&harness.topic, &[("max.message.bytes", "400")])
         .await;
-    world.append(2_000);
-    world
+    harness.append(2_000);
+    harness
         .becomes_unready(0, FailureClass::DestinationChanged)
         .await;
-    world.append_for(TIMEOUT).await;
-    brokers.set(&world.topic, &[]).await;
-    world.judge(brokers, &[]).await;
+    harness.append_for(TIMEOUT).await;
+    brokers.set(&harness.topic, &[]).await;
+    harness.judge(brokers, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_that_grows_or_is_made_anew_is_gone_on_with() {
-    let (brokers, _turn, mut world) = at_work(everywhere).await;
-    let topic = world.topic.clone();
+    let (brokers, _turn, mut harness) = at_work(everywhere).await;
+    let topic = harness.topic.clone();
     brokers.grow(&topic, 15).await;
-    world.append(500);
-    world.settled().await;
+    harness.append(500);
+    harness.settled().await;
     brokers.delete(&topic).await;
-    world.forget();
-    world.append(500);
-    world
+    harness.forget();
+    harness.append(500);
+    harness
         .becomes_unready(0, FailureClass::DestinationMissing)
         .await;
     brokers.create(&topic, PARTITIONS, everywhere).await;
-    world.append(500);
-    world.judge(brokers, &[]).await;
+    harness.append(500);
+    harness.judge(brokers, &[]).await;
 }
 
 /// The signed file names this topic and the cluster that the brokers here call themselves.

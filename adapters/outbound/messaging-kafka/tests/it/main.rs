@@ -10,11 +10,11 @@
 mod broker_suite;
 mod drift;
 mod faults;
+mod harness;
 mod rejections;
 mod security;
 mod sending;
 mod shared_topic;
-mod world;
 
 use testkit::kafka::{brokers, rights};
 use testkit::{authority, log};

@@ -1,8 +1,8 @@
 //! Records that a broker rejects: the reported failure, and the producer afterwards.
 
+use crate::harness::configuration;
 use crate::sending::event;
 use crate::shared_topic::{LOW_LIMIT, SharedTopic, batch, lane, probe_until};
-use crate::world::configuration;
 use application_core::relay::best_effort::BestEffortBroker as _;
 use application_core::relay::ports::{Batch, BatchOutcome, Broker as _};
 use application_core::wire::WireRecord;

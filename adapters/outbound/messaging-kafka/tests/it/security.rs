@@ -2,10 +2,10 @@
 
 use crate::authority::Authority;
 use crate::brokers::{Brokers, Door, SOON, USERS};
+use crate::harness::{PARTITIONS, RelayHarness, TIMEOUT, configuration};
 use crate::log;
 use crate::rights::{self, Operation, PRODUCER};
 use crate::shared_topic::probe_until;
-use crate::world::{PARTITIONS, TIMEOUT, World, configuration};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::instant::DatabaseInstant;
 use outbound_messaging_kafka::{
@@ -86,27 +86,27 @@ async fn who_is_not_let_in_is_told_why_and_secrets_change_under_load() {
         assert_eq!(failure.class, class, "{case}: {failure}");
     }
 
-    let mut world = World::with(secure(brokers, &topic, user, password, trusted));
-    world.append(1_000);
-    world.settled().await;
+    let mut harness = RelayHarness::with(secure(brokers, &topic, user, password, trusted));
+    harness.append(1_000);
+    harness.settled().await;
 
     // A right that is taken back and given again.
     rights::revoke(brokers.controller(), user, &topic, &[Operation::Write]);
-    world.append(500);
-    world.becomes_unready(0, FailureClass::Unauthorized).await;
+    harness.append(500);
+    harness.becomes_unready(0, FailureClass::Unauthorized).await;
     rights::grant(brokers.controller(), user, &topic, &[Operation::Write]);
-    world.settled().await;
+    harness.settled().await;
 
     // A new password and a new authority, while events are appended.
     const CHANGED: &str = "pa55-of-the-next-month-c0de";
     let both = format!("{trusted}{}", other.pem);
     let guessed = secure(brokers, &topic, user, "guessed", trusted);
     // A refusal that comes too late refuses nothing; then the right one goes on, and it is asked again.
-    let renew = async || match world.kafka.renew(guessed.clone()).await {
+    let renew = async || match harness.kafka.renew(guessed.clone()).await {
         Err(refusal) => refusal,
         Ok(()) => {
             let right = secure(brokers, &topic, user, password, trusted);
-            let renewed = world.kafka.renew(right).await;
+            let renewed = harness.kafka.renew(right).await;
             renewed.expect("the right one is taken");
             Failure::new(Certainty::NotAccepted, FailureClass::BrokerUnavailable, "")
         }
@@ -115,23 +115,23 @@ async fn who_is_not_let_in_is_told_why_and_secrets_change_under_load() {
         refused(renew).await.class,
         FailureClass::AuthenticationFailed
     );
-    world
+    harness
         .append_during(async {
             brokers.set_password(user, CHANGED).await;
             brokers.reissue("other.pem", &other).await;
         })
         .await;
-    let renewed = world
+    let renewed = harness
         .kafka
         .renew(secure(brokers, &topic, user, CHANGED, &both))
         .await;
     renewed.expect("the new ones are taken");
     // Whoever connects anew needs both.
-    world.append(500);
+    harness.append(500);
     brokers.kill(2);
-    world.append_for(TIMEOUT).await;
+    harness.append_for(TIMEOUT).await;
     brokers.resume(2);
-    world.judge(brokers, &[]).await;
+    harness.judge(brokers, &[]).await;
     brokers.set_password(user, password).await;
     restore_certificates(brokers, &topic).await;
 

@@ -1,7 +1,7 @@
 //! What a window is on the wire, and how much of it goes.
 
 use crate::brokers::{Brokers, Door};
-use crate::world::configuration;
+use crate::harness::configuration;
 use application_core::relay::ports::{
     Batch, BatchOutcome, Broker as _, OutboxEvent, PublishResult, TopicCheck,
 };

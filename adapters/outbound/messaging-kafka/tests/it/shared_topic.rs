@@ -1,7 +1,7 @@
 //! Topics on the shared single broker, for tests that inject no broker fault.
 
 use crate::brokers::SOON;
-use crate::world::configuration;
+use crate::harness::configuration;
 use application_core::relay::ports::{Batch, OutboxEvent};
 use conformance::suite::Arrived;
 use domain_core::failure::{Failure, FailureClass};

@@ -2,41 +2,41 @@
 
 use super::processes::kill_process;
 use crate::admin::application::aggregate;
+use crate::admin::system::SystemUnderTest;
 use crate::admin::webhook::Behaviour;
-use crate::admin::world::World;
 use crate::scene::eventually;
 use testkit::service::billing::REASON;
 
 /// Pauses a webhook or the Rust consumer, kills a process if `pick` is odd, and unpauses once records are waiting.
-pub(super) async fn pause_subscription(world: &mut World, pick: usize) {
+pub(super) async fn pause_subscription(system: &mut SystemUnderTest, pick: usize) {
     // A pending handover would wait for it.
-    world.await_delivery().await;
-    let index = pick % (world.webhooks.len() + 1);
-    let name = world
+    system.await_delivery().await;
+    let index = pick % (system.webhooks.len() + 1);
+    let name = system
         .webhooks
         .get(index)
         .map_or("ledger", |one| &one.name)
         .to_owned();
-    let delivered = async |world: &World| match world.webhooks.get(index) {
+    let delivered = async |system: &SystemUnderTest| match system.webhooks.get(index) {
         Some(webhook) => webhook.receiver.requests().len(),
-        None => world.effects().await.len(),
+        None => system.effects().await.len(),
     };
-    world.operate(&format!("subscriptions pause {name}"));
-    let unread = paused_with(world, &name, 0).await;
-    let before = delivered(world).await;
+    system.operate(&format!("subscriptions pause {name}"));
+    let unread = paused_with(system, &name, 0).await;
+    let before = delivered(system).await;
     if pick % 2 == 1 {
-        kill_process(world, pick / 2).await;
+        kill_process(system, pick / 2).await;
     }
-    paused_with(world, &name, unread + 20).await;
-    assert_eq!(delivered(world).await, before, "{name} is paused");
-    world.operate(&format!("subscriptions unpause {name}"));
-    world.await_delivery().await;
+    paused_with(system, &name, unread + 20).await;
+    assert_eq!(delivered(system).await, before, "{name} is paused");
+    system.operate(&format!("subscriptions unpause {name}"));
+    system.await_delivery().await;
 }
 
 /// Waits until the subscription is paused with at least this many unread records, and returns their number.
-async fn paused_with(world: &World, name: &str, least: u64) -> u64 {
+async fn paused_with(system: &SystemUnderTest, name: &str, least: u64) -> u64 {
     eventually(&format!("{name} is paused"), async || {
-        let mut lines = world.query("subscriptions list").into_iter();
+        let mut lines = system.query("subscriptions list").into_iter();
         let line = lines.find(|line| line["name"] == name && line["state"] == "PAUSED")?;
         line["unread"].as_u64().filter(|unread| *unread >= least)
     })
@@ -44,19 +44,19 @@ async fn paused_with(world: &World, name: &str, least: u64) -> u64 {
 }
 
 /// The record stays held until the operator next responds to the status.
-pub(super) async fn hold_retrying(world: &mut World, pick: usize) {
-    resolve_retrying(world, pick, &["inbox", "hold"]).await;
+pub(super) async fn hold_retrying(system: &mut SystemUnderTest, pick: usize) {
+    resolve_retrying(system, pick, &["inbox", "hold"]).await;
 }
 
-pub(super) async fn skip_retrying(world: &mut World, pick: usize) {
-    let event = resolve_retrying(world, pick, &["inbox", "skip", "--approval", "CHG-1"]).await;
-    world.webhooks[0].excused.insert(event);
+pub(super) async fn skip_retrying(system: &mut SystemUnderTest, pick: usize) {
+    let event = resolve_retrying(system, pick, &["inbox", "skip", "--approval", "CHG-1"]).await;
+    system.webhooks[0].excused.insert(event);
 }
 
 /// Makes an aggregate fail at the first subscription, runs a command on its retrying record, and returns the event's id.
-async fn resolve_retrying(world: &mut World, pick: usize, command: &[&str]) -> String {
-    world.webhooks[0].behave(Behaviour::FailOn(aggregate(pick)));
-    let name = &world.webhooks[0].name;
+async fn resolve_retrying(system: &mut SystemUnderTest, pick: usize, command: &[&str]) -> String {
+    system.webhooks[0].behave(Behaviour::FailOn(aggregate(pick)));
+    let name = &system.webhooks[0].name;
     let retrying = format!(
         "SELECT concat_ws(':', consumer_id, topic, partition, record_offset), event_id FROM countersign.inbox_hold
           WHERE consumer_id = '{name}' AND retry_at IS NOT NULL AND failures -> -1 ->> 'status' = '500'"
@@ -65,7 +65,7 @@ async fn resolve_retrying(world: &mut World, pick: usize, command: &[&str]) -> S
         "EXISTS (SELECT FROM countersign.inbox_hold WHERE consumer_id = '{name}' AND trouble IS NOT NULL AND NOT released)"
     );
     let run = |words: &[&str]| {
-        world
+        system
             .scene
             .output(&[words, &REASON].concat())
             .status
@@ -73,7 +73,7 @@ async fn resolve_retrying(world: &mut World, pick: usize, command: &[&str]) -> S
     };
     let event = eventually("a retrying record is resolved", async || {
         // The aggregate may be held already, and its retries can end before the command runs.
-        if world.sql.is_true(&holds).await {
+        if system.sql.is_true(&holds).await {
             run(&[
                 "inbox",
                 "retry",
@@ -83,10 +83,10 @@ async fn resolve_retrying(world: &mut World, pick: usize, command: &[&str]) -> S
                 name,
             ]);
         }
-        let (record, event): (String, String) = world.sql.rows(&retrying).await.pop()?;
+        let (record, event): (String, String) = system.sql.rows(&retrying).await.pop()?;
         run(&[command, &[&record]].concat()).then_some(event)
     })
     .await;
-    world.webhooks[0].behave(Behaviour::Accept);
+    system.webhooks[0].behave(Behaviour::Accept);
     event
 }

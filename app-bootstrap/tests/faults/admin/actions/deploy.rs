@@ -1,7 +1,7 @@
 //! A deploy whose events fail validation, and their bulk compensation by two running processes.
 
 use crate::admin::application::{Ids, PAYLOAD, PLACED};
-use crate::admin::world::World;
+use crate::admin::system::SystemUnderTest;
 use crate::scene::eventually;
 use testkit::service::second_operator::approve_bulk;
 
@@ -9,8 +9,8 @@ use testkit::service::second_operator::approve_bulk;
 const NOTED: &str = "shop.order.noted";
 
 /// Appends twelve invalid events, each followed by a valid one that the consumers are owed.
-pub(super) async fn bad_deploy(world: &mut World, _: usize) {
-    let name = world.unique_name("deploy");
+pub(super) async fn bad_deploy(system: &mut SystemUnderTest, _: usize) {
+    let name = system.unique_name("deploy");
     // A restore may have removed the contract.
     let deploy = format!(
         r#"SELECT countersign.publish_contract('{NOTED}', version, 'shop-events', 'order', true, '7 days', 'INTERNAL', schema)
@@ -19,30 +19,30 @@ pub(super) async fn bad_deploy(world: &mut World, _: usize) {
            SELECT countersign.append(contract, '{name}', '{PAYLOAD}', sequence), contract, '{name}', sequence
              FROM generate_series(1, 24) AS sequence, LATERAL (SELECT (ARRAY['{PLACED}', '{NOTED}'])[1 + sequence % 2]) AS one (contract)"#
     );
-    world.sql.execute(&deploy).await;
-    for process in &world.processes {
-        world.await_finding(process, "CONTRACT_FAILING").await;
+    system.sql.execute(&deploy).await;
+    for process in &system.processes {
+        system.await_finding(process, "CONTRACT_FAILING").await;
     }
 
-    world.operate(&format!(
+    system.operate(&format!(
         "bulk compensate {NOTED} --to-version 2 --key {name}"
     ));
-    approve_bulk(&world.scene, &name).await;
-    world.operate(&format!("bulk apply {name}"));
+    approve_bulk(&system.scene, &name).await;
+    system.operate(&format!("bulk apply {name}"));
     let replace = format!(
         "UPDATE written SET event_id = s.event_id FROM countersign.outbox_status s
           WHERE written.aggregate = '{name}' AND s.head::json ->> 'causationId' = written.event_id"
     );
-    world.sql.execute(&replace).await;
+    system.sql.execute(&replace).await;
     let expected =
         format!("SELECT event_id FROM written WHERE aggregate = '{name}' ORDER BY sequence");
-    let expected: Vec<String> = world.sql.texts(&expected).await;
+    let expected: Vec<String> = system.sql.texts(&expected).await;
     for id in &expected {
-        world.writers.note(id);
+        system.writers.note(id);
     }
 
     let published = eventually("every event is in the topic", async || {
-        let mut ids = world.kafka.event_ids(&world.scene.topic).await;
+        let mut ids = system.kafka.event_ids(&system.scene.topic).await;
         let mut unseen = Ids::from_iter(expected.clone());
         ids.retain(|id| unseen.remove(id));
         unseen.is_empty().then_some(ids)

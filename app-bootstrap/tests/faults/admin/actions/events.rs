@@ -4,62 +4,62 @@ use super::consumers::{held_record, reject_aggregate};
 use crate::admin::application::{Ids, aggregate};
 use crate::admin::operator::{self, dead_letter_topic, replay_dead_letters};
 use crate::admin::oracle;
+use crate::admin::system::SystemUnderTest;
 use crate::admin::webhook::Behaviour;
-use crate::admin::world::World;
 use crate::scene::eventually;
 use testkit::service::second_operator::approve_erasure;
 
-pub(super) async fn erase(world: &mut World, pick: usize) {
-    let (aggregate, id) = (aggregate(pick), world.unique_name("erasure"));
+pub(super) async fn erase(system: &mut SystemUnderTest, pick: usize) {
+    let (aggregate, id) = (aggregate(pick), system.unique_name("erasure"));
     let events = format!("SELECT event_id FROM written WHERE aggregate = '{aggregate}'");
-    let before: Ids = world.sql.texts(&events).await;
-    world.operate(&format!("events erase --aggregate {aggregate} --key {id}"));
-    approve_erasure(&world.scene, &id).await;
-    world.operate(&format!("erasures apply {id}"));
+    let before: Ids = system.sql.texts(&events).await;
+    system.operate(&format!("events erase --aggregate {aggregate} --key {id}"));
+    approve_erasure(&system.scene, &id).await;
+    system.operate(&format!("erasures apply {id}"));
     let stored = "SELECT event_id FROM countersign.outbox_event
                   UNION SELECT event_id FROM countersign.inbox_hold WHERE event_id IS NOT NULL";
-    assert_eq!(&before & &world.sql.texts(stored).await, Ids::new());
+    assert_eq!(&before & &system.sql.texts(stored).await, Ids::new());
     // Events that were appended until the erasure started are erased too.
-    let erased: Ids = world.sql.texts(&events).await;
-    world.books.erased.extend(erased);
+    let erased: Ids = system.sql.texts(&events).await;
+    system.books.erased.extend(erased);
 }
 
 /// Erases an event that was dead-lettered. A replay must not post it.
-pub(super) async fn erase_dead_letter(world: &mut World, pick: usize) {
-    let topic = dead_letter_topic(world);
-    let earlier = Ids::from_iter(world.kafka.event_ids(&topic).await);
-    reject_aggregate(world, 2 * pick + 1).await;
-    world.webhooks[1].behave(Behaviour::Accept);
-    world.await_delivery().await;
-    erase(world, pick).await;
+pub(super) async fn erase_dead_letter(system: &mut SystemUnderTest, pick: usize) {
+    let topic = dead_letter_topic(system);
+    let earlier = Ids::from_iter(system.kafka.event_ids(&topic).await);
+    reject_aggregate(system, 2 * pick + 1).await;
+    system.webhooks[1].behave(Behaviour::Accept);
+    system.await_delivery().await;
+    erase(system, pick).await;
 
-    let received = |world: &World| Ids::from_iter(world.webhooks[1].received());
-    let dead = &Ids::from_iter(world.kafka.event_ids(&topic).await) - &earlier;
-    let erased = &dead & &world.books.erased;
+    let received = |system: &SystemUnderTest| Ids::from_iter(system.webhooks[1].received());
+    let dead = &Ids::from_iter(system.kafka.event_ids(&topic).await) - &earlier;
+    let erased = &dead & &system.books.erased;
     assert!(!erased.is_empty(), "no dead letter was erased");
     // A rebalance can deliver it again from the topic, which an erasure does not prevent.
-    let erased = &erased - &received(world);
-    replay_dead_letters(world).await;
-    let posted = &erased & &received(world);
+    let erased = &erased - &received(system);
+    replay_dead_letters(system).await;
+    let posted = &erased & &received(system);
     assert!(posted.is_empty(), "erased events were posted: {posted:?}");
 }
 
-pub(super) async fn republish(world: &mut World, pick: usize) {
+pub(super) async fn republish(system: &mut SystemUnderTest, pick: usize) {
     let aggregate = aggregate(pick);
     let delivered = format!(
         "SELECT event_id FROM written JOIN countersign.outbox_status USING (event_id)
           WHERE written.aggregate = '{aggregate}' AND state = 'DELIVERY_RECORDED' LIMIT 1"
     );
     let (event,): (String,) = eventually("a delivered event", async || {
-        world.sql.rows(&delivered).await.pop()
+        system.sql.rows(&delivered).await.pop()
     })
     .await;
     let copies = async || {
-        let ids = world.kafka.event_ids(&world.scene.topic).await;
+        let ids = system.kafka.event_ids(&system.scene.topic).await;
         ids.iter().filter(|id| **id == event).count()
     };
     let before = copies().await;
-    world.operate(&format!(
+    system.operate(&format!(
         "events republish --aggregate {aggregate} --no-input"
     ));
     eventually("the event is in the topic again", async || {
@@ -69,37 +69,37 @@ pub(super) async fn republish(world: &mut World, pick: usize) {
 }
 
 /// Replays an event that the receiver already has.
-pub(super) async fn replay(world: &mut World, _: usize) {
-    world.await_delivery().await;
-    let records = Ids::from_iter(world.kafka.event_ids(&world.scene.topic).await);
-    let (webhook, topic) = (&world.webhooks[0], &world.scene.topic);
+pub(super) async fn replay(system: &mut SystemUnderTest, _: usize) {
+    system.await_delivery().await;
+    let records = Ids::from_iter(system.kafka.event_ids(&system.scene.topic).await);
+    let (webhook, topic) = (&system.webhooks[0], &system.scene.topic);
     let mut received = webhook.received().into_iter();
     let event = received.rfind(|id| records.contains(id)).unwrap();
     let selection = format!("{} --topic {topic} --event {event}", webhook.name);
-    let id = operator::replay(world, &selection).await;
+    let id = operator::replay(system, &selection).await;
     let matched =
         format!("SELECT matched > 0 FROM countersign.inbox_replay WHERE replay_id = '{id}'");
-    assert!(world.sql.is_true(&matched).await);
+    assert!(system.sql.is_true(&matched).await);
 }
 
 /// Skips a held record, after its receiver has stopped rejecting the later ones.
-pub(super) async fn skip(world: &mut World, _: usize) {
-    let (record, event) = held_record(world).await;
-    world.webhooks[0].behave(Behaviour::Accept);
-    world.operate(&format!("inbox skip {record} --approval CHG-1"));
+pub(super) async fn skip(system: &mut SystemUnderTest, _: usize) {
+    let (record, event) = held_record(system).await;
+    system.webhooks[0].behave(Behaviour::Accept);
+    system.operate(&format!("inbox skip {record} --approval CHG-1"));
     let is_stored = format!(
         "EXISTS (SELECT FROM countersign.inbox_hold
                   WHERE concat_ws(':', consumer_id, topic, partition, record_offset) = '{record}')"
     );
-    assert!(!world.sql.is_true(&is_stored).await);
-    world.webhooks[0].excused.insert(event);
+    assert!(!system.sql.is_true(&is_stored).await);
+    system.webhooks[0].excused.insert(event);
 }
 
-pub(super) async fn settle(world: &mut World, _: usize) {
-    oracle::settle(world).await;
+pub(super) async fn settle(system: &mut SystemUnderTest, _: usize) {
+    oracle::settle(system).await;
 }
 
 /// The same as [`settle`], with a weight of its own for the time after a loss.
-pub(super) async fn repair(world: &mut World, _: usize) {
-    oracle::settle(world).await;
+pub(super) async fn repair(system: &mut SystemUnderTest, _: usize) {
+    oracle::settle(system).await;
 }

@@ -4,7 +4,7 @@ use crate::admin::application::{PAYLOAD, PLACED};
 use crate::admin::database::Sql;
 use crate::admin::kafka::Kafka;
 use crate::admin::oracle;
-use crate::admin::world::{PROFILE, Site, World};
+use crate::admin::system::{PROFILE, Site, SystemUnderTest};
 use crate::scene::{Serving, eventually};
 use crate::server::Server;
 use std::sync::Arc;
@@ -23,21 +23,21 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    pub(super) async fn start(world: &mut World) -> Self {
+    pub(super) async fn start(system: &mut SystemUnderTest) -> Self {
         // Only a member of production's group reveals that the original is alive.
-        world.await_delivery().await;
-        let backup = world.database.base_backup(&[]).await;
-        let mut server = world.database.start_copy(backup).await;
-        let url = testkit::postgres::url(&server.url().await, &world.database_name);
+        system.await_delivery().await;
+        let backup = system.database.base_backup(&[]).await;
+        let mut server = system.database.start_copy(backup).await;
+        let url = testkit::postgres::url(&server.url().await, &system.database_name);
         let receiver = Receiver::start(Duration::ZERO);
         let site = Site {
             database: &url,
             receiver: Some(&receiver),
-            ..world.site()
+            ..system.site()
         };
-        world.write_profile(STAGING, &site);
+        system.write_profile(STAGING, &site);
         Self {
-            process: world.serve(STAGING),
+            process: system.serve(STAGING),
             receiver,
             sql: Sql::to(&url),
             url,
@@ -52,41 +52,41 @@ impl Staging {
     }
 
     /// Waits until the copy is refused, or has taken a record from production.
-    async fn await_refusal(&self, world: &World) {
+    async fn await_refusal(&self, system: &SystemUnderTest) {
         tokio::select! {
-            () = world.await_finding(&self.process, "DATABASE_COPY") => {}
+            () = system.await_finding(&self.process, "DATABASE_COPY") => {}
             () = self.receiver.accepts(1) => panic!("the copy consumes production's records"),
         }
     }
 }
 
-pub(super) async fn start_clone(world: &mut World, _: usize) {
-    let staging = Staging::start(world).await;
+pub(super) async fn start_clone(system: &mut SystemUnderTest, _: usize) {
+    let staging = Staging::start(system).await;
     staging.append().await;
-    staging.await_refusal(world).await;
-    world.await_delivery().await;
+    staging.await_refusal(system).await;
+    system.await_delivery().await;
     assert!(staging.receiver.requests().is_empty());
     assert_eq!(staging.process.stop().await, Some(0));
 }
 
 /// Turns a clone into an independent outbox with a topic of its own, as the backup guide says.
-pub(super) async fn detach_clone(world: &mut World, _: usize) {
-    let mut staging = Staging::start(world).await;
-    staging.await_refusal(world).await;
+pub(super) async fn detach_clone(system: &mut SystemUnderTest, _: usize) {
+    let mut staging = Staging::start(system).await;
+    staging.await_refusal(system).await;
     assert_eq!(staging.process.stop().await, Some(0));
-    let topic = world.create_topic(world.partitions).await;
+    let topic = system.create_topic(system.partitions).await;
     let site = Site {
         database: &staging.url,
         receiver: Some(&staging.receiver),
         topic: &topic,
-        ..world.site()
+        ..system.site()
     };
-    world.write_profile(STAGING, &site);
-    world.operate(&format!(
+    system.write_profile(STAGING, &site);
+    system.operate(&format!(
         "--profile {STAGING} outbox detach --approval CHG-1"
     ));
-    world.publish_move(STAGING).await;
-    staging.process = world.serve(STAGING);
+    system.publish_move(STAGING).await;
+    staging.process = system.serve(STAGING);
     staging.append().await;
     eventually("the copy delivers its own event", async || {
         let requests = staging.receiver.requests();
@@ -95,7 +95,7 @@ pub(super) async fn detach_clone(world: &mut World, _: usize) {
     })
     .await;
     assert_eq!(
-        world.kafka.written(&topic).await,
+        system.kafka.written(&topic).await,
         1,
         "inherited events were sent"
     );
@@ -103,44 +103,44 @@ pub(super) async fn detach_clone(world: &mut World, _: usize) {
 }
 
 /// Starts a relay on production's database whose profile names another Kafka cluster.
-pub(super) async fn start_stray_relay(world: &mut World) -> (Serving, Kafka) {
+pub(super) async fn start_stray_relay(system: &mut SystemUnderTest) -> (Serving, Kafka) {
     const CLUSTER: &str = "b3RoZXItY2x1c3Rlci1pZA";
     let start = || Server::start("kafka", &["", "1", "", CLUSTER]);
-    let mut brokers = world.other_cluster.get_or_insert_with(start).url().await;
-    world.await_delivery().await;
+    let mut brokers = system.other_cluster.get_or_insert_with(start).url().await;
+    system.await_delivery().await;
     let site = Site {
         brokers: &brokers,
         has_subscriptions: false,
-        ..world.site()
+        ..system.site()
     };
-    world.write_profile("stray.toml", &site);
-    std::mem::swap(&mut world.scene.brokers, &mut brokers);
-    let scene = &world.scene;
+    system.write_profile("stray.toml", &site);
+    std::mem::swap(&mut system.scene.brokers, &mut brokers);
+    let scene = &system.scene;
     // `grow_topic` stops at this number.
     scene.create_topic(&scene.topic, 6).await;
-    std::mem::swap(&mut world.scene.brokers, &mut brokers);
-    (world.serve("stray.toml"), Kafka::at(&brokers))
+    std::mem::swap(&mut system.scene.brokers, &mut brokers);
+    (system.serve("stray.toml"), Kafka::at(&brokers))
 }
 
-pub(super) async fn serve_on_other_cluster(world: &mut World, _: usize) {
-    let (stray, other) = start_stray_relay(world).await;
-    let assert_unused = async || assert_eq!(other.written(&world.scene.topic).await, 0);
+pub(super) async fn serve_on_other_cluster(system: &mut SystemUnderTest, _: usize) {
+    let (stray, other) = start_stray_relay(system).await;
+    let assert_unused = async || assert_eq!(other.written(&system.scene.topic).await, 0);
     eventually("the stray relay is refused", async || {
         assert_unused().await;
-        let reasons = world.readiness(&stray)?["reasons"].to_string();
+        let reasons = system.readiness(&stray)?["reasons"].to_string();
         reasons.contains("CLUSTER_CHANGED").then_some(())
     })
     .await;
-    world.writers.commit(10).await;
+    system.writers.commit(10).await;
     assert_unused().await;
     assert_eq!(stray.stop().await, Some(0));
 }
 
 /// Runs a second service's relay, with its own profile and destination, on the same database.
-pub(super) async fn serve_other_destination(world: &mut World, _: usize) {
-    let (name, topic) = (world.unique_name("stock"), world.create_topic(1).await);
+pub(super) async fn serve_other_destination(system: &mut SystemUnderTest, _: usize) {
+    let (name, topic) = (system.unique_name("stock"), system.create_topic(1).await);
     let contract = format!("{}.item.counted", name.replace('-', ""));
-    let (ours, theirs) = (world.scene.path(), world.scene.path().join(&name));
+    let (ours, theirs) = (system.scene.path(), system.scene.path().join(&name));
     std::fs::create_dir(&theirs).unwrap();
     for suffix in ["v1.toml", "v1.schema.json"] {
         let text =
@@ -153,25 +153,25 @@ pub(super) async fn serve_other_destination(world: &mut World, _: usize) {
     let profile =
         format!("{common}contracts = {name:?}\n[destinations.{name}]\ntopic = {topic:?}\n");
     std::fs::write(ours.join("stock.toml"), profile).unwrap();
-    world
+    system
         .scene
         .run(&["--profile", "stock.toml", "contracts", "publish"]);
 
-    let neighbour = world.serve("stock.toml");
+    let neighbour = system.serve("stock.toml");
     eventually("the other service starts", async || {
-        world.readiness(&neighbour)
+        system.readiness(&neighbour)
     })
     .await;
     // Lanes are shared out within a lease period.
-    world.writers.commit(30).await;
+    system.writers.commit(30).await;
     let append = format!(
         "SELECT countersign.append('{contract}', 'item-' || n, '{PAYLOAD}') FROM generate_series(1, 20) AS n"
     );
-    world.sql.execute(&append).await;
+    system.sql.execute(&append).await;
     eventually("the other service's events are in its topic", async || {
-        (world.kafka.written(&topic).await >= 20).then_some(())
+        (system.kafka.written(&topic).await >= 20).then_some(())
     })
     .await;
-    oracle::settle(world).await;
+    oracle::settle(system).await;
     assert_eq!(neighbour.stop().await, Some(0));
 }

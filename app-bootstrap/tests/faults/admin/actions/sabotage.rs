@@ -4,54 +4,54 @@ use super::neighbours::{Staging, start_stray_relay};
 use super::{database, processes, topics};
 use crate::admin::application::{LEDGER, PAYLOAD, PLACED};
 use crate::admin::oracle;
-use crate::admin::world::World;
+use crate::admin::system::SystemUnderTest;
 use crate::scene::eventually;
 
 /// Restores a backup with unread events, which are consumed after it, while commits outrank checkpoints.
-pub(super) async fn restore_without_checkpoints(world: &mut World, _: usize) {
-    disable(world, "inbox_lost_progress", "SELECT false").await;
-    processes::stop_consumers(world, 0).await;
-    database::back_up(world, 0).await;
-    processes::start_consumers(world, 0).await;
-    oracle::settle(world).await;
-    database::restore(world, 1).await;
-    world.expect_loss().await;
+pub(super) async fn restore_without_checkpoints(system: &mut SystemUnderTest, _: usize) {
+    disable(system, "inbox_lost_progress", "SELECT false").await;
+    processes::stop_consumers(system, 0).await;
+    database::back_up(system, 0).await;
+    processes::start_consumers(system, 0).await;
+    oracle::settle(system).await;
+    database::restore(system, 1).await;
+    system.expect_loss().await;
 }
 
 /// Lets a clone consume in production's groups. Checkpoints are disabled too, or production would read its records again.
-pub(super) async fn clone_without_detection(world: &mut World, _: usize) {
-    disable(world, "is_rival", "SELECT false").await;
-    disable(world, "inbox_lost_progress", "SELECT false").await;
-    let staging = Staging::start(world).await;
+pub(super) async fn clone_without_detection(system: &mut SystemUnderTest, _: usize) {
+    disable(system, "is_rival", "SELECT false").await;
+    disable(system, "inbox_lost_progress", "SELECT false").await;
+    let staging = Staging::start(system).await;
     staging.receiver.accepts(20).await;
     assert_eq!(staging.process.stop().await, Some(0));
-    world.expect_loss().await;
+    system.expect_loss().await;
 }
 
 /// Lets a second relay send events to another cluster.
-pub(super) async fn split_without_cluster_check(world: &mut World, _: usize) {
-    disable(world, "admit_cluster", "SELECT true").await;
-    let (stray, other) = start_stray_relay(world).await;
+pub(super) async fn split_without_cluster_check(system: &mut SystemUnderTest, _: usize) {
+    disable(system, "admit_cluster", "SELECT true").await;
+    let (stray, other) = start_stray_relay(system).await;
     eventually("the other cluster has records", async || {
-        (other.written(&world.scene.topic).await >= 5).then_some(())
+        (other.written(&system.scene.topic).await >= 5).then_some(())
     })
     .await;
     assert_eq!(stray.stop().await, Some(0));
-    world.expect_loss().await;
+    system.expect_loss().await;
 }
 
 /// Moves the destination while consumers leave the old topic unread.
-pub(super) async fn move_without_following(world: &mut World, _: usize) {
-    disable(world, "previous_topics", "SELECT '', false WHERE false").await;
-    processes::stop_consumers(world, 0).await;
-    topics::move_topic(world, 0).await;
-    world.expect_loss().await;
-    processes::start_consumers(world, 0).await;
+pub(super) async fn move_without_following(system: &mut SystemUnderTest, _: usize) {
+    disable(system, "previous_topics", "SELECT '', false WHERE false").await;
+    processes::stop_consumers(system, 0).await;
+    topics::move_topic(system, 0).await;
+    system.expect_loss().await;
+    processes::start_consumers(system, 0).await;
 }
 
 /// Deletes the Rust consumer's next inbox row and effect, before reconciliation can have seen them.
-pub(super) async fn delete_inbox_row(world: &mut World, _: usize) {
-    let event = world.unique_name("unlucky");
+pub(super) async fn delete_inbox_row(system: &mut SystemUnderTest, _: usize) {
+    let event = system.unique_name("unlucky");
     let trigger = format!(
         "CREATE FUNCTION forget() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$
          BEGIN
@@ -62,59 +62,61 @@ pub(super) async fn delete_inbox_row(world: &mut World, _: usize) {
          CREATE CONSTRAINT TRIGGER forget AFTER INSERT ON effect INITIALLY DEFERRED
              FOR EACH ROW WHEN (new.event_id = '{event}') EXECUTE FUNCTION forget()"
     );
-    world.sql.execute(&trigger).await;
-    append(world, &event, "").await;
+    system.sql.execute(&trigger).await;
+    append(system, &event, "").await;
     // An aggregate's events are applied in order.
-    let next = world.unique_name("unlucky");
-    append(world, &next, "").await;
+    let next = system.unique_name("unlucky");
+    append(system, &next, "").await;
     let is_applied = format!("EXISTS (SELECT FROM effect WHERE event_id = '{next}')");
-    world.sql.wait_until(&is_applied).await;
-    world.sql.execute("DROP FUNCTION forget CASCADE").await;
-    world.expect_loss().await;
+    system.sql.wait_until(&is_applied).await;
+    system.sql.execute("DROP FUNCTION forget CASCADE").await;
+    system.expect_loss().await;
 }
 
 /// Deletes an event's queue row before the relay can see it.
-pub(super) async fn delete_queue_row(world: &mut World, _: usize) {
-    let event = world.unique_name("unlucky");
+pub(super) async fn delete_queue_row(system: &mut SystemUnderTest, _: usize) {
+    let event = system.unique_name("unlucky");
     let delete = format!(
         "DELETE FROM countersign.outbox_waiting
           WHERE position = (SELECT position FROM countersign.outbox_event WHERE event_id = '{event}')"
     );
-    append(world, &event, &delete).await;
-    world.expect_loss().await;
+    append(system, &event, &delete).await;
+    system.expect_loss().await;
 }
 
-pub(super) async fn await_report(world: &mut World, _: usize) {
-    oracle::await_report(world).await;
+pub(super) async fn await_report(system: &mut SystemUnderTest, _: usize) {
+    oracle::await_report(system).await;
 }
 
-pub(super) async fn enable_rules(world: &mut World, _: usize) {
-    for definition in std::mem::take(&mut world.disabled_rules) {
-        world.sql.execute(&definition).await;
+pub(super) async fn enable_rules(system: &mut SystemUnderTest, _: usize) {
+    for definition in std::mem::take(&mut system.disabled_rules) {
+        system.sql.execute(&definition).await;
     }
 }
 
 /// Replaces the body of the function that holds a rule.
-async fn disable(world: &mut World, function: &str, body: &str) {
+async fn disable(system: &mut SystemUnderTest, function: &str, body: &str) {
     let original = format!("SELECT pg_get_functiondef('countersign.{function}'::regproc)");
-    world.disabled_rules.push(world.sql.texts(&original).await);
+    system
+        .disabled_rules
+        .push(system.sql.texts(&original).await);
     let header = format!(
         "SELECT format('countersign.{function}(%s) RETURNS %s', pg_get_function_arguments(f), pg_get_function_result(f))
            FROM CAST('countersign.{function}' AS regproc) AS f"
     );
-    let header: String = world.sql.texts(&header).await;
+    let header: String = system.sql.texts(&header).await;
     let replace = format!("CREATE OR REPLACE FUNCTION {header} LANGUAGE sql AS $$ {body} $$");
-    world.sql.execute(&replace).await;
+    system.sql.execute(&replace).await;
 }
 
 /// Appends an event of an aggregate that the writers do not use, in one transaction with other statements.
-async fn append(world: &World, event: &str, statements: &str) {
-    world.writers.note(event);
+async fn append(system: &SystemUnderTest, event: &str, statements: &str) {
+    system.writers.note(event);
     let append = format!(
         "INSERT INTO written
          SELECT countersign.append('{PLACED}', 'unlucky', '{PAYLOAD}', next, event_id => '{event}'), '{PLACED}', 'unlucky', next
            FROM (SELECT count(*) + 1 AS next FROM written WHERE aggregate = 'unlucky') AS sequence;
          {statements}"
     );
-    world.sql.execute(&append).await;
+    system.sql.execute(&append).await;
 }

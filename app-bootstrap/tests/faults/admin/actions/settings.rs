@@ -3,49 +3,49 @@
 use crate::admin::application::LEDGER;
 use crate::admin::kafka::positions;
 use crate::admin::oracle::{assert_no_page, settle};
-use crate::admin::world::World;
+use crate::admin::system::SystemUnderTest;
 use crate::scene::eventually;
 use std::ops::Range;
 
 /// Makes the server read-only by default, as a provider does when the disk fills up, and writable again.
-pub(super) async fn make_read_only(world: &mut World, _: usize) {
+pub(super) async fn make_read_only(system: &mut SystemUnderTest, _: usize) {
     for (value, is_reported) in [("on", true), ("DEFAULT", false)] {
         let set = format!("ALTER SYSTEM SET default_transaction_read_only = {value}");
-        world.sql.execute(&set).await;
-        world.sql.execute("SELECT pg_reload_conf()").await;
-        await_reports(world, "DATABASE_READ_ONLY", is_reported).await;
+        system.sql.execute(&set).await;
+        system.sql.execute("SELECT pg_reload_conf()").await;
+        await_reports(system, "DATABASE_READ_ONLY", is_reported).await;
     }
 }
 
 /// Lowers the retention to a minute, expires the consumed records, and raises it again. None of that may page.
-pub(super) async fn shorten_retention(world: &mut World, _: usize) {
-    settle(world).await;
-    let logs = world.kafka.offsets(&world.scene.topic).await;
-    settle(world).await;
-    await_checkpoints(world, &logs).await;
-    let consumed = positions(&world.scene.topic, logs.iter().map(|log| log.end));
+pub(super) async fn shorten_retention(system: &mut SystemUnderTest, _: usize) {
+    settle(system).await;
+    let logs = system.kafka.offsets(&system.scene.topic).await;
+    settle(system).await;
+    await_checkpoints(system, &logs).await;
+    let consumed = positions(&system.scene.topic, logs.iter().map(|log| log.end));
     // After the database's clock was set back, earlier events look too young to have expired.
     let can_expire = "(SELECT max(written_at) FROM countersign.outbox_window) <= clock_timestamp()";
-    let can_expire = world.sql.is_true(can_expire).await;
+    let can_expire = system.sql.is_true(can_expire).await;
     let short = if can_expire { "60000" } else { "7200000" };
-    let topic = world.scene.kafka();
-    world.await_startup().await;
+    let topic = system.scene.kafka();
+    system.await_startup().await;
     for (millis, is_reported) in [(short, true), ("604800000", false)] {
         topic.configure(&[("retention.ms", millis)]).await;
         // A reload checks the topics at once, instead of within a minute.
-        for process in &world.processes {
+        for process in &system.processes {
             process.signal("-HUP");
         }
-        await_reports(world, "TOPIC_NOT_DURABLE", is_reported).await;
+        await_reports(system, "TOPIC_NOT_DURABLE", is_reported).await;
         if is_reported && can_expire {
             // Kafka itself looks for expired records only every five minutes.
             let is_seen = "EXISTS (SELECT FROM countersign.outbox_cleanup_rule WHERE setting = 60000 AND in_force)";
-            world.sql.wait_until(is_seen).await;
+            system.sql.wait_until(is_seen).await;
             topic.delete_records(&consumed).await;
         }
-        assert_no_page(world);
+        assert_no_page(system);
     }
-    let report = world
+    let report = system
         .query("outbox verify --destination shop-events")
         .pop()
         .unwrap();
@@ -53,33 +53,33 @@ pub(super) async fn shorten_retention(world: &mut World, _: usize) {
         report["missing"] == 0 && (report["expired"] != 0 || !can_expire),
         "{report}"
     );
-    assert_no_page(world);
-    world.books.topic_has_changed = true;
+    assert_no_page(system);
+    system.books.topic_has_changed = true;
     // Consumers that a restore rewinds would find their records gone.
-    world.backup = None;
+    system.backup = None;
 }
 
 /// Waits until every consumer has saved offsets past these records. One that has all its events may still have
 /// duplicates or other contracts' records to read, and deleting those is a truncation.
-async fn await_checkpoints(world: &World, logs: &[Range<i64>]) {
-    let webhooks = world.webhooks.iter().map(|webhook| webhook.name.as_str());
+async fn await_checkpoints(system: &SystemUnderTest, logs: &[Range<i64>]) {
+    let webhooks = system.webhooks.iter().map(|webhook| webhook.name.as_str());
     for consumer in webhooks.chain([LEDGER]) {
         for (partition, log) in logs.iter().enumerate().filter(|(_, log)| !log.is_empty()) {
             let is_saved = format!(
                 "EXISTS (SELECT FROM countersign.inbox_partition
                           WHERE (consumer_id, topic, partition) = ('{consumer}', '{}', {partition}) AND next_offset >= {})",
-                world.scene.topic, log.end
+                system.scene.topic, log.end
             );
-            world.sql.wait_until(&is_saved).await;
+            system.sql.wait_until(&is_saved).await;
         }
     }
 }
 
 /// Waits until every process reports a finding, or none does.
-async fn await_reports(world: &World, code: &str, is_reported: bool) {
-    for process in &world.processes {
+async fn await_reports(system: &SystemUnderTest, code: &str, is_reported: bool) {
+    for process in &system.processes {
         eventually(&format!("{code} is reported: {is_reported}"), async || {
-            let readiness = world.readiness(process)?;
+            let readiness = system.readiness(process)?;
             let mut reasons = readiness["reasons"].as_array()?.iter();
             (reasons.any(|reason| reason["code"] == code) == is_reported).then_some(())
         })

@@ -1,79 +1,79 @@
 //! Changes to the topic and to consumer groups.
 
 use crate::admin::kafka::positions;
-use crate::admin::world::{PROFILE, World};
+use crate::admin::system::{PROFILE, SystemUnderTest};
 use crate::scene::eventually;
 use rdkafka::admin::AdminOptions;
 use rdkafka::types::RDKafkaErrorCode;
 use std::ops::Range;
 use testkit::service::billing::{grow, recreate};
 
-pub(super) async fn recreate_topic(world: &mut World, _: usize) {
-    recreate(&world.scene, world.partitions.into()).await;
-    world.books.topic_has_changed = true;
-    world.expect_loss().await;
+pub(super) async fn recreate_topic(system: &mut SystemUnderTest, _: usize) {
+    recreate(&system.scene, system.partitions.into()).await;
+    system.books.topic_has_changed = true;
+    system.expect_loss().await;
 }
 
 /// Purges the topic. The oracle still expects every event in it, so the product must report them for repair.
-pub(super) async fn truncate_topic(world: &mut World, _: usize) {
-    let topic = &world.scene.topic;
-    let before = world.kafka.offsets(topic).await;
+pub(super) async fn truncate_topic(system: &mut SystemUnderTest, _: usize) {
+    let topic = &system.scene.topic;
+    let before = system.kafka.offsets(topic).await;
     let ends = positions(topic, before.iter().map(|range| range.end));
-    world.scene.kafka().delete_records(&ends).await;
-    world.expect_loss().await;
+    system.scene.kafka().delete_records(&ends).await;
+    system.expect_loss().await;
 }
 
-pub(super) async fn grow_topic(world: &mut World, _: usize) {
-    world.partitions += 1;
-    grow(&world.scene, world.partitions.into()).await;
-    let partition = world.partitions - 1;
+pub(super) async fn grow_topic(system: &mut SystemUnderTest, _: usize) {
+    system.partitions += 1;
+    grow(&system.scene, system.partitions.into()).await;
+    let partition = system.partitions - 1;
     let has_lane =
         format!("EXISTS (SELECT FROM countersign.outbox_lane WHERE partition = {partition})");
-    assert!(world.sql.is_true(&has_lane).await);
-    world.is_handing_over = true;
-    world.books.topic_has_changed = true;
+    assert!(system.sql.is_true(&has_lane).await);
+    system.is_handing_over = true;
+    system.books.topic_has_changed = true;
 }
 
 /// Moves the destination to a new topic, as the runbook `DESTINATION_CHANGED` says.
-pub(super) async fn move_topic(world: &mut World, _: usize) {
-    let topic = world.create_topic(world.partitions).await;
-    world.operate("outbox freeze");
+pub(super) async fn move_topic(system: &mut SystemUnderTest, _: usize) {
+    let topic = system.create_topic(system.partitions).await;
+    system.operate("outbox freeze");
     let is_drained = "NOT EXISTS (SELECT FROM countersign.outbox_waiting)";
-    world.sql.wait_until(is_drained).await;
-    world
-        .while_stopped(async |world| {
-            world.scene.topic = topic;
-            world.write_profiles();
-            world.publish_move(PROFILE).await;
+    system.sql.wait_until(is_drained).await;
+    system
+        .while_stopped(async |system| {
+            system.scene.topic = topic;
+            system.write_profiles();
+            system.publish_move(PROFILE).await;
         })
         .await;
-    world.operate("outbox unfreeze");
+    system.operate("outbox unfreeze");
     // The relay may wait for the consumers to finish the old topic.
-    world.is_handing_over = true;
-    world.books.topic_has_changed = true;
+    system.is_handing_over = true;
+    system.books.topic_has_changed = true;
     // A backup from before the move names the old topic, and cannot be served with this profile.
-    world.backup = None;
-    if world.is_publishing() {
+    system.backup = None;
+    if system.is_publishing() {
         eventually("the new topic has records", async || {
-            (world.kafka.written(&world.scene.topic).await > 0).then_some(())
+            (system.kafka.written(&system.scene.topic).await > 0).then_some(())
         })
         .await;
     }
 }
 
-pub(super) async fn rewind_group(world: &mut World, pick: usize) {
-    reset_group(world, pick, |range| range.start).await;
+pub(super) async fn rewind_group(system: &mut SystemUnderTest, pick: usize) {
+    reset_group(system, pick, |range| range.start).await;
 }
 
-pub(super) async fn fast_forward_group(world: &mut World, pick: usize) {
-    reset_group(world, pick, |range| range.end).await;
-    world.expect_loss().await;
+pub(super) async fn fast_forward_group(system: &mut SystemUnderTest, pick: usize) {
+    reset_group(system, pick, |range| range.end).await;
+    system.expect_loss().await;
 }
 
 /// Deletes a group with its offsets, as their expiry does.
-pub(super) async fn delete_group(world: &mut World, pick: usize) {
-    let group = group(world, pick).await;
-    let (admin, options) = (world.scene.admin(), AdminOptions::new());
+pub(super) async fn delete_group(system: &mut SystemUnderTest, pick: usize) {
+    let group = group(system, pick).await;
+    let (admin, options) = (system.scene.admin(), AdminOptions::new());
     let delete = async || {
         let results = admin.delete_groups(&[&group], &options).await.ok()?;
         // An earlier action may have deleted it.
@@ -83,25 +83,25 @@ pub(super) async fn delete_group(world: &mut World, pick: usize) {
         )
         .then_some(())
     };
-    world
+    system
         .while_stopped(async |_| eventually("the group is deleted", delete).await)
         .await;
 }
 
-async fn reset_group(world: &mut World, pick: usize, target: fn(&Range<i64>) -> i64) {
-    let group = group(world, pick).await;
-    world
-        .while_stopped(async |world| {
-            let offsets = world.kafka.offsets(&world.scene.topic).await;
-            let offsets = positions(&world.scene.topic, offsets.iter().map(target));
-            world.kafka.commit(&group, &offsets).await;
+async fn reset_group(system: &mut SystemUnderTest, pick: usize, target: fn(&Range<i64>) -> i64) {
+    let group = group(system, pick).await;
+    system
+        .while_stopped(async |system| {
+            let offsets = system.kafka.offsets(&system.scene.topic).await;
+            let offsets = positions(&system.scene.topic, offsets.iter().map(target));
+            system.kafka.commit(&group, &offsets).await;
         })
         .await;
 }
 
 /// The Kafka group of a webhook subscription or of the Rust consumer.
-async fn group(world: &World, pick: usize) -> String {
+async fn group(system: &SystemUnderTest, pick: usize) -> String {
     let query = "SELECT DISTINCT group_id FROM countersign.inbox_subscription ORDER BY 1";
-    let mut groups: Vec<_> = world.sql.texts(query).await;
+    let mut groups: Vec<_> = system.sql.texts(query).await;
     groups.swap_remove(pick % groups.len())
 }

@@ -1,7 +1,7 @@
 //! Who may use a session, and what the service's database user may do.
 
 use crate::client::{Client, order, tuple};
-use crate::database::{Database, service_pool};
+use crate::database::{SessionDatabase, service_pool};
 use crate::shop::{Shop, listen};
 use countersign_sessions::Actor;
 use serde_json::json;
@@ -9,7 +9,7 @@ use sqlx::Executor as _;
 
 #[tokio::test]
 async fn only_the_creator_has_access_by_default() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shop = Shop::idle(&database.name, |actor| actor).await;
     let mut ada = Client::connect(shop.server.address()).await;
     ada.start("c1", "place", "").await;
@@ -62,7 +62,7 @@ async fn only_the_creator_has_access_by_default() {
 
 #[tokio::test]
 async fn an_authorizer_shares_and_protects_sessions() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shared = |actor: Actor| {
         actor.authorize(|access| async move {
             match access.session_id.as_str() {
@@ -95,7 +95,7 @@ async fn an_authorizer_shares_and_protects_sessions() {
 
 #[tokio::test]
 async fn a_connection_follows_a_bounded_number_of_sessions() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
     for number in 0..256 {
@@ -109,7 +109,7 @@ async fn a_connection_follows_a_bounded_number_of_sessions() {
 
 #[tokio::test]
 async fn the_session_role_has_no_operator_privileges() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let user = service_pool(&database.name);
     for statement in [
         "SELECT FROM countersign.outbox_event",
@@ -131,7 +131,7 @@ async fn the_session_role_has_no_operator_privileges() {
 
 #[tokio::test]
 async fn migrate_restores_the_privileges_of_the_role() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shop = Shop::idle(&database.name, |actor| actor).await;
     database
         .execute("REVOKE ALL ON ALL TABLES IN SCHEMA countersign FROM countersign_session")

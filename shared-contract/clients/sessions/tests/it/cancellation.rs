@@ -1,7 +1,7 @@
 //! The built-in `cancel` command.
 
 use crate::client::{Client, order};
-use crate::database::Database;
+use crate::database::SessionDatabase;
 use crate::shop::Shop;
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ async fn cancel(client: &mut Client, session: &str, id: &str, target: &str) -> V
 
 #[tokio::test]
 async fn cancels_queued_and_running_commands_without_effect() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
     client.start("s", "place", "hang").await;
@@ -47,7 +47,7 @@ async fn cancels_queued_and_running_commands_without_effect() {
 
 #[tokio::test]
 async fn only_the_first_command_is_due_and_cancelling_it_starts_the_next() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shop = Shop::idle(&database.name, |actor| actor).await;
     let mut client = Client::connect(shop.server.address()).await;
     client.start("s", "place", "").await;
@@ -63,7 +63,7 @@ async fn only_the_first_command_is_due_and_cancelling_it_starts_the_next() {
 /// The handler usually finishes before its worker's next heartbeat, so the commit has to notice the request.
 #[tokio::test]
 async fn a_transactional_command_never_commits_after_a_request() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
     let mut lock = database.owner.begin().await.unwrap();
@@ -82,7 +82,7 @@ async fn a_transactional_command_never_commits_after_a_request() {
 
 #[tokio::test]
 async fn an_external_handler_decides_whether_it_can_stop() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
     for (fault, status) in [("refund", "cancelled"), ("too_late", "completed")] {

@@ -1,7 +1,7 @@
 //! Transactional commands.
 
 use crate::client::{Client, order};
-use crate::database::{Database, service_pool};
+use crate::database::{SessionDatabase, service_pool};
 use crate::shop::{PROFILE, Shop, orders};
 use countersign_sessions::{Actor, Command, Evidence, Failure, Service};
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 #[tokio::test]
 async fn commits_the_write_the_event_and_the_outcome_together() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
     assert_eq!(client.open("order-17").await["cursor"], 0);
@@ -54,7 +54,7 @@ async fn commits_the_write_the_event_and_the_outcome_together() {
 
 #[tokio::test]
 async fn a_failed_command_leaves_only_its_outcome() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
     let cases = [
@@ -86,7 +86,7 @@ async fn a_failed_command_leaves_only_its_outcome() {
 
 #[tokio::test]
 async fn waits_out_unavailable_dependencies_and_frozen_appends() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     database
         .execute("UPDATE countersign.outbox_gate SET admission = 'FROZEN'")
         .await;
@@ -106,7 +106,7 @@ async fn waits_out_unavailable_dependencies_and_frozen_appends() {
 
 #[tokio::test]
 async fn retries_a_handler_that_timed_out() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let pool = service_pool(&database.name);
     let builder = Service::builder(&pool).timeout(Duration::from_secs(3));
     let shop = Shop::of(builder.actor(orders(&pool)).build().unwrap())
@@ -121,7 +121,7 @@ async fn retries_a_handler_that_timed_out() {
 
 #[tokio::test]
 async fn two_hosts_run_each_session_in_order_with_coherent_views() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shops = [Shop::start(&database).await, Shop::start(&database).await];
     let customer = async |number: usize| {
         let session = format!("order-{number}");
@@ -163,7 +163,7 @@ async fn two_hosts_run_each_session_in_order_with_coherent_views() {
 
 #[tokio::test]
 async fn rejected_commands_keep_their_id_free() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let limited = |actor: Actor| {
         actor
             .capacity(2)

@@ -1,7 +1,7 @@
 //! The client's rules, on a real host's updates that a seeded channel loses, repeats, reorders and changes.
 
 use crate::client::{Client, order};
-use crate::database::Database;
+use crate::database::SessionDatabase;
 use crate::following::profile;
 use crate::shop::Shop;
 use countersign_sessions::client::{Cursor, Verdict, Violation};
@@ -14,7 +14,7 @@ const REMEMBERED: usize = 16;
 
 /// Ten commands, each with its admission, one application update and its outcome.
 async fn history() -> Vec<Value> {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
     client.open("s").await;

@@ -17,13 +17,13 @@ const BUSINESS: &str = r#"
     SELECT countersign.publish_contract('shop.order.placed', 1, 'shop-events', 'order', true, '7 days', 'internal', '{}');
 "#;
 
-pub(crate) struct Database {
+pub(crate) struct SessionDatabase {
     /// The name of the database and of the service's user.
     pub(crate) name: String,
     pub(crate) owner: PgPool,
 }
 
-impl Database {
+impl SessionDatabase {
     pub(crate) async fn create() -> Self {
         let name = format!("sessions_{}", uuid::Uuid::new_v4().simple());
         testkit::postgres::create_migrated(&name).await;
@@ -77,7 +77,7 @@ impl Database {
 
     /// A failed test leaves its database for inspection.
     pub(crate) async fn remove(self) {
-        administer(format!("DROP DATABASE {} WITH (FORCE)", self.name)).await;
+        testkit::postgres::drop_database(&self.name).await;
         administer(format!("DROP ROLE {}", self.name)).await;
     }
 }
@@ -87,7 +87,7 @@ pub(crate) fn service_pool(name: &str) -> PgPool {
     pool(server().database(name).username(name).password("test"))
 }
 
-pub(crate) async fn administer(sql: String) {
+async fn administer(sql: String) {
     let mut connection = server().connect().await.unwrap();
     connection.execute(AssertSqlSafe(sql)).await.unwrap();
 }

@@ -1,7 +1,7 @@
 //! An external effect is never repeated or denied because a hook was asked too early, or because its lookup failed.
 
 use crate::client::Client;
-use crate::database::{DEADLINE, Database, service_pool};
+use crate::database::{DEADLINE, SessionDatabase, service_pool};
 use crate::shop::{PROFILE, Shop};
 use countersign_sessions::{Actor, Builder, Command, Effect, Error, Service, Transaction};
 use serde_json::{Value, json};
@@ -46,8 +46,10 @@ impl Provider {
 }
 
 /// Admits the command `c1`, which pays. No worker runs yet.
-async fn admit(configure: fn(Builder) -> Builder) -> (Database, Arc<Provider>, Shop, Client) {
-    let (database, provider) = (Database::create().await, Arc::<Provider>::default());
+async fn admit(
+    configure: fn(Builder) -> Builder,
+) -> (SessionDatabase, Arc<Provider>, Shop, Client) {
+    let (database, provider) = (SessionDatabase::create().await, Arc::<Provider>::default());
     let (paying, checking) = (provider.clone(), provider.clone());
     let actor = Actor::new("orders", PROFILE, "1")
         .handle_external("charge", async move |_, _: Command<Value>| {
@@ -132,7 +134,7 @@ async fn a_call_that_outlasts_a_shutdown_is_not_left_to_another_process() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_effect_counts_only_if_the_hooks_transaction_is_intact() {
-    let (database, payments) = (Database::create().await, Arc::<AtomicU32>::default());
+    let (database, payments) = (SessionDatabase::create().await, Arc::<AtomicU32>::default());
     let paid = payments.clone();
     let pay = async move |_: &mut Transaction, _: Command<Value>| {
         paid.fetch_add(1, SeqCst);

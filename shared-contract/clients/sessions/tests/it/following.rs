@@ -1,7 +1,7 @@
 //! The shipped client against a real host.
 
 use crate::client::order;
-use crate::database::{DEADLINE, Database, service_pool};
+use crate::database::{DEADLINE, SessionDatabase, service_pool};
 use crate::recovery::Process;
 use crate::shop::{PROFILE, Shop, TOKEN, authenticator};
 use axum::body::{Body, to_bytes};
@@ -96,7 +96,7 @@ async fn survives_kills_of_both_sides() {
             .unwrap();
         return testkit::wait::pass(DEADLINE).await;
     }
-    let (database, [port]) = (Database::create().await, testkit::ports::reserve());
+    let (database, [port]) = (SessionDatabase::create().await, testkit::ports::reserve());
     let table = "CREATE TABLE applied (number bigint, command_id text, cents bigint, cursor text); \
                  GRANT ALL ON applied TO countersign_business";
     database.execute(table).await;
@@ -140,7 +140,7 @@ async fn survives_kills_of_both_sides() {
 
 #[tokio::test]
 async fn retries_a_lost_receipt_and_replays_a_gap() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let faults = Arc::new(AtomicU32::new(0));
     let injected = faults.clone();
@@ -183,7 +183,7 @@ async fn retries_a_lost_receipt_and_replays_a_gap() {
 
 #[tokio::test]
 async fn stops_at_a_rejection_an_unknown_update_and_a_changed_history() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let (address, source) = (shop.server.address(), shop.service.source().await.unwrap());
     let client = client(address, &source);

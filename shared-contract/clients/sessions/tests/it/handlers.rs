@@ -1,7 +1,7 @@
 //! Handlers that use `anyhow`, rely on their pool's sessions or block their thread, and faulty admission hooks.
 
 use crate::client::{Client, order};
-use crate::database::{Database, service_pool};
+use crate::database::{SessionDatabase, service_pool};
 use crate::shop::{PROFILE, Shop};
 use anyhow::Context as _;
 use countersign_sessions::{Actor, Builder, Cancelled, Command, Failure, Later, Service};
@@ -36,7 +36,7 @@ fn fail(command: &Command<Value>) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_keep_their_meanings_through_anyhow() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let handler = async |_: &mut _, command: Command<Value>| {
         match command.id().ends_with("context") {
             true => fail(&command).context("charge the card")?,
@@ -73,7 +73,7 @@ async fn errors_keep_their_meanings_through_anyhow() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_command_completes_in_the_pools_serializable_session() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let pool = PgPoolOptions::new()
         .after_connect(|connection, _| {
             let isolation = "SET default_transaction_isolation = serializable";
@@ -120,7 +120,7 @@ async fn a_slow_command_completes_in_the_pools_serializable_session() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lease_is_renewed_while_a_handler_blocks_its_thread() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let barrier = Arc::new(Barrier::new(2));
     let blocked = Arc::clone(&barrier);
     let actor = actor().handle("place", async move |_, command: Command<Value>| {
@@ -146,7 +146,7 @@ async fn the_lease_is_renewed_while_a_handler_blocks_its_thread() {
 #[tokio::test(flavor = "multi_thread")]
 #[expect(clippy::disallowed_methods, reason = "the handler blocks on purpose")]
 async fn a_handler_that_blocks_for_longer_than_its_lease_completes() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let actor = actor().handle("place", async |_, command: Command<Value>| {
         tokio::task::block_in_place(|| std::thread::sleep(Duration::from_secs(25)));
         Ok(json!({ "attempt": command.attempt() }))
@@ -160,7 +160,7 @@ async fn a_handler_that_blocks_for_longer_than_its_lease_completes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_faulty_authorizer_or_validator_fails_only_its_request() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let actor = actor()
         .handle("place", async |_, _: Command<Value>| Ok(json!({})))
         .authorize(|access| async move {

@@ -1,7 +1,7 @@
 //! Every misbehaviour in every kind of handler and hook. The oracle is the effects table against the outcome.
 
 use crate::client::Client;
-use crate::database::{Database, service_pool};
+use crate::database::{SessionDatabase, service_pool};
 use crate::shop::{PROFILE, Shop};
 use countersign_sessions::{Actor, Command, Effect, Error, Evidence, Service, Transaction};
 use serde_json::{Value, json};
@@ -83,7 +83,7 @@ fn expected(place: &str, misbehaviour: Misbehaviour) -> &'static str {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_outcome_is_true() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let pool =
         || PgPool::connect_lazy_with((*service_pool(&database.name).connect_options()).clone());
     let service = Service::with_pool(&pool()).timeout(Duration::from_secs(5));

@@ -1,7 +1,7 @@
 //! Crashes, lost leases, reconciliation and the host's identity.
 
 use crate::client::{Client, order};
-use crate::database::{DEADLINE, Database, administer};
+use crate::database::{DEADLINE, SessionDatabase};
 use crate::shop::Shop;
 use serde_json::json;
 use std::io::{BufRead as _, BufReader};
@@ -33,7 +33,7 @@ impl Drop for Process {
     }
 }
 
-fn start_host(database: &Database) -> (Process, SocketAddr) {
+fn start_host(database: &SessionDatabase) -> (Process, SocketAddr) {
     let mut host = Process::start("recovery::run_restart", HOST, &database.name);
     let mut lines = BufReader::new(host.0.stdout.as_mut().unwrap()).lines();
     let address = lines.find_map(|line| line.unwrap().split_once("listening on ")?.1.parse().ok());
@@ -47,7 +47,7 @@ async fn run_restart() {
         println!("listening on {}", shop.server.address());
         return drop(tokio::time::timeout(DEADLINE * 3, std::future::pending::<()>()).await);
     }
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let (host, address) = start_host(&database);
     let mut before = Client::connect(address).await;
     before.start("done", "place", "").await;
@@ -115,7 +115,7 @@ async fn run_restart() {
 
 #[tokio::test]
 async fn run_uncertain() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
     for (id, name, fault, status) in [
@@ -134,7 +134,7 @@ async fn run_uncertain() {
 /// A worker whose command was taken over cannot commit.
 #[tokio::test]
 async fn run_outcome() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
     let mut lock = database.owner.begin().await.unwrap();
@@ -164,7 +164,7 @@ async fn run_outcome() {
 
 #[tokio::test]
 async fn stops_a_handler_whose_lease_was_taken() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     Client::connect(shop.server.address())
         .await
@@ -190,7 +190,7 @@ async fn stops_a_handler_whose_lease_was_taken() {
 
 #[tokio::test]
 async fn resumes_after_losing_its_connections() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut lock = database.owner.begin().await.unwrap();
     sqlx::query("SELECT pg_advisory_xact_lock(1)")
@@ -215,16 +215,16 @@ async fn resumes_after_losing_its_connections() {
 
 #[tokio::test]
 async fn a_recreated_database_is_another_host() {
-    let database = Database::create().await;
+    let database = SessionDatabase::create().await;
     let shop = Shop::idle(&database.name, |actor| actor).await;
     let source = shop.service.source().await.unwrap();
     database.migrate().await;
     assert_eq!(shop.service.source().await.unwrap(), source);
 
-    administer(format!("DROP DATABASE {} WITH (FORCE)", database.name)).await;
+    testkit::postgres::drop_database(&database.name).await;
     let mut client = Client::connect(shop.server.address()).await;
     assert_eq!(client.open("s").await["error"]["code"], "unavailable");
-    administer(format!("CREATE DATABASE {}", database.name)).await;
+    testkit::postgres::create_empty(&database.name).await;
     database.migrate().await;
     let mut client = Client::connect(shop.server.address()).await;
     assert_eq!(client.open("s").await["cursor"], 0);

@@ -1,6 +1,6 @@
 //! The service under test. A command's input selects the fault that its handler simulates.
 
-use crate::database::{Database, service_pool};
+use crate::database::{SessionDatabase, service_pool};
 use countersign::{Contract, Event, Outbox};
 use countersign_sessions::{
     Actor, Authenticator, Cancelled, Command, Error, Evidence, Failure, Later, Principal, Server,
@@ -167,7 +167,7 @@ pub(crate) struct Shop {
 }
 
 impl Shop {
-    pub(crate) async fn start(database: &Database) -> Self {
+    pub(crate) async fn start(database: &SessionDatabase) -> Self {
         Self::idle(&database.name, |actor| actor).await.working()
     }
 

@@ -2,7 +2,7 @@
 
 mod access;
 
-use crate::world::{BASE, OUTBOX, TOKEN, World, answer, ask, decision, get, post};
+use crate::harness::{ApiHarness, BASE, OUTBOX, TOKEN, answer, ask, decision, get, post};
 use application_core::operator::{Principal, Reach, Role};
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
@@ -19,10 +19,10 @@ fn path(event: &str, below: &str) -> String {
 
 #[tokio::test]
 async fn bad_requests_have_their_code_and_change_nothing() {
-    let world = World::new().await;
-    let router = world.guarded();
-    let dispositions = path(&world.event, "/dispositions");
-    let acts = world.store.acts();
+    let harness = ApiHarness::new().await;
+    let router = harness.guarded();
+    let dispositions = path(&harness.event, "/dispositions");
+    let acts = harness.store.acts();
     let without = |name: &str| {
         let mut order = decision("HOLD");
         order.as_object_mut().unwrap().remove(name);
@@ -225,7 +225,7 @@ async fn bad_requests_have_their_code_and_change_nothing() {
         );
         assert_eq!(problem["request_id"].as_str().unwrap().len(), 32);
     }
-    assert_eq!(world.store.acts(), acts);
+    assert_eq!(harness.store.acts(), acts);
     // Everything that is wrong, at once.
     let wrong = json!({ "disposition": "x", "rowVersion": -1, "reason": "", "more": 1 });
     let (_, problem) = ask(&router, act(&wrong)).await;
@@ -234,9 +234,9 @@ async fn bad_requests_have_their_code_and_change_nothing() {
 
 #[tokio::test]
 async fn what_the_outbox_does_not_allow_says_how_it_stands() {
-    let world = World::new().await;
-    let router = world.guarded();
-    let dispositions = path(&world.event, "/dispositions");
+    let harness = ApiHarness::new().await;
+    let router = harness.guarded();
+    let dispositions = path(&harness.event, "/dispositions");
     let with = |disposition: &str, name: &str, value: Value| {
         let mut order = decision(disposition);
         order[name] = value;
@@ -274,7 +274,7 @@ async fn what_the_outbox_does_not_allow_says_how_it_stands() {
             Value::Null,
         ),
         (
-            with("COMPENSATE", "compensatingEventId", json!(world.event)),
+            with("COMPENSATE", "compensatingEventId", json!(harness.event)),
             Code::NO_COMPENSATION,
             "/permission",
             Value::Null,
@@ -315,7 +315,7 @@ async fn what_the_outbox_does_not_allow_says_how_it_stands() {
     .await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY);
     // What is being sent says until when.
-    world.send(&world.event).await;
+    harness.send(&harness.event).await;
     let order = with("HOLD", "deliveryGeneration", json!(2));
     let answer = answer(&router, post(&dispositions, "k2", &order)).await;
     assert_eq!(answer.status(), StatusCode::CONFLICT, "{}", answer.body());
@@ -325,13 +325,13 @@ async fn what_the_outbox_does_not_allow_says_how_it_stands() {
 
 #[tokio::test]
 async fn fifty_equal_decisions_at_once_act_once_and_get_one_answer() {
-    let world = World::new().await;
-    let router = world.guarded();
+    let harness = ApiHarness::new().await;
+    let router = harness.guarded();
     let (path, order) = (
-        path(&world.event, "/dispositions"),
+        path(&harness.event, "/dispositions"),
         decision("SKIP_WITH_GAP"),
     );
-    let acts = world.store.acts();
+    let acts = harness.store.acts();
     let asked = (0..50).map(|_| {
         let (router, request) = (router.clone(), post(&path, "once", &order));
         tokio::spawn(async move { ask(&router, request).await })
@@ -343,31 +343,31 @@ async fn fifty_equal_decisions_at_once_act_once_and_get_one_answer() {
     }
     assert_eq!(answers[0].0, StatusCode::OK, "{}", answers[0].1);
     assert!(answers.iter().all(|one| *one == answers[0]));
-    assert_eq!(world.store.acts(), acts + 1);
+    assert_eq!(harness.store.acts(), acts + 1);
 }
 
 #[tokio::test]
 async fn a_compensated_event_names_the_one_in_its_place() {
-    let world = World::new().await;
-    let owner = world.owner("ada");
-    let mut transaction = world.store.begin();
+    let harness = ApiHarness::new().await;
+    let owner = harness.owner("ada");
+    let mut transaction = harness.store.begin();
     let mut append = Append::order("b");
-    append.causation_id = Some(world.event.clone());
+    append.causation_id = Some(harness.event.clone());
     let other = transaction.append(&append).unwrap();
     transaction.commit().unwrap();
     let mut order = decision("COMPENSATE");
     order["compensatingEventId"] = json!(other);
-    let act = post(&path(&world.event, "/dispositions"), "k", &order);
+    let act = post(&path(&harness.event, "/dispositions"), "k", &order);
     assert_eq!(ask(&owner, act).await.0, StatusCode::OK);
-    let (_, story) = ask(&owner, get(&path(&world.event, ""))).await;
+    let (_, story) = ask(&owner, get(&path(&harness.event, ""))).await;
     assert_eq!(story["compensatingEventId"], json!(other));
     assert_eq!(story["appendedBy"], LOGIN);
 }
 
 #[tokio::test]
 async fn events_are_found_by_the_id_of_their_aggregate() {
-    let world = World::new().await;
-    let owner = world.owner("ada");
+    let harness = ApiHarness::new().await;
+    let owner = harness.owner("ada");
     for (aggregate, found) in [("a", 1), ("b", 0)] {
         let list = get(&format!("{OUTBOX}?aggregate={aggregate}"));
         let (_, page) = ask(&owner, list).await;
@@ -377,22 +377,22 @@ async fn events_are_found_by_the_id_of_their_aggregate() {
 
 #[tokio::test]
 async fn how_the_outbox_stands_is_counted_no_further_than_needed() {
-    let world = World::new().await;
-    let mut transaction = world.store.begin();
+    let harness = ApiHarness::new().await;
+    let mut transaction = harness.store.begin();
     for _ in 0..10_000 {
         transaction.append(&Append::order("b")).unwrap();
     }
     transaction.commit().unwrap();
-    let (_, standing) = ask(&world.owner("ada"), get(&format!("{BASE}/standing"))).await;
+    let (_, standing) = ask(&harness.owner("ada"), get(&format!("{BASE}/standing"))).await;
     assert_eq!(standing["unresolved"], 10_000);
 }
 
 /// An outage is told first to everybody whom it concerns, also where no event is in trouble yet.
 #[tokio::test]
 async fn what_the_process_finds_is_told_with_how_the_outbox_stands() {
-    let world = World::new().await;
+    let harness = ApiHarness::new().await;
     let path = format!("{BASE}/standing");
-    let ada = world.guarded();
+    let ada = harness.guarded();
     let (_, standing) = ask(&ada, get(&path)).await;
     assert_eq!(
         standing["findings"][0],
@@ -410,13 +410,13 @@ async fn what_the_process_finds_is_told_with_how_the_outbox_stands() {
         tenants: Reach::All,
     };
     let grace = Principal::with_roles(OperatorId::parse("grace").unwrap(), [&role]);
-    let (_, standing) = ask(&world.guarded_for(grace), get(&path)).await;
+    let (_, standing) = ask(&harness.guarded_for(grace), get(&path)).await;
     let findings = standing["findings"].as_array().unwrap();
     assert_eq!(findings.len(), 1, "{standing}");
     assert_eq!(findings[0]["about"], "brokers");
     assert_eq!(standing.get("recordsHeld"), None);
     // A command that works on the store itself knows of no process.
-    let (_, standing) = ask(&world.owner("ada"), get(&path)).await;
+    let (_, standing) = ask(&harness.owner("ada"), get(&path)).await;
     assert_eq!(standing["findings"], json!([]));
 }
 
@@ -558,8 +558,8 @@ fn the_page_lists_the_codes_as_they_are() {
 
 #[tokio::test]
 async fn record_lists_ignore_unknown_parameters_and_clamp_the_limit() {
-    let world = World::new().await;
-    let router = world.guarded();
+    let harness = ApiHarness::new().await;
+    let router = harness.guarded();
     for list in ["inbox", "inbox/retries"] {
         for query in [
             "_=1",

@@ -1,8 +1,8 @@
 //! The two-person rule: one person cannot both approve and carry out a destructive action, whatever the interface.
 
 use super::console::{FORM, answer, see, signed_in};
-use super::database::{Database, with_database};
-use crate::world::{BASE, ask, order, post};
+use super::database::{OperatorDatabase, with_database};
+use crate::harness::{BASE, ask, order, post};
 use application_core::debezium::cutover::{
     Context, Error, Event, Observer, Outcome, Procedure, Runner, Step, StepError,
 };
@@ -21,7 +21,7 @@ async fn code(router: &Router, path: &str, key: &str, members: &Value) -> String
 }
 
 /// Takes a step of the bulk action or erasure at `path`.
-async fn step(database: &Database, operator: &str, path: &str, step: &str) -> String {
+async fn step(database: &OperatorDatabase, operator: &str, path: &str, step: &str) -> String {
     let (router, key) = (
         database.operator(operator),
         uuid::Uuid::new_v4().to_string(),
@@ -35,7 +35,7 @@ async fn step(database: &Database, operator: &str, path: &str, step: &str) -> St
     .await
 }
 
-async fn state(database: &Database, event: &str) -> Value {
+async fn state(database: &OperatorDatabase, event: &str) -> Value {
     database.read(&format!("/outbox/{event}")).await["state"].take()
 }
 

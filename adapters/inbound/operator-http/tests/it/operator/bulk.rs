@@ -1,6 +1,6 @@
 //! What concerns many events at once: causes, selections, the audit.
 
-use crate::world::{BASE, World, ask, get, order, post};
+use crate::harness::{ApiHarness, BASE, ask, get, order, post};
 use application_core::operator::ports::OperatorStore as _;
 use axum::Router;
 use axum::http::StatusCode;
@@ -27,8 +27,8 @@ async fn see(router: &Router, path: &str) -> Value {
 
 #[tokio::test]
 async fn causes_name_what_to_do_and_a_filter_that_finds_them() {
-    let world = World::new().await;
-    let causes = see(&world.owner("ada"), "/causes").await;
+    let harness = ApiHarness::new().await;
+    let causes = see(&harness.owner("ada"), "/causes").await;
     let cause = &causes["causes"][0];
     assert_eq!(causes["more"], false);
     assert_eq!(causes["causes"].as_array().unwrap().len(), 1);
@@ -37,16 +37,16 @@ async fn causes_name_what_to_do_and_a_filter_that_finds_them() {
     let text = |name: &str| cause[name].as_str().unwrap();
     let (failure, destination, contract) = (text("failure"), text("destination"), text("contract"));
     let found = format!("/outbox?failure={failure}&destination={destination}&contract={contract}");
-    let found = see(&world.owner("ada"), &found).await;
-    assert_eq!(found["events"][0]["eventId"], json!(world.event));
-    let elsewhere = world.with(Permission::ALL, Some("mail"));
+    let found = see(&harness.owner("ada"), &found).await;
+    assert_eq!(found["events"][0]["eventId"], json!(harness.event));
+    let elsewhere = harness.with(Permission::ALL, Some("mail"));
     assert_eq!(see(&elsewhere, "/causes").await["causes"], json!([]));
 }
 
 #[tokio::test]
 async fn many_events_are_looked_at_and_then_decided_about() {
-    let world = World::new().await;
-    let on_call = world.with(
+    let harness = ApiHarness::new().await;
+    let on_call = harness.with(
         &[Permission::Read, Permission::Dispose],
         Some("shop-events"),
     );
@@ -63,7 +63,7 @@ async fn many_events_are_looked_at_and_then_decided_about() {
     assert_eq!(progress["events"]["destinations"], json!(["shop-events"]));
 
     // Others see a selection only when all of it is within their reach.
-    let elsewhere = world.with(Permission::ALL, Some("mail"));
+    let elsewhere = harness.with(Permission::ALL, Some("mail"));
     assert_eq!(see(&elsewhere, "/bulk").await["selections"], json!([]));
     assert_eq!(
         step(&elsewhere, "one", "APPLY", "k").await.0,
@@ -73,7 +73,7 @@ async fn many_events_are_looked_at_and_then_decided_about() {
         select(&elsewhere, "none", &requeue).await.0,
         StatusCode::NOT_FOUND
     );
-    let reader = world.with(&[Permission::Read], None);
+    let reader = harness.with(&[Permission::Read], None);
     let (status, problem) = step(&reader, "one", "APPLY", "k").await;
     assert_eq!(
         (status, &problem["permission"]),
@@ -94,7 +94,7 @@ async fn many_events_are_looked_at_and_then_decided_about() {
         (status, &problem["current"]["state"]),
         (StatusCode::CONFLICT, &json!("RUNNING"))
     );
-    while world.store.advance(10).await.unwrap() > 0 {}
+    while harness.store.advance(10).await.unwrap() > 0 {}
     let progress = see(&on_call, "/bulk/one").await;
     assert_eq!(
         (&progress["state"], &progress["applied"]),
@@ -104,11 +104,11 @@ async fn many_events_are_looked_at_and_then_decided_about() {
 
 #[tokio::test]
 async fn two_people_give_up_many_events() {
-    let world = World::new().await;
-    let (ada, eve) = (world.owner("ada"), world.owner("eve"));
+    let harness = ApiHarness::new().await;
+    let (ada, eve) = (harness.owner("ada"), harness.owner("eve"));
     let skip = json!({ "disposition": "SKIP_WITH_GAP" });
     assert_eq!(select(&ada, "one", &skip).await.0, StatusCode::OK);
-    let on_call = world.with(&[Permission::Read, Permission::Dispose], None);
+    let on_call = harness.with(&[Permission::Read, Permission::Dispose], None);
     for (router, what, code) in [
         (&ada, "APPLY", "NO_APPROVAL"),
         (&on_call, "APPROVE", "MISSING_PERMISSION"),
@@ -117,7 +117,7 @@ async fn two_people_give_up_many_events() {
         (&eve, "APPROVE", ""),
         (&ada, "APPLY", ""),
     ] {
-        let key = format!("{}{}", what, world.store.acts());
+        let key = format!("{}{}", what, harness.store.acts());
         let (_, answer) = step(router, "one", what, &key).await;
         assert_eq!(
             answer["code"].as_str().unwrap_or_default(),
@@ -125,8 +125,8 @@ async fn two_people_give_up_many_events() {
             "{answer}"
         );
     }
-    while world.store.advance(10).await.unwrap() > 0 {}
-    let story = see(&ada, &format!("/outbox/{}", world.event)).await;
+    while harness.store.advance(10).await.unwrap() > 0 {}
+    let story = see(&ada, &format!("/outbox/{}", harness.event)).await;
     assert_eq!(story["state"], "SKIPPED");
     assert!(
         story["history"].to_string().contains("approved by eve"),
@@ -146,9 +146,9 @@ async fn two_people_give_up_many_events() {
 
 #[tokio::test]
 async fn the_audit_is_read_page_by_page_and_can_be_verified() {
-    let world = World::new().await;
-    let ada = world.owner("ada");
-    let reader = world.with(&[Permission::Read], None);
+    let harness = ApiHarness::new().await;
+    let ada = harness.owner("ada");
+    let reader = harness.with(&[Permission::Read], None);
     let freeze = |frozen: bool| order(&json!({ "frozen": frozen }));
     for number in 0..5 {
         let (path, key) = (format!("{BASE}/admission"), format!("k{number}"));
@@ -182,7 +182,7 @@ async fn the_audit_is_read_page_by_page_and_can_be_verified() {
     for (router, code) in [
         (&reader, "MISSING_PERMISSION"),
         (
-            &world.with(Permission::ALL, Some("shop-events")),
+            &harness.with(Permission::ALL, Some("shop-events")),
             "BEYOND_ROLE",
         ),
     ] {

@@ -1,8 +1,8 @@
 //! Recovery from invalid payloads on PostgreSQL, as the operator role and without a relay.
 
 use super::console::{answer, see, signed_in};
-use super::database::{Database, with_database};
-use crate::world::{BASE, ask, order, post};
+use super::database::{OperatorDatabase, with_database};
+use crate::harness::{BASE, ask, order, post};
 use application_core::operator::Principal;
 use application_core::operator::ports::OperatorView as _;
 use axum::http::Request;
@@ -14,7 +14,7 @@ const PREVIEW: &str = "/contracts/shop.order.noted/compensations";
 const COUPON: &str = r#"{ "coupon": "SECRET" }"#;
 
 /// Version 1 rejects `coupon`, and version 2 accepts it as a string. Version 3 has another aggregate type.
-async fn publish(database: &Database) {
+async fn publish(database: &OperatorDatabase) {
     let publish = r#"
         SELECT countersign.publish_contract('shop.order.noted', version, 'shop-events', aggregate, true, '7 days', 'INTERNAL', schema)
           FROM (VALUES (1, 'order', '{"properties":{"note":{}},"additionalProperties":false}'),
@@ -23,7 +23,7 @@ async fn publish(database: &Database) {
     database.execute(publish).await.unwrap();
 }
 
-async fn append(database: &Database, id: &str, aggregate: &str, payload: &str, more: &str) {
+async fn append(database: &OperatorDatabase, id: &str, aggregate: &str, payload: &str, more: &str) {
     let append = format!(
         "SELECT countersign.append('shop.order.noted', '{aggregate}', '{payload}'::text, event_id => '{id}'{more})"
     );
@@ -31,7 +31,7 @@ async fn append(database: &Database, id: &str, aggregate: &str, payload: &str, m
 }
 
 /// Parks the pending events whose ids match a pattern, and fails those that match `failed`, as a relay does.
-async fn park(database: &Database, parked: &str, failed: &str) {
+async fn park(database: &OperatorDatabase, parked: &str, failed: &str) {
     let park = format!(
         "WITH gone AS (
              DELETE FROM countersign.outbox_waiting w USING countersign.outbox_status e
@@ -49,12 +49,18 @@ async fn park(database: &Database, parked: &str, failed: &str) {
     database.execute(&park).await.unwrap();
 }
 
-async fn act(database: &Database, operator: &str, path: &str, key: &str, members: Value) -> Value {
+async fn act(
+    database: &OperatorDatabase,
+    operator: &str,
+    path: &str,
+    key: &str,
+    members: Value,
+) -> Value {
     let request = post(&format!("{BASE}{path}"), key, &order(&members));
     ask(&database.operator(operator), request).await.1
 }
 
-async fn start(database: &Database, bulk: &str) {
+async fn start(database: &OperatorDatabase, bulk: &str) {
     for (operator, step) in [("bob", "APPROVE"), ("ada", "APPLY")] {
         let (path, key) = (format!("/bulk/{bulk}/steps"), format!("{bulk}-{step}"));
         let outcome = act(database, operator, &path, &key, json!({ "step": step })).await;
@@ -62,14 +68,14 @@ async fn start(database: &Database, bulk: &str) {
     }
 }
 
-async fn run(database: &Database, bulk: &str) -> Value {
+async fn run(database: &OperatorDatabase, bulk: &str) -> Value {
     start(database, bulk).await;
     database.finish_bulk_actions().await;
     database.read(&format!("/bulk/{bulk}")).await
 }
 
 /// The queued events in order. A replacement is shown as `CAUSE>VERSION:SEQUENCE.INDEX`.
-async fn queue(database: &Database) -> Vec<String> {
+async fn queue(database: &OperatorDatabase) -> Vec<String> {
     let queue = "
         SELECT coalesce((head::json ->> 'causationId') || '>' || payload_version || ':' || (head::json #>> '{aggregate,sequence}')
                         || '.' || (head::json #>> '{aggregate,eventIndex}'), event_id)

@@ -2,7 +2,7 @@
 
 mod lists;
 
-use crate::world::{TOKEN, World};
+use crate::harness::{ApiHarness, TOKEN};
 use application_core::operator::ports::OperatorView as _;
 use axum::Router;
 use axum::body::{Body, to_bytes};
@@ -38,9 +38,9 @@ pub(super) async fn see(router: &Router, path: &str) -> String {
 
 #[tokio::test]
 async fn every_page_shows_what_the_api_says() {
-    let world = World::new().await;
-    let router = world.guarded();
-    let event = &world.event;
+    let harness = ApiHarness::new().await;
+    let router = harness.guarded();
+    let event = &harness.event;
     for (path, parts) in [
         (
             "/console".to_owned(),
@@ -175,8 +175,8 @@ async fn every_page_shows_what_the_api_says() {
 
 #[tokio::test]
 async fn a_token_opens_a_session_and_is_asked_for_without_one() {
-    let world = World::new().await;
-    let router = world.guarded();
+    let harness = ApiHarness::new().await;
+    let router = harness.guarded();
     let wanted = "/console/events?state=HOLD";
     let asked = answer(&router, Request::get(wanted), "").await;
     assert_eq!(asked.status(), StatusCode::UNAUTHORIZED);
@@ -246,12 +246,12 @@ async fn a_token_opens_a_session_and_is_asked_for_without_one() {
 
 #[tokio::test]
 async fn an_act_is_done_once_and_on_what_was_seen() {
-    let world = World::new().await;
-    let router = world.guarded();
-    let event = EventId::parse(&world.event).unwrap();
+    let harness = ApiHarness::new().await;
+    let router = harness.guarded();
+    let event = EventId::parse(&harness.event).unwrap();
     let act = |word: &str| signed_in(Request::post(format!("/console/events/{event}/{word}")));
     let state = async || {
-        world
+        harness
             .store
             .story(&event)
             .await
@@ -288,7 +288,7 @@ async fn an_act_is_done_once_and_on_what_was_seen() {
     let unheard = answer(&router, act("hold"), &FORM.replace("key=k", "key=%01")).await;
     assert_eq!(unheard.status(), StatusCode::BAD_REQUEST);
     assert_eq!(state().await, State::Exhausted);
-    let acts = world.store.acts();
+    let acts = harness.store.acts();
     for _ in 0..2 {
         let done = answer(&router, act("hold"), FORM).await;
         assert_eq!(done.status(), StatusCode::SEE_OTHER, "{}", done.body());
@@ -297,7 +297,10 @@ async fn an_act_is_done_once_and_on_what_was_seen() {
             format!("/console/events/{event}#latest")
         );
     }
-    assert_eq!((state().await, world.store.acts()), (State::Hold, acts + 1));
+    assert_eq!(
+        (state().await, harness.store.acts()),
+        (State::Hold, acts + 1)
+    );
     // Somebody who still looks at the page of before is told what changed.
     let stale = answer(&router, act("requeue"), &FORM.replace("key=k", "key=other")).await;
     assert_eq!(stale.status(), StatusCode::PRECONDITION_FAILED);
@@ -316,8 +319,8 @@ async fn an_act_is_done_once_and_on_what_was_seen() {
 /// Whoever narrowed a decision to a few events sees and keeps that on every page until it is done.
 #[tokio::test]
 async fn a_decision_about_many_stays_about_those_that_were_chosen() {
-    let world = World::new().await;
-    let router = world.guarded();
+    let harness = ApiHarness::new().await;
+    let router = harness.guarded();
     let few = "/console/select/requeue?failure=RECORD_TOO_LARGE";
     let refused = format!("{FORM}&canary=ten");
     let refused = answer(&router, signed_in(Request::post(few)), &refused).await;
@@ -335,9 +338,9 @@ async fn a_decision_about_many_stays_about_those_that_were_chosen() {
 
 #[tokio::test]
 async fn a_payload_is_shown_once_its_reader_says_why() {
-    let world = World::new().await;
-    let router = world.guarded();
-    let event = &world.event;
+    let harness = ApiHarness::new().await;
+    let router = harness.guarded();
+    let event = &harness.event;
     let story = see(&router, &format!("/console/events/{event}")).await;
     assert!(
         story.contains("Read payload") && !story.contains("<pre"),
@@ -365,10 +368,10 @@ async fn a_payload_is_shown_once_its_reader_says_why() {
 
 #[tokio::test]
 async fn a_form_error_names_and_marks_its_field() {
-    let world = World::new().await;
+    let harness = ApiHarness::new().await;
     let form = signed_in(Request::post("/console/select/requeue"));
     let response = answer(
-        &world.guarded(),
+        &harness.guarded(),
         form,
         "key=k&reference=INC+1&reason=test&canary=ten",
     )
@@ -386,7 +389,7 @@ async fn a_form_error_names_and_marks_its_field() {
 
 #[tokio::test]
 async fn serves_every_runbook_with_working_links() {
-    let router = World::new().await.guarded();
+    let router = ApiHarness::new().await.guarded();
     let index = see(&router, "/console/runbooks").await;
     assert!(index.contains("Sign out"), "{index}");
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../runbooks");

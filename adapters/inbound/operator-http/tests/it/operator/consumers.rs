@@ -2,7 +2,7 @@
 
 use super::console::{FORM, answer, see, signed_in};
 use super::database::with_database;
-use crate::world::{BASE, ask, get, order, post};
+use crate::harness::{BASE, ask, get, order, post};
 use axum::http::{Request, StatusCode};
 use domain_core::permission::Permission;
 use serde_json::json;

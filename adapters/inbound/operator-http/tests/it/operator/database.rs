@@ -1,6 +1,6 @@
 //! The API and the console on a PostgreSQL database of one test, with the operator role's privileges.
 
-use crate::world::{BASE, TOKEN, ask, get, order, post};
+use crate::harness::{BASE, TOKEN, ask, get, order, post};
 use application_core::inbox::ports::{Handler, Inbox as _};
 use application_core::operator::ports::OperatorStore as _;
 use application_core::operator::{Operators, Principal, Reach};
@@ -20,25 +20,22 @@ use sqlx::{AssertSqlSafe, ConnectOptions as _, Executor as _, Postgres, Transact
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) struct Database {
+pub(super) struct OperatorDatabase {
     owner: PgConnectOptions,
     pub(super) store: Arc<PostgresStore>,
 }
 
-pub(super) async fn with_database(test: impl AsyncFnOnce(&Database)) {
+pub(super) async fn with_database(test: impl AsyncFnOnce(&OperatorDatabase)) {
     let url = testkit::postgres::server();
     let server: PgConnectOptions = url.parse().unwrap();
     let name = format!("operators_{}", uuid::Uuid::new_v4().simple());
-    let mut admin = server.connect().await.unwrap();
-    let create = AssertSqlSafe(format!("CREATE DATABASE {name}"));
-    admin.execute(create).await.unwrap();
+    testkit::postgres::create_empty(&name).await;
     let owner = server.database(&name);
     publish(&store(owner.clone())).await;
     let operator = owner.clone().options([("role", "countersign_operator")]);
     let store = Arc::new(store(operator));
-    test(&Database { owner, store }).await;
-    let drop = AssertSqlSafe(format!("DROP DATABASE {name} WITH (FORCE)"));
-    admin.execute(drop).await.unwrap();
+    test(&OperatorDatabase { owner, store }).await;
+    testkit::postgres::drop_database(&name).await;
 }
 
 fn store(options: PgConnectOptions) -> PostgresStore {
@@ -68,7 +65,7 @@ async fn publish(store: &PostgresStore) {
     published.await.unwrap();
 }
 
-impl Database {
+impl OperatorDatabase {
     /// The routes, for an operator with every permission.
     pub(super) fn operator(&self, name: &str) -> Router {
         self.principal(Principal::owner(name.parse().unwrap()))

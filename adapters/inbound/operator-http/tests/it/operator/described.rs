@@ -2,7 +2,7 @@
 
 use super::console::{answer, see, signed_in};
 use super::database::with_database;
-use crate::world::{BASE, World, ask, order, post};
+use crate::harness::{ApiHarness, BASE, ask, order, post};
 use application_core::operator::actions::ActionKind;
 use application_core::operator::ports::SubscriptionAction;
 use application_core::operator::{Justification, Operators, Principal};
@@ -12,7 +12,7 @@ use serde_json::json;
 
 #[tokio::test]
 async fn the_console_has_a_form_for_every_descriptor() {
-    let router = World::new().await.guarded();
+    let router = ApiHarness::new().await.guarded();
     let list = see(&router, "/console/actions").await;
     for descriptor in ActionKind::ALL.iter().map(|kind| kind.descriptor()) {
         let url = format!("/console/actions/{}", descriptor.name);
@@ -29,11 +29,11 @@ async fn the_console_has_a_form_for_every_descriptor() {
 
 #[tokio::test]
 async fn checks_the_descriptors_permission_and_the_subjects_destination() {
-    let world = World::new().await;
-    let limited = world.with(&[Permission::Control], Some("mail"));
+    let harness = ApiHarness::new().await;
+    let limited = harness.with(&[Permission::Control], Some("mail"));
     for (router, path, code) in [
         (
-            &world.with(&[Permission::Read], None),
+            &harness.with(&[Permission::Read], None),
             "/handovers/mail/force",
             "MISSING_PERMISSION",
         ),

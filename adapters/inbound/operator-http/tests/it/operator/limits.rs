@@ -2,7 +2,7 @@
 
 use super::console::see;
 use super::database::with_database;
-use crate::world::{BASE, ask, get};
+use crate::harness::{BASE, ask, get};
 use domain_core::permission::Permission;
 
 /// The oldest of each kind awaits approval, and the next is acme's. The latest 100 are globex's.

@@ -1,11 +1,11 @@
 //! Error messages name the offending field or object, and say what is accepted.
 
-use crate::world::{BASE, OUTBOX, World, ask, decision, get, order, post};
+use crate::harness::{ApiHarness, BASE, OUTBOX, ask, decision, get, order, post};
 use serde_json::{Value, json};
 
 #[tokio::test]
 async fn a_validation_error_names_the_field_and_its_limit() {
-    let router = World::new().await.guarded();
+    let router = ApiHarness::new().await.guarded();
     let action = |path: &str, fields: Value| post(&format!("{BASE}/{path}"), "k", &order(&fields));
     let list = |query: &str| get(&format!("{OUTBOX}?{query}"));
     let bulk = |events: Value| action("bulk", json!({ "disposition": "HOLD", "events": events }));
@@ -125,9 +125,9 @@ async fn a_validation_error_names_the_field_and_its_limit() {
 
 #[tokio::test]
 async fn an_error_names_its_object_or_header() {
-    let world = World::new().await;
-    let router = world.guarded();
-    let dispositions = format!("{OUTBOX}/{}/dispositions", world.event);
+    let harness = ApiHarness::new().await;
+    let router = harness.guarded();
+    let dispositions = format!("{OUTBOX}/{}/dispositions", harness.event);
     for (request, expected) in [
         (get(&format!("{OUTBOX}/nobody")), "The event does not exist"),
         (

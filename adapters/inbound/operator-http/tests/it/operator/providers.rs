@@ -1,8 +1,8 @@
 //! Sign-in and two-person approval with a mock provider whose tokens are shaped like Entra ID's, Okta's and Cognito's.
 
 use super::console::{FORM, answer};
-use super::database::{Database, with_database};
-use crate::world::{BASE, ask, get, order, post};
+use super::database::{OperatorDatabase, with_database};
+use crate::harness::{BASE, ask, get, order, post};
 use application_core::operator::{Reach, Role};
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
@@ -126,7 +126,12 @@ async fn step(router: &Router, token: &str, path: &str, step: &str) -> String {
 }
 
 /// Previews a skip, approves it in the console, and starts it through the API.
-async fn skip(database: &Database, router: &Router, approver: &str, starter: &str) -> String {
+async fn skip(
+    database: &OperatorDatabase,
+    router: &Router,
+    approver: &str,
+    starter: &str,
+) -> String {
     let id = uuid::Uuid::new_v4().to_string();
     database.fail_event(&id).await;
     let skip = json!({ "disposition": "SKIP_WITH_GAP", "events": {} });

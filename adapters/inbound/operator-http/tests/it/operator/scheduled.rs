@@ -1,8 +1,8 @@
 //! Finding, reading and sending scheduled events, on PostgreSQL and without a relay.
 
 use super::console::see;
-use super::database::{Database, with_database};
-use crate::world::{BASE, ask, get, order, post};
+use super::database::{OperatorDatabase, with_database};
+use crate::harness::{BASE, ask, get, order, post};
 use axum::Router;
 use domain_core::permission::Permission;
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ const PAYLOAD: &str = r#"{"customer": "hunter2"}"#;
 const RELEASE: &str = "SELECT countersign.release_scheduled()";
 
 /// Schedules an event for the year 2100 under the key `remind ada@example.org`, and returns its id.
-async fn schedule(database: &Database, tenant: &str) -> String {
+async fn schedule(database: &OperatorDatabase, tenant: &str) -> String {
     let schedule = format!(
         "SELECT countersign.schedule_by_key('remind ada@example.org', '2100-01-01 00:00Z', 'shop.order.placed', 'a', '{PAYLOAD}',
                                             tenant_id => '{tenant}')"

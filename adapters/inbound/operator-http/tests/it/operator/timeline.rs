@@ -1,15 +1,15 @@
 //! An event's failures and its legal hold, on PostgreSQL.
 
 use super::console::see;
-use super::database::{Database, with_database};
-use crate::world::{BASE, ask, order, post};
+use super::database::{OperatorDatabase, with_database};
+use crate::harness::{BASE, ask, order, post};
 use serde_json::{Value, json};
 
 const APPEND: &str =
     "SELECT countersign.append('shop.order.placed', 'a', '{}'::text, event_id => 'e')";
 
 /// Fails the pending event with the relay's own statement and role.
-async fn fail(database: &Database, reason: &str) {
+async fn fail(database: &OperatorDatabase, reason: &str) {
     let statement = include_str!(
         "../../../../../outbound/persistence-postgres/src/relay/sql/write_trouble.sql"
     );
@@ -22,7 +22,7 @@ async fn fail(database: &Database, reason: &str) {
     database.execute(&fail).await.unwrap();
 }
 
-async fn dispose(database: &Database, disposition: &str) {
+async fn dispose(database: &OperatorDatabase, disposition: &str) {
     let event = database.read("/outbox/e").await;
     let request = order(&json!({
         "disposition": disposition, "approval": "CHG-1",
@@ -34,7 +34,7 @@ async fn dispose(database: &Database, disposition: &str) {
     assert!(status.is_success(), "{outcome}");
 }
 
-async fn timeline(database: &Database) -> Vec<Value> {
+async fn timeline(database: &OperatorDatabase) -> Vec<Value> {
     serde_json::from_value(database.read("/outbox/e").await["timeline"].take()).unwrap()
 }
 

@@ -1,7 +1,7 @@
 //! Who speaks to a service's sessions.
 
+use crate::harness::TOKEN;
 use crate::sessions::printing::LIMIT;
-use crate::world::TOKEN;
 use futures_util::{SinkExt as _, StreamExt as _};
 use inbound_operator_http::{Caller, SESSIONS};
 use serde_json::{Value, json};

@@ -15,8 +15,8 @@ use std::sync::Mutex;
 #[tokio::test]
 async fn replies_and_updates_share_the_source_of_their_store() {
     let sources = Mutex::new(BTreeSet::new());
-    on_both(async |place| {
-        let (first, second) = (Service::start(place).await, Service::start(place).await);
+    on_both(async |storage| {
+        let (first, second) = (Service::start(storage).await, Service::start(storage).await);
         let opening = message("session.open", "r1", &open("printing"));
         let reply = caller(first.address())
             .act(SESSIONS, "unused", &opening)
@@ -41,8 +41,8 @@ async fn replies_and_updates_share_the_source_of_their_store() {
 
 #[tokio::test]
 async fn a_view_has_the_session_and_its_cursor() {
-    on_both(async |place| {
-        let service = Service::start(place).await;
+    on_both(async |storage| {
+        let service = Service::start(storage).await;
         let at = service.address();
         ask(at, "session.open", open("printing")).await;
         give(at, print("c1", 1)).await;
@@ -59,8 +59,8 @@ async fn a_view_has_the_session_and_its_cursor() {
 
 #[tokio::test]
 async fn outputs_are_made_portable_before_they_are_saved() {
-    on_both(async |place| {
-        let service = Service::start(place).await;
+    on_both(async |storage| {
+        let service = Service::start(storage).await;
         let at = service.address();
         ask(at, "session.open", open("printing")).await;
         for (id, pages) in [("fraction", 15), ("array", 16)] {
@@ -80,8 +80,8 @@ async fn outputs_are_made_portable_before_they_are_saved() {
 /// The first release saved whatever a profile returned.
 #[tokio::test]
 async fn pages_with_unportable_saved_outcomes_are_readable() {
-    on_both(async |place| {
-        let service = Service::start(place).await;
+    on_both(async |storage| {
+        let service = Service::start(storage).await;
         let at = service.address();
         ask(at, "session.open", open("printing")).await;
         let long =

@@ -1,10 +1,10 @@
 //! Following a service's sessions, on both stores. The cases have the names that the draft of DASP gives to its own.
 
+use crate::harness::order;
 use crate::sessions::client::{
     Events, Line, ask, but, caller, failure, give, open, page, print, status,
 };
-use crate::sessions::printing::{LIMIT, Place, Service, on_both};
-use crate::world::order;
+use crate::sessions::printing::{LIMIT, Service, ServiceStorage, on_both};
 use application_core::operator::ports::{CommandStore as _, Report};
 use domain_core::command::UpdateKind;
 use domain_core::identity::ClaimToken;
@@ -20,8 +20,8 @@ use tokio::sync::oneshot;
 async fn run_replay() {
     const COMMANDS: usize = 60;
     const AFTERWARDS: usize = 20;
-    on_both(async |place| {
-        let service = Service::start(place).await;
+    on_both(async |storage| {
+        let service = Service::start(storage).await;
         let at = service.address();
         ask(at, "session.open", open("printing")).await;
         let (opened, mut opening) = oneshot::channel();
@@ -74,8 +74,8 @@ async fn run_replay() {
 
 #[tokio::test]
 async fn run_cursor() {
-    on_both(async |place| {
-        let service = Service::start(place).await;
+    on_both(async |storage| {
+        let service = Service::start(storage).await;
         let at = service.address();
         ask(at, "session.open", open("printing")).await;
         give(at, print("c1", 1)).await;
@@ -104,8 +104,8 @@ async fn run_cursor() {
 /// An opening says where it begins before anything comes; the same again changes nothing.
 #[tokio::test]
 async fn run_live_open() {
-    on_both(async |place| {
-        let service = Service::start(place).await;
+    on_both(async |storage| {
+        let service = Service::start(storage).await;
         let mut line = Line::connect(service.address()).await;
         assert_eq!(
             line.ask("session.open", open("printing")).await["cursor"],
@@ -133,8 +133,8 @@ async fn run_live_open() {
 /// Several sessions on one connection, and somebody who is slower than the others.
 #[tokio::test]
 async fn run_live_scope() {
-    on_both(async |place| {
-        let service = Service::start(place).await;
+    on_both(async |storage| {
+        let service = Service::start(storage).await;
         let at = service.address();
         let [mut quick, mut slow] = [Line::connect(at).await, Line::connect(at).await];
         for line in [&mut quick, &mut slow] {
@@ -163,8 +163,8 @@ async fn run_live_scope() {
 /// Without a WebSocket: what operators do, live, and again from where one was.
 #[tokio::test]
 async fn run_live_polling() {
-    on_both(async |place| {
-        let service = Service::start(place).await;
+    on_both(async |storage| {
+        let service = Service::start(storage).await;
         let at = service.address();
         // The actor and the profile that the guide documents.
         let profile = json!({ "id": "urn:countersign:operators", "version": "1" });
@@ -200,11 +200,11 @@ async fn run_live_polling() {
 #[tokio::test]
 async fn closes_a_connection_that_stops_reading() {
     let folder = tempfile::tempdir().unwrap();
-    let place = Place {
+    let storage = ServiceStorage {
         folder: folder.path().to_owned(),
         database: String::new(),
     };
-    let service = Service::start(&place).await;
+    let service = Service::start(&storage).await;
     let at = service.address();
     ask(at, "session.open", open("printing")).await;
     give(at, print("c1", 1)).await;

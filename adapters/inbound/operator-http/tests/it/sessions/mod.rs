@@ -19,8 +19,8 @@ use std::time::Duration;
 
 #[tokio::test]
 async fn run_retry() {
-    on_both(async |place| {
-        let service = Service::start(place).await;
+    on_both(async |storage| {
+        let service = Service::start(storage).await;
         let at = service.address();
         for session in ["printing", "copies"] {
             ask(at, "session.open", open(session)).await;
@@ -63,15 +63,15 @@ async fn run_retry() {
             assert_eq!(accepted.count(), 1);
         }
         service.work().await;
-        assert_eq!(place.printed("c1"), 1);
+        assert_eq!(storage.printed("c1"), 1);
     })
     .await;
 }
 
 #[tokio::test]
 async fn run_conflict() {
-    on_both(async |place| {
-        let service = Service::start(place).await;
+    on_both(async |storage| {
+        let service = Service::start(storage).await;
         let at = service.address();
         assert_eq!(
             failure(at, "command", print("c1", 1)).await,
@@ -126,8 +126,8 @@ async fn run_conflict() {
 
 #[tokio::test]
 async fn run_disconnect() {
-    on_both(async |place| {
-        let service = Service::start(place).await;
+    on_both(async |storage| {
+        let service = Service::start(storage).await;
         let at = service.address();
         ask(at, "session.open", open("printing")).await;
         service.gate.close("admitted");
@@ -138,7 +138,7 @@ async fn run_disconnect() {
         service.gate.open();
         service.work().await;
         // The printer would not take it now, but it did.
-        std::fs::write(place.folder.join("empty"), "").unwrap();
+        std::fs::write(storage.folder.join("empty"), "").unwrap();
         assert_eq!(
             give(at, print("c1", 1)).await,
             ("duplicate".to_owned(), json!(1))
@@ -149,15 +149,15 @@ async fn run_disconnect() {
                 ("rejected".to_owned(), json!(code))
             );
         }
-        assert_eq!(place.printed("c1"), 1);
+        assert_eq!(storage.printed("c1"), 1);
     })
     .await;
 }
 
 #[tokio::test]
 async fn run_outcome() {
-    on_both(async |place| {
-        let service = Service::start(place).await;
+    on_both(async |storage| {
+        let service = Service::start(storage).await;
         let at = service.address();
         ask(at, "session.open", open("printing")).await;
         for (id, pages, status) in [("c1", 1, "completed"), ("c2", 0, "failed")] {
@@ -200,8 +200,8 @@ async fn run_outcome() {
 /// A command that never ends is given up, and keeps no other session back.
 #[tokio::test]
 async fn what_hangs_is_uncertain() {
-    on_both(async |place| {
-        let service = Service::start(place).await;
+    on_both(async |storage| {
+        let service = Service::start(storage).await;
         let at = service.address();
         for session in ["printing", "copies"] {
             ask(at, "session.open", open(session)).await;
@@ -227,8 +227,8 @@ async fn what_hangs_is_uncertain() {
 /// A command that panics takes no other with it.
 #[tokio::test]
 async fn run_uncertain() {
-    on_both(async |place| {
-        let service = Service::start(place).await;
+    on_both(async |storage| {
+        let service = Service::start(storage).await;
         let at = service.address();
         ask(at, "session.open", open("printing")).await;
         let worker = tokio::spawn(work(service.host.clone(), Duration::from_secs(10)));
@@ -251,8 +251,8 @@ async fn run_uncertain() {
 
 #[tokio::test]
 async fn run_auth() {
-    on_both(async |place| {
-        let service = Service::start(place).await;
+    on_both(async |storage| {
+        let service = Service::start(storage).await;
         let reader = service.seen_with(Permission::Read).await;
         let auditor = service.seen_with(Permission::Audit).await;
         let here = service.address();
@@ -302,8 +302,8 @@ async fn run_auth() {
 
 #[tokio::test]
 async fn run_capacity() {
-    on_both(async |place| {
-        let service = Service::start(place).await;
+    on_both(async |storage| {
+        let service = Service::start(storage).await;
         let at = service.address();
         ask(at, "session.open", open("copies")).await;
         let copy = |id: &str| but(print(id, 1), "session_id", json!("copies"));

@@ -1,9 +1,9 @@
-//! A service with sessions of its own, on a real store, behind a real listener.
+//! A print service with its own sessions, on a real store, behind a real listener.
 //!
-//! Invariant: what was printed outlives the service, on paper. Whoever takes a step to or from the store can be held
-//! there, so that a race or a death happens where a test wants it.
+//! Printed commands are recorded in a file that outlives the service. Calls to the store can be blocked, so that a test
+//! can place a race or a crash exactly.
 
-use crate::world::TOKEN;
+use crate::harness::TOKEN;
 use application_core::clock::Timer;
 use application_core::operator::ports::{
     CommandStatus, CommandStore, Dispatched, OperatorStore, OperatorView, Receipt, Report, Reported,
@@ -18,8 +18,8 @@ use domain_core::permission::Permission;
 use inbound_operator_http::{Authenticator, OperatorServer, surface};
 use outbound_persistence_postgres::PostgresStore;
 use outbound_persistence_sqlite::SqliteStore;
+use sqlx::ConnectOptions as _;
 use sqlx::postgres::PgConnectOptions;
-use sqlx::{AssertSqlSafe, ConnectOptions as _, Executor as _};
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -31,32 +31,29 @@ use tokio::time::timeout;
 
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
-/// What a service leaves when it ends. Without a database it keeps its sessions in a file of the folder.
+/// The state that outlives a service. If `database` is empty, the sessions are in a SQLite file in `folder`.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct ServiceStorage {
     pub(crate) folder: PathBuf,
     pub(crate) database: String,
 }
 
 /// Runs a case on PostgreSQL and on SQLite.
-pub(crate) async fn on_both(case: impl AsyncFn(&Place)) {
+pub(crate) async fn on_both(case: impl AsyncFn(&ServiceStorage)) {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     let database = format!("sessions_{}_{number}", std::process::id());
-    let mut server = server().connect().await.unwrap();
-    let create = AssertSqlSafe(format!("CREATE DATABASE {database}"));
-    server.execute(create).await.unwrap();
-    let drop = AssertSqlSafe(format!("DROP DATABASE {database} WITH (FORCE)"));
-    for database in [database, String::new()] {
+    testkit::postgres::create_empty(&database).await;
+    for database in [database.clone(), String::new()] {
         let folder = tempfile::tempdir().unwrap();
-        let place = Place {
+        let storage = ServiceStorage {
             folder: folder.path().to_owned(),
             database,
         };
-        println!("{place:?}");
-        case(&place).await;
+        println!("{storage:?}");
+        case(&storage).await;
     }
-    server.execute(drop).await.unwrap();
+    testkit::postgres::drop_database(&database).await;
 }
 
 fn server() -> PgConnectOptions {
@@ -65,7 +62,7 @@ fn server() -> PgConnectOptions {
     server.disable_statement_logging()
 }
 
-impl Place {
+impl ServiceStorage {
     async fn store(&self) -> (Arc<dyn CommandStore>, Operators) {
         fn parts(
             store: impl CommandStore + OperatorStore + OperatorView + 'static,
@@ -96,7 +93,7 @@ impl Place {
 }
 
 struct Printer {
-    place: Place,
+    storage: ServiceStorage,
     closed: Arc<AtomicBool>,
 }
 
@@ -112,7 +109,7 @@ impl Profile for Printer {
                 code: "no_pages",
                 message: "there is nothing to print".to_owned(),
             }),
-            ("print" | "copy", _) if self.place.folder.join("empty").exists() => {
+            ("print" | "copy", _) if self.storage.folder.join("empty").exists() => {
                 Err(Refusal::Declined {
                     code: "no_paper",
                     message: "there is nothing to print on".to_owned(),
@@ -134,7 +131,7 @@ impl Profile for Printer {
         }
         let mut paper = std::fs::OpenOptions::new();
         let paper = paper.create(true).append(true);
-        let mut paper = paper.open(self.place.folder.join("paper")).unwrap();
+        let mut paper = paper.open(self.storage.folder.join("paper")).unwrap();
         writeln!(paper, "{}", command.id).unwrap();
         Outcome::Completed(command.input.clone())
     }
@@ -253,8 +250,8 @@ pub(crate) struct Service {
 
 impl Service {
     /// Its sessions are `printing`, and `copies` with room for two commands.
-    pub(crate) async fn start(place: &Place) -> Self {
-        let (store, operators) = place.store().await;
+    pub(crate) async fn start(storage: &ServiceStorage) -> Self {
+        let (store, operators) = storage.store().await;
         let gate = Arc::new(Gate {
             store,
             closed: watch::Sender::default(),
@@ -269,7 +266,7 @@ impl Service {
                 capacity,
             };
             let printer = Printer {
-                place: place.clone(),
+                storage: storage.clone(),
                 closed: closed.clone(),
             };
             (session, Arc::new(printer) as Arc<dyn Profile>)

@@ -1,7 +1,7 @@
 //! Tokens, permissions and limited roles.
 
 use super::path;
-use crate::world::{BASE, OUTBOX, TOKEN, World, answer, ask, decision, get, order, post};
+use crate::harness::{ApiHarness, BASE, OUTBOX, TOKEN, answer, ask, decision, get, order, post};
 use application_core::operator::Principal;
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 #[tokio::test]
 async fn nobody_gets_in_without_a_token() {
-    let world = World::new().await;
-    let router = world.guarded();
+    let harness = ApiHarness::new().await;
+    let router = harness.guarded();
     let plain = || Request::get(OUTBOX);
     for request in [
         plain(),
@@ -36,27 +36,31 @@ async fn nobody_gets_in_without_a_token() {
 
 #[tokio::test]
 async fn a_token_without_a_role_leaves_no_trace_in_the_audit() {
-    let world = World::new().await;
+    let harness = ApiHarness::new().await;
     let nobody = Principal::with_roles(OperatorId::parse("grace").unwrap(), []);
-    let router = world.guarded_for(nobody);
-    let act = post(&path(&world.event, "/dispositions"), "k", &decision("HOLD"));
+    let router = harness.guarded_for(nobody);
+    let act = post(
+        &path(&harness.event, "/dispositions"),
+        "k",
+        &decision("HOLD"),
+    );
     assert_eq!(ask(&router, act).await.0, StatusCode::UNAUTHORIZED);
-    let (_, audit) = ask(&world.owner("ada"), get(&format!("{BASE}/audit"))).await;
+    let (_, audit) = ask(&harness.owner("ada"), get(&format!("{BASE}/audit"))).await;
     assert_eq!(audit["rows"], json!([]), "{audit}");
 }
 
 #[tokio::test]
 async fn who_may_see_an_event_learns_what_is_missing_and_others_learn_nothing() {
-    let world = World::new().await;
-    let dispositions = path(&world.event, "/dispositions");
+    let harness = ApiHarness::new().await;
+    let dispositions = path(&harness.event, "/dispositions");
     let act = |disposition: &str| post(&dispositions, "k", &decision(disposition));
-    let reader = world.with(&[Permission::Read], None);
+    let reader = harness.with(&[Permission::Read], None);
     let (status, problem) = ask(&reader, act("HOLD")).await;
     assert_eq!(
         (status, &problem["permission"]),
         (StatusCode::FORBIDDEN, &json!("outbox:disposition"))
     );
-    let on_call = world.with(&[Permission::Read, Permission::Dispose], None);
+    let on_call = harness.with(&[Permission::Read, Permission::Dispose], None);
     let (status, problem) = ask(&on_call, act("SKIP_WITH_GAP")).await;
     assert_eq!(
         (status, &problem["permission"]),
@@ -66,19 +70,19 @@ async fn who_may_see_an_event_learns_what_is_missing_and_others_learn_nothing() 
         )
     );
     let everything = Permission::ALL;
-    let unknown = ask(&world.with(everything, None), get(&path("nobody", ""))).await;
+    let unknown = ask(&harness.with(everything, None), get(&path("nobody", ""))).await;
     for stranger in [
-        world.with(&[Permission::Dispose, Permission::Destroy], None),
-        world.with(everything, Some("mail")),
-        world.of_tenant("acme"),
+        harness.with(&[Permission::Dispose, Permission::Destroy], None),
+        harness.with(everything, Some("mail")),
+        harness.of_tenant("acme"),
     ] {
-        for request in [act("HOLD"), get(&path(&world.event, ""))] {
+        for request in [act("HOLD"), get(&path(&harness.event, ""))] {
             let (status, mut problem) = ask(&stranger, request).await;
             problem["request_id"] = unknown.1["request_id"].clone();
             assert_eq!((status, problem), unknown);
         }
     }
-    let other = world.with(everything, Some("mail"));
+    let other = harness.with(everything, Some("mail"));
     let (_, events) = ask(&other, get(OUTBOX)).await;
     assert_eq!(events["events"], json!([]));
     let (status, _) = ask(
@@ -105,38 +109,38 @@ async fn who_may_see_an_event_learns_what_is_missing_and_others_learn_nothing() 
 /// Whoever may see an event still says why, each time, before its payload is shown; and nothing else has it.
 #[tokio::test]
 async fn a_payload_is_shown_to_whoever_may_and_says_why() {
-    let world = World::new().await;
+    let harness = ApiHarness::new().await;
     let mut append = Append::order("b");
     append.payload = r#"{"customer":"hunter2", "total": 1.50}"#.to_owned();
-    let mut transaction = world.store.begin();
+    let mut transaction = harness.store.begin();
     let event = transaction.append(&append).unwrap();
     transaction.commit().unwrap();
     let read = |order: &Value| post(&path(&event, "/payload"), "k", order);
     let why = order(&json!({}));
 
-    let on_call = world.with(&[Permission::Read, Permission::Dispose], None);
+    let on_call = harness.with(&[Permission::Read, Permission::Dispose], None);
     let (status, problem) = ask(&on_call, read(&why)).await;
     assert_eq!(
         (status, &problem["permission"]),
         (StatusCode::FORBIDDEN, &json!("outbox:payload"))
     );
     for stranger in [
-        world.with(&[Permission::Payload], None),
-        world.of_tenant("acme"),
+        harness.with(&[Permission::Payload], None),
+        harness.of_tenant("acme"),
     ] {
         assert_eq!(ask(&stranger, read(&why)).await.0, StatusCode::NOT_FOUND);
     }
-    let owner = world.owner("ada");
+    let owner = harness.owner("ada");
     let (_, problem) = ask(&owner, read(&json!({ "reasonCode": "TEST" }))).await;
     assert_eq!(problem["code"], "INVALID_REQUEST");
-    let acts = world.store.acts();
+    let acts = harness.store.acts();
     for times in 1..3 {
         let answer = answer(&owner, read(&why)).await;
         assert_eq!(answer.headers()["cache-control"], "no-store");
         let shown =
             json!({ "eventId": event, "sensitivity": "internal", "payload": append.payload });
         assert_eq!(*answer.body(), shown);
-        assert_eq!(world.store.acts(), acts + times);
+        assert_eq!(harness.store.acts(), acts + times);
     }
     for other in [path(&event, ""), format!("{BASE}/audit"), OUTBOX.to_owned()] {
         let (_, seen) = ask(&owner, get(&other)).await;
@@ -151,9 +155,9 @@ async fn a_payload_is_shown_to_whoever_may_and_says_why() {
 
 #[tokio::test]
 async fn fences_are_shown_as_far_as_a_role_reaches() {
-    let world = World::new().await;
-    let owner = world.owner("ada");
-    let (_, story) = ask(&owner, get(&path(&world.event, ""))).await;
+    let harness = ApiHarness::new().await;
+    let owner = harness.owner("ada");
+    let (_, story) = ask(&owner, get(&path(&harness.event, ""))).await;
     let scope = story["recordKey"].as_str().unwrap();
     for (kind, name) in [
         ("EVERYTHING", ""),
@@ -166,9 +170,9 @@ async fn fences_are_shown_as_far_as_a_role_reaches() {
     }
     for (router, shown) in [
         (owner, 3),
-        (world.with(Permission::ALL, Some("shop-events")), 2),
-        (world.with(Permission::ALL, Some("mail")), 1),
-        (world.of_tenant("acme"), 2),
+        (harness.with(Permission::ALL, Some("shop-events")), 2),
+        (harness.with(Permission::ALL, Some("mail")), 1),
+        (harness.of_tenant("acme"), 2),
     ] {
         let (_, standing) = ask(&router, get(&format!("{BASE}/standing"))).await;
         assert_eq!(standing["fences"].as_array().unwrap().len(), shown);
@@ -177,15 +181,15 @@ async fn fences_are_shown_as_far_as_a_role_reaches() {
 
 #[tokio::test]
 async fn an_aggregate_that_stands_still_is_told_to_whom_it_concerns() {
-    let world = World::new().await;
+    let harness = ApiHarness::new().await;
     for (router, told) in [
-        (world.owner("ada"), json!([world.event])),
+        (harness.owner("ada"), json!([harness.event])),
         (
-            world.with(Permission::ALL, Some("shop-events")),
-            json!([world.event]),
+            harness.with(Permission::ALL, Some("shop-events")),
+            json!([harness.event]),
         ),
-        (world.with(Permission::ALL, Some("mail")), json!([])),
-        (world.of_tenant("acme"), json!([])),
+        (harness.with(Permission::ALL, Some("mail")), json!([])),
+        (harness.of_tenant("acme"), json!([])),
     ] {
         let (_, scopes) = ask(&router, get(&format!("{BASE}/scopes"))).await;
         let events = scopes["events"].as_array().unwrap();
@@ -196,17 +200,17 @@ async fn an_aggregate_that_stands_still_is_told_to_whom_it_concerns() {
 
 #[tokio::test]
 async fn an_event_beyond_a_role_takes_no_place() {
-    let world = World::new().await;
-    let mut transaction = world.store.begin();
+    let harness = ApiHarness::new().await;
+    let mut transaction = harness.store.begin();
     let mut append = Append::order("b");
     append.tenant_id = Some("acme".to_owned());
     let event = transaction.append(&append).unwrap();
     append.causation_id = Some(event.clone());
     let other = transaction.append(&append).unwrap();
     transaction.commit().unwrap();
-    let acme = world.of_tenant("acme");
+    let acme = harness.of_tenant("acme");
     let mut codes = Vec::new();
-    for compensating in ["nobody", &world.event, &other] {
+    for compensating in ["nobody", &harness.event, &other] {
         let mut order = decision("COMPENSATE");
         order["compensatingEventId"] = json!(compensating);
         let (_, problem) = ask(&acme, post(&path(&event, "/dispositions"), "k", &order)).await;
@@ -219,8 +223,8 @@ async fn an_event_beyond_a_role_takes_no_place() {
 
 #[tokio::test]
 async fn too_many_requests_are_told_when_to_go_on() {
-    let world = World::new().await;
-    let router = world.guarded();
+    let harness = ApiHarness::new().await;
+    let router = harness.guarded();
     for _ in 0..1_000 {
         let answer = answer(&router, get("/internal/operations/messaging/other")).await;
         if answer.status() == StatusCode::TOO_MANY_REQUESTS {

@@ -1,7 +1,7 @@
 //! Lists, actions on selected rows, and search.
 
 use super::{FORM, answer, see, signed_in};
-use crate::world::World;
+use crate::harness::ApiHarness;
 use application_core::inbox::ports::Inbox as _;
 use application_core::operator::ports::OperatorView as _;
 use application_core::operator::{Principal, Reach, Role};
@@ -14,31 +14,35 @@ use domain_core::permission::Permission;
 use domain_core::trouble::State;
 
 /// Fails the first event of another aggregate, and returns its id.
-async fn fail_another(world: &World, aggregate: &str) -> String {
-    let mut transaction = world.store.begin();
+async fn fail_another(harness: &ApiHarness, aggregate: &str) -> String {
+    let mut transaction = harness.store.begin();
     let event = transaction.append(&Append::order(aggregate)).unwrap();
     transaction.commit().unwrap();
-    world.give_up(&event).await;
+    harness.give_up(&event).await;
     event
 }
 
-async fn state_of(world: &World, event: &str) -> State {
+async fn state_of(harness: &ApiHarness, event: &str) -> State {
     let event = EventId::parse(event).unwrap();
-    let details = world.store.story(&event).await.unwrap().unwrap();
+    let details = harness.store.story(&event).await.unwrap().unwrap();
     details.standing.state
 }
 
 #[tokio::test]
 async fn lists_aggregate_ids_and_state_counts_below_the_actions() {
-    let world = World::new().await;
-    fail_another(&world, "<b>&co").await;
-    let page = see(&world.guarded(), "/console/events?failure=RECORD_TOO_LARGE").await;
+    let harness = ApiHarness::new().await;
+    fail_another(&harness, "<b>&co").await;
+    let page = see(
+        &harness.guarded(),
+        "/console/events?failure=RECORD_TOO_LARGE",
+    )
+    .await;
     for part in [
         "href=\"/console/history?aggregate=%3Cb%3E%26co\"",
         ">&lt;b&gt;&amp;co</a>",
         "Exhausted <span class=\"count\" data-still>2<",
         "Skipped <span class=\"count\">0<",
-        &format!("name=\"row.{}\" value=\"1.1\"", world.event),
+        &format!("name=\"row.{}\" value=\"1.1\"", harness.event),
     ] {
         assert!(page.contains(part), "{part}\n{page}");
     }
@@ -53,16 +57,16 @@ async fn lists_aggregate_ids_and_state_counts_below_the_actions() {
 
 #[tokio::test]
 async fn applies_an_action_once_to_the_selected_events_only() {
-    let world = World::new().await;
-    let router = world.guarded();
-    let stale = fail_another(&world, "b").await;
-    let unselected = fail_another(&world, "c").await;
+    let harness = ApiHarness::new().await;
+    let router = harness.guarded();
+    let stale = fail_another(&harness, "b").await;
+    let unselected = fail_another(&harness, "c").await;
     let form = format!(
         "/console/selected/events/hold?row.{}=1.1&row.{stale}=1.7&row.gone=1.1",
-        world.event
+        harness.event
     );
     let page = see(&router, &form).await;
-    assert!(page.contains(&format!(" {}@1.1", world.event)), "{page}");
+    assert!(page.contains(&format!(" {}@1.1", harness.event)), "{page}");
 
     for _ in 0..2 {
         let page = answer(&router, signed_in(Request::post(&form)), FORM)
@@ -72,29 +76,29 @@ async fn applies_an_action_once_to_the_selected_events_only() {
             assert!(page.contains(part), "{part}\n{page}");
         }
     }
-    assert_eq!(state_of(&world, &world.event).await, State::Hold);
-    assert_eq!(state_of(&world, &stale).await, State::Exhausted);
-    assert_eq!(state_of(&world, &unselected).await, State::Exhausted);
+    assert_eq!(state_of(&harness, &harness.event).await, State::Hold);
+    assert_eq!(state_of(&harness, &stale).await, State::Exhausted);
+    assert_eq!(state_of(&harness, &unselected).await, State::Exhausted);
 }
 
 #[tokio::test]
 async fn skips_one_selected_event_with_an_approval_reference() {
-    let world = World::new().await;
-    let router = world.guarded();
-    let form = format!("/console/selected/events/skip?row.{}=1.1", world.event);
+    let harness = ApiHarness::new().await;
+    let router = harness.guarded();
+    let form = format!("/console/selected/events/skip?row.{}=1.1", harness.event);
     let submit = async |body: &str| answer(&router, signed_in(Request::post(&form)), body).await;
     let unapproved = submit(FORM).await;
     assert_eq!(unapproved.status(), StatusCode::UNPROCESSABLE_ENTITY);
     assert!(unapproved.body().contains("value=\"it is a test\""));
-    assert_eq!(state_of(&world, &world.event).await, State::Exhausted);
+    assert_eq!(state_of(&harness, &harness.event).await, State::Exhausted);
 
     submit(&format!("{FORM}&approval=CHG-1")).await;
-    assert_eq!(state_of(&world, &world.event).await, State::Skipped);
+    assert_eq!(state_of(&harness, &harness.event).await, State::Skipped);
 }
 
 #[tokio::test]
 async fn rejects_an_empty_or_oversized_selection() {
-    let router = World::new().await.guarded();
+    let router = ApiHarness::new().await.guarded();
     let too_many: String = (0..101).map(|n| format!("row.e-{n}=1.1&")).collect();
     for (query, problem) in [
         ("", "No rows are selected"),
@@ -109,9 +113,9 @@ async fn rejects_an_empty_or_oversized_selection() {
 
 #[tokio::test]
 async fn pages_held_records_and_retries_the_selected_ones() {
-    let world = World::new().await;
-    let router = world.guarded();
-    let inbox = world.store.inboxes.inbox(&consumer("revenue"), 1_000);
+    let harness = ApiHarness::new().await;
+    let router = harness.guarded();
+    let inbox = harness.store.inboxes.inbox(&consumer("revenue"), 1_000);
     let failure = Trouble::new(TroubleClass::HandlerFailed, "no stock");
     for offset in 1..=101 {
         let record = event(&format!("e-{offset}"), &format!("k-{offset}"), offset).record;
@@ -142,12 +146,12 @@ async fn pages_held_records_and_retries_the_selected_ones() {
 
 #[tokio::test]
 async fn search_opens_the_only_match_and_lists_several() {
-    let world = World::new().await;
-    let router = world.guarded();
-    let event = &world.event;
+    let harness = ApiHarness::new().await;
+    let router = harness.guarded();
+    let event = &harness.event;
     let preview = signed_in(Request::post("/console/select/requeue"));
     answer(&router, preview, FORM).await;
-    let details = world.store.story(&EventId::parse(event).unwrap()).await;
+    let details = harness.store.story(&EventId::parse(event).unwrap()).await;
     let ordering_key = details.unwrap().unwrap().key;
     for (text, page) in [
         (event.as_str(), format!("/console/events/{event}")),
@@ -165,7 +169,7 @@ async fn search_opens_the_only_match_and_lists_several() {
         assert_eq!(found.status(), StatusCode::SEE_OTHER, "{text}");
         assert_eq!(found.headers()["location"], page, "{text}");
     }
-    fail_another(&world, "k").await;
+    fail_another(&harness, "k").await;
     let several = see(&router, "/console/search?q=k").await;
     assert!(several.contains(">Aggregate</a>") && several.contains(">Bulk action</a>"));
     for text in [
@@ -185,15 +189,15 @@ async fn search_opens_the_only_match_and_lists_several() {
 
 #[tokio::test]
 async fn search_by_a_limited_role_reveals_nothing() {
-    let world = World::new().await;
+    let harness = ApiHarness::new().await;
     let role = Role {
         permissions: [Permission::Read].into(),
         destinations: Reach::Only([LogicalDestinationId::parse("mail").unwrap()].into()),
         tenants: Reach::All,
     };
     let limited = Principal::with_roles(OperatorId::parse("grace").unwrap(), [&role]);
-    let router = world.guarded_for(limited);
-    for text in ["a", &world.event, "revenue:shop.events:0:1", "INC-1"] {
+    let router = harness.guarded_for(limited);
+    for text in ["a", &harness.event, "revenue:shop.events:0:1", "INC-1"] {
         let page = see(&router, &format!("/console/search?q={text}")).await;
         assert!(page.contains("Nothing has the id"), "{page}");
     }

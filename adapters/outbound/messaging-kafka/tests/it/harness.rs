@@ -1,7 +1,7 @@
-//! The shipped relay between a store in memory and the brokers.
+//! Runs the production relay between an in-memory store and real brokers.
 //!
-//! Invariant: a case tells what it does to the brokers; what became of the events is judged here, as a
-//! consumer with an inbox sees it.
+//! Each test injects its own broker faults. This harness checks the delivered events as a deduplicating consumer would
+//! see them.
 
 use crate::brokers::{Brokers, Door, SOON};
 use application_core::clock::{Clock, Timer};
@@ -63,7 +63,7 @@ impl Observer for Notes {
     }
 }
 
-pub(crate) struct World {
+pub(crate) struct RelayHarness {
     pub(crate) topic: String,
     pub(crate) kafka: Arc<Kafka>,
     store: Arc<FakeStore>,
@@ -112,7 +112,7 @@ pub(crate) fn plain(brokers: &Brokers, door: Door, topic: &str) -> Configuration
     configuration(brokers.addresses(door), Security::Plaintext, &topics)
 }
 
-impl World {
+impl RelayHarness {
     /// A relay on a topic.
     pub(crate) fn start(brokers: &Brokers, door: Door, topic: &str) -> Self {
         Self::with(plain(brokers, door, topic))

@@ -3,7 +3,7 @@
 //! Invariant: the model changes only through actions, never through timing, so a seed always yields the same actions.
 
 use super::application::{Ids, LEDGER, Ledger, PAID, PLACED, TABLES, Writers};
-use super::database::{Backup, Database, Sql};
+use super::database::{Backup, RestorableServer, Sql};
 use super::kafka::{Kafka, delete_topics};
 use super::webhook::{Behaviour, SECRET_FILE, Webhook};
 use crate::Choices;
@@ -30,7 +30,7 @@ const USERS: &str = "
     CREATE ROLE operator LOGIN PASSWORD 'test' IN ROLE countersign_operator";
 
 /// Fields are dropped in order, so clients end before their servers.
-pub(super) struct World {
+pub(super) struct SystemUnderTest {
     pub(super) writers: Writers,
     pub(super) processes: Vec<Serving>,
     /// `None` while the consumers are stopped; `serve` then runs without subscriptions.
@@ -42,7 +42,7 @@ pub(super) struct World {
     pub(super) scene: Scene,
     pub(super) sql: Sql,
     pub(super) kafka: Kafka,
-    pub(super) database: Database,
+    pub(super) database: RestorableServer,
     pub(super) database_name: String,
     pub(super) other_cluster: Option<Server>,
     /// The latest backup, and `Losses::repaired` at its time.
@@ -93,9 +93,9 @@ pub(super) struct Site<'a> {
     pub(super) receiver: Option<&'a Receiver>,
 }
 
-impl World {
+impl SystemUnderTest {
     pub(super) async fn start(choices: &mut Choices) -> Self {
-        let database = Database::start().await;
+        let database = RestorableServer::start().await;
         let brokers = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
         let scene = Scene::on(database.server_url.clone(), brokers).await;
         let contracts = scene.path().join("messaging/contracts");
@@ -109,7 +109,7 @@ impl World {
         sql.execute(&format!("{USERS}; {TABLES}; {KEEP_DISCREPANCIES}"))
             .await;
 
-        let mut world = Self {
+        let mut system = Self {
             writers: Writers::default(),
             processes: Vec::new(),
             ledger: None,
@@ -133,14 +133,14 @@ impl World {
             names: 0,
             scene,
         };
-        world.scene.topic = world.create_topic(world.partitions).await;
-        world.webhooks[1].dead_letter_topic = Some(world.create_topic(1).await);
-        world.write_profiles();
-        world.scene.run(&["contracts", "publish"]);
-        world.writers.start(&world.sql, choices);
-        world.start_all(1, true);
-        world.await_delivery().await;
-        world
+        system.scene.topic = system.create_topic(system.partitions).await;
+        system.webhooks[1].dead_letter_topic = Some(system.create_topic(1).await);
+        system.write_profiles();
+        system.scene.run(&["contracts", "publish"]);
+        system.writers.start(&system.sql, choices);
+        system.start_all(1, true);
+        system.await_delivery().await;
+        system
     }
 
     /// Stops the product, which must exit cleanly, and deletes the topics.

@@ -42,7 +42,7 @@ pub(super) struct Deployment {
     pub(super) nodes: usize,
 }
 
-pub(super) struct Scene {
+pub(super) struct PlantHarness {
     pub(super) nats: Nats,
     plant: Plant,
     /// The URL of the PostgreSQL store; `None` for SQLite.
@@ -87,7 +87,7 @@ pub(super) fn with_nodes(nodes: usize, test: fn(Deployment)) {
     });
 }
 
-impl Scene {
+impl PlantHarness {
     pub(super) fn on_sqlite(deployment: Deployment, edits: &[[&str; 3]]) -> Self {
         let plant = Plant::new();
         EDITS.iter().chain(edits).for_each(|edit| plant.edit(edit));
@@ -103,7 +103,7 @@ impl Scene {
         ]);
         plant.sign();
         plant.lock().unwrap();
-        let scene = Self {
+        let harness = Self {
             nats: Nats::start(deployment.version, deployment.nodes),
             plant,
             database: None,
@@ -111,28 +111,28 @@ impl Scene {
             client: OnceCell::new(),
             runtime: tokio::runtime::Runtime::new().unwrap(),
         };
-        scene.provision();
-        scene.write_profile("direct", &scene.nats.urls(), None);
-        scene
+        harness.provision();
+        harness.write_profile("direct", &harness.nats.urls(), None);
+        harness
     }
 
     pub(super) fn on_postgres(deployment: Deployment, edits: &[[&str; 3]]) -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        let mut scene = Self::on_sqlite(deployment, edits);
+        let mut harness = Self::on_sqlite(deployment, edits);
         let name = format!(
             "nats_faults_{}_{}",
             std::process::id(),
             NEXT.fetch_add(1, Ordering::Relaxed)
         );
-        scene
+        harness
             .execute(&postgres(), &format!("CREATE DATABASE {name}"))
             .unwrap();
         let url = format!("{}/{name}", postgres().rsplit_once('/').unwrap().0);
-        scene.write_profile("direct", &scene.nats.urls(), Some(&url));
-        scene.database = Some(url);
-        let migrated = ended(&mut scene.command("direct", &["migrate"]));
+        harness.write_profile("direct", &harness.nats.urls(), Some(&url));
+        harness.database = Some(url);
+        let migrated = ended(&mut harness.command("direct", &["migrate"]));
         assert_eq!(migrated.code, Some(0), "{}", migrated.err);
-        scene
+        harness
     }
 
     pub(super) fn provision(&self) {
@@ -233,7 +233,7 @@ impl Scene {
         command
     }
 
-    /// Starts a command whose output goes to the scene's log.
+    /// Starts a command whose output goes to the harness's log.
     pub(super) fn spawn(&self, profile: &str, arguments: &[&str]) -> Process {
         let log = || {
             File::options()
@@ -303,7 +303,7 @@ impl Scene {
         operation
     }
 
-    /// Runs a worker that approves everything, until the handle is aborted or the scene ends.
+    /// Runs a worker that approves everything, until the handle is aborted or the harness is dropped.
     pub(super) fn worker(&self, peer: &str) -> tokio::task::AbortHandle {
         let worker = Worker {
             connection: self.connect(),
@@ -407,7 +407,7 @@ impl Scene {
     }
 }
 
-impl Drop for Scene {
+impl Drop for PlantHarness {
     fn drop(&mut self) {
         self.runtime.block_on(async { drop(self.client.take()) });
         if std::thread::panicking() {

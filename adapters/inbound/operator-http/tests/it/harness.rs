@@ -1,4 +1,4 @@
-//! The whole surface on a store in memory, with an event in trouble and two behind it.
+//! All routes on an in-memory store that has one failed event and two parked behind it.
 
 use application_core::operator::ports::OperatorView as _;
 use application_core::operator::{Operators, Principal, Reach, Role};
@@ -28,14 +28,14 @@ pub(crate) const TOKEN: &str = "the-one-token";
 pub(crate) const OUTBOX: &str = "/internal/operations/messaging/outbox";
 pub(crate) const BASE: &str = inbound_operator_http::api::BASE;
 
-pub(crate) struct World {
+pub(crate) struct ApiHarness {
     pub(crate) store: Arc<FakeStore>,
-    /// The event in trouble.
+    /// The failed event's id.
     pub(crate) event: String,
     worker: ClaimToken,
 }
 
-impl World {
+impl ApiHarness {
     pub(crate) async fn new() -> Self {
         let store = FakeStore::new(Arc::new(ManualTime::default()), None);
         let mut transaction = store.begin();
@@ -52,13 +52,13 @@ impl World {
             leaving: false,
         };
         store.lease(&lease).await.unwrap();
-        let world = Self {
+        let harness = Self {
             store,
             event: events[0].clone(),
             worker,
         };
-        world.give_up(&events[0]).await;
-        world
+        harness.give_up(&events[0]).await;
+        harness
     }
 
     /// What the relay does with an event that the broker refuses.

@@ -1,11 +1,11 @@
-//! `countersign contracts add`, `check` and `lock`: plain arguments in, a text to print out.
+//! `countersign contracts add`, `list`, `check` and `lock`: plain arguments in, a text to print out.
 //!
 //! Invariant: nothing is written unless everything is right, and a published version is never written
 //! over.
 
-use crate::add::{Draft, admit, from_samples, from_schema, from_source};
-use crate::contract::parse_stem;
-use crate::folder::{REGISTRY, SCHEMA, TERMS, read};
+use crate::add::{Draft, WARNING, admit, from_samples, from_schema, from_source, settings};
+use crate::contract::{parse_stem, read_setting};
+use crate::folder::{REGISTRY, SCHEMA, TERMS, read, stems};
 use crate::lock::Lock;
 use crate::{Contract, Findings, load, versions};
 use application_core::wire::RegistrySchema;
@@ -48,8 +48,18 @@ pub fn add_type_to(
         .read_to_string(source)
         .map_err(|error| about(source, error))?;
     let mut draft = from_source(&text, type_name)?;
-    draft.destination = draft.destination.or(to.map(str::to_owned));
-    draft.aggregate = draft.aggregate.or(aggregate.map(str::to_owned));
+    for (name, declared, given) in [
+        ("to", &mut draft.destination, to),
+        ("aggregate", &mut draft.aggregate, aggregate),
+    ] {
+        let Some(given) = given else { continue };
+        let value = declared.get_or_insert_with(|| given.to_owned());
+        if value != given {
+            draft.notes.push(format!(
+                "{WARNING}--{name} is ignored, because #[event(…)] has {name} = {value:?}; edit the attribute"
+            ));
+        }
+    }
     write(folder, &draft, None)
 }
 
@@ -116,6 +126,11 @@ pub fn add(
         Origin::Samples { files, open } => from_samples(stem, files, open)?,
         Origin::NoSchema => Draft::without_schema(stem),
     };
+    if let Ok((id, number)) = parse_stem(name) {
+        draft.notes.push(format!(
+            "{WARNING}the name ends in a version, so applications must append {name}; did you mean --name {id} --version {number}?"
+        ));
+    }
     draft.destination = to.map(str::to_owned);
     draft.aggregate = aggregate.map(str::to_owned);
     write(folder, &draft, None)
@@ -143,6 +158,7 @@ pub fn add_registered(
         },
         None => from_schema(stem, &file, registry.schema.as_bytes(), open)?,
     };
+    (draft.destination, draft.aggregate) = (to, aggregate);
     let (lock, stem) = (Lock::read(folder)?, &draft.stem);
     let changes_openness = || {
         derived.is_none()
@@ -155,13 +171,15 @@ pub fn add_registered(
         && !changes_openness()
     {
         return match read(folder, stem, SCHEMA).is_ok_and(|kept| lock.has_schema(stem, &kept)) && file.exists() {
-            true => Ok(format!("{stem} is already locked with this schema; its files are unchanged")),
+            true => {
+                let unchanged = format!("{stem} is already locked with this schema; its files are unchanged");
+                Ok([vec![unchanged], settings::conflicts(&draft, &lock, None)].concat().join("\n"))
+            }
             false => Err(format!(
                 "{stem} was locked by another release, so its files cannot be generated again; restore them from version control"
             ).into()),
         };
     }
-    (draft.destination, draft.aggregate) = (to, aggregate);
     write(folder, &draft, Some(registry))
 }
 
@@ -178,6 +196,40 @@ pub fn withdrawal_advice(folder: &Path, contract: &Contract) -> Option<String> {
             folder.join(&stem).display()
         )
     })
+}
+
+/// A contract version in a folder.
+#[doc(hidden)]
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ListedVersion {
+    pub name: String,
+    pub version: u32,
+    /// `None` if its `.toml` file is missing or has none.
+    pub destination: Option<String>,
+    pub locked: bool,
+}
+
+/// The folder's versions, by name and number. They are not validated, so drafts are listed too.
+///
+/// # Errors
+/// The folder or its lock file cannot be read.
+#[doc(hidden)]
+pub fn list(folder: &Path) -> Result<Vec<ListedVersion>, Findings> {
+    let lock = Lock::read(folder)?;
+    let listed = |stem: &String| {
+        let (id, version) = parse_stem(stem).ok()?;
+        let terms = read(folder, stem, TERMS).unwrap_or_default();
+        Some(ListedVersion {
+            name: id.to_string(),
+            version: version.value(),
+            destination: read_setting(&terms, "destination"),
+            locked: lock.has(stem),
+        })
+    };
+    let mut versions: Vec<_> = stems(folder)?.iter().filter_map(listed).collect();
+    versions.sort_by(|one, other| (&one.name, one.version).cmp(&(&other.name, other.version)));
+    Ok(versions)
 }
 
 /// Reads every contract of the folder and says how they stand.
@@ -302,6 +354,7 @@ fn write(
     let schema = folder.join(format!("{stem}{SCHEMA}"));
     let terms = folder.join(format!("{stem}{TERMS}"));
     admit(&draft.schema)?;
+    settings::validate(draft)?;
     let lock = Lock::read(folder)?;
     if lock.has(stem)
         && !(lock.has_schema(stem, &draft.schema) && lock.has_registry_schema(stem, registry))
@@ -331,26 +384,26 @@ fn write(
             .transpose()
     };
     let (earlier_terms, earlier_schema) = (earlier(TERMS)?, earlier(SCHEMA)?);
-    let new_terms = match (&draft.destination, &draft.aggregate) {
-        _ if terms.exists() => None,
-        (destination, aggregate) if let Some(terms) = &earlier_terms => Some(with(
-            terms,
-            [("destination", destination), ("aggregate", aggregate)],
-        )),
-        (Some(destination), Some(aggregate)) => Some(format!(
-            "destination = {destination:?}\naggregate = {aggregate:?}\nordering = \"aggregate\"\n\
-             requeue-horizon = \"7d\"\nsensitivity = \"internal\"\n"
-        )),
-        _ => {
-            let hint = "set its destination and aggregate type with `to` and `aggregate` in #[event(…)], or with \
-                --to and --aggregate";
-            return Err(format!("{stem} is a new contract: {hint}").into());
-        }
-    };
+    let current = terms
+        .exists()
+        .then(|| read(folder, stem, TERMS))
+        .transpose()?;
+    let text = settings::render(
+        draft,
+        current.as_deref().or(earlier_terms.as_deref()),
+        &lock,
+    )?;
     fs::create_dir_all(folder).map_err(|error| about(folder, error))?;
-    if let Some(text) = new_terms {
-        fs::write(&terms, text).map_err(|error| about(&terms, error))?;
-        said.push(format!("Wrote {}", terms.display()));
+    if current.as_ref() != Some(&text) {
+        fs::write(&terms, &text).map_err(|error| about(&terms, error))?;
+        said.push(match current {
+            Some(before) => format!(
+                "Updated {}: {}",
+                terms.display(),
+                settings::changes(draft, &before, &text)
+            ),
+            None => format!("Wrote {}", terms.display()),
+        });
     }
     said.extend(replace(&schema, Some(&draft.schema))?);
     let registry = registry.map(|registry| format!("{:#}\n", serde_json::json!(registry)));
@@ -360,11 +413,12 @@ fn write(
         draft
             .notes
             .iter()
-            .map(|note| match note.starts_with(crate::add::WARNING) {
+            .map(|note| match note.starts_with(WARNING) {
                 true => note.clone(),
                 false => format!("Review {note}"),
             }),
     );
+    said.extend(settings::conflicts(draft, &lock, earlier_terms.as_deref()));
     let json = |schema: &str| serde_json::from_str(schema).unwrap_or_default();
     if let Some(earlier) = earlier_schema {
         newly_required(&json(&earlier), &json(&draft.schema), "", &mut said);
@@ -420,18 +474,6 @@ fn newly_required(before: &Value, now: &Value, at: &str, said: &mut Vec<String>)
     if let Some(items) = before.get("items") {
         newly_required(items, &now["items"], &format!("{at}/0"), said);
     }
-}
-
-/// The terms of the version before, with what is said anew.
-fn with(terms: &str, said: [(&str, &Option<String>); 2]) -> String {
-    let lines = terms.lines().map(|line| {
-        let name = line.split('=').next().unwrap_or_default().trim();
-        let anew = said
-            .iter()
-            .find_map(|(key, value)| (*key == name).then_some(value.as_ref()?));
-        anew.map_or_else(|| line.to_owned(), |value| format!("{name} = {value:?}"))
-    });
-    lines.map(|line| line + "\n").collect()
 }
 
 fn about(path: &Path, error: std::io::Error) -> Findings {

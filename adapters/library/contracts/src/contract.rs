@@ -129,6 +129,11 @@ pub(crate) fn read_format(terms: &str) -> ContractFormat {
     Terms::parse(terms).take_format()
 }
 
+/// A text setting of a contract file, valid or not.
+pub(crate) fn read_setting(terms: &str, key: &str) -> Option<String> {
+    Terms::parse(terms).take(key, None, str::parse::<String>)
+}
+
 /// The retention period in a contract file that [`Contract::read`] accepts.
 pub(crate) fn read_retention(terms: &str) -> Option<Duration> {
     Terms::parse(terms).take_retention()

@@ -16,17 +16,8 @@ pub(crate) const REGISTRY: &str = ".registry.json";
 /// # Errors
 /// Everything that is wrong in any of the files.
 pub fn load(folder: &Path) -> Result<Vec<Contract>, Findings> {
-    let io = |error: std::io::Error| Findings::from(format!("{}: {error}", folder.display()));
-    let mut stems = BTreeSet::new();
-    for entry in fs::read_dir(folder).map_err(io)? {
-        let name = entry.map_err(io)?.file_name();
-        let name = name.to_string_lossy();
-        if let Some(stem) = name.strip_suffix(TERMS).or(name.strip_suffix(SCHEMA)) {
-            stems.insert(stem.to_owned());
-        }
-    }
     let (mut contracts, mut found) = (Vec::new(), Vec::new());
-    for stem in &stems {
+    for stem in &stems(folder)? {
         let texts = (read(folder, stem, TERMS), read(folder, stem, SCHEMA));
         let contract = match texts {
             (Ok(terms), Ok(schema)) => Contract::read(stem, &terms, schema),
@@ -65,6 +56,20 @@ pub fn load(folder: &Path) -> Result<Vec<Contract>, Findings> {
         }
     }
     Findings(found).or(contracts)
+}
+
+/// The `NAME.vN` of each contract file, valid or not.
+pub(crate) fn stems(folder: &Path) -> Result<BTreeSet<String>, Findings> {
+    let io = |error: std::io::Error| Findings::from(format!("{}: {error}", folder.display()));
+    let mut stems = BTreeSet::new();
+    for entry in fs::read_dir(folder).map_err(io)? {
+        let name = entry.map_err(io)?.file_name();
+        let name = name.to_string_lossy();
+        if let Some(stem) = name.strip_suffix(TERMS).or(name.strip_suffix(SCHEMA)) {
+            stems.insert(stem.to_owned());
+        }
+    }
+    Ok(stems)
 }
 
 /// The wire settings of the folder's `contracts`, by contract id and version. A contract that is compiled into the

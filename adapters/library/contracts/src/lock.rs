@@ -47,6 +47,11 @@ impl Lock {
         self.0.contains_key(stem)
     }
 
+    /// The value with which a version was locked.
+    pub(crate) fn setting(&self, stem: &str, key: &str) -> Option<&str> {
+        self.0.get(stem)?.get(key).map(String::as_str)
+    }
+
     /// Whether the version was locked with this schema, in any formatting.
     pub(crate) fn has_schema(&self, stem: &str, schema: &str) -> bool {
         let Some(entry) = self.0.get(stem) else {

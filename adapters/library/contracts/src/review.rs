@@ -87,16 +87,39 @@ fn walk(schema: &Value, at: &str, composed: bool, found: &mut Vec<String>) {
                 walk(one, &format!("{below}/{member}"), composed, found);
             }
         } else if !is_known(name) {
-            found.push(format!("{below}: unknown JSON Schema keyword; fix the spelling, or prefix a custom keyword \
-                with `x-`"));
+            let fix = nearest_keyword(name).map_or_else(
+                || "fix the spelling".to_owned(),
+                |keyword| format!("write `{keyword}`"),
+            );
+            found.push(format!(
+                "{below}: unknown JSON Schema keyword; {fix}, or prefix a custom keyword with `x-`"
+            ));
         }
     }
 }
 
 /// Whether a keyword belongs to Draft 2020-12 or is marked as custom.
 pub(crate) fn is_known(name: &str) -> bool {
-    let mut known = PLAIN.split(' ').chain(ONE).chain(LIST).chain(NAMED);
-    known.any(|word| word == name) || name.starts_with("x-")
+    keywords().any(|word| word == name) || name.starts_with("x-")
+}
+
+/// The keyword that an unknown one is probably a misspelling of.
+pub(crate) fn nearest_keyword(name: &str) -> Option<&'static str> {
+    // Draft-04 and OpenAPI define these annotations.
+    if matches!(name, "id" | "example" | "$schema") {
+        return None;
+    }
+    let (name, edits) = (name.to_lowercase(), if name.len() > 5 { 2 } else { 1 });
+    let similar = keywords().filter(|word| word.len().abs_diff(name.len()) <= edits);
+    let distances = similar.map(|word| (strsim::osa_distance(&name, &word.to_lowercase()), word));
+    distances
+        .min()
+        .filter(|(distance, _)| *distance <= edits)
+        .map(|(_, word)| word)
+}
+
+fn keywords() -> impl Iterator<Item = &'static str> {
+    PLAIN.split(' ').chain(ONE).chain(LIST).chain(NAMED)
 }
 
 fn is_open(keywords: &Map<String, Value>) -> bool {

@@ -5,7 +5,7 @@
 use super::Draft;
 use super::bundle::{Bundle, Target};
 use super::notes::Notes;
-use crate::review::{DIALECT, LIST, NAMED, ONE, is_known, review};
+use crate::review::{DIALECT, LIST, NAMED, ONE, is_known, nearest_keyword, review};
 use crate::{Findings, to_utf8};
 use serde_json::{Map, Value, json};
 use shared_contract::json;
@@ -29,6 +29,8 @@ const PARTIAL: [&str; 7] = [
     "then",
 ];
 
+const USE_SAMPLE: &str = "if the file is a sample event, pass it with --sample instead of --schema";
+
 type Keywords = Map<String, Value>;
 
 /// Imports the bytes of the schema file at `path`. With `open`, no object is closed.
@@ -46,10 +48,44 @@ pub(crate) fn from_schema(
         ..Import::default()
     };
     // A reference that looks like a file can name an `$id` within the schema, so other files are the second choice.
-    draft(&stem, schema.clone(), import(None)).or_else(|_| {
+    let drafted = draft(&stem, schema.clone(), import(None)).or_else(|_| {
         let bundle = Bundle::new(path, file.len(), schema.clone());
-        draft(&stem, schema, import(Some(bundle)))
-    })
+        draft(&stem, schema.clone(), import(Some(bundle)))
+    });
+    let Some(root) = schema.as_object().filter(|root| !declares_fields(root)) else {
+        return drafted;
+    };
+    match drafted {
+        Ok(mut draft) => {
+            draft.notes.push(format!(
+                "top level: warning: the schema declares no fields under `properties`, so the contract accepts any \
+                 field; {USE_SAMPLE}"
+            ));
+            Ok(draft)
+        }
+        // A sample's own field can be called `type` or `items`.
+        Err(Findings(found))
+            if !root.contains_key("$schema") && !root.keys().all(|name| is_known(name)) =>
+        {
+            Err(Findings([found, vec![USE_SAMPLE.to_owned()]].concat()))
+        }
+        Err(found) => Err(found),
+    }
+}
+
+fn declares_fields(root: &Keywords) -> bool {
+    let keywords = [
+        "$ref",
+        "additionalProperties",
+        "allOf",
+        "anyOf",
+        "if",
+        "oneOf",
+        "patternProperties",
+        "properties",
+        "unevaluatedProperties",
+    ];
+    keywords.iter().any(|keyword| root.contains_key(*keyword))
 }
 
 fn draft(stem: &str, mut schema: Value, mut import: Import) -> Result<Draft, Findings> {
@@ -160,10 +196,13 @@ impl Import {
         keywords.retain(|name, _| {
             let keep = is_known(name) && name != "$schema";
             if !keep {
-                self.note(
-                    at,
-                    format!("removed `{name}`, which does not affect validation"),
-                );
+                let note = match nearest_keyword(name) {
+                    Some(keyword) => format!(
+                        "warning: removed the unknown keyword `{name}`, so its rule is not enforced; did you mean `{keyword}`?"
+                    ),
+                    None => format!("removed `{name}`, which is not a keyword that contracts support"),
+                };
+                self.note(at, note);
             }
             keep
         });

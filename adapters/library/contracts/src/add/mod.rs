@@ -5,10 +5,12 @@
 
 mod bundle;
 mod import;
+mod nesting;
 mod notes;
 mod rust_type;
 mod sample;
 mod serde_attributes;
+pub(crate) mod settings;
 mod written;
 
 pub(crate) use import::from_schema;

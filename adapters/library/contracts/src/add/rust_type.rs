@@ -5,6 +5,7 @@
 #[path = "../../../../../shared-contract/clients/derive/src/attribute.rs"]
 mod attribute;
 
+use super::nesting::{self, MAXIMUM_DEPTH, TooDeep};
 use super::serde_attributes::{Serde, unevaluated};
 use super::written::{Fields, Json, decimal, kind, nullable, object, text_of, unknown};
 use super::{Draft, WARNING, document};
@@ -19,6 +20,7 @@ use syn::{
 
 /// Drafts the contract that the type names in `#[event(…)]`.
 pub(crate) fn from_source(source: &str, type_name: &str) -> Result<Draft, Findings> {
+    nesting::admit(source)?;
     let file = syn::parse_file(source).map_err(|error| {
         Findings::from(format!("cannot parse the file as Rust source: {error}"))
     })?;
@@ -38,8 +40,10 @@ pub(crate) fn from_source(source: &str, type_name: &str) -> Result<Draft, Findin
         started: BTreeSet::new(),
         definitions: Vec::new(),
         notes: Vec::new(),
+        depth: Ok(0),
     };
     let schema = reader.item(item, type_name);
+    reader.depth?;
     Ok(Draft {
         stem: declared.stem(),
         destination: declared.to.map(|text| text.value()),
@@ -72,9 +76,25 @@ struct Reader<'f> {
     started: BTreeSet<String>,
     definitions: Vec<(String, Json)>,
     notes: Vec<String>,
+    /// The number of types around the current one. After an error, nothing more is read.
+    depth: Result<usize, TooDeep>,
 }
 
 impl Reader<'_> {
+    /// Reads a type within the current one, unless that exceeds the limit.
+    fn nested<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        let Ok(depth @ ..MAXIMUM_DEPTH) = self.depth else {
+            self.depth = Err(TooDeep);
+            return None;
+        };
+        self.depth = Ok(depth + 1);
+        let inner = read(self);
+        if let Ok(current) = &mut self.depth {
+            *current = depth;
+        }
+        Some(inner)
+    }
+
     /// Warns about the attributes of a type, its variants and its fields that the draft does not follow.
     fn warn_about_attributes(&mut self, item: &Item) {
         let parts = match item {
@@ -120,9 +140,12 @@ impl Reader<'_> {
             _ => &[],
         });
         if let Some(into) = serde.into {
-            return match syn::parse_str(&into) {
-                Ok(written) => self.of(&written, at),
-                Err(_) => self.left_open(at, "the serialized type"),
+            let written = nesting::admit(&into)
+                .ok()
+                .and_then(|()| syn::parse_str(&into).ok());
+            return match written {
+                Some(written) => self.of(&written, at),
+                None => self.left_open(at, "the serialized type"),
             };
         }
         match item {
@@ -206,7 +229,7 @@ impl Reader<'_> {
             Item::Struct(item) => match &item.fields {
                 syn::Fields::Named(fields) => {
                     let rule = Serde::of(&item.attrs).rename_all;
-                    Some(self.fields(fields, rule.as_deref(), at))
+                    self.nested(|reader| reader.fields(fields, rule.as_deref(), at))
                 }
                 _ => None,
             },
@@ -320,6 +343,11 @@ impl Reader<'_> {
     }
 
     fn of_plain(&mut self, of: &Type, at: &str) -> Json {
+        self.nested(|reader| reader.describe(of, at))
+            .unwrap_or_else(unknown)
+    }
+
+    fn describe(&mut self, of: &Type, at: &str) -> Json {
         let list = |items| object([("type", "array".into()), ("items", items)]);
         let segment = match of {
             Type::Reference(of) => return self.of(&of.elem, at),

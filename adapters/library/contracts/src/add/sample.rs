@@ -57,6 +57,13 @@ pub(crate) fn from_samples(stem: String, files: &[PathBuf], open: bool) -> Resul
         open,
         notes: Notes::default(),
     };
+    let is_schema = |sample: &Value| sample["type"] == "object" && sample["properties"].is_object();
+    if samples.iter().any(is_schema) {
+        inference.notes.add(
+            "",
+            "warning: a sample looks like a JSON Schema; if it is one, pass it with --schema",
+        );
+    }
     let schema = schema_of(&samples.iter().collect::<Vec<_>>(), "", &mut inference);
     Ok(Draft {
         stem,

@@ -24,7 +24,7 @@ pub mod status;
 pub mod store;
 pub mod wire;
 
-pub use advice::{BrokerKind, advice};
+pub use advice::{BrokerKind, DEVELOPMENT_PAYLOAD_ADVICE, advice};
 #[doc(hidden)]
 pub use borrowing::SendHandler;
 pub use deprecated::*;

@@ -140,6 +140,10 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     let connect = |endpoint| operator::connect(endpoint, profile, json);
     let command = match cli.command {
         WithContractActions::Action(action) => return Ok(action.run(connect).await?.into()),
+        WithContractActions::List => {
+            publish::project(&config::load(profile)?).list(json)?;
+            return Ok(ExitCode::SUCCESS);
+        }
         WithContractActions::Other(command) => command,
         _ => anyhow::bail!("this program does not support the command"),
     };

@@ -13,7 +13,9 @@ use crate::runtime::descriptor::Descriptor;
 use crate::runtime::process::{raise_file_limit, worker_name};
 use crate::runtime::reload::{NewDestinations, Reloader};
 use crate::runtime::status_endpoints::StatusEndpoints;
-use crate::runtime::{Host, ManagedBroker, RelayOptions, Runtime, nats, operator_endpoint};
+use crate::runtime::{
+    Host, ManagedBroker, RelayOptions, Runtime, nats, operator_endpoint, unused_partitions,
+};
 use anyhow::Context as _;
 use application_core::health::HealthMonitor;
 use contracts::Published as PublishedContracts;
@@ -123,6 +125,10 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
     );
     runtime.spawn_relay(stores.relay.clone(), producer, contracts, relay);
     runtime.spawn_jobs(profile, &stores, broker.topic_watch(live, &stores));
+    let unused = unused_partitions::report(stores.relay.clone(), broker.clone());
+    runtime
+        .supervisor
+        .spawn_background("unused partitions", unused);
     let refresh = descriptor.clone().refresh(
         stores.relay.clone(),
         runtime.health.clone(),

@@ -31,6 +31,7 @@ mod schema;
 mod secret;
 mod show;
 mod subscriptions;
+mod suggest;
 #[cfg(test)]
 mod tests;
 mod topics;

@@ -4,6 +4,7 @@
 
 use super::keys::{ENVIRONMENT, KEYS, current_name};
 use super::schema::{Default, Key};
+use super::suggest;
 use super::value::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,8 +12,6 @@ use std::ops::Range;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// The similarity from which a declared key is suggested for an unknown one.
-const RESEMBLANCE: f64 = 0.7;
 /// The unknown keys that get a suggestion. Each is compared with every setting.
 const SUGGESTIONS: usize = 20;
 /// The entries of a table such as `destinations`. Each becomes a setting for every key of the table.
@@ -159,7 +158,7 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
             };
             problems.push(Problem {
                 line: Some(line(leaf.span.clone())),
-                what: unknown(&name, candidates),
+                what: suggest::unknown_key(&name, candidates),
                 key: name,
             });
         }
@@ -274,19 +273,5 @@ fn setting(
         name,
         value,
         line: at,
-    }
-}
-
-fn unknown(name: &str, settings: &[Setting]) -> String {
-    let nearest = settings
-        .iter()
-        .flat_map(|setting| [setting.name.as_str(), current_name(&setting.name)])
-        .map(|known| (strsim::jaro_winkler(name, known), known))
-        .max_by(|one, other| one.0.total_cmp(&other.0));
-    match nearest {
-        Some((resemblance, known)) if resemblance >= RESEMBLANCE => {
-            format!("unknown key; did you mean {}?", current_name(known))
-        }
-        _ => "unknown key; see docs/reference/configuration.md for the valid keys".to_owned(),
     }
 }

@@ -185,6 +185,17 @@ impl Key {
         self.name == "destinations.*.headers"
     }
 
+    /// The bounds of a size in bytes.
+    fn byte_bounds(&self) -> Option<(u64, u64)> {
+        let is_size = ["bytes", "-memory", "-wal"]
+            .iter()
+            .any(|end| self.name.ends_with(end));
+        match self.kind {
+            Kind::Count(least, most) if is_size => Some((least, most)),
+            _ => None,
+        }
+    }
+
     pub(super) fn read(&self, value: &DeValue<'_>) -> Result<Value, String> {
         if self.is_headers() {
             let entries =
@@ -209,7 +220,7 @@ impl Key {
             }
         }
         let value = self.kind.read(value).map_err(|error| {
-            if self.is_schedule() {
+            if self.is_schedule() || self.byte_bounds().is_some() {
                 self.allowed()
             } else {
                 error
@@ -232,6 +243,11 @@ impl Key {
         if self.is_headers() {
             return "a table of strings; a name has no colon, and is quoted if it has a dot"
                 .to_owned();
+        }
+        if let Some((least, most)) = self.byte_bounds() {
+            return format!(
+                "a number of bytes from {least} to {most}, without quotes or a unit (1 MiB is 1048576)"
+            );
         }
         self.kind.allowed()
     }

@@ -34,11 +34,18 @@ pub enum SecretError {
         kind: ErrorKind,
     },
     /// The variable is not set, or is no text.
-    #[error("the environment variable {0} is not set")]
+    #[error("the environment variable {0} is not set{hint}", hint = variable_hint(.0))]
     NotSet(String),
     /// There is no text, or too much.
     #[error("the secret {0} is empty or larger than {MAXIMUM_BYTES} bytes")]
     NoText(String),
+}
+
+fn variable_hint(name: &str) -> &'static str {
+    match name.starts_with('$') {
+        true => "; write its name without `$`",
+        false => "",
+    }
 }
 
 fn cause(kind: ErrorKind) -> String {
@@ -46,6 +53,9 @@ fn cause(kind: ErrorKind) -> String {
         ErrorKind::TimedOut => {
             "timed out; if it is a pipe, check the command that writes to it".to_owned()
         }
+        ErrorKind::InvalidData => "it is not UTF-8 text; save a UTF-16 file as UTF-8, and convert a DER or PKCS #12 file to \
+            PEM, for example with `openssl x509 -inform der -in FILE`"
+            .to_owned(),
         kind => kind.to_string(),
     }
 }

@@ -128,7 +128,9 @@ impl Kind {
                     Shown(most)
                 )
             }
-            Self::Addresses => "a non-empty list of \"host:port\" strings".to_owned(),
+            Self::Addresses => {
+                "a non-empty list of \"host:port\" strings, such as [\"kafka-1:9092\"]".to_owned()
+            }
             Self::Address => {
                 "an IP address and port, such as \"127.0.0.1:8085\" or \"[::1]:8085\"".to_owned()
             }

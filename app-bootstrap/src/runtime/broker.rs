@@ -6,6 +6,7 @@ use crate::config::Profile;
 use application_core::health::Finding;
 use application_core::jobs::TopicWatch;
 use application_core::relay::ports::Broker;
+use domain_core::identity::LogicalDestinationId;
 use outbound_telemetry::ProducerUsage;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,6 +21,11 @@ pub(crate) trait ManagedBroker: Send + Sync {
     /// The ports that notice a recreated topic and complete handovers. `None` for a broker without topics.
     fn topic_watch(&self, _profile: &LiveProfile, _stores: &Stores) -> Option<TopicWatch> {
         None
+    }
+
+    /// The partition count of each destination's topic, as last seen. Empty for a broker without partitions.
+    fn partitions(&self) -> BTreeMap<LogicalDestinationId, i32> {
+        BTreeMap::new()
     }
 
     /// Called once a second. It must not block.

@@ -13,7 +13,7 @@ use application_core::relay::{Observation, Observer as _};
 use application_core::store::StoreError;
 use outbound_persistence_postgres::{Destination, PostgresStore};
 use outbound_telemetry::log_entries;
-use secrecy::ExposeSecret as _;
+use secrecy::{ExposeSecret as _, SecretString};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -106,7 +106,7 @@ impl Stores {
             _ => pools.retain(|(_, (source, _))| *source == key),
         }
         let (_, (key, url)) = pools[0];
-        let url = url.read().context(key)?;
+        let url = read_url(url).context(key)?;
         let (url, requires_tls) = (url.expose_secret(), requires_tls(profile));
         let login = PostgresStore::try_out(url, requires_tls).await;
         login.map_err(anyhow::Error::from_boxed).context(key)?;
@@ -186,13 +186,40 @@ fn quarter(profile: &Profile) -> u32 {
     profile.max_connections() / 4
 }
 
+/// A value that does not start like a PostgreSQL URL. The parser's error would blame its ports and parameters.
+#[derive(Debug, thiserror::Error)]
+enum NotAUrl {
+    #[error(
+        "the URL is in quotes; remove them (Docker's --env-file keeps quotes as a part of the value)"
+    )]
+    Quoted,
+    #[error("variables are not expanded here; write \"secret://env/NAME\" to read one")]
+    Variable,
+    #[error(
+        "not a URL such as postgres://USER:PASSWORD@HOST:5432/DATABASE; it must start with postgres://"
+    )]
+    Scheme,
+}
+
+fn read_url(url: &Secret) -> anyhow::Result<SecretString> {
+    let url = url.read()?;
+    let text = url.expose_secret();
+    let mistake = match text.chars().next() {
+        Some('"' | '\'' | '`' | '“' | '‘') => NotAUrl::Quoted,
+        Some('$') => NotAUrl::Variable,
+        _ if !outbound_persistence_postgres::has_postgresql_scheme(text) => NotAUrl::Scheme,
+        _ => return Ok(url),
+    };
+    Err(mistake.into())
+}
+
 fn pool(
     profile: &Profile,
     key: &'static str,
     url: &Secret,
     connections: u32,
 ) -> anyhow::Result<PostgresStore> {
-    let url = url.read().context(key)?;
+    let url = read_url(url).context(key)?;
     let store =
         PostgresStore::at(url.expose_secret(), requires_tls(profile), connections).context(key)?;
     log_url_warnings(key, &store);
@@ -200,7 +227,7 @@ fn pool(
 }
 
 fn switch(profile: &Profile, store: &PostgresStore, key: &str, url: &Secret) -> anyhow::Result<()> {
-    store.renew(url.read()?.expose_secret(), requires_tls(profile))?;
+    store.renew(read_url(url)?.expose_secret(), requires_tls(profile))?;
     log_url_warnings(key, store);
     Ok(())
 }

@@ -27,6 +27,7 @@ pub(crate) mod status_endpoints;
 mod supervisor;
 #[cfg(test)]
 mod tests;
+pub(crate) mod unused_partitions;
 pub(crate) mod webhook;
 
 pub(crate) use broker::{BrokerStatus, ManagedBroker};

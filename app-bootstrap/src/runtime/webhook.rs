@@ -5,7 +5,7 @@ use anyhow::Context as _;
 use application_core::relay::ports::PublishedContract;
 use outbound_callback_http::Callback;
 use outbound_kafka_connect::ConnectClient;
-use secrecy::ExposeSecret as _;
+use secrecy::{ExposeSecret as _, SecretString};
 use std::collections::BTreeSet;
 
 /// Builds the client from the current values of its secrets.
@@ -17,6 +17,8 @@ pub(crate) fn callback(profile: &Profile, subscription: &Subscription) -> anyhow
         keys::SUBSCRIPTION_SECRET.of(name).to_string(),
         &subscription.secret,
     )?;
+    // Base64 has no spaces, so any around it are left from copying.
+    let secret = SecretString::from(secret.expose_secret().trim());
     let [ca, certificate, key] = profile
         .webhook_tls(name)
         .map(|setting| setting.map(|(key, secret)| read(key, secret)).transpose());

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// Runs a shell line in which `cs` is the binary. A missing limit then aborts at 4 GB instead of filling the machine.
-fn run(folder: &Path, line: &str) -> (Option<i32>, String) {
+pub(crate) fn run(folder: &Path, line: &str) -> (Option<i32>, String) {
     let script = format!("ulimit -d 4000000; cs() {{ \"$0\" \"$@\"; }}; {line} 2>&1");
     let mut shell = Command::new("bash");
     shell.args(["-c", &script, env!("CARGO_BIN_EXE_countersign")]);
@@ -17,7 +17,7 @@ fn run(folder: &Path, line: &str) -> (Option<i32>, String) {
     )
 }
 
-fn project() -> tempfile::TempDir {
+pub(crate) fn project() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     assert_eq!(run(folder.path(), "cs init").0, Some(0));
     let profile = folder.path().join("countersign.toml");
@@ -32,7 +32,7 @@ fn project() -> tempfile::TempDir {
     folder
 }
 
-fn assert_fails(folder: &Path, line: &str, expected: &str) {
+pub(crate) fn assert_fails(folder: &Path, line: &str, expected: &str) {
     let (code, output) = run(folder, line);
     assert!(
         code == Some(1) && output.contains(expected),

@@ -11,6 +11,7 @@ mod history;
 mod inbox;
 mod journal;
 mod limits;
+mod mistakes;
 mod operator;
 mod relay;
 mod runtime;

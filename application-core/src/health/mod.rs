@@ -40,7 +40,7 @@ use std::time::Duration;
 
 /// A [`HealthState`] with a clock, shared by the relay, the background jobs and the status endpoints.
 pub struct HealthMonitor {
-    clock: Arc<dyn Clock>,
+    pub(crate) clock: Arc<dyn Clock>,
     state: Mutex<HealthState>,
     pub(crate) only_consumes: AtomicBool,
 }
@@ -142,6 +142,12 @@ impl HealthMonitor {
     #[doc(hidden)]
     pub fn set_broker_kind(&self, kind: crate::BrokerKind) {
         self.state().broker = kind;
+    }
+
+    /// Selects the advice for `countersign dev`.
+    #[doc(hidden)]
+    pub fn set_development(&self) {
+        self.state().is_development = true;
     }
 
     /// Records the store's count of failed events.

@@ -8,7 +8,7 @@ use super::progress::{LaneHead, Progress};
 use super::readiness::{Debounce, Readiness};
 use super::{About, Finding, LaneReport, Level, Line, LogEntry, Reason, Report, Role};
 use crate::relay::Observation;
-use crate::{BrokerKind, advice};
+use crate::{BrokerKind, DEVELOPMENT_PAYLOAD_ADVICE, advice};
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;
 use domain_core::instant::MonotonicInstant;
@@ -66,6 +66,8 @@ pub struct HealthState {
     is_start_logged: bool,
     readiness: BTreeMap<Role, Readiness>,
     pub(super) broker: BrokerKind,
+    /// Whether published schemas can be edited.
+    pub(super) is_development: bool,
     pub(super) debounce: Debounce,
     pub(super) progress: Progress,
 }
@@ -423,7 +425,7 @@ impl HealthState {
             }
         }
         for (kind, failed) in std::mem::take(&mut self.unlogged) {
-            lines.extend(failure_lines(&kind, failed));
+            lines.extend(failure_lines(&kind, failed, self.is_development));
         }
         lines
     }
@@ -456,13 +458,17 @@ impl HealthState {
 fn failure_lines(
     (destination, state, class): &FailureKind,
     FailedEvents { count, first }: FailedEvents,
+    is_development: bool,
 ) -> Vec<LogEntry> {
     let about = About::Destination(destination.clone());
     let line = |event: &String, text: String| LogEntry {
         event_id: Some(event.clone()),
         ..LogEntry::new(Level::Error, class.as_str(), &about, &text)
     };
-    let advice = advice(*class);
+    let advice = match class {
+        FailureClass::InvalidPayload if is_development => DEVELOPMENT_PAYLOAD_ADVICE,
+        _ => advice(*class),
+    };
     if count > LOGGED_SINGLY {
         let (event, reason) = &first[0];
         let text = format!(

@@ -46,7 +46,12 @@ impl Operators {
         let event = self.seen(who, event_id).await?;
         let state = event.standing.state;
         let class = event.failure.map(|failure| failure.class);
-        let requeue_obstacle = match (state, class.filter(|class| class.is_permanent())) {
+        let is_fixable =
+            class == Some(FailureClass::InvalidPayload) && self.view.has_editable_schemas().await?;
+        let requeue_obstacle = match (
+            state,
+            class.filter(|class| class.is_permanent() && !is_fixable),
+        ) {
             (State::Exhausted | State::Hold, Some(class)) => {
                 Some(RequeueObstacle::Permanent(class))
             }

@@ -231,7 +231,10 @@ async fn dispose<T: ActionTransaction>(
         return Ok(Err(Refusal::NoEvent));
     };
     let before = event.details.standing;
-    if request.disposition == Disposition::Requeue && has_invalid_payload(&event) {
+    if request.disposition == Disposition::Requeue
+        && has_invalid_payload(&event)
+        && !tx.has_editable_schemas().await?
+    {
         return Ok(Err(Refusal::State(State::Hold)));
     }
     let after = match request.judge(

@@ -32,6 +32,8 @@ pub use health::describe;
 #[doc(hidden)]
 pub use history::reconciliation::Reconciliation;
 pub use init::init;
+#[doc(hidden)]
+pub use library_operator_api::shell::quoted as shell_word;
 pub use manual::{print_completions, write_man_pages};
 pub use migrate::script::MigrationScript;
 pub use migrate::{Migrate, migrate};

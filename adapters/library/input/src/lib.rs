@@ -150,6 +150,19 @@ pub fn is_refusal(error: &io::Error) -> bool {
 }
 
 fn text(bytes: Vec<u8>) -> io::Result<String> {
-    let invalid = |_| io::Error::new(ErrorKind::InvalidData, "not valid UTF-8; save it as UTF-8");
-    String::from_utf8(bytes).map_err(invalid)
+    let invalid = |problem: &str| io::Error::new(ErrorKind::InvalidData, problem);
+    match bytes[..] {
+        // Without a byte order mark, ASCII text in UTF-16 is also valid UTF-8.
+        [0xFF, 0xFE, ..]
+        | [0xFE, 0xFF, ..]
+        | [1..=0x7F, 0, 1..=0x7F, 0, ..]
+        | [0, 1..=0x7F, 0, 1..=0x7F, ..] => {
+            Err(invalid("not valid UTF-8, but UTF-16; save it as UTF-8"))
+        }
+        // An ASN.1 sequence of more than 127 bytes.
+        [0x30, 0x81..=0x84, ..] => Err(invalid(
+            "not text, but DER or PKCS #12; convert it to PEM, for example with `openssl x509 -inform der -in FILE`",
+        )),
+        _ => String::from_utf8(bytes).map_err(|_| invalid("not valid UTF-8; save it as UTF-8")),
+    }
 }

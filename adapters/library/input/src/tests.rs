@@ -96,3 +96,16 @@ fn the_reference_states_every_limit() {
         assert!(page.contains(&format!(" {} seconds", timeout.as_secs())));
     }
 }
+
+#[test]
+fn names_the_format_of_a_file_that_is_not_utf8() {
+    for (bytes, expected) in [
+        (&b"\xFF\xFEa\0"[..], "UTF-16"),
+        (b"\0a\0b", "UTF-16"),
+        (b"\x30\x82\x01\x0A", "DER"),
+        (b"caf\xE9", "not valid UTF-8; save"),
+    ] {
+        let error = crate::text(bytes.to_vec()).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}

@@ -197,6 +197,7 @@ DECLARE
     scope    bytea;
     members  text;
     sent_key bytea;
+    reasons  text;
 BEGIN
     -- Drawn first: the sequence lock orders this append against changes to the gate (see `hold_appends`).
     place := nextval('countersign.outbox_position');
@@ -253,9 +254,15 @@ BEGIN
             RAISE EXCEPTION 'appends are frozen' USING ERRCODE = 'CS002',
                 HINT = 'An operator has frozen the outbox. Retry after `countersign outbox unfreeze`.';
         END IF;
-        RAISE EXCEPTION 'the event was rejected' USING ERRCODE = 'CS001', DETAIL = array_to_string(countersign.findings(
+        reasons := array_to_string(countersign.findings(
             contract, version, aggregate_id, payload, sequence, event_index, event_id, occurred_at,
             correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256), E'\n');
+        -- Programs match the DETAIL, so advice goes in the HINT.
+        IF known.contract_id IS NULL THEN
+            RAISE EXCEPTION 'the event was rejected' USING ERRCODE = 'CS001', DETAIL = reasons,
+                HINT = 'Check the name and version with `countersign contracts list`, and run `countersign contracts publish`.';
+        END IF;
+        RAISE EXCEPTION 'the event was rejected' USING ERRCODE = 'CS001', DETAIL = reasons;
     END IF;
 
     -- UUID version 7 (RFC 9562) keeps new ids adjacent in the index.

@@ -63,6 +63,7 @@ DECLARE
     ids    text[] := '{}';
     event  json;
     detail text;
+    advice text;
 BEGIN
     IF json_typeof(events) IS DISTINCT FROM 'array' THEN
         PERFORM countersign.refuse('events: must be a JSON array of objects');
@@ -77,7 +78,10 @@ BEGIN
             ids := ids || countersign.insert_events(json_build_array(event));
         END LOOP;
     EXCEPTION WHEN SQLSTATE 'CS001' THEN
-        GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
+        GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL, advice = PG_EXCEPTION_HINT;
+        IF advice <> '' THEN
+            RAISE EXCEPTION 'the event at index % was rejected', cardinality(ids) USING ERRCODE = 'CS001', DETAIL = detail, HINT = advice;
+        END IF;
         RAISE EXCEPTION 'the event at index % was rejected', cardinality(ids) USING ERRCODE = 'CS001', DETAIL = detail;
     END;
     RETURN ids;

@@ -11,8 +11,6 @@ use application_core::store::StoreError;
 use application_core::wire::Formats;
 use sqlx::{AssertSqlSafe, Row as _};
 
-const MARK: &str = "outbox_development";
-
 impl PostgresStore {
     /// Whether the database is marked as a development database. Works on any version of the schema.
     ///
@@ -20,7 +18,7 @@ impl PostgresStore {
     /// [`StoreError`].
     pub async fn is_development(&self) -> Result<bool, StoreError> {
         self.run(async |mut tx| {
-            let marked = has_row(&mut tx, MARK, "true").await?;
+            let marked = is_marked(&mut tx).await?;
             tx.commit().await?;
             Ok(marked)
         })
@@ -106,7 +104,7 @@ impl PostgresStore {
         formats: &Formats,
     ) -> Result<(), StoreError> {
         self.run(async |mut tx| {
-            if !has_row(&mut tx, MARK, "true").await? {
+            if !is_marked(&mut tx).await? {
                 return Err(Fault::Refused(
                     "the database is no longer marked as a development database; \
                      restart `countersign dev`"
@@ -132,6 +130,10 @@ impl PostgresStore {
         })
         .await
     }
+}
+
+pub(crate) async fn is_marked(tx: &mut Tx) -> Result<bool, Fault> {
+    has_row(tx, "outbox_development", "true").await
 }
 
 async fn require_unused(tx: &mut Tx) -> Result<(), Fault> {

@@ -28,6 +28,7 @@ mod store;
 
 pub use application_core::jobs::ports::{Depth, TruncatePolicy, Waiting};
 pub use application_core::relay::ports::Destination;
+pub use connection::has_postgresql_scheme;
 pub use connection::url::UrlError;
 pub use fitness::Fitness;
 pub use inbox::PostgresInbox;

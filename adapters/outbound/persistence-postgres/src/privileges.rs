@@ -4,7 +4,7 @@
 
 use crate::PostgresStore;
 use crate::errors::{ANY_ROLE, Fault, PrivilegeAdvice};
-use application_core::store::StoreError;
+use application_core::store::{RECEIPTS_ONLY, StoreError};
 use sqlx::Row as _;
 
 impl PostgresStore {
@@ -24,6 +24,9 @@ impl PostgresStore {
 
     /// Converts to the port's error.
     pub(crate) async fn explain(&self, fault: Fault) -> StoreError {
+        if matches!(fault, Fault::Unready(_)) && self.is_receipts_only().await {
+            return Fault::Unready(RECEIPTS_ONLY.to_owned()).into();
+        }
         let role = match (self.privilege_advice, &fault) {
             (PrivilegeAdvice::Role(role), Fault::Denied(_)) => role,
             (PrivilegeAdvice::Role(_), _) => return fault.into(),
@@ -55,7 +58,7 @@ impl PostgresStore {
         fault.into_error(self.read_text(advice).await.as_deref().unwrap_or(ANY_ROLE))
     }
 
-    async fn read_text(&self, query: &str) -> Option<String> {
+    pub(crate) async fn read_text(&self, query: &str) -> Option<String> {
         let (tx, rows) = self.begin(self.deadline, query).await.ok()?;
         tx.rollback().await.ok()?;
         rows.first()?.try_get(0).ok()

@@ -9,9 +9,11 @@ use anyhow::Context as _;
 use application_core::health::Finding;
 use application_core::jobs::TopicWatch;
 use application_core::relay::ports::Broker;
+use domain_core::identity::LogicalDestinationId;
 use outbound_messaging_kafka::{Configuration, Evidence, Kafka, TopicBinding};
 use outbound_persistence_postgres::PostgresStore;
 use outbound_telemetry::ProducerUsage;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
@@ -57,6 +59,10 @@ impl ManagedBroker for KafkaBroker {
 
     fn topic_watch(&self, profile: &LiveProfile, stores: &Stores) -> Option<TopicWatch> {
         Some(super::topics::watch(profile, stores, self))
+    }
+
+    fn partitions(&self) -> BTreeMap<LogicalDestinationId, i32> {
+        self.producer.topics()
     }
 
     fn status(&self) -> anyhow::Result<BrokerStatus> {

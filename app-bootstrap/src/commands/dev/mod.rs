@@ -2,6 +2,7 @@
 //!
 //! Invariant: it relays only from a database with the development mark, and never writes to the contract folder.
 
+mod blocked;
 mod reload;
 mod webhooks;
 
@@ -44,6 +45,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
         profile.file.display()
     );
     let mut runtime = Runtime::new(worker_name(), &crate::runtime::Host::Binary);
+    runtime.health.set_development();
     let configured = profile.operators.as_ref().map(|one| one.listen.port());
     let port = options.port.or(configured).unwrap_or(DEFAULT_PORT);
     profile.operators = Some(Operators {
@@ -95,6 +97,10 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     runtime
         .supervisor
         .spawn_background("contract reload", reloader.run());
+    let blocked = blocked::report(store.clone(), profile.file.clone());
+    runtime
+        .supervisor
+        .spawn_background("blocked aggregates", blocked);
     complain("waiting for events; press Ctrl-C to stop");
     runtime.run(signals, SHUTDOWN_TIMEOUT, || ()).await
 }

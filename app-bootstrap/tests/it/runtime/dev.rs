@@ -264,6 +264,63 @@ async fn reloads_an_edited_version_and_locks_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn prints_parked_events_with_commands_that_free_them() {
+    let scene = Scene::migrated().await;
+    let dev = Dev::start(&scene).await;
+    let block = async |aggregate: &str| {
+        append(
+            &scene,
+            aggregate,
+            r#"{"customer": "Wrong", "total": 19.90, "lines": []}"#,
+        )
+        .await;
+        dev.logs(&format!("order {aggregate} is blocked"), 1).await;
+        append(&scene, aggregate, &order("Ada")).await;
+        dev.logs(&format!("shop.order.placed {aggregate} (event"), 1)
+            .await;
+    };
+    let printed = |verb: &str| -> Vec<String> {
+        let (log, start) = (dev.read("dev.err"), format!("  countersign events {verb}"));
+        let line = log.lines().rfind(|line| line.starts_with(&start)).unwrap();
+        line.split_whitespace().skip(1).map(str::to_owned).collect()
+    };
+    let run = |words: &[String]| scene.output(&Vec::from_iter(words.iter().map(String::as_str)));
+
+    block("skipped").await;
+    assert!(run(&printed("skip")).status.success());
+    assert!(!dev.prints("v1 skipped").await.contains("Wrong"));
+
+    block("requeued").await;
+    let requeue = printed("requeue");
+    let shown = scene.run(&["events", "show", &requeue[2]]);
+    assert!(
+        shown.contains("events requeue") && !shown.contains("compensate"),
+        "{shown}"
+    );
+    dev.logs("edit the schema while", 2).await;
+    edit_schema(&scene, |schema| schema["properties"]["total"] = json!(true));
+    dev.logs("loaded contracts", 2).await;
+
+    execute(&scene, "DELETE FROM countersign.outbox_development")
+        .await
+        .unwrap();
+    let refusal = String::from_utf8(run(&requeue).stderr).unwrap();
+    assert!(refusal.contains("would fail again"), "{refusal}");
+    execute(
+        &scene,
+        "INSERT INTO countersign.outbox_development DEFAULT VALUES",
+    )
+    .await
+    .unwrap();
+    assert!(run(&requeue).status.success());
+    let output = dev.prints(&format!("v1 requeued {}", order("Ada"))).await;
+    assert!(
+        output.contains(r#"v1 requeued {"customer": "Wrong""#),
+        "{output}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn delivers_webhooks_of_any_size_across_restarts() {
     let scene = Scene::new().await;
     let receiver = Receiver::start(Duration::ZERO);

@@ -4,7 +4,7 @@ mod addresses;
 mod background;
 mod demo;
 mod descriptor;
-mod dev;
+pub(crate) mod dev;
 mod dev_frameworks;
 mod missing_schema;
 mod prepare;

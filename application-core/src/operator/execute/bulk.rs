@@ -68,6 +68,7 @@ pub(super) async fn select<T: BulkTransaction>(
     }
     if (selection.disposition, selection.filter.class)
         == (Disposition::Requeue, Some(FailureClass::InvalidPayload))
+        && !tx.has_editable_schemas().await?
     {
         return Ok(Err(Refusal::State(State::Hold)));
     }

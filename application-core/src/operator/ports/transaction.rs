@@ -53,6 +53,12 @@ pub trait CommandTransaction: Send {
 
     /// Appends an entry to the audit log.
     async fn audit(&mut self, entry: AuditEntry) -> Result<(), Self::Error>;
+
+    /// Whether published schemas can be edited, so that a requeue of an invalid payload can succeed.
+    #[doc(hidden)]
+    async fn has_editable_schemas(&mut self) -> Result<bool, Self::Error> {
+        Ok(false)
+    }
 }
 
 /// Changes to a destination or the whole outbox. Each MUST invalidate what relays have fetched before it.

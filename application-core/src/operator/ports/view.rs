@@ -320,6 +320,12 @@ pub trait OperatorView: Send + Sync {
         Ok(false)
     }
 
+    /// Whether published schemas can be edited, so that a requeue of an invalid payload can succeed.
+    #[doc(hidden)]
+    async fn has_editable_schemas(&self) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
     /// The age in seconds of an unresolved suspicion that CDC has missed events. The default suits a store without CDC.
     async fn cdc_gap_seconds(&self) -> Result<Option<u64>, StoreError> {
         Ok(None)

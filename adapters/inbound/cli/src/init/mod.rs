@@ -46,10 +46,11 @@ pub fn init(folder: &Path) -> anyhow::Result<()> {
     say(
         "\nTo work without Kafka, set DATABASE_URL and run `countersign dev`.\n\
          \nCreate the Kafka topic shop.events, set DATABASE_URL, then run:\n\
-         \x20 countersign migrate                 # create the tables, functions and roles\n\
-         \x20 countersign contracts publish       # store the contract in the database\n\
-         \x20 countersign serve                   # start the relay\n\
-         \x20 psql \"$DATABASE_URL\" -f append.sql  # append an event, from another terminal",
+         \x20 countersign migrate              # create the tables, functions and roles\n\
+         \x20 countersign contracts publish    # store the contract in the database\n\
+         \x20 countersign serve                # start the relay\n\
+         \nAppend an event from another terminal:\n\
+         \x20 psql \"$DATABASE_URL\" -v ON_ERROR_STOP=1 -f append.sql",
     )?;
     Ok(())
 }

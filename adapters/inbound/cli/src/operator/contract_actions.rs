@@ -1,4 +1,4 @@
-//! Adds the operator actions to the `contracts` command, whose released enum cannot grow.
+//! Adds `list` and the operator actions to the `contracts` command, whose released enum cannot grow.
 
 use super::described::{self, Described, descriptors};
 use super::group::{Commands, EXIT_CODES, Endpoint, Group};
@@ -7,12 +7,16 @@ use crate::Exit;
 use crate::command::SecretRef;
 use clap::{ArgMatches, Args as _, Command, Error, FromArgMatches, Subcommand};
 
-/// The root's subcommands `C`, or an action on a contract.
+const LIST: &str = "list";
+
+/// The root's subcommands `C`, or an added subcommand of `contracts`.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum WithContractActions<C, S: SecretRef> {
     /// Such as `contracts retire`.
     Action(Box<Group<Contracts, S>>),
+    /// `contracts list`.
+    List,
     /// Any other command.
     Other(C),
 }
@@ -31,9 +35,13 @@ impl Commands for Contracts {
 
 impl<C: FromArgMatches, S: SecretRef> FromArgMatches for WithContractActions<C, S> {
     fn from_arg_matches(root: &ArgMatches) -> Result<Self, Error> {
-        if let Some((name, arguments)) = root
+        let subcommand = root
             .subcommand_matches(Contracts::GROUP)
-            .and_then(ArgMatches::subcommand)
+            .and_then(ArgMatches::subcommand);
+        if let Some((LIST, _)) = subcommand {
+            return Ok(Self::List);
+        }
+        if let Some((name, arguments)) = subcommand
             && let Some(descriptor) =
                 descriptors(Contracts::GROUP).find(|one| one.command[1] == name)
         {
@@ -58,8 +66,12 @@ impl<C: Subcommand, S: SecretRef> Subcommand for WithContractActions<C, S> {
                 .about(one.summary)
                 .after_help(EXIT_CODES)
         });
-        C::augment_subcommands(root)
-            .mut_subcommand(Contracts::GROUP, |group| group.subcommands(actions))
+        let list = Command::new(LIST).about(
+            "List the contract versions, each with its destination and whether it is locked",
+        );
+        C::augment_subcommands(root).mut_subcommand(Contracts::GROUP, |group| {
+            group.subcommand(list).subcommands(actions)
+        })
     }
 
     fn augment_subcommands_for_update(root: Command) -> Command {

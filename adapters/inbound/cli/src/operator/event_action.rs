@@ -1,7 +1,7 @@
 //! Operator actions on events, selected by ID or by filter.
 
 use super::action::{Justification, apply_to_each, with_retry_hint};
-use super::session::{Session, segment};
+use super::session::{Session, id_defect, segment};
 use super::suggestion::SERVER;
 use super::{bulk, render};
 use crate::{Exit, complain, say};
@@ -106,20 +106,25 @@ pub(crate) async fn show(session: &Session, id: &str) -> anyhow::Result<Exit> {
     let mut event = session.get(&path(id)).await;
     if let Err(CallError::Refused(problem)) = &mut event
         && matches!(problem.status, 400 | 404)
+        && id_defect(&path(id)).is_none()
     {
         problem.detail +=
             " For an aggregate's events, use `countersign events history --aggregate ID`.";
     }
     let event = event?;
-    let no_requeue = requeue_obstacle(session, id).await;
-    say(render::event_details(no_requeue.as_deref(), &event))?;
+    say(render::event_details(
+        available_actions(session, id).await.as_ref(),
+        &event,
+    ))?;
+    if let Some(reason) = super::pending::reason(session, &event).await {
+        say(format_args!("\n{reason}"))?;
+    }
     Ok(Exit::Done)
 }
 
-/// Why a requeue of the event cannot succeed. `None` also if the server is too old to tell.
-async fn requeue_obstacle(session: &Session, id: &str) -> Option<String> {
-    let actions: EventActions = session.get(&(path(id) + "/actions")).await.ok()?;
-    actions.requeue_unavailable
+/// `None` if the server is too old to tell.
+async fn available_actions(session: &Session, id: &str) -> Option<EventActions> {
+    session.get(&(path(id) + "/actions")).await.ok()
 }
 
 impl ByIdOrFilter {
@@ -175,7 +180,8 @@ impl ById {
             let parked = render::parked(blocks);
             say(format_args!("would {verb} {id}  {state}  {parked}"))?;
             if let Change::State(Disposition::Requeue, _) = change
-                && let Some(reason) = requeue_obstacle(session, id).await
+                && let Some(actions) = available_actions(session, id).await
+                && let Some(reason) = actions.requeue_unavailable
             {
                 complain(format_args!("{id}: {reason}"));
             }

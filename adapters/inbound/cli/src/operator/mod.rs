@@ -13,6 +13,7 @@ pub(crate) mod event_action;
 pub(crate) mod events;
 pub(crate) mod group;
 pub(crate) mod outbox;
+mod pending;
 pub(crate) mod render;
 pub(crate) mod scheduled;
 pub(crate) mod session;

@@ -12,6 +12,7 @@ use library_operator_api::approvals::Approval;
 use library_operator_api::audit::AuditLine;
 use library_operator_api::bulk_records::{BulkDetails, Requested};
 use library_operator_api::causes::CauseDetails;
+use library_operator_api::event_actions::EventActions;
 use library_operator_api::history::{EventTimeline, HistoryLine, TimelineEntry};
 use library_operator_api::inbox::HeldRecords;
 use library_operator_api::shell::quoted;
@@ -120,8 +121,8 @@ pub(crate) fn cause(cause: &CauseDetails) -> String {
     text + INDENT + remedy
 }
 
-/// `no_requeue` is the reason why a requeue cannot succeed, if the server gave one.
-pub(crate) fn event_details(no_requeue: Option<&str>, event: &EventTimeline) -> String {
+/// `actions` are those that can succeed, if the server listed them.
+pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventTimeline) -> String {
     let appended = format!(
         "{}{} as {} v{}, sensitivity {}",
         event.appended_at,
@@ -183,7 +184,7 @@ pub(crate) fn event_details(no_requeue: Option<&str>, event: &EventTimeline) -> 
             pause.command(false)
         );
     }
-    text + &prefixed("\n\n", next_steps(event, no_requeue))
+    text + &prefixed("\n\n", next_steps(event, actions))
 }
 
 /// An indented line for each field that has a value.
@@ -192,7 +193,8 @@ pub(crate) fn labelled<const N: usize>(fields: [(&str, Option<String>); N]) -> S
     lines.concat()
 }
 
-fn next_steps(event: &EventDetails, no_requeue: Option<&str>) -> Option<String> {
+fn next_steps(event: &EventDetails, actions: Option<&EventActions>) -> Option<String> {
+    let no_requeue = actions.and_then(|actions| actions.requeue_unavailable.as_deref());
     let command = |verb: &str, flags: &str| {
         let id = &event.event_id;
         format!("{INDENT}countersign events {verb} {id} {AUDIT_FLAGS}{flags}")
@@ -207,7 +209,7 @@ fn next_steps(event: &EventDetails, no_requeue: Option<&str>) -> Option<String> 
             let permanent = class
                 .and_then(FailureClass::from_name)
                 .is_some_and(FailureClass::is_permanent);
-            let remedy = match permanent || no_requeue.is_some() {
+            let remedy = match actions.map_or(permanent, |_| no_requeue.is_some()) {
                 true => command("compensate", &format!(" --with ID{approval}")),
                 false => command("requeue", ""),
             };

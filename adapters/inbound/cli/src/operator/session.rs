@@ -33,7 +33,8 @@ pub struct Session {
 // Paths are relative to `BASE`.
 impl Session {
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
-        self.client.get(&format!("{BASE}/{path}")).await
+        let response = self.client.get(&format!("{BASE}/{path}")).await;
+        response.map_err(|error| explain_id(path, error))
     }
 
     pub(crate) async fn post(
@@ -42,8 +43,11 @@ impl Session {
         key: &str,
         request: &impl Serialize,
     ) -> Result<Value, CallError> {
-        let path = format!("{BASE}/{path}");
-        self.client.post(&path, key, request).await
+        let response = self
+            .client
+            .post(&format!("{BASE}/{path}"), key, request)
+            .await;
+        response.map_err(|error| explain_id(path, error))
     }
 
     /// Executes an action and prints its outcome as JSON, or else `message`.
@@ -134,6 +138,35 @@ impl Session {
         ));
         Ok(count)
     }
+}
+
+/// Names the cause if an object was not found because a shell variable or a file spoiled its ID.
+fn explain_id(path: &str, mut error: CallError) -> CallError {
+    if let CallError::Refused(problem) = &mut error
+        && matches!(problem.status, 400 | 404 | 405)
+        && let Some(defect) = id_defect(path)
+    {
+        defect.clone_into(&mut problem.detail);
+    }
+    error
+}
+
+/// The defect of an ID in a path that was built with [`segment`].
+pub(crate) fn id_defect(path: &str) -> Option<&'static str> {
+    let path = path.split_once('?').map_or(path, |(path, _)| path);
+    path.split('/').find_map(|id| match id {
+        "" => Some("The ID is empty. If it is a shell variable, check the command that set it."),
+        _ if id.contains("%0D") => Some(
+            "The ID contains a carriage return, as the lines of a Windows file do. Remove it, for example with `tr -d '\\r'`.",
+        ),
+        _ if id.contains("%0A") => {
+            Some("The ID has several lines. Pass only the ID; `psql -qAt` prints a result without its heading.")
+        }
+        _ if ["%20", "%09", "%C2%A0", "%EF%BB%BF"].iter().any(|blank| id.starts_with(blank) || id.ends_with(blank)) => {
+            Some("The ID starts or ends with a space or an invisible character. Remove it.")
+        }
+        _ => None,
+    })
 }
 
 /// Percent-encodes a path segment.

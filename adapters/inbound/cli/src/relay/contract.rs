@@ -1,14 +1,16 @@
 //! `countersign contracts` and `countersign config check`.
 
 use crate::command::{Database, SecretRef};
-use crate::say;
-use anyhow::ensure;
+use crate::output::say_json;
+use crate::{complain, say};
+use anyhow::{Context as _, ensure};
 use application_core::wire::RegistrySchema;
 use clap::{ArgGroup, Args, Subcommand};
-use contracts::command::{EncodingRules, Origin};
+use contracts::command::{EncodingRules, ListedVersion, Origin};
 use contracts::{Contract, Findings, command, load, locked, retention_periods};
 use domain_core::identity::LogicalDestinationId;
-use std::collections::{HashMap, HashSet};
+use serde_json::json;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -40,6 +42,12 @@ pub enum ContractsCommand<S: SecretRef> {
 #[doc(hidden)]
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("registry").requires("name").conflicts_with_all(["source", "sample", "schema", "no_schema"]))]
+#[command(
+    override_usage = "countersign contracts add [OPTIONS] --name <NAME> --sample <FILE>
+       countersign contracts add [OPTIONS] --name <NAME> --schema <FILE>
+       countersign contracts add [OPTIONS] --name <NAME> <--avro|--proto|--subject|--no-schema>
+       countersign contracts add [OPTIONS] <SOURCE> <TYPE_NAME>    (a Rust type)"
+)]
 pub struct Add {
     /// Rust source file that defines the type
     #[arg(required_unless_present_any = ["sample", "schema", "no_schema", "registry"], requires = "type_name")]
@@ -81,10 +89,10 @@ pub struct Add {
     /// Except for a Rust type: payload version
     #[arg(long, default_value_t = 1)]
     version: u32,
-    /// Destination of a new contract, such as shop-events
+    /// The profile's destination for the events, such as shop-events; not the topic's name
     #[arg(long, value_name = "DESTINATION")]
     pub to: Option<String>,
-    /// Aggregate type of a new contract, such as order
+    /// Type of the entity that the events are about, such as order
     #[arg(long, value_name = "TYPE")]
     aggregate: Option<String>,
 }
@@ -123,6 +131,7 @@ impl Project<'_> {
             add.avro.is_empty() && add.proto.is_none() && add.subject.is_none(),
             "this program has no schema registry support"
         );
+        self.validate_destination(&add)?;
         let report = match (add.source.zip(add.type_name), add.name) {
             (Some((source, type_name)), _) => command::add_type_to(
                 self.contracts,
@@ -151,7 +160,80 @@ impl Project<'_> {
             ),
             (None, None) => unreachable!("clap requires a type or a named sample"),
         };
-        Ok(say(report.map_err(one_per_line)?)?)
+        say(report.map_err(one_per_line)?)?;
+        self.warn_of_undefined_destinations();
+        Ok(())
+    }
+
+    fn validate_destination(&self, add: &Add) -> anyhow::Result<()> {
+        let parsed = add.to.as_deref().map(str::parse::<LogicalDestinationId>);
+        parsed.transpose().map(drop).with_context(|| {
+            format!(
+                "nothing was written, because --to takes a destination, not a topic ({})",
+                self.defined_destinations()
+            )
+        })
+    }
+
+    /// Only warns, because the destination may be added to the profile later. A profile that only consumes has none.
+    fn warn_of_undefined_destinations(&self) {
+        let versions = command::list(self.contracts).unwrap_or_default();
+        let mut undefined: BTreeSet<_> = versions
+            .into_iter()
+            .filter_map(|one| one.destination)
+            .collect();
+        undefined.retain(|name| self.destinations.iter().all(|id| id.as_str() != name));
+        for name in undefined.iter().filter(|_| !self.destinations.is_empty()) {
+            complain(format_args!(
+                "warning: the destination {name} is undefined ({}); add [destinations.{name}] with its topic, or add \
+                 the contract again with another --to",
+                self.defined_destinations()
+            ));
+        }
+    }
+
+    fn defined_destinations(&self) -> String {
+        let names: Vec<_> = self.destinations.iter().map(|id| id.as_str()).collect();
+        let names = if names.is_empty() {
+            "none".to_owned()
+        } else {
+            names.join(", ")
+        };
+        format!("{} defines {names}", self.profile.display())
+    }
+
+    /// Runs `contracts list`.
+    ///
+    /// # Errors
+    /// The contract directory cannot be read.
+    #[doc(hidden)]
+    pub fn list(&self, json: bool) -> anyhow::Result<()> {
+        let versions = command::list(self.contracts).map_err(one_per_line)?;
+        if versions.is_empty() {
+            let folder = self.contracts.display();
+            complain(format_args!(
+                "{folder} has no contracts yet; create one with `countersign contracts add`"
+            ));
+        }
+        for ListedVersion {
+            name,
+            version,
+            destination,
+            locked,
+            ..
+        } in versions
+        {
+            if json {
+                say_json(
+                    json!({ "name": name, "version": version, "destination": destination, "locked": locked }),
+                )?;
+            } else {
+                let destination = destination.as_deref().unwrap_or("(no destination)");
+                let state = if locked { "locked" } else { "not locked" };
+                say(format_args!("{name}.v{version}  {destination}  {state}"))?;
+            }
+        }
+        Ok(())
     }
 
     /// Runs `contracts add` for a registry schema. `derived` is the contract's schema and an example, except for a JSON Schema.
@@ -165,6 +247,7 @@ impl Project<'_> {
         schema: &RegistrySchema,
         derived: Option<(serde_json::Value, serde_json::Value)>,
     ) -> anyhow::Result<()> {
+        self.validate_destination(&add)?;
         let stem = format!("{}.v{}", add.name.unwrap_or_default(), add.version);
         let (contract, example) = derived.unzip();
         say(command::add_registered(
@@ -177,6 +260,7 @@ impl Project<'_> {
             add.aggregate,
         )
         .map_err(one_per_line)?)?;
+        self.warn_of_undefined_destinations();
         Ok(example.map_or(Ok(()), |example| {
             say(format_args!("Example payload:\n{example:#}"))
         })?)

@@ -6,7 +6,7 @@
 use super::wire::{Current, Problem};
 use application_core::operator::Denial;
 use application_core::operator::ports::Refusal;
-use application_core::store::StoreError;
+use application_core::store::{RECEIPTS_ONLY, StoreError};
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
@@ -297,6 +297,11 @@ impl From<StoreError> for ApiError {
                 Code::STORE_AWAY.into()
             }
             StoreError::OutcomeUnknown(_) => Code::OUTCOME_UNKNOWN.into(),
+            StoreError::Refused { what, .. } if what == RECEIPTS_ONLY => {
+                let mut error = Self::from(Code::NOT_SET_UP);
+                error.problem.detail = what;
+                error
+            }
             StoreError::Refused { what, unready } => {
                 tracing::error!(
                     code = "STORE_REFUSED",

@@ -18,6 +18,7 @@ pub(crate) mod url;
 pub(crate) use application::Application;
 use endpoint::Endpoint;
 pub(crate) use hosts::Hosts;
+pub use parse::has_postgresql_scheme;
 pub(crate) use parse::parse;
 pub(crate) use pool::Pool;
 pub(crate) use recent::RecentFirst;

@@ -135,6 +135,13 @@ fn split_host_list(text: &str) -> Option<(Url, &str)> {
     Some((url, hosts.trim_end()))
 }
 
+/// Whether the text starts like a PostgreSQL URL.
+#[doc(hidden)]
+pub fn has_postgresql_scheme(text: &str) -> bool {
+    text.split_once("://")
+        .is_some_and(|(scheme, _)| is_postgresql(scheme))
+}
+
 /// Accepts the schemes of libpq, JDBC and Django's URL parsers, with or without SQLAlchemy's `+driver`.
 fn is_postgresql(scheme: &str) -> bool {
     let (name, driver) = scheme.split_once('+').unwrap_or((scheme, ""));

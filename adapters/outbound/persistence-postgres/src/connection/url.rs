@@ -13,7 +13,7 @@ use sqlx::{Connection as _, Row as _};
 pub enum UrlError {
     /// The text is not a valid PostgreSQL URL.
     #[error(
-        "not a URL such as postgres://USER:PASSWORD@HOST:5432/DATABASE; check the ports, hostaddr and sslmode (disable, \
+        "not a URL such as postgres://USER:PASSWORD@HOST:5432/DATABASE, without quotes; check the ports, hostaddr and sslmode (disable, \
          allow, prefer, require, verify-ca or verify-full), give one port or one \
          for each host, and percent-encode special characters in the password"
     )]

@@ -62,6 +62,14 @@ fn definition(name: &str) -> String {
 }
 
 impl PostgresStore {
+    /// Whether the schema has the receipts and never had an outbox. It reads only the catalog, which needs no privilege.
+    pub(crate) async fn is_receipts_only(&self) -> bool {
+        let probe = "SELECT relname::text FROM pg_class \
+                      WHERE relnamespace = to_regnamespace('countersign') AND relname = 'inbox_receipt' \
+                        AND NOT EXISTS (SELECT FROM pg_proc WHERE pronamespace = relnamespace AND proname = 'partition_of')";
+        self.read_text(probe).await.is_some()
+    }
+
     /// Runs [`receipts_script`], and returns whether the role `countersign_consumer` exists.
     ///
     /// # Errors

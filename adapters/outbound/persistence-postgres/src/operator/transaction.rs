@@ -58,6 +58,10 @@ impl CommandTransaction for Tx {
         commands::admit(self, command).await
     }
 
+    async fn has_editable_schemas(&mut self) -> Result<bool> {
+        crate::development::is_marked(self).await
+    }
+
     async fn saved_outcome(&mut self, id: &CommandId) -> Result<Option<Update>> {
         commands::outcome(self, id).await
     }

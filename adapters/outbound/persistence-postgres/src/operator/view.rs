@@ -124,6 +124,10 @@ impl OperatorView for PostgresStore {
         .await
     }
 
+    async fn has_editable_schemas(&self) -> Result<bool, StoreError> {
+        self.is_development().await
+    }
+
     async fn cdc_gap_seconds(&self) -> Result<Option<u64>, StoreError> {
         let age = "SELECT extract(epoch FROM clock_timestamp() - gap_detected_at)::bigint AS age FROM countersign.outbox_cdc_connector \
                    WHERE role = 'production' AND gap_detected_at IS NOT NULL AND gap_resolved_at IS NULL ORDER BY 1 DESC LIMIT 1";

@@ -7,9 +7,11 @@ use crate::api::request::{PathId, Query, Who};
 use crate::api::view::{EventFilter, Events, OutboxStatus, ScopeQuery};
 use crate::history::api::search::{EventTimeline, missing_event};
 use crate::inbox::api::records::HeldRecords;
+use application_core::DEVELOPMENT_PAYLOAD_ADVICE;
 use application_core::operator::Denial;
 use axum::extract::State;
 use axum::{Extension, Json};
+use domain_core::failure::FailureClass;
 use domain_core::identity::EventId;
 
 const DEFAULT_LIMIT: u32 = 100;
@@ -68,9 +70,17 @@ pub(crate) async fn story(
     let records = Vec::from_iter(outcomes.iter().filter_map(|one| one.record.clone()));
     let records = api.retry_details(&who, &records).await?;
     let notes = api.notes(&who, &story).await?;
-    Ok(Json(EventTimeline::with_failures(
+    let class = story.failure.as_ref().map(|failure| failure.class);
+    let mut event = EventTimeline::with_failures(
         &event_id, story, history, &approvals, &outcomes, notes, records,
-    )))
+    );
+    if class == Some(FailureClass::InvalidPayload) && api.view.has_editable_schemas().await? {
+        event.base.advice = event
+            .base
+            .advice
+            .map(|_| DEVELOPMENT_PAYLOAD_ADVICE.to_owned());
+    }
+    Ok(Json(event))
 }
 
 /// Get the status of the outbox

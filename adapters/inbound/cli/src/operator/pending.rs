@@ -1,0 +1,45 @@
+//! Explains why an event that is neither parked nor paused has not been sent.
+
+use super::session::Session;
+use super::suggestion::SERVER;
+use domain_core::authority::Authority;
+use domain_core::trouble::State;
+use library_operator_api::status::DeploymentStatus;
+use library_operator_api::view::EventDetails;
+
+/// `None` for any other event, and if the deployment's status cannot be read.
+pub(super) async fn reason(session: &Session, event: &EventDetails) -> Option<String> {
+    let is_pending = matches!(
+        State::from_name(&event.state),
+        Some(State::Ready | State::Claimed | State::RetryWait)
+    );
+    if !is_pending || event.waits_for.is_some() || event.kept_back.is_some() {
+        return None;
+    }
+    let status: DeploymentStatus = session.get("status").await.ok()?;
+    if status.authority != Authority::PollingV2.as_str() {
+        return None;
+    }
+    if status.relays.is_empty() {
+        return Some(
+            "This event waits because no relay is running. Start `countersign serve`, or `countersign dev` to work \
+             without Kafka."
+                .to_owned(),
+        );
+    }
+    let name = &event.destination;
+    let destination = status.destinations.iter().find(|one| one.name == *name)?;
+    let cause = match destination.state.as_str() {
+        "UNSERVED" => format!("because no running relay has the destination {name} in its profile"),
+        "STALLED" => format!("because delivery to the destination {name} is stalled"),
+        _ => "for a running relay to send it".to_owned(),
+    };
+    let problems = status.problems.iter();
+    let problems = problems.filter(|one| {
+        one.subscription.is_none() && one.destination.iter().all(|other| other == name)
+    });
+    let summaries: String = problems.map(|one| format!(" {}", one.summary)).collect();
+    Some(format!(
+        "This event waits {cause}.{summaries} For details:\n  countersign status{SERVER}"
+    ))
+}

@@ -1,0 +1,120 @@
+//! Prints each failed event and each event that is parked behind one, with the commands that free them.
+
+use super::printable;
+use crate::config::DEFAULT_FILE;
+use crate::runtime::process::ProcessTimer;
+use application_core::clock::Timer as _;
+use application_core::operator::ports::search::{EventQuery, EventSearch as _, PageRequest};
+use application_core::operator::ports::{EventSummary, OperatorView as _};
+use application_core::store::StoreError;
+use domain_core::identity::EventId;
+use domain_core::trouble::State;
+use inbound_cli::{complain, shell_word};
+use outbound_persistence_postgres::PostgresStore;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const PAGE: u32 = 1_000;
+
+struct Reporter {
+    store: Arc<PostgresStore>,
+    /// The start of a command that reaches this database.
+    program: String,
+    /// The first event of each blocked aggregate, as last reported.
+    failed: Vec<EventSummary>,
+    /// The positions of the parked events that were printed.
+    parked: BTreeSet<i64>,
+}
+
+pub(super) async fn report(store: Arc<PostgresStore>, profile: PathBuf) {
+    let program = match profile == Path::new(DEFAULT_FILE) {
+        true => "countersign".to_owned(),
+        false => format!(
+            "countersign --profile {}",
+            shell_word(&profile.to_string_lossy())
+        ),
+    };
+    let mut reporter = Reporter {
+        store,
+        program,
+        failed: Vec::new(),
+        parked: BTreeSet::new(),
+    };
+    loop {
+        // The relay reports an outage, and the next poll catches up.
+        drop(reporter.poll().await);
+        ProcessTimer.sleep(POLL_INTERVAL).await;
+    }
+}
+
+impl Reporter {
+    async fn poll(&mut self) -> Result<(), StoreError> {
+        let mut failed = self.store.scopes(None, None, 0, PAGE).await?.events;
+        // The others were paused by an operator.
+        failed.retain(|event| event.standing.state != State::Ready);
+        if failed == self.failed {
+            return Ok(());
+        }
+        for event in &failed {
+            let is_known = |old: &EventSummary| {
+                (old.position, old.standing) == (event.position, event.standing)
+            };
+            if !self.failed.iter().any(is_known) {
+                let (aggregate, id) = (printable(&event.aggregate), &event.event_id);
+                complain(format_args!(
+                    "{aggregate} is blocked by the failed event {id}. {}",
+                    self.remedies(id)
+                ));
+            }
+        }
+        self.print_parked().await?;
+        self.failed = failed;
+        Ok(())
+    }
+
+    async fn print_parked(&mut self) -> Result<(), StoreError> {
+        let pending = EventQuery {
+            state: Some(State::Ready),
+            ..EventQuery::default()
+        };
+        let mut request = PageRequest {
+            cursor: None,
+            newest_first: false,
+            limit: PAGE,
+        };
+        loop {
+            let page = self.store.search(&pending, request).await?;
+            for event in page.events.iter().filter(|event| event.parked) {
+                if !self.parked.contains(&event.position)
+                    && let Some(failed) = self.store.history(&event.event_id).await?.waits_for
+                {
+                    self.parked.insert(event.position);
+                    complain(format_args!(
+                        "{} {} (event {}) is parked behind the failed event {failed}. {}",
+                        event.contract,
+                        printable(&event.aggregate_id),
+                        event.event_id,
+                        self.remedies(&failed)
+                    ));
+                }
+            }
+            request.cursor = page.next;
+            if request.cursor.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn remedies(&self, failed: &EventId) -> String {
+        let program = &self.program;
+        format!(
+            "To drop that event and send the later ones:\n  \
+             {program} events skip {failed} --reference dev --approval dev --reason unwanted\n\
+             To send it too, fix the cause, such as the schema, and run:\n  \
+             {program} events requeue {failed} --reference dev --reason fixed"
+        )
+    }
+}

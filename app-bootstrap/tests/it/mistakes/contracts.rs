@@ -1,0 +1,230 @@
+//! Mistakes in `contracts add`. No command connects to a server.
+
+use super::assert_mentions;
+use crate::limits::{assert_fails, project, run};
+use serde_json::{Value, json};
+use std::fs;
+use std::path::Path;
+
+const ADD: &str = "cs contracts add --name shop.order.paid";
+const SETTINGS: &str = "messaging/contracts/shop.order.paid.v1.toml";
+
+#[track_caller]
+fn succeeds(folder: &Path, line: &str) -> String {
+    let (code, output) = run(folder, line);
+    assert_eq!(code, Some(0), "{line}: {output}");
+    output
+}
+
+#[test]
+fn corrected_flags_update_a_version_until_it_is_locked() {
+    let project = project();
+    let (folder, file) = (project.path(), project.path().join(SETTINGS));
+    let add = |flags: &str| succeeds(folder, &format!("{ADD} --sample order.json {flags}"));
+    add("--to shop-event --aggregate ordr");
+    let edited = "# Owner: billing\n\"destination\" = 'shop-event' # main\naggregate = \"ordr\"\nrequeue-horizon = \"3d\"\n";
+    fs::write(&file, edited).unwrap();
+    assert!(!add("").contains("Updated"));
+
+    let output = add("--to shop-events --aggregate order");
+    assert_mentions(
+        &output,
+        &["destination is now shop-events, aggregate is now order"],
+    );
+    let corrected = edited
+        .replace("'shop-event'", "\"shop-events\"")
+        .replace("ordr", "order");
+    assert_eq!(fs::read_to_string(&file).unwrap(), corrected);
+
+    succeeds(folder, "cs contracts lock");
+    assert!(!add("--to shop-events").contains("is locked"));
+    let output = add("--to billing --aggregate bill");
+    assert_mentions(
+        &output,
+        &["destination stays shop-events", "aggregate stays order"],
+    );
+    assert_eq!(fs::read_to_string(&file).unwrap(), corrected);
+    assert_mentions(
+        &add("--version 2 --aggregate bill"),
+        &["previous version's aggregate is order"],
+    );
+}
+
+#[test]
+fn a_corrected_attribute_updates_its_contract_and_overrides_a_flag() {
+    let project = project();
+    let add = |aggregate: &str, flags: &str| {
+        let source = format!(
+            "#[event(\"shop.order.paid\", to = \"shop-events\", aggregate = {aggregate:?})] struct Paid {{ note: String }}"
+        );
+        fs::write(project.path().join("events.rs"), source).unwrap();
+        succeeds(
+            project.path(),
+            &format!("cs contracts add events.rs Paid {flags}"),
+        )
+    };
+    add("ordr", "");
+    assert_mentions(
+        &add("order", "--to billing"),
+        &["aggregate is now order", "--to is ignored"],
+    );
+}
+
+#[test]
+fn an_invalid_name_writes_nothing_and_an_undefined_destination_warns() {
+    let project = project();
+    let folder = project.path();
+    fs::write(
+        folder.join("paid.avsc"),
+        r#"{"type":"record","name":"Paid","fields":[]}"#,
+    )
+    .unwrap();
+    for source in ["--sample order.json", "--no-schema", "--avro paid.avsc"] {
+        let line = format!("{ADD} {source} --to shop.events --aggregate order");
+        assert_fails(
+            folder,
+            &line,
+            "not a topic (countersign.toml defines shop-events)",
+        );
+    }
+    let line = format!("{ADD} --no-schema --to shop-events --aggregate 'Order Line'");
+    assert_fails(folder, &line, "`aggregate` names a type of entity");
+    assert_eq!(
+        fs::read_dir(folder.join("messaging/contracts"))
+            .unwrap()
+            .count(),
+        2
+    );
+
+    let output = succeeds(
+        folder,
+        &format!("{ADD} --no-schema --to orders --aggregate order"),
+    );
+    assert_mentions(
+        &output,
+        &[
+            "warning: the destination orders is undefined",
+            "defines shop-events",
+        ],
+    );
+    assert!(folder.join(SETTINGS).exists());
+}
+
+#[test]
+fn a_sample_or_a_misspelled_keyword_in_a_schema_is_named() {
+    let project = project();
+    let add = |schema: Value| {
+        fs::write(project.path().join("schema.json"), schema.to_string()).unwrap();
+        run(
+            project.path(),
+            &format!("{ADD} --to shop-events --aggregate order --schema schema.json"),
+        )
+    };
+    for (sample, code) in [
+        (json!({"total": "19.90"}), 0),
+        (json!({"type": "paid", "total": 1}), 1),
+    ] {
+        let (actual, output) = add(sample);
+        assert_eq!(actual, Some(code), "{output}");
+        assert_mentions(&output, &["pass it with --sample"]);
+    }
+    let field = json!({"type": "string", "maxlength": 3, "example": "a"});
+    let (code, output) =
+        add(json!({"type": "object", "properties": {"a": field}, "requried": ["a"]}));
+    assert_eq!(code, Some(0), "{output}");
+    assert_mentions(
+        &output,
+        &["did you mean `required`?", "did you mean `maxLength`?"],
+    );
+    assert!(
+        !output.contains("--sample") && !output.contains("`examples`"),
+        "{output}"
+    );
+}
+
+#[test]
+fn list_shows_each_version_with_its_destination_and_lock() {
+    let project = project();
+    let folder = project.path();
+    succeeds(folder, "cs contracts lock");
+    // The schema of a null is incomplete, so `contracts check` rejects it.
+    fs::write(folder.join("draft.json"), r#"{"note": null}"#).unwrap();
+    for version in [10, 2] {
+        succeeds(
+            folder,
+            &format!(
+                "cs contracts add --name shop.order.placed --version {version} --sample draft.json"
+            ),
+        );
+    }
+    assert_eq!(
+        succeeds(folder, "cs contracts list"),
+        "shop.order.placed.v1  shop-events  locked\nshop.order.placed.v2  shop-events  not locked\n\
+         shop.order.placed.v10  shop-events  not locked\n"
+    );
+    let lines = succeeds(folder, "cs contracts list --json");
+    assert_eq!(
+        serde_json::from_str::<Value>(lines.lines().next().unwrap()).unwrap(),
+        json!({"name": "shop.order.placed", "version": 1, "destination": "shop-events", "locked": true})
+    );
+}
+
+#[test]
+fn rust_types_have_a_nesting_limit() {
+    let project = project();
+    let write = |field: &str, rest: &str| {
+        let source = format!(
+            "#[event(\"a.b\", to = \"shop-events\", aggregate = \"a\")] struct Deep {{ {field} }} {rest}"
+        );
+        fs::write(project.path().join("events.rs"), source).unwrap();
+    };
+    let nested = |open: &str, close: &str, levels| {
+        format!("a: {}u8{}", open.repeat(levels), close.repeat(levels))
+    };
+    let chain: String = (0..5_000)
+        .map(|one| format!("struct T{one}(T{});", one + 1))
+        .collect();
+    for (field, rest) in [
+        (nested("Vec<", ">", 5_000), ""),
+        (nested("HashMap<String, ", ">", 5_000), ""),
+        (nested("[", "]", 5_000), ""),
+        (nested("&'static ", "", 5_000), ""),
+        ("a: T0".to_owned(), &chain),
+        (
+            "#[serde(flatten)] a: Deep, #[serde(flatten)] b: Deep".to_owned(),
+            "",
+        ),
+    ] {
+        write(&field, rest);
+        assert_fails(
+            project.path(),
+            "cs contracts add events.rs Deep",
+            "exceeds the limit of 128 levels",
+        );
+    }
+    let flags = format!("const FLAGS: &[u8] = &[{}];", "1 << 2, -A, ".repeat(500));
+    write(&nested("Box<", ">", 120), &flags);
+    succeeds(project.path(), "cs contracts add events.rs Deep");
+}
+
+#[test]
+fn misplaced_arguments_are_named() {
+    let project = project();
+    let add = |arguments: &str| {
+        run(
+            project.path(),
+            &format!("{ADD}{arguments} --to shop-events --aggregate order"),
+        )
+        .1
+    };
+    assert_mentions(
+        &add(".v2 --no-schema"),
+        &["--name shop.order.paid --version 2?"],
+    );
+    let schema = "messaging/contracts/shop.order.placed.v1.schema.json";
+    assert_mentions(
+        &add(&format!(" --sample {schema}")),
+        &["pass it with --schema"],
+    );
+    assert_mentions(&add(" order.json"), &["--sample <FILE>"]);
+}

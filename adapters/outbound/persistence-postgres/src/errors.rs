@@ -136,6 +136,10 @@ impl From<sqlx::Error> for Fault {
             ("3F000" | "42P01" | "42703" | "42883" | "CS004", _) => Self::Unready(what),
             ("42501", _) => Self::Denied(describe(&error)),
             ("CS010", _) => Self::Cutover(answer.message().to_owned()),
+            // The server rejected a setting of the login, such as a time zone that it lacks. No request is at fault.
+            (_, "22") if answer.severity() == PgSeverity::Fatal => Self::Unavailable(format!(
+                "{what}; the server rejected a connection setting, so check `options` in the database URL and the server log"
+            )),
             // Invalid data, a bug, or an error raised by Countersign's SQL functions.
             (_, "22" | "23" | "3F" | "42" | "CS") => Self::Refused(what),
             _ => Self::Unavailable(what),

@@ -29,6 +29,11 @@ impl Outbox {
         database: impl PgExecutor<'_>,
         contracts: &[&Contract],
     ) -> Result<(), CheckError> {
+        if contracts.is_empty() {
+            tracing::warn!(
+                "check_contracts was given no contracts, so it checks nothing; pass the contract of each event type"
+            );
+        }
         let mut schemas = serde_json::Map::new();
         for contract in contracts {
             let name = format!("{}.v{}", contract.id(), contract.version());

@@ -92,3 +92,17 @@ fn an_unpublished_version_does_not_blame_the_request_ids() {
         }
     });
 }
+
+#[test]
+fn warns_if_it_is_given_no_contracts() {
+    let log = tempfile::NamedTempFile::new().expect("a file");
+    let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().expect("a file"));
+    let _logging = tracing::subscriber::set_default(subscriber.finish());
+    with_outbox("no_contracts", async |pool| {
+        for (contracts, warnings) in [(&[&FIRST][..], 0), (&[], 1)] {
+            findings(&pool, contracts).await;
+            let log = std::fs::read_to_string(log.path()).expect("the log");
+            assert_eq!(log.matches("no contracts").count(), warnings);
+        }
+    });
+}

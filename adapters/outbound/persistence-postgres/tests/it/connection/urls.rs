@@ -2,6 +2,7 @@
 
 use super::server::Server;
 use super::{apply, inbox, message};
+use application_core::store::StoreError;
 use outbound_persistence_postgres::PostgresStore;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -56,11 +57,11 @@ async fn renewed_parameters_reach_the_store_and_the_inbox() {
     store
         .renew(&url("options=-c%20work_mem%3Dlots"), false)
         .expect("a URL");
-    let error = message(
-        &store
-            .store_id()
-            .await
-            .expect_err("the server rejects the setting"),
-    );
-    assert!(error.contains("22023"), "{error}");
+    let error = store
+        .store_id()
+        .await
+        .expect_err("the server rejects the setting");
+    // A consumer waits for an unavailable database, but stops at a refusal.
+    assert!(matches!(error, StoreError::Unavailable(_)), "{error:?}");
+    assert!(message(&error).contains("22023"), "{error:?}");
 }

@@ -4,6 +4,7 @@
 //!
 //! Invariant: a member records its filter before it joins its group, and again while it runs.
 
+use crate::error::AttachError;
 use crate::inspector::Inspector;
 use crate::member::Member;
 use crate::session::Session;
@@ -45,22 +46,21 @@ impl Member {
         })
     }
 
-    /// Records the filter with the group's position. Unavailable brokers are reported like an unavailable store.
+    /// Records the filter with the group's position.
     pub(crate) async fn record_filter(
         &self,
         store: &dyn TopicStore,
         inspector: &Inspector,
         state: &TopicState,
-    ) -> Result<(), StoreError> {
-        let unavailable = |reason: String| StoreError::Unavailable(reason.into());
-        let (_, partitions) = inspector.identify().await.map_err(unavailable)?;
+    ) -> Result<(), AttachError> {
+        let (_, partitions) = inspector.identify().await.map_err(AttachError::Transient)?;
         // A commit that disagrees with the checkpoint is a rewind or a skip, and the filter covers both.
         let checkpoint = |partition| state.partitions.get(&partition)?.checkpoint;
         let others = (0..partitions).filter(|partition| checkpoint(*partition).is_none());
         let offsets = inspector
             .offsets(others.collect())
             .await
-            .map_err(unavailable)?;
+            .map_err(AttachError::Transient)?;
         let next = |partition| {
             checkpoint(partition).or_else(|| {
                 let found = offsets.get(&partition)?;
@@ -75,13 +75,9 @@ impl Member {
             .map(|partition| next(partition).unwrap_or(0))
             .collect();
         let contracts = self.subscription.contract_ids();
-        store
-            .record_filter(
-                &self.configuration.topic,
-                &state.stamp.identity,
-                &contracts,
-                &next,
-            )
-            .await
+        let (topic, identity) = (&self.configuration.topic, &state.stamp.identity);
+        Ok(store
+            .record_filter(topic, identity, &contracts, &next)
+            .await?)
     }
 }

@@ -217,7 +217,7 @@ fn commits(
     partitions: &[i32],
     timeout: Duration,
 ) -> KafkaResult<BTreeMap<i32, Option<Commit>>> {
-    let found = client.committed_offsets(list(topic, partitions, Offset::Invalid)?, timeout)?;
+    let found = client.fetch_commits(topic, list(topic, partitions, Offset::Invalid)?, timeout)?;
     found
         .elements()
         .iter()

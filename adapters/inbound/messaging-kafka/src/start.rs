@@ -280,7 +280,8 @@ impl Offsets {
     }
 
     fn commits(&self, client: &WatchedConsumer) -> KafkaResult<Vec<Option<Commit>>> {
-        let found = client.committed_offsets(
+        let found = client.fetch_commits(
+            &self.configuration.topic,
             self.list(Offset::Invalid)?,
             self.configuration.connection.timeout,
         )?;

@@ -57,6 +57,22 @@ impl WatchedConsumer {
         self.watch.verify(self.client())
     }
 
+    /// Fetches the group's committed offsets in one topic. It blocks for up to twice the timeout.
+    ///
+    /// # Errors
+    /// The request failed.
+    pub fn fetch_commits(
+        &self,
+        topic: &str,
+        partitions: TopicPartitionList,
+        timeout: Duration,
+    ) -> KafkaResult<TopicPartitionList> {
+        // A new client logs in to a listed broker, an advertised one and the coordinator in turn. Three slow logins do not fit
+        // into one timeout.
+        self.consumer.fetch_metadata(Some(topic), timeout)?;
+        self.consumer.committed_offsets(partitions, timeout)
+    }
+
     /// Resolves timestamps or logical offsets in one topic, and verifies the answer.
     ///
     /// # Errors

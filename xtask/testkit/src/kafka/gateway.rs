@@ -16,6 +16,7 @@ pub const PRODUCE: i16 = 0;
 pub const METADATA: i16 = 3;
 pub const DESCRIBE_CONFIGS: i16 = 32;
 const FETCH: i16 = 1;
+const API_VERSIONS: i16 = 18;
 const HOST: &[u8] = b"127.0.0.1";
 
 /// Gets an API key and a response without its length. A response that it empties is not sent.
@@ -29,6 +30,7 @@ pub struct Gateway {
     broker: SocketAddr,
     advertised: Ports,
     edit: Mutex<Edit>,
+    login_delay: Mutex<Duration>,
 }
 
 impl Gateway {
@@ -58,6 +60,7 @@ impl Gateway {
             broker,
             advertised,
             edit: Mutex::new(Box::new(|_, _| {})),
+            login_delay: Mutex::default(),
         });
         let shared = Arc::clone(&gateway);
         tokio::spawn(async move {
@@ -79,6 +82,11 @@ impl Gateway {
     /// Applies `edit` to every later response, instead of the previous one.
     pub fn edit(&self, edit: impl FnMut(i16, &mut Vec<u8>) + Send + 'static) {
         *self.edit.lock().unwrap() = Box::new(edit);
+    }
+
+    /// Delays the handshake of every later connection, as a slow authentication service does.
+    pub fn delay_logins(&self, delay: Duration) {
+        *self.login_delay.lock().unwrap() = delay;
     }
 
     /// Removes the brokers from every Metadata response, until the next edit.
@@ -124,10 +132,14 @@ impl Gateway {
                 write_frame(&mut to_broker, &request).await?;
             }
         };
+        let mut login_delay = Some(*self.login_delay.lock().unwrap());
         let responses = async {
             loop {
                 let mut response = read_frame(&mut from_broker).await?;
                 let key = pending.lock().unwrap().remove(&response[..4]).unwrap();
+                if let Some(delay) = login_delay.take_if(|_| key == API_VERSIONS) {
+                    crate::wait::pass(delay).await;
+                }
                 if key != FETCH {
                     let endpoint = |port: u16| [HOST, &i32::from(port).to_be_bytes()].concat();
                     for (own, advertised) in &*self.advertised.lock().unwrap() {

@@ -1,4 +1,4 @@
-//! A broker that changes the spelling of its name.
+//! A broker that changes the spelling of its name, or is slow to log clients in.
 
 use crate::receiver::Receiver;
 use crate::scene::Scene;
@@ -27,4 +27,43 @@ async fn a_change_of_letter_case_replaces_no_client() {
     receiver.accepts(6).await;
     let log = serving.log().split_off(before);
     assert!(!log.contains("replacing a Kafka client") && !log.contains("partitions revoked"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_subscriptions_start_although_each_login_takes_four_seconds() {
+    let scene = Scene::ready().await;
+    let gateway = Gateway::to(&scene.brokers).await;
+    scene.edit(&scene.brokers, &gateway.address.to_string());
+    // The second one also looks up its first offsets.
+    let receivers =
+        [("billing", ""), ("audit", "start = '2020-01-01T00:00:00Z'")].map(|(name, settings)| {
+            let receiver = Receiver::start(Duration::ZERO);
+            receiver.subscribe(&scene, name, settings);
+            receiver
+        });
+    scene.append(0..3).await;
+    gateway.delay_logins(Duration::from_secs(4));
+    let serving = scene.serve();
+    for receiver in receivers {
+        receiver.accepts(3).await;
+    }
+    assert!(!serving.log().contains("database is unavailable"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_offset_request_is_not_blamed_on_the_database() {
+    const LIST_OFFSETS: i16 = 2;
+    let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
+    let gateway = Gateway::to(&scene.brokers).await;
+    scene.edit(&scene.brokers, &gateway.address.to_string());
+    receiver.subscribe(&scene, "billing", "");
+    gateway.edit(|key, response| {
+        if key == LIST_OFFSETS {
+            response.clear();
+        }
+    });
+    let serving = scene.serve();
+    serving.logged("cannot read the offsets of topic").await;
+    let log = serving.log();
+    assert!(!log.contains("database is unavailable"), "{log}");
 }

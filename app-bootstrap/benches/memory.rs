@@ -1,5 +1,5 @@
 //! The memory of `countersign serve` during a backlog, and its cost while idle. `cargo xtask bench memory` runs it; name any
-//! of `backlog`, `relay`, `drain`, `idle` and `blocked` after `--` to run only those.
+//! of `backlog`, `relay`, `drain`, `fetch`, `idle` and `blocked` after `--` to run only those.
 #![forbid(unsafe_code)]
 #![expect(
     clippy::unwrap_used,
@@ -9,7 +9,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 use testkit::report::Report;
-use testkit::service::backlog::{Backlog, database_load, scene};
+use testkit::service::backlog::{Backlog, database_load, fetch_ratio, scene};
 use testkit::service::billing::{rows, texts};
 use testkit::service::receiver::Receiver;
 use testkit::service::scene::{Scene, Serving};
@@ -56,6 +56,17 @@ async fn main() {
         let alone = drain(&mut report, "drain", 0, 3_000).await;
         let beside = drain(&mut report, "drain_beside_5_dead_receivers", 5, 3_000).await;
         report.ratio("drain_beside_vs_alone", beside / alone);
+    }
+    if runs("fetch") {
+        for compression in ["zstd", "lz4", "none"] {
+            let (ratio, memory) = fetch_ratio(60_000, compression).await;
+            report.value(
+                &format!("fetch_{compression}"),
+                ratio,
+                "times a plain consumer's bytes",
+            );
+            report.value(&format!("fetch_{compression}_memory"), memory, "MiB");
+        }
     }
     if runs("idle") {
         idle(&mut report).await;

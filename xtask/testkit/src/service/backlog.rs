@@ -1,11 +1,16 @@
 //! A profile that only consumes a plain topic, and backlogs in that topic.
 
 use super::billing::texts;
+use super::receiver::Receiver;
 use super::scene::{LIMIT, Scene};
+use crate::kafka::gateway::Gateway;
 use crate::wait::pass;
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 /// Subscribes `s0`, `s1` and so on, one for each receiver. `kafka` and `each` are further settings of those tables.
@@ -85,6 +90,66 @@ impl Backlog {
             producer.poll(Duration::ZERO);
         }
         producer.flush(LIMIT).unwrap();
+    }
+}
+
+/// Delivers a backlog of small records from one of 60 partitions. Returns the bytes that the subscription fetched, as a
+/// multiple of a plain consumer's, and the peak memory in MiB.
+pub async fn fetch_ratio(records: usize, compression: &'static str) -> (f64, f64) {
+    /// The API key of Fetch.
+    const FETCH: i16 = 1;
+    let receiver = Receiver::start(Duration::ZERO);
+    let scene = scene(60, &[receiver.address], "", "").await;
+    Backlog {
+        bytes: 160,
+        compression,
+        ..Backlog::new("key", 0..1, records)
+    }
+    .write(&scene);
+    let (gateway, fetched) = (
+        Gateway::to(&scene.brokers).await,
+        Arc::new(AtomicUsize::new(0)),
+    );
+    let counter = Arc::clone(&fetched);
+    gateway.edit(move |key, response| {
+        // A response without records lists the partitions in under 4 kB. Their number depends only on the run's duration.
+        if key == FETCH && response.len() > 4_000 {
+            counter.fetch_add(response.len(), Relaxed);
+        }
+    });
+    let (address, topic) = (gateway.address.to_string(), scene.topic.clone());
+    scene.edit(&scene.brokers, &address);
+    tokio::task::spawn_blocking(move || read_first_partition(&address, &topic, records))
+        .await
+        .unwrap();
+    let plain = fetched.swap(0, Relaxed);
+
+    let serving = scene.serve();
+    // Each wait has its own deadline.
+    for tenths in 1..=10 {
+        receiver.accepts(records * tenths / 10).await;
+    }
+    receiver.assert_each_once_in_order();
+    (
+        fetched.load(Relaxed) as f64 / plain as f64,
+        serving.peak_memory(),
+    )
+}
+
+fn read_first_partition(broker: &str, topic: &str, records: usize) {
+    let consumer: BaseConsumer = rdkafka::ClientConfig::new()
+        .set("bootstrap.servers", broker)
+        .set("group.id", topic)
+        .set("enable.auto.commit", "false")
+        .create()
+        .unwrap();
+    let mut partitions = rdkafka::TopicPartitionList::new();
+    partitions
+        .add_partition_offset(topic, 0, rdkafka::Offset::Beginning)
+        .unwrap();
+    consumer.assign(&partitions).unwrap();
+    for _ in 0..records {
+        consumer.poll(LIMIT).unwrap().unwrap();
     }
 }
 

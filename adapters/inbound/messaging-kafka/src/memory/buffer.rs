@@ -85,7 +85,7 @@ impl Buffer {
         self.bytes -= bytes;
         self.freed += bytes;
         (self.taken_to, self.used_at) = (Some(record.offset + 1), Some(Instant::now()));
-        if self.records.is_empty() {
+        if self.records.len() <= self.records.capacity() / 4 {
             self.records.shrink_to_fit();
         }
         record
@@ -115,6 +115,20 @@ impl Buffer {
     pub(super) fn pause(&mut self, next: Position) {
         self.paused_at = Some(next);
         self.used_at.get_or_insert_with(Instant::now);
+    }
+
+    /// Drops the records after the one that reaches `keep` bytes, and returns the position of the first of them.
+    pub(super) fn truncate(&mut self, keep: usize) -> Option<Position> {
+        let mut first = None;
+        while self.out_of_range.is_none()
+            && let Some(last) = self
+                .records
+                .pop_back_if(|last| self.bytes - last.bytes >= keep)
+        {
+            self.bytes -= last.bytes;
+            first = Some(last.position);
+        }
+        first.inspect(|_| self.records.shrink_to_fit())
     }
 
     /// Drops the records, and returns the position of the first. It drops nothing while that one is lent.

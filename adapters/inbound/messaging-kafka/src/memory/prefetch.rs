@@ -144,8 +144,18 @@ impl<C: Context> Prefetcher<C> {
 
 fn serve<C: Context>(client: &BaseConsumer<C>, partitions: &mut [Partition<C>]) -> KafkaResult<()> {
     let limit = client.context().shared().share.prefetched();
-    let turn = turns::size(limit, partitions.len());
-    let usage: Vec<_> = partitions.iter_mut().map(|one| one.usage(turn)).collect();
+    let backlogs = partitions.iter().filter(|one| one.has_backlog()).count();
+    let turn = turns::size(limit, backlogs);
+    let mut usage: Vec<_> = partitions.iter_mut().map(|one| one.usage(turn)).collect();
+    if turns::is_short(limit, turn, &usage) {
+        for (partition, usage) in partitions.iter_mut().zip(&mut usage) {
+            let dropped = lock(&partition.buffer).truncate(turn);
+            if let Some(first) = dropped {
+                partition.pause(client, first)?;
+                *usage = partition.usage(turn);
+            }
+        }
+    }
     let mut changes = turns::plan(limit, turn, &usage);
     for index in changes.rewind {
         let partition = &mut partitions[index];
@@ -168,13 +178,12 @@ fn serve<C: Context>(client: &BaseConsumer<C>, partitions: &mut [Partition<C>]) 
         if lock(&partition.buffer).is_paused() {
             partition.discard();
         } else {
-            let room = turn.saturating_sub(lock(&partition.buffer).bytes);
-            if partition.resumed_at.is_some() {
-                partition.fill(client, room)?;
-            } else {
-                let added = partition.fill(client, room.min(changes.free))?;
-                changes.free = changes.free.saturating_sub(added);
-            }
+            let rest_of_turn = turn.saturating_sub(lock(&partition.buffer).bytes);
+            let reserved = partition.resumed_at.map_or(0, |_| rest_of_turn);
+            let room =
+                (reserved + turns::spare(limit, changes.free)).max(rest_of_turn.min(changes.free));
+            let added = partition.fill(client, room)?;
+            changes.free = changes.free.saturating_sub(added.saturating_sub(reserved));
         }
     }
     Ok(())
@@ -204,6 +213,11 @@ fn pass_markers<C: Context>(client: &BaseConsumer<C>, partitions: &[Partition<C>
 }
 
 impl<C: Context> Partition<C> {
+    fn has_backlog(&self) -> bool {
+        let buffer = lock(&self.buffer);
+        self.resumed_at.is_some() || buffer.is_paused() || !buffer.is_empty()
+    }
+
     fn usage(&mut self, turn: usize) -> Usage {
         self.resumed_at.take_if(|at| at.elapsed() > RESERVATION);
         let buffer = lock(&self.buffer);

@@ -1,7 +1,7 @@
 //! Decides which paused partitions may fetch again, and which stuck ones must give their buffers back.
 //!
-//! A turn is the most that one partition prefetches. Pausing wastes a fetch, so a few partitions get whole turns instead of
-//! all getting a little.
+//! A turn is the amount that a partition with a backlog can count on. Pausing wastes a fetch, so a few partitions get whole
+//! turns instead of all getting a little. For the same reason a partition may exceed its turn while memory is spare.
 //!
 //! Invariant: a buffer is dropped only for a worker that has nothing to do, so a dead receiver causes no traffic.
 
@@ -25,10 +25,24 @@ pub(super) struct Changes {
     pub(super) free: usize,
 }
 
-pub(super) fn size(limit: usize, partitions: usize) -> usize {
-    (limit / (partitions + 1))
-        .clamp(2 << 20, 8 << 20)
-        .min(limit / 4)
+/// The size of a turn while this many partitions have a backlog.
+pub(super) fn size(limit: usize, backlogs: usize) -> usize {
+    (limit / (backlogs + 1)).max(2 << 20).min(limit / 4)
+}
+
+/// The part of the `free` bytes that partitions may take beyond their turns. Room for the largest turn is left.
+pub(super) fn spare(limit: usize, free: usize) -> usize {
+    free.saturating_sub(limit / 4)
+}
+
+/// Whether a starving partition lacks room for its turn, so that the others must give back what exceeds theirs.
+pub(super) fn is_short(limit: usize, turn: usize, usage: &[Usage]) -> bool {
+    let used: usize = usage.iter().map(|one| one.bytes).sum();
+    let starving = usage
+        .iter()
+        .filter(|one| one.starving_since.is_some())
+        .count();
+    starving > 0 && used + starving * turn > limit
 }
 
 pub(super) fn plan(limit: usize, turn: usize, usage: &[Usage]) -> Changes {
@@ -91,6 +105,17 @@ mod tests {
         );
         let changes = plan(20, 10, &[stuck, stuck, paused(0), starving]);
         assert_eq!((changes.rewind, changes.resume), (vec![0], vec![3]));
+    }
+
+    #[test]
+    fn takes_a_surplus_back_only_for_a_starving_partition_without_room() {
+        let starving = Usage {
+            starving_since: Some(Instant::now()),
+            ..paused(0)
+        };
+        assert!(!is_short(40, 10, &[paused(35), paused(0)]));
+        assert!(!is_short(40, 10, &[paused(30), starving]));
+        assert!(is_short(40, 10, &[paused(30), starving, starving]));
     }
 
     #[test]

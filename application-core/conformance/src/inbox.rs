@@ -343,12 +343,18 @@ impl FakeInboxes {
             .stored
             .get_mut(&(consumer.clone(), *partition, *offset));
         let skips = request.how == Resume::Skip;
-        let held = stored.filter(|stored| stored.trouble.is_some() && (skips || !stored.released));
+        let held = stored.filter(|stored| {
+            stored.trouble.is_some()
+                && (skips || !stored.released || stored.version == request.row_version)
+        });
         request.judge(approved, held.as_ref().map(|held| held.version))?;
         let held = held.ok_or(Refusal::NotHeld)?;
         let trouble = held.trouble.clone().ok_or(Refusal::NotHeld)?;
         held.released = true;
         held.version += 1;
+        if let Some(failures) = &mut held.failures {
+            failures.restart(self.now());
+        }
         let record = held.record.clone();
         if request.how == Resume::Skip {
             tables.stored.retain(|(whose, ..), other| {

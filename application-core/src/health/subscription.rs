@@ -24,6 +24,9 @@ pub struct SubscriptionHealth {
     pub paused_seconds: Option<u64>,
     keys_failing_5m: u64,
     keys_failing_15m: u64,
+    /// The failing keys whose record is held.
+    #[serde(default)]
+    keys_held: u64,
     longest_retry_seconds: u64,
     recent_failing: u64,
     /// Counted only until it exceeds three times `recent_failing`.
@@ -55,6 +58,11 @@ impl SubscriptionHealth {
             text,
         };
         delivery.into_iter().chain(incidents).map(finding).collect()
+    }
+
+    /// Whether some of its failing keys continue only after an operator's retry.
+    pub(crate) fn has_held_keys(&self) -> bool {
+        self.keys_held > 0
     }
 
     fn pause(&self) -> (&'static str, String) {
@@ -102,7 +110,11 @@ impl SubscriptionHealth {
         } else {
             return None;
         };
-        let effect = "Retries continue, and later records with the same keys wait";
+        let effect = if code == "SUBSCRIPTION_FAILING" && self.has_held_keys() {
+            "Held records wait for an operator, so fix the receiver and then run `countersign inbox retry --all`"
+        } else {
+            "Retries continue, and later records with the same keys wait"
+        };
         Some((code, format!("{fact}. {effect}")))
     }
 

@@ -180,6 +180,23 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
             format_args!("inbox list {only}"),
             "lists them with their reasons",
         )],
+        "SUBSCRIPTION_FAILING"
+            if snapshot
+                .health
+                .iter()
+                .any(|one| one.name == name && one.has_held_keys()) =>
+        {
+            vec![
+                step(
+                    format_args!("inbox list {only} --counts"),
+                    "counts the held records by contract and cause",
+                ),
+                step(
+                    format_args!("inbox retry --all {only} {WHY}"),
+                    "once the receiver is fixed",
+                ),
+            ]
+        }
         "DELIVERY_RETRIED" | "SUBSCRIPTION_FAILING" => vec![
             step(
                 format_args!("inbox list --retrying {only} --counts"),

@@ -62,7 +62,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: A large share of a subscription's deliveries is failing, probably after a deploy of its receiver
-          impact: These records and the later ones of their keys wait for their retries. None is lost.
+          impact: These records and the later ones of their keys wait for a retry or an operator. None is lost.
           runbook: runbooks/SUBSCRIPTION_FAILING.md
 
       - alert: CountersignSubscriptionRecords

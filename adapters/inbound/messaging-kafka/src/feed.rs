@@ -62,6 +62,11 @@ impl Feed {
         self.take_within(most, Account::free)
     }
 
+    /// Like [`Self::take`], for a scheduler whose keys are all busy.
+    pub(crate) fn read_ahead(&mut self, most: usize) -> Vec<Record> {
+        self.take_within(most, Account::room_ahead)
+    }
+
     fn take_within(&mut self, most: usize, room: fn(&Account, usize) -> usize) -> Vec<Record> {
         let (shared, limit) = (&self.shared, self.shared.share.fetched());
         // A truncated log can grow past the old position again, and then holds other records there.

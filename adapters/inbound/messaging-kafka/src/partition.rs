@@ -227,6 +227,10 @@ impl consume::Feed for KeyedFeed<'_> {
         }
     }
 
+    fn read_ahead(&self, limit: usize) -> Vec<Record> {
+        lock(&self.partition.feed).read_ahead(limit)
+    }
+
     fn finished(&self, offset: i64) {
         self.partition.passed(offset);
     }

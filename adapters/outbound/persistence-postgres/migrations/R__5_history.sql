@@ -324,12 +324,11 @@ AS $$
                  = (i.consumer_id, i.effect_generation, e.tenant, e.event_id) LIMIT 1) AS c
      UNION ALL
     SELECT e.position, h.consumer_id, h.effect_generation, 2,
-           CASE WHEN h.released THEN 'RETRYING' WHEN h.trouble IS NOT NULL THEN 'HELD'
-                WHEN h.retry_at IS NOT NULL THEN 'RETRYING' ELSE 'BLOCKED' END,
-           h.stored_at, coalesce(h.trouble || coalesce(': ' || h.reason, ''), h.failures -> -1 ->> 'reason'),
+           CASE h.state WHEN 'RELEASED' THEN 'RETRYING' WHEN 'QUEUED' THEN 'BLOCKED' ELSE h.state END,
+           h.stored_at, coalesce(h.trouble || coalesce(': ' || h.reason, ''), h.last_reason),
            h.topic, h.partition, h.record_offset, h.attempts,
-           CASE WHEN h.trouble IS NULL THEN h.retry_at END
-      FROM inbox_hold h JOIN event e ON e.event_id = h.event_id COLLATE "C"
+           CASE WHEN h.is_retrying THEN h.retry_at END
+      FROM inbox_stored_record h JOIN event e ON e.event_id = h.event_id COLLATE "C"
      UNION ALL
     SELECT d.position, d.consumer_id, d.effect_generation, 3, 'DEAD_LETTERED', d.sent_at, d.failure_class, NULL, NULL, NULL, 0, NULL
       FROM inbox_dead_letter d WHERE d.position = ANY (positions)

@@ -96,7 +96,7 @@ AS $$
             SELECT coalesce(json_agg(r), '[]') FROM (
                 SELECT consumer_id AS subscription, topic,
                        greatest(extract(epoch FROM clock_timestamp() - min(stored_at)), 0)::bigint AS seconds
-                  FROM inbox_hold WHERE effect_generation = 0 AND trouble IS NULL AND retry_at IS NOT NULL
+                  FROM inbox_stored_record WHERE effect_generation = 0 AND is_retrying
                  GROUP BY consumer_id, topic) AS r),
         'contracts', (
             SELECT coalesce(json_agg(c ORDER BY c.name, c.version), '[]') FROM (

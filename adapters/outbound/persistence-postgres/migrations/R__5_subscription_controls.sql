@@ -29,8 +29,8 @@ BEGIN
     -- As for `subscriptions retry`, the schedules start again.
     UPDATE inbox_hold SET retry_at = least(retry_at, clock_timestamp()), attempts = 0
      WHERE (consumer_id, effect_generation, topic, partition, record_offset) IN (
-            SELECT consumer_id, effect_generation, topic, partition, record_offset FROM inbox_hold
-             WHERE consumer_id = consumer AND retry_at IS NOT NULL FOR NO KEY UPDATE SKIP LOCKED);
+            SELECT consumer_id, effect_generation, topic, partition, record_offset FROM inbox_stored_record
+             WHERE consumer_id = consumer AND is_scheduled FOR NO KEY UPDATE SKIP LOCKED);
     GET DIAGNOSTICS due = ROW_COUNT;
     RETURN json_build_object('records', due);
 END $$;
@@ -63,6 +63,18 @@ BEGIN
 END $$;
 CREATE OR REPLACE TRIGGER keep_operator_hold BEFORE UPDATE ON inbox_hold
    FOR EACH ROW WHEN (old.held_by_operator) EXECUTE FUNCTION keep_operator_hold();
+
+-- A record whose hold the circuit breaker ends is retrying. A trigger also covers the consumers of earlier releases. Triggers
+-- fire in name order, so this one sees an operator's hold restored. A transferred record has no failures, and is queued.
+CREATE OR REPLACE FUNCTION schedule_reopened_record() RETURNS trigger LANGUAGE plpgsql
+AS $$
+BEGIN
+    new.retry_at := clock_timestamp();
+    RETURN new;
+END $$;
+CREATE OR REPLACE TRIGGER schedule_reopened_record BEFORE UPDATE ON inbox_hold
+   FOR EACH ROW WHEN (old.trouble IS NOT NULL AND new.trouble IS NULL AND new.retry_at IS NULL AND new.failures <> '[]')
+   EXECUTE FUNCTION schedule_reopened_record();
 
 -- A request that fails after its record was skipped would store the record again. The record is inserted and then
 -- deleted, because a consumer takes a rejected insert for a full inbox.

@@ -33,7 +33,8 @@ GRANT SELECT, DELETE ON outbox_waiting TO countersign_relay;
 GRANT SELECT, INSERT ON outbox_window, outbox_parked TO countersign_relay;
 GRANT SELECT, INSERT, UPDATE ON outbox_worker, outbox_delivery TO countersign_relay;
 GRANT SELECT, UPDATE (owner, owned_since) ON outbox_lane TO countersign_relay;
-GRANT EXECUTE ON FUNCTION tidy, maintain, head, revision_here, any_pending, read_lanes, lock_lanes, write_batches TO countersign_relay;
+GRANT EXECUTE ON FUNCTION tidy, maintain, head, revision_here, any_pending, read_lanes, lock_lanes, write_batches
+   TO countersign_relay;
 GRANT EXECUTE ON FUNCTION remove_old, retention_step, forget_selections, check_consistency TO countersign_relay, countersign_operator;
 
 -- Consumers own the inbox. They read the gate to tell a freeze from a handler's failure.
@@ -171,7 +172,9 @@ GRANT EXECUTE ON FUNCTION failed_attempts TO countersign_operator;
 GRANT EXECUTE ON FUNCTION retry_details, receive_only_consumers TO countersign_reader, countersign_operator;
 
 -- The health and the controls of subscriptions. Only these functions change their tables.
-GRANT SELECT ON inbox_pause TO countersign_consumer, countersign_reader, countersign_operator;
+GRANT SELECT ON inbox_pause, inbox_stored_record TO countersign_consumer, countersign_reader, countersign_operator;
+-- Locking a row through the view needs the privilege to update a column.
+GRANT UPDATE (retry_at) ON inbox_stored_record TO countersign_operator;
 GRANT SELECT ON inbox_failed_record TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION subscription_health TO countersign_relay, countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION note_incident, change_group_prefix TO countersign_consumer;

@@ -9,6 +9,7 @@ mod external_filters;
 pub(crate) mod external_metadata;
 mod external_records;
 mod external_topics;
+mod liveness;
 mod memory;
 mod retirement;
 mod retry_now;

@@ -18,6 +18,13 @@ pub(super) struct Failures {
     retry_at: DatabaseInstant,
 }
 
+impl Failures {
+    /// Makes the record due, with a new schedule.
+    pub(super) fn restart(&mut self, now: DatabaseInstant) {
+        (self.attempts, self.retry_at) = (0, now);
+    }
+}
+
 #[async_trait::async_trait]
 impl RetryStore for FakeInbox {
     async fn store_failure(

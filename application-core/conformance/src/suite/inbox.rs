@@ -349,6 +349,31 @@ pub async fn a_skipped_record_leaves_a_gap(subject: &dyn InboxSubject) {
     assert_eq!(subject.effects().await, ["e-2"]);
 }
 
+/// A released record counts as held and can be retried again. A queued record is neither listed nor retried.
+pub async fn each_record_state_is_listed_and_retried_alike(subject: &dyn InboxSubject) {
+    let inbox = subject.inbox(&consumer("a"), PLENTY);
+    hold(&*inbox, &event("released", "k", 1)).await;
+    let first = holds(subject).await.remove(0);
+    assert_eq!(resume(subject, &first, Resume::Retry).await, Ok(()));
+    hold(&*inbox, &event("held", "l", 2)).await;
+    apply(&*inbox, &[event("queued", "l", 3)]).await;
+
+    let listed = holds(subject).await;
+    let due = inbox.released("shop.events", 0).await.expect("read");
+    for (offset, listed_as_released, is_due, retried) in [
+        (1, Some(true), true, Ok(())),
+        (2, Some(false), false, Ok(())),
+        (3, None, false, Err(Refusal::NotHeld)),
+    ] {
+        let found = listed.iter().find(|hold| hold.record.offset == offset);
+        assert_eq!(found.map(|hold| hold.released), listed_as_released);
+        assert_eq!(due.iter().any(|record| record.offset == offset), is_due);
+        let mut target = found.unwrap_or(&first).clone();
+        target.record.offset = offset;
+        assert_eq!(resume(subject, &target, Resume::Retry).await, retried);
+    }
+}
+
 /// No more is stored than was allowed, and what is stored stays.
 pub async fn storing_is_bounded(subject: &dyn InboxSubject) {
     let inbox = subject.inbox(&consumer("a"), 2);

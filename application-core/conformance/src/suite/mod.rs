@@ -319,6 +319,7 @@ macro_rules! inbox {
             inbox::a_held_key_keeps_its_order_in_another_partition,
             inbox::a_skipped_record_leaves_a_gap,
             inbox::a_reused_offset_replaces_no_stored_record,
+            inbox::each_record_state_is_listed_and_retried_alike,
             inbox::storing_is_bounded,
             inbox::old_rows_are_forgotten,
             inbox::what_may_be_forgotten_is_not_applied_again,

@@ -1,5 +1,7 @@
 //! The shipped relay through seeded histories: as it is, and with mistakes planted around it.
 
+mod subscriptions;
+
 use crate::sim::{Bug, Plan, play};
 use conformance::broker::BrokerBug;
 use conformance::store::StoreBug;
@@ -35,19 +37,19 @@ const MET: [&str; 22] = [
 ];
 
 /// `COUNTERSIGN_SIM_SEEDS=100000` plays more, `COUNTERSIGN_SIM_FIRST` begins elsewhere.
-fn seeds() -> std::ops::Range<u64> {
+fn seeds(count: u64) -> std::ops::Range<u64> {
     let number = |name, otherwise| {
         std::env::var(name).map_or(otherwise, |text| text.parse().expect("a number"))
     };
     let first = number("COUNTERSIGN_SIM_FIRST", 0);
-    first..first + number("COUNTERSIGN_SIM_SEEDS", 250)
+    first..first + number("COUNTERSIGN_SIM_SEEDS", count)
 }
 
 #[test]
 fn nothing_is_lost_invented_stuck_or_out_of_order() {
-    let seeds = seeds().count();
+    let seeds = seeds(250).count();
     let mut met = BTreeMap::new();
-    for seed in self::seeds() {
+    for seed in self::seeds(250) {
         for (what, times) in sound(Plan::storm(seed)) {
             *met.entry(what).or_insert(0) += times;
         }
@@ -61,7 +63,7 @@ fn nothing_is_lost_invented_stuck_or_out_of_order() {
 /// its event gets into trouble elsewhere (S5).
 #[test]
 fn windows_of_one_record_hold_the_same() {
-    for seed in seeds() {
+    for seed in seeds(250) {
         sound(Plan {
             records: 1,
             ..Plan::storm(seed)

@@ -30,6 +30,8 @@ pub use handler::{
 pub use moves::{PreviousTopic, TopicMoveStore};
 pub use record::{Headers, Received, Record};
 pub use replay::{OffsetRange, Replay, ReplayReport, ReplayRequest, ReplayScope, ReplayStatus};
+#[doc(hidden)]
+pub use retry::Outstanding;
 pub use retry::{DueRecord, HoldOutcome, RetryStore};
 pub use store::Inbox;
 pub use topic_state::{MemberReport, PartitionReport, PartitionState, TopicState};

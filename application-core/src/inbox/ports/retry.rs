@@ -32,6 +32,19 @@ pub struct DueRecord {
     pub released: bool,
 }
 
+/// Whether a partition has stored records that will be sent again without an operator: retrying or released ones.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Outstanding {
+    /// It has none.
+    Nothing,
+    /// It has some, and the receiver responded to the last attempt of each.
+    Answered,
+    /// The last attempt of at least one got no response.
+    Unanswered,
+}
+
 /// One consumer's records in backoff. Every call MAY be repeated after an error.
 #[async_trait::async_trait]
 pub trait RetryStore: Send + Sync {
@@ -72,4 +85,22 @@ pub trait RetryStore: Send + Sync {
     /// # Errors
     /// [`StoreError`].
     async fn reopen(&self, topic: &str, outage: Duration) -> Result<(), StoreError>;
+
+    /// Tells whether a receiver's stall still affects the partition. By default, it is reported until a success.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    async fn outstanding(&self, _topic: &str, _partition: i32) -> Result<Outstanding, StoreError> {
+        Ok(Outstanding::Unanswered)
+    }
+
+    /// Whether another record is stored behind this one.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    async fn has_successor(&self, _record: &Record) -> Result<bool, StoreError> {
+        Ok(false)
+    }
 }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: an open circuit always has a next probe, and any success closes it.
 
+use super::impasse::Impasse;
 use super::task::{Class, KeyId};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,8 +14,9 @@ const HEALTHY_FOR: Duration = Duration::from_secs(60);
 /// The circuit stays closed at least this long, so that a run of poison messages is worked off at full speed. It is
 /// shorter than the quick retries of a rejected event.
 const SHORTEST_CLOSED: Duration = Duration::from_secs(1);
-/// Longer than any request timeout.
-const LONGEST_PROBE: Duration = Duration::from_secs(70);
+/// The backoff after a probe counts from at most this long after its start. Otherwise a series of timeouts would keep
+/// postponing the next probe.
+const QUICK_PROBE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Breaker {
@@ -24,6 +26,8 @@ pub(super) struct Breaker {
     last_opened: Duration,
     /// The keys that failed since the last success, and when the first one did.
     streak: Option<(Duration, BTreeSet<KeyId>)>,
+    /// How often the circuit has closed after an outage.
+    recoveries: u64,
 }
 
 #[derive(Debug)]
@@ -34,6 +38,7 @@ enum State {
     Open {
         since: Duration,
         probes: [Probes; 2],
+        impasse: Impasse,
     },
 }
 
@@ -57,14 +62,21 @@ impl Breaker {
         matches!(self.state, State::Open { .. })
     }
 
-    /// Whether the circuit is open and its probes fail. Not if its first probes close it again, nor once nothing is
-    /// left to probe with, as when the failed events' partitions moved to another process.
+    /// Whether the circuit is open, and its first probes have not closed it again.
     pub(super) fn shows_outage(&self, now: Duration) -> bool {
-        let State::Open { since, probes } = self.state else {
-            return false;
-        };
-        let next_probe = since.max(probes[0].next).max(probes[1].next);
-        (since + Duration::from_secs(1)..next_probe + LONGEST_PROBE).contains(&now)
+        matches!(self.state, State::Open { since, .. } if since + QUICK_PROBE <= now)
+    }
+
+    pub(super) fn recoveries(&self) -> u64 {
+        self.recoveries
+    }
+
+    /// `None` while the circuit is closed.
+    pub(super) fn impasse(&mut self) -> Option<&mut Impasse> {
+        match &mut self.state {
+            State::Open { impasse, .. } => Some(impasse),
+            State::Closed { .. } => None,
+        }
     }
 
     /// `None` while the circuit is closed.
@@ -81,6 +93,7 @@ impl Breaker {
             self.last_success = Some(now);
         }
         if self.is_open() {
+            self.recoveries += 1;
             self.state = State::Closed {
                 at_least_until: now + SHORTEST_CLOSED,
             };
@@ -95,6 +108,9 @@ impl Breaker {
         gone: bool,
         now: Duration,
     ) -> Option<Duration> {
+        if let (Class::Untried, Some(impasse)) = (class, self.impasse()) {
+            impasse.postpone(now);
+        }
         let State::Closed { at_least_until } = self.state else {
             return None;
         };
@@ -113,40 +129,24 @@ impl Breaker {
         self.state = State::Open {
             since: now,
             probes: Default::default(),
+            impasse: Impasse::new(now),
         };
         (self.last_success, self.last_opened) = (None, now);
         Some(now.saturating_sub(*began))
     }
 
     /// Backs off. Untried events are probed more often: they are what ends a circuit opened by poison messages.
-    pub(super) fn probe_failed(&mut self, class: Class, now: Duration) {
+    pub(super) fn probe_failed(&mut self, class: Class, started: Duration, now: Duration) {
         if let State::Open { probes, .. } = &mut self.state {
             let (first_millis, longest_millis) = match class {
                 Class::Untried => (100_u64, 1_000),
                 Class::Retry => (1_000, 10_000),
             };
             let probes = &mut probes[class as usize];
-            probes.next = now
-                + Duration::from_millis((first_millis << probes.failed.min(8)).min(longest_millis));
+            let backoff =
+                Duration::from_millis((first_millis << probes.failed.min(8)).min(longest_millis));
+            probes.next = probes.next.max(now.min(started + QUICK_PROBE) + backoff);
             probes.failed = probes.failed.wrapping_add(1);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::Assignment;
-    use super::*;
-
-    #[test]
-    fn reports_an_outage_only_while_probes_fail() {
-        let (mut breaker, at) = (Breaker::default(), Duration::from_secs);
-        breaker.failed(&(Assignment(1), vec![]), Class::Untried, true, at(0));
-        assert_eq!(
-            [0, 1, 100].map(|now| breaker.shows_outage(at(now))),
-            [false, true, false]
-        );
-        breaker.probe_failed(Class::Retry, at(100));
-        assert!(breaker.shows_outage(at(100)));
     }
 }

@@ -2,10 +2,13 @@
 //! durations since any fixed origin.
 //!
 //! Invariants (R7, R8): a key has at most one task in flight, and its stored records go before its fetched ones. A
-//! partition's offset is the end of its finished prefix. Each partition buffers a bounded number of records.
+//! partition's offset is the end of its finished prefix. Each partition buffers a bounded number of records, unless
+//! its caller reads ahead within a memory limit of its own.
 
 mod breaker;
+mod impasse;
 mod policy;
+mod probing;
 mod rate;
 mod rejections;
 mod task;
@@ -15,7 +18,7 @@ pub use policy::{FailureKind, Policy, Retry};
 pub use task::{Assignment, Entry, Origin, Outcome, Pause, Task, Verdict};
 
 use super::{Tries, Trouble};
-use breaker::{Breaker, Probes};
+use breaker::Breaker;
 use rate::{AdaptiveRate, Cause};
 use rejections::Rejections;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -75,7 +78,9 @@ struct Partition {
     buffered: [(usize, usize); 2],
     /// Its caller has little memory left for further fetched records.
     is_crowded: bool,
-    /// By [`Class`].
+    /// The start times of its tasks in flight, in order.
+    starts: VecDeque<Duration>,
+    /// The number of those by [`Class`], without the leftovers of an outage.
     in_flight: [usize; 2],
 }
 
@@ -155,6 +160,17 @@ impl<T> Scheduler<T> {
         }
     }
 
+    /// Whether a request slot is idle while the partition's full buffer may hide other keys. Ask after dispatching.
+    #[doc(hidden)]
+    pub fn should_read_ahead(&self, assignment: Assignment) -> bool {
+        let partition = &self.partitions[&assignment];
+        (partition.is_crowded || self.room(assignment, Origin::Fetched) == 0)
+            && partition.overflow.is_empty()
+            && !self.breaker.is_open()
+            && self.ready[Class::Untried as usize].is_empty()
+            && self.has_free_slot()
+    }
+
     /// The bytes of the partition's records from this origin that are queued or in flight.
     #[doc(hidden)]
     pub fn bytes(&self, assignment: Assignment, origin: Origin) -> usize {
@@ -227,18 +243,14 @@ impl<T> Scheduler<T> {
         let due = |class: &Class| self.earliest_start(*class).is_some_and(|at| at <= now);
         let class = [Class::Retry, Class::Untried].into_iter().find(due)?;
         let probes = self.probes(class);
-        let ready = self.ready[class as usize].len();
-        // Poison messages come in runs, so probes alternate between the newest key and a random one.
-        let index = match probes.filter(|_| class == Class::Untried) {
-            None => 0,
-            Some(probes) if probes.failed.is_multiple_of(2) => ready - 1,
-            Some(_) => self.draw() as usize % ready,
-        };
+        let index = probes.map_or(0, |probes| self.choose_probe(class, probes, now));
         let id = self.ready[class as usize].remove(index)?;
         let key = self.keys.get_mut(&id)?;
         let entry = key.queues.iter_mut().find_map(VecDeque::pop_front)?;
         key.state = KeyState::InFlight(entry.origin);
-        self.partition(id.0).in_flight[entry.class() as usize] += 1;
+        let partition = self.partition(id.0);
+        partition.in_flight[entry.class() as usize] += 1;
+        partition.starts.push_back(now);
         self.rate.started(now);
         self.next_rate_slot =
             self.next_rate_slot.max(now.saturating_sub(RATE_SLACK)) + self.rate_interval();
@@ -247,6 +259,7 @@ impl<T> Scheduler<T> {
             key: id,
             probe: probes.is_some(),
             started: now,
+            recoveries: self.breaker.recoveries(),
         })
     }
 
@@ -262,9 +275,15 @@ impl<T> Scheduler<T> {
 
     /// Notes that the receiver accepted an event.
     pub fn succeeded(&mut self, task: &Task<T>, now: Duration) {
+        if self.breaker.is_open() {
+            // The tasks in flight become leftovers.
+            for partition in self.partitions.values_mut() {
+                partition.in_flight = [0; 2];
+            }
+        }
         self.breaker.succeeded(task.started, now);
         self.rate.succeeded(&task.key, task.started, now);
-        self.rejections.accepted(&task.key, now);
+        self.rejections.accepted(&task.key, task.entry.offset, now);
     }
 
     /// Notes that a task ended without reaching the receiver, so it does not count against the rate limit.
@@ -280,12 +299,16 @@ impl<T> Scheduler<T> {
         trouble: &Trouble,
         now: Duration,
     ) -> Verdict {
-        let class = task.entry.class();
-        let outage = self
-            .breaker
-            .failed(&task.key, class, kind == FailureKind::Gone, now);
-        if task.probe {
-            self.breaker.probe_failed(class, now);
+        let (class, is_leftover) = (task.entry.class(), self.is_leftover(task));
+        let mut outage = None;
+        if !is_leftover {
+            outage = self
+                .breaker
+                .failed(&task.key, class, kind == FailureKind::Gone, now);
+            if task.probe {
+                self.breaker.probe_failed(class, task.started, now);
+            }
+            self.last_failure = Some(kind);
         }
         if let FailureKind::Throttled(pause) = kind {
             self.paused_until = self.paused_until.max(now + pause.min(LONGEST_PAUSE));
@@ -299,7 +322,7 @@ impl<T> Scheduler<T> {
         }
         let before = task.entry.attempts.unwrap_or(0);
         let (attempts, delay) = match kind {
-            _ if self.breaker.is_open() => (before, Some(SHORT_DELAY)),
+            _ if is_leftover || self.breaker.is_open() => (before, Some(SHORT_DELAY)),
             // The adaptive rate finds the receiver's limit by exceeding it, which is not the event's fault.
             FailureKind::Throttled(_) if class == Class::Untried => (before, Some(SHORT_DELAY)),
             FailureKind::Rejected if self.rejections.are_trusted(now) => {
@@ -310,10 +333,11 @@ impl<T> Scheduler<T> {
                 self.policy.retry_schedule.get(before as usize).copied(),
             ),
         };
-        self.last_failure = Some(kind);
         match delay {
             None => self.rejections.given_up(&task.key),
-            Some(_) if kind == FailureKind::Rejected => self.rejections.rejected(&task.key),
+            Some(_) if kind == FailureKind::Rejected => {
+                self.rejections.rejected(&task.key, task.entry.offset)
+            }
             Some(_) => {}
         }
         let retry = delay.map(|delay| {
@@ -328,14 +352,18 @@ impl<T> Scheduler<T> {
 
     /// Ends a task and lets its key continue.
     pub fn finish(&mut self, task: Task<T>, outcome: Outcome, now: Duration) {
-        self.rate.finished(task.started);
+        let (started, is_leftover) = (task.started, self.is_leftover(&task));
+        self.rate.finished(started);
         let Task {
             mut entry, key: id, ..
         } = task;
         let Some(partition) = self.partitions.get_mut(&id.0) else {
             return;
         };
-        partition.in_flight[entry.class() as usize] -= 1;
+        partition.in_flight[entry.class() as usize] -= usize::from(!is_leftover);
+        if let Some(index) = partition.starts.iter().position(|at| *at == started) {
+            partition.starts.remove(index);
+        }
         if let (Outcome::Full { attempted }, Origin::Fetched) = (outcome, entry.origin) {
             partition.overflow.insert(entry.offset);
             // The failure was not stored, so it does not count against the event.
@@ -375,48 +403,38 @@ impl<T> Scheduler<T> {
         }
     }
 
-    /// `None` if the class is not limited to probes.
-    ///
-    /// Probes reach only buffered records, so a run of poison messages that fills the buffer would hide the healthy
-    /// events behind it. A receiver that rejects is not overloaded, so such a run is attempted once at full speed. The
-    /// storage limit bounds these attempts.
-    fn probes(&self, class: Class) -> Option<Probes> {
-        let crowded = |partition: &Partition| {
-            let (records, bytes) = partition.buffered[Origin::Fetched as usize];
-            partition.overflow.is_empty()
-                && (partition.is_crowded || records > BUFFER.0 / 2 || bytes > BUFFER.1 / 2)
-        };
-        self.breaker.probes(class).filter(|_| {
-            class == Class::Retry
-                || self.last_failure != Some(FailureKind::Rejected)
-                || !self.partitions.values().any(crowded)
-        })
-    }
-
     /// `None` if the class has no ready key or must wait for a task to finish.
     fn earliest_start(&self, class: Class) -> Option<Duration> {
         self.ready[class as usize].front()?;
-        let in_flight = |class: Class| -> usize {
-            self.partitions
-                .values()
-                .map(|one| one.in_flight[class as usize])
-                .sum()
-        };
-        let (probes, concurrency) = (self.probes(class), self.policy.concurrency.max(1));
-        let limit = match (probes, class) {
-            (Some(_), _) => 1,
+        let in_flight: usize = self
+            .partitions
+            .values()
+            .map(|one| one.in_flight[class as usize])
+            .sum();
+        let turn = match self.probes(class) {
+            _ if !self.has_free_slot() => return None,
+            Some(probes) if in_flight == 0 => probes.next,
+            Some(probes) => probes.next.max(self.next_parallel_probe()),
             // Retries go first, but leave half of the capacity to other keys.
-            (None, Class::Retry) => concurrency.div_ceil(2),
-            (None, Class::Untried) => concurrency,
+            None if class == Class::Retry && in_flight >= self.concurrency().div_ceil(2) => {
+                return None;
+            }
+            None => Duration::ZERO,
         };
-        let free = in_flight(class) < limit
-            && in_flight(Class::Retry) + in_flight(Class::Untried) < concurrency;
-        free.then(|| {
-            self.paused_until
+        Some(
+            turn.max(self.paused_until)
                 .max(self.next_rate_slot)
-                .max(self.rate.earliest_start())
-                .max(probes.unwrap_or_default().next)
-        })
+                .max(self.rate.earliest_start()),
+        )
+    }
+
+    fn concurrency(&self) -> usize {
+        self.policy.concurrency.max(1)
+    }
+
+    fn has_free_slot(&self) -> bool {
+        let in_flight = self.partitions.values().map(|one| one.starts.len());
+        in_flight.sum::<usize>() < self.concurrency()
     }
 
     fn make_ready(&mut self, id: KeyId) {

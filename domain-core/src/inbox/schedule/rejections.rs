@@ -4,7 +4,7 @@
 //! its replicas are broken, its rejections are no reason to give an event up early.
 
 use super::task::KeyId;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long rejections are distrusted after one was reversed.
@@ -14,8 +14,8 @@ const TRACKED_KEYS: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub(super) struct Rejections {
-    /// Keys whose first event was rejected and will be retried.
-    pending: BTreeSet<KeyId>,
+    /// The offset of each key's first event, if that was rejected and will be retried. An operator may skip it meanwhile.
+    pending: BTreeMap<KeyId, i64>,
     distrusted_until: Duration,
 }
 
@@ -24,19 +24,19 @@ impl Rejections {
         now >= self.distrusted_until
     }
 
-    pub(super) fn rejected(&mut self, key: &KeyId) {
+    pub(super) fn rejected(&mut self, key: &KeyId, offset: i64) {
         if self.pending.len() == TRACKED_KEYS {
             self.pending.pop_first();
         }
-        self.pending.insert(key.clone());
+        self.pending.insert(key.clone(), offset);
     }
 
     pub(super) fn given_up(&mut self, key: &KeyId) {
         self.pending.remove(key);
     }
 
-    pub(super) fn accepted(&mut self, key: &KeyId, now: Duration) {
-        if self.pending.remove(key) {
+    pub(super) fn accepted(&mut self, key: &KeyId, offset: i64, now: Duration) {
+        if self.pending.remove(key) == Some(offset) {
             self.distrusted_until = now + DISTRUST_FOR;
         }
     }

@@ -47,6 +47,8 @@ pub struct Task<T> {
     pub(super) key: KeyId,
     pub(super) probe: bool,
     pub(super) started: Duration,
+    /// How often the circuit had closed again when it started.
+    pub(super) recoveries: u64,
 }
 
 /// The decision about a failed attempt.

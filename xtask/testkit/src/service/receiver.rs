@@ -19,8 +19,8 @@ pub struct Request {
     pub accepted: bool,
 }
 
-/// Returns the status line, and any headers, for an aggregate and the number of earlier requests.
-type Script = Box<dyn Fn(&str, usize) -> &'static str + Send>;
+/// Returns the status line, and any headers, for an aggregate, its sequence number and the number of earlier requests.
+type Script = Box<dyn Fn(&str, u64, usize) -> &'static str + Send>;
 
 pub struct Receiver {
     pub address: SocketAddr,
@@ -32,6 +32,11 @@ pub struct Receiver {
 }
 
 impl Receiver {
+    /// A script's answer that closes the connection without a response.
+    pub const DROP: &'static str = "drop";
+    /// A script's answer that keeps the connection open and never responds.
+    pub const HANG: &'static str = "hang";
+
     pub fn start(latency: Duration) -> Arc<Self> {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
@@ -40,7 +45,7 @@ impl Receiver {
             address: listener.local_addr().unwrap(),
             stalled: watch::Sender::new(false),
             latency,
-            script: Mutex::new(Box::new(|_, _| "200 OK")),
+            script: Mutex::new(Box::new(|_, _, _| "200 OK")),
             requests: Mutex::default(),
         });
         let serving = Arc::clone(&receiver);
@@ -63,7 +68,12 @@ impl Receiver {
     }
 
     pub fn answer(&self, script: impl Fn(&str, usize) -> &'static str + Send + 'static) {
-        *self.script.lock().unwrap() = Box::new(script);
+        *self.script.lock().unwrap() =
+            Box::new(move |aggregate, _, earlier| script(aggregate, earlier));
+    }
+
+    pub fn answer_by_sequence(&self, script: impl Fn(u64) -> &'static str + Send + 'static) {
+        *self.script.lock().unwrap() = Box::new(move |_, sequence, _| script(sequence));
     }
 
     pub fn requests(&self) -> MutexGuard<'_, Vec<Request>> {
@@ -117,7 +127,7 @@ impl Receiver {
             );
             let status = {
                 let mut requests = self.requests();
-                let status = self.script.lock().unwrap()(&aggregate, requests.len());
+                let status = self.script.lock().unwrap()(&aggregate, sequence, requests.len());
                 requests.push(Request {
                     head,
                     aggregate,
@@ -127,7 +137,11 @@ impl Receiver {
                 });
                 status
             };
-            tokio::time::sleep(self.latency).await;
+            match status {
+                Self::DROP => return None,
+                Self::HANG => std::future::pending().await,
+                _ => tokio::time::sleep(self.latency).await,
+            }
             self.stalled
                 .subscribe()
                 .wait_for(|stalled| !stalled)

@@ -61,6 +61,11 @@ impl Account {
         limit.saturating_sub(lock(&self.pool).bytes)
     }
 
+    /// The bytes that it may read ahead. They come from the busy partitions' half, so the others keep their even parts.
+    pub(crate) fn room_ahead(&self, limit: usize) -> usize {
+        self.free(limit / 2)
+    }
+
     /// The bytes that this account could take if no other were waiting.
     pub(crate) fn room(&self, limit: usize) -> usize {
         let pool = lock(&self.pool);
@@ -150,6 +155,16 @@ mod tests {
         all.iter_mut().for_each(|account| fill(account, 100));
         assert_eq!((all[0].bytes, all[59].bytes), (LIMIT / 6, LIMIT / 120));
         assert!(all[0].free(LIMIT) > 0);
+    }
+
+    #[test]
+    fn reading_ahead_leaves_every_partition_its_even_part() {
+        let mut all = accounts(60);
+        for account in &mut all {
+            fill(account, 100);
+            account.add(account.room_ahead(LIMIT));
+        }
+        assert_eq!((all[0].bytes, all[59].bytes), (LIMIT / 2, LIMIT / 120));
     }
 
     #[test]

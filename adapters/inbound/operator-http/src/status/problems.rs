@@ -72,7 +72,7 @@ fn list(problem: &StatusProblem) -> Option<(&'static str, String)> {
             "/console/deployment#destinations".to_owned(),
         ),
         (_, "events") => ("Show the failed events", "/console/events".to_owned()),
-        ("DELIVERY_RETRIED" | "SUBSCRIPTION_FAILING", _) => (
+        (_, "inbox") if command.contains("--retrying") => (
             "Show the retrying records",
             RETRYING.of_subscription(subscription),
         ),

@@ -2,7 +2,9 @@
 
 use super::handle::PostgresInbox;
 use super::holds;
-use application_core::inbox::ports::{DueRecord, HoldOutcome, Record, Response, RetryStore};
+use application_core::inbox::ports::{
+    DueRecord, HoldOutcome, Outstanding, Record, Response, RetryStore,
+};
 use application_core::store::StoreError;
 use domain_core::inbox::Trouble;
 use domain_core::inbox::schedule::Retry;
@@ -95,6 +97,32 @@ impl RetryStore for PostgresInbox {
             // An empty result says nothing about those keys.
             _ => read.await,
         }
+    }
+
+    async fn outstanding(&self, topic: &str, partition: i32) -> Result<Outstanding, StoreError> {
+        self.store
+            .run(async |mut tx| {
+                let query = self.query(include_str!("sql/outstanding.sql"));
+                let row = tx.one(query.bind(topic).bind(partition)).await?;
+                tx.commit().await?;
+                Ok(match row.try_get::<Option<bool>, _>(0)? {
+                    None => Outstanding::Nothing,
+                    Some(false) => Outstanding::Answered,
+                    Some(true) => Outstanding::Unanswered,
+                })
+            })
+            .await
+    }
+
+    async fn has_successor(&self, record: &Record) -> Result<bool, StoreError> {
+        self.store
+            .run(async |mut tx| {
+                let query = self.record_query(include_str!("sql/has_successor.sql"), record);
+                let row = tx.one(query).await?;
+                tx.commit().await?;
+                Ok(row.try_get::<bool, _>(0)?)
+            })
+            .await
     }
 
     async fn discard(&self, record: &Record) -> Result<(), StoreError> {

@@ -41,7 +41,9 @@ pub(super) async fn select(
     }
     let select = sqlx::query(include_str!("sql/select_holds.sql"))
         .bind(id.as_str())
-        .bind(wanted.to_string());
+        .bind(wanted.to_string())
+        // A released record may be about to succeed, so a bulk skip leaves it alone.
+        .bind(selection.how == Resume::Retry);
     let counts = tx.one(select).await?;
     outcome["bulkId"] = id.as_str().into();
     for column in ["matched", "scopes", "waiting"] {

@@ -42,10 +42,11 @@ impl InboxTransaction for Tx {
         let held = "SELECT scope, envelope_sha256, twin_hash, event_id, coalesce(trouble, 'HANDLER_FAILED') AS trouble, row_version \
                       FROM countersign.inbox_hold \
                      WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 AND record_offset = $5 \
-                       AND (trouble IS NOT NULL AND (NOT released OR $6) OR retry_at IS NOT NULL AND $6) FOR UPDATE";
+                       AND (trouble IS NOT NULL AND (NOT released OR $6 OR row_version = $7) OR retry_at IS NOT NULL AND $6) FOR UPDATE";
         let held = named(held, &request.record)
             .bind(request.record.offset)
-            .bind(request.how == Resume::Skip);
+            .bind(request.how == Resume::Skip)
+            .bind(request.row_version);
         let held = self.all(held).await?;
         let version = held.first().map(|row| row.try_get("row_version"));
         if let Err(refusal) = request.judge(approved, version.transpose()?) {
@@ -55,7 +56,9 @@ impl InboxTransaction for Tx {
         let sha256: &[u8] = held.try_get("envelope_sha256")?;
         let change = match request.how {
             Resume::Retry => {
-                let release = "UPDATE countersign.inbox_hold SET released = true, row_version = row_version + 1 \
+                // A record that was released before may be in backoff.
+                let release = "UPDATE countersign.inbox_hold SET released = true, row_version = row_version + 1, attempts = 0, \
+                                      retry_at = CASE WHEN retry_at > clock_timestamp() THEN clock_timestamp() ELSE retry_at END \
                                 WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 \
                                   AND record_offset = $5";
                 named(release, &request.record).bind(request.record.offset)

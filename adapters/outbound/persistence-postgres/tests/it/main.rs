@@ -20,6 +20,7 @@ mod place;
 mod polled_import;
 mod pooler;
 mod read_only;
+mod record_states;
 mod relay;
 mod releases;
 mod republish;

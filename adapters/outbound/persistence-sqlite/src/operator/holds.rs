@@ -46,10 +46,11 @@ pub(super) async fn list(
 impl InboxTransaction for Tx<'_> {
     async fn resume(&mut self, request: &ResumeRequest, approved: bool) -> Result<Applied> {
         let held = "SELECT * FROM inbox_hold WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 \
-                       AND partition = $4 AND record_offset = $5 AND trouble IS NOT NULL AND (NOT released OR $6)";
+                       AND partition = $4 AND record_offset = $5 AND trouble IS NOT NULL AND (NOT released OR $6 OR row_version = $7)";
         let held = named(held, &request.record)
             .bind(request.record.offset)
-            .bind(request.how == Resume::Skip);
+            .bind(request.how == Resume::Skip)
+            .bind(request.row_version);
         let held = held.fetch_optional(&mut *self.0).await?;
         let version = held.as_ref().map(|row| row.try_get("row_version"));
         if let Err(refusal) = request.judge(approved, version.transpose()?) {

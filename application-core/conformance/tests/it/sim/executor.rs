@@ -2,8 +2,8 @@
 
 use application_core::clock::{Clock, Timer};
 use domain_core::instant::MonotonicInstant;
-use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
@@ -153,7 +153,7 @@ impl Drop for Executor {
 }
 
 struct Task {
-    future: BoxFuture<'static, ()>,
+    future: Pin<Box<dyn Future<Output = ()> + Send>>,
     stopped_until: u64,
 }
 
@@ -166,7 +166,7 @@ impl Executor {
         }
     }
 
-    pub(crate) fn spawn(&mut self, future: BoxFuture<'static, ()>) -> usize {
+    pub(crate) fn spawn(&mut self, future: Pin<Box<dyn Future<Output = ()> + Send>>) -> usize {
         self.tasks.push(Some(Task {
             future,
             stopped_until: 0,

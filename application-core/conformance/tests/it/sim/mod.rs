@@ -7,6 +7,7 @@ mod check;
 mod executor;
 mod history;
 pub(crate) mod keyed;
+pub(crate) mod liveness;
 mod ports;
 
 pub(crate) use history::{Bug, Plan, play};

@@ -2,17 +2,19 @@
 //!
 //! Invariant: a task finishes only after its record is applied, stored or acknowledged by the dead-letter topic (R3).
 
-use super::{BUSY_POLL, IDLE_POLL, Item, Keyed};
+use super::{BUSY_POLL, Ended, IDLE_POLL, Item, Keyed};
 use crate::inbox::consume::ports::{Observation, Reading, chain, unsubscribed};
-use crate::inbox::ports::{ApplyError, FailedAttempt, HoldOutcome, Response};
+use crate::inbox::ports::{ApplyError, FailedAttempt, HoldOutcome, Record, Response};
 use crate::store::StoreError;
 use domain_core::inbox::schedule::{FailureKind, Origin, Outcome, Retry, Task};
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
 use std::time::Duration;
 
+/// The only status that blames the event beyond doubt. A receiver with the wrong secret responds with 400 or 401.
+const UNPROCESSABLE: u16 = 422;
+
 impl Keyed {
-    /// Runs a task. Returns how soon a stored record of its partition may be due as a result.
-    pub(super) async fn execute(&self, task: Task<Item>) -> Result<Duration, StoreError> {
+    pub(super) async fn execute(&self, task: Task<Item>) -> Result<Ended, StoreError> {
         let (outcome, retry) = self.deliver(&task).await?;
         let next_due = match (retry, task.entry.origin, outcome) {
             (Some(retry), ..) => retry.delay,
@@ -20,7 +22,10 @@ impl Keyed {
             _ => IDLE_POLL,
         };
         self.shared().scheduler.finish(task, outcome, self.now());
-        Ok(next_due)
+        Ok(Ended {
+            next_due,
+            will_retry: retry.is_some(),
+        })
     }
 
     async fn deliver(&self, task: &Task<Item>) -> Result<(Outcome, Option<Retry>), StoreError> {
@@ -68,11 +73,16 @@ impl Keyed {
             let kind = response.as_ref().map_or(kind, |response| response.kind);
             let verdict = {
                 let mut shared = self.shared();
-                shared.last_failure.clone_from(&trouble.reason);
                 let verdict = shared.scheduler.failed(task, kind, &trouble, self.now());
-                if response.is_none() && verdict.retry.is_some() {
+                let is_current = !shared.scheduler.is_leftover(task);
+                // A leftover's request for a pause is obeyed, so it must be explained too.
+                if is_current || matches!(kind, FailureKind::Throttled(_)) {
+                    shared.last_failure.clone_from(&trouble.reason);
+                    shared.is_rejecting = kind == FailureKind::Rejected;
+                }
+                if is_current && response.is_none() && verdict.retry.is_some() {
                     shared.unanswered.insert(task.assignment());
-                } else {
+                } else if is_current {
                     shared.unanswered.remove(&task.assignment());
                 }
                 verdict
@@ -85,11 +95,16 @@ impl Keyed {
             }
             retry = verdict.retry;
         }
-        Ok((
-            self.set_aside(task, &trouble, response.as_ref(), retry)
-                .await?,
-            retry,
-        ))
+        if self
+            .dead_letter(task, &trouble, response.as_ref(), retry)
+            .await?
+        {
+            return Ok((Outcome::Done, None));
+        }
+        let outcome = self
+            .store(record, &trouble, response.as_ref(), retry)
+            .await?;
+        Ok((outcome, retry))
     }
 
     async fn attempt(
@@ -115,35 +130,71 @@ impl Keyed {
         Ok(Err(ApplyError::Failed(trouble).into()))
     }
 
-    /// Stores a failed record for its retry. Without one it is dead-lettered, or else held.
-    async fn set_aside(
+    /// Dead-letters a failed record that has no retry left or keeps the circuit open. Returns whether it did.
+    async fn dead_letter(
         &self,
         task: &Task<Item>,
         trouble: &Trouble,
         response: Option<&Response>,
         retry: Option<Retry>,
-    ) -> Result<Outcome, StoreError> {
+    ) -> Result<bool, StoreError> {
         let item = &task.entry.item;
         let record = item.reading.record();
+        // A record that an operator released is held again instead.
+        let Some(topic) = self
+            .consume
+            .dead_letters
+            .as_deref()
+            .filter(|_| !item.released)
+        else {
+            return Ok(false);
+        };
+        if retry.is_some() && !self.gives_up_probe(task, response).await? {
+            return Ok(false);
+        }
         let (earlier, read_at) = item.failing_for;
         let failing_for = task.entry.attempts.map_or(Duration::ZERO, |_| {
             earlier + self.now().saturating_sub(read_at)
         });
-        // What an operator released returns to the operator.
-        if let Some(topic) = self
+        let is_sent = self
             .consume
-            .dead_letters
-            .as_deref()
-            .filter(|_| retry.is_none() && !item.released)
-            && self
-                .consume
-                .dead_letter(topic, record, trouble, failing_for)
-                .await
-        {
+            .dead_letter(topic, record, trouble, failing_for)
+            .await;
+        if is_sent {
             self.persist(record.partition, || self.retries.discard(record))
                 .await?;
-            return Ok(Outcome::Done);
         }
+        Ok(is_sent)
+    }
+
+    /// Decides whether a failed probe makes way for its successor (R9).
+    async fn gives_up_probe(
+        &self,
+        task: &Task<Item>,
+        response: Option<&Response>,
+    ) -> Result<bool, StoreError> {
+        let is_poison = response
+            .is_some_and(|one| one.status == UNPROCESSABLE && one.kind == FailureKind::Rejected);
+        if !is_poison || !self.shared().scheduler.may_give_up(task) {
+            return Ok(false);
+        }
+        let record = task.entry.item.reading.record();
+        let is_buffered = self.shared().scheduler.has_successor(task);
+        let has_successor = is_buffered
+            || self
+                .persist(record.partition, || self.retries.has_successor(record))
+                .await?;
+        Ok(has_successor && self.shared().scheduler.give_up(task, self.now()))
+    }
+
+    /// Stores a failed record for its retry. Without one it is held.
+    async fn store(
+        &self,
+        record: &Record,
+        trouble: &Trouble,
+        response: Option<&Response>,
+        retry: Option<Retry>,
+    ) -> Result<Outcome, StoreError> {
         let store = || self.retries.store_failure(record, trouble, response, retry);
         if self.persist(record.partition, store).await? == HoldOutcome::Full {
             return Ok(Outcome::Full { attempted: true });
@@ -168,6 +219,7 @@ impl Keyed {
                 result @ (Ok(_) | Err(StoreError::Refused { .. })) => return result,
                 Err(error) => chain(&error),
             };
+            self.shared().store_failed_at.insert(partition, self.now());
             self.consume.wait(partition, &reason, &mut waited).await;
         }
     }

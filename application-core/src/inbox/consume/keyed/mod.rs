@@ -3,17 +3,19 @@
 //! Invariant: a partition's tasks run inside that partition's future, so dropping the future cancels exactly those.
 
 mod attempt;
+mod stall;
 
 use super::batch::Consume;
-use super::ports::{Observation, Reading};
+use super::ports::Reading;
 use crate::clock::Clock;
 use crate::inbox::ports::{DueRecord, Record, RetryStore};
 use crate::store::StoreError;
-use domain_core::inbox::schedule::{Assignment, Entry, Origin, Pause, Policy, Scheduler, Task};
+use domain_core::inbox::schedule::{Assignment, Entry, Origin, Policy, Scheduler, Task};
 use domain_core::instant::MonotonicInstant;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use stall::Stall;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::pin::pin;
@@ -24,6 +26,8 @@ use std::time::Duration;
 /// How often stored records are polled while none are being delivered, and while some are.
 const IDLE_POLL: Duration = Duration::from_secs(1);
 const BUSY_POLL: Duration = Duration::from_millis(50);
+/// The records that are read ahead at once in search of another key.
+const READ_AHEAD: usize = 256;
 
 /// One partition at the broker.
 #[async_trait::async_trait]
@@ -33,6 +37,13 @@ pub trait Feed: Send + Sync {
 
     /// Everything before this offset is finished.
     fn finished(&self, offset: i64);
+
+    /// Returns up to `limit` next records without waiting, although the partition's buffer is full. The feed MUST limit
+    /// the memory that they take. If it returns any, a pending [`fetch`](Self::fetch) is cancelled.
+    #[doc(hidden)]
+    fn read_ahead(&self, _limit: usize) -> Vec<Record> {
+        Vec::new()
+    }
 
     /// Prepares a stored record for reading. Returns `false` if it has to stay stored for now.
     #[doc(hidden)]
@@ -67,9 +78,13 @@ struct Shared {
     /// Tasks that were started for a partition and that its future has not picked up yet.
     mailboxes: BTreeMap<Assignment, (Vec<Task<Item>>, Waker)>,
     last_failure: String,
+    /// Whether that failure was a rejection of its event.
+    is_rejecting: bool,
     /// Partitions with an attempt that got no response since the last success. They are reported as stalled even if too
     /// few keys have failed to open the circuit.
     unanswered: BTreeSet<Assignment>,
+    /// When each partition last reported a failure of the store, until that report is withdrawn.
+    store_failed_at: BTreeMap<i32, Duration>,
 }
 
 struct Item {
@@ -77,6 +92,13 @@ struct Item {
     /// How long it had been failing, and when that was read.
     failing_for: (Duration, Duration),
     released: bool,
+}
+
+/// What a finished task means for its partition.
+struct Ended {
+    /// How soon a stored record may be due as a result.
+    next_due: Duration,
+    will_retry: bool,
 }
 
 /// The work in progress for one partition.
@@ -90,9 +112,9 @@ struct Run<'a> {
     fetch: Option<BoxFuture<'a, Vec<Record>>>,
     load: Option<BoxFuture<'a, Result<Vec<DueRecord>, StoreError>>>,
     next_load: Duration,
-    tasks: FuturesUnordered<BoxFuture<'a, Result<Duration, StoreError>>>,
+    tasks: FuturesUnordered<BoxFuture<'a, Result<Ended, StoreError>>>,
     alarm: Option<(Duration, BoxFuture<'a, ()>)>,
-    paused: bool,
+    stall: Stall<'a>,
 }
 
 impl Keyed {
@@ -108,7 +130,9 @@ impl Keyed {
             scheduler: Scheduler::new(policy, consume.tries, seed),
             mailboxes: BTreeMap::new(),
             last_failure: String::new(),
+            is_rejecting: false,
             unanswered: BTreeSet::new(),
+            store_failed_at: BTreeMap::new(),
         });
         Self {
             consume,
@@ -142,7 +166,7 @@ impl Keyed {
             next_load: Duration::ZERO,
             tasks: FuturesUnordered::new(),
             alarm: None,
-            paused: false,
+            stall: Stall::default(),
         };
         let mut stop = pin!(stop);
         poll_fn(|context| {
@@ -176,9 +200,13 @@ impl Run<'_> {
             .1
             .clone_from(context.waker());
         while let Poll::Ready(Some(ended)) = self.tasks.poll_next_unpin(context) {
-            self.next_load = self.next_load.min(keyed.now() + ended?);
+            let ended = ended?;
+            self.next_load = self.next_load.min(keyed.now() + ended.next_due);
+            if ended.will_retry {
+                self.stall.retry_scheduled();
+            }
             // A task may have reported a stall after its outcome, and no later one is left to clear it.
-            self.paused |= self.tasks.is_empty();
+            self.stall.is_reported |= self.tasks.is_empty();
         }
         let bytes = |origin| keyed.shared().scheduler.bytes(self.assignment, origin);
         let is_crowded = self
@@ -201,39 +229,20 @@ impl Run<'_> {
                 .extend(mailbox.drain(..).map(|task| keyed.execute(task).boxed()));
         }
         let offset = shared.scheduler.offset(self.assignment);
-        let pause = shared
-            .scheduler
-            .pause(self.assignment, now)
-            .map(|pause| explain(pause, &shared.last_failure))
-            .or_else(|| {
-                shared
-                    .unanswered
-                    .contains(&self.assignment)
-                    .then(|| shared.last_failure.clone())
-            });
+        let reads_ahead = !self.draining && shared.scheduler.should_read_ahead(self.assignment);
         let load = (!self.draining && self.load.is_none()).then_some(self.next_load);
-        let deadline = shared
-            .scheduler
-            .next_deadline()
-            .into_iter()
-            .chain(load)
-            .min();
+        let dispatch = shared.scheduler.next_deadline();
         drop(shared);
 
         if let Some(offset) = offset {
             self.feed.finished(offset);
         }
-        let observer = &keyed.consume.observer;
-        match &pause {
-            Some(reason) => observer.observe(Observation::Waits(self.partition, reason)),
-            None if self.paused => observer.observe(Observation::Applied(self.partition, &[])),
-            None => {}
-        }
-        self.paused = pause.is_some();
+        progressed |= reads_ahead && self.read_ahead();
+        let store_check = self.report_stall(context, now);
         if self.draining && self.tasks.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        if let Some(deadline) = deadline
+        if let Some(deadline) = [dispatch, load, store_check].into_iter().flatten().min()
             && self.alarm.as_ref().is_none_or(|(at, _)| deadline < *at)
         {
             self.alarm = Some((
@@ -265,6 +274,21 @@ impl Run<'_> {
         let Poll::Ready(records) = fetch.poll_unpin(context) else {
             return false;
         };
+        self.push_fetched(records);
+        true
+    }
+
+    /// Reads past the records of busy keys. Returns whether there were any more.
+    fn read_ahead(&mut self) -> bool {
+        let records = self.feed.read_ahead(READ_AHEAD);
+        if records.is_empty() {
+            return false;
+        }
+        self.push_fetched(records);
+        true
+    }
+
+    fn push_fetched(&mut self, records: Vec<Record>) {
         self.fetch = None;
         for record in records {
             let untried = DueRecord {
@@ -275,7 +299,6 @@ impl Run<'_> {
             };
             self.push(Origin::Fetched, untried);
         }
-        true
     }
 
     /// Returns whether a read of the stored records completed.
@@ -361,21 +384,5 @@ impl Drop for Run<'_> {
             .mailboxes
             .values()
             .for_each(|(_, waker)| waker.wake_by_ref());
-    }
-}
-
-fn explain(pause: Pause, last_failure: &str) -> String {
-    match pause {
-        Pause::Throttled => format!(
-            "the receiver asked for a pause ({last_failure}); delivery resumes automatically"
-        ),
-        Pause::CircuitOpen => format!(
-            "the circuit breaker is open ({last_failure}); \
-             delivery resumes automatically once that is fixed"
-        ),
-        Pause::StorageFull => "the limit of stored records is reached; \
-                               fix the receiver or resolve held records \
-                               (`countersign inbox list`)"
-            .to_owned(),
     }
 }

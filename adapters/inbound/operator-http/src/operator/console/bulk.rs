@@ -48,11 +48,12 @@ pub(crate) async fn select_records(
     let HeldList { counts, .. } = context
         .get(&format!("/inbox?limit=1&{}", filter.query()))
         .await?;
+    let excluded = if word == "retry" { 0 } else { counts.released };
     let subject = html! {
         p.subject {
-            strong { (quantity(&count(counts.total - counts.released), "held records")) }
+            strong { (quantity(&count(counts.total - excluded), "held records")) }
             @if let Some(filters) = chosen(&filter) { " with " (filters) }
-            @if counts.released > 0 { ", besides " (count(counts.released)) " being retried already" }
+            @if excluded > 0 { ", besides " (count(excluded)) " being retried already" }
         }
         (HELD.counts(&filter, &counts))
     };

@@ -6,5 +6,5 @@ SELECT consumer_id, effect_generation, topic, partition, record_offset, event_id
              WHERE b.consumer_id = h.consumer_id AND b.effect_generation = h.effect_generation AND b.topic = h.topic
                AND b.scope = h.scope AND b.came > h.came
              LIMIT 1000) AS few) AS behind
-  FROM countersign.inbox_hold h
- WHERE trouble IS NOT NULL
+  FROM countersign.inbox_stored_record h
+ WHERE is_held

@@ -3,8 +3,8 @@
 WITH due AS (
     UPDATE countersign.inbox_hold SET retry_at = least(retry_at, clock_timestamp()), attempts = 0
      WHERE (consumer_id, effect_generation, topic, partition, record_offset) IN (
-            SELECT consumer_id, effect_generation, topic, partition, record_offset FROM countersign.inbox_hold
-             WHERE consumer_id = $1 AND retry_at IS NOT NULL AND (trouble IS NULL OR released)
+            SELECT consumer_id, effect_generation, topic, partition, record_offset FROM countersign.inbox_stored_record
+             WHERE consumer_id = $1 AND is_scheduled
                AND ((effect_generation, topic, partition, record_offset) = ($2, $3, $4, $5)) IS NOT FALSE
                FOR NO KEY UPDATE SKIP LOCKED)
     RETURNING 1

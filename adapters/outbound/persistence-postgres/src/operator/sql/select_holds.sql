@@ -1,10 +1,10 @@
 -- Freezes the held records that match the filter $2, and counts their keys and the other records stored for those.
--- `listed` names records as `ListedSelection::targets` does.
+-- `listed` names records as `ListedSelection::targets` does. Released records match only if $3 is true.
 WITH selected AS (
     INSERT INTO countersign.inbox_bulk_item (bulk_id, position, consumer_id, effect_generation, topic, scope, row_version)
     SELECT $1, came, consumer_id, effect_generation, topic, scope, row_version
       FROM countersign.inbox_failed_record, CAST($2 AS jsonb) AS f
-     WHERE is_held AND NOT released
+     WHERE is_held AND (NOT released OR $3)
        AND (f->>'subscription' IS NULL OR consumer_id = f->>'subscription')
        AND (f->>'topic' IS NULL OR topic = f->>'topic')
        AND (f->>'failure' IS NULL OR trouble = f->>'failure')

@@ -38,9 +38,8 @@ SELECT s.consumer_id, s.topic, s.group_id, s.cluster_id, s.topic_id, s.loss, p.u
                    AND h.record_offset >= i.next_offset) AS ahead
          WHERE consumer_id = s.consumer_id AND topic = s.topic) AS p
  CROSS JOIN LATERAL (
-        SELECT count(*) AS stored, count(trouble) FILTER (WHERE NOT released) AS held,
-               count(retry_at) FILTER (WHERE trouble IS NULL) AS retrying
-          FROM countersign.inbox_hold WHERE consumer_id = s.consumer_id AND effect_generation = 0 AND topic = s.topic) AS h
+        SELECT count(*) AS stored, count(*) FILTER (WHERE is_held) AS held, count(*) FILTER (WHERE is_retrying) AS retrying
+          FROM countersign.inbox_stored_record WHERE consumer_id = s.consumer_id AND effect_generation = 0 AND topic = s.topic) AS h
  -- A topic that the subscription has left is listed only while something remains to be done there.
  WHERE s.moved_to IS NULL OR h.stored > 0 OR p.live AND p.unread > 0
  ORDER BY s.consumer_id, s.topic

@@ -1,0 +1,239 @@
+//! Every reader of stored records agrees with the subscription simulation's model, on states that the simulation reached.
+
+#[expect(dead_code, reason = "only the samples are used here")]
+#[path = "../../../../../application-core/conformance/tests/it/sim"]
+mod sim {
+    mod executor;
+    pub(crate) mod liveness;
+}
+
+use crate::place::{Login, Place, run};
+use application_core::inbox::ports::{Record, RetryStore as _};
+use application_core::operator::ports::records::RecordSearch;
+use application_core::operator::ports::{OperatorView as _, SubscriptionAdmin as _};
+use conformance::suite::inbox::{consumer, event};
+use outbound_persistence_postgres::{PostgresInbox, PostgresStore};
+use serde_json::{Value, json};
+use sim::liveness::plan::Plan;
+use sim::liveness::store::{RecordState, Row, Store};
+use sim::liveness::{HOUR, MINUTE, play};
+use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+struct Database {
+    owner: PgConnection,
+    operator: PostgresStore,
+    inbox: PostgresInbox,
+}
+
+impl Database {
+    async fn new(place: &Place) -> Self {
+        let mut owner = place.session(Login::Owner).await;
+        let subscribe = "SET search_path = countersign;
+            CREATE FUNCTION pg_temp.ago(micros text) RETURNS timestamptz RETURN statement_timestamp() - micros::bigint * interval '1 us';
+            INSERT INTO inbox_subscription (consumer_id, topic, group_id) VALUES ('a', 't', 'g');
+            INSERT INTO inbox_partition (consumer_id, topic, partition, group_id, next_offset, truncated) VALUES ('a', 't', 0, 'g', 0, false);
+            INSERT INTO inbox_pause (consumer_id) VALUES ('a')";
+        owner.execute(subscribe).await.expect("subscribed");
+        let inbox = place.store(Login::Consumer).inbox(
+            consumer("a"),
+            Arc::new(|tx, _| Box::pin(async { Ok(tx) })),
+            1,
+            1,
+        );
+        Self {
+            owner,
+            operator: place.store(Login::Operator),
+            inbox,
+        }
+    }
+
+    /// Loads the store so that `now` is the present, and returns its health. All statements share one timestamp.
+    async fn load(&mut self, store: &Store, now: Duration) -> Value {
+        let age = |at: Duration| now.as_micros() as i64 - at.as_micros() as i64;
+        let rows = store
+            .keys
+            .iter()
+            .flat_map(|(key, rows)| rows.iter().map(move |row| (key, row)));
+        let rows = Value::from_iter(rows.map(|(key, row)| {
+            json!({
+                "key": key, "partition": row.partition, "offset": row.event, "trouble": row.is_held().then_some("HANDLER_FAILED"),
+                "released": row.state == RecordState::Released, "operator": row.held_by_operator, "stored": age(row.stored_at),
+                "retry": row.retry_at.map(age), "failed": row.first_failed.map(age), "status": row.last_status,
+            })
+        }));
+        let (applied, unpaused) = (
+            Value::from_iter(store.applied.values().copied().map(age)),
+            age(store.unpaused_at),
+        );
+        let load = format!(
+            "DELETE FROM inbox_hold; DELETE FROM inbox_consumption;
+             UPDATE inbox_partition SET reported_at = now(); UPDATE inbox_pause SET resumed_at = pg_temp.ago('{unpaused}');
+             INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, applied_at)
+             SELECT 'a', 0, 'system', n, '', pg_temp.ago(age) FROM jsonb_array_elements_text('{applied}') WITH ORDINALITY AS a (age, n);
+             INSERT INTO inbox_hold (consumer_id, effect_generation, topic, partition, record_offset, scope, record_value, envelope_sha256,
+                                     tenant_scope, trouble, reason, released, held_by_operator, stored_at, retry_at, failures)
+             SELECT 'a', 0, 't', (r -> 'partition')::integer, (r -> 'offset')::bigint, (r ->> 'key')::bytea, '', sha256(''),
+                    'system', r ->> 'trouble', 'failed', (r -> 'released')::boolean, (r -> 'operator')::boolean,
+                    pg_temp.ago(r ->> 'stored'), pg_temp.ago(r ->> 'retry'),
+                    CASE WHEN r ->> 'failed' IS NULL THEN '[]'
+                         ELSE jsonb_build_array(jsonb_build_object('at', pg_temp.ago(r ->> 'failed'), 'status', r -> 'status')) END
+               FROM jsonb_array_elements('{rows}') AS r;
+             SELECT subscription_health() ->> 0"
+        );
+        let found = self
+            .owner
+            .fetch_all(AssertSqlSafe(load))
+            .await
+            .expect("loaded");
+        serde_json::from_str(found[0].get(0)).expect("JSON")
+    }
+
+    async fn states(&mut self) -> Vec<String> {
+        let states =
+            sqlx::query_scalar("SELECT initcap(state) FROM inbox_stored_record ORDER BY came");
+        states.fetch_all(&mut self.owner).await.expect("read")
+    }
+
+    async fn assert_readers_agree(&mut self, store: &Store) {
+        let rows = || store.keys.values().flatten();
+        assert_eq!(
+            self.states().await,
+            Vec::from_iter(rows().map(|row| format!("{:?}", row.state)))
+        );
+        let count = |state| rows().filter(|row| row.state == state).count() as u64;
+        let (released, retrying) = (count(RecordState::Released), count(RecordState::Retrying));
+        let held = count(RecordState::Held) + released;
+
+        let status = self.operator.statuses().await.expect("read").remove(0);
+        assert_eq!(
+            [status.held, status.retrying, status.stored],
+            [held, retrying, held + retrying + count(RecordState::Queued)]
+        );
+        let all = RecordSearch::default();
+        let counts = self
+            .operator
+            .search_held(&all)
+            .await
+            .expect("read")
+            .expect("supported")
+            .counts;
+        assert_eq!((counts.total, counts.released), (held, released));
+        let counts = self
+            .operator
+            .search_retrying(&all)
+            .await
+            .expect("read")
+            .expect("supported")
+            .counts;
+        assert_eq!(counts.total, retrying);
+        assert_eq!(
+            self.operator.holds(None, 10_000).await.expect("read").len() as u64,
+            held
+        );
+        assert_eq!(
+            self.operator
+                .pending_retries(10_000)
+                .await
+                .expect("read")
+                .len() as u64,
+            retrying
+        );
+        assert_eq!(
+            self.inbox.outstanding("t", 0).await.expect("read"),
+            store.outstanding(0)
+        );
+        for rows in store.keys.values().take(2) {
+            let record = Record {
+                topic: "t".into(),
+                partition: rows[0].partition as i32,
+                ..event("e", "k", rows[0].event as i64).record
+            };
+            assert_eq!(
+                self.inbox.has_successor(&record).await.expect("read"),
+                rows.len() > 1
+            );
+        }
+    }
+}
+
+/// Keys that were held after a 422, one at each interval.
+fn held(keys: usize, interval: Duration) -> Store {
+    let row = |key: usize| Row {
+        event: key,
+        state: RecordState::Held,
+        stored_at: interval * key as u32,
+        first_failed: Some(interval * key as u32),
+        last_status: Some(422),
+        ..Row::default()
+    };
+    Store {
+        keys: (0..keys).map(|key| (key, [row(key)].into())).collect(),
+        ..Store::default()
+    }
+}
+
+#[test]
+fn counts_lists_and_health_match_the_simulation() {
+    run(async |place| {
+        let (mut database, mut states, mut has_held_keys) =
+            (Database::new(place).await, BTreeSet::new(), false);
+        for seed in 0..100 {
+            let samples = play(Plan::random(seed), false)
+                .samples
+                .into_iter()
+                .rev()
+                .step_by(3);
+            for (now, store) in samples.filter(|(_, store)| !store.keys.is_empty()) {
+                let found = database.load(&store, now).await;
+                for (name, expected) in store.health(now).as_object().unwrap() {
+                    assert_eq!(&found[name], expected, "{name} in seed {seed} at {now:?}");
+                }
+                database.assert_readers_agree(&store).await;
+                states.extend(database.states().await);
+                has_held_keys |= found["keys_held"] != 0;
+            }
+        }
+        assert!(states.len() == 4 && has_held_keys, "{states:?}");
+    });
+}
+
+#[test]
+fn held_keys_are_failing_only_if_ten_failed_together_within_a_day() {
+    run(async |place| {
+        let mut database = Database::new(place).await;
+        for (keys, minutes_apart, hours_later, failing) in
+            [(10, 1, 2, 10), (9, 1, 2, 0), (30, 2, 2, 0), (10, 1, 25, 0)]
+        {
+            let found = database
+                .load(&held(keys, MINUTE * minutes_apart), HOUR * hours_later)
+                .await;
+            assert_eq!(found["keys_failing_15m"], failing, "{found}");
+        }
+        for change in ["held_by_operator = true", "trouble = 'UNREADABLE'"] {
+            database.load(&held(10, MINUTE), HOUR).await;
+            let query = format!(
+                "UPDATE inbox_hold SET {change}; SELECT subscription_health() -> 0 ->> 'keys_failing_15m'"
+            );
+            let found = database
+                .owner
+                .fetch_all(AssertSqlSafe(query))
+                .await
+                .unwrap();
+            assert_eq!(found[0].get::<&str, _>(0), "0", "{change}");
+        }
+    });
+}
+
+#[test]
+fn a_reopened_record_is_retrying_unless_an_operator_held_it() {
+    run(async |place| {
+        let (mut database, mut store) = (Database::new(place).await, held(2, MINUTE));
+        store.keys.get_mut(&1).unwrap()[0].held_by_operator = true;
+        database.load(&store, MINUTE).await;
+        database.inbox.reopen("t", HOUR).await.unwrap();
+        assert_eq!(database.states().await, ["Retrying", "Held"]);
+    });
+}

@@ -1,0 +1,224 @@
+//! A subscription strands no event that its receiver would accept, and its status tells the truth meanwhile.
+
+use super::topics::fixture::{listed, operate, rows, texts};
+use crate::history::verify::use_least_privilege;
+use crate::receiver::{Receiver, append};
+use crate::scene::{Scene, eventually};
+use crate::status::{shows, status};
+use crate::wire::sql;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+use testkit::service::backlog::{self, Backlog};
+use testkit::service::billing::REASON;
+
+const REJECTED: &str = "422 Unprocessable Content";
+
+async fn subscribed(settings: &str) -> (Scene, Arc<Receiver>) {
+    let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
+    use_least_privilege(&scene).await;
+    receiver.subscribe(&scene, "billing", settings);
+    (scene, receiver)
+}
+
+fn first_retrying(scene: &Scene) -> String {
+    let list = scene.run(&["--json", "inbox", "list", "--retrying"]);
+    let first: Value = serde_json::from_str(list.lines().next().unwrap()).unwrap();
+    first["record"].as_str().unwrap().to_owned()
+}
+
+async fn status_says(scene: &Scene, text: &str) {
+    eventually(text, async || {
+        status(scene).to_string().contains(text).then_some(())
+    })
+    .await;
+}
+
+/// Five aggregates, each with a poison message and then ten good events.
+async fn five_rejections(scene: &Scene, receiver: &Receiver) {
+    append(scene, "order", 5, 5).await;
+    let poison = texts(
+        scene,
+        "SELECT aggregate_sequence::text FROM countersign.outbox_event",
+    )
+    .await;
+    receiver.answer_by_sequence(move |sequence| {
+        if poison.contains(&sequence.to_string()) {
+            REJECTED
+        } else {
+            "200 OK"
+        }
+    });
+    append(scene, "order", 50, 5).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_letters_five_poison_messages_to_reach_the_events_behind_them() {
+    let (scene, receiver) = subscribed("dead-letter-topic = 'DEAD'").await;
+    let topic = format!("{}.dead", scene.topic);
+    scene.create_topic(&topic, 1).await;
+    scene.edit("'DEAD'", &format!("'{topic}'"));
+    five_rejections(&scene, &receiver).await;
+    let serving = scene.serve_fast();
+    serving.logged("the circuit breaker is open").await;
+    receiver.accepts(50).await;
+    receiver.assert_each_once_in_order();
+    rows(&scene, "inbox_dead_letter", 5).await;
+    shows(&scene, &["DEAD_LETTER"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_page_for_five_poison_messages_names_the_way_out() {
+    let (scene, receiver) = subscribed("").await;
+    five_rejections(&scene, &receiver).await;
+    let _serving = scene.serve_fast();
+    status_says(&scene, "countersign inbox skip").await;
+    operate(
+        &scene,
+        &format!("inbox skip {} --approval CHG-1", first_retrying(&scene)),
+    );
+    receiver.accepts(10).await;
+    listed(&scene, json!({"state": "ACTIVE", "held": 4})).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn other_keys_pass_the_backlog_of_a_busy_key() {
+    let receiver = Receiver::start(Duration::from_millis(200));
+    let scene = backlog::scene(1, &[receiver.address], "", "").await;
+    Backlog {
+        keys: 1,
+        ..Backlog::new("busy", 0..1, 1_500)
+    }
+    .write(&scene);
+    Backlog::new("other", 0..1, 20).write(&scene);
+    let _serving = scene.serve();
+    let count = |prefix: &str| {
+        receiver
+            .requests()
+            .iter()
+            .filter(|one| one.aggregate.starts_with(prefix))
+            .count()
+    };
+    eventually("either kind of key has advanced", async || {
+        (count("other") == 20 || count("busy") > 200).then_some(())
+    })
+    .await;
+    assert_eq!(count("other"), 20);
+    receiver.assert_each_once_in_order();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn widespread_rejections_page_until_the_records_are_retried() {
+    let (scene, receiver) = subscribed("").await;
+    receiver.answer(|key, _| {
+        if key.starts_with("bad") {
+            REJECTED
+        } else {
+            "200 OK"
+        }
+    });
+    let _serving = scene.serve_fast();
+    // Successes in between keep the circuit breaker closed.
+    for round in 1..=5 {
+        append(&scene, &format!("bad{round}"), 3, 3).await;
+        rows(&scene, "inbox_hold", 3 * round).await;
+        append(&scene, &format!("good{round}"), 6, 6).await;
+        rows(&scene, "inbox_consumption", 6 * round).await;
+    }
+    listed(&scene, json!({"held": 15})).await;
+    shows(&scene, &["RECORDS_HELD"]).await;
+
+    let earlier = "UPDATE countersign.inbox_hold SET stored_at = stored_at - interval '20 minutes',
+                          failures = jsonb_set(failures, '{0,at}', to_jsonb((failures #>> '{0,at}')::timestamptz - interval '20 minutes'));
+                   UPDATE countersign.inbox_consumption SET applied_at = applied_at - interval '20 minutes'";
+    sql(&scene, earlier).await;
+    let page = status(&scene)["problems"][0].clone();
+    assert_eq!(
+        [&page["code"], &page["severity"]],
+        ["SUBSCRIPTION_FAILING", "page"]
+    );
+    let (page, remedy) = (page.to_string(), "inbox retry --all --subscription billing");
+    assert!(
+        page.contains(remedy) && !page.contains("Retries continue"),
+        "{page}"
+    );
+
+    receiver.answer(|_, _| "200 OK");
+    operate(&scene, &format!("{remedy} --no-input"));
+    receiver.accepts(45).await;
+    shows(&scene, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_page_for_a_dropped_connection_ends_with_its_record() {
+    let (scene, receiver) = subscribed("retry-schedule = ['10h']").await;
+    receiver.answer(|_, _| Receiver::DROP);
+    append(&scene, "order", 1, 1).await;
+    let _serving = scene.serve_fast();
+    listed(&scene, json!({"state": "STALLED", "retrying": 1})).await;
+    status_says(&scene, "without a response").await;
+    let record = first_retrying(&scene);
+    operate(&scene, &format!("inbox hold {record}"));
+    operate(&scene, &format!("inbox skip {record} --approval CHG-1"));
+    shows(&scene, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_that_was_retried_too_early_is_counted_and_retried_again() {
+    let (scene, receiver) = subscribed("retry-schedule = ['10h']").await;
+    receiver.answer(|_, _| "500 Broken");
+    append(&scene, "order", 2, 1).await;
+    let _serving = scene.serve_fast();
+    rows(&scene, "inbox_hold", 2).await;
+    let record = first_retrying(&scene);
+    operate(&scene, &format!("inbox hold {record}"));
+    operate(&scene, &format!("inbox retry {record}"));
+    rows(&scene, "inbox_hold WHERE released AND retry_at > now()", 1).await;
+
+    let status = shows(&scene, &["RECORDS_HELD"]).await;
+    let counts = &status["subscriptions"][0];
+    assert_eq!(
+        [&counts["held"], &counts["retrying"], &counts["stored"]],
+        [1, 0, 2]
+    );
+    scene.output(&[&["inbox", "skip", "--all"][..], &REASON].concat());
+    rows(&scene, "inbox_bulk_item", 0).await;
+
+    receiver.answer(|_, _| "200 OK");
+    operate(&scene, "inbox retry --all --no-input");
+    receiver.accepts(2).await;
+    receiver.assert_each_once_in_order();
+    shows(&scene, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delivery_resumes_beside_a_probe_that_hangs() {
+    let (scene, receiver) = subscribed("timeout = '15m'\nconcurrency = 90").await;
+    receiver.answer(|_, _| "503 Unavailable");
+    append(&scene, "order", 8, 8).await;
+    let serving = scene.serve_fast();
+    serving.logged("the circuit breaker is open").await;
+    rows(&scene, "inbox_hold", 8).await;
+    let hung = {
+        let requests = receiver.requests();
+        let next = requests.len();
+        receiver.answer(move |_, earlier| {
+            if earlier == next {
+                Receiver::HANG
+            } else {
+                "200 OK"
+            }
+        });
+        next
+    };
+    receiver.accepts(7).await;
+    let requests = receiver.requests();
+    let waited = requests[hung + 1].at - requests[hung].at;
+    assert!(waited < Duration::from_secs(30), "{waited:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fetches_a_compressed_backlog_about_once() {
+    let (ratio, _) = backlog::fetch_ratio(10_000, "zstd").await;
+    assert!(ratio <= 1.5, "{ratio}");
+}

@@ -1,0 +1,258 @@
+//! The liveness rules. Each names a situation that may last only so long, and none reads the scheduler's state.
+
+use super::plan::{Bug, Failure, Plan};
+use super::state::State;
+use super::store::RecordState;
+use super::{BUFFER, CHECK_INTERVAL, LOADED_PER_KEY, MINUTE, RETRY_AFTER, SECOND, Simulation};
+use application_core::health::SubscriptionHealth;
+use application_core::inbox::ports::Outstanding;
+use std::time::Duration;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rule {
+    /// A key's first record is due and has a slot, but does not start.
+    NoIdleSlot { key: usize },
+    /// A process has a free slot and a record to probe with, but sends nothing.
+    Recovery { process: usize },
+    /// An event waits behind an answer of 422, although there is a dead-letter topic.
+    Completion { process: usize },
+    /// Five keys have failed and work remains, but nothing pages.
+    PagesLast { process: usize },
+    /// A partition pages without a cause.
+    PagesEnd { partition: usize },
+}
+
+/// The rules that are waiting for something at one moment, with the time that each allows.
+struct Check<'a> {
+    plan: &'a Plan,
+    state: &'a State,
+    now: Duration,
+    /// Whether all due stored records of each partition fit into its memory.
+    can_load: Vec<bool>,
+    waiting: Vec<(Rule, Duration)>,
+}
+
+impl Check<'_> {
+    fn progress(&mut self, key: usize) -> Option<()> {
+        let (plan, state, now) = (self.plan, self.state, self.now);
+        let number = key % plan.partitions;
+        let partition = &state.partitions[number];
+        let own = &state.processes[partition.process];
+        let is_past = |at: Duration| at + CHECK_INTERVAL < now;
+        // The adaptive rate limit lasts a minute.
+        let is_throttled = own
+            .throttled_at
+            .is_some_and(|at| now < at + MINUTE + RETRY_AFTER);
+        if own.slots.contains_key(&key) || !is_past(own.busy_at) || is_throttled {
+            return None;
+        }
+        let (due_at, is_at_hand, can_read_ahead) = match state.store.keys.get(&key) {
+            Some(rows) => (rows[0].due_at()?, self.can_load[number], false),
+            None => {
+                let event = *state.unfinished[&key].first()?;
+                let is_fetched = partition.unread.front().is_none_or(|next| event < *next);
+                (
+                    plan.events[event].at,
+                    is_fetched,
+                    partition.overflow.is_empty() && is_past(own.crowded_at),
+                )
+            }
+        };
+        if now < due_at {
+            return None;
+        }
+        let is_eligible = !state.failed_keys.contains(&key) || is_past(own.retries_busy_at);
+        if !own.streak.may_open_breaker() && is_eligible && (is_at_hand || can_read_ahead) {
+            self.waiting.push((Rule::NoIdleSlot { key }, SECOND * 15));
+        }
+        if own.streak.open_since.is_some() && is_at_hand {
+            let interval = (plan.timeout / plan.concurrency as u32).max(SECOND * 10);
+            self.waiting.push((
+                Rule::Recovery {
+                    process: partition.process,
+                },
+                interval * 2,
+            ));
+        }
+        Some(())
+    }
+
+    fn completion(&mut self, process: usize) {
+        let (plan, state, now) = (self.plan, self.state, self.now);
+        let keys = || {
+            state
+                .store
+                .keys
+                .values()
+                .filter(|rows| state.partitions[rows[0].partition].process == process)
+        };
+        let answer = |event: usize| state.outage.or(plan.events[event].poison);
+        let is_blocked = keys().any(|rows| {
+            let is_due =
+                rows[0].state == RecordState::Retrying && rows[0].retry_at < Some(now + SECOND * 2);
+            is_due && rows.len() > 1 && answer(rows[0].event) == Some(Failure::Status(422))
+        });
+        if plan.has_dead_letters && is_blocked {
+            let hangs = keys()
+                .filter(|rows| answer(rows[0].event) == Some(Failure::Hang))
+                .count();
+            // After the longest wait, the probes may have to pass every other key.
+            let round = (SECOND * 10 + plan.latency) * keys().count() as u32;
+            let limit = SECOND * 310 + round + plan.timeout * (1 + 5 * hangs as u32);
+            self.waiting.push((Rule::Completion { process }, limit));
+        }
+    }
+
+    fn pages_last(&mut self, process: usize) {
+        let (state, own) = (self.state, &self.state.processes[process]);
+        let partitions = || {
+            state
+                .partitions
+                .iter()
+                .enumerate()
+                .filter(|(_, one)| one.process == process)
+        };
+        let has_work = partitions().any(|(number, one)| {
+            one.fetched > 0 || state.store.outstanding(number) != Outstanding::Nothing
+        });
+        let is_outage = own.streak.suspicious_keys.len() >= 5 || own.streak.open_since.is_some();
+        if is_outage && has_work && partitions().all(|(_, one)| one.stall.is_none()) {
+            self.waiting
+                .push((Rule::PagesLast { process }, CHECK_INTERVAL));
+        }
+    }
+
+    fn pages_end(&mut self, number: usize) {
+        let partition = &self.state.partitions[number];
+        let (own, outstanding) = (
+            &self.state.processes[partition.process],
+            self.state.store.outstanding(number),
+        );
+        let has_work =
+            partition.fetched + partition.loaded > 0 || outstanding != Outstanding::Nothing;
+        let is_throttled = own
+            .throttled_at
+            .is_some_and(|at| self.now <= at + RETRY_AFTER);
+        // Requests that hang hide the database's return for half a minute.
+        let is_recovering = self
+            .state
+            .database_returns_at
+            .is_some_and(|at| self.now <= at + SECOND * 30)
+            && own
+                .slots
+                .keys()
+                .any(|key| key % self.plan.partitions == number);
+        let has_cause = is_recovering
+            || has_work && (own.streak.may_open_breaker() || is_throttled)
+            || outstanding == Outstanding::Unanswered && !own.streak.keys.is_empty()
+            || !partition.overflow.is_empty();
+        if partition.stall.is_some() && !has_cause {
+            self.waiting
+                .push((Rule::PagesEnd { partition: number }, SECOND * 10));
+        }
+    }
+}
+
+impl Simulation {
+    pub(super) fn check_deadlines(&self) {
+        let (plan, now, mut state) = self.parts();
+        // The consumer notices the database's return within its longest backoff.
+        if state
+            .database_returns_at
+            .is_some_and(|at| now < at + SECOND * 10)
+        {
+            state.change(now);
+            return state.pending.clear();
+        }
+        let processes = 0..state.processes.len();
+        processes
+            .clone()
+            .for_each(|process| state.note_limits(plan, process, now));
+        let room = self
+            .stored_memory()
+            .min(BUFFER.0)
+            .min(BUFFER.1 / self.record_size);
+        let can_load = state
+            .partitions
+            .iter()
+            .enumerate()
+            .map(|(number, partition)| {
+                let records = state
+                    .store
+                    .keys_of(number)
+                    .map(|rows| rows.len().min(LOADED_PER_KEY));
+                records.sum::<usize>().max(partition.loaded) < room
+            });
+        let mut check = Check {
+            plan,
+            state: &state,
+            now,
+            can_load: can_load.collect(),
+            waiting: Vec::new(),
+        };
+        for key in state.unfinished.keys() {
+            check.progress(*key);
+        }
+        for process in processes {
+            check.completion(process);
+            check.pages_last(process);
+        }
+        (0..plan.partitions).for_each(|number| check.pages_end(number));
+        let waiting = check.waiting;
+        let before = std::mem::take(&mut state.pending);
+        for (rule, limit) in waiting {
+            let since = before.get(&rule).copied().unwrap_or(now);
+            state.pending.insert(rule, since);
+            state.require(now - since <= limit, || {
+                format!("{rule:?}: waiting since {since:?}")
+            });
+        }
+    }
+
+    /// Ten keys that have been stuck for 15 minutes, with a quarter of all records, must page. Fewer keys must not.
+    pub(super) fn check_health(&self) {
+        let (plan, now, mut state) = self.parts();
+        if state.partitions.iter().any(|one| one.stall.is_some()) {
+            return;
+        }
+        let (mut store, period) = (state.store.clone(), MINUTE * 15);
+        store
+            .keys
+            .retain(|_, rows| !(plan.has(Bug::HeldKeysAreNotFailing) && rows[0].is_held()));
+        let health: SubscriptionHealth =
+            serde_json::from_value(store.health(now)).expect("valid measurements");
+        let page = health
+            .findings()
+            .into_iter()
+            .find(|one| one.code == "SUBSCRIPTION_FAILING");
+
+        let store = &state.store;
+        let failing = || store.keys.values().filter(|rows| rows[0].is_failing());
+        let traffic = store
+            .heads()
+            .map(|row| row.stored_at)
+            .chain(store.applied.values().copied());
+        let last_traffic = traffic.max().unwrap_or_default();
+        let is_widespread = store.bursts(now).first().is_some_and(|start| {
+            let is_old = |at: Duration| {
+                (*start..=*start + period).contains(&at)
+                    && at.max(store.unpaused_at) + period <= now
+            };
+            let stuck = || failing().filter(|rows| rows[0].first_failed.is_some_and(is_old));
+            let recent = stuck()
+                .flatten()
+                .filter(|row| row.stored_at + period > last_traffic);
+            stuck().count() >= 10 && recent.count() * 3 >= store.applied.len().max(1)
+        });
+        let (keys, are_held) = (failing().count(), failing().all(|rows| rows[0].is_held()));
+        state.meet("widespread holds", is_widespread && are_held);
+        state.meet("widespread retries", is_widespread && !are_held);
+        let is_right = match &page {
+            Some(page) => keys >= 10 && (!are_held || page.text.contains("inbox retry --all")),
+            None => !is_widespread,
+        };
+        state.require(is_right, || {
+            format!("Widespread: {keys} failing keys give {page:?}")
+        });
+    }
+}

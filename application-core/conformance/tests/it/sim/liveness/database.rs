@@ -1,0 +1,174 @@
+//! The model of the store as the consumer's retry store.
+
+use super::plan::Bug;
+use super::store::{RecordState, Row};
+use super::{HOUR, LOADED_PER_KEY, SECOND, Simulation};
+use application_core::clock::Timer as _;
+use application_core::inbox::ports::{
+    DueRecord, HoldOutcome, Outstanding, Record, Response, RetryStore,
+};
+use application_core::store::StoreError;
+use domain_core::inbox::Trouble;
+use domain_core::inbox::schedule::Retry;
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+impl Simulation {
+    pub(super) fn reach_database(&self) -> Result<(), StoreError> {
+        match self.state().database_returns_at > Some(self.now()) {
+            true => Err(StoreError::Unavailable("the database is down".into())),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) async fn database_latency(&self) {
+        self.world.dawdle(Duration::from_millis(2)).await;
+    }
+
+    /// The due records in the order of `due.sql`, and when the first key is due. `except` is sorted.
+    fn read_due(
+        &self,
+        partition: usize,
+        except: &[Vec<u8>],
+        limit: usize,
+    ) -> (Vec<DueRecord>, Option<Duration>) {
+        let (plan, now, state) = self.parts();
+        let is_excepted = |row: &Row| {
+            let key = plan.events[row.event].key.to_be_bytes();
+            except
+                .binary_search_by(|other| other.as_slice().cmp(&key[..]))
+                .is_ok()
+        };
+        let keys = state
+            .store
+            .keys_of(partition)
+            .filter(|rows| !is_excepted(&rows[0]));
+        let mut keys = Vec::from_iter(keys.filter_map(|rows| Some((rows[0].due_at()?, rows))));
+        keys.sort_by_key(|(at, _)| *at);
+        let first = keys.first().map(|(at, _)| *at);
+        keys.retain(|(at, _)| *at <= now);
+        let rows = (0..LOADED_PER_KEY)
+            .flat_map(|rank| keys.iter().filter_map(move |(_, rows)| rows.get(rank)));
+        let records = rows.take(limit).map(|row| DueRecord {
+            record: self.record(row.event),
+            attempts: row.first_failed.and(Some(row.attempts)),
+            failing_for: now - row.first_failed.unwrap_or(now),
+            released: row.state == RecordState::Released,
+        });
+        (records.collect(), first)
+    }
+
+    /// Jumps over the polls that would find nothing, once the consumer has had a few seconds to notice the last change.
+    async fn skip_idle_polls(&self, partition: usize, until: Option<Duration>) {
+        let mut sleep = self
+            .world
+            .sleep(until.map_or(HOUR, |at| at.saturating_sub(self.now())));
+        poll_fn(|context| {
+            let (_, now, mut state) = self.parts();
+            if now < state.changed_at + SECOND * 3 {
+                return Poll::Ready(());
+            }
+            state.idle_polls.insert(partition, context.waker().clone());
+            sleep.as_mut().poll(context)
+        })
+        .await;
+    }
+}
+
+#[async_trait::async_trait]
+impl RetryStore for Simulation {
+    async fn store_failure(
+        &self,
+        record: &Record,
+        _: &Trouble,
+        response: Option<&Response>,
+        retry: Option<Retry>,
+    ) -> Result<HoldOutcome, StoreError> {
+        self.reach_database()?;
+        self.database_latency().await;
+        let ((plan, now, mut state), event) = (self.parts(), record.offset as usize);
+        state.free_slot(plan, event);
+        state.change(now);
+        if state.store.applied.contains_key(&event) {
+            state.meet("skip in flight", true);
+            return Ok(HoldOutcome::Stored);
+        }
+        let Some(row) = state.insert(plan, event, now) else {
+            return Ok(HoldOutcome::Full);
+        };
+        row.first_failed.get_or_insert(now);
+        (row.last_failed, row.last_status) = (now, response.map(|one| one.status));
+        if !row.held_by_operator {
+            row.attempts = retry.map_or(0, |retry| retry.attempts);
+            row.retry_at = retry.map(|retry| now + retry.delay);
+            match (retry, row.is_held()) {
+                (Some(_), true) => {}
+                (Some(_), false) => row.state = RecordState::Retrying,
+                (None, true) => row.state = RecordState::Held,
+                (None, false) => (row.state, row.stored_at) = (RecordState::Held, now),
+            }
+        }
+        let is_early = row.state == RecordState::Released;
+        state.meet("early retry", is_early);
+        Ok(HoldOutcome::Stored)
+    }
+
+    async fn due(
+        &self,
+        _: &str,
+        partition: i32,
+        except: &[Vec<u8>],
+        limit: usize,
+    ) -> Result<Vec<DueRecord>, StoreError> {
+        self.reach_database()?;
+        let (records, first) = self.read_due(partition as usize, except, limit);
+        match records.is_empty() {
+            true => self.skip_idle_polls(partition as usize, first).await,
+            // The result is stale by the time it arrives.
+            false => self.database_latency().await,
+        }
+        Ok(records)
+    }
+
+    async fn discard(&self, record: &Record) -> Result<(), StoreError> {
+        self.reach_database()?;
+        let (plan, now, mut state) = self.parts();
+        state.finish(plan, record.offset as usize);
+        state.free_slot(plan, record.offset as usize);
+        state.change(now);
+        Ok(())
+    }
+
+    async fn reopen(&self, _: &str, outage: Duration) -> Result<(), StoreError> {
+        self.reach_database()?;
+        let ((_, now, mut state), mut any) = (self.parts(), false);
+        for row in state.store.heads_mut() {
+            if row.state == RecordState::Held
+                && !row.held_by_operator
+                && now <= row.last_failed + outage
+            {
+                (row.state, row.retry_at, any) = (RecordState::Retrying, Some(now), true);
+            }
+        }
+        state.meet("reopened hold", any);
+        Ok(())
+    }
+
+    async fn outstanding(&self, _: &str, partition: i32) -> Result<Outstanding, StoreError> {
+        self.reach_database()?;
+        let answer = match self.plan.has(Bug::PagesWithoutWork) {
+            true => Outstanding::Unanswered,
+            false => self.state().store.outstanding(partition as usize),
+        };
+        self.database_latency().await;
+        Ok(answer)
+    }
+
+    async fn has_successor(&self, record: &Record) -> Result<bool, StoreError> {
+        self.reach_database()?;
+        let ((plan, _, state), event) = (self.parts(), record.offset as usize);
+        let rows = state.store.keys.get(&plan.events[event].key);
+        Ok(rows.is_some_and(|rows| rows[0].event == event && rows.len() > 1))
+    }
+}

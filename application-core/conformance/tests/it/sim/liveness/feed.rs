@@ -1,0 +1,121 @@
+//! A partition of the simulated topic, with a memory budget that is divided as the Kafka adapter's is.
+
+use super::plan::Bug;
+use super::{BUFFER, Simulation};
+use application_core::clock::Timer as _;
+use application_core::inbox::consume::Feed;
+use application_core::inbox::ports::Record;
+use std::future::{pending, poll_fn};
+use std::sync::Arc;
+use std::task::Poll;
+
+pub(super) struct PartitionFeed {
+    pub(super) simulation: Arc<Simulation>,
+    pub(super) number: usize,
+}
+
+impl PartitionFeed {
+    fn even_part(&self) -> usize {
+        let plan = &self.simulation.plan;
+        plan.memory / 2 / plan.partitions
+    }
+
+    fn take(&self, limit: usize) -> Vec<Record> {
+        let (plan, now, mut state) = self.simulation.parts();
+        let partition = &mut state.partitions[self.number];
+        let arrived = partition
+            .unread
+            .partition_point(|event| plan.events[*event].at <= now);
+        let events = partition.unread.drain(..arrived.min(limit));
+        let records = Vec::from_iter(events.map(|event| self.simulation.record(event)));
+        partition.fetched += records.len();
+        let process = partition.process;
+        state.note_limits(plan, process, now);
+        records
+    }
+}
+
+#[async_trait::async_trait]
+impl Feed for PartitionFeed {
+    async fn fetch(&self, limit: usize) -> Vec<Record> {
+        let simulation = &*self.simulation;
+        let next = simulation.state().partitions[self.number]
+            .unread
+            .front()
+            .copied();
+        let Some(next) = next else {
+            return pending().await;
+        };
+        let wait = simulation.plan.events[next]
+            .at
+            .saturating_sub(simulation.now());
+        simulation.world.sleep(wait).await;
+        // Only the partition's own task frees its even part, so no waker is needed.
+        poll_fn(|_| {
+            let held = simulation.state().partitions[self.number].fetched;
+            simulation.state().require(held + limit <= BUFFER.0, || {
+                "memory: fetched beyond the buffer".to_owned()
+            });
+            match self.even_part().saturating_sub(held) {
+                0 => Poll::Pending,
+                room => Poll::Ready(self.take(room.min(limit))),
+            }
+        })
+        .await
+    }
+
+    fn read_ahead(&self, limit: usize) -> Vec<Record> {
+        let (plan, _, mut state) = self.simulation.parts();
+        let process = state.partitions[self.number].process;
+        let is_closed = state.processes[process].streak.open_since.is_none();
+        state.require(is_closed, || {
+            "memory: read ahead during an outage".to_owned()
+        });
+        let room = if plan.has(Bug::NeverReadsAhead) {
+            0
+        } else {
+            state.room_ahead(plan, process)
+        };
+        drop(state);
+        let records = self.take(room.min(limit));
+        self.simulation
+            .state()
+            .meet("reading ahead", !records.is_empty());
+        records
+    }
+
+    fn finished(&self, offset: i64) {
+        let (plan, _, mut state) = self.simulation.parts();
+        let before = std::mem::replace(
+            &mut state.partitions[self.number].committed,
+            offset as usize,
+        );
+        for event in
+            (before..offset as usize).filter(|event| plan.partition_of(*event) == self.number)
+        {
+            let key = plan.events[event].key;
+            let is_safe =
+                !state.unfinished[&key].contains(&event) || state.store.contains(key, event);
+            state.require(is_safe, || format!("offset: committed past event {event}"));
+        }
+    }
+
+    fn stored_room(&self) -> usize {
+        let loaded = self.simulation.state().partitions[self.number].loaded;
+        self.simulation.stored_memory().saturating_sub(loaded)
+    }
+
+    fn holds(&self, fetched: usize, stored: usize) -> bool {
+        let (plan, now, mut state) = self.simulation.parts();
+        let (partition, size) = (
+            &mut state.partitions[self.number],
+            self.simulation.record_size,
+        );
+        (partition.fetched, partition.loaded) = (fetched / size, stored / size);
+        let has_more = partition
+            .unread
+            .front()
+            .is_some_and(|event| plan.events[*event].at <= now);
+        has_more && partition.fetched * 2 >= self.even_part()
+    }
+}

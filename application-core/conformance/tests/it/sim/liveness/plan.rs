@@ -1,0 +1,212 @@
+//! The traffic, the settings and the incidents of one history.
+
+use super::{HOUR, MINUTE, SECOND, World};
+use std::time::Duration;
+
+/// How the receiver fails a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Failure {
+    Status(u16),
+    Drop,
+    Hang,
+}
+
+/// An event. Its index in the plan is its offset.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Event {
+    pub(crate) key: usize,
+    pub(crate) at: Duration,
+    pub(crate) poison: Option<Failure>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Incident {
+    /// The receiver begins to fail every request, or recovers.
+    Outage(Option<Failure>),
+    DatabaseOutage,
+    Crash,
+    Rebalance,
+    Pause,
+    /// Each of these acts on up to this many records.
+    Hold(usize),
+    Skip(usize),
+    Release(usize),
+    RetryNow,
+}
+
+/// A rule that the ports withhold from the consumer, which the checks must notice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Bug {
+    NeverGivesUpAProbe,
+    GivesUpAnyRejectedProbe,
+    NeverReadsAhead,
+    HeldKeysAreNotFailing,
+    PagesWithoutWork,
+    WaitsForAHungProbe,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Plan {
+    pub(crate) seed: u64,
+    /// In order of arrival.
+    pub(crate) events: Vec<Event>,
+    /// In order of time.
+    pub(crate) incidents: Vec<(Duration, Incident)>,
+    /// When the receiver is fixed, and an operator follows the runbook.
+    pub(crate) end: Duration,
+    pub(crate) partitions: usize,
+    pub(crate) processes: usize,
+    pub(crate) concurrency: usize,
+    pub(crate) timeout: Duration,
+    pub(crate) latency: Duration,
+    pub(crate) has_dead_letters: bool,
+    pub(crate) has_short_schedule: bool,
+    pub(crate) record_bytes: usize,
+    /// The fetched records that fit into a process's memory.
+    pub(crate) memory: usize,
+    /// The records that a partition may store.
+    pub(crate) storage: usize,
+    pub(crate) bug: Option<Bug>,
+}
+
+fn pick<T: Copy>(world: &World, choices: &[T]) -> T {
+    choices[world.draw(choices.len() as u64) as usize]
+}
+
+fn failure(world: &World) -> Failure {
+    let status = Failure::Status(pick(world, &[400, 401, 410, 422, 422, 429, 500, 503]));
+    pick(
+        world,
+        &[status, status, status, Failure::Drop, Failure::Hang],
+    )
+}
+
+impl Plan {
+    /// One process with the default settings and a dead-letter topic, and no incident.
+    pub(crate) fn of(events: Vec<Event>, end: Duration) -> Self {
+        Self {
+            seed: 0,
+            events,
+            incidents: Vec::new(),
+            end,
+            partitions: 1,
+            processes: 1,
+            concurrency: 32,
+            timeout: SECOND * 15,
+            latency: SECOND / 50,
+            has_dead_letters: true,
+            has_short_schedule: false,
+            record_bytes: 100,
+            memory: 100_000,
+            storage: 10_000,
+            bug: None,
+        }
+    }
+
+    pub(crate) fn random(seed: u64) -> Self {
+        let world = &*World::new(!seed, false);
+        let (events, incidents) = (traffic(world), incidents(world));
+        let times = events
+            .iter()
+            .map(|event| event.at)
+            .chain(incidents.iter().map(|(at, _)| *at));
+        Self {
+            seed,
+            end: times.max().unwrap_or_default() + MINUTE * pick(world, &[2, 18, 40]),
+            events,
+            incidents,
+            partitions: pick(world, &[1, 1, 2, 3]),
+            processes: pick(world, &[1, 1, 2]),
+            concurrency: pick(world, &[1, 2, 8, 32, 32]),
+            timeout: SECOND * pick(world, &[15, 15, 300, 900]),
+            latency: Duration::from_millis(pick(world, &[5, 200, 200, 2_000])),
+            has_dead_letters: world.chance(2),
+            has_short_schedule: world.chance(4),
+            record_bytes: pick(world, &[100, 100, 20_000]),
+            memory: pick(world, &[6, 120, 100_000, 100_000]),
+            storage: pick(world, &[20, 10_000, 10_000, 10_000, 10_000, 10_000]),
+            bug: None,
+        }
+    }
+
+    pub(super) fn has(&self, bug: Bug) -> bool {
+        self.bug == Some(bug)
+    }
+
+    pub(super) fn partition_of(&self, event: usize) -> usize {
+        self.events[event].key % self.partitions
+    }
+}
+
+/// Rounds of one event for each key, sometimes after the backlog of one busy key.
+fn traffic(world: &World) -> Vec<Event> {
+    let backlog = if world.chance(8) {
+        pick(world, &[100, 500, 1_000, 1_200])
+    } else {
+        0
+    };
+    let busy = Event {
+        key: 0,
+        at: Duration::ZERO,
+        poison: None,
+    };
+    let mut events = vec![busy; backlog];
+    let (keys, rounds) = match world.chance(100) {
+        true => (1_100, 1),
+        false => (
+            pick(world, &[1, 4, 5, 5, 6, 27, 30, 45]),
+            pick(world, &[1, 2, 4, 6]),
+        ),
+    };
+    let pace = SECOND * pick(world, &[0, 0, 20, 240]);
+    let usual = pick(world, &[Failure::Status(422), failure(world)]);
+    let (pattern, run) = (world.draw(7), pick(world, &[1, 1, 3]));
+    for round in 0..rounds {
+        events.extend((0..keys).map(|key| Event {
+            key,
+            at: pace * round,
+            poison: match pattern {
+                0 | 1 => (round < run).then_some(usual),
+                2 | 3 => key.is_multiple_of(3).then_some(usual),
+                4 => world.chance(6).then(|| failure(world)),
+                _ => None,
+            },
+        }));
+    }
+    events
+}
+
+fn incidents(world: &World) -> Vec<(Duration, Incident)> {
+    let (mut incidents, mut at) = (Vec::new(), SECOND * pick(world, &[0, 0, 10]));
+    for _ in 0..pick(world, &[0, 0, 0, 1, 2, 4]) {
+        let outage = (!world.chance(6)).then(|| failure(world));
+        incidents.push((at, Incident::Outage(outage)));
+        at += if world.chance(150) {
+            HOUR * 12
+        } else {
+            SECOND * pick(world, &[5, 40, 40, 150, 1_000])
+        };
+    }
+    incidents.push((at, Incident::Outage(None)));
+    let span = at.as_millis() as u64 + pick(world, &[5_000, 300_000]);
+    let records = pick(world, &[1, 3, usize::MAX]);
+    let faults = [
+        Incident::DatabaseOutage,
+        Incident::Crash,
+        Incident::Rebalance,
+    ];
+    let actions = [
+        Incident::Pause,
+        Incident::Hold(records),
+        Incident::Skip(records),
+        Incident::Release(records),
+        Incident::RetryNow,
+    ];
+    for kinds in [&faults[..], &actions] {
+        for _ in 0..pick(world, &[0, 0, 2, 8]) {
+            incidents.push((Duration::from_millis(world.draw(span)), pick(world, kinds)));
+        }
+    }
+    incidents.sort_by_key(|(at, _)| *at);
+    incidents
+}

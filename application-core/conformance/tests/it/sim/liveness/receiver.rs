@@ -1,0 +1,247 @@
+//! The simulated receiver behind the inbox, the dead-letter topic, and the consumer's reports.
+
+use super::checks::Rule;
+use super::plan::{Bug, Failure};
+use super::state::Slot;
+use super::store::RecordState;
+use super::{MINUTE, RETRY_AFTER, SECOND, Simulation};
+use application_core::clock::Timer as _;
+use application_core::inbox::consume::{DeadLetters, Observation, Observer};
+use application_core::inbox::ports::{
+    ApplyError, FailedAttempt, HoldOutcome, Inbox, Later, Received, Record, Response,
+};
+use application_core::store::StoreError;
+use domain_core::inbox::schedule::FailureKind;
+use domain_core::inbox::{Answer, Trouble};
+use std::sync::Arc;
+use std::time::Duration;
+
+impl Simulation {
+    fn take_slot(&self, event: usize) {
+        let (plan, now, mut state) = self.parts();
+        let (key, owner) = (plan.events[event].key, state.owner(plan, event));
+        let slot = Slot {
+            is_retry: state.failed_events.contains(&event),
+            ..Slot::default()
+        };
+        let slots = &mut state.processes[owner].slots;
+        let is_allowed = slots.insert(key, slot).is_none() && slots.len() <= plan.concurrency;
+        state.require(is_allowed, || {
+            format!("concurrency: exceeded by event {event}")
+        });
+        state.note_limits(plan, owner, now);
+        state.pending.remove(&Rule::NoIdleSlot { key });
+    }
+
+    /// The inbox's answer, if the event is not to be sent.
+    fn screen(&self, event: usize) -> Option<Result<Answer, ApplyError>> {
+        let (plan, now, mut state) = self.parts();
+        let first = state
+            .store
+            .keys
+            .get(&plan.events[event].key)
+            .map(|rows| &rows[0]);
+        let is_blocked =
+            first.is_some_and(|row| row.event != event || row.state == RecordState::Held);
+        let is_known = state.store.applied.contains_key(&event);
+        if !is_known && !is_blocked {
+            return None;
+        }
+        state.free_slot(plan, event);
+        let answer = match is_known {
+            true => Some(Answer::Duplicate),
+            false => state.insert(plan, event, now).map(|_| Answer::Stored),
+        };
+        if answer.is_some() {
+            state.change(now);
+        }
+        Some(answer.ok_or(ApplyError::Full))
+    }
+
+    fn receive(&self, event: usize) -> Option<Failure> {
+        let (plan, now, mut state) = self.parts();
+        let (key, process) = (plan.events[event].key, state.owner(plan, event));
+        let is_next = state.unfinished[&key]
+            .first()
+            .is_none_or(|first| event <= *first);
+        state.require(is_next, || format!("order: event {event} overtook another"));
+        let own = &state.processes[process];
+        let is_parallel = own.streak.open_since.is_some()
+            && own.slots.values().filter(|slot| slot.is_retry).count() > 2;
+        state.meet("parallel probes", is_parallel);
+        state.history.requests.push((event, now));
+        state.pending.remove(&Rule::Recovery { process });
+        let failure = state
+            .outage
+            .or(plan.events[event].poison)
+            .filter(|_| !state.is_fixed);
+        self.world
+            .note(|| format!("process {process} sends event {event} of key {key}: {failure:?}"));
+        failure
+    }
+
+    fn accept(&self, event: usize) {
+        let (plan, now, mut state) = self.parts();
+        let process = state.owner(plan, event);
+        state.history.accepted.entry(event).or_insert(now);
+        state.store.applied.entry(event).or_insert(now);
+        state.finish(plan, event);
+        state.free_slot(plan, event);
+        state.change(now);
+        state.pending.remove(&Rule::Completion { process });
+        let own = &mut state.processes[process];
+        own.succeeded_at = Some(now);
+        if std::mem::take(&mut own.streak).open_since.is_some() {
+            own.slots
+                .values_mut()
+                .for_each(|slot| slot.is_leftover = true);
+        }
+    }
+
+    fn fail(&self, event: usize, failure: Failure, started: Duration) {
+        let (plan, now, mut state) = self.parts();
+        let (key, process) = (plan.events[event].key, state.owner(plan, event));
+        state.failed_keys.insert(key);
+        let is_untried = state.failed_events.insert(event);
+        if is_untried {
+            state.pending.remove(&Rule::Completion { process });
+        }
+        let own = &mut state.processes[process];
+        let slot = own.slots.get_mut(&key).expect("a request has a slot");
+        slot.failure_while_open = own.streak.open_since.and(Some(failure));
+        let is_leftover = slot.is_leftover;
+        if failure == Failure::Status(429) {
+            own.throttled_at = Some(now);
+        }
+        if !is_leftover {
+            own.streak.keys.insert(key);
+            own.streak.was_gone |= failure == Failure::Status(410);
+        }
+        let trusted_for = if is_untried { SECOND } else { MINUTE };
+        if own.succeeded_at.is_none_or(|at| at + trusted_for < started) {
+            own.streak.suspicious_keys.insert(key);
+        }
+        state.meet("failed leftover", is_leftover);
+    }
+
+    fn response(&self, failure: Failure) -> Option<Response> {
+        let Failure::Status(status) = failure else {
+            return None;
+        };
+        let (status, kind) = match status {
+            422 if self.plan.has(Bug::NeverGivesUpAProbe) => (400, FailureKind::Rejected),
+            400 if self.plan.has(Bug::GivesUpAnyRejectedProbe) => (422, FailureKind::Rejected),
+            400 | 422 => (status, FailureKind::Rejected),
+            410 => (status, FailureKind::Gone),
+            429 => (status, FailureKind::Throttled(RETRY_AFTER)),
+            _ => (status, FailureKind::Transient),
+        };
+        Some(Response {
+            status,
+            kind,
+            excerpt: String::new(),
+        })
+    }
+}
+
+#[async_trait::async_trait]
+impl Inbox for Simulation {
+    async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
+        let (event, started) = (event.record.offset as usize, self.now());
+        self.reach_database()?;
+        self.take_slot(event);
+        self.database_latency().await;
+        if let Some(answer) = self.screen(event) {
+            return Ok(answer?);
+        }
+        let failure = self.receive(event);
+        let hangs = failure == Some(Failure::Hang);
+        self.world
+            .sleep(if hangs {
+                self.plan.timeout
+            } else {
+                self.plan.latency
+            })
+            .await;
+        let Some(failure) = failure else {
+            self.accept(event);
+            return Ok(Answer::Applied);
+        };
+        self.fail(event, failure, started);
+        Err(FailedAttempt {
+            error: ApplyError::Later(Later("failed".to_owned())),
+            response: self.response(failure),
+        })
+    }
+
+    async fn apply(&self, _: &[Arc<Received>]) -> Result<Vec<Answer>, ApplyError> {
+        unreachable!("delivery by key applies no batches")
+    }
+
+    async fn hold(&self, _: &Record, _: &Trouble) -> Result<HoldOutcome, StoreError> {
+        unreachable!("delivery by key uses the retry store")
+    }
+
+    async fn released(&self, _: &str, _: i32) -> Result<Vec<Record>, StoreError> {
+        unreachable!("delivery by key uses the retry store")
+    }
+
+    async fn forget(&self, _: Duration, _: u32) -> Result<u64, StoreError> {
+        unreachable!("no cleanup runs")
+    }
+}
+
+#[async_trait::async_trait]
+impl DeadLetters for Simulation {
+    async fn send(&self, record: &Record, _: &Trouble) -> Result<(), String> {
+        let ((plan, now, mut state), event) = (self.parts(), record.offset as usize);
+        let process = state.owner(plan, event);
+        self.world
+            .note(|| format!("event {event} is dead-lettered"));
+        state.history.dead_letters.push((event, now));
+        state.pending.remove(&Rule::Completion { process });
+        let own = &mut state.processes[process];
+        if let (Some(failure), Some(since)) = (
+            own.slots[&plan.events[event].key].failure_while_open,
+            own.streak.open_since,
+        ) {
+            own.streak.dead_letters += 1;
+            let count = own.streak.dead_letters;
+            // That allows 148 in 12 hours.
+            let is_restrained =
+                failure == Failure::Status(422) && count <= 4 + (now - since).as_secs() / 300;
+            state.require(is_restrained, || {
+                format!("Restraint: dead letter {count} of an outage, after {failure:?}")
+            });
+            state.meet("dead-lettered probe", true);
+        }
+        Ok(())
+    }
+}
+
+impl Observer for Simulation {
+    fn observe(&self, observation: Observation<'_>) {
+        let (_, now, mut state) = self.parts();
+        let (partition, reason) = match observation {
+            Observation::Waits(partition, reason) => (partition, Some(reason)),
+            Observation::Applied(partition, _) | Observation::Passed(partition) => {
+                (partition, None)
+            }
+            Observation::Held(record, _) | Observation::DeadLettered(record, _) => {
+                (record.partition, None)
+            }
+            Observation::Retried(..) => return,
+        };
+        let partition = &mut state.partitions[partition as usize];
+        partition.stall = reason.map(str::to_owned);
+        let process = partition.process;
+        if reason.is_some_and(|reason| reason.starts_with("the circuit breaker")) {
+            let streak = &mut state.processes[process].streak;
+            streak.open_since.get_or_insert(now);
+            let has_cause = streak.may_open_breaker();
+            state.require(has_cause, || {
+                "breaker: open without five failing keys".to_owned()
+            });
+        }
+    }
+}

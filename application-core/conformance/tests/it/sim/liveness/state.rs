@@ -1,0 +1,189 @@
+//! The simulated topic, database and receiver, and the receiver's own account of each process.
+
+use super::checks::Rule;
+use super::plan::{Failure, Plan};
+use super::store::{Row, Store};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::task::Waker;
+use std::time::Duration;
+
+/// The result of a history. Events are named by their index in the plan.
+#[derive(Default)]
+pub(crate) struct History {
+    pub(crate) violation: Option<String>,
+    pub(crate) requests: Vec<(usize, Duration)>,
+    pub(crate) accepted: BTreeMap<usize, Duration>,
+    pub(crate) dead_letters: Vec<(usize, Duration)>,
+    /// The situations that occurred.
+    pub(crate) met: BTreeSet<&'static str>,
+    /// The store at some times.
+    pub(crate) samples: Vec<(Duration, Store)>,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) history: History,
+    pub(super) store: Store,
+    /// Each key's events that are neither accepted, dead-lettered nor skipped.
+    pub(super) unfinished: BTreeMap<usize, BTreeSet<usize>>,
+    pub(super) failed_events: BTreeSet<usize>,
+    pub(super) failed_keys: BTreeSet<usize>,
+    pub(super) partitions: Vec<Partition>,
+    pub(super) processes: Vec<Process>,
+    pub(super) outage: Option<Failure>,
+    pub(super) is_fixed: bool,
+    pub(super) is_stopping: bool,
+    pub(super) database_returns_at: Option<Duration>,
+    /// Since when each rule has been waiting for something to happen.
+    pub(super) pending: BTreeMap<Rule, Duration>,
+    pub(super) changed_at: Duration,
+    /// Polls for stored records that sleep until the next change.
+    pub(super) idle_polls: BTreeMap<usize, Waker>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Partition {
+    pub(super) process: usize,
+    pub(super) committed: usize,
+    pub(super) unread: VecDeque<usize>,
+    /// The numbers of records in memory.
+    pub(super) fetched: usize,
+    pub(super) loaded: usize,
+    /// The events that found the storage full.
+    pub(super) overflow: BTreeSet<usize>,
+    pub(super) stall: Option<String>,
+    pub(super) task: Option<Waker>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Process {
+    /// The attempts in flight, by key.
+    pub(super) slots: BTreeMap<usize, Slot>,
+    pub(super) streak: Streak,
+    pub(super) succeeded_at: Option<Duration>,
+    pub(super) throttled_at: Option<Duration>,
+    /// When it last had no free slot, no slot for a retry, and no memory to read ahead.
+    pub(super) busy_at: Duration,
+    pub(super) retries_busy_at: Duration,
+    pub(super) crowded_at: Duration,
+}
+
+/// A process's failures since its last success.
+#[derive(Debug, Default)]
+pub(super) struct Streak {
+    pub(super) keys: BTreeSet<usize>,
+    /// Those keys whose failure cannot be put down to their event alone.
+    pub(super) suspicious_keys: BTreeSet<usize>,
+    pub(super) was_gone: bool,
+    /// When the process first reported an open circuit breaker.
+    pub(super) open_since: Option<Duration>,
+    pub(super) dead_letters: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Slot {
+    pub(super) is_retry: bool,
+    /// Whether it was in flight when an open breaker closed.
+    pub(super) is_leftover: bool,
+    pub(super) failure_while_open: Option<Failure>,
+}
+
+impl Streak {
+    pub(super) fn may_open_breaker(&self) -> bool {
+        self.was_gone || self.keys.len() >= 5
+    }
+}
+
+impl State {
+    pub(super) fn require(&mut self, holds: bool, violation: impl FnOnce() -> String) {
+        if !holds {
+            self.history.violation.get_or_insert_with(violation);
+        }
+    }
+
+    pub(super) fn meet(&mut self, situation: &'static str, occurs: bool) {
+        if occurs {
+            self.history.met.insert(situation);
+        }
+    }
+
+    pub(super) fn change(&mut self, now: Duration) {
+        self.changed_at = now;
+        std::mem::take(&mut self.idle_polls)
+            .into_values()
+            .for_each(Waker::wake);
+    }
+
+    pub(super) fn owner(&self, plan: &Plan, event: usize) -> usize {
+        self.partitions[plan.partition_of(event)].process
+    }
+
+    pub(super) fn finish(&mut self, plan: &Plan, event: usize) {
+        let key = plan.events[event].key;
+        self.store.remove(key, event);
+        self.unfinished.entry(key).or_default().remove(&event);
+    }
+
+    /// Returns the stored record, or `None` if the partition's storage is full.
+    pub(super) fn insert(&mut self, plan: &Plan, event: usize, now: Duration) -> Option<&mut Row> {
+        let (key, partition) = (plan.events[event].key, plan.partition_of(event));
+        if !self.store.contains(key, event) {
+            if self
+                .store
+                .keys_of(partition)
+                .map(VecDeque::len)
+                .sum::<usize>()
+                >= plan.storage
+            {
+                self.partitions[partition].overflow.insert(event);
+                self.meet("full storage", true);
+                return None;
+            }
+            let row = Row {
+                event,
+                partition,
+                stored_at: now,
+                ..Row::default()
+            };
+            self.store.keys.entry(key).or_default().push_back(row);
+        }
+        self.store
+            .keys
+            .get_mut(&key)?
+            .iter_mut()
+            .find(|row| row.event == event)
+    }
+
+    pub(super) fn free_slot(&mut self, plan: &Plan, event: usize) {
+        let owner = self.owner(plan, event);
+        self.processes[owner].slots.remove(&plan.events[event].key);
+        self.partitions[plan.partition_of(event)]
+            .overflow
+            .remove(&event);
+    }
+
+    /// The records that a process may still read ahead.
+    pub(super) fn room_ahead(&self, plan: &Plan, process: usize) -> usize {
+        let own = self.partitions.iter().filter(|one| one.process == process);
+        (plan.memory / 2).saturating_sub(own.map(|one| one.fetched).sum())
+    }
+
+    /// Notes which of a process's limits are reached now.
+    pub(super) fn note_limits(&mut self, plan: &Plan, process: usize, now: Duration) {
+        let is_crowded = self.room_ahead(plan, process) == 0;
+        let process = &mut self.processes[process];
+        let retries = process
+            .slots
+            .values()
+            .filter(|slot| slot.is_retry && !slot.is_leftover);
+        if retries.count() >= plan.concurrency.div_ceil(2) {
+            process.retries_busy_at = now;
+        }
+        if process.slots.len() >= plan.concurrency {
+            process.busy_at = now;
+        }
+        if is_crowded {
+            process.crowded_at = now;
+        }
+    }
+}

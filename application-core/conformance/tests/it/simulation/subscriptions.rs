@@ -1,0 +1,165 @@
+//! A subscription never strands an event that its receiver would accept, and pages exactly while it is stuck.
+
+use super::{SEEDS_FOR_A_BUG, seeds};
+use crate::sim::liveness::plan::{Bug, Event, Failure, Incident, Plan};
+use crate::sim::liveness::state::History;
+use crate::sim::liveness::{HOUR, MINUTE, SECOND, play};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The situations that a long run must include.
+const MET: [&str; 11] = [
+    "dead-lettered probe",
+    "early retry",
+    "failed leftover",
+    "full storage",
+    "parallel probes",
+    "reading ahead",
+    "reopened hold",
+    "skip in flight",
+    "two processes",
+    "widespread holds",
+    "widespread retries",
+];
+
+fn checked(plan: Plan) -> History {
+    let history = play(plan, true);
+    assert_eq!(history.violation, None);
+    history
+}
+
+/// A backlog in which the first `rejected` events of each key get this status.
+fn backlog(keys: usize, rounds: usize, rejected: usize, status: u16) -> Vec<Event> {
+    let event = |index| Event {
+        key: index % keys,
+        at: Duration::ZERO,
+        poison: (index < keys * rejected).then_some(Failure::Status(status)),
+    };
+    (0..keys * rounds).map(event).collect()
+}
+
+/// A run of a single seed prints its last steps.
+#[test]
+fn makes_progress_and_pages_only_while_stuck() {
+    let (seeds, mut met, mut violations) = (seeds(100), BTreeSet::new(), Vec::new());
+    let count = seeds.end - seeds.start;
+    for seed in seeds {
+        let history = play(Plan::random(seed), count == 1);
+        violations.extend(history.violation.map(|text| format!("seed {seed}: {text}")));
+        met.extend(history.met);
+    }
+    assert!(violations.is_empty(), "{violations:#?}");
+    let missing = Vec::from_iter(MET.iter().filter(|situation| !met.contains(*situation)));
+    assert!(
+        count < SEEDS_FOR_A_BUG || missing.is_empty(),
+        "never met: {missing:?}"
+    );
+}
+
+#[test]
+fn notices_each_missing_rule() {
+    for (bug, rule) in [
+        (Bug::NeverGivesUpAProbe, "Completion"),
+        (Bug::GivesUpAnyRejectedProbe, "Restraint"),
+        (Bug::NeverReadsAhead, "NoIdleSlot"),
+        (Bug::HeldKeysAreNotFailing, "Widespread"),
+        (Bug::PagesWithoutWork, "PagesEnd"),
+        (Bug::WaitsForAHungProbe, "Recovery"),
+    ] {
+        let found = (0..SEEDS_FOR_A_BUG).find(|seed| {
+            let history = play(
+                Plan {
+                    bug: Some(bug),
+                    ..Plan::random(*seed)
+                },
+                false,
+            );
+            history.violation.is_some_and(|text| text.starts_with(rule))
+        });
+        println!("{bug:?}: seed {found:?}");
+        assert!(found.is_some(), "{bug:?}");
+    }
+}
+
+#[test]
+fn stays_on_one_key_and_doubles_the_wait_until_a_success() {
+    let history = checked(Plan::of(backlog(8, 5, 3, 422), HOUR));
+    let (key, mut previous) = (history.dead_letters[0].0, Duration::ZERO);
+    for (&(event, at), wait) in history.dead_letters.iter().zip([30, 60, 120]) {
+        assert_eq!(event % 8, key);
+        assert!(
+            (wait..wait + 12).contains(&(at - previous).as_secs()),
+            "{at:?}"
+        );
+        previous = at;
+    }
+    assert_eq!(
+        (history.dead_letters.len(), history.accepted.len()),
+        (24, 16)
+    );
+}
+
+#[test]
+fn gives_up_nothing_without_a_422_a_successor_or_a_dead_letter_topic() {
+    for (status, rounds, has_dead_letters) in [
+        (400, 2, true),
+        (401, 2, true),
+        (422, 1, true),
+        (422, 2, false),
+    ] {
+        let history = checked(Plan {
+            has_dead_letters,
+            ..Plan::of(backlog(5, rounds, 1, status), MINUTE * 10)
+        });
+        assert_eq!(history.accepted.len(), 5 * rounds);
+        assert!(
+            history.samples[0]
+                .1
+                .keys
+                .values()
+                .all(|rows| !rows[0].is_held())
+        );
+    }
+}
+
+#[test]
+fn twelve_hours_of_rejections_cost_about_150_dead_letters() {
+    let count = checked(Plan::of(backlog(20, 10, 10, 422), HOUR * 12))
+        .dead_letters
+        .len();
+    assert!((120..=150).contains(&count), "{count}");
+}
+
+#[test]
+fn withdraws_the_page_for_a_database_outage_although_every_request_hangs() {
+    let incidents = vec![
+        (Duration::ZERO, Incident::Outage(Some(Failure::Hang))),
+        (Duration::ZERO, Incident::DatabaseOutage),
+    ];
+    checked(Plan {
+        incidents,
+        timeout: MINUTE * 15,
+        ..Plan::of(backlog(3, 1, 0, 200), MINUTE * 5)
+    });
+}
+
+#[test]
+fn keeps_probing_while_earlier_probes_time_out() {
+    let incidents = vec![
+        (Duration::ZERO, Incident::Outage(Some(Failure::Status(503)))),
+        (MINUTE, Incident::Outage(Some(Failure::Hang))),
+        (MINUTE * 8, Incident::Outage(None)),
+    ];
+    let history = checked(Plan {
+        incidents,
+        timeout: MINUTE * 5,
+        ..Plan::of(backlog(60, 1, 0, 200), HOUR)
+    });
+    let resumed_at = history.accepted.into_values().min().unwrap();
+    assert!(resumed_at < MINUTE * 8 + SECOND * 20, "{resumed_at:?}");
+    let probes = history
+        .requests
+        .iter()
+        .filter(|(_, at)| (MINUTE * 2..MINUTE * 8).contains(at));
+    assert!(probes.count() <= 37);
+}

@@ -1,0 +1,116 @@
+//! Reports why a partition is stalled.
+//!
+//! Invariant: a receiver's stall is reported only while the partition has a record to send. The store is asked about that
+//! only during a stall, and the report stays if it does not answer.
+
+use super::{Run, Shared};
+use crate::inbox::consume::ports::Observation;
+use crate::inbox::ports::Outstanding;
+use crate::store::StoreError;
+use domain_core::inbox::schedule::{Origin, Pause};
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+/// The shortest time between two queries. The polls for stored records wake the partition often enough.
+const QUERY_INTERVAL: Duration = Duration::from_secs(2);
+/// A repeated attempt does not show whether it waits for the store or, perhaps for minutes, for the receiver. A store that
+/// still fails does so within this time.
+const STORE_FAILS_WITHIN: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+pub(super) struct Stall<'a> {
+    pub(super) is_reported: bool,
+    /// The store's last answer, unless a retry has been scheduled since.
+    outstanding: Option<Outstanding>,
+    query: Option<BoxFuture<'a, Result<Outstanding, StoreError>>>,
+    next_query: Duration,
+}
+
+impl Stall<'_> {
+    pub(super) fn retry_scheduled(&mut self) {
+        (self.outstanding, self.query) = (None, None);
+    }
+}
+
+impl Run<'_> {
+    /// Returns when it must be called again, to check whether the store has recovered.
+    pub(super) fn report_stall(
+        &mut self,
+        context: &mut Context<'_>,
+        now: Duration,
+    ) -> Option<Duration> {
+        let keyed = self.keyed;
+        let failed_at = keyed.shared().store_failed_at.get(&self.partition).copied();
+        let mut store_check = failed_at.map(|at| at + STORE_FAILS_WITHIN);
+        // A query is finished even if its stall has ended, because it may hold a connection.
+        if let Some(query) = &mut self.stall.query
+            && let Poll::Ready(answer) = query.poll_unpin(context)
+        {
+            (self.stall.outstanding, self.stall.query) = (answer.ok(), None);
+            if self.stall.outstanding.is_some() && store_check.take_if(|at| *at <= now).is_some() {
+                keyed.shared().store_failed_at.remove(&self.partition);
+                self.stall.is_reported = true;
+            }
+        }
+        let shared = keyed.shared();
+        let pause = shared.scheduler.pause(self.assignment, now);
+        let is_buffered = |origin| shared.scheduler.bytes(self.assignment, origin) > 0;
+        let has_records =
+            pause.is_some() && (is_buffered(Origin::Fetched) || is_buffered(Origin::Stored));
+        let outstanding = self.stall.outstanding.unwrap_or(Outstanding::Unanswered);
+        let reason = match pause {
+            Some(pause) => (has_records || outstanding != Outstanding::Nothing)
+                .then(|| explain(pause, &shared)),
+            None => (outstanding == Outstanding::Unanswered
+                && shared.unanswered.contains(&self.assignment))
+            .then(|| shared.last_failure.clone()),
+        };
+        drop(shared);
+
+        // An operator may hold or skip the stored records that the report rests on.
+        if (reason.is_some() && !has_records || store_check.is_some_and(|at| at <= now))
+            && self.stall.query.is_none()
+            && self.stall.next_query <= now
+        {
+            self.stall.next_query = now + QUERY_INTERVAL;
+            self.stall.query = Some(keyed.retries.outstanding(self.topic, self.partition));
+            context.waker().wake_by_ref();
+        }
+        let observer = &keyed.consume.observer;
+        match &reason {
+            Some(reason) => observer.observe(Observation::Waits(self.partition, reason)),
+            None if self.stall.is_reported => {
+                observer.observe(Observation::Applied(self.partition, &[]))
+            }
+            None => {}
+        }
+        self.stall.is_reported = reason.is_some();
+        store_check
+            .filter(|_| self.stall.query.is_none())
+            .map(|at| at.max(self.stall.next_query))
+    }
+}
+
+fn explain(pause: Pause, shared: &Shared) -> String {
+    let last_failure = &shared.last_failure;
+    match pause {
+        Pause::Throttled => format!(
+            "the receiver asked for a pause ({last_failure}); delivery resumes automatically"
+        ),
+        Pause::CircuitOpen if shared.is_rejecting => format!(
+            "the circuit breaker is open ({last_failure}); fix the receiver or, if it is right to reject these events, \
+             skip one so that the next event of its key is sent (`countersign inbox list --retrying`, then \
+             `countersign inbox skip`)"
+        ),
+        Pause::CircuitOpen => format!(
+            "the circuit breaker is open ({last_failure}); \
+             delivery resumes automatically once that is fixed"
+        ),
+        Pause::StorageFull => "the limit of stored records is reached; \
+                               fix the receiver or resolve held records \
+                               (`countersign inbox list`)"
+            .to_owned(),
+    }
+}

@@ -1,0 +1,96 @@
+//! The scheduler's rules for an open circuit: when a probe starts, which key it takes, and when it is given up (R9).
+//!
+//! Invariant: no probe is cancelled, or a slow receiver could never succeed.
+
+use super::breaker::Probes;
+use super::task::Class;
+use super::{BUFFER, FailureKind, Origin, Partition, Scheduler, Task};
+use std::time::Duration;
+
+/// The shortest time that requests may hang before another probe starts beside them.
+const HANGS_AFTER: Duration = Duration::from_secs(10);
+
+impl<T> Scheduler<T> {
+    /// Whether an outage has ended since the task started. Its failure then says nothing about its event or the receiver.
+    #[doc(hidden)]
+    pub fn is_leftover(&self, task: &Task<T>) -> bool {
+        task.recoveries != self.breaker.recoveries()
+    }
+
+    /// Whether a later record of the task's key is buffered.
+    #[doc(hidden)]
+    pub fn has_successor(&self, task: &Task<T>) -> bool {
+        let queues = self
+            .keys
+            .get(&task.key)
+            .into_iter()
+            .flat_map(|key| &key.queues);
+        // After a restart, a stored record and earlier ones may be fetched again.
+        queues
+            .flatten()
+            .any(|entry| entry.offset > task.entry.offset)
+    }
+
+    /// Whether the open circuit has lacked an untried event for so long that this failed probe may be given up.
+    #[doc(hidden)]
+    pub fn may_give_up(&mut self, task: &Task<T>) -> bool {
+        self.breaker
+            .impasse()
+            .is_some_and(|impasse| impasse.is_reached(task.started))
+    }
+
+    /// Notes that a failed probe is given up, so that its successor becomes a probe. Returns `false` if it may not be.
+    #[doc(hidden)]
+    pub fn give_up(&mut self, task: &Task<T>, now: Duration) -> bool {
+        let impasse = self.breaker.impasse();
+        let Some(impasse) = impasse.filter(|impasse| impasse.is_reached(task.started)) else {
+            return false;
+        };
+        impasse.given_up(&task.key, now);
+        self.rejections.given_up(&task.key);
+        true
+    }
+
+    /// `None` if the class is not limited to probes.
+    ///
+    /// Probes reach only buffered records, so a run of poison messages that fills the buffer would hide the healthy
+    /// events behind it. A receiver that rejects is not overloaded, so such a run is attempted once at full speed. The
+    /// storage limit bounds these attempts.
+    pub(super) fn probes(&self, class: Class) -> Option<Probes> {
+        let crowded = |partition: &Partition| {
+            let (records, bytes) = partition.buffered[Origin::Fetched as usize];
+            partition.overflow.is_empty()
+                && (partition.is_crowded || records > BUFFER.0 / 2 || bytes > BUFFER.1 / 2)
+        };
+        self.breaker.probes(class).filter(|_| {
+            class == Class::Retry
+                || self.last_failure != Some(FailureKind::Rejected)
+                || !self.partitions.values().any(crowded)
+        })
+    }
+
+    /// The index of the next probe among the ready keys of its class.
+    pub(super) fn choose_probe(&mut self, class: Class, probes: Probes, now: Duration) -> usize {
+        let ready = self.ready[class as usize].len();
+        match class {
+            // Poison messages come in runs, so probes alternate between the newest key and a random one.
+            Class::Untried if probes.failed.is_multiple_of(2) => ready - 1,
+            Class::Untried => self.draw() as usize % ready,
+            Class::Retry => self
+                .breaker
+                .impasse()
+                .and_then(|impasse| impasse.take_preferred_key(now))
+                .and_then(|key| self.ready[class as usize].iter().position(|id| *id == key))
+                .unwrap_or(0),
+        }
+    }
+
+    /// When a probe may start beside the requests in flight. At this pace the free slots last until the first times out.
+    pub(super) fn next_parallel_probe(&self) -> Duration {
+        let slots = u32::try_from(self.concurrency()).unwrap_or(u32::MAX);
+        let interval = self.policy.attempt_timeout.unwrap_or_default() / slots;
+        let starts = self.partitions.values().filter_map(|one| one.starts.back());
+        let newest = starts.max().copied().unwrap_or_default();
+        newest.saturating_add(interval.max(HANGS_AFTER))
+    }
+}

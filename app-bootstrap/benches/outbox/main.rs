@@ -43,6 +43,8 @@ struct Sizes {
     part: Option<String>,
     /// Measure only live load.
     live: bool,
+    /// Measure only these cases of live load.
+    cases: Vec<String>,
     /// Measure only this live rate, with this topology and so many relay processes.
     rate: Option<u32>,
     topology: Topology,
@@ -67,6 +69,7 @@ impl Sizes {
             truncation: false,
             part: None,
             live: false,
+            cases: Vec::new(),
             rate: None,
             topology: Topology::LOCAL,
             relays: 1,
@@ -89,6 +92,9 @@ impl Sizes {
                         Some(path.expect("--baseline needs the absolute path of a binary"));
                 }
                 "--live" => sizes.live = true,
+                "--case" => sizes
+                    .cases
+                    .push(arguments.next().expect("--case needs a name")),
                 "--rate" => sizes.rate = Some(number()),
                 "--partitions" => sizes.topology.partitions = number().cast_signed(),
                 "--round-trip" => {
@@ -155,7 +161,13 @@ async fn main() {
         return live::measure_rate(rate, topology, relays, stored, &mut report).await;
     }
     if sizes.live || sizes.length == Length::Quick {
-        live::measure(sizes.length, sizes.worker.as_ref(), &mut report).await;
+        live::measure(
+            sizes.length,
+            &sizes.cases,
+            sizes.worker.as_ref(),
+            &mut report,
+        )
+        .await;
     }
     if sizes.live {
         return report.write("live");

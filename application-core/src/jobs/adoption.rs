@@ -3,13 +3,13 @@
 use super::BackgroundJobs;
 use crate::debezium::adopt::{AdoptionQueue, RELEASE_BATCH, State, Status};
 use crate::health::{About, Finding, Job, Role};
+use crate::relay::fast_polls::FastPolls;
 use crate::store::StoreError;
 use std::time::Duration;
 
 /// The most latency that the queue adds to a row of an idle table.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(100);
-/// The pause after a release, in which the next batch forms. It grows by a quarter with each empty release, so a short gap
-/// between rows adds little latency.
+/// The pause after a release, in which the next batch forms.
 const BUSY_INTERVAL: Duration = Duration::from_millis(15);
 /// While no table is adopted, or after a failure.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
@@ -19,13 +19,27 @@ const STALLED_SECONDS: u64 = 60;
 
 impl BackgroundJobs {
     pub(super) async fn release_adopted_rows(&self, job: Job<'_>, queue: &dyn AdoptionQueue) {
-        let mut pause = RELEASE_INTERVAL;
+        let (clock, mut polls) = (&self.health.clock, FastPolls::default());
         loop {
-            pause = match job.check(queue.release().await) {
-                Some(Some(RELEASE_BATCH..)) => Duration::ZERO,
-                Some(Some(1..)) => BUSY_INTERVAL,
-                Some(Some(0)) => (pause + pause / 4).clamp(BUSY_INTERVAL, RELEASE_INTERVAL),
-                Some(None) | None => IDLE_INTERVAL,
+            let started = clock.now();
+            let released = job.check(queue.release().await);
+            let pause = match released.flatten() {
+                Some(0) => {
+                    polls.record_empty_poll(started.until(clock.now()));
+                    polls.interval(started, RELEASE_INTERVAL)
+                }
+                Some(rows) => {
+                    polls.record_event(started);
+                    if rows < RELEASE_BATCH {
+                        BUSY_INTERVAL
+                    } else {
+                        Duration::ZERO
+                    }
+                }
+                None => {
+                    polls.record_failure();
+                    IDLE_INTERVAL
+                }
             };
             if !pause.is_zero() {
                 self.timer.sleep(pause).await;

@@ -1,18 +1,17 @@
 //! Paces a worker while it keeps up with the writers.
 //!
 //! A cycle costs about the same for one event as for fifty, so the worker starts one cycle per tick and batches form in
-//! between. When no events arrive, it skips ticks. On a busy database most cycles are much slower than the fastest, so the
+//! between. After a minute without events, it skips ticks. On a busy database most cycles are much slower than the fastest, so the
 //! tick then grows and leaves more capacity to the writers. A distant database slows all cycles alike, and has no such effect.
 //!
 //! Invariant: the cadence only delays cycles. It never changes what is sent or recorded.
 
+use super::fast_polls::{FastPolls, TICK};
 use domain_core::instant::MonotonicInstant;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// An event waits half a tick on average.
-const TICK: Duration = Duration::from_millis(22);
-/// After this long without work, the worker polls at `QUIET_TICK`.
+/// After this long without work, [`FastPolls`] sets the tick, up to `QUIET_TICK`.
 const QUIET_AFTER: Duration = Duration::from_secs(1);
 const QUIET_TICK: Duration = Duration::from_millis(120);
 /// Each millisecond by which a typical cycle exceeds the fastest one and at least this margin adds `SLOW_FACTOR` milliseconds
@@ -28,13 +27,14 @@ const SAMPLES: usize = 32;
 pub enum Polling {
     /// Polls at [`Settings::look_every`](super::Settings::look_every), and sends and records events at once.
     Fixed,
-    /// Runs a cycle every 22 ms, slowing to 120 ms when the outbox is idle or the database is busy. This costs the
-    /// database far less than a short fixed interval.
+    /// Runs a cycle every 22 ms, slowing to 120 ms when the outbox has been idle for a minute or the database is busy. This
+    /// costs the database far less than a short fixed interval.
     Adaptive,
 }
 
 #[derive(Default)]
 pub(super) struct Cadence {
+    pub(super) fast_polls: FastPolls,
     last_work: Option<MonotonicInstant>,
     /// The durations of the latest cycles that sent events. Other cycles have fewer round trips, and are not comparable.
     samples: VecDeque<Duration>,
@@ -71,7 +71,7 @@ impl Cadence {
         let last_work = self.last_work.filter(|_| !worked).unwrap_or(started);
         self.last_work = Some(last_work);
         if last_work.until(started) >= QUIET_AFTER {
-            return started.plus(QUIET_TICK);
+            return started.plus(self.fast_polls.interval(started, QUIET_TICK));
         }
         started.plus(QUIET_TICK.min(TICK + self.extra))
     }
@@ -93,6 +93,16 @@ mod tests {
         assert_eq!(gap(6_000, false), QUIET_TICK);
         assert_eq!(gap(60_000, true), TICK);
         assert_eq!(gap(60_999, false), TICK);
+    }
+
+    #[test]
+    fn stays_fast_for_a_minute_after_an_acknowledged_event() {
+        let mut cadence = Cadence::default();
+        let at = |millis| MonotonicInstant::since_origin(Duration::from_millis(millis));
+        cadence.fast_polls.record_event(at(0));
+        for (millis, tick) in [(0, TICK), (59_999, TICK), (60_000, QUIET_TICK)] {
+            assert_eq!(at(millis).until(cadence.next(at(millis), false)), tick);
+        }
     }
 
     /// The tick after repeating cycles of these durations in milliseconds.

@@ -6,6 +6,7 @@
 pub mod best_effort;
 mod cadence;
 mod check;
+pub(crate) mod fast_polls;
 mod id;
 mod lane;
 mod observe;

@@ -331,6 +331,9 @@ impl<'r> Worker<'r> {
         };
         self.queue(entry, FollowUp::ReportRecorded { times, answered_at });
         if acknowledged > 0 {
+            if let Some(cadence) = &mut self.cadence {
+                cadence.fast_polls.record_event(answered_at);
+            }
             self.resume(id);
         }
         match (next, failure, batch.events.get(acknowledged)) {
@@ -390,6 +393,9 @@ impl<'r> Worker<'r> {
     }
 
     fn store_failed(&mut self, error: &StoreError) {
+        if let Some(cadence) = &mut self.cadence {
+            cadence.fast_polls.record_failure();
+        }
         let cause = std::error::Error::source(error).map(|cause| format!(": {cause}"));
         let reason = format!("{error}{}", cause.unwrap_or_default());
         // An outage often starts with a closed connection, and only later shows its real cause.

@@ -2,7 +2,7 @@
 -- statement, in one message with BEGIN or COMMIT. They run with the caller's privileges and planner settings.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Whether any event is pending; an idle relay polls this. It forces an index scan, because a partition that is vacuumed but
+-- Whether any event is pending. It forces an index scan, because a partition that is vacuumed but
 -- never truncated keeps its empty pages.
 CREATE OR REPLACE FUNCTION any_pending() RETURNS boolean LANGUAGE plpgsql STABLE SET enable_seqscan = off SET enable_bitmapscan = off
 AS $$
@@ -45,6 +45,67 @@ BEGIN
      WHERE seen[i] = 0
         OR EXISTS (SELECT FROM countersign.outbox_event e
                     WHERE e.position = seen[i] AND substring(e.envelope_sha256 FOR 8) = int8send(digests[i]) OFFSET 0);
+END $$;
+
+-- Every event, as the relay loads it. The planner inlines this like a view, so it must contain nothing volatile.
+CREATE OR REPLACE FUNCTION relay_events()
+    RETURNS TABLE ("position" bigint, event_id text, ordering_key text, envelope_bytes bytea, envelope_sha256 bytea, traceparent text,
+                   tracestate text, prevalidated boolean, created_micros bigint, blocked boolean, wire_format text, has_own_key boolean,
+                   event_type text, tombstone boolean)
+    LANGUAGE sql STABLE
+AS $$
+    SELECT e.position, e.event_id, e.partition_key_text AS ordering_key, e.envelope_bytes, e.envelope_sha256, e.traceparent, e.tracestate,
+           e.vouched AS prevalidated, (date_part('epoch', e.created_at) * 1000000)::bigint AS created_micros,
+           -- A paused key has a parked row at position 0, which blocks unordered events too. The first EXISTS runs once, and is
+           -- usually false. BETWEEN with ORDER BY forces the primary key: a plan that was cached while the table was empty
+           -- could otherwise scan the rows of every key.
+           (SELECT EXISTS (SELECT FROM countersign.outbox_parked))
+           AND EXISTS (SELECT FROM (
+                    SELECT p.position FROM countersign.outbox_parked p
+                     WHERE p.partition_key_text BETWEEN e.partition_key_text AND e.partition_key_text AND p.blocks
+                     ORDER BY p.partition_key_text, p.position LIMIT 1) AS first
+                 WHERE first.position < e.position
+                   AND (first.position = 0 OR coalesce((SELECT c.ordered FROM countersign.outbox_contract c
+                         WHERE c.contract_id = e.contract_id AND c.payload_version = e.payload_version), true))) AS blocked,
+           CASE WHEN e.wire_format IS NOT NULL THEN concat(e.wire_format, (SELECT '#' || p.digest FROM countersign.outbox_schema_pin p
+                 WHERE (SELECT EXISTS (TABLE countersign.outbox_schema_pin))
+                   AND (p.contract_id, p.payload_version, p.format) = (e.contract_id, e.payload_version, split_part(e.wire_format, '@', 1))))
+            END AS wire_format, e.key_hash IS NOT NULL AS has_own_key,
+           CASE WHEN e.wire_format IS NOT NULL THEN (SELECT c.event_type FROM countersign.outbox_contract c
+                 WHERE c.contract_id = e.contract_id AND c.payload_version = e.payload_version) END AS event_type,
+           e.wire_format IS NOT NULL AND coalesce((SELECT c.tombstone FROM countersign.outbox_contract c
+                 WHERE c.contract_id = e.contract_id AND c.payload_version = e.payload_version), false) AS tombstone
+      FROM countersign.outbox_event e
+$$;
+
+-- Returns the events that `read_lanes` finds, except those in flight. If they exceed either limit, none `is_loaded`.
+CREATE OR REPLACE FUNCTION fetch_short_queue(lanes integer[], limits integer[], seen bigint[], digests bigint[],
+                                             in_flight_lanes integer[], in_flight bigint[], max_events integer, max_bytes integer)
+    RETURNS TABLE (lane integer, revision bigint, last_position bigint, last_digest bigint, since_micros bigint, is_loaded boolean,
+                   now_micros bigint,
+                   "position" bigint, event_id text, ordering_key text, envelope_bytes bytea, envelope_sha256 bytea, traceparent text,
+                   tracestate text, prevalidated boolean, created_micros bigint, blocked boolean, wire_format text, has_own_key boolean,
+                   event_type text, tombstone boolean)
+    LANGUAGE plpgsql STABLE
+AS $$
+BEGIN
+    -- The probe is several times cheaper than the scan. Events in flight are still queued, so it would only find those.
+    IF cardinality(in_flight) = 0 AND NOT countersign.any_pending() THEN
+        RETURN;
+    END IF;
+    RETURN QUERY
+    WITH queued AS MATERIALIZED (
+        SELECT head.lane, head.revision, head.last_position, head.last_digest, q.*
+          FROM countersign.read_lanes(lanes, limits, seen, digests) AS head,
+               unnest(head.positions, head.bytes, head.since_micros) AS q (position, bytes, since_micros)
+         WHERE (head.lane, q.position) NOT IN (SELECT * FROM unnest(in_flight_lanes, in_flight))
+         LIMIT max_events + 1
+    )
+    SELECT q.lane, q.revision, q.last_position, q.last_digest, q.since_micros, e.position IS NOT NULL,
+           (SELECT (date_part('epoch', clock_timestamp()) * 1000000)::bigint), e.*
+      FROM queued q LEFT JOIN LATERAL (
+            SELECT * FROM countersign.relay_events() e
+             WHERE e.position = q.position AND (SELECT count(*) <= max_events AND sum(bytes) <= max_bytes FROM queued) OFFSET 0) AS e ON true;
 END $$;
 
 -- Locks the lanes in ascending order, which prevents deadlocks, and only then checks the lease. `forgot` is true if the last

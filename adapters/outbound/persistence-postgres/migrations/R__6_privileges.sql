@@ -33,7 +33,7 @@ GRANT SELECT, DELETE ON outbox_waiting TO countersign_relay;
 GRANT SELECT, INSERT ON outbox_window, outbox_parked TO countersign_relay;
 GRANT SELECT, INSERT, UPDATE ON outbox_worker, outbox_delivery TO countersign_relay;
 GRANT SELECT, UPDATE (owner, owned_since) ON outbox_lane TO countersign_relay;
-GRANT EXECUTE ON FUNCTION tidy, maintain, head, revision_here, any_pending, read_lanes, lock_lanes, write_batches
+GRANT EXECUTE ON FUNCTION tidy, maintain, head, revision_here, any_pending, read_lanes, relay_events, fetch_short_queue, lock_lanes, write_batches
    TO countersign_relay;
 GRANT EXECUTE ON FUNCTION remove_old, retention_step, forget_selections, check_consistency TO countersign_relay, countersign_operator;
 

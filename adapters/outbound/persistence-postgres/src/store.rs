@@ -200,16 +200,16 @@ impl PostgresStore {
         })
     }
 
-    /// Whether any event is pending. Usually none is, and this check is several times cheaper than a full fetch. The
-    /// statements go in one message so that a pooler cannot separate them, and have timeouts so that the session cannot
-    /// stay blocked on a lock.
-    pub(crate) async fn any_waits(&self) -> Result<bool, StoreError> {
-        let limits = limits(self.deadline);
-        let look_up = format!("{limits}; SELECT WHERE countersign.any_pending()");
-        match self.pool.exists(look_up).await {
-            // The fetch that follows retries by itself.
-            Err(Fault::Again(_)) => Ok(true),
-            found => Ok(found?),
+    /// Runs `statements` as a transaction of one round trip. They must be safe to repeat, and return rows only if they find
+    /// work. The rows are in text format.
+    pub(crate) async fn poll(&self, statements: &str) -> Result<Vec<PgRow>, StoreError> {
+        let (settings, mut retries) = (settings(self.deadline), 0);
+        loop {
+            match self.pool.poll(&settings, statements).await {
+                Ok(rows) => return Ok(rows),
+                Err(Fault::Again(_)) if retries < REPEATS => retries += 1,
+                Err(fault) => return Err(Box::pin(self.explain(fault)).await),
+            }
         }
     }
 
@@ -218,10 +218,9 @@ impl PostgresStore {
         deadline: Duration,
         first: &str,
     ) -> Result<(Tx, Vec<PgRow>), Fault> {
-        let (limits, idle) = (limits(deadline), server_timeout_millis(deadline));
-        let settings =
-            format!("{limits}; SET LOCAL idle_in_transaction_session_timeout = {idle}; {PLANS}");
-        self.pool.begin_with(deadline, &settings, first).await
+        self.pool
+            .begin_with(deadline, &settings(deadline), first)
+            .await
     }
 }
 
@@ -371,6 +370,11 @@ fn server_timeout_millis(deadline: Duration) -> u128 {
 fn limits(deadline: Duration) -> String {
     let limit = server_timeout_millis(deadline);
     format!("SET LOCAL statement_timeout = {limit}; SET LOCAL lock_timeout = {limit}")
+}
+
+fn settings(deadline: Duration) -> String {
+    let (limits, idle) = (limits(deadline), server_timeout_millis(deadline));
+    format!("{limits}; SET LOCAL idle_in_transaction_session_timeout = {idle}; {PLANS}")
 }
 
 pub(crate) fn late() -> sqlx::Error {

@@ -16,13 +16,17 @@ use traffic::{APPEND, INSERT, Rate};
 
 const SECOND: Duration = Duration::from_secs(1);
 const IDLE: (&str, Rate) = ("idle", Rate::Idle);
+const SINGLE: (&str, Rate) = ("single", Rate::Single);
 const LIGHT: (&str, Rate) = ("100", Rate::PerSecond(100.0));
 const STEADY: (&str, Rate) = ("400", Rate::PerSecond(400.0));
 const SATURATED: (&str, Rate) = ("saturated", Rate::Saturated);
 /// The steady rate again, without a lead-in.
 const RECOVERY: (&str, Rate) = ("recovery", STEADY.1);
 const TPC_B: (&str, Rate) = ("tpcb", Rate::TpcB);
-const COMPARED: [&str; 11] = [
+const COMPARED: [&str; 14] = [
+    "single_worst_ms",
+    "single_cores",
+    "100_p50_ms",
     "recovery_p99_ms",
     "saturated_p99_ms",
     "100_p99_ms",
@@ -49,57 +53,113 @@ pub(crate) enum Length {
 struct Comparison<'r> {
     length: Length,
     worker: Option<&'r Worker>,
+    /// No case has warmed the JVMs up yet.
+    is_cold: bool,
     report: &'r mut Report,
 }
 
-pub(crate) async fn measure(length: Length, worker: Option<&Worker>, report: &mut Report) {
-    let distant = Topology {
-        round_trip: Duration::from_millis(3),
-        ..Topology::LOCAL
-    };
-    let wide = Topology {
-        partitions: 240,
-        ..Topology::LOCAL
-    };
+/// A set-up in which the systems are compared.
+struct Case {
+    /// The value of `--case` that selects it.
+    name: &'static str,
+    /// The start of its figures' names. A case without one also measures an adopted table.
+    prefix: &'static str,
+    topology: Topology,
+    /// The bytes that are added to each payload.
+    padding: usize,
+    /// The systems take turns at the rates of one round, and then at those of the next.
+    rounds: &'static [&'static [(&'static str, Rate)]],
+}
+
+/// Saturated rounds come last, because they leave work for autovacuum.
+const LOCAL: Case = Case {
+    name: "local",
+    prefix: "",
+    topology: Topology::LOCAL,
+    padding: 0,
+    rounds: &[&[LIGHT, STEADY], &[TPC_B, SATURATED, RECOVERY]],
+};
+const CASES: [Case; 5] = [
+    Case {
+        name: "single",
+        rounds: &[&[SINGLE], &[IDLE]],
+        ..LOCAL
+    },
+    LOCAL,
+    Case {
+        name: "distant",
+        prefix: "distant_",
+        topology: Topology {
+            round_trip: Duration::from_millis(3),
+            ..Topology::LOCAL
+        },
+        rounds: &[&[LIGHT]],
+        ..LOCAL
+    },
+    Case {
+        name: "large",
+        prefix: "payload_16k_",
+        padding: 16_000,
+        rounds: &[&[LIGHT]],
+        ..LOCAL
+    },
+    Case {
+        name: "wide",
+        prefix: "partitions_240_",
+        topology: Topology {
+            partitions: 240,
+            ..Topology::LOCAL
+        },
+        rounds: &[&[STEADY], &[SATURATED, RECOVERY]],
+        ..LOCAL
+    },
+];
+
+/// Measures the named cases, or all of them if there are none.
+pub(crate) async fn measure(
+    length: Length,
+    names: &[String],
+    worker: Option<&Worker>,
+    report: &mut Report,
+) {
+    let known = CASES.map(|case| case.name);
+    for name in names {
+        assert!(
+            known.contains(&name.as_str()),
+            "--case {name} is not one of {known:?}"
+        );
+    }
     let mut comparison = Comparison {
         length,
         worker,
+        is_cold: true,
         report,
     };
-    let unsaturated: &[_] = match length {
-        Length::Short => &[LIGHT, STEADY],
-        Length::Quick | Length::Full => &[LIGHT, STEADY, IDLE],
-    };
-    // Saturated rounds come last, because they leave work for autovacuum.
-    comparison
-        .run(
-            "",
-            Topology::LOCAL,
-            &[unsaturated, &[TPC_B, SATURATED, RECOVERY]],
-        )
-        .await;
-    comparison.run("distant_", distant, &[&[LIGHT]]).await;
-    comparison
-        .run(
-            "partitions_240_",
-            wide,
-            &[&[STEADY], &[SATURATED, RECOVERY]],
-        )
-        .await;
+    for case in &CASES {
+        let by_default = names.is_empty() && (length != Length::Short || case.name != "single");
+        if by_default || names.iter().any(|name| name == case.name) {
+            comparison.run(case).await;
+        }
+    }
 }
 
 impl Comparison<'_> {
-    /// Compares the systems in one topology. The baseline, which has no prefix, includes an adopted table.
-    async fn run(&mut self, prefix: &str, topology: Topology, rounds: &[&[(&str, Rate)]]) {
+    async fn run(&mut self, case: &Case) {
+        let Case {
+            prefix,
+            topology,
+            rounds,
+            ..
+        } = *case;
         let (second, turns) = match self.length {
             Length::Quick => (SECOND / 100, 1),
             Length::Short => (SECOND * 2 / 3, 1),
             Length::Full => (SECOND, 5),
         };
-        let (baseline, connect) = (prefix.is_empty(), self.worker.map(|worker| worker.pid));
-        let thorough = baseline && self.length != Length::Short;
+        let connect = self.worker.map(|worker| worker.pid);
+        let thorough = case.name == LOCAL.name && self.length != Length::Short;
         let mut scenes = vec![Scene::with_topology(topology).await];
-        if baseline {
+        if prefix.is_empty() {
             scenes.push(Scene::adopted().await);
         }
         let pipeline = match self.worker {
@@ -113,10 +173,12 @@ impl Comparison<'_> {
         if let Some((pipeline, connect)) = pipeline.as_ref().zip(connect) {
             subjects.push(Subject::debezium(pipeline, second, connect).await);
         }
-        let mut figures = Vec::new();
+        let is_cold = std::mem::take(&mut self.is_cold);
         for subject in &mut subjects {
-            figures.push(warm_up(subject, baseline, thorough).await);
+            warm_up(subject, is_cold).await;
+            subject.pad(case.padding);
         }
+        let mut figures = vec![Figures::new(); subjects.len()];
         for rates in rounds {
             let medians = take_turns(&mut subjects, rates, turns).await;
             for (figures, medians) in figures.iter_mut().zip(medians) {
@@ -158,7 +220,7 @@ impl Comparison<'_> {
     }
 }
 
-/// Compares a build with its baseline in five alternating turns, at the steady rate and then saturated.
+/// Compares a build with its baseline in five alternating turns: idle, at the steady rate and saturated.
 pub(crate) async fn compare(binaries: [&str; 2], topology: Topology, report: &mut Report) {
     let (mut scenes, mut subjects) = (Vec::new(), Vec::new());
     for binary in binaries {
@@ -166,11 +228,11 @@ pub(crate) async fn compare(binaries: [&str; 2], topology: Topology, report: &mu
     }
     for scene in &scenes {
         let mut subject = Subject::countersign(scene, APPEND, 1, SECOND, None).await;
-        warm_up(&mut subject, true, false).await;
+        warm_up(&mut subject, true).await;
         subjects.push(subject);
     }
     // At the steady rate, a relay is still starting producers when the first lead-in ends.
-    for rates in [&[("starting", STEADY.1), STEADY][..], &[SATURATED]] {
+    for rates in [&[IDLE][..], &[("starting", STEADY.1), STEADY], &[SATURATED]] {
         let medians = take_turns(&mut subjects, rates, 5).await;
         show(report, "countersign", &medians[0]);
         show(report, "baseline", &medians[1]);
@@ -218,8 +280,8 @@ pub(crate) async fn measure_rate(
     scene.remove().await;
 }
 
-/// Warms a subject up, for longer if the JVMs are `cold`. Returns the latency of single events if `idle` is set.
-async fn warm_up(subject: &mut Subject<'_>, cold: bool, idle: bool) -> Figures {
+/// Warms a subject up, for longer if the JVMs are `cold`.
+async fn warm_up(subject: &mut Subject<'_>, cold: bool) {
     subject.start().await;
     // The JVMs compile what runs per event, and then what runs per request.
     if cold {
@@ -227,14 +289,7 @@ async fn warm_up(subject: &mut Subject<'_>, cold: bool, idle: bool) -> Figures {
     }
     let seconds = if cold { 18 } else { 6 };
     subject.phase(Rate::PerSecond(1_000.0), 0, seconds).await;
-    let mut figures = Figures::new();
-    if idle {
-        settle();
-        subject.phase(Rate::Idle, 0, 2).await;
-        figures = subject.first_events().await;
-    }
     subject.stop().await;
-    prefixed("idle", figures)
 }
 
 /// Each subject's figures at these rates, as medians of its turns. Compared figures also have their range.
@@ -244,20 +299,24 @@ async fn take_turns(
     turns: u32,
 ) -> Vec<Figures> {
     let mut samples = vec![Vec::new(); subjects.len()];
-    for turn in 0..turns {
+    // These turns are long, and vary little.
+    let turns = match rates {
+        [(_, Rate::Idle)] => 1,
+        [(_, Rate::Single)] => turns.min(3),
+        _ => turns,
+    };
+    for _ in 0..turns {
         for (subject, samples) in subjects.iter_mut().zip(&mut samples) {
             subject.start().await;
             settle();
             for (name, rate) in rates {
-                let (lead_in, seconds) = match rate {
-                    // Idle turns are long, and vary little.
-                    Rate::Idle if turn >= 3 => continue,
-                    // An idle backend may report its last transactions ten seconds late, and some jobs run only that often.
-                    Rate::Idle => (12, 10),
-                    _ if *name == RECOVERY.0 => (0, 4),
-                    _ => (2, 8),
+                let figures = match rate {
+                    Rate::Idle => subject.idle().await,
+                    Rate::Single => subject.phase(*rate, 5, 16).await,
+                    _ if *name == RECOVERY.0 => subject.phase(*rate, 0, 4).await,
+                    _ => subject.phase(*rate, 2, 8).await,
                 };
-                samples.extend(prefixed(name, subject.phase(*rate, lead_in, seconds).await));
+                samples.extend(prefixed(name, figures));
             }
             subject.stop().await;
         }

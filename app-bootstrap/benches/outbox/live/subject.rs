@@ -1,7 +1,7 @@
 //! One system under load, and the measurements of it. Each waits until all of its events have arrived, so a lost event
 //! fails the run.
 
-use super::traffic::{INSERT, Ledger, Rate, Traffic, random};
+use super::traffic::{INSERT, Ledger, Rate, Traffic};
 use super::usage::{GROUPS, Processes, Usage};
 use crate::debezium::Pipeline;
 use crate::place::{Database, Scene, pause, resident_mib, settle, terminate, until};
@@ -127,6 +127,11 @@ impl<'s> Subject<'s> {
         }
     }
 
+    /// Makes each later payload about this many bytes longer.
+    pub(super) fn pad(&mut self, bytes: usize) {
+        self.traffic.pad(bytes);
+    }
+
     pub(super) fn close(self) {
         self.traffic.close();
     }
@@ -141,7 +146,7 @@ impl<'s> Subject<'s> {
 
     /// Offers `rate` for `lead_in` seconds, and measures it for `seconds` more.
     pub(super) async fn phase(&mut self, rate: Rate, lead_in: u32, seconds: u32) -> Figures {
-        self.traffic.start(rate);
+        self.traffic.start(rate, self.second);
         pause(self.second * lead_in).await;
         let before = self.usage().await;
         pause(self.second * seconds).await;
@@ -180,6 +185,7 @@ impl<'s> Subject<'s> {
                 ),
                 ("p50_ms", rank(0.5)),
                 ("p99_ms", rank(0.99)),
+                ("worst_ms", rank(1.0)),
             ]);
             figures.extend(tail(&ledger, |committed| period.contains(committed)));
         }
@@ -190,19 +196,15 @@ impl<'s> Subject<'s> {
         figures.chain(groups).collect()
     }
 
-    /// The latency of the first event after the idle phase, and the worst of ten more after shorter silences.
-    pub(super) async fn first_events(&mut self) -> Figures {
-        let mut each = Vec::new();
-        for _ in 0..=10 {
-            self.traffic.write_one().await;
-            each.extend(latencies(&self.traffic.settle().await, |_| true));
-            pause(self.second.mul_f64(1.5 + random() / 4.0)).await;
-        }
-        let worst = each[1..].iter().copied().fold(0.0, f64::max);
-        Figures::from([
-            ("first_event_ms".to_owned(), each[0]),
-            ("worst_single_event_ms".to_owned(), worst),
-        ])
+    /// The cost of an idle publisher, and the latency of the event that ends the silence.
+    pub(super) async fn idle(&mut self) -> Figures {
+        // A relay polls quickly for a minute after an event. An idle backend may report its transactions ten seconds late.
+        let lead_in = if self.relays.is_empty() { 12 } else { 72 };
+        let mut figures = self.phase(Rate::Idle, lead_in, 30).await;
+        self.traffic.write_one().await;
+        let first = latencies(&self.traffic.settle().await, |_| true)[0];
+        figures.insert("first_event_ms".to_owned(), first);
+        figures
     }
 
     /// Saturated writers with and without a relay. Alternating turns cancel out changes in the machine's speed.
@@ -225,7 +227,7 @@ impl<'s> Subject<'s> {
 
     /// Commits per second of saturated writers. Their events stay pending.
     async fn commit_rate(&mut self) -> f64 {
-        self.traffic.start(Rate::Saturated);
+        self.traffic.start(Rate::Saturated, self.second);
         pause(self.second).await;
         let (began, before) = (Instant::now(), self.traffic.started());
         pause(self.second * 5).await;
@@ -248,7 +250,7 @@ impl<'s> Subject<'s> {
         self.database.run(age.to_owned()).await;
         self.database.run("VACUUM ANALYZE".to_owned()).await;
         settle();
-        self.traffic.start(Rate::Saturated);
+        self.traffic.start(Rate::Saturated, self.second);
         let (began, before) = (Instant::now(), self.traffic.started());
         self.spawn().await;
         until(

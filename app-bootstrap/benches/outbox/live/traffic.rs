@@ -43,6 +43,8 @@ const TPC_B: [&str; 4] = [
 #[derive(Clone, Copy)]
 pub(super) enum Rate {
     Idle,
+    /// One event after each silence of 1.5 to 1.75 seconds.
+    Single,
     /// Poisson arrivals with this mean.
     PerSecond(f64),
     Saturated,
@@ -71,6 +73,7 @@ struct Shared {
 pub(super) struct Traffic {
     shared: Arc<Shared>,
     statement: &'static str,
+    payload: Arc<str>,
     connections: Vec<PgConnection>,
     writers: JoinSet<PgConnection>,
     consumer: JoinHandle<()>,
@@ -89,17 +92,41 @@ impl Traffic {
         Self {
             shared,
             statement,
+            payload: PAYLOAD.into(),
             connections,
             writers: JoinSet::new(),
             consumer: std::thread::spawn(move || consume(&consumer, &for_consumer)),
         }
     }
 
-    pub(super) fn start(&mut self, rate: Rate) {
-        let mean_gap = match rate {
-            Rate::Idle => return,
-            Rate::PerSecond(rate) => Some(WRITERS as f64 / rate),
-            Rate::Saturated | Rate::TpcB => None,
+    /// Adds order lines with random values, which compress about as well as real ones.
+    pub(super) fn pad(&mut self, bytes: usize) {
+        let mut lines = r#""lines":["#.to_owned();
+        while lines.len() < bytes {
+            let (sku, quantity, price) = (
+                Uuid::new_v4().as_fields().0,
+                random() * 20.0,
+                random() * 200.0,
+            );
+            lines +=
+                &format!(r#"{{"sku":"SKU-{sku}","quantity":{quantity:.0},"price":"{price:.2}"}},"#);
+        }
+        self.payload = PAYLOAD.replace(r#""lines":["#, &lines).into();
+    }
+
+    /// `second` is shorter than a second in a quick run.
+    pub(super) fn start(&mut self, rate: Rate, second: Duration) {
+        let writers = match rate {
+            Rate::Idle => 0,
+            Rate::Single => 1,
+            _ => WRITERS,
+        };
+        let gap = move || match rate {
+            Rate::Single => Some(second.mul_f64(1.5 + random() / 4.0)),
+            Rate::PerSecond(rate) => Some(Duration::from_secs_f64(
+                -random().ln() * WRITERS as f64 / rate,
+            )),
+            _ => None,
         };
         let business: &[_] = if matches!(rate, Rate::TpcB) {
             &TPC_B
@@ -107,16 +134,20 @@ impl Traffic {
             &[]
         };
         self.shared.writing.store(true, Ordering::Relaxed);
-        for mut connection in self.connections.drain(..) {
-            let (shared, statement) = (Arc::clone(&self.shared), self.statement);
+        for mut connection in self.connections.drain(..writers) {
+            let (shared, statement, payload) = (
+                Arc::clone(&self.shared),
+                self.statement,
+                Arc::clone(&self.payload),
+            );
             self.writers.spawn(async move {
                 let mut due = Instant::now();
                 while shared.writing.load(Ordering::Relaxed) {
-                    if let Some(mean_gap) = mean_gap {
-                        due += Duration::from_secs_f64(-mean_gap * random().ln());
+                    if let Some(gap) = gap() {
+                        due += gap;
                         pause(due.saturating_duration_since(Instant::now())).await;
                     }
-                    write(&mut connection, business, statement, &shared).await;
+                    write(&mut connection, business, statement, &payload, &shared).await;
                 }
                 connection
             });
@@ -135,7 +166,14 @@ impl Traffic {
     }
 
     pub(super) async fn write_one(&mut self) {
-        write(&mut self.connections[0], &[], self.statement, &self.shared).await;
+        write(
+            &mut self.connections[0],
+            &[],
+            self.statement,
+            &self.payload,
+            &self.shared,
+        )
+        .await;
     }
 
     /// Waits until every committed event has arrived, and returns the times since the last call.
@@ -168,7 +206,7 @@ impl Shared {
 }
 
 /// A uniform number in (0, 1].
-pub(super) fn random() -> f64 {
+fn random() -> f64 {
     (f64::from(Uuid::new_v4().as_fields().0) + 1.0) / 2_f64.powi(32)
 }
 
@@ -176,6 +214,7 @@ async fn write(
     connection: &mut PgConnection,
     business: &[&'static str],
     statement: &'static str,
+    payload: &str,
     shared: &Shared,
 ) {
     let serial = shared.serial.fetch_add(1, Ordering::Relaxed);
@@ -191,7 +230,7 @@ async fn write(
     let event = sqlx::query(statement)
         .bind(&id)
         .bind(format!("order-{}", serial % AGGREGATES))
-        .bind(PAYLOAD.replace(SERIAL_FIELD, &format!("#{serial:019}")));
+        .bind(payload.replace(SERIAL_FIELD, &format!("#{serial:019}")));
     let inserted = Instant::now();
     event.execute(&mut *tx).await.expect("an event");
     tx.commit().await.expect("a commit");

@@ -3,22 +3,26 @@
 mod release_tier {
     use crate::inbox::topics::fixture::texts;
     use crate::receiver::Receiver;
-    use crate::scene::{Scene, eventually};
+    use crate::scene::Scene;
     use std::time::Duration;
+    use testkit::wait::pass;
 
-    /// sqlx closes a connection 10 to 20 seconds after its last use.
+    /// sqlx closes a connection 10 to 20 seconds after its last use. Single events keep the relay polling quickly meanwhile.
     async fn assert_shrinks_to(scene: &Scene, most: u32) {
         let _serving = scene.serve();
         scene.append(0..50).await;
         scene.records(50).await;
         let count = "SELECT count(*)::text FROM pg_stat_activity WHERE datname = current_database() \
                      AND backend_type = 'client backend' AND pid <> pg_backend_pid()";
-        eventually("connections close", async || {
-            (texts(scene, count).await[0].parse::<u32>().unwrap() <= most).then_some(())
-        })
-        .await;
-        scene.append(50..51).await;
-        scene.records(51).await;
+        for event in 50..110 {
+            scene.append(event..event + 1).await;
+            pass(Duration::from_secs(2)).await;
+            if texts(scene, count).await[0].parse::<u32>().unwrap() <= most {
+                scene.records(event as usize + 1).await;
+                return;
+            }
+        }
+        panic!("more than {most} connections stayed open for two minutes");
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -88,6 +88,11 @@ impl Worker<'_> {
             contracts_refreshed: None,
         };
         self.store_succeeded();
+        if let Some(cadence) = self.cadence.as_mut().filter(|_| fetched.is_empty()) {
+            cadence
+                .fast_polls
+                .record_empty_poll(now.until(cycle.fetched_at));
+        }
         self.report(Observation::Looked);
         let found: HashMap<_, _> = fetched.iter().map(|read| (read.lane, read)).collect();
         for request in &requests {

@@ -61,6 +61,13 @@ struct ReadOnlyWatch {
     seen: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Transaction,
+    /// One message that also commits.
+    Poll,
+}
+
 enum State {
     Unused,
     Open(Arc<Route>, Arc<RecentFirst>),
@@ -173,16 +180,42 @@ impl Pool {
         settings: &str,
         first: &str,
     ) -> Result<(Tx, Vec<PgRow>), Fault> {
+        self.start(Purpose::Transaction, deadline, settings, first)
+            .await
+    }
+
+    /// Runs and commits `statements` in one message, with the checks of [`Self::begin`]. They must return rows only if they
+    /// find work.
+    pub(crate) async fn poll(&self, settings: &str, statements: &str) -> Result<Vec<PgRow>, Fault> {
+        let all = format!("{statements}; COMMIT");
+        let (tx, rows) = self
+            .start(Purpose::Poll, self.deadline, settings, &all)
+            .await?;
+        tx.release();
+        if let Some(turns) = &self.turns {
+            turns.count(u8::from(!rows.is_empty()), Instant::now());
+        }
+        Ok(rows)
+    }
+
+    async fn start(
+        &self,
+        purpose: Purpose,
+        deadline: Duration,
+        settings: &str,
+        first: &str,
+    ) -> Result<(Tx, Vec<PgRow>), Fault> {
         let check_catalog = self.renew_if_read_only();
-        let (hosts, index, mut tx) = self.acquire(deadline).await?;
+        let (hosts, index, mut tx) = self.acquire(purpose, deadline).await?;
         let limit = deadline.min(self.deadline);
         let begun = timeout(limit, async {
             let is_own = self.borrowed().is_none();
+            let prepares = purpose == Purpose::Transaction;
             let begun = begin(
                 &mut tx,
                 is_own,
-                &hosts,
-                index,
+                prepares,
+                (&hosts, index),
                 settings,
                 first,
                 check_catalog,
@@ -228,35 +261,23 @@ impl Pool {
         true
     }
 
-    /// Sends statements in one message, without `BEGIN`, and tells whether they returned a row.
-    pub(crate) async fn exists(&self, sql: String) -> Result<bool, Fault> {
-        let (hosts, index, mut tx) = self.acquire(self.deadline).await?;
-        let found = timeout(
-            self.deadline,
-            tx.connection().fetch_optional(AssertSqlSafe(sql)),
-        )
-        .await;
-        match found.unwrap_or_else(|_| Err(late())) {
-            Ok(row) => {
-                tx.release();
-                Ok(row.is_some())
-            }
-            Err(error) => {
-                drop(tx);
-                Err(self.fail_over(&hosts, index, Fault::of_begin(error)).await)
-            }
-        }
-    }
-
     /// Short enough to report an unreachable server before a transaction's deadline.
     fn default_timeout(&self) -> Duration {
         self.deadline / 3
     }
 
     /// Returns a connection with the host that it leads to.
-    async fn acquire(&self, deadline: Duration) -> Result<(Arc<Hosts>, usize, Tx), Fault> {
+    async fn acquire(
+        &self,
+        purpose: Purpose,
+        deadline: Duration,
+    ) -> Result<(Arc<Hosts>, usize, Tx), Fault> {
         let turn = match &self.turns {
-            Some(turns) => turns.take(Instant::now()).await,
+            Some(turns) => {
+                turns
+                    .take(u8::from(purpose == Purpose::Transaction), Instant::now())
+                    .await
+            }
             None => None,
         };
         let hosts = self.hosts();
@@ -347,12 +368,13 @@ impl Pool {
 /// Begins the transaction and checks the server's role and backend in the same round trip. Returns whether the server's
 /// transactions are read-only by default, and the rows of `first`.
 ///
-/// An application's connection keeps its isolation level. Its statement cache says nothing about its backend.
+/// An application's connection keeps its isolation level. Its statement cache says nothing about its backend. That cache
+/// is left alone unless the transaction `prepares` statements, because a pooler may change the backend after a commit.
 async fn begin(
     tx: &mut Tx,
     is_own: bool,
-    hosts: &Hosts,
-    index: usize,
+    prepares: bool,
+    (hosts, index): (&Hosts, usize),
     settings: &str,
     first: &str,
     check_catalog: bool,
@@ -363,7 +385,7 @@ async fn begin(
         "false"
     };
     let reuses = tx.reuses_statements();
-    let reset = if reuses { "" } else { RESET };
+    let reset = if prepares && !reuses { RESET } else { "" };
     let isolation = if is_own {
         "ISOLATION LEVEL READ COMMITTED"
     } else {
@@ -392,9 +414,9 @@ async fn begin(
     if hosts.rejects_read_only && read_only {
         return Err(demoted(READ_ONLY));
     }
-    if !reuses {
+    if prepares && !reuses {
         connection.clear_cached_statements().await?;
-    } else if is_own {
+    } else if prepares && is_own {
         verify_backend(connection, &row).await?;
     }
     Ok((read_only || row.try_get("in_catalog")?, rows.collect()))

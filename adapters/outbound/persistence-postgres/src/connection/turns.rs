@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 /// About the time that a new connection would take to log in and plan its statements.
 const LONGEST_WAIT: Duration = Duration::from_millis(50);
-/// A pool is busy above this many transactions a second. An idle one runs about 12.
+/// A pool is busy above this many transactions a second. Polls that find nothing do not count.
 const QUIET_RATE: f64 = 40.0;
 /// Transactions above that rate that may come at once, as when all timers fire.
 const QUIET_BURST: f64 = 40.0;
@@ -35,19 +35,20 @@ impl Turns {
         }
     }
 
-    /// Without a turn, the caller uses another connection.
-    pub(super) async fn take(&self, now: Instant) -> Turn {
-        if self.count_transaction(now) > QUIET_BURST {
+    /// Without a turn, the caller uses another connection. A poll passes 0 for `transactions`, and is counted only if it
+    /// finds work.
+    pub(super) async fn take(&self, transactions: u8, now: Instant) -> Turn {
+        if self.count(transactions, now) > QUIET_BURST {
             return None;
         }
         let permit = Arc::clone(&self.permits).acquire_owned();
         timeout(LONGEST_WAIT, permit).await.ok()?.ok()
     }
 
-    fn count_transaction(&self, now: Instant) -> f64 {
+    pub(super) fn count(&self, transactions: u8, now: Instant) -> f64 {
         let mut excess = self.excess.lock().unwrap_or_else(PoisonError::into_inner);
         let leaked = now.duration_since(excess.1).as_secs_f64() * QUIET_RATE;
-        let level = (excess.0 - leaked).clamp(0.0, 2.0 * QUIET_BURST) + 1.0;
+        let level = (excess.0 - leaked).clamp(0.0, 2.0 * QUIET_BURST) + f64::from(transactions);
         *excess = (level, now);
         level
     }
@@ -63,19 +64,22 @@ mod tests {
     async fn waits_for_a_turn_only_briefly_and_only_while_the_pool_is_quiet() {
         let (turns, now) = (Turns::new(1), Instant::now());
         let context = &mut Context::from_waker(Waker::noop());
-        let held = turns.take(now).await;
-        let mut next = pin!(turns.take(now));
+        let held = turns.take(1, now).await;
+        let mut next = pin!(turns.take(1, now));
         assert!(next.as_mut().poll(context).is_pending());
         drop(held);
         let held = next.await;
-        assert!(held.is_some() && turns.take(now).await.is_none());
+        assert!(held.is_some() && turns.take(1, now).await.is_none());
 
         for _ in 0..1_000 {
-            turns.count_transaction(now);
+            assert!(pin!(turns.take(0, now)).poll(context).is_pending());
         }
-        let while_busy = pin!(turns.take(now)).poll(context);
+        for _ in 0..1_000 {
+            turns.count(1, now);
+        }
+        let while_busy = pin!(turns.take(1, now)).poll(context);
         assert!(matches!(while_busy, Poll::Ready(None)));
         let later = now + Duration::from_secs(2);
-        assert!(pin!(turns.take(later)).poll(context).is_pending());
+        assert!(pin!(turns.take(1, later)).poll(context).is_pending());
     }
 }

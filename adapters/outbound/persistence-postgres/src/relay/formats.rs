@@ -14,7 +14,7 @@ use sqlx::postgres::PgRow;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The format columns of `read_events.sql` and `delivered.sql`.
+/// The format columns of `relay_events()` and `delivered.sql`.
 pub(crate) struct FormatRow<'r> {
     /// Null for a plain envelope. The remaining columns apply only to other formats.
     wire_format: Option<&'r str>,
@@ -100,7 +100,8 @@ pub(super) fn declarations(json: &str) -> Result<BTreeMap<String, String>, Fault
     })
 }
 
-fn lookup(name: &str) -> Option<Format> {
+/// A built-in format, or a layout that has been loaded.
+pub(super) fn lookup(name: &str) -> Option<Format> {
     Format::from_name(name).or_else(|| layouts().get(name).copied().map(Format::Published))
 }
 

@@ -13,6 +13,7 @@ mod lease;
 mod literal;
 mod pins;
 mod read;
+mod short_queue;
 mod verifications;
 mod write;
 
@@ -55,12 +56,10 @@ impl RelayStore for PostgresStore {
         &self,
         requests: &[FetchRequest],
     ) -> Result<(Vec<FetchedLane>, EventFormats), StoreError> {
-        // In-flight events are still queued, so the probe would scan dead rows only to find them.
-        let idle = requests.iter().all(|request| request.under_way.is_empty());
-        if idle && !self.any_waits().await? {
-            return Ok(Default::default());
+        match short_queue::fetch(self, requests).await? {
+            Some(fetched) => Ok(fetched),
+            None => read::fetch(self, requests).await,
         }
-        read::fetch(self, requests).await
     }
 
     async fn write(

@@ -1,4 +1,4 @@
-//! Fetches the pending events of a worker's lanes, in two statements. A *lane* is the queue of one topic partition,
+//! Fetches the pending events of a worker's lanes, in two statements. [`super::short_queue`] is tried first. A *lane* is the queue of one topic partition,
 //! and a *position* is an event's sequence number in the outbox.
 //!
 //! 1. `read_lanes()` scans the head of each lane's queue and returns positions and sizes. A lane that still has
@@ -21,8 +21,8 @@ use application_core::relay::ports::{
 use application_core::store::StoreError;
 use application_core::wire::{Encoders, EventFormats};
 use domain_core::instant::DatabaseInstant;
-use sqlx::FromRow as _;
 use sqlx::postgres::PgRow;
+use sqlx::{FromRow as _, Row as _};
 use std::time::Duration;
 
 /// The envelope bytes that all lanes of one fetch share.
@@ -57,13 +57,13 @@ struct LaneRow {
 }
 from_row!(LaneRow: lane, revision, positions, bytes, since_micros, last_position, last_digest);
 
-/// A row of `read_events.sql`.
-struct EventRow<'r> {
+/// A row of `relay_events()`, with the database's time.
+pub(super) struct EventRow<'r> {
     position: i64,
     event_id: &'r str,
     ordering_key: &'r str,
-    envelope_bytes: &'r [u8],
-    envelope_sha256: &'r [u8],
+    envelope_bytes: Vec<u8>,
+    envelope_sha256: Vec<u8>,
     traceparent: Option<&'r str>,
     tracestate: Option<&'r str>,
     prevalidated: bool,
@@ -90,13 +90,21 @@ pub(super) async fn fetch(
 
 /// The call that scans the lanes without prefetched events. It is empty if there are none.
 fn scan_statement(requests: &[FetchRequest]) -> String {
-    let to_scan = || requests.iter().filter(|request| request.rest.is_none());
-    if to_scan().next().is_none() {
+    if requests.iter().all(|request| request.rest.is_some()) {
         return String::new();
     }
+    format!(
+        "SELECT * FROM countersign.read_lanes({})",
+        scan_arguments(requests)
+    )
+}
+
+/// The arguments of `read_lanes()`.
+pub(super) fn scan_arguments(requests: &[FetchRequest]) -> String {
+    let to_scan = || requests.iter().filter(|request| request.rest.is_none());
     let seen = || to_scan().map(|request| request.seen.map_or((0, 0), |revision| revision.last));
     format!(
-        "SELECT * FROM countersign.read_lanes({}, {}, {}, {})",
+        "{}, {}, {}, {}",
         integers(to_scan().map(|request| request.lane)),
         integers(to_scan().map(scan_limit)),
         integers(seen().map(|(position, _)| position)),
@@ -186,15 +194,13 @@ async fn load_events(
     let rows = tx.all(query).await?;
     load_layouts(tx, encoders, &rows).await?;
     for row in &rows {
-        let row = EventRow::from_row(row)?;
-        if let Some(format) = row.format.decode()? {
-            formats.insert(row.position, format);
-        }
+        let position: i64 = row.try_get("position")?;
         // Two lanes can select one position: after a failover, one of them may have prefetched it from the old primary.
-        let first = positions.partition_point(|position| *position < row.position);
-        let same_position = |(event, _): &&(EventRef, usize)| event.position == row.position;
+        let first = positions.partition_point(|other| *other < position);
+        let same_position = |(event, _): &&(EventRef, usize)| event.position == position;
         for (event, index) in selected[first..].iter().take_while(same_position) {
-            lanes[*index].events.push(row.to_pending(event.since)?);
+            let pending = EventRow::from_row(row)?.into_pending(event.since, &mut formats)?;
+            lanes[*index].events.push(pending);
         }
     }
     Ok(formats)
@@ -266,7 +272,13 @@ impl LaneRow {
 }
 
 impl EventRow<'_> {
-    fn to_pending(&self, requeued_at: Option<DatabaseInstant>) -> Result<PendingEvent, Fault> {
+    /// Also adds the event's wire format to `formats`.
+    pub(super) fn into_pending(
+        self,
+        requeued_at: Option<DatabaseInstant>,
+        formats: &mut EventFormats,
+    ) -> Result<PendingEvent, Fault> {
+        formats.extend(self.format.decode()?.map(|format| (self.position, format)));
         let since = requeued_at.map_or(self.created_micros, DatabaseInstant::epoch_micros);
         // The age is zero if the database's clock has been set back.
         let age = u64::try_from(self.now_micros.saturating_sub(since)).unwrap_or(0);
@@ -275,8 +287,8 @@ impl EventRow<'_> {
                 position: self.position,
                 event_id: self.event_id.to_owned(),
                 key: self.ordering_key.to_owned(),
-                envelope: self.envelope_bytes.to_vec(),
-                envelope_sha256: sha256(self.envelope_sha256)?,
+                envelope: self.envelope_bytes,
+                envelope_sha256: sha256(&self.envelope_sha256)?,
                 traceparent: self.traceparent.map(str::to_owned),
                 tracestate: self.tracestate.map(str::to_owned),
             },

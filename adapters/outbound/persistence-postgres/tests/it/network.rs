@@ -1,8 +1,9 @@
 //! A network that forgets connections: every call ends, and an unanswered commit is told apart.
 
 use crate::connection::{apply, inbox};
-use crate::place::{Login, run};
+use crate::place::{Login, Place, run};
 use crate::relay::{Worker, append};
+use application_core::debezium::adopt::AdoptionQueue as _;
 use application_core::inbox::ports::ApplyError;
 use application_core::relay::ports::{FetchRequest, RelayStore as _, WriteOutcome};
 use application_core::store::StoreError;
@@ -168,34 +169,58 @@ fn inbox_reports_an_unanswered_commit_as_unknown_and_recovers() {
     });
 }
 
-#[test]
-fn a_busy_cycle_takes_five_round_trips() {
-    run(async |place| {
-        let options = place.options(Login::Relay);
-        let proxy = Proxy::start(options.get_host().to_owned(), options.get_port()).await;
-        let options = options.host("127.0.0.1").port(proxy.address.port());
-        let mut worker = Worker::new(PostgresStore::with_deadline(
-            options,
-            1,
-            Duration::from_mins(1),
-        ));
-        // The first cycle prepares the statements.
-        append(place, 3).await;
-        worker.turn().await;
-        append(place, 3).await;
-        let busy = |lane| FetchRequest {
-            lane,
-            records: 10,
-            under_way: vec![1],
-            ..FetchRequest::default()
-        };
-        let requests: Vec<_> = worker.lanes().await.into_iter().map(busy).collect();
+/// A worker behind a proxy, whose first cycles have prepared its statements.
+async fn counted_worker(place: &Place) -> (Proxy, Worker) {
+    let options = place.options(Login::Relay);
+    let proxy = Proxy::start(options.get_host().to_owned(), options.get_port()).await;
+    let options = options.host("127.0.0.1").port(proxy.address.port());
+    let mut worker = Worker::new(PostgresStore::with_deadline(
+        options,
+        1,
+        Duration::from_mins(1),
+    ));
+    append(place, 300).await;
+    while !worker.turn().await.is_empty() {}
+    (proxy, worker)
+}
 
+#[test]
+fn a_cycle_takes_three_round_trips_unless_the_queue_is_long() {
+    run(async |place| {
+        let (proxy, mut worker) = counted_worker(place).await;
+        // The last two are a long queue that is expected, and one that is not.
+        for (events, in_flight, round_trips) in [(3, 0, 3), (3, 1, 3), (300, 100, 5), (300, 0, 6)] {
+            append(place, events).await;
+            let request = |lane| FetchRequest {
+                lane,
+                records: 1_000,
+                under_way: (1..=in_flight).collect(),
+                ..FetchRequest::default()
+            };
+            let requests: Vec<_> = worker.lanes().await.into_iter().map(request).collect();
+
+            proxy.round_trips.store(0, Ordering::SeqCst);
+            let reads = worker.store.read(&requests).await.expect("a fetch");
+            let entries: Vec<_> = reads.iter().flat_map(|read| worker.window(read)).collect();
+            worker.write(&entries).await.expect("a write");
+            assert_eq!(
+                proxy.round_trips.load(Ordering::SeqCst),
+                round_trips,
+                "{events} events"
+            );
+            assert!(worker.turn().await.is_empty());
+        }
+    });
+}
+
+#[test]
+fn an_empty_poll_of_either_queue_takes_one_round_trip() {
+    run(async |place| {
+        let (proxy, worker) = counted_worker(place).await;
+        let lanes = worker.lanes().await;
         proxy.round_trips.store(0, Ordering::SeqCst);
-        let reads = worker.store.read(&requests).await.expect("a fetch");
-        let entries: Vec<_> = reads.iter().flat_map(|read| worker.window(read)).collect();
-        worker.write(&entries).await.expect("a write");
-        assert_eq!(proxy.round_trips.load(Ordering::SeqCst), 5);
-        assert!(worker.turn().await.is_empty());
+        assert!(worker.read(&lanes).await.expect("a fetch").is_empty());
+        assert_eq!(worker.store.release().await.expect("a release"), None);
+        assert_eq!(proxy.round_trips.load(Ordering::SeqCst), 2);
     });
 }

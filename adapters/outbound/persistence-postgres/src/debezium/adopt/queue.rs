@@ -4,7 +4,7 @@
 
 use super::{text, undecodable};
 use crate::PostgresStore;
-use crate::errors::Result;
+use crate::errors::{Fault, Result};
 use crate::operator::audit;
 use crate::store::Tx;
 use application_core::debezium::adopt::{
@@ -58,13 +58,14 @@ impl AdoptionQueue for PostgresStore {
     }
 
     async fn release(&self) -> Result<Option<u32>, StoreError> {
-        self.run(async |mut tx| {
-            let release = sqlx::query("SELECT countersign.release_adopted_rows($1)");
-            let row = tx.one(release.bind(ADMISSION_BATCH)).await?;
-            tx.commit().await?;
-            Ok(row.try_get::<Option<i32>, _>(0)?.map(i32::unsigned_abs))
-        })
-        .await
+        let release = format!(
+            "SELECT done FROM countersign.release_adopted_rows({ADMISSION_BATCH}) AS done WHERE done IS DISTINCT FROM 0"
+        );
+        let Some(row) = self.poll(&release).await?.pop() else {
+            return Ok(Some(0));
+        };
+        let done: Option<i32> = row.try_get(0).map_err(Fault::from)?;
+        Ok(done.map(i32::unsigned_abs))
     }
 }
 

@@ -1,0 +1,99 @@
+//! Fetches a few pending events in one round trip, which is the usual case under light traffic.
+//!
+//! The message has no parameters, so its rows are text and each envelope doubles in size. A longer queue is therefore left to
+//! [`super::read`].
+//!
+//! Invariant: the result is either all that `read` would return from the same snapshot, or nothing.
+
+use super::formats::lookup;
+use super::literal::integers;
+use super::read::{EventRow, scan_arguments};
+use crate::PostgresStore;
+use crate::columns::from_row;
+use crate::errors::Fault;
+use application_core::relay::ports::{FetchRequest, FetchedLane, Revision};
+use application_core::store::StoreError;
+use application_core::wire::EventFormats;
+use domain_core::instant::DatabaseInstant;
+use sqlx::FromRow as _;
+use sqlx::postgres::PgRow;
+use std::collections::BTreeMap;
+
+const MAX_EVENTS: u32 = 128;
+const MAX_BYTES: u32 = 128 << 10;
+/// With more events in flight, the queue is unlikely to be short, and trying would waste a scan.
+const MAX_IN_FLIGHT: usize = 64;
+
+type Fetched = (Vec<FetchedLane>, EventFormats);
+
+/// The columns of `fetch_short_queue()` that are not an event's.
+struct QueueRow<'r> {
+    lane: i32,
+    revision: i64,
+    last_position: i64,
+    last_digest: i64,
+    since_micros: Option<i64>,
+    is_loaded: bool,
+    wire_format: Option<&'r str>,
+}
+from_row!(QueueRow<'r>: lane, revision, last_position, last_digest, since_micros, is_loaded, wire_format);
+
+/// `None` if the queue is long, or an event's wire format is not cached yet.
+pub(super) async fn fetch(
+    store: &PostgresStore,
+    requests: &[FetchRequest],
+) -> Result<Option<Fetched>, StoreError> {
+    let in_flight = || {
+        requests.iter().flat_map(|request| {
+            request
+                .under_way
+                .iter()
+                .map(|position| (request.lane, *position))
+        })
+    };
+    let count = in_flight().count();
+    if count > MAX_IN_FLIGHT || requests.iter().any(|request| request.rest.is_some()) {
+        return Ok(None);
+    }
+    let max_events = requests
+        .iter()
+        .map(|request| request.records)
+        .fold(MAX_EVENTS, u32::min);
+    let statements = format!(
+        "SET LOCAL bytea_output = hex; SELECT * FROM countersign.fetch_short_queue({}, {}, {}, {max_events}, {MAX_BYTES})",
+        scan_arguments(requests),
+        integers(in_flight().map(|(lane, _)| lane)),
+        integers(in_flight().map(|(_, position)| position)),
+    );
+    Ok(decode(&store.poll(&statements).await?)?)
+}
+
+fn decode(rows: &[PgRow]) -> Result<Option<Fetched>, Fault> {
+    let (mut lanes, mut formats) = (BTreeMap::new(), EventFormats::new());
+    for row in rows {
+        let queued = QueueRow::from_row(row)?;
+        if !queued.is_loaded
+            || queued
+                .wire_format
+                .is_some_and(|name| lookup(name).is_none())
+        {
+            return Ok(None);
+        }
+        let lane = lanes.entry(queued.lane).or_insert_with(|| FetchedLane {
+            lane: queued.lane,
+            revision: Revision {
+                acts: queued.revision,
+                last: (queued.last_position, queued.last_digest),
+            },
+            events: Vec::new(),
+            rest: Vec::new(),
+        });
+        let since = queued.since_micros.map(DatabaseInstant::from_epoch_micros);
+        lane.events
+            .push(EventRow::from_row(row)?.into_pending(since, &mut formats)?);
+    }
+    for lane in lanes.values_mut() {
+        lane.events.sort_by_key(|pending| pending.event.position);
+    }
+    Ok(Some((lanes.into_values().collect(), formats)))
+}

@@ -1,7 +1,6 @@
-//! `countersign contracts add`, `list`, `check` and `lock`: plain arguments in, a text to print out.
+//! `countersign contracts add`, `list`, `check` and `lock`. Each returns the text to print.
 //!
-//! Invariant: nothing is written unless everything is right, and a published version is never written
-//! over.
+//! Invariant: nothing is written unless all checks pass, and a locked version is never overwritten.
 
 use crate::add::{Draft, WARNING, admit, from_samples, from_schema, from_source, settings};
 use crate::contract::{parse_stem, read_setting};
@@ -28,7 +27,7 @@ pub enum Origin<'a> {
 /// Writes the contract of a Rust type that has `#[event(…)]`: `contracts add src/events.rs OrderPlaced`.
 ///
 /// # Errors
-/// Everything that stands against it.
+/// Lists every problem.
 pub fn add_type(folder: &Path, source: &Path, type_name: &str) -> Result<String, Findings> {
     add_type_to(folder, source, type_name, None, None)
 }
@@ -63,11 +62,11 @@ pub fn add_type_to(
     write(folder, &draft, None)
 }
 
-/// Writes a contract from samples of its payload; what is not in all of them is optional:
-/// `contracts add --sample order.json --name shop.order.placed --to shop-events --aggregate order`.
+/// Writes a contract from sample payloads. A field that some samples lack is optional: `contracts add --sample
+/// order.json --name shop.order.placed --to shop-events --aggregate order`.
 ///
 /// # Errors
-/// Everything that stands against it.
+/// Lists every problem.
 pub fn add_sample(
     folder: &Path,
     samples: &[PathBuf],
@@ -232,10 +231,10 @@ pub fn list(folder: &Path) -> Result<Vec<ListedVersion>, Findings> {
     Ok(versions)
 }
 
-/// Reads every contract of the folder and says how they stand.
+/// Checks every contract in the folder, and reports its status.
 ///
 /// # Errors
-/// Everything that is wrong, in all of them.
+/// Lists every problem in every contract.
 pub fn check(folder: &Path) -> Result<String, Findings> {
     check_with(folder, None)
 }
@@ -332,7 +331,7 @@ pub fn require_compatibility_with(
 /// Adds every new version to `contracts.lock`. From then on it cannot change.
 ///
 /// # Errors
-/// Everything that is wrong, changed versions among it; the lock stays as it was.
+/// Lists every problem, including changes to locked versions. The lock is then unchanged.
 pub fn lock(folder: &Path) -> Result<String, Findings> {
     check(folder)?;
     let mut lock = Lock::read(folder)?;
@@ -365,7 +364,7 @@ fn write(
         )
         .into());
     }
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     // Listing the folder keeps a version such as 2000000000 from probing every number below it.
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let names: Vec<String> = entries
@@ -396,7 +395,7 @@ fn write(
     fs::create_dir_all(folder).map_err(|error| about(folder, error))?;
     if current.as_ref() != Some(&text) {
         fs::write(&terms, &text).map_err(|error| about(&terms, error))?;
-        said.push(match current {
+        output.push(match current {
             Some(before) => format!(
                 "Updated {}: {}",
                 terms.display(),
@@ -405,11 +404,11 @@ fn write(
             None => format!("Wrote {}", terms.display()),
         });
     }
-    said.extend(replace(&schema, Some(&draft.schema))?);
+    output.extend(replace(&schema, Some(&draft.schema))?);
     let registry = registry.map(|registry| format!("{:#}\n", serde_json::json!(registry)));
     let file = folder.join(format!("{stem}{REGISTRY}"));
-    said.extend(replace(&file, registry.as_deref())?);
-    said.extend(
+    output.extend(replace(&file, registry.as_deref())?);
+    output.extend(
         draft
             .notes
             .iter()
@@ -418,12 +417,12 @@ fn write(
                 false => format!("Review {note}"),
             }),
     );
-    said.extend(settings::conflicts(draft, &lock, earlier_terms.as_deref()));
+    output.extend(settings::conflicts(draft, &lock, earlier_terms.as_deref()));
     let json = |schema: &str| serde_json::from_str(schema).unwrap_or_default();
     if let Some(earlier) = earlier_schema {
-        newly_required(&json(&earlier), &json(&draft.schema), "", &mut said);
+        newly_required(&json(&earlier), &json(&draft.schema), "", &mut output);
     }
-    Ok(said.join("\n"))
+    Ok(output.join("\n"))
 }
 
 /// Writes a file, or removes it if there is no `text`, and returns what to tell the user. Other contents may be manual
@@ -455,8 +454,9 @@ fn replace(file: &Path, text: Option<&str>) -> Result<Option<String>, Findings> 
     Ok(Some(report))
 }
 
-/// A sample that has an optional field does not tell that it is one, and once published that cannot be mended.
-fn newly_required(before: &Value, now: &Value, at: &str, said: &mut Vec<String>) {
+/// Reports fields that were optional and are now required. A sample cannot show that a field is optional, and the
+/// schema cannot be corrected once it is published.
+fn newly_required(before: &Value, now: &Value, at: &str, output: &mut Vec<String>) {
     for (name, field) in before["properties"].as_object().into_iter().flatten() {
         let requires = |schema: &Value| {
             schema["required"]
@@ -465,14 +465,14 @@ fn newly_required(before: &Value, now: &Value, at: &str, said: &mut Vec<String>)
         };
         let at = format!("{at}/{name}");
         if requires(now) && !requires(before) {
-            said.push(format!(
+            output.push(format!(
                 "Review {at}: it is now required, but was optional in the previous version"
             ));
         }
-        newly_required(field, &now["properties"][name], &at, said);
+        newly_required(field, &now["properties"][name], &at, output);
     }
     if let Some(items) = before.get("items") {
-        newly_required(items, &now["items"], &format!("{at}/0"), said);
+        newly_required(items, &now["items"], &format!("{at}/0"), output);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Whether one version of a contract accepts every payload that another accepts.
 //!
-//! Invariant: the comparison is conservative. What it cannot prove is reported, never passed.
+//! Invariant: the comparison is conservative. Anything that it cannot prove compatible is reported.
 
 use serde_json::{Map, Value, json};
 use shared_contract::schema::Schema;
@@ -21,7 +21,7 @@ const ANNOTATIONS: [&str; 11] = [
 ];
 const TYPES: [&str; 6] = ["array", "boolean", "null", "number", "object", "string"];
 
-/// Comparisons that one pair of schemas may take; unions multiply them.
+/// The limit on comparisons for one pair of schemas. Unions multiply them.
 const MOST_STEPS: usize = 100_000;
 
 /// Which of two versions must accept the other's payloads.
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_proved_is_reported() {
+    fn reports_unprovable_compatibility() {
         for (old, new) in [
             (
                 r#"{"type":"integer"}"#,

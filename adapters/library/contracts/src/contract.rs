@@ -1,4 +1,4 @@
-//! One version of a contract: what its two files say.
+//! One version of a contract, as read from its two files.
 //!
 //! Invariant: a value of this type has passed every check that needs no other file.
 
@@ -20,13 +20,13 @@ pub struct Contract {
     pub version: PayloadVersion,
     /// Where its events go.
     pub destination: LogicalDestinationId,
-    /// The kind of aggregate that they tell about.
+    /// The aggregate type of its events.
     pub aggregate: AggregateType,
     /// Whether the events of one aggregate are kept in order.
     pub ordered: bool,
     /// For how long after its append the same event may be sent again.
     pub requeue_horizon: Duration,
-    /// Who may see its payloads.
+    /// The sensitivity class of its payloads.
     pub sensitivity: Sensitivity,
     /// The exact schema document.
     pub schema: String,
@@ -34,12 +34,12 @@ pub struct Contract {
     pub schema_sha256: String,
 }
 
-/// Who may see a payload: `public`, `internal`, `confidential` or `restricted`.
+/// A payload's sensitivity class: `public`, `internal`, `confidential` or `restricted`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sensitivity(&'static str);
 
 impl Sensitivity {
-    /// The word.
+    /// The class's name.
     pub fn as_str(self) -> &'static str {
         self.0
     }
@@ -52,7 +52,7 @@ impl Contract {
     /// Reads the two files of `stem`, which is `NAME.vN`.
     ///
     /// # Errors
-    /// Everything that is wrong with them.
+    /// Lists every problem in them.
     pub fn read(stem: &str, terms: &str, schema: String) -> Result<Self, Findings> {
         let mut found = Vec::new();
         let name = parse_stem(stem).map_err(|finding| found.push(format!("{stem}: {finding}")));
@@ -108,7 +108,7 @@ impl Contract {
         format!("{}.v{}", self.id, self.version)
     }
 
-    /// What the lock keeps, by the names of the contract file.
+    /// The terms that the lock records, under their keys in the contract file.
     pub(crate) fn terms(&self) -> [(&'static str, String); 6] {
         [
             ("destination", self.destination.to_string()),
@@ -216,7 +216,7 @@ fn parse_duration(text: &str, longest: Duration) -> Option<Duration> {
     }
 }
 
-/// In the largest unit that divides it, so that `168h` and `7d` are one.
+/// Uses the largest unit that divides the duration, so that `168h` and `7d` compare equal.
 fn render_horizon(horizon: Duration) -> String {
     let seconds = horizon.as_secs();
     let unit = UNITS
@@ -233,7 +233,7 @@ pub(crate) fn toml_error(text: &str, error: &toml::de::Error) -> String {
     format!("line {line}: {}", error.message())
 }
 
-/// The contract file, taken apart key by key so that everything wrong with it is found.
+/// The contract file, parsed key by key so that every problem is reported.
 struct Terms {
     /// `None` after a syntax error, which is then the only finding.
     table: Option<toml::Table>,
@@ -332,7 +332,7 @@ mod tests {
         "properties":{"a":{"type":"string"}},"additionalProperties":false}"#;
 
     #[test]
-    fn two_lines_are_a_contract() {
+    fn needs_only_a_destination_and_an_aggregate() {
         let terms = "destination = \"shop-events\"\naggregate = \"order\"";
         let contract =
             Contract::read("shop.order.placed.v12", terms, SCHEMA.to_owned()).expect("reads");
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_wrong_is_told_at_once() {
+    fn reports_all_problems_at_once() {
         let terms = "destination = \"Shop\"\nordering = \"any\"\nrequeue-horizon = 7\nsensitivity = \"secret\"\nhorizon = \"1d\"";
         let schema = SCHEMA.replace("\"string\"", "\"text\"");
         let Findings(found) = Contract::read("shop.v01", terms, schema).expect_err("wrong");
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_toml_says_the_line() {
+    fn reports_the_line_of_a_toml_error() {
         let Findings(found) = Contract::read(
             "a.b.v1",
             "destination = \"a\"\naggregate = order",

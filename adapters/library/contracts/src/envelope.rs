@@ -1,7 +1,7 @@
-//! The strict reader of envelopes, for consumers: any layout, no second meaning.
+//! The consumers' strict envelope parser. It accepts any formatting, but nothing ambiguous.
 //!
-//! Invariant: what is accepted satisfies the envelope's schema and the bounds that a schema cannot
-//! express. A refusal names every wrong member and no value of one.
+//! Invariant: an accepted envelope satisfies the envelope schema and the limits that a schema cannot express. Errors
+//! name every invalid member, but never its value.
 
 use crate::Findings;
 use domain_core::identity::{
@@ -20,7 +20,7 @@ use time::macros::format_description;
 /// An event as a consumer receives it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event<'a> {
-    /// Its identity.
+    /// The event id.
     pub event_id: EventId,
     /// The contract's name.
     pub contract_id: ContractId,
@@ -28,31 +28,31 @@ pub struct Event<'a> {
     pub payload_version: PayloadVersion,
     /// The logical destination.
     pub destination: LogicalDestinationId,
-    /// What it is about.
+    /// The aggregate that the event belongs to.
     pub aggregate: AggregateIdentity,
-    /// Its place among the events of that aggregate.
+    /// The event's position among that aggregate's events.
     pub order: AggregateOrder,
     /// When it happened.
     pub occurred_at: OccurredAt,
     /// Groups the events of one workflow.
     pub correlation_id: CorrelationId,
-    /// What caused it.
+    /// The id of the event or command that caused it.
     pub causation_id: Option<CausationId>,
-    /// Its tenant, where there are tenants.
+    /// The tenant, if any.
     pub tenant_id: Option<TenantId>,
-    /// The payload, as its writer wrote it.
+    /// The payload's original text.
     pub payload: &'a str,
 }
 
-/// Reads one document.
+/// Parses one envelope.
 ///
 /// # Errors
-/// Everything that is wrong with it.
+/// Lists every problem.
 pub fn decode(document: &[u8]) -> Result<Event<'_>, Findings> {
     decode_with_payload(document).map(|(event, _)| event)
 }
 
-/// The same with the payload as it was read, to be held against its schema.
+/// Like [`decode`], and also returns the parsed payload for schema validation.
 pub(crate) fn decode_with_payload(document: &[u8]) -> Result<(Event<'_>, Value), Findings> {
     #[derive(Deserialize)]
     struct Split<'a> {
@@ -124,7 +124,7 @@ pub(crate) fn decode_with_payload(document: &[u8]) -> Result<(Event<'_>, Value),
     }
 }
 
-/// The one form of an instant: `YYYY-MM-DDThh:mm:ss.sssZ`, years 0001 to 9999.
+/// Parses the only accepted timestamp format: `YYYY-MM-DDThh:mm:ss.sssZ`, in the years 0001 to 9999.
 fn instant(text: &str) -> Result<OccurredAt, &'static str> {
     const RULE: &str = "must be a timestamp of the form YYYY-MM-DDThh:mm:ss.sssZ";
     let form =
@@ -132,14 +132,14 @@ fn instant(text: &str) -> Result<OccurredAt, &'static str> {
     let moment = PrimitiveDateTime::parse(text, form)
         .map_err(|_| RULE)?
         .assume_utc();
-    // Reading is more lenient than writing, about signs for one.
+    // The parser is more lenient than the format. For example, it accepts a sign.
     if text.len() != 24 || moment.year() < 1 {
         return Err(RULE);
     }
     OccurredAt::new(moment.unix_timestamp(), moment.nanosecond()).map_err(|_| RULE)
 }
 
-/// The members of one object that are not read yet, and what was wrong with those that were.
+/// An object's unread members, its JSON pointer, and the problems found so far.
 struct Members(Map<String, Value>, &'static str, Vec<String>);
 
 impl Members {
@@ -176,7 +176,7 @@ impl Members {
             .flatten()
     }
 
-    /// `1.0`, `1e2` and `-0` are no integers here: a reader of another language may not take them for one.
+    /// Rejects `1.0`, `1e2` and `-0`, which parsers in other languages may not read as integers.
     fn number<T, E: Display>(
         &mut self,
         name: &str,

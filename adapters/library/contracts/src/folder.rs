@@ -14,7 +14,7 @@ pub(crate) const REGISTRY: &str = ".registry.json";
 /// Reads every contract of the folder, in the order of their names.
 ///
 /// # Errors
-/// Everything that is wrong in any of the files.
+/// Lists every problem in every file.
 pub fn load(folder: &Path) -> Result<Vec<Contract>, Findings> {
     let (mut contracts, mut found) = (Vec::new(), Vec::new());
     for stem in &stems(folder)? {
@@ -30,7 +30,7 @@ pub fn load(folder: &Path) -> Result<Vec<Contract>, Findings> {
             Err(Findings(findings)) => found.extend(findings),
         }
     }
-    // The record's key is made of both, so an aggregate's events of two versions would not be in order.
+    // The record key depends on both, so changing either would break an aggregate's order across versions.
     let mut firsts = BTreeMap::new();
     for contract in &contracts {
         let first = *firsts.entry(contract.id.as_str()).or_insert(contract);
@@ -122,7 +122,7 @@ pub(crate) fn read(folder: &Path, stem: &str, ending: &str) -> Result<String, St
         _ => library_input::CONTRACT,
     };
     let text = limit.read_to_string(folder.join(&name));
-    // What is published does not depend on how the files were checked out.
+    // Normalize the byte order mark and line endings, so that the published text does not depend on the checkout.
     text.map(|text| text.trim_start_matches('\u{feff}').replace("\r\n", "\n"))
         .map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => {

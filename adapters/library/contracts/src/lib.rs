@@ -1,7 +1,7 @@
-//! Contracts: their files, the lock that only grows, the envelope decoder, and what the relay knows.
+//! Event contracts: their files, the append-only lock, the envelope decoder, and the relay's view of them.
 //!
-//! Invariant: a payload is whatever its schema says, and what was published never changes. Everything
-//! that is wrong is told at once.
+//! Invariant: a payload is defined by its schema, and a published version never changes. Checks report all problems at
+//! once.
 #![forbid(unsafe_code)]
 
 mod add;

@@ -1,7 +1,7 @@
-//! The relay's view of contracts: those that are published in a store.
+//! The relay's view of the contracts that are published in a store.
 //!
-//! Invariant: a published version never changes, so what was read once is kept, and a schema is compiled
-//! when the first payload is held against it.
+//! A published version never changes, so it is cached for good. Its schema is compiled when the first payload is
+//! validated.
 
 use crate::Contract;
 use application_core::relay::ports::{Contracts, PublishedContract};
@@ -29,7 +29,7 @@ impl From<&Contract> for PublishedContract {
     }
 }
 
-/// Reads all published contracts from where they are kept.
+/// Loads all published contracts.
 pub type Source =
     Box<dyn Fn() -> BoxFuture<'static, Result<Vec<PublishedContract>, StoreError>> + Send + Sync>;
 
@@ -47,7 +47,7 @@ struct Known {
 }
 
 impl Published {
-    /// Knows nothing until it is first refreshed, which the relay does when it meets an event.
+    /// Starts empty. The relay refreshes it when it meets an unknown contract.
     pub fn new(source: Source) -> Self {
         Self {
             source,
@@ -120,7 +120,7 @@ mod tests {
     use futures_util::FutureExt;
 
     #[test]
-    fn contracts_are_known_after_a_refresh_and_judge_payloads() {
+    fn loads_contracts_on_refresh_and_validates_payloads() {
         let source = || {
             let contract = PublishedContract {
                 name: "shop.order.placed".to_owned(),

@@ -1,7 +1,7 @@
-//! What a validator lets pass in a schema and its author did not mean.
+//! Lints a schema for mistakes that a validator would accept.
 //!
-//! Invariant: a misspelt keyword is refused, since a validator takes it for a remark, and so is an object
-//! that accepts any field, since a misspelt field would then reach the topic.
+//! A misspelled keyword is rejected, because a validator ignores it. So is an object that accepts any field, because a
+//! misspelled field would then reach the topic.
 
 use crate::Findings;
 use serde_json::{Map, Value};
@@ -37,7 +37,7 @@ const PLAIN: &str = "\
     minLength minProperties minimum multipleOf pattern readOnly required title type uniqueItems \
     writeOnly";
 
-/// Reads a schema as its author's colleague would.
+/// Lints one schema document.
 pub(crate) fn review(document: &str) -> Result<(), Findings> {
     let schema: Value =
         serde_json::from_str(document).map_err(|error| Findings::from(error.to_string()))?;
@@ -51,7 +51,7 @@ pub(crate) fn review(document: &str) -> Result<(), Findings> {
                 .to_owned(),
         );
     }
-    // Whoever closes composed objects as a whole leaves their parts open on purpose.
+    // A schema that closes a composed object as a whole must leave its parts open.
     let composed = document.contains("\"unevaluatedProperties\"");
     walk(&schema, "", composed, &mut found);
     Findings(found).or(())
@@ -125,7 +125,7 @@ fn keywords() -> impl Iterator<Item = &'static str> {
 fn is_open(keywords: &Map<String, Value>) -> bool {
     let object = keywords.contains_key("properties")
         || keywords.get("type").is_some_and(|kind| kind == "object");
-    // The forms that it may take are each closed by themselves.
+    // With these keywords, each alternative or target is checked separately.
     let settled = ["additionalProperties", "oneOf", "anyOf", "$ref"];
     object
         && !settled
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_author_did_not_mean() {
+    fn reports_likely_mistakes() {
         let Findings(found) = review(
             r#"{"type":"array","requird":["a"],"properties":{"a":{"maxlength":3},"b":{},"c":{"type":"object"}},
                 "additionalProperties":false,"x-owner":"shop"}"#,

@@ -11,10 +11,10 @@ use shared_contract::schema::Schema;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Holds a payload against a schema.
+/// Validates a payload against a schema.
 pub type Check = Arc<dyn Fn(&Value) -> Result<(), Findings> + Send + Sync>;
 
-/// The contracts that a consumer takes.
+/// The contracts that a consumer accepts.
 pub struct Subscription {
     pub(crate) most_bytes: usize,
     contracts: BTreeMap<String, BTreeMap<u32, Check>>,
@@ -26,7 +26,7 @@ impl Subscription {
     /// The contract id that stands for all contracts, including `external.record` for the records that name none.
     pub const ANY: &str = "*";
 
-    /// None yet. A record may have so many bytes.
+    /// A subscription without contracts, for records of at most `most_bytes` bytes.
     pub fn new(most_bytes: usize) -> Self {
         Self {
             most_bytes,
@@ -36,20 +36,20 @@ impl Subscription {
         }
     }
 
-    /// Takes one version of a contract.
+    /// Accepts one version of a contract.
     pub fn add(&mut self, contract_id: &str, version: u32, check: Check) {
         let versions = self.contracts.entry(contract_id.to_owned()).or_default();
         versions.insert(version, check);
     }
 
-    /// Takes every version of a contract, whose payloads are for somebody else to judge.
+    /// Accepts every version of a contract, without validating payloads.
     pub fn add_unchecked(&mut self, contract_id: &str) {
         self.contracts.entry(contract_id.to_owned()).or_default();
     }
 
-    /// The same with the schema of a contract's file.
+    /// Accepts one version of a contract, and validates payloads against its schema.
     pub fn add_contract(&mut self, contract: &Contract) {
-        // A contract has been read only if its schema compiles.
+        // This succeeds, because the schema was compiled when the contract was read.
         let schema = Schema::compile(&contract.schema);
         let check: Check =
             Arc::new(move |payload| schema.as_ref().map_err(Clone::clone)?.check(payload));
@@ -69,7 +69,7 @@ impl Subscription {
         Ok(())
     }
 
-    /// Whether nothing is taken.
+    /// Whether no contract is accepted.
     pub fn is_empty(&self) -> bool {
         self.contracts.is_empty()
     }
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_subscribed_is_read_and_everything_else_is_told_apart() {
+    fn reads_subscribed_events_and_classifies_the_rest() {
         let mut subscription = Subscription::new(2_000);
         let check: Check = Arc::new(|payload| match payload.get("total") {
             Some(Value::String(_)) => Ok(()),

@@ -1,7 +1,7 @@
-//! Drafts of contracts: from a Rust type, sample documents or another tool's schema.
+//! Drafts contracts from a Rust type, sample documents or another tool's schema.
 //!
-//! Invariant: what a draft cannot know is left as `{}` with a note, and `contracts check` refuses `{}` until
-//! somebody has said what stands there.
+//! Invariant: a type that cannot be inferred is left as `{}` with a note, and `contracts check` rejects `{}` until the
+//! user replaces it.
 
 mod bundle;
 mod import;
@@ -19,18 +19,18 @@ pub(crate) use sample::from_samples;
 
 use written::Json;
 
-/// A contract to be written down.
+/// A contract that has not been written to disk yet.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Draft {
     /// `NAME.vN`.
     pub(crate) stem: String,
-    /// The destination, if it is said.
+    /// The destination, if specified.
     pub(crate) destination: Option<String>,
-    /// The kind of aggregate, if it is said.
+    /// The aggregate type, if specified.
     pub(crate) aggregate: Option<String>,
     /// The schema document.
     pub(crate) schema: String,
-    /// What a person has to look at.
+    /// Notes for the user to review.
     pub(crate) notes: Vec<String>,
 }
 

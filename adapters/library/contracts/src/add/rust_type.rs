@@ -1,6 +1,6 @@
-//! A schema from a Rust type, as `serde_json` writes it.
+//! Derives the schema of a Rust type's `serde_json` output.
 //!
-//! Invariant: only the file of the type is read. A type from elsewhere is left to a person.
+//! Invariant: only the type's own file is read. Types from other files are left for the user to specify.
 
 #[path = "../../../../../shared-contract/clients/derive/src/attribute.rs"]
 mod attribute;
@@ -72,7 +72,7 @@ fn collect<'f>(items: &'f [Item], types: &mut BTreeMap<String, &'f Item>) {
 
 struct Reader<'f> {
     types: BTreeMap<String, &'f Item>,
-    /// Types that have a definition, or will have: a type may hold itself.
+    /// The types whose definitions are complete or in progress. A type may be recursive.
     started: BTreeSet<String>,
     definitions: Vec<(String, Json)>,
     notes: Vec<String>,
@@ -200,7 +200,7 @@ impl Reader<'_> {
         all
     }
 
-    /// The fields of another struct, or of a map, beside one's own.
+    /// Adds the fields of a flattened struct or map.
     fn flatten(&mut self, all: &mut Fields, of: &Type, at: &str) {
         let inner = option_of(of);
         if let Some(more) = self.struct_fields(inner.unwrap_or(of), at) {
@@ -317,7 +317,7 @@ impl Reader<'_> {
         object([(keyword, Json::List(forms))])
     }
 
-    /// One type is written as itself, several as a list.
+    /// A single type is serialized as itself, and several as an array.
     fn tuple<'t>(&mut self, types: impl ExactSizeIterator<Item = &'t Type>, at: &str) -> Json {
         let count = types.len();
         let mut items: Vec<Json> = types.map(|one| self.of(one, at)).collect();
@@ -361,7 +361,7 @@ impl Reader<'_> {
             return self.left_open(at, "the type");
         };
         let name = segment.ident.to_string();
-        // A type of this file may be called like a known one.
+        // A type in this file shadows a well-known type of the same name.
         if let Some(item) = self.types.get(&name).copied() {
             if self.started.insert(name.clone()) {
                 let definition = self.item(item, &name);
@@ -422,7 +422,7 @@ impl Reader<'_> {
         }
     }
 
-    /// What `#[serde(with = "…")]` of the common crates writes.
+    /// The schemas of common `#[serde(with = "…")]` modules.
     fn with(&mut self, module: &str, at: &str) -> Json {
         let has = |part: &str| module.contains(part);
         if has("rfc3339") {

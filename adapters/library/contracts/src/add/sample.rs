@@ -1,4 +1,4 @@
-//! A schema from samples: types as they stand there, nothing more.
+//! Infers a schema from sample payloads.
 
 use super::notes::Notes;
 use super::written::{Fields, Json, decimal, kind, nullable, object, text_of, unknown};
@@ -74,9 +74,9 @@ pub(crate) fn from_samples(stem: String, files: &[PathBuf], open: bool) -> Resul
     })
 }
 
-/// The schema of everything that stands in one place.
+/// The schema of all sample values at one JSON pointer.
 fn schema_of(all: &[&Value], at: &str, inference: &mut Inference) -> Json {
-    let mut say = |what: &str| {
+    let mut cannot_infer = |what: &str| {
         inference
             .notes
             .add(at, format!("cannot infer {what}; specify it in the schema"));
@@ -85,7 +85,7 @@ fn schema_of(all: &[&Value], at: &str, inference: &mut Inference) -> Json {
     let told: Vec<&Value> = all.iter().copied().filter(|one| !one.is_null()).collect();
     let are = |kind: fn(&Value) -> bool| told.iter().all(|one| kind(one));
     let schema = if told.is_empty() {
-        say("the type, because every sample value is null")
+        cannot_infer("the type, because every sample value is null")
     } else if are(Value::is_boolean) {
         kind("boolean")
     } else if are(|one| one.is_number() && !one.is_f64()) {
@@ -102,14 +102,14 @@ fn schema_of(all: &[&Value], at: &str, inference: &mut Inference) -> Json {
             .flatten()
             .collect();
         let items = match items.is_empty() {
-            true => say("the item type, because every sample array is empty"),
+            true => cannot_infer("the item type, because every sample array is empty"),
             false => schema_of(&items, &format!("{at}/0"), inference),
         };
         object([("type", "array".into()), ("items", items)])
     } else if are(Value::is_object) {
         fields_of(&told, at, inference).closed()
     } else {
-        say("the type, because the sample values have different types")
+        cannot_infer("the type, because the sample values have different types")
     };
     match told.len() == all.len() {
         true => schema,
@@ -137,7 +137,7 @@ fn fields_of(objects: &[&Value], at: &str, inference: &mut Inference) -> Fields 
         let values = &by_name[name];
         let schema = schema_of(values, &format!("{at}/{name}"), inference);
         let always = values.len() == objects.len();
-        // Most writers have null for what is not there.
+        // Most serializers write null for a missing value, so an optional field is also nullable.
         let schema = match always || values.iter().any(|value| value.is_null()) {
             true => schema,
             false => nullable(schema),
@@ -147,7 +147,7 @@ fn fields_of(objects: &[&Value], at: &str, inference: &mut Inference) -> Fields 
     fields
 }
 
-/// A form that every text has, or none.
+/// A string schema, with a format or pattern if every sample matches it.
 fn text_schema(texts: &[&Value], at: &str, notes: &mut Notes) -> Json {
     let all = || texts.iter().filter_map(|text| text.as_str());
     let mut warn = |inferred: &str, keyword: &str| {
@@ -155,7 +155,7 @@ fn text_schema(texts: &[&Value], at: &str, notes: &mut Notes) -> Json {
             "warning: inferred {inferred}, so any other string will be rejected; remove `{keyword}` to allow them"
         ));
     };
-    // Digits alone may as well be a code.
+    // A string of only digits may be a code rather than a number.
     if all().all(is_decimal) && all().any(|text| text.contains('.')) {
         warn("a decimal number", "pattern");
         return decimal();

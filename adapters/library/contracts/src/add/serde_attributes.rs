@@ -1,8 +1,7 @@
-//! What `#[serde(…)]` changes about the written form.
+//! The `#[serde(…)]` attributes that affect serialization.
 
 use syn::{Attribute, LitStr, Token};
 
-/// The attributes that matter when a value is written.
 #[derive(Debug, Default)]
 pub(super) struct Serde {
     pub(super) rename: Option<String>,
@@ -11,20 +10,20 @@ pub(super) struct Serde {
     pub(super) tag: Option<String>,
     pub(super) content: Option<String>,
     pub(super) with: Option<String>,
-    /// Another type is written in its place.
+    /// The type that is serialized instead.
     pub(super) into: Option<String>,
-    /// Its one field is written in its place.
+    /// The only field is serialized in place of the struct.
     pub(super) transparent: bool,
     pub(super) untagged: bool,
     pub(super) flatten: bool,
-    /// Never written.
+    /// Never serialized.
     pub(super) skipped: bool,
-    /// Not always written.
+    /// Serialized only under a condition.
     pub(super) sometimes: bool,
 }
 
 impl Serde {
-    /// Reads them. What `serde` itself would not understand is left to the compiler.
+    /// Parses the attributes. Invalid ones are left for the compiler to report.
     pub(super) fn of(attributes: &[Attribute]) -> Self {
         let mut serde = Self::default();
         for attribute in attributes
@@ -71,7 +70,7 @@ impl Serde {
         serde
     }
 
-    /// The written name of a field or, with its words told apart by capitals, of a variant.
+    /// The serialized name of a field, or of a variant, whose words start with capitals.
     pub(super) fn name(&self, ident: &str, rule: Option<&str>, variant: bool) -> String {
         if let Some(name) = &self.rename {
             return name.clone();

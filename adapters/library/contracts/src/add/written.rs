@@ -1,8 +1,8 @@
-//! JSON whose members keep their order, as a person would write a schema.
+//! JSON that keeps the order of its members, so that generated schemas are readable.
 
 use serde::{Serialize, Serializer};
 
-/// What schemas are made of.
+/// The JSON values that schemas need.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Json {
     Bool(bool),
@@ -42,12 +42,12 @@ pub(super) fn kind(name: &str) -> Json {
     object([("type", name.into())])
 }
 
-/// A text of a known form.
+/// A string schema with a format.
 pub(super) fn text_of(format: &str) -> Json {
     object([("type", "string".into()), ("format", format.into())])
 }
 
-/// A decimal number as a text.
+/// The schema of a decimal number in a string.
 pub(super) fn decimal() -> Json {
     object([
         ("type", "string".into()),
@@ -55,7 +55,7 @@ pub(super) fn decimal() -> Json {
     ])
 }
 
-/// What nobody has said yet.
+/// The empty schema, a placeholder that the user must fill in.
 pub(super) fn unknown() -> Json {
     Json::Object(Vec::new())
 }
@@ -68,7 +68,7 @@ pub(super) fn nullable(schema: Json) -> Json {
     if members.is_empty() {
         return unknown();
     }
-    // A type's name becomes two; an enumeration would still not list null.
+    // Add null to the type, unless the schema has an `enum`, which would still reject it.
     if let [(name, Json::Text(one)), rest @ ..] = members.as_mut_slice()
         && name == "type"
         && rest.iter().all(|(name, _)| name != "enum")
@@ -88,7 +88,7 @@ pub(super) fn nullable(schema: Json) -> Json {
 pub(super) struct Fields {
     pub(super) properties: Vec<(String, Json)>,
     pub(super) required: Vec<Json>,
-    /// What any further field is: `false` for none.
+    /// The schema of additional properties; `false` allows none.
     pub(super) further: Json,
 }
 

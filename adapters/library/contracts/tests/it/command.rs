@@ -1,4 +1,4 @@
-//! The commands as a person uses them, on a folder of their own.
+//! Runs the commands in a temporary directory.
 
 use contracts::command::{add_sample, add_type, check, lock};
 use contracts::{Findings, locked};
@@ -59,12 +59,12 @@ fn refusal(answer: Result<String, Findings>) -> String {
 }
 
 #[test]
-fn from_the_type_to_the_lock_and_no_way_back() {
+fn adds_and_locks_a_type_and_rejects_later_changes() {
     let folder = Folder::new();
     let source = folder.file("events.rs", SOURCE);
     let contracts = folder.contracts();
-    let said = add_type(&contracts, &source, "OrderPlaced").expect("written");
-    assert!(!said.contains("Review"), "{said}");
+    let report = add_type(&contracts, &source, "OrderPlaced").expect("written");
+    assert!(!report.contains("Review"), "{report}");
     assert!(check(&contracts).expect("right").contains("not locked yet"));
     assert!(
         locked(&contracts)
@@ -83,7 +83,7 @@ fn from_the_type_to_the_lock_and_no_way_back() {
     );
     assert_eq!(locked(&contracts).expect("publishable").len(), 1);
 
-    // Each change of a published version is told, by what it was and what it is.
+    // Each change to a locked version is reported with its old and new value.
     folder.change("shop.order.placed.v1.toml", "shop-events", "other-events");
     folder.change("shop.order.placed.v1.toml", "7d", "168h");
     folder.change(
@@ -92,22 +92,22 @@ fn from_the_type_to_the_lock_and_no_way_back() {
         "\"voucher\"",
     );
     let before = fs::read_to_string(contracts.join("contracts.lock")).expect("read");
-    let told = refusal(lock(&contracts));
+    let message = refusal(lock(&contracts));
     assert!(
-        told.contains("destination changed from shop-events to other-events"),
-        "{told}"
+        message.contains("destination changed from shop-events to other-events"),
+        "{message}"
     );
     assert!(
-        told.contains("schema-sha256") && told.contains("version 2"),
-        "{told}"
+        message.contains("schema-sha256") && message.contains("version 2"),
+        "{message}"
     );
-    assert_eq!(told.lines().count(), 2, "{told}");
+    assert_eq!(message.lines().count(), 2, "{message}");
     assert_eq!(
         fs::read_to_string(contracts.join("contracts.lock")).expect("read"),
         before
     );
 
-    // The type may not write over it either, but over its next version.
+    // Adding the type again cannot overwrite a locked version, but can create the next one.
     let changed = SOURCE.replace("coupon", "voucher");
     let source = folder.file("events.rs", &changed);
     assert!(refusal(add_type(&contracts, &source, "OrderPlaced")).contains("version 2"));
@@ -120,7 +120,7 @@ fn from_the_type_to_the_lock_and_no_way_back() {
 }
 
 #[test]
-fn the_schema_reads_as_a_person_would_write_it() {
+fn generates_a_readable_schema() {
     let folder = Folder::new();
     let source = folder.file("events.rs", SOURCE);
     add_type(&folder.contracts(), &source, "OrderPlaced").expect("written");
@@ -167,23 +167,23 @@ fn the_schema_reads_as_a_person_would_write_it() {
 }
 
 #[test]
-fn what_the_type_does_not_tell_is_asked_for() {
+fn reports_types_that_cannot_be_inferred() {
     let folder = Folder::new();
     let text = SOURCE
         .replace("Decimal", "money::Money")
         .replace("#[serde(with = \"time::serde::rfc3339\")]", "");
     let source = folder.file("events.rs", &text);
-    let said = add_type(&folder.contracts(), &source, "OrderPlaced").expect("written");
+    let report = add_type(&folder.contracts(), &source, "OrderPlaced").expect("written");
     assert!(
-        said.contains("OrderPlaced.total: cannot infer the JSON form of `Money`"),
-        "{said}"
+        report.contains("OrderPlaced.total: cannot infer the JSON form of `Money`"),
+        "{report}"
     );
-    assert!(said.contains("time::serde::rfc3339"), "{said}");
+    assert!(report.contains("time::serde::rfc3339"), "{report}");
     assert!(refusal(check(&folder.contracts())).contains("/properties/total: empty schema"));
 }
 
 #[test]
-fn from_a_sample() {
+fn adds_a_contract_from_a_sample() {
     let folder = Folder::new();
     let contracts = folder.contracts();
     let sample = |text| folder.file("order.json", text);
@@ -204,9 +204,9 @@ fn from_a_sample() {
     );
     assert!(refusal(add(&whole, None)).contains("`to`"));
     assert!(!contracts.exists(), "nothing is half written");
-    let said = add(&whole, Some("shop-events")).expect("written");
+    let report = add(&whole, Some("shop-events")).expect("written");
     for place in ["/note", "/tags"] {
-        assert!(said.contains(&format!("Review {place}: ")), "{said}");
+        assert!(report.contains(&format!("Review {place}: ")), "{report}");
     }
     let plain = sample("\u{feff}{\"id\":\"7b0e3c52-6d0f-4a53-9b59-0f6f5b1f6a11\"}");
     add(&plain, None).expect("the contract file is there already");
@@ -219,7 +219,7 @@ fn from_a_sample() {
 }
 
 #[test]
-fn a_field_that_a_new_version_begins_to_require_is_named() {
+fn warns_of_a_newly_required_field() {
     let folder = Folder::new();
     let samples = [
         folder.file("full.json", r#"{"id":1,"lines":[{"sku":"a","note":"b"}]}"#),
@@ -228,7 +228,7 @@ fn a_field_that_a_new_version_begins_to_require_is_named() {
     ];
     let named = |version, samples| -> Vec<String> {
         let (to, about) = (Some("shop-events"), Some("order"));
-        let said = add_sample(
+        let report = add_sample(
             &folder.contracts(),
             samples,
             "shop.order.placed",
@@ -237,7 +237,7 @@ fn a_field_that_a_new_version_begins_to_require_is_named() {
             about,
         )
         .expect("written");
-        let notes = said
+        let notes = report
             .lines()
             .filter_map(|line| line.split_once(": it is now required"));
         notes.map(|(field, _)| field.to_owned()).collect()
@@ -250,7 +250,7 @@ fn a_field_that_a_new_version_begins_to_require_is_named() {
 }
 
 #[test]
-fn a_new_version_is_about_what_the_one_before_is() {
+fn new_version_keeps_its_destination_and_aggregate() {
     let folder = Folder::new();
     let contracts = folder.contracts();
     let sample = [folder.file("order.json", r#"{"total":1.5}"#)];
@@ -269,19 +269,19 @@ fn a_new_version_is_about_what_the_one_before_is() {
     assert_eq!(terms(4), terms(1));
     check(&contracts).expect("right");
     add(5, Some("other-events"), None).expect("written");
-    let told = refusal(check(&contracts));
+    let message = refusal(check(&contracts));
     let moved = "shop.order.placed.v5.toml: destination is other-events, but shop-events in shop.order.placed.v1";
-    assert!(told.contains(moved), "{told}");
+    assert!(message.contains(moved), "{message}");
 
     folder.change("shop.order.placed.v3.toml", "\"order\"", "\"basket\"");
-    let told = refusal(check(&contracts));
+    let message = refusal(check(&contracts));
     let differs =
         "shop.order.placed.v3.toml: aggregate is basket, but order in shop.order.placed.v1";
-    assert!(told.contains(differs), "{told}");
+    assert!(message.contains(differs), "{message}");
 }
 
 #[test]
-fn what_is_not_in_every_sample_is_optional() {
+fn fields_missing_from_a_sample_are_optional() {
     let folder = Folder::new();
     let contracts = folder.contracts();
     let samples = [
@@ -290,8 +290,8 @@ fn what_is_not_in_every_sample_is_optional() {
     ];
     let samples = samples.map(|text| folder.file(&format!("{}.json", text.len()), text));
     let (to, about) = (Some("shop-events"), Some("order"));
-    let said = add_sample(&contracts, &samples, "shop.order.placed", 1, to, about);
-    assert!(!said.expect("written").contains("cannot infer"));
+    let report = add_sample(&contracts, &samples, "shop.order.placed", 1, to, about);
+    assert!(!report.expect("written").contains("cannot infer"));
     let schema = fs::read(contracts.join("shop.order.placed.v1.schema.json")).expect("read");
     let schema: serde_json::Value = serde_json::from_slice(&schema).expect("JSON");
     let fields = &schema["properties"];
@@ -309,7 +309,7 @@ fn what_is_not_in_every_sample_is_optional() {
     );
     let line = &fields["lines"]["items"];
     assert_eq!(line["required"], serde_json::json!(["price", "sku"]));
-    // As a Rust type with an `Option` and a `Decimal` would be written down.
+    // The same schema as for a Rust type with an `Option` and a `Decimal`.
     let or_null = serde_json::json!(["boolean", "null"]);
     assert_eq!(line["properties"]["gift"]["type"], or_null);
     assert_eq!(
@@ -321,7 +321,7 @@ fn what_is_not_in_every_sample_is_optional() {
 }
 
 #[test]
-fn everything_wrong_in_a_folder_comes_at_once() {
+fn reports_all_problems_in_a_directory() {
     let folder = Folder::new();
     let contracts = folder.contracts();
     assert!(refusal(check(&contracts)).contains("messaging/contracts"));
@@ -341,7 +341,7 @@ fn everything_wrong_in_a_folder_comes_at_once() {
         "messaging/contracts/lone.schema.json",
         "{\"type\":\"object\"}",
     );
-    let told = refusal(check(&contracts));
+    let message = refusal(check(&contracts));
     for part in [
         "a.b.v1.schema.json is missing",
         "a.c.v1.toml is missing",
@@ -349,12 +349,12 @@ fn everything_wrong_in_a_folder_comes_at_once() {
         "lone.toml: `destination`",
         "lone.schema.json: `$schema`",
     ] {
-        assert!(told.contains(part), "{part}: {told}");
+        assert!(message.contains(part), "{part}: {message}");
     }
 }
 
 #[test]
-fn a_checkout_on_windows_is_the_same_contract() {
+fn windows_checkout_is_the_same_contract() {
     let folder = Folder::new();
     let source = folder.file("events.rs", SOURCE);
     let contracts = folder.contracts();
@@ -371,7 +371,7 @@ fn a_checkout_on_windows_is_the_same_contract() {
 }
 
 #[test]
-fn the_golden_contracts_are_as_they_should_be() {
+fn golden_contracts_pass_the_checks() {
     let folder =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared-contract/messaging/contracts");
     let report = check(&folder).expect("right");

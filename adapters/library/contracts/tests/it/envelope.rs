@@ -1,4 +1,4 @@
-//! Documents as a consumer meets them: the golden ones, and those that must be refused.
+//! Decodes the golden envelopes and rejects invalid ones.
 
 use contracts::decode;
 use domain_core::envelope::Envelope;
@@ -51,7 +51,7 @@ fn the_encoder_in_rust_makes_the_golden_bytes() {
             causation_id: text("causation_id"),
             tenant_id: text("tenant_id"),
             payload: text("payload").expect("a payload"),
-            // From the contract, or in another form in the arguments.
+            // These come from the contract, or have another form in the arguments.
             ..stored
         };
         assert_eq!(envelope.write(), document, "{name}");
@@ -78,7 +78,7 @@ fn the_encoder_in_rust_makes_the_golden_bytes() {
 }
 
 #[test]
-fn each_place_that_is_wrong_is_named() {
+fn names_each_invalid_member() {
     let document = golden()[0]["envelope"].as_str().expect("a text").to_owned();
     for (from, to, place) in [
         ("\"eventId\":\"019f", "\"eventId\":\" 019f", "/eventId"),
@@ -224,7 +224,7 @@ fn each_place_that_is_wrong_is_named() {
 }
 
 #[test]
-fn everything_wrong_is_told_at_once_without_a_value() {
+fn reports_all_errors_without_values() {
     let document = br#"{"payload":{},"eventId":"hunter 2","aggregate":{"id":" hunter2"},"tenantId":"hunter 2"}"#;
     let refusal = decode(document).expect_err("nearly nothing is right").0;
     assert_eq!(refusal.len(), 13, "{refusal:#?}");

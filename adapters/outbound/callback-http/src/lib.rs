@@ -336,7 +336,7 @@ mod tests {
         delivered.expect("the event is acknowledged");
         let closing = async { drop(listener.accept().await.expect("a connection")) };
         let (closed, ()) = tokio::join!(callback.deliver(&event), closing);
-        let closed = closed.expect_err("nobody answered");
+        let closed = closed.expect_err("the connection was closed");
         assert!(closed.is::<Later>(), "{closed}");
         let expected = "127.0.0.1 closed the connection without a response";
         assert_eq!(closed.to_string(), expected);

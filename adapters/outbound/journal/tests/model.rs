@@ -298,7 +298,7 @@ fn a_consumer_registers_once() {
 }
 
 #[test]
-fn a_poisoned_journal_delivers_what_was_committed_and_nothing_else() {
+fn latched_journal_delivers_only_committed_records() {
     try_interleavings(1, |journal| {
         let witness = Witness::failing_at(None);
         let producers = [appending(journal, 2), appending(journal, 2)];

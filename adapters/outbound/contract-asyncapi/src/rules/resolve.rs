@@ -39,7 +39,10 @@ fn imports(
                 ("version", &import.version, found.version),
                 ("sha256", &import.sha256, found.sha256.as_str()),
             ];
-            for (field, _, actual) in differs.iter().filter(|(_, said, is)| said.as_str() != *is) {
+            for (field, _, actual) in differs
+                .iter()
+                .filter(|(_, pinned, actual)| pinned.as_str() != *actual)
+            {
                 let at = contract.at(format_args!("/imports/{alias}/{field}"));
                 let reason = format!(
                     "{} has {field} {actual}; correct the import, or run `countersign bundle lock --update-imports`.",

@@ -56,8 +56,8 @@ fn rust_compiles_and_passes_its_cases() {
         ])
         .arg(&program)
         .current_dir(folder.path()));
-    let said = run(&mut Command::new(program));
-    assert!(said.contains("1 passed"), "{said}");
+    let printed = run(&mut Command::new(program));
+    assert!(printed.contains("1 passed"), "{printed}");
 }
 
 #[test]
@@ -84,10 +84,10 @@ fn typescript_compiles_and_passes_its_cases() {
         .current_dir(folder.path()));
     let package = folder.path().join("package.json");
     std::fs::write(package, r#"{"type": "module"}"#).unwrap();
-    let said = run(Command::new("node")
+    let printed = run(Command::new("node")
         .arg("cases.test.mjs")
         .current_dir(folder.path()));
-    assert!(said.contains("cases hold"), "{said}");
+    assert!(printed.contains("cases hold"), "{printed}");
 }
 
 /// The TypeScript compiler, fetched once for this target folder.

@@ -80,7 +80,7 @@ fn closing_wakes_barrier_waiters() {
     });
     let begun = Instant::now();
     while !journal.published.is_awaited(seat) {
-        assert!(begun.elapsed() < PATIENCE, "nobody waits");
+        assert!(begun.elapsed() < PATIENCE, "no thread entered the barrier");
         thread::yield_now();
     }
     journal.close();

@@ -219,7 +219,7 @@ fn callback_panic_does_not_affect_other_appends() {
     let (sender, outcomes) = channel();
     journal.append_with(numbered(2), |_| panic!("planted: a callback panics"));
     journal.append_with(numbered(3), move |outcome| {
-        sender.send(outcome).expect("somebody listens");
+        sender.send(outcome).expect("the receiver is alive");
     });
     drop(gate);
     assert_eq!(committed(first.wait()), 1);
@@ -239,7 +239,7 @@ fn the_last_handle_may_be_dropped_by_a_callback() {
     journal.append_with(numbered(1), move |outcome| {
         _ = released.recv_timeout(PATIENCE);
         drop(held);
-        sender.send(outcome).expect("somebody listens");
+        sender.send(outcome).expect("the receiver is alive");
     });
     drop(journal);
     release.send(()).expect("the callback waits");

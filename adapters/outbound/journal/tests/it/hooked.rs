@@ -151,13 +151,15 @@ impl Gate {
 
     /// Lets the sync run.
     pub(crate) fn pass(&self) {
-        self.go.send(Ok(())).expect("the writer stands at the gate");
+        self.go
+            .send(Ok(()))
+            .expect("the writer is blocked at the gate");
     }
 
     /// Lets the sync fail.
     pub(crate) fn fail(&self, error: io::Error) {
         self.go
             .send(Err(error))
-            .expect("the writer stands at the gate");
+            .expect("the writer is blocked at the gate");
     }
 }

@@ -54,7 +54,7 @@ impl Recorder {
             .more
             .wait_timeout_while(calls, PATIENCE, |calls| calls.len() < count)
             .expect("unpoisoned");
-        assert!(!waited.timed_out(), "told only {calls:?}");
+        assert!(!waited.timed_out(), "received only {calls:?}");
         calls.clone()
     }
 

@@ -60,7 +60,7 @@ impl Module {
         Module { items, children }
     }
 
-    /// Implementations of public types: what is public of their own, and the names of traits.
+    /// Collects the impls of public types: their public inherent items, and the traits that they implement.
     fn public_impls(&self, names: &[String], found: &mut Vec<ItemImpl>) {
         for item in &self.items {
             let Item::Impl(item) = item else { continue };

@@ -149,7 +149,7 @@ fn savepoint_rollback_undoes_a_failed_append_with_its_row() {
         inner
             .commit()
             .await
-            .expect("SQLite looks at the end of the whole transaction");
+            .expect("SQLite checks deferred constraints only at commit");
         assert!(tx.commit().await.is_err());
         assert_eq!(committed_rows(pool).await, only);
     });

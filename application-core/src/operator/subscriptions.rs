@@ -6,8 +6,9 @@ use super::access::{authorize, covers_destination, may_read};
 use super::action::{Action, Requirements};
 use super::{Denial, Justification, Operators, Principal};
 use crate::operator::ports::{
-    ActionContext, ActionOutcome, BulkStatus, HeldRecord, LatestReceipt, OperatorStore,
-    PendingRetry, Refusal, RetryDetails, SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
+    ActionContext, ActionOutcome, BulkStatus, DeliveryHistory, HeldRecord, LatestReceipt,
+    OperatorStore, PendingRetry, Refusal, RetryDetails, SubscriptionAction, SubscriptionAdmin,
+    SubscriptionStatus,
 };
 use domain_core::identity::CommandId;
 use domain_core::permission::Permission;
@@ -39,6 +40,22 @@ impl Operators {
         authorize(who, !who.is_limited(), &[Permission::Read])?;
         match self.store.subscription_admin() {
             Some(admin) => Ok(admin.filtered_counts().await?),
+            None => Ok(BTreeMap::new()),
+        }
+    }
+
+    /// The last hour of each subscription's deliveries, by its name.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    #[doc(hidden)]
+    pub async fn delivery_history(
+        &self,
+        who: &Principal,
+    ) -> Result<BTreeMap<String, DeliveryHistory>, Denial> {
+        authorize(who, !who.is_limited(), &[Permission::Read])?;
+        match self.store.subscription_admin() {
+            Some(admin) => Ok(admin.delivery_history().await?),
             None => Ok(BTreeMap::new()),
         }
     }

@@ -16,6 +16,7 @@ mod cleanup;
 mod configuration;
 mod consumer;
 mod dead_letters;
+mod delivery_counts;
 mod deprecated;
 mod error;
 mod expiry;

@@ -2,7 +2,9 @@
 //!
 //! Invariant: a stalled partition has a reason here until it resumes. Each reason is logged once, when it appears.
 
+use crate::delivery_counts::DeliveryCounts;
 use crate::log::{Log, report};
+use crate::sync::lock;
 use crate::topic_status::TopicStatus;
 use application_core::health::Finding;
 use application_core::inbox::consume::{Observation, Observer};
@@ -35,6 +37,7 @@ pub struct ConsumerStatus {
     pub(crate) log: Log,
     pub(crate) topic: Mutex<TopicStatus>,
     pub(crate) throttle: Arc<Throttle>,
+    pub(crate) deliveries: Mutex<DeliveryCounts>,
 }
 
 #[derive(Debug, Default)]
@@ -333,6 +336,10 @@ impl ConsumerStatus {
 }
 
 impl Observer for ConsumerStatus {
+    fn attempt_failed(&self) {
+        lock(&self.deliveries).add(Instant::now(), 0, 1);
+    }
+
     fn observe(&self, observation: Observation<'_>) {
         match observation {
             Observation::Applied(partition, answers) => {
@@ -340,6 +347,8 @@ impl Observer for ConsumerStatus {
                 if !answers.is_empty() {
                     self.state().progressed(partition);
                 }
+                let applied = answers.iter().filter(|one| **one == Answer::Applied);
+                lock(&self.deliveries).add(Instant::now(), applied.count() as u64, 0);
                 let progress = &mut self.state().progress;
                 for answer in answers {
                     match answer {

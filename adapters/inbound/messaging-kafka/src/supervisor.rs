@@ -291,6 +291,10 @@ impl Member {
                     Err(_) => {}
                 }
             }
+            // After a failed report, a second request would only wait for the store again.
+            if reported.is_some() {
+                self.save_delivery_counts().await;
+            }
             let state = lock(&session.state);
             for one in &report.partitions {
                 if let Some((next, end)) = one.offsets {
@@ -313,6 +317,26 @@ impl Member {
                     );
                 }
             }
+        }
+    }
+
+    /// Only charts depend on the counts, so no error stops the consumer.
+    async fn save_delivery_counts(&self) {
+        let Some(store) = self.topic_store().and_then(TopicStore::checkpoints) else {
+            return;
+        };
+        let deliveries = &self.status.deliveries;
+        let Some(counts) = lock(deliveries).start_write(Instant::now()) else {
+            return;
+        };
+        let member = lock(deliveries).member;
+        match store.save_delivery_counts(member, &counts).await {
+            Ok(()) => lock(deliveries).mark_saved(&counts),
+            Err(error) => tracing::debug!(
+                subscription = self.consumer.id.as_str(),
+                error = chain(&error),
+                "cannot save the delivery counts; retrying"
+            ),
         }
     }
 

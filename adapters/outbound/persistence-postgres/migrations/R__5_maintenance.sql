@@ -162,6 +162,7 @@ DECLARE
     budget bigint := 10000;
 BEGIN
     PERFORM refresh_statistics();
+    PERFORM prune_delivery_counts();
     IF EXISTS (SELECT FROM outbox_release) THEN
         PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
         FOR scope IN SELECT * FROM outbox_release r

@@ -76,6 +76,7 @@ BEGIN
                            WHERE name NOT IN (SELECT group_id FROM inbox_subscription GROUP BY group_id HAVING bool_and(consumer_id = consumer)));
     DELETE FROM inbox_pause WHERE consumer_id = consumer;
     DELETE FROM inbox_incident WHERE consumer_id = consumer;
+    DELETE FROM inbox_delivery_count WHERE consumer_id = consumer;
     DELETE FROM inbox_group_prefix WHERE consumer_id = consumer;
     DELETE FROM inbox_subscription WHERE consumer_id = consumer;
     RETURN json_build_object('transferred', transferred, 'discarded', discarded, 'cancelledReplays', replays);

@@ -178,6 +178,8 @@ GRANT UPDATE (retry_at) ON inbox_stored_record TO countersign_operator;
 GRANT SELECT ON inbox_failed_record TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION subscription_health TO countersign_relay, countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION note_incident, change_group_prefix TO countersign_consumer;
+GRANT EXECUTE ON FUNCTION save_delivery_counts TO countersign_consumer;
+GRANT SELECT ON inbox_delivery_count TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION set_subscription_pause, hold_record TO countersign_operator;
 
 -- Cutovers. The relay reads them to report one whose runner has died.

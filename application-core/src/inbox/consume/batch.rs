@@ -140,6 +140,7 @@ impl Consume {
             let first = match first {
                 Reading::Event(first) => Arc::clone(first),
                 Reading::Unreadable(record, trouble) => {
+                    self.observer.attempt_failed();
                     self.give_up(record, trouble, dead_letters, source).await?;
                     backlog.advance(1, offsets);
                     continue;
@@ -153,8 +154,11 @@ impl Consume {
             let batch = backlog.batch(state.batch_limit().min(limit));
             let action;
             (state, action) = state.next(batch.len(), self.inbox.apply(&batch).await);
-            if let (Action::Retry(_) | Action::Probe(_), Some(topic)) = (&action, dead_letters) {
-                topic.failing(&first.record);
+            if matches!(action, Action::Retry(_) | Action::Probe(_)) {
+                self.observer.attempt_failed();
+                if let Some(topic) = dead_letters {
+                    topic.failing(&first.record);
+                }
             }
             let finished = match action {
                 Action::Advance(answers) => {
@@ -236,6 +240,7 @@ impl Consume {
             Err(ApplyError::Store(error @ StoreError::Refused { .. })) => Err(error),
             Err(ApplyError::Store(_)) => Ok(false),
             Err(_) => {
+                self.observer.attempt_failed();
                 backlog.probe_failed(&event);
                 Ok(false)
             }

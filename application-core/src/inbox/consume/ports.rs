@@ -99,6 +99,10 @@ pub trait Observer: Send + Sync {
 
     /// The consumer group has given this member a new assignment.
     fn rebalanced(&self) {}
+
+    /// An attempt to deliver a record has failed, whether it is then retried, held or dead-lettered.
+    #[doc(hidden)]
+    fn attempt_failed(&self) {}
 }
 
 /// Forwards to both observers.
@@ -111,6 +115,11 @@ impl<A: Observer + ?Sized, B: Observer + ?Sized> Observer for (Arc<A>, Arc<B>) {
     fn rebalanced(&self) {
         self.0.rebalanced();
         self.1.rebalanced();
+    }
+
+    fn attempt_failed(&self) {
+        self.0.attempt_failed();
+        self.1.attempt_failed();
     }
 }
 

@@ -9,6 +9,7 @@ use crate::store::StoreError;
 use domain_core::identity::CommandId;
 use domain_core::topic::TopicIdentity;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Ends the stored id rule of a subscription that ignores `id` headers. It can be added to a rule, but not removed.
 #[doc(hidden)]
@@ -106,6 +107,20 @@ pub enum SaveOutcome {
     Conflict,
 }
 
+/// A member's deliveries in one minute.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DeliveryCount {
+    /// The minute's number, counted from the member's start.
+    pub minute: u64,
+    /// The time since the minute started.
+    pub age: Duration,
+    /// Events that were applied.
+    pub applied: u64,
+    /// Attempts that failed.
+    pub failed: u64,
+}
+
 /// One consumer's checkpoints. Each method is one transaction and MAY fail with any [`StoreError`].
 #[doc(hidden)]
 #[async_trait::async_trait]
@@ -180,6 +195,15 @@ pub trait CheckpointStore: Send + Sync {
         group: &str,
         report: &MemberReport,
     ) -> Result<TopicState, StoreError>;
+
+    /// Saves a member's totals for these minutes. Repeating a call changes nothing.
+    async fn save_delivery_counts(
+        &self,
+        _member: i64,
+        _counts: &[DeliveryCount],
+    ) -> Result<(), StoreError> {
+        Ok(())
+    }
 
     /// Whether an operator had paused the subscription when its state was last read. It makes no request.
     fn is_paused(&self) -> bool;

@@ -21,7 +21,7 @@ mod topics;
 
 pub use checkpoints::{
     AssignedPartition, CheckpointOwner, CheckpointStore, CheckpointUpdate, CommitOrigin,
-    DatabaseEpoch, IGNORES_ID_HEADER, PAUSED, ResumePoints, SaveOutcome, StartState,
+    DatabaseEpoch, DeliveryCount, IGNORES_ID_HEADER, PAUSED, ResumePoints, SaveOutcome, StartState,
 };
 pub use groups::{CopyRefusal, GroupCheck, GroupRole, GroupStore, RankedMember};
 pub use handler::{

@@ -52,7 +52,7 @@ pub use refusal::Refusal;
 pub use store::RetentionStep;
 pub use store::{OperatorStore, Retention};
 #[doc(hidden)]
-pub use subscriptions::LatestReceipt;
+pub use subscriptions::{DeliveryHistory, LatestReceipt};
 pub use subscriptions::{
     HoldSelection, PendingRetry, RetryDetails, SubscriptionAction, SubscriptionAdmin,
     SubscriptionStatus,

@@ -18,6 +18,10 @@ use domain_core::trouble::Disposition;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
+/// Applied events and failed attempts in each of the last 60 minutes, oldest first.
+#[doc(hidden)]
+pub type DeliveryHistory = [(u64, u64); 60];
+
 /// An operator action on subscriptions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -141,6 +145,12 @@ pub trait SubscriptionAdmin: Send + Sync {
 
     /// How many records each subscription has filtered out, by its name and topic.
     async fn filtered_counts(&self) -> Result<BTreeMap<(String, String), u64>, StoreError> {
+        Ok(BTreeMap::new())
+    }
+
+    /// The deliveries of each subscription that has reported any in the last hour, by its name.
+    #[doc(hidden)]
+    async fn delivery_history(&self) -> Result<BTreeMap<String, DeliveryHistory>, StoreError> {
         Ok(BTreeMap::new())
     }
 

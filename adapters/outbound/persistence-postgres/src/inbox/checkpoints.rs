@@ -5,8 +5,8 @@ use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::inbox::ports::{
     AssignedPartition, CheckpointOwner, CheckpointStore, CheckpointUpdate, CommitOrigin,
-    DatabaseEpoch, IGNORES_ID_HEADER, MemberReport, PreviousTopic, ResumePoints, SaveOutcome,
-    StartState, TopicMoveStore, TopicState,
+    DatabaseEpoch, DeliveryCount, IGNORES_ID_HEADER, MemberReport, PreviousTopic, ResumePoints,
+    SaveOutcome, StartState, TopicMoveStore, TopicState,
 };
 use application_core::store::StoreError;
 use domain_core::identity::CommandId;
@@ -178,6 +178,30 @@ impl CheckpointStore for PostgresInbox {
         report: &MemberReport,
     ) -> Result<TopicState, StoreError> {
         self.save_report(topic, group, report, true).await
+    }
+
+    async fn save_delivery_counts(
+        &self,
+        member: i64,
+        counts: &[DeliveryCount],
+    ) -> Result<(), StoreError> {
+        let column = |value: fn(&DeliveryCount) -> u64| {
+            Vec::from_iter(counts.iter().map(|one| value(one).cast_signed()))
+        };
+        let ages = Vec::from_iter(counts.iter().map(|one| one.age.as_secs_f64()));
+        self.store
+            .run(async |tx| {
+                let save =
+                    sqlx::query("SELECT countersign.save_delivery_counts($1, $2, $3, $4, $5, $6)")
+                        .bind(self.consumer.id.as_str())
+                        .bind(member)
+                        .bind(column(|one| one.minute))
+                        .bind(&ages)
+                        .bind(column(|one| one.applied))
+                        .bind(column(|one| one.failed));
+                tx.fetch_and_commit(save).await.map(drop)
+            })
+            .await
     }
 
     fn is_paused(&self) -> bool {

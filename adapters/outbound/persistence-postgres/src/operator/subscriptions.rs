@@ -12,8 +12,9 @@ use application_core::operator::execute::Effect;
 use application_core::operator::ports::records::{RecordPage, RecordSearch, VersionedRetry};
 use application_core::operator::ports::rows::Row as _;
 use application_core::operator::ports::{
-    ActionContext, ActionOutcome, ControlTransaction as _, HeldRecord, Hold, LatestReceipt,
-    PendingRetry, Refusal, RetryDetails, SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
+    ActionContext, ActionOutcome, ControlTransaction as _, DeliveryHistory, HeldRecord, Hold,
+    LatestReceipt, PendingRetry, Refusal, RetryDetails, SubscriptionAction, SubscriptionAdmin,
+    SubscriptionStatus,
 };
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
@@ -57,6 +58,22 @@ impl SubscriptionAdmin for PostgresStore {
                 Ok(((consumer, topic), filtered.unsigned_abs()))
             };
             rows.iter().map(count).collect()
+        })
+        .await
+    }
+
+    async fn delivery_history(&self) -> Result<BTreeMap<String, DeliveryHistory>, StoreError> {
+        self.run(async |tx| {
+            let read = sqlx::query(include_str!("sql/delivery_history.sql"));
+            let mut all = BTreeMap::new();
+            for row in &tx.fetch_and_commit(read).await?.0 {
+                let (name, minute, applied, failed): (String, i32, i64, i64) =
+                    sqlx::FromRow::from_row(row)?;
+                let history = all.entry(name).or_insert([(0, 0); 60]);
+                history[minute.unsigned_abs() as usize] =
+                    (applied.unsigned_abs(), failed.unsigned_abs());
+            }
+            Ok(all)
         })
         .await
     }

@@ -67,6 +67,7 @@ impl Keyed {
             ),
             ApplyError::Failed(trouble) => (trouble, FailureKind::Rejected),
         };
+        self.consume.observer.attempt_failed();
         // Other classes describe the record itself: the receiver was not asked, and a retry cannot help.
         let mut retry = None;
         if trouble.class == TroubleClass::HandlerFailed {

@@ -369,7 +369,7 @@ cards:
       - "shared-contract/clients/consumer/tests/it/poison.rs::dead_letter_id_is_stable"
       - "shared-contract/clients/consumer/tests/it/poison.rs::holds_a_record_if_the_dead_letter_topic_is_missing"
       - "shared-contract/clients/consumer/tests/it/replaying.rs::replays_dead_letters"
-      - "application-core/conformance/tests/it/consume.rs::a_dead_letter_is_passed_only_when_it_is_acknowledged"
+      - "application-core/conformance/tests/it/consume.rs::commits_past_a_dead_letter_only_after_its_acknowledgement"
     runbookIds: ["DEAD_LETTER", "RECORDS_HELD"]
     owner: "inbound-messaging-kafka"
 

@@ -1,4 +1,4 @@
-//! What is published in a store before a case runs: two destinations, three contracts.
+//! The two destinations and three contracts that are published before each case.
 
 use application_core::relay::ports::Contracts;
 use application_core::store::StoreError;
@@ -10,10 +10,10 @@ pub const DESTINATIONS: [(&str, i32); 2] = [("customer-events", 7), ("shop-event
 /// The requeue horizon of every contract here.
 pub const HORIZON: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// How every payload here is to be handled.
+/// The sensitivity class of every contract here.
 pub const SENSITIVITY: &str = "internal";
 
-/// Who appends to the store in memory.
+/// The database user that appends to the in-memory store.
 pub const LOGIN: &str = "shop";
 
 /// A published contract.
@@ -68,7 +68,7 @@ pub fn contract(id: &str, version: u32) -> Option<&'static Contract> {
         .find(|contract| (contract.id, contract.version) == (id, version))
 }
 
-/// The relay's view of [`CONTRACTS`]; payloads are taken as they are.
+/// The relay's view of [`CONTRACTS`]. Payloads are not validated.
 #[derive(Debug, Clone, Copy)]
 pub struct FixtureContracts;
 

@@ -1,6 +1,6 @@
-//! An inbox in memory that is obviously right. Its effects are the ids of events, in the order they were applied.
+//! An in-memory reference implementation of the inbox. Its effects are the event ids, in the order of application.
 //!
-//! Invariant: a window is worked on a copy of everything, which takes the place of the old only at its end.
+//! Invariant: a batch works on a copy of the tables, which replaces the original only on success.
 
 mod retries;
 
@@ -27,15 +27,15 @@ pub struct FakeInboxes {
 #[derive(Default, Clone)]
 struct Tables {
     applied: BTreeMap<(Consumer, String, String), ([u8; 32], DatabaseInstant)>,
-    /// Until when events were forgotten.
+    /// Each consumer's purge horizon.
     forgotten: BTreeMap<Consumer, DatabaseInstant>,
     effects: Vec<String>,
-    /// How many were stored so far.
-    came: usize,
+    /// The number of records stored so far.
+    arrival: usize,
     stored: BTreeMap<(Consumer, i32, i64), Stored>,
-    /// Calls that are to fail because the store is away.
-    away: u32,
-    /// Calls in which no handler gets what it needs.
+    /// The number of upcoming calls that fail because the store is unavailable.
+    unavailable_calls: u32,
+    /// The number of upcoming calls that fail because the handler's dependency is unavailable.
     late: u32,
 }
 
@@ -45,20 +45,20 @@ struct Stored {
     trouble: Option<Trouble>,
     released: bool,
     version: i64,
-    /// Its place among all that were stored.
-    came: usize,
+    /// The record's rank in order of arrival.
+    arrival: usize,
     since: DatabaseInstant,
     failures: Option<retries::Failures>,
 }
 
 impl Stored {
-    /// Whether its key waits for it.
+    /// Whether the record blocks its key.
     fn holds(&self) -> bool {
         self.trouble.is_some() && !self.released
     }
 }
 
-/// The same as one consumer sees it.
+/// One consumer's inbox in that database.
 pub struct FakeInbox {
     tables: Arc<FakeInboxes>,
     consumer: Consumer,
@@ -66,7 +66,7 @@ pub struct FakeInbox {
 }
 
 impl FakeInboxes {
-    /// Nothing applied yet.
+    /// Creates an empty database.
     pub fn new(time: Arc<dyn Time>) -> Arc<Self> {
         let (bad, tables) = (Mutex::default(), Mutex::default());
         Arc::new(Self { time, bad, tables })
@@ -91,14 +91,14 @@ impl FakeInboxes {
         self.tables().effects.clone()
     }
 
-    /// So many windows come to nothing, since their handlers need something that is away.
+    /// Makes the next `calls` batches fail as if the handler's dependency were unavailable.
     pub fn be_late(&self, calls: u32) {
         self.tables().late = calls;
     }
 
-    /// The next calls find nobody.
+    /// Makes the next `calls` calls fail as if the database were unavailable.
     pub fn go_away(&self, calls: u32) {
-        self.tables().away = calls;
+        self.tables().unavailable_calls = calls;
     }
 
     fn tables(&self) -> MutexGuard<'_, Tables> {
@@ -107,8 +107,8 @@ impl FakeInboxes {
 
     fn reach(&self) -> Result<MutexGuard<'_, Tables>, StoreError> {
         let mut tables = self.tables();
-        if tables.away > 0 {
-            tables.away -= 1;
+        if tables.unavailable_calls > 0 {
+            tables.unavailable_calls -= 1;
             return Err(StoreError::Unavailable("away".into()));
         }
         Ok(tables)
@@ -121,13 +121,13 @@ impl FakeInboxes {
 }
 
 impl Tables {
-    /// The first stored record of a scope.
+    /// The first stored record of an ordering key.
     fn first(&self, consumer: &Consumer, scope: &[u8]) -> Option<&Stored> {
         let stored = self.stored.iter();
         let of_scope = stored
             .filter(|((whose, ..), stored)| whose == consumer && stored.record.scope() == scope);
         let of_scope = of_scope.map(|(_, stored)| stored);
-        of_scope.min_by_key(|stored| stored.came)
+        of_scope.min_by_key(|stored| stored.arrival)
     }
 }
 
@@ -151,7 +151,7 @@ impl FakeInbox {
             .is_some_and(|stored| stored.record.value != record.value)
             && let Some(mut old) = tables.stored.remove(&key)
         {
-            old.record.offset = -(old.came as i64);
+            old.record.offset = -(old.arrival as i64);
             tables
                 .stored
                 .insert((key.0.clone(), key.1, old.record.offset), old);
@@ -163,15 +163,15 @@ impl FakeInbox {
         if full && !tables.stored.contains_key(&key) {
             return HoldOutcome::Full;
         }
-        tables.came += 1;
-        let came = tables.came;
+        tables.arrival += 1;
+        let arrival = tables.arrival;
         let stored = tables.stored.entry(key).or_insert_with(|| Stored {
             record: record.clone(),
             trouble: None,
             released: false,
             version: 0,
             failures: None,
-            came,
+            arrival,
             since: self.tables.now(),
         });
         if trouble.is_some() {
@@ -260,12 +260,12 @@ impl Inbox for FakeInbox {
         let free = tables.stored.iter().filter(|((whose, at, _), stored)| {
             let kept_back = tables.stored.iter().any(|((of, ..), other)| {
                 let same = of == whose && other.record.scope() == stored.record.scope();
-                same && other.holds() && other.came <= stored.came
+                same && other.holds() && other.arrival <= stored.arrival
             });
             *whose == self.consumer && *at == partition && !kept_back
         });
         let mut free: Vec<_> = free.map(|(_, stored)| stored).collect();
-        free.sort_by_key(|stored| stored.came);
+        free.sort_by_key(|stored| stored.arrival);
         let mut scopes = BTreeMap::new();
         free.sort_by_cached_key(|stored| {
             let before = scopes.entry(stored.record.scope()).or_insert(0);
@@ -299,14 +299,14 @@ impl Inbox for FakeInbox {
 }
 
 impl FakeInboxes {
-    /// What is held, or this record alone.
+    /// Lists all held records, or only the given one.
     pub fn holds(&self, only: Option<&HeldRecord>) -> Vec<Hold> {
         let tables = self.tables();
         let held = tables.stored.iter();
         let held = held.filter_map(|((consumer, partition, offset), stored)| {
             let scope = stored.record.scope();
             let behind = tables.stored.iter().filter(|((whose, ..), other)| {
-                whose == consumer && other.came > stored.came && other.record.scope() == scope
+                whose == consumer && other.arrival > stored.arrival && other.record.scope() == scope
             });
             Some(Hold {
                 record: HeldRecord {
@@ -327,7 +327,7 @@ impl FakeInboxes {
             .collect()
     }
 
-    /// Lets a key go on.
+    /// Retries or skips a held record.
     ///
     /// # Errors
     /// [`Refusal`].

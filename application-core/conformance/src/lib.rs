@@ -1,7 +1,7 @@
-//! What every store and every broker has to do, said once: a fake of each that is plain enough to be read
-//! as the specification, and a suite for each port that fakes and real ones pass alike.
+//! The specification of the store, broker and inbox ports. Each port has a simple in-memory fake that serves as its
+//! reference, and a suite that both the fake and the real adapters must pass.
 //!
-//! Invariant: nothing here is part of the product; other crates depend on it for their tests alone.
+//! Invariant: this crate is not part of the product. Other crates use it only in tests.
 #![forbid(unsafe_code)]
 
 pub mod broker;

@@ -1,4 +1,4 @@
-//! Time that a test moves.
+//! A clock that tests control.
 
 use application_core::clock::{Clock, Timer};
 use domain_core::instant::MonotonicInstant;
@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-/// A clock that stands still until somebody waits: a wait moves it on and ends at once.
+/// A clock that advances only when told to. A sleep advances it and returns without a real delay.
 #[derive(Debug, Default)]
 pub struct ManualTime(AtomicU64);
 
 impl ManualTime {
-    /// Moves the clock on.
+    /// Advances the clock.
     pub fn pass(&self, time: Duration) {
         self.0.fetch_add(micros(time), Ordering::Relaxed);
     }
@@ -27,7 +27,7 @@ impl Clock for ManualTime {
 impl Timer for ManualTime {
     async fn sleep(&self, duration: Duration) {
         self.pass(duration);
-        // Others have their turn, as they would have in that time.
+        // Yield, so that other tasks run as they would during a real sleep.
         let mut yielded = false;
         std::future::poll_fn(|context| {
             if std::mem::replace(&mut yielded, true) {
@@ -44,7 +44,7 @@ pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Clock and timer of one world.
+/// A clock and a timer that share one time base.
 pub trait Time: Clock + Timer {}
 
 impl<T: Clock + Timer> Time for T {}

@@ -1,6 +1,7 @@
-//! One process's side: producers, windows in order, batches sent until answered or given up.
+//! The fake broker's client: producers that send each lane's batches in order, and retry until acknowledged or timed
+//! out.
 
-use super::cluster::{Cluster, NotTaken, RecordBatch};
+use super::cluster::{Cluster, RecordBatch, Rejection};
 use application_core::relay::ports::{
     Batch, BatchOutcome, Broker, OutboxEvent, PublishResult, SendFailure, TopicCheck,
 };
@@ -12,33 +13,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// When a window is given up.
+/// The delivery timeout of a batch.
 const DEADLINE: Duration = Duration::from_millis(1_000);
-/// When an answer is not waited for any more.
-const ANSWER: Duration = Duration::from_millis(200);
+/// The timeout of one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(200);
 /// The wait before a batch is sent again.
 const BACKOFF: Duration = Duration::from_millis(50);
-/// A request's way takes less than this.
-const WAY: u64 = 10_000;
+/// The maximum network latency of a request, in microseconds.
+const MAX_LATENCY_MICROS: u64 = 10_000;
 
-/// The broker as one process sees it.
+/// One process's client of the fake cluster.
 pub struct FakeBroker {
     cluster: Arc<Cluster>,
     bug: Option<BrokerBug>,
     producers: Arc<Mutex<Producers>>,
 }
 
-/// A mistake that is planted on purpose, to show that it is found.
+/// An injected bug, which the simulation must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BrokerBug {
-    /// Sends a window though the one before it did not end whole.
+    /// Sends a batch although its predecessor was incomplete.
     IgnoresFollows,
 }
 
-/// Producers and the last window of each lane.
+/// The producers, and each lane's last batch.
 #[derive(Default)]
 struct Producers {
-    /// The one that lanes share.
+    /// The producer that lanes share.
     shared: Option<Arc<Producer>>,
     own: BTreeMap<i32, Arc<Producer>>,
     last: BTreeMap<i32, ([u8; 16], Window)>,
@@ -46,7 +47,7 @@ struct Producers {
 
 type Window = Shared<BoxFuture<'static, PublishResult>>;
 
-/// One generation of a producer. What fails in it ends it, for all lanes.
+/// One generation of a producer. A failure ends it for all lanes.
 struct Producer {
     number: u64,
     name: Arc<str>,
@@ -92,14 +93,14 @@ impl Broker for FakeBroker {
         };
         let (lane, window) = (batch.lane.number, batch.window);
         let cluster = Arc::clone(&self.cluster);
-        // The producers keep this future, so it must not keep them.
+        // The producers own this future, so a strong reference would be a cycle.
         let all = Arc::downgrade(&self.producers);
         let sent = async move {
             if let Some(before) = before
                 && before.await.end != BatchOutcome::Complete
             {
-                let way = Duration::from_micros(cluster.draw(WAY));
-                cluster.time.sleep(way).await;
+                let latency = Duration::from_micros(cluster.draw(MAX_LATENCY_MICROS));
+                cluster.time.sleep(latency).await;
                 return PublishResult::nothing(BatchOutcome::Short);
             }
             if cluster.happens(cluster.faults().full_one_in) {
@@ -118,7 +119,7 @@ impl Broker for FakeBroker {
 
     fn reachable(&self) -> Result<(), Failure> {
         let faults = self.cluster.faults();
-        // It takes a while until a client notices.
+        // A client detects an outage only after a delay.
         if faults.away && self.cluster.draw(2) == 0 {
             return Err(unavailable());
         }
@@ -130,8 +131,8 @@ impl Broker for FakeBroker {
     }
 
     async fn check_topic(&self, lane: &Lane) -> TopicCheck {
-        let way = Duration::from_micros(self.cluster.draw(WAY));
-        self.cluster.time.sleep(way).await;
+        let latency = Duration::from_micros(self.cluster.draw(MAX_LATENCY_MICROS));
+        self.cluster.time.sleep(latency).await;
         let faults = self.cluster.faults();
         if faults.away {
             TopicCheck::Changed(unavailable())
@@ -177,7 +178,7 @@ impl Producer {
         let deadline = since.plus(DEADLINE);
         let mut offsets = Vec::with_capacity(batch.events.len());
         let mut left = batch.events.as_slice();
-        // The first record of a producer goes alone: only then does the broker know its numbers.
+        // Send a producer's first record alone, because the broker learns its sequence numbers from it.
         let first = !lock(&self.state).known.contains(&lane);
         if first {
             left = &left[..1.min(left.len())];
@@ -250,12 +251,12 @@ impl Producer {
                     lock(&self.state).next.insert(lane, next);
                     return Ok(offset);
                 }
-                Some(Err(NotTaken::Refused)) => {
+                Some(Err(Rejection::Refused)) => {
                     let (certainty, class) = (Certainty::NotAccepted, FailureClass::RecordRefused);
                     let failure = Failure::new(certainty, class, "the broker refuses the batch");
                     return Err(BatchOutcome::Refused(failure));
                 }
-                Some(Err(NotTaken::NoLeader | NotTaken::Gap)) | None => {
+                Some(Err(Rejection::NoLeader | Rejection::Gap)) | None => {
                     cluster.time.sleep(BACKOFF).await;
                 }
             }
@@ -263,23 +264,23 @@ impl Producer {
     }
 }
 
-/// One request and its answer; either can be lost, and a request can be very late.
-async fn request(cluster: &Cluster, chunk: &RecordBatch) -> Option<Result<i64, NotTaken>> {
+/// Sends one request. The request or its response can be lost, and the request can be delayed.
+async fn request(cluster: &Cluster, chunk: &RecordBatch) -> Option<Result<i64, Rejection>> {
     let faults = cluster.faults();
-    let way = Duration::from_micros(cluster.draw(WAY));
+    let latency = Duration::from_micros(cluster.draw(MAX_LATENCY_MICROS));
     if faults.away || cluster.happens(faults.lost_one_in) {
-        cluster.time.sleep(ANSWER).await;
+        cluster.time.sleep(REQUEST_TIMEOUT).await;
         return None;
     }
-    let way = match cluster.happens(faults.late_one_in) {
-        true => DEADLINE + way * 100,
-        false => way,
+    let latency = match cluster.happens(faults.late_one_in) {
+        true => DEADLINE + latency * 100,
+        false => latency,
     };
-    let request = cluster.send(chunk.clone(), way);
-    cluster.time.sleep((way * 2).min(ANSWER)).await;
+    let request = cluster.send(chunk.clone(), latency);
+    cluster.time.sleep((latency * 2).min(REQUEST_TIMEOUT)).await;
     let answer = cluster.answer(request);
     if cluster.happens(faults.lost_one_in) {
-        cluster.time.sleep(ANSWER).await;
+        cluster.time.sleep(REQUEST_TIMEOUT).await;
         return None;
     }
     answer

@@ -1,4 +1,4 @@
-//! The partitions, and the wire to them.
+//! The fake broker's partitions and network.
 
 use crate::suite::Arrived;
 use crate::time::Time;
@@ -8,31 +8,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// What is wrong now. A test changes it at any time.
+/// The active faults. A test can change them at any time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Faults {
-    /// Nothing arrives anywhere.
+    /// The cluster is unreachable.
     pub away: bool,
     /// Lanes whose partition has no leader.
     pub leaderless: BTreeSet<i32>,
-    /// Lanes whose topic was changed so that it refuses everything.
+    /// Lanes whose topic was reconfigured to reject every record.
     pub changed: BTreeSet<i32>,
-    /// One request in so many is lost, and as many answers are; 0 for none.
+    /// One in this many requests is lost, and likewise responses. 0 disables it.
     pub lost_one_in: u64,
-    /// One request in so many arrives long after everybody gave it up; 0 for none.
+    /// One in this many requests arrives long after it timed out. 0 disables it.
     pub late_one_in: u64,
-    /// One shipment in so many finds no room; 0 for none.
+    /// One in this many batches finds the producer's queue full. 0 disables it.
     pub full_one_in: u64,
 }
 
-/// Why a batch was not taken.
+/// Why a partition rejected a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum NotTaken {
-    /// For what one of its records is, or for what the topic became.
+pub(super) enum Rejection {
+    /// A record is invalid, or the topic was reconfigured.
     Refused,
-    /// The partition cannot take anything now.
+    /// The partition has no leader.
     NoLeader,
-    /// A batch before it is missing.
+    /// An earlier batch is missing.
     Gap,
 }
 
@@ -46,7 +46,7 @@ pub(super) struct RecordBatch {
     pub(super) records: Vec<OutboxEvent>,
 }
 
-/// All partitions. Every process has a [`super::FakeBroker`] of its own to it.
+/// All partitions. Each process connects through its own [`super::FakeBroker`].
 pub struct Cluster {
     pub(super) time: Arc<dyn Time>,
     state: Mutex<State>,
@@ -59,21 +59,21 @@ struct State {
     producers: u64,
     partitions: BTreeMap<i32, Partition>,
     wire: BTreeMap<(MonotonicInstant, u64), RecordBatch>,
-    answers: BTreeMap<u64, Result<i64, NotTaken>>,
+    answers: BTreeMap<u64, Result<i64, Rejection>>,
 }
 
 #[derive(Default)]
 struct Partition {
     log: Vec<Arrived>,
-    /// By producer: the sequence that comes next, and where each batch stands.
+    /// By producer: the next sequence number, and the offset of each batch.
     producers: BTreeMap<u64, (u64, BTreeMap<u64, i64>)>,
 }
 
-/// An event with this in its document is refused, together with its batch.
+/// An event whose envelope contains this text is rejected, along with its batch.
 pub const UNACCEPTABLE: &str = "unacceptable";
 
 impl Cluster {
-    /// Empty partitions; the seed decides what is lost and when things arrive.
+    /// Creates empty partitions. The seed determines losses and latencies.
     pub fn new(time: Arc<dyn Time>, seed: u64) -> Arc<Self> {
         let state = Mutex::new(State {
             draws: seed,
@@ -82,23 +82,23 @@ impl Cluster {
         Arc::new(Self { time, state })
     }
 
-    /// Sets what is wrong from now on.
+    /// Replaces the active faults.
     pub fn set_faults(&self, faults: Faults) {
         self.state().faults = faults;
     }
 
-    /// What is wrong now.
+    /// The active faults.
     pub fn faults(&self) -> Faults {
         self.state().faults.clone()
     }
 
-    /// What a lane's partition holds, by offset.
+    /// The records in a lane's partition, by offset.
     pub fn log(&self, lane: i32) -> Vec<Arrived> {
         let mut state = self.state();
         state.partitions.entry(lane).or_default().log.clone()
     }
 
-    /// An identity that no producer had before.
+    /// Allocates a new producer id.
     pub(super) fn new_producer(&self) -> u64 {
         let mut state = self.state();
         state.producers += 1;
@@ -110,12 +110,12 @@ impl Cluster {
         self.state().draw(bound)
     }
 
-    /// Whether something that happens one time in `one_in` happens now.
+    /// Returns `true` with a probability of one in `one_in`.
     pub(super) fn happens(&self, one_in: u64) -> bool {
         one_in > 0 && self.draw(one_in) == 0
     }
 
-    /// Puts a batch on the wire; it arrives whatever becomes of the sender.
+    /// Sends a batch, which arrives even if its sender dies.
     pub(super) fn send(&self, batch: RecordBatch, after: Duration) -> u64 {
         let at = self.time.now().plus(after);
         let mut state = self.state();
@@ -125,12 +125,12 @@ impl Cluster {
         request
     }
 
-    /// What became of a request: nothing when it has not arrived.
-    pub(super) fn answer(&self, request: u64) -> Option<Result<i64, NotTaken>> {
+    /// A request's result, or `None` if it has not arrived.
+    pub(super) fn answer(&self, request: u64) -> Option<Result<i64, Rejection>> {
         self.state().answers.remove(&request)
     }
 
-    /// The state, after everything that has arrived by now.
+    /// Processes all requests that have arrived, and returns the state.
     fn state(&self) -> MutexGuard<'_, State> {
         let now = self.time.now();
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -157,10 +157,10 @@ impl State {
         (mixed ^ (mixed >> 31)) % bound.max(1)
     }
 
-    /// Takes a batch whole, or not at all; returns the offset of its first record.
-    fn append(&mut self, batch: RecordBatch) -> Result<i64, NotTaken> {
+    /// Appends a batch atomically and returns the offset of its first record.
+    fn append(&mut self, batch: RecordBatch) -> Result<i64, Rejection> {
         if self.faults.away || self.faults.leaderless.contains(&batch.lane) {
-            return Err(NotTaken::NoLeader);
+            return Err(Rejection::NoLeader);
         }
         let unacceptable = |event: &OutboxEvent| {
             let marker = UNACCEPTABLE.as_bytes();
@@ -170,17 +170,17 @@ impl State {
                 .any(|part| part == marker)
         };
         if self.faults.changed.contains(&batch.lane) || batch.records.iter().any(unacceptable) {
-            return Err(NotTaken::Refused);
+            return Err(Rejection::Refused);
         }
         let partition = self.partitions.entry(batch.lane).or_default();
-        // A broker that knows nothing of a producer takes whatever number comes first.
+        // The broker accepts any first sequence number from an unknown producer.
         let producer = partition.producers.entry(batch.producer);
         let (next, batches) = producer.or_insert((batch.first, BTreeMap::new()));
         if batch.first < *next {
             return Ok(batches.get(&batch.first).copied().unwrap_or(-1));
         }
         if batch.first > *next {
-            return Err(NotTaken::Gap);
+            return Err(Rejection::Gap);
         }
         let offset = i64::try_from(partition.log.len()).unwrap_or(i64::MAX);
         batches.insert(batch.first, offset);

@@ -1,8 +1,8 @@
-//! A broker in memory that behaves like Kafka, one partition a lane: an idempotent producer's batches,
-//! taken whole or refused whole, and requests that arrive though nobody waits for them any more.
+//! An in-memory model of Kafka with one partition per lane. It has idempotent producers and atomic batches, and
+//! requests can arrive after their sender has timed out.
 //!
-//! Invariant: what a partition holds came there by `append`, which keeps a producer's batches
-//! in order, drops repeated ones and refuses one with a gap before it.
+//! Invariant: records enter a partition only through `append`, which keeps a producer's batches in order, drops
+//! duplicates and rejects a batch after a gap.
 
 mod client;
 mod cluster;

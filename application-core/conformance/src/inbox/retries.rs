@@ -9,7 +9,7 @@ use domain_core::instant::DatabaseInstant;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// What is kept about a record that has failed.
+/// The retry state of a failed record.
 #[derive(Clone, Copy)]
 pub(super) struct Failures {
     attempts: u32,
@@ -64,7 +64,7 @@ impl RetryStore for FakeInbox {
             .iter()
             .filter(|((consumer, ..), _)| *consumer == self.consumer);
         let mut own: Vec<&Stored> = own.map(|(_, stored)| stored).collect();
-        own.sort_by_key(|stored| stored.came);
+        own.sort_by_key(|stored| stored.arrival);
         let mut blocked: BTreeSet<_> = except.iter().cloned().collect();
         own.retain(|stored| {
             let early = stored

@@ -1,4 +1,4 @@
-//! Appending in a transaction of the caller's.
+//! Appends within the caller's transaction.
 
 use super::{Event, FakeStore};
 use crate::fixture::{CONTRACTS, DESTINATIONS};
@@ -15,13 +15,13 @@ use domain_core::lane::partition_of;
 use domain_core::trouble::State;
 use std::sync::Arc;
 
-/// What one business transaction appended; dropping it rolls back.
+/// A business transaction and its appended events. Dropping it rolls back.
 pub struct FakeTransaction {
     store: Arc<FakeStore>,
     events: Vec<Event>,
     taken: Vec<String>,
     /// An append was refused: the transaction cannot commit any more.
-    spoilt: bool,
+    aborted: bool,
 }
 
 impl FakeStore {
@@ -31,7 +31,7 @@ impl FakeStore {
             store: Arc::clone(self),
             events: Vec::new(),
             taken: Vec::new(),
-            spoilt: false,
+            aborted: false,
         }
     }
 }
@@ -43,7 +43,7 @@ impl FakeTransaction {
     /// [`AppendError`]; the transaction cannot commit after one.
     pub fn append(&mut self, append: &Append) -> Result<String, AppendError> {
         let appended = self.try_append(append);
-        self.spoilt |= appended.is_err();
+        self.aborted |= appended.is_err();
         appended
     }
 
@@ -90,7 +90,7 @@ impl FakeTransaction {
             aggregate_id: append.aggregate_id.as_str().into(),
             sequence,
             index: append.event_index,
-            // Nobody here reads it.
+            // No case reads this value.
             occurred_at: "1970-01-01T00:00:00.000Z",
             correlation_id: &event_id,
             causation_id: append.causation_id.as_deref(),
@@ -125,12 +125,12 @@ impl FakeTransaction {
         Ok(event_id)
     }
 
-    /// Commits; the events wait from now on.
+    /// Commits, which makes the events pending.
     ///
     /// # Errors
-    /// When an append was refused: then nothing is there.
+    /// If an append failed. Nothing is committed then.
     pub fn commit(mut self) -> Result<(), AppendError> {
-        if self.spoilt {
+        if self.aborted {
             return Err(AppendError::Spoilt);
         }
         let mut tables = self.store.tables();
@@ -164,8 +164,8 @@ impl Drop for FakeTransaction {
     }
 }
 
-/// The contract, or every argument that is refused. That a payload is an object and no more is looked at
-/// here: the golden vectors hold the real functions to JSON's grammar.
+/// Returns the contract, or the names of all invalid arguments. The payload is only checked to look like an object; the
+/// golden vectors test the real implementations against JSON's grammar.
 fn check(
     append: &Append,
     event_id: &str,

@@ -33,7 +33,7 @@ impl BulkTransaction for Tx<'_> {
         id: &CommandId,
         selection: &Selection,
     ) -> Result<Option<[i64; 3]>> {
-        let mut events: Vec<_> = self.tables.troubled(&selection.filter, 0).collect();
+        let mut events: Vec<_> = self.tables.matching_events(&selection.filter, 0).collect();
         if !selection.includes_unverified() {
             events.retain(|event| event.standing.state != State::LegacyRecordedUnverified);
         }

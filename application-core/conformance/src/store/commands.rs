@@ -166,7 +166,7 @@ impl Tables {
             })
     }
 
-    /// The operators' session is there from the beginning.
+    /// Creates the operators' session, which every store has.
     pub(super) fn open_operators(&mut self) {
         self.session(operators().0);
     }
@@ -234,7 +234,7 @@ impl Tables {
     }
 }
 
-/// Where an update stands among those of its session.
+/// The index of an update within its session.
 fn index(sequence: i64) -> usize {
     usize::try_from(sequence - 1).expect("sequences begin with 1")
 }

@@ -1,4 +1,4 @@
-//! What happened to one event.
+//! An event's delivery history.
 
 use super::FakeStore;
 use application_core::operator::ports::{Attempt, AttemptEnd, EventHistory, Fence};

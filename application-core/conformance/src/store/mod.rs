@@ -1,7 +1,7 @@
-//! A store in memory that is obviously right: what the tables hold and what each call does to them.
+//! An in-memory reference implementation of the outbox store.
 //!
-//! Invariant: an event that is committed and not resolved stands in exactly one of `waiting`, `parked`
-//! and, where its contract keeps no order, `deliveries` in trouble.
+//! Invariant: every committed, unresolved event is in exactly one of `waiting`, `parked` or, for a failed event of an
+//! unordered contract, `deliveries`.
 
 mod append;
 mod bulk;
@@ -38,47 +38,46 @@ pub struct FakeStore {
     time: Arc<dyn Time>,
     bug: Option<StoreBug>,
     tables: Mutex<Tables>,
-    /// What the consumers of the same database have.
+    /// The inboxes in the same database.
     pub inboxes: Arc<FakeInboxes>,
 }
 
-/// A mistake that is planted on purpose, to show that it is found.
+/// An injected bug, which the simulation must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StoreBug {
-    /// Settles everything up to the last position instead of exactly what was acknowledged.
+    /// Settles every event up to the last position, instead of only the acknowledged ones.
     SettlesRange,
-    /// Reads on from the last position, and from the beginning only now and then.
+    /// Usually fetches from the last position, and only occasionally from the start.
     ReadsForward,
-    /// Settles for whoever asks.
+    /// Settles without checking the lease.
     SettlesWithoutLease,
-    /// Parks what was read before an operator released it.
+    /// Parks events from a fetch that predates an operator's release.
     ParksWithoutRevision,
-    /// Resolving one event releases its whole scope, later trouble included.
+    /// Resolving one event releases its whole ordering key, even past later failed events.
     ReleasesEverything,
-    /// Gives up the first event of a batch that was refused for another one.
+    /// Fails the first event of a batch that was rejected because of another event.
     BlamesBatch,
 }
 
-/// What the tables hold.
 #[derive(Default)]
 struct Tables {
-    /// The last position drawn; a rollback gives none back.
+    /// The last position allocated. A rollback does not free positions.
     position: i64,
     events: BTreeMap<i64, Event>,
     by_id: BTreeMap<String, i64>,
-    /// What must be unique, of committed and open transactions.
+    /// The unique keys of committed and open transactions.
     taken: BTreeSet<String>,
-    /// By lane and position: since when.
+    /// The pending events by lane and position, with the time since which each is pending.
     waiting: BTreeMap<(i32, i64), DatabaseInstant>,
-    /// By key and position: the ordered events in trouble, and those that wait for them.
+    /// By key and position: failed ordered events, and the events that they block.
     parked: BTreeSet<(String, i64)>,
     lanes: BTreeMap<i32, LaneRow>,
-    /// Every worker that was heard of, until when it counts as alive.
+    /// Each known worker, and the time until which it counts as alive.
     workers: BTreeMap<[u8; 16], DatabaseInstant>,
     windows: BTreeMap<[u8; 16], Window>,
-    /// Events that are or were in trouble.
+    /// Events that have failed, now or earlier.
     deliveries: BTreeMap<i64, Delivery>,
-    /// Where the broker has an event, also when it said so too late to count.
+    /// Each event's broker offset, even if the acknowledgement came after the lease expired.
     offsets: BTreeMap<i64, i64>,
     /// When an event was acknowledged or disposed of.
     resolved: BTreeMap<i64, DatabaseInstant>,
@@ -134,7 +133,7 @@ struct Window {
     events: Vec<i64>,
     opened_at: DatabaseInstant,
     ended: bool,
-    /// What it ended with: who was acknowledged, whether too late, and why it ended early.
+    /// The result: the acknowledged positions, whether the lease had expired, and any failure.
     acknowledged: Vec<i64>,
     late: bool,
     failure: Option<Failure>,
@@ -183,12 +182,12 @@ impl FakeStore {
         self.tables().tenants = Some(tenants);
     }
 
-    /// How many acts of operators were audited.
+    /// The number of audited operator actions.
     pub fn acts(&self) -> u64 {
         self.tables().audit.len() as u64
     }
 
-    /// Every event that waits or is parked.
+    /// The positions of all pending and parked events.
     pub fn waiting(&self) -> BTreeSet<i64> {
         let tables = self.tables();
         let waiting = tables.waiting.keys().map(|(_, position)| *position);
@@ -196,20 +195,20 @@ impl FakeStore {
         waiting.chain(parked).collect()
     }
 
-    /// Whether a worker's lease on a lane stands.
+    /// Whether the worker holds an unexpired lease on the lane.
     pub fn owns(&self, lane: i32, token: ClaimToken) -> bool {
         let now = self.now();
         self.tables().owned(lane, token, now).is_some()
     }
 
-    /// Whether an event is in trouble, or an earlier one of its scope is.
+    /// Whether this event, or an earlier one with its ordering key, has failed.
     pub fn kept_back(&self, position: i64) -> bool {
         let tables = self.tables();
         let behind = |event| tables.is_behind_parked(event);
         tables.in_trouble(position) || tables.events.get(&position).is_some_and(behind)
     }
 
-    /// The events of a window that was opened.
+    /// The events of an opened batch.
     pub fn window(&self, window: &[u8; 16]) -> Option<Vec<i64>> {
         let tables = self.tables();
         tables
@@ -218,7 +217,7 @@ impl FakeStore {
             .map(|window| window.events.clone())
     }
 
-    /// Windows that a living worker opened and did not settle.
+    /// The number of batches that a live worker has opened and not settled.
     pub fn under_way(&self) -> usize {
         let now = self.now();
         let tables = self.tables();
@@ -260,20 +259,19 @@ impl Tables {
         !fenced && self.epoch().authority == Authority::PollingV2
     }
 
-    /// The lane, when this worker's lease on it stands.
+    /// The lane, if this worker holds an unexpired lease on it.
     fn owned(&self, lane: i32, token: ClaimToken, now: DatabaseInstant) -> Option<&LaneRow> {
         let row = self.lanes.get(&lane)?;
         (row.owner == Some(token) && row.until > now).then_some(row)
     }
 
-    /// Whether an event that an operator has to decide about keeps later ones of its scope back.
+    /// Whether the event has failed and needs an operator's decision.
     fn in_trouble(&self, position: i64) -> bool {
         let delivery = self.deliveries.get(&position);
         delivery.is_some_and(|delivery| delivery.state.is_trouble())
     }
 
-    /// Takes an event out of its lane. One in trouble whose contract keeps no order blocks nobody, so it
-    /// does not stand in `parked`.
+    /// Removes an event from its lane. A failed unordered event blocks no other, so it is not added to `parked`.
     fn park(&mut self, position: i64, blocks: bool) {
         let Some(event) = self.events.get(&position) else {
             return;

@@ -21,8 +21,8 @@ use std::time::Duration;
 
 pub(super) type Result<T, E = InvalidData> = std::result::Result<T, E>;
 
-/// How often a freeze looks whether the open transactions have ended.
-const LOOK: Duration = Duration::from_millis(10);
+/// How often a freeze polls for open transactions.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[async_trait::async_trait]
 impl OperatorStore for FakeStore {
@@ -33,7 +33,7 @@ impl OperatorStore for FakeStore {
         action: &OperatorAction,
     ) -> Result<Result<ActionOutcome, Refusal>, StoreError> {
         if let OperatorAction::Admission { wait, .. } | OperatorAction::Epoch { wait, .. } = action
-            && !self.nobody_appends(*wait).await
+            && !self.wait_for_appends(*wait).await
         {
             return Ok(Err(Refusal::Busy));
         }
@@ -54,7 +54,7 @@ impl OperatorStore for FakeStore {
 
     async fn note(&self, entry: &AuditEntry) -> Result<(), StoreError> {
         let now = self.now();
-        self.tables().write_down(entry.clone(), now);
+        self.tables().append_audit(entry.clone(), now);
         Ok(())
     }
 
@@ -68,7 +68,7 @@ impl OperatorStore for FakeStore {
         let Some(position) = tables.find(event_id) else {
             return Ok(None);
         };
-        tables.write_down(entry.clone(), now);
+        tables.append_audit(entry.clone(), now);
         Ok(Some(tables.events[&position].sent.envelope.clone()))
     }
 
@@ -130,7 +130,7 @@ impl CommandTransaction for Tx<'_> {
     }
 
     async fn audit(&mut self, entry: AuditEntry) -> Result<()> {
-        self.tables.write_down(entry, self.now);
+        self.tables.append_audit(entry, self.now);
         Ok(())
     }
 }
@@ -285,21 +285,21 @@ impl FakeStore {
         }
     }
 
-    /// Waits until no open transaction has appended; `false` when that takes too long.
-    async fn nobody_appends(&self, wait: Duration) -> bool {
+    /// Waits until no open transaction has appended. Returns `false` on timeout.
+    async fn wait_for_appends(&self, wait: Duration) -> bool {
         let deadline = self.now().plus(wait);
         while self.tables().appending > 0 {
             if self.now() >= deadline {
                 return false;
             }
-            self.time.sleep(LOOK).await;
+            self.time.sleep(POLL_INTERVAL).await;
         }
         true
     }
 }
 
 impl Tables {
-    pub(super) fn write_down(&mut self, entry: AuditEntry, now: DatabaseInstant) {
+    pub(super) fn append_audit(&mut self, entry: AuditEntry, now: DatabaseInstant) {
         let row = AuditRow::after(self.audit.last(), now, entry);
         self.audit.push(row);
     }
@@ -308,7 +308,7 @@ impl Tables {
         self.by_id.get(event.as_str()).copied()
     }
 
-    /// Until when a window with this event may be under way.
+    /// The time until which a batch with this event may be in flight.
     fn in_flight(&self, position: i64, now: DatabaseInstant) -> Option<DatabaseInstant> {
         let open = self.windows.values().filter(|window| !window.ended);
         open.filter(|window| window.events.contains(&position))
@@ -316,7 +316,7 @@ impl Tables {
             .map(|row| row.until)
     }
 
-    /// Where an event stands: what its delivery row says, and otherwise what follows from the others.
+    /// An event's status, from its delivery row if it has one, and otherwise derived from the other tables.
     pub(super) fn standing(&self, position: i64, now: DatabaseInstant) -> DeliveryStatus {
         let delivery = self.deliveries.get(&position);
         let event = &self.events[&position];
@@ -335,14 +335,14 @@ impl Tables {
         }
     }
 
-    /// Whether a fence stands around this scope.
+    /// Whether this ordering key is paused.
     pub(super) fn fenced(&self, key: &str) -> bool {
         let around = |fence: &Fence| matches!(fence, Fence::Scope(scope) if scope.as_str() == key);
         self.fences.iter().any(around)
     }
 
-    /// Lets the parked events of a scope wait in their lane again, up to its first one in trouble.
-    /// Their time begins anew, so that none is given up for having been kept back.
+    /// Returns a key's parked events to their lane, up to its first failed event. Their age is reset, so that the time
+    /// spent parked does not expire them.
     fn release(&mut self, key: &str, now: DatabaseInstant, everything: bool) {
         if self.fenced(key) {
             return;
@@ -358,8 +358,9 @@ impl Tables {
         }
     }
 
-    /// An event that was sent before must not be sent again once its horizon has passed, which is when its age is three
-    /// quarters of it.
+    /// Makes an event pending. An event that was sent before must not be resent after its horizon. The relay gives up
+    /// at an age of three quarters of the horizon, so such an event's age starts no later than a quarter after its
+    /// creation.
     fn wait(&mut self, position: i64, now: DatabaseInstant) {
         let event = &self.events[&position];
         let latest = event.created_at.plus(HORIZON / 4);

@@ -1,4 +1,4 @@
-//! The relay's side: leases, readings, and what is written down.
+//! The relay's operations: leases, fetches and writes.
 
 use super::{Delivery, Event, FakeStore, StoreBug, Tables, Window};
 use application_core::relay::ports::{
@@ -13,7 +13,7 @@ use domain_core::lane::Lane;
 use domain_core::trouble::State;
 use std::time::Duration;
 
-/// Bytes that the documents of one lane's answer may have, when there is more than one.
+/// The size limit of one lane's fetch, unless it has only one event.
 const MAXIMUM_BYTES: usize = 1 << 20;
 
 #[async_trait::async_trait]
@@ -37,7 +37,7 @@ impl RelayStore for FakeStore {
             true => 0,
             false => open.len().div_ceil(tables.workers.len()),
         };
-        // Busy lanes come first, then what the worker holds, then what is free.
+        // Prefer busy lanes, then the worker's current lanes, then free ones.
         let mut wanted: Vec<(u8, i32)> = tables
             .lanes
             .iter()
@@ -219,7 +219,7 @@ impl FakeStore {
                         && self.has(StoreBug::BlamesBatch)
                         && failure.class == FailureClass::RecordRefused
                     {
-                        tables.trouble(*lane, rest, State::Exhausted, failure, now);
+                        tables.mark_failed(*lane, rest, State::Exhausted, failure, now);
                     }
                 }
                 if fenced {
@@ -239,7 +239,7 @@ impl FakeStore {
                 if current != Some(revision.acts) {
                     return WriteOutcome::Stale;
                 }
-                tables.trouble(*lane, *position, *state, failure, now);
+                tables.mark_failed(*lane, *position, *state, failure, now);
             }
             LaneWrite::Park {
                 revision,
@@ -262,12 +262,12 @@ impl FakeStore {
 }
 
 impl Tables {
-    /// Whether an event may not be sent now: earlier trouble of its scope, or a fence around it.
+    /// Whether an event is blocked by an earlier failed event or by a pause of its key.
     fn blocked(&self, event: &Event) -> bool {
         self.is_behind_parked(event) || self.fenced(&event.sent.key)
     }
 
-    /// Whether an earlier event of its ordered scope is in trouble, or waits for one that is.
+    /// Whether an earlier event with the same ordering key has failed or is parked.
     pub(super) fn is_behind_parked(&self, event: &Event) -> bool {
         let key = &event.sent.key;
         let earlier = (key.clone(), 0)..(key.clone(), event.sent.position);
@@ -287,8 +287,8 @@ impl Tables {
         }
     }
 
-    /// An event that waits leaves its lane with a row in trouble.
-    fn trouble(
+    /// Moves a pending event out of its lane and records its failure.
+    fn mark_failed(
         &mut self,
         lane: i32,
         position: i64,
@@ -308,7 +308,7 @@ impl Tables {
         delivery.failure = Some(failure.clone());
     }
 
-    /// The row of an event in trouble; a new one begins with the first generation.
+    /// A failed event's delivery row, created at generation 1 if it is missing.
     pub(super) fn delivery(&mut self, position: i64) -> &mut Delivery {
         self.deliveries.entry(position).or_insert(Delivery {
             generation: 1,
@@ -319,7 +319,7 @@ impl Tables {
         })
     }
 
-    /// The planted mistake: every fifth reading only begins at the beginning.
+    /// The injected bug: only every fifth fetch starts from the beginning.
     fn read_on(&mut self, lane: i32) -> i64 {
         let (last, turns) = self.read_to.entry(lane).or_default();
         *turns += 1;

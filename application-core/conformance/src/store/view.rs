@@ -1,4 +1,4 @@
-//! What people see: stories, events in trouble, the outbox as a whole.
+//! Operator queries: event details, failed events and the outbox's status.
 
 use super::bulk::Bulk;
 use super::{Event, FakeStore, Tables};
@@ -35,7 +35,7 @@ impl OperatorView for FakeStore {
 
     async fn events(&self, filter: &Filter, after: i64, limit: u32) -> Result<Page, StoreError> {
         let tables = self.tables();
-        let mut found = tables.troubled(filter, after);
+        let mut found = tables.matching_events(filter, after);
         let events: Vec<_> = found.by_ref().take(limit as usize).collect();
         let next = found.next().and(events.last()).map(|last| last.position);
         Ok(Page { events, next })
@@ -92,7 +92,7 @@ impl OperatorView for FakeStore {
         };
         let tables = self.tables();
         let mut groups: Vec<Group> = Vec::new();
-        for event in tables.troubled(&filter, 0) {
+        for event in tables.matching_events(&filter, 0) {
             let class = event.failure.map(|failure| failure.class);
             let alike = groups.iter_mut().find(|group| {
                 (group.class, &group.destination, &group.contract)
@@ -241,7 +241,7 @@ impl OperatorView for FakeStore {
     }
 }
 
-/// Whether a filter that may be left out lets this through.
+/// Whether a value passes an optional filter.
 fn among<T: PartialEq>(wanted: Option<&Vec<T>>, one: &T) -> bool {
     wanted.is_none_or(|wanted| wanted.contains(one))
 }
@@ -281,8 +281,8 @@ impl Tables {
         }
     }
 
-    /// The events that fit, in their order.
-    pub(super) fn troubled(
+    /// The events that match the filter, by position.
+    pub(super) fn matching_events(
         &self,
         filter: &Filter,
         after: i64,
@@ -319,7 +319,7 @@ impl Tables {
         })
     }
 
-    /// An event as lists have it.
+    /// An event's summary, as shown in lists.
     fn described(&self, position: i64) -> EventSummary {
         let event = &self.events[&position];
         let delivery = self.deliveries.get(&position);
@@ -342,7 +342,7 @@ impl Tables {
         }
     }
 
-    /// Events that wait for this one.
+    /// The number of events that this one blocks.
     fn blocks(&self, position: i64) -> u64 {
         let event = &self.events[&position];
         if !self.in_trouble(position) || !event.contract.ordered {
@@ -351,7 +351,7 @@ impl Tables {
         self.behind(position)
     }
 
-    /// Parked events of its scope that come after it.
+    /// The number of later parked events with the same key.
     fn behind(&self, position: i64) -> u64 {
         let key = &self.events[&position].sent.key;
         let behind = (key.clone(), position + 1)..=(key.clone(), i64::MAX);

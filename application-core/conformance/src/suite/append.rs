@@ -1,26 +1,28 @@
-//! What writers rely on. The grammar of each argument is the golden vectors' business.
+//! Cases for appending events. The golden vectors cover the syntax of each argument.
 
-use super::hand::{Worker, commit, commit_one, find, positions};
+use super::helpers::{Worker, commit, commit_one, find, positions};
 use super::{Append, AppendError, StoreSubject};
 use domain_core::envelope::Envelope;
 use domain_core::identity::{EventId, TenantMode};
 
-/// A refusal names everything that is wrong, and the transaction cannot commit after it.
-pub async fn a_refusal_names_everything_and_spoils(subject: &dyn StoreSubject) {
+/// The error names every invalid argument, and the transaction cannot commit afterwards.
+pub async fn invalid_append_lists_every_error_and_aborts_the_transaction(
+    subject: &dyn StoreSubject,
+) {
     let mut wrong = Append::order(" ").with_id("");
     wrong.payload = "[]".to_owned();
     wrong.sequence = Some(-1);
     wrong.event_index = -1;
     wrong.tenant_id = Some("system".to_owned());
     let mut transaction = subject.begin().await;
-    let innocent = transaction
+    let valid = transaction
         .append(&Append::order("a").with_id("innocent"))
         .await;
-    innocent.expect("it is valid");
-    let Err(AppendError::Refused(mut named)) = transaction.append(&wrong).await else {
-        panic!("it has six mistakes");
+    valid.expect("it is valid");
+    let Err(AppendError::Refused(mut arguments)) = transaction.append(&wrong).await else {
+        panic!("expected six invalid arguments");
     };
-    named.sort();
+    arguments.sort();
     let expected = [
         "aggregate_id",
         "event_id",
@@ -29,14 +31,14 @@ pub async fn a_refusal_names_everything_and_spoils(subject: &dyn StoreSubject) {
         "sequence",
         "tenant_id",
     ];
-    assert_eq!(named, expected);
+    assert_eq!(arguments, expected);
     assert!(
         transaction.commit().await.is_err(),
-        "nothing commits though the error was ignored"
+        "the commit must fail even if the caller ignores the error"
     );
-    let innocent = EventId::parse("innocent").expect("valid");
-    let story = subject.view().story(&innocent).await;
-    assert_eq!(story.expect("the store answers"), None);
+    let valid = EventId::parse("innocent").expect("valid");
+    let details = subject.view().story(&valid).await;
+    assert_eq!(details.expect("store call"), None);
 
     for (contract, version, field) in [
         ("shop.order.lost", 1, "contract"),
@@ -51,54 +53,54 @@ pub async fn a_refusal_names_everything_and_spoils(subject: &dyn StoreSubject) {
     }
 }
 
-/// An event, or a place in its aggregate, that exists is refused as such.
-pub async fn a_duplicate_is_refused(subject: &dyn StoreSubject) {
+/// A duplicate event id is rejected, and so is a duplicate sequence and index within an aggregate.
+pub async fn rejects_a_duplicate_id_or_sequence(subject: &dyn StoreSubject) {
     let mut first = Append::order("a").with_id("first");
     first.sequence = Some(7);
     commit_one(subject, first.clone()).await;
-    let mut same_place = first.clone().with_id("second");
-    for duplicate in [Append::order("b").with_id("first"), same_place.clone()] {
+    let mut same_sequence = first.clone().with_id("second");
+    for duplicate in [Append::order("b").with_id("first"), same_sequence.clone()] {
         let mut transaction = subject.begin().await;
         let refused = transaction.append(&duplicate).await;
         assert_eq!(refused, Err(AppendError::Duplicate));
         assert!(transaction.commit().await.is_err());
     }
-    same_place.event_index = 1;
-    commit_one(subject, same_place).await;
+    same_sequence.event_index = 1;
+    commit_one(subject, same_sequence).await;
 }
 
-/// An event without a sequence takes its position, and events of a transaction keep their order.
-pub async fn the_position_is_the_sequence_by_default(subject: &dyn StoreSubject) {
+/// An event without a sequence uses its position. Events of one transaction keep their order.
+pub async fn sequence_defaults_to_the_position(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a"; 3].map(Append::order)).await;
     let read = Worker::alone(subject).await.read(events[0].lane).await;
     let appended: Vec<_> = events.iter().map(|event| event.position).collect();
     assert_eq!(positions(&read), appended);
-    for waiting in &read.events {
-        let document = std::str::from_utf8(&waiting.event.envelope).expect("UTF-8");
-        let envelope = Envelope::read(document).expect("the one layout");
-        assert_eq!(envelope.sequence, waiting.event.position);
-        assert_eq!(envelope.event_id, waiting.event.event_id);
+    for pending in &read.events {
+        let document = std::str::from_utf8(&pending.event.envelope).expect("UTF-8");
+        let envelope = Envelope::read(document).expect("a valid envelope");
+        assert_eq!(envelope.sequence, pending.event.position);
+        assert_eq!(envelope.event_id, pending.event.event_id);
         assert_eq!(
             find(subject, envelope.event_id).await.position,
-            waiting.event.position
+            pending.event.position
         );
     }
 }
 
-/// Who has to name a tenant and forgets it is refused, and so is who names one where there are none (A8). The
-/// finding stands among the others.
-pub async fn tenants_are_named_as_it_was_published(subject: &dyn StoreSubject) {
-    let nobodys = Append::order("a");
-    let mut acmes = Append::order("a");
-    acmes.tenant_id = Some("acme".to_owned());
-    for (mode, taken, refused) in [
-        (TenantMode::Required, &acmes, Some(&nobodys)),
-        (TenantMode::Forbidden, &nobodys, Some(&acmes)),
-        (TenantMode::Optional, &nobodys, None),
-        (TenantMode::Optional, &acmes, None),
+/// A missing tenant is rejected where tenants are required, and a tenant where they are forbidden (A8). The error lists
+/// it with any other invalid arguments.
+pub async fn enforces_the_published_tenant_mode(subject: &dyn StoreSubject) {
+    let without_tenant = Append::order("a");
+    let mut with_tenant = Append::order("a");
+    with_tenant.tenant_id = Some("acme".to_owned());
+    for (mode, accepted, refused) in [
+        (TenantMode::Required, &with_tenant, Some(&without_tenant)),
+        (TenantMode::Forbidden, &without_tenant, Some(&with_tenant)),
+        (TenantMode::Optional, &without_tenant, None),
+        (TenantMode::Optional, &with_tenant, None),
     ] {
         subject.publish(mode).await;
-        commit_one(subject, taken.clone()).await;
+        commit_one(subject, accepted.clone()).await;
         for (aggregate, expected) in [
             ("a", vec!["tenant_id"]),
             (" ", vec!["aggregate_id", "tenant_id"]),
@@ -107,12 +109,21 @@ pub async fn tenants_are_named_as_it_was_published(subject: &dyn StoreSubject) {
             let mut wrong = refused.clone();
             aggregate.clone_into(&mut wrong.aggregate_id);
             let mut transaction = subject.begin().await;
-            let Err(AppendError::Refused(mut named)) = transaction.append(&wrong).await else {
+            let Err(AppendError::Refused(mut arguments)) = transaction.append(&wrong).await else {
                 panic!("tenants are {mode}");
             };
-            named.sort();
-            assert_eq!(named, expected, "{mode}");
+            arguments.sort();
+            assert_eq!(arguments, expected, "{mode}");
             transaction.rollback().await;
         }
     }
 }
+
+// The released names of these cases.
+#[doc(hidden)]
+pub use self::{
+    enforces_the_published_tenant_mode as tenants_are_named_as_it_was_published,
+    invalid_append_lists_every_error_and_aborts_the_transaction as a_refusal_names_everything_and_spoils,
+    rejects_a_duplicate_id_or_sequence as a_duplicate_is_refused,
+    sequence_defaults_to_the_position as the_position_is_the_sequence_by_default,
+};

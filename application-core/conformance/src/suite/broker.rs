@@ -1,4 +1,4 @@
-//! What the relay relies on when it sends.
+//! Cases for the [`Broker`] port, through which the relay publishes.
 
 use super::{Arrived, BrokerSubject};
 use application_core::relay::ports::{
@@ -10,14 +10,14 @@ use domain_core::lane::Lane;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 
-/// Windows that a lane may need for what one of them could hold: the broker may have been in a bad mood.
+/// The maximum number of attempts for one batch. The broker may have transient faults.
 const TRIES: u8 = 50;
 
 /// Sends to one lane, as the relay does.
 struct Sender<'s> {
     broker: &'s dyn Broker,
     lane: Lane,
-    windows: u8,
+    batches: u8,
 }
 
 impl<'s> Sender<'s> {
@@ -25,7 +25,7 @@ impl<'s> Sender<'s> {
         Self {
             broker: subject.broker(),
             lane: subject.lanes()[lane].clone(),
-            windows: 0,
+            batches: 0,
         }
     }
 
@@ -35,23 +35,23 @@ impl<'s> Sender<'s> {
         follows: bool,
         alone: bool,
     ) -> BoxFuture<'static, PublishResult> {
-        let window = |number| {
-            let mut window = [number; 16];
-            window[..4].copy_from_slice(&self.lane.number.to_be_bytes());
-            window
+        let batch = |number| {
+            let mut batch = [number; 16];
+            batch[..4].copy_from_slice(&self.lane.number.to_be_bytes());
+            batch
         };
-        let follows = follows.then(|| window(self.windows));
-        self.windows += 1;
+        let follows = follows.then(|| batch(self.batches));
+        self.batches += 1;
         self.broker.publish(Batch {
             lane: self.lane.clone(),
-            window: window(self.windows),
+            window: batch(self.batches),
             follows,
             alone,
             events: Arc::new(events.to_vec()),
         })
     }
 
-    /// Sends until everything is acknowledged, beginning anew after the part that is.
+    /// Sends until all events are acknowledged, resuming after the acknowledged prefix.
     async fn deliver(&mut self, events: &[OutboxEvent], alone: bool) -> Vec<i64> {
         let mut offsets = Vec::new();
         for _ in 0..TRIES {
@@ -70,7 +70,7 @@ impl<'s> Sender<'s> {
             );
         }
         panic!(
-            "{} of {} events arrived in {TRIES} windows",
+            "{} of {} events arrived in {TRIES} attempts",
             offsets.len(),
             events.len()
         );
@@ -78,19 +78,21 @@ impl<'s> Sender<'s> {
 }
 
 impl Sender<'_> {
-    /// Sends until the broker has said no; returns how many events before the refused one it took.
-    async fn be_refused(&mut self, events: &[OutboxEvent], alone: bool) -> usize {
+    /// Sends until the broker rejects an event. Returns the number of events acknowledged before it.
+    async fn send_until_rejected(&mut self, events: &[OutboxEvent], alone: bool) -> usize {
         let mut acknowledged = 0;
         for _ in 0..TRIES {
             let published = self.send(&events[acknowledged..], false, alone).await;
             acknowledged += published.offsets.len();
             match published.end {
                 BatchOutcome::Refused(_) => return acknowledged,
-                BatchOutcome::Complete => panic!("the broker took what it has to refuse"),
+                BatchOutcome::Complete => {
+                    panic!("the broker accepted an event that it must reject")
+                }
                 BatchOutcome::Short | BatchOutcome::Failed(_) => {}
             }
         }
-        panic!("no refusal in {TRIES} windows");
+        panic!("no refusal in {TRIES} attempts");
     }
 }
 
@@ -138,7 +140,7 @@ fn expected(events: &[OutboxEvent]) -> Vec<Arrived> {
     arrived.collect()
 }
 
-/// The broker's log, where each event counts once: an unanswered one may have been sent again.
+/// The partition's log without duplicates, because an unacknowledged event may have been resent.
 async fn arrived(subject: &dyn BrokerSubject, lane: usize) -> Vec<Arrived> {
     let mut once: Vec<Arrived> = Vec::new();
     for record in subject.log(&subject.lanes()[lane]).await {
@@ -149,22 +151,22 @@ async fn arrived(subject: &dyn BrokerSubject, lane: usize) -> Vec<Arrived> {
     once
 }
 
-/// Key, identity and bytes arrive as they were handed over, in order, where the offsets say.
-pub async fn windows_arrive_whole_and_in_order(subject: &dyn BrokerSubject) {
+/// Keys, ids and bytes arrive unchanged, in order, at the reported offsets.
+pub async fn batches_arrive_intact_and_in_order(subject: &dyn BrokerSubject) {
     let sent = events(0..500);
     let mut sender = Sender::new(subject, 0);
     assert_eq!(subject.broker().reachable(), Ok(()));
     assert_eq!(subject.broker().ready(&sender.lane), Ok(()));
     let mut offsets = Vec::new();
-    for window in sent.chunks(100) {
-        offsets.extend(sender.deliver(window, false).await);
+    for batch in sent.chunks(100) {
+        offsets.extend(sender.deliver(batch, false).await);
     }
     assert_eq!(arrived(subject, 0).await, expected(&sent));
     let log = subject.log(&sender.lane).await;
     for (event, offset) in sent.iter().zip(offsets) {
-        let there = usize::try_from(offset).ok().map(|offset| &log[offset]);
+        let record = usize::try_from(offset).ok().map(|offset| &log[offset]);
         assert!(
-            there.is_none_or(|there| there.event_id == event.event_id),
+            record.is_none_or(|record| record.event_id == event.event_id),
             "offset {offset}"
         );
     }
@@ -174,8 +176,8 @@ pub async fn windows_arrive_whole_and_in_order(subject: &dyn BrokerSubject) {
     );
 }
 
-/// Two windows under way at once arrive as one.
-pub async fn a_window_may_follow_another(subject: &dyn BrokerSubject) {
+/// Two batches in flight at once arrive in order.
+pub async fn pipelined_batches_keep_their_order(subject: &dyn BrokerSubject) {
     let sent = events(0..201);
     let mut sender = Sender::new(subject, 0);
     sender.deliver(&sent[..1], false).await;
@@ -201,8 +203,8 @@ pub async fn a_window_may_follow_another(subject: &dyn BrokerSubject) {
     panic!("{done} of {} events arrived", sent.len());
 }
 
-/// What follows a window that did not go whole, or that nobody knows, is not handed over.
-pub async fn nothing_follows_a_gap(subject: &dyn BrokerSubject) {
+/// A batch is not sent if its predecessor is incomplete or unknown.
+pub async fn sends_no_batch_after_an_incomplete_one(subject: &dyn BrokerSubject) {
     let refused = event(1, &subject.refused_payload());
     let mut sender = Sender::new(subject, 0);
     let unknown = sender.send(&events(7..8), true, false).await;
@@ -211,9 +213,9 @@ pub async fn nothing_follows_a_gap(subject: &dyn BrokerSubject) {
         (0, BatchOutcome::Short)
     );
     sender.deliver(&events(0..1), false).await;
-    let window = [refused, event(2, "{}")];
+    let batch = [refused, event(2, "{}")];
     for _ in 0..TRIES {
-        let first = sender.send(&window, false, false);
+        let first = sender.send(&batch, false, false);
         let second = sender.send(&events(3..6), true, false);
         let (first, second) = futures_util::future::join(first, second).await;
         assert!(
@@ -224,45 +226,55 @@ pub async fn nothing_follows_a_gap(subject: &dyn BrokerSubject) {
             break;
         }
     }
-    // By then everything would have come that was on its way.
+    // Once this is acknowledged, any earlier record in flight would have arrived.
     sender.deliver(&events(8..9), true).await;
     let log = arrived(subject, 0).await;
     assert_eq!(log, expected(&[events(0..1), events(8..9)].concat()));
 }
 
-/// A refused event ends its window, and alone it is the only one to blame.
-pub async fn a_refusal_is_found_alone(subject: &dyn BrokerSubject) {
+/// A rejected event ends its batch. Sending events singly isolates it from the valid ones.
+pub async fn isolates_a_rejected_event(subject: &dyn BrokerSubject) {
     let mut sender = Sender::new(subject, 0);
     sender.deliver(&events(0..1), false).await;
     let refused = event(3, &subject.refused_payload());
-    let window = [events(1..3), vec![refused.clone()], events(4..5)].concat();
-    let acknowledged = sender.be_refused(&window, false).await;
+    let batch = [events(1..3), vec![refused.clone()], events(4..5)].concat();
+    let acknowledged = sender.send_until_rejected(&batch, false).await;
     assert!(
         acknowledged <= 2,
-        "what follows a refused event has to wait"
+        "events after a rejected one must not be acknowledged"
     );
-    sender.deliver(&window[acknowledged..2], true).await;
+    sender.deliver(&batch[acknowledged..2], true).await;
     for _ in 0..2 {
         sender
-            .be_refused(std::slice::from_ref(&refused), true)
+            .send_until_rejected(std::slice::from_ref(&refused), true)
             .await;
     }
     let check = subject.broker().check_topic(&sender.lane).await;
     assert_eq!(check, TopicCheck::AsBound);
     sender.deliver(&events(4..5), true).await;
-    let innocent = [events(0..3), events(4..5)].concat();
-    assert_eq!(arrived(subject, 0).await, expected(&innocent));
+    let valid = [events(0..3), events(4..5)].concat();
+    assert_eq!(arrived(subject, 0).await, expected(&valid));
 }
 
-/// A lane can change its producer, and the others do not mind.
-pub async fn a_lane_may_send_alone(subject: &dyn BrokerSubject) {
+/// One lane can switch between the shared producer and its own without affecting other lanes.
+pub async fn lane_can_switch_to_its_own_producer(subject: &dyn BrokerSubject) {
     let (mut first, mut second) = (Sender::new(subject, 0), Sender::new(subject, 1));
     for (number, alone) in (0..).zip([false, true, true, false, true, false]) {
-        let window = events(number * 10..(number + 1) * 10);
-        first.deliver(&window, alone).await;
-        second.deliver(&window, false).await;
+        let batch = events(number * 10..(number + 1) * 10);
+        first.deliver(&batch, alone).await;
+        second.deliver(&batch, false).await;
     }
     let sent = expected(&events(0..60));
     assert_eq!(arrived(subject, 0).await, sent);
     assert_eq!(arrived(subject, 1).await, sent);
 }
+
+// The released names of these cases.
+#[doc(hidden)]
+pub use self::{
+    batches_arrive_intact_and_in_order as windows_arrive_whole_and_in_order,
+    isolates_a_rejected_event as a_refusal_is_found_alone,
+    lane_can_switch_to_its_own_producer as a_lane_may_send_alone,
+    pipelined_batches_keep_their_order as a_window_may_follow_another,
+    sends_no_batch_after_an_incomplete_one as nothing_follows_a_gap,
+};

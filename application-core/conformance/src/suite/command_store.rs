@@ -1,8 +1,7 @@
-//! What whoever gives a command relies on, and whoever does it. The cases have the names that the draft of DASP gives
-//! to its own.
+//! Cases for the [`CommandStore`] port, named after the conformance cases in the DASP draft.
 
 use super::StoreSubject;
-use super::hand::command;
+use super::helpers::command;
 use application_core::operator::ports::{CommandStore, Receipt, Report, Reported};
 use domain_core::command::{Command, Session, UpdateKind};
 use domain_core::identity::{ActorId, ClaimToken, CommandId, CommandName, SessionId};
@@ -27,7 +26,7 @@ fn session(id: &str, capacity: i64) -> Session {
 async fn open(store: &dyn CommandStore, id: &str, capacity: i64) -> Session {
     let session = session(id, capacity);
     let opened = store.open(&session).await;
-    assert_eq!(opened.expect("the store answers"), Some(0));
+    assert_eq!(opened.expect("store call"), Some(0));
     session
 }
 
@@ -41,7 +40,7 @@ fn print(session: &Session, id: CommandId, input: &str) -> Command {
 }
 
 async fn admit(store: &dyn CommandStore, command: &Command) -> Receipt {
-    store.admit(command).await.expect("the store answers")
+    store.admit(command).await.expect("store call")
 }
 
 async fn report(
@@ -57,10 +56,10 @@ async fn report(
     let data = format!(r#"{{"kind":"{kind}"}}"#);
     let report = Report { kind, name, data };
     let reported = store.report(worker, command, &report).await;
-    reported.expect("the store answers")
+    reported.expect("store call")
 }
 
-/// Fifty equal commands at once are admitted once, and each gets that admission.
+/// Fifty identical concurrent commands are admitted once, and all receive the same sequence number.
 pub async fn run_admission(subject: &dyn StoreSubject) {
     let store = subject.commands();
     let session = open(store, "a", 100).await;
@@ -75,8 +74,8 @@ pub async fn run_admission(subject: &dyn StoreSubject) {
     let (updates, head) = store
         .updates(&session.id, 0, 100)
         .await
-        .expect("the store answers")
-        .expect("it was opened");
+        .expect("store call")
+        .expect("the session exists");
     assert_eq!((updates.len(), head), (1, 1));
     assert_eq!(
         (updates[0].kind, &updates[0].command, &updates[0].data),
@@ -84,7 +83,7 @@ pub async fn run_admission(subject: &dyn StoreSubject) {
     );
 }
 
-/// Who lost the answer asks again, before and after the command has ended, and nothing is done again.
+/// A client that lost its receipt can retry before or after the command ends, without running it again.
 pub async fn run_retry(subject: &dyn StoreSubject) {
     let store = subject.commands();
     let session = open(store, "a", 100).await;
@@ -92,17 +91,19 @@ pub async fn run_retry(subject: &dyn StoreSubject) {
     assert_eq!(admit(store, &command).await, Receipt::Accepted(1));
     assert_eq!(admit(store, &command).await, Receipt::Duplicate(1));
     let dispatched = store.dispatch(&session.id, WORKERS[0], LEASE).await;
-    let dispatched = dispatched.expect("the store answers").expect("one waits");
+    let dispatched = dispatched
+        .expect("store call")
+        .expect("a command is pending");
     assert_eq!((&dispatched.command, dispatched.again), (&command, false));
     assert_eq!(admit(store, &command).await, Receipt::Duplicate(1));
     let done = report(store, WORKERS[0], &command.id, UpdateKind::Completed).await;
     assert_eq!(done, Reported::Saved(2));
     assert_eq!(admit(store, &command).await, Receipt::Duplicate(1));
     let next = store.dispatch(&session.id, WORKERS[1], LEASE).await;
-    assert_eq!(next.expect("the store answers"), None);
+    assert_eq!(next.expect("store call"), None);
 }
 
-/// An id that was admitted belongs to its session, name and exact input; one that was refused belongs to nobody.
+/// An admitted id is bound to its session, name and exact input. A rejected id stays available.
 pub async fn run_conflict(subject: &dyn StoreSubject) {
     let store = subject.commands();
     let (a, b) = (open(store, "a", 100).await, open(store, "b", 100).await);
@@ -127,23 +128,27 @@ pub async fn run_conflict(subject: &dyn StoreSubject) {
     other.session = b.id.clone();
     assert_eq!(admit(store, &other).await, Receipt::Conflict);
 
-    // The same id in two sessions at once: one of them has it.
+    // If two sessions submit the same id concurrently, exactly one is admitted.
     for _ in 0..10 {
-        let id = super::hand::command();
+        let id = super::helpers::command();
         let [first, second] = [&a, &b].map(|session| print(session, id.clone(), "{}"));
         let (first, second) =
             futures_util::future::join(store.admit(&first), store.admit(&second)).await;
-        let receipts = [first, second].map(|receipt| receipt.expect("the store answers"));
+        let receipts = [first, second].map(|receipt| receipt.expect("store call"));
         let conflicts = receipts.iter().filter(|one| **one == Receipt::Conflict);
         assert_eq!(conflicts.count(), 1, "{receipts:?}");
     }
     let mut other = a.clone();
     other.actor = ActorId::parse("scanner").expect("valid");
     let opened = store.open(&other).await;
-    assert_eq!(opened.expect("the store answers"), None, "it is another's");
+    assert_eq!(
+        opened.expect("store call"),
+        None,
+        "the session belongs to another actor"
+    );
 }
 
-/// A command ends once, whatever is said of it later.
+/// A command has one outcome, which later reports cannot change.
 pub async fn run_outcome(subject: &dyn StoreSubject) {
     let store = subject.commands();
     let session = open(store, "a", 100).await;
@@ -155,19 +160,19 @@ pub async fn run_outcome(subject: &dyn StoreSubject) {
         let command = print(&session, command(), "{}");
         admit(store, &command).await;
         let early = report(store, WORKERS[0], &command.id, kind).await;
-        assert_eq!(early, Reported::NotYours, "nobody gave it to the worker");
-        let standing = || store.standing(&session.id, &command.id);
-        let pending = standing().await.expect("the store answers");
+        assert_eq!(early, Reported::NotYours, "the command was not dispatched");
+        let status = || store.standing(&session.id, &command.id);
+        let pending = status().await.expect("store call");
         assert_eq!(pending.expect("it was admitted").outcome, None);
-        let given = store.dispatch(&session.id, WORKERS[0], LEASE).await;
-        assert!(given.expect("the store answers").is_some());
+        let dispatched_command = store.dispatch(&session.id, WORKERS[0], LEASE).await;
+        assert!(dispatched_command.expect("store call").is_some());
         let page = report(store, WORKERS[0], &command.id, UpdateKind::Application).await;
         let ended = report(store, WORKERS[0], &command.id, kind).await;
         let (Reported::Saved(page), Reported::Saved(ended)) = (page, ended) else {
             panic!("the command is the worker's");
         };
         assert_eq!(ended, page + 1);
-        let saved = standing().await.expect("the store answers");
+        let saved = status().await.expect("store call");
         let saved = saved.expect("it was admitted").outcome.expect("it ended");
         assert_eq!((saved.kind, saved.sequence), (kind, ended));
         for later in [UpdateKind::Completed, UpdateKind::Application, kind] {
@@ -177,33 +182,41 @@ pub async fn run_outcome(subject: &dyn StoreSubject) {
         let (updates, _) = store
             .updates(&session.id, ended - 1, 10)
             .await
-            .expect("the store answers")
-            .expect("it was opened");
+            .expect("store call")
+            .expect("the session exists");
         assert_eq!(updates, [saved]);
     }
-    let nobody = store.standing(&session.id, &command()).await;
-    assert_eq!(nobody.expect("the store answers"), None);
+    let unknown = store.standing(&session.id, &command()).await;
+    assert_eq!(unknown.expect("store call"), None);
 }
 
-/// Who takes over from a worker that is not heard of is told so, and the old one can say nothing more.
+/// A worker that takes over an expired lease learns that the command may have run, and the previous worker is fenced.
 pub async fn run_uncertain(subject: &dyn StoreSubject) {
     let store = subject.commands();
     let session = open(store, "a", 100).await;
     let command = print(&session, command(), "{}");
     admit(store, &command).await;
-    let give = async |worker| {
-        let given = store.dispatch(&session.id, worker, LEASE).await;
-        let given = given.expect("the store answers");
-        given.map(|given| given.again)
+    let dispatch_to = async |worker| {
+        let dispatched_command = store.dispatch(&session.id, worker, LEASE).await;
+        let dispatched_command = dispatched_command.expect("store call");
+        dispatched_command.map(|dispatched_command| dispatched_command.again)
     };
-    assert_eq!(give(WORKERS[0]).await, Some(false));
+    assert_eq!(dispatch_to(WORKERS[0]).await, Some(false));
     subject.pass(LEASE / 2).await;
-    assert_eq!(give(WORKERS[1]).await, None, "it is the first worker's");
-    assert_eq!(give(WORKERS[0]).await, None, "which has it for longer now");
+    assert_eq!(
+        dispatch_to(WORKERS[1]).await,
+        None,
+        "the first worker holds the lease"
+    );
+    assert_eq!(
+        dispatch_to(WORKERS[0]).await,
+        None,
+        "this call renews the lease"
+    );
     subject.pass(LEASE * 3 / 4).await;
-    assert_eq!(give(WORKERS[1]).await, None);
+    assert_eq!(dispatch_to(WORKERS[1]).await, None);
     subject.pass(LEASE / 2).await;
-    assert_eq!(give(WORKERS[1]).await, Some(true));
+    assert_eq!(dispatch_to(WORKERS[1]).await, Some(true));
     let late = report(store, WORKERS[0], &command.id, UpdateKind::Completed).await;
     assert_eq!(late, Reported::NotYours);
     let uncertain = report(store, WORKERS[1], &command.id, UpdateKind::Uncertain).await;
@@ -211,16 +224,16 @@ pub async fn run_uncertain(subject: &dyn StoreSubject) {
     let late = report(store, WORKERS[0], &command.id, UpdateKind::Completed).await;
     assert!(matches!(late, Reported::Ended(update) if update.kind == UpdateKind::Uncertain));
 
-    // The database was away for longer than the lease, and nobody has taken over what was done meanwhile.
+    // The lease expired, as in a database outage, but no other worker took over, so the report still counts.
     let command = print(&session, self::command(), "{}");
     admit(store, &command).await;
-    assert_eq!(give(WORKERS[0]).await, Some(false));
+    assert_eq!(dispatch_to(WORKERS[0]).await, Some(false));
     subject.pass(LEASE * 2).await;
     let late = report(store, WORKERS[0], &command.id, UpdateKind::Completed).await;
     assert_eq!(late, Reported::Saved(4));
 }
 
-/// Updates are read again as they were saved, without a gap, in parts of any size, while more come.
+/// Updates can be read in pages, without gaps, while more are being written.
 pub async fn run_replay(subject: &dyn StoreSubject) {
     let store = subject.commands();
     let session = open(store, "a", 1_000).await;
@@ -231,7 +244,7 @@ pub async fn run_replay(subject: &dyn StoreSubject) {
         while seen.len() < commands.len() {
             let after = i64::try_from(seen.len()).expect("few");
             let part = store.updates(&session.id, after, 7).await;
-            let (part, head) = part.expect("the store answers").expect("it was opened");
+            let (part, head) = part.expect("store call").expect("the session exists");
             assert!(part.len() <= 7 && (part.is_empty() == (after == head)));
             seen.extend(part);
         }
@@ -241,55 +254,57 @@ pub async fn run_replay(subject: &dyn StoreSubject) {
     let sequences: Vec<_> = seen.iter().map(|update| update.sequence).collect();
     assert_eq!(sequences, (1..=30).collect::<Vec<_>>());
     let again = store.updates(&session.id, 0, 100).await;
-    assert_eq!(again.expect("the store answers"), Some((seen, 30)));
+    assert_eq!(again.expect("store call"), Some((seen, 30)));
 }
 
-/// A cursor at or behind the end has nothing after it; a session that was never opened has no end.
+/// A cursor at or past the end returns no updates. An unknown session returns `None`.
 pub async fn run_cursor(subject: &dyn StoreSubject) {
     let store = subject.commands();
     let session = open(store, "a", 100).await;
     admit(store, &print(&session, command(), "{}")).await;
     for after in [1, 2, Session::LARGEST] {
         let nothing = store.updates(&session.id, after, 10).await;
-        assert_eq!(nothing.expect("the store answers"), Some((Vec::new(), 1)));
+        assert_eq!(nothing.expect("store call"), Some((Vec::new(), 1)));
     }
     let nowhere = SessionId::parse("nowhere").expect("valid");
     let nowhere = store.updates(&nowhere, 0, 10).await;
-    assert_eq!(nowhere.expect("the store answers"), None);
+    assert_eq!(nowhere.expect("store call"), None);
 }
 
-/// A new process finds everything as it was, and goes on with what had not ended.
+/// A restarted process sees the same state and continues the unfinished commands.
 pub async fn run_restart(subject: &dyn StoreSubject) {
     let store = subject.commands();
     let session = open(store, "a", 100).await;
-    let [ended, begun, waiting] = [(); 3].map(|()| print(&session, command(), "{}"));
-    for command in [&ended, &begun, &waiting] {
+    let [ended, begun, queued] = [(); 3].map(|()| print(&session, command(), "{}"));
+    for command in [&ended, &begun, &queued] {
         admit(store, command).await;
     }
-    let give = async |store: &dyn CommandStore, worker| {
-        let given = store.dispatch(&session.id, worker, LEASE).await;
-        let given = given.expect("the store answers").expect("one waits");
-        (given.command, given.again)
+    let dispatch_to = async |store: &dyn CommandStore, worker| {
+        let dispatched_command = store.dispatch(&session.id, worker, LEASE).await;
+        let dispatched_command = dispatched_command
+            .expect("store call")
+            .expect("a command is pending");
+        (dispatched_command.command, dispatched_command.again)
     };
-    assert_eq!(give(store, WORKERS[0]).await, (ended.clone(), false));
+    assert_eq!(dispatch_to(store, WORKERS[0]).await, (ended.clone(), false));
     report(store, WORKERS[0], &ended.id, UpdateKind::Completed).await;
-    assert_eq!(give(store, WORKERS[0]).await, (begun.clone(), false));
+    assert_eq!(dispatch_to(store, WORKERS[0]).await, (begun.clone(), false));
     let before = store.updates(&session.id, 0, 100).await;
-    let before = before.expect("the store answers");
+    let before = before.expect("store call");
 
     let store = subject.restarted().await;
     let store = store.as_ref();
     let after = store.updates(&session.id, 0, 100).await;
-    assert_eq!(after.expect("the store answers"), before);
+    assert_eq!(after.expect("store call"), before);
     let opened = store.open(&session).await;
-    assert_eq!(opened.expect("the store answers"), Some(4));
+    assert_eq!(opened.expect("store call"), Some(4));
     assert_eq!(admit(store, &ended).await, Receipt::Duplicate(1));
-    assert_eq!(give(store, WORKERS[1]).await, (waiting, false));
+    assert_eq!(dispatch_to(store, WORKERS[1]).await, (queued, false));
     subject.pass(LEASE * 2).await;
-    assert_eq!(give(store, WORKERS[1]).await, (begun, true));
+    assert_eq!(dispatch_to(store, WORKERS[1]).await, (begun, true));
 }
 
-/// A full session admits nothing more, and everything in it goes on to its end.
+/// A full session admits no more commands, but its admitted commands can still finish.
 pub async fn run_capacity(subject: &dyn StoreSubject) {
     let store = subject.commands();
     let session = open(store, "a", 5).await;
@@ -299,8 +314,8 @@ pub async fn run_capacity(subject: &dyn StoreSubject) {
     assert_eq!(admit(store, &third).await, Receipt::Full);
     assert_eq!(admit(store, &first).await, Receipt::Duplicate(1));
     for (command, page) in [(&first, Reported::Saved(3)), (&second, Reported::Full)] {
-        let given = store.dispatch(&session.id, WORKERS[0], LEASE).await;
-        assert!(given.expect("the store answers").is_some());
+        let dispatched_command = store.dispatch(&session.id, WORKERS[0], LEASE).await;
+        assert!(dispatched_command.expect("store call").is_some());
         let kind = UpdateKind::Application;
         assert_eq!(report(store, WORKERS[0], &command.id, kind).await, page);
         let ended = report(store, WORKERS[0], &command.id, UpdateKind::Failed).await;
@@ -317,7 +332,7 @@ pub async fn run_capacity(subject: &dyn StoreSubject) {
     let (updates, head) = store
         .updates(&session.id, 0, 10)
         .await
-        .expect("the store answers")
-        .expect("it was opened");
+        .expect("store call")
+        .expect("the session exists");
     assert_eq!((updates.len(), head), (5, 5));
 }

@@ -1,8 +1,8 @@
-//! What happened to one event.
+//! Cases for an event's delivery history and the per-minute statistics.
 
-use super::hand::{
-    LEASE, Worker, commit, commit_one, dispose, open, park, perform, positions, refused, settle,
-    story,
+use super::helpers::{
+    LEASE, Worker, commit, commit_one, dispose, event_details, open, park, perform, positions,
+    refused, settle,
 };
 use super::{Append, StoreSubject};
 use application_core::operator::ports::{AttemptEnd, EventHistory, Minute, OperatorAction};
@@ -12,13 +12,13 @@ use domain_core::trouble::Disposition;
 use std::time::Duration;
 
 async fn history(subject: &dyn StoreSubject, id: &EventId) -> EventHistory {
-    subject.view().history(id).await.expect("the store answers")
+    subject.view().history(id).await.expect("store call")
 }
 
-/// Every attempt with what came of it, every decision, and what an event waits for.
-pub async fn it_tells_every_attempt_and_decision(subject: &dyn StoreSubject) {
-    let nobody = EventId::parse("nobody").expect("valid");
-    assert_eq!(history(subject, &nobody).await, EventHistory::default());
+/// The history lists every attempt with its result, every operator decision, and the event that blocks this one.
+pub async fn history_lists_attempts_and_decisions(subject: &dyn StoreSubject) {
+    let unknown = EventId::parse("nobody").expect("valid");
+    assert_eq!(history(subject, &unknown).await, EventHistory::default());
     let events = commit(subject, &["a"; 2].map(Append::order)).await;
     let (first, second) = (&events[0], &events[1]);
     let worker = Worker::alone(subject).await;
@@ -35,7 +35,7 @@ pub async fn it_tells_every_attempt_and_decision(subject: &dyn StoreSubject) {
         .write(&[open(1, &read, &positions(&read)), refusal])
         .await;
     assert_eq!(written, [WriteOutcome::Done; 2]);
-    worker.give_up(first.lane, first.position).await;
+    worker.mark_exhausted(first.lane, first.position).await;
     let read = worker.read(first.lane).await;
     assert_eq!(
         worker.write_one(park(&read, &[second.position])).await,
@@ -48,14 +48,14 @@ pub async fn it_tells_every_attempt_and_decision(subject: &dyn StoreSubject) {
 
     dispose(subject, first, Disposition::Requeue)
         .await
-        .expect("it is in trouble");
+        .expect("the event has failed");
     let read = worker.read(first.lane).await;
     assert_eq!(
         worker.write_one(open(2, &read, &[first.position])).await,
         WriteOutcome::Done
     );
-    let told = history(subject, &first.id).await;
-    let ends: Vec<_> = told
+    let recorded = history(subject, &first.id).await;
+    let ends: Vec<_> = recorded
         .attempts
         .iter()
         .map(|attempt| attempt.end.clone())
@@ -76,32 +76,32 @@ pub async fn it_tells_every_attempt_and_decision(subject: &dyn StoreSubject) {
             .await,
         WriteOutcome::Done
     );
-    let told = history(subject, &first.id).await;
-    let offset = story(subject, &first.id).await.offset;
+    let recorded = history(subject, &first.id).await;
+    let offset = event_details(subject, &first.id).await.offset;
     assert_eq!(
-        told.attempts[1].end,
+        recorded.attempts[1].end,
         AttemptEnd::Acknowledged {
             offset,
             late: false
         }
     );
-    let decided: Vec<_> = told
+    let decided: Vec<_> = recorded
         .decisions
         .iter()
         .map(|row| row.entry.act.as_str())
         .collect();
     assert_eq!(
-        (decided, told.waits_for),
+        (decided, recorded.waits_for),
         (vec!["remediate_and_requeue"], None)
     );
     let other = commit_one(subject, Append::order("b")).await;
     assert_eq!(history(subject, &other.id).await, EventHistory::default());
-    // Of many decisions the latest are told.
+    // Only the latest decisions are returned.
     for number in 0..=EventHistory::MOST {
         let (event_id, held) = (other.id.clone(), number % 2 == 0);
         perform(subject, &OperatorAction::LegalHold { event_id, held })
             .await
-            .expect("it was not");
+            .expect("the legal hold changes");
     }
     let decisions = history(subject, &other.id).await.decisions;
     let numbers: Vec<_> = decisions.iter().map(|row| row.number).collect();
@@ -111,11 +111,12 @@ pub async fn it_tells_every_attempt_and_decision(subject: &dyn StoreSubject) {
     assert_eq!(history(subject, &second.id).await.waits_for, None);
 }
 
-/// What was sent is counted once, in the minute when that was written down; what came too late to count is not.
-pub async fn the_last_hour_is_told_by_the_minute(subject: &dyn StoreSubject) {
-    let told = async || subject.view().minutes().await.expect("the store answers");
+/// A delivery is counted once, in the minute in which it was recorded. An acknowledgement after the lease has expired
+/// is not counted.
+pub async fn counts_deliveries_per_minute_for_the_last_hour(subject: &dyn StoreSubject) {
+    let last_hour = async || subject.view().minutes().await.expect("store call");
     let quiet = [Minute::default(); Minute::TOLD];
-    assert_eq!(told().await, quiet);
+    assert_eq!(last_hour().await, quiet);
 
     let events = commit(subject, &["a"; 4].map(Append::order)).await;
     let lane = events[0].lane;
@@ -123,14 +124,14 @@ pub async fn the_last_hour_is_told_by_the_minute(subject: &dyn StoreSubject) {
     subject.pass(LEASE / 2).await;
     let worker = Worker::alone(subject).await;
     let read = worker.read(lane).await;
-    let two_windows = [
+    let two_batches = [
         open(1, &read, &positions[..2]),
         open(2, &read, &positions[2..3]),
         settle(1, lane, &positions[..2]),
         settle(2, lane, &positions[2..3]),
     ];
     for _ in 0..2 {
-        assert_eq!(worker.write(&two_windows).await, [WriteOutcome::Done; 4]);
+        assert_eq!(worker.write(&two_batches).await, [WriteOutcome::Done; 4]);
     }
     let late = open(3, &read, &positions[3..]);
     assert_eq!(worker.write_one(late).await, WriteOutcome::Done);
@@ -142,7 +143,7 @@ pub async fn the_last_hour_is_told_by_the_minute(subject: &dyn StoreSubject) {
     worker.lease(&[]).await;
     let read = worker.read(other.lane).await;
     worker.deliver(4, &read, &[other.position]).await;
-    let minutes = told().await;
+    let minutes = last_hour().await;
     assert_eq!(minutes[..58], quiet[..58]);
     assert_eq!([minutes[58].sent, minutes[59].sent], [3, 1]);
     let [long, short] = [58, 59].map(|minute| minutes[minute].took.expect("sent"));
@@ -151,5 +152,12 @@ pub async fn the_last_hour_is_told_by_the_minute(subject: &dyn StoreSubject) {
         "{long:?} {short:?}"
     );
     subject.pass(Duration::from_secs(3_600)).await;
-    assert_eq!(told().await, quiet);
+    assert_eq!(last_hour().await, quiet);
 }
+
+// The released names of these cases.
+#[doc(hidden)]
+pub use self::{
+    counts_deliveries_per_minute_for_the_last_hour as the_last_hour_is_told_by_the_minute,
+    history_lists_attempts_and_decisions as it_tells_every_attempt_and_decision,
+};

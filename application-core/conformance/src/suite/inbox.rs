@@ -1,7 +1,7 @@
-//! What consumers and their operators rely on.
+//! Cases for the [`Inbox`] port, and for operator actions on held records.
 
 use super::InboxSubject;
-use super::hand::{act, command};
+use super::helpers::{action_context, command};
 use application_core::inbox::ports::{
     ApplyError, Consumer, Headers, HoldOutcome, Inbox, Received, Record,
 };
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 const PLENTY: u32 = 1_000;
 
-/// A consumer's name.
+/// A consumer with this name, in effect generation 0.
 pub fn consumer(id: &str) -> Consumer {
     Consumer {
         id: ConsumerId::parse(id).expect("valid"),
@@ -28,7 +28,7 @@ pub fn consumer(id: &str) -> Consumer {
     }
 }
 
-/// An event at an offset of partition 0; those with the same key belong together.
+/// An event at an offset of partition 0. `key` is its ordering key.
 pub fn event(id: &str, key: &str, offset: i64) -> Received {
     let value = format!("{id} {key}").into_bytes();
     Received {
@@ -75,9 +75,9 @@ async fn refusal(inbox: &dyn Inbox, events: &[Received]) -> ApplyError {
 }
 
 async fn hold(inbox: &dyn Inbox, event: &Received) -> HoldOutcome {
-    let trouble = Trouble::new(TroubleClass::HandlerFailed, "it is bad");
+    let failure = Trouble::new(TroubleClass::HandlerFailed, "it is bad");
     inbox
-        .hold(&event.record, &trouble)
+        .hold(&event.record, &failure)
         .await
         .expect("an answer")
 }
@@ -95,17 +95,23 @@ fn decision(hold: &Hold, how: Resume) -> OperatorAction {
 }
 
 async fn resume(subject: &dyn InboxSubject, hold: &Hold, how: Resume) -> Result<(), Refusal> {
-    let (id, deed) = (command(), decision(hold, how));
-    let done = subject.operator().perform(&id, &act(), &deed).await;
+    let (id, action) = (command(), decision(hold, how));
+    let done = subject
+        .operator()
+        .perform(&id, &action_context(), &action)
+        .await;
     let done = done.expect("an answer")?;
-    let again = subject.operator().perform(&id, &act(), &deed).await;
+    let again = subject
+        .operator()
+        .perform(&id, &action_context(), &action)
+        .await;
     let again = again.expect("an answer")?;
     assert_eq!((again.again, again.outcome), (true, done.outcome));
     Ok(())
 }
 
-/// Applies what is released until nothing is; returns the answers.
-async fn go_on(inbox: &dyn Inbox, events: &[Received]) -> Vec<Answer> {
+/// Applies released records until none remain, and returns the answers.
+async fn apply_released(inbox: &dyn Inbox, events: &[Received]) -> Vec<Answer> {
     let mut answers = Vec::new();
     loop {
         let released = inbox.released("shop.events", 0).await.expect("read");
@@ -120,8 +126,8 @@ async fn go_on(inbox: &dyn Inbox, events: &[Received]) -> Vec<Answer> {
     }
 }
 
-/// A window's effects are committed with their inbox rows, or nothing of it is.
-pub async fn an_effect_and_its_row_are_one(subject: &dyn InboxSubject) {
+/// A batch's effects and inbox rows commit atomically.
+pub async fn commits_effects_and_inbox_rows_atomically(subject: &dyn InboxSubject) {
     let inbox = subject.inbox(&consumer("a"), PLENTY);
     let (one, bad, two) = (
         event("e-1", "k", 1),
@@ -130,19 +136,19 @@ pub async fn an_effect_and_its_row_are_one(subject: &dyn InboxSubject) {
     );
     let refused = refusal(&*inbox, &[one.clone(), bad, two.clone()]).await;
     assert!(
-        matches!(&refused, ApplyError::Failed(trouble) if trouble.class == TroubleClass::HandlerFailed),
+        matches!(&refused, ApplyError::Failed(failure) if failure.class == TroubleClass::HandlerFailed),
         "{refused:?}"
     );
     assert!(subject.effects().await.is_empty());
-    let window = [one.clone(), two.clone(), one];
+    let batch = [one.clone(), two.clone(), one];
     let wanted = [Answer::Applied, Answer::Applied, Answer::Duplicate];
-    assert_eq!(apply(&*inbox, &window).await, wanted);
+    assert_eq!(apply(&*inbox, &batch).await, wanted);
     assert_eq!(apply(&*inbox, &[two]).await, [Answer::Duplicate]);
     assert_eq!(subject.effects().await, ["e-1", "e-2"]);
 }
 
-/// An event is new to another consumer, another effect generation and another tenant, and to nobody else.
-pub async fn an_identity_has_four_parts(subject: &dyn InboxSubject) {
+/// Events are deduplicated by consumer, effect generation, tenant and event id.
+pub async fn deduplicates_by_consumer_generation_tenant_and_id(subject: &dyn InboxSubject) {
     let first = event("e-1", "k", 1);
     let mut of_tenant = first.clone();
     of_tenant.tenant_id = Some(TenantId::parse("acme").expect("valid"));
@@ -164,8 +170,8 @@ pub async fn an_identity_has_four_parts(subject: &dyn InboxSubject) {
     assert_eq!(subject.effects().await.len(), 4);
 }
 
-/// The same identity with another document is no duplicate.
-pub async fn another_document_collides(subject: &dyn InboxSubject) {
+/// A known id with different content is a collision, not a duplicate.
+pub async fn same_id_with_different_content_collides(subject: &dyn InboxSubject) {
     let inbox = subject.inbox(&consumer("a"), PLENTY);
     let first = event("e-1", "k", 1);
     apply(&*inbox, std::slice::from_ref(&first)).await;
@@ -173,14 +179,14 @@ pub async fn another_document_collides(subject: &dyn InboxSubject) {
     other.envelope_sha256[0] ^= 1;
     let refused = refusal(&*inbox, &[event("e-2", "k", 2), other]).await;
     assert!(
-        matches!(&refused, ApplyError::Failed(trouble) if trouble.class == TroubleClass::IdentityCollision),
+        matches!(&refused, ApplyError::Failed(failure) if failure.class == TroubleClass::IdentityCollision),
         "{refused:?}"
     );
     assert_eq!(subject.effects().await, ["e-1"]);
 }
 
-/// Two that see an event for the first time apply it once.
-pub async fn who_comes_at_once_applies_once(subject: &dyn InboxSubject) {
+/// Concurrent deliveries of a new event apply it once.
+pub async fn concurrent_deliveries_apply_once(subject: &dyn InboxSubject) {
     let inbox = subject.inbox(&consumer("a"), PLENTY);
     let events: Vec<_> = (1..=20).map(|n| event(&format!("e-{n}"), "k", n)).collect();
     let racing = (0..4).map(|_| apply(&*inbox, &events));
@@ -194,8 +200,8 @@ pub async fn who_comes_at_once_applies_once(subject: &dyn InboxSubject) {
     assert_eq!(subject.effects().await, order);
 }
 
-/// A record in trouble keeps its key back and no other; a retry lets the key go, first and in order.
-pub async fn a_hold_keeps_its_key_back_alone(subject: &dyn InboxSubject) {
+/// A held record blocks only its own key. After a retry, the key's records are applied in order.
+pub async fn held_record_blocks_only_its_key(subject: &dyn InboxSubject) {
     let inbox = subject.inbox(&consumer("a"), PLENTY);
     let bad = event("bad", "k", 1);
     let later = [
@@ -206,7 +212,7 @@ pub async fn a_hold_keeps_its_key_back_alone(subject: &dyn InboxSubject) {
     assert_eq!(hold(&*inbox, &bad).await, HoldOutcome::Stored);
     let wanted = [Answer::Stored, Answer::Applied, Answer::Stored];
     assert_eq!(apply(&*inbox, &later).await, wanted);
-    // The offset was not committed, so everything comes again.
+    // The offset was not committed, so the records are redelivered.
     assert_eq!(
         apply(&*inbox, std::slice::from_ref(&bad)).await,
         [Answer::Stored]
@@ -238,23 +244,23 @@ pub async fn a_hold_keeps_its_key_back_alone(subject: &dyn InboxSubject) {
     assert_eq!(released, Err(Refusal::NotHeld));
     assert_eq!(subject.acts().await, 1);
 
-    // It is still bad, so it is held again.
+    // The handler still fails, so the record is held again.
     refusal(&*inbox, std::slice::from_ref(&bad)).await;
     hold(&*inbox, &bad).await;
-    assert!(go_on(&*inbox, &all).await.is_empty());
-    let anew = &holds(subject).await[0];
+    assert!(apply_released(&*inbox, &all).await.is_empty());
+    let held_again = &holds(subject).await[0];
     let stale = resume(subject, held, Resume::Retry).await;
-    assert_eq!(stale, Err(Refusal::HeldAnew(anew.row_version)));
+    assert_eq!(stale, Err(Refusal::HeldAnew(held_again.row_version)));
     subject.mend();
-    assert_eq!(resume(subject, anew, Resume::Retry).await, Ok(()));
-    // What comes now goes behind what waits.
+    assert_eq!(resume(subject, held_again, Resume::Retry).await, Ok(()));
+    // A new record is stored behind the released ones.
     let last = event("e-5", "k", 5);
     assert_eq!(
         apply(&*inbox, std::slice::from_ref(&last)).await,
         [Answer::Stored]
     );
     let all = [all, vec![last]].concat();
-    assert_eq!(go_on(&*inbox, &all).await, [Answer::Applied; 4]);
+    assert_eq!(apply_released(&*inbox, &all).await, [Answer::Applied; 4]);
     assert_eq!(subject.effects().await, ["e-3", "bad", "e-2", "e-4", "e-5"]);
     assert!(holds(subject).await.is_empty());
     assert_eq!(
@@ -263,8 +269,8 @@ pub async fn a_hold_keeps_its_key_back_alone(subject: &dyn InboxSubject) {
     );
 }
 
-/// When there are more partitions, a key may move to another one.
-pub async fn a_held_key_keeps_its_order_in_another_partition(subject: &dyn InboxSubject) {
+/// Adding partitions can move a key to another partition.
+pub async fn held_key_keeps_its_order_across_partitions(subject: &dyn InboxSubject) {
     let inbox = subject.inbox(&consumer("a"), PLENTY);
     let at = |id, partition, offset| {
         let mut event = event(id, "k", offset);
@@ -310,8 +316,8 @@ pub async fn a_held_key_keeps_its_order_in_another_partition(subject: &dyn Inbox
     assert_eq!(subject.effects().await, ["bad", "e-2", "e-3"]);
 }
 
-/// Skipping needs an approval, and takes every copy of the document with it.
-pub async fn a_skipped_record_leaves_a_gap(subject: &dyn InboxSubject) {
+/// Skipping needs an approval, and also removes the record's duplicates.
+pub async fn skip_needs_approval_and_removes_duplicates(subject: &dyn InboxSubject) {
     let inbox = subject.inbox(&consumer("a"), PLENTY);
     let bad = event("bad", "k", 1);
     let mut copy = bad.clone();
@@ -319,22 +325,25 @@ pub async fn a_skipped_record_leaves_a_gap(subject: &dyn InboxSubject) {
     let next = event("e-2", "k", 2);
     hold(&*inbox, &bad).await;
     apply(&*inbox, &[next.clone(), copy]).await;
-    // It was to be tried once more, which does not help.
+    // A record can still be skipped after it was released for a retry.
     let held = &holds(subject).await[0];
     assert_eq!(resume(subject, held, Resume::Retry).await, Ok(()));
     let held = &holds(subject).await[0];
-    let nobody = ActionContext {
+    let unapproved = ActionContext {
         approval: None,
-        ..act()
+        ..action_context()
     };
     let skip = decision(held, Resume::Skip);
-    let refused = subject.operator().perform(&command(), &nobody, &skip).await;
+    let refused = subject
+        .operator()
+        .perform(&command(), &unapproved, &skip)
+        .await;
     assert_eq!(refused.expect("an answer"), Err(Refusal::NoApproval));
     assert_eq!(subject.acts().await, 1);
     assert_eq!(resume(subject, held, Resume::Skip).await, Ok(()));
-    assert_eq!(go_on(&*inbox, &[next]).await, [Answer::Applied]);
+    assert_eq!(apply_released(&*inbox, &[next]).await, [Answer::Applied]);
     assert!(holds(subject).await.is_empty());
-    // Whoever asks what became of the event is told.
+    // The audit log can be searched by the event's id.
     let about = AuditFilter {
         subject: Some("bad".to_owned()),
         ..AuditFilter::default()
@@ -343,7 +352,7 @@ pub async fn a_skipped_record_leaves_a_gap(subject: &dyn InboxSubject) {
     let rows = rows.expect("an answer");
     let acts: Vec<_> = rows.iter().map(|row| &*row.entry.act).collect();
     assert_eq!(acts, ["retry_held_record", "skip_held_record"]);
-    // Whoever takes it once more finds it known.
+    // A redelivery of the skipped event is a duplicate.
     subject.mend();
     assert_eq!(apply(&*inbox, &[bad]).await, [Answer::Duplicate]);
     assert_eq!(subject.effects().await, ["e-2"]);
@@ -374,8 +383,8 @@ pub async fn each_record_state_is_listed_and_retried_alike(subject: &dyn InboxSu
     }
 }
 
-/// No more is stored than was allowed, and what is stored stays.
-pub async fn storing_is_bounded(subject: &dyn InboxSubject) {
+/// Storage for held records is bounded, and a full store keeps its existing records.
+pub async fn bounds_the_stored_records(subject: &dyn InboxSubject) {
     let inbox = subject.inbox(&consumer("a"), 2);
     let bad = event("bad", "k", 1);
     assert_eq!(hold(&*inbox, &bad).await, HoldOutcome::Stored);
@@ -387,7 +396,7 @@ pub async fn storing_is_bounded(subject: &dyn InboxSubject) {
     assert_eq!(
         hold(&*inbox, &bad).await,
         HoldOutcome::Stored,
-        "it has its place"
+        "the record is already stored"
     );
     assert_eq!(
         apply(&*inbox, &[event("e-4", "l", 4)]).await,
@@ -395,8 +404,8 @@ pub async fn storing_is_bounded(subject: &dyn InboxSubject) {
     );
 }
 
-/// What was applied long ago is forgotten, a piece at a time.
-pub async fn old_rows_are_forgotten(subject: &dyn InboxSubject) {
+/// Old inbox rows are purged in bounded steps.
+pub async fn purges_old_rows_in_steps(subject: &dyn InboxSubject) {
     const DAY: Duration = Duration::from_hours(24);
     let inbox = subject.inbox(&consumer("a"), PLENTY);
     apply(
@@ -415,9 +424,9 @@ pub async fn old_rows_are_forgotten(subject: &dyn InboxSubject) {
     assert_eq!(apply(&*inbox, &[new]).await, [Answer::Duplicate]);
 }
 
-/// Whoever comes so late that the inbox has forgotten events of that time is not applied, also while it forgets. An
-/// operator who knows better says so.
-pub async fn what_may_be_forgotten_is_not_applied_again(subject: &dyn InboxSubject) {
+/// An event older than the purge horizon is not applied, because it may be a duplicate. This also holds during a purge.
+/// An operator can override it with a retry.
+pub async fn does_not_apply_events_older_than_the_purge_horizon(subject: &dyn InboxSubject) {
     const DAY: Duration = Duration::from_hours(24);
     let inbox = subject.inbox(&consumer("a"), PLENTY);
     let old = |n: i64| {
@@ -433,8 +442,8 @@ pub async fn what_may_be_forgotten_is_not_applied_again(subject: &dyn InboxSubje
         for n in 1..=20 {
             match inbox.apply(&[Arc::new(old(n))]).await {
                 Ok(answers) => assert_eq!(answers, [Answer::Duplicate]),
-                Err(ApplyError::Failed(trouble)) => {
-                    assert_eq!(trouble.class, TroubleClass::Forgotten);
+                Err(ApplyError::Failed(failure)) => {
+                    assert_eq!(failure.class, TroubleClass::Forgotten);
                 }
                 Err(error) => panic!("{error:?}"),
             }
@@ -447,22 +456,25 @@ pub async fn what_may_be_forgotten_is_not_applied_again(subject: &dyn InboxSubje
     let lost = old(21);
     let refused = refusal(&*inbox, std::slice::from_ref(&lost)).await;
     assert!(
-        matches!(&refused, ApplyError::Failed(trouble) if trouble.class == TroubleClass::Forgotten),
+        matches!(&refused, ApplyError::Failed(failure) if failure.class == TroubleClass::Forgotten),
         "{refused:?}"
     );
     hold(&*inbox, &lost).await;
     let held = &holds(subject).await[0];
     assert_eq!(resume(subject, held, Resume::Retry).await, Ok(()));
     let released = event("e-21", "k", 21);
-    assert_eq!(go_on(&*inbox, &[released]).await, [Answer::Applied]);
-    // What is written now was never forgotten.
+    assert_eq!(
+        apply_released(&*inbox, &[released]).await,
+        [Answer::Applied]
+    );
+    // A record newer than the purge horizon is applied.
     let mut new = event("e-22", "k", 22);
     new.record.timestamp = Some(i64::MAX);
     assert_eq!(apply(&*inbox, &[new]).await, [Answer::Applied]);
 }
 
 /// A recreated topic gives old offsets to new records.
-pub async fn a_reused_offset_replaces_no_stored_record(subject: &dyn InboxSubject) {
+pub async fn reused_offset_does_not_replace_a_stored_record(subject: &dyn InboxSubject) {
     let inbox = subject.inbox(&consumer("a"), PLENTY);
     hold(&*inbox, &event("old", "k", 1)).await;
     assert_eq!(
@@ -479,3 +491,19 @@ pub async fn a_reused_offset_replaces_no_stored_record(subject: &dyn InboxSubjec
         .collect();
     assert_eq!(ids, [Some("old"), Some("new")]);
 }
+
+// The released names of these cases.
+#[doc(hidden)]
+pub use self::{
+    bounds_the_stored_records as storing_is_bounded,
+    commits_effects_and_inbox_rows_atomically as an_effect_and_its_row_are_one,
+    concurrent_deliveries_apply_once as who_comes_at_once_applies_once,
+    deduplicates_by_consumer_generation_tenant_and_id as an_identity_has_four_parts,
+    does_not_apply_events_older_than_the_purge_horizon as what_may_be_forgotten_is_not_applied_again,
+    held_key_keeps_its_order_across_partitions as a_held_key_keeps_its_order_in_another_partition,
+    held_record_blocks_only_its_key as a_hold_keeps_its_key_back_alone,
+    purges_old_rows_in_steps as old_rows_are_forgotten,
+    reused_offset_does_not_replace_a_stored_record as a_reused_offset_replaces_no_stored_record,
+    same_id_with_different_content_collides as another_document_collides,
+    skip_needs_approval_and_removes_duplicates as a_skipped_record_leaves_a_gap,
+};

@@ -34,7 +34,7 @@ fn change(id: &str, expected: u64, entry: &str) -> Commit {
 }
 
 async fn commit(store: &dyn InteractionStore, change: &Commit) -> Committed {
-    store.commit(change).await.expect("the store answers")
+    store.commit(change).await.expect("store call")
 }
 
 async fn save(store: &dyn InteractionStore, change: &Commit) {
@@ -42,12 +42,12 @@ async fn save(store: &dyn InteractionStore, change: &Commit) {
 }
 
 async fn load(store: &dyn InteractionStore, id: &str, after: u64) -> (u64, Vec<String>) {
-    let loaded = store.load(id, after).await.expect("the store answers");
+    let loaded = store.load(id, after).await.expect("store call");
     (loaded.revision, loaded.entries)
 }
 
 async fn now_ms(store: &dyn InteractionStore) -> u64 {
-    let now = store.load("", 0).await.expect("the store answers").now_ms;
+    let now = store.load("", 0).await.expect("store call").now_ms;
     assert!(
         (1_600_000_000_000..10_000_000_000_000).contains(&now),
         "{now} is not in epoch milliseconds"

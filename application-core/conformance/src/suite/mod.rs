@@ -1,13 +1,12 @@
-//! The suites, and what an implementation gives them.
+//! The conformance suites, and the traits through which an implementation is tested.
 //!
-//! Invariant: a case knows its subject through these traits and the ports alone, so that it says the
-//! same of a fake, a file and a server.
+//! Invariant: a case uses only these traits and the ports, so it runs unchanged against a fake, a file and a server.
 
 pub mod append;
 pub mod broker;
 pub mod catalog;
 pub mod command_store;
-mod hand;
+mod helpers;
 pub mod history;
 pub mod inbox;
 pub mod interaction_store;
@@ -25,22 +24,22 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A store of its own for one case: empty, with the contracts and destinations of [`crate::fixture`].
+/// The store under test. Each case gets an empty one, with the contracts and destinations of [`crate::fixture`].
 #[async_trait::async_trait]
 pub trait StoreSubject: Send + Sync {
-    /// The relay's side.
+    /// The port that the relay uses.
     fn relay(&self) -> &dyn RelayStore;
 
-    /// What operators do.
+    /// The port for operator actions.
     fn operator(&self) -> &dyn OperatorStore;
 
-    /// What operators see.
+    /// The port for operator queries.
     fn view(&self) -> &dyn OperatorView;
 
     /// Sessions and their commands.
     fn commands(&self) -> &dyn CommandStore;
 
-    /// The same as a process that has just begun finds it.
+    /// The same command store, as a restarted process opens it.
     async fn restarted(&self) -> Arc<dyn CommandStore>;
 
     /// Opens a transaction, as a business service has one; dropping it rolls back.
@@ -49,18 +48,18 @@ pub trait StoreSubject: Send + Sync {
     /// Publishes every destination again, for events with or without tenants.
     async fn publish(&self, tenants: TenantMode);
 
-    /// Moves the store's clock on, or everything stored back: leases lapse, events age.
+    /// Simulates elapsed time, by advancing the clock or backdating stored rows. Leases expire and events age.
     async fn pass(&self, time: Duration);
 
-    /// How many acts of operators were audited.
+    /// The number of audited operator actions.
     async fn acts(&self) -> u64;
 
-    /// The login that [`begin`](Self::begin) writes with, in a store that has logins.
+    /// The database user that [`begin`](Self::begin) writes as, if the store has users.
     fn login(&self) -> Option<&str> {
         None
     }
 
-    /// Whether everything goes through one lane, and one transaction writes at a time.
+    /// Whether the store has a single lane and allows only one writing transaction at a time.
     fn one_lane(&self) -> bool {
         false
     }
@@ -79,7 +78,7 @@ pub trait Writer: Send {
     async fn rollback(self: Box<Self>);
 }
 
-/// What is appended. What is not here has its default.
+/// The arguments of an append. Any others take their defaults.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Append {
     /// The contract.
@@ -90,17 +89,17 @@ pub struct Append {
     pub aggregate_id: String,
     /// The payload.
     pub payload: String,
-    /// The aggregate's version; the position when there is none.
+    /// The aggregate's version. Defaults to the event's position.
     pub sequence: Option<i64>,
-    /// The place within that version.
+    /// The event's index within that version.
     pub event_index: i32,
-    /// The event's identity; drawn when there is none.
+    /// The event id. Generated if absent.
     pub event_id: Option<String>,
-    /// The event that brought it about.
+    /// The id of the event that caused this one.
     pub causation_id: Option<String>,
     /// The tenant.
     pub tenant_id: Option<String>,
-    /// Whether the schema's hash is named: the payload was validated against it.
+    /// Whether the payload is prevalidated, which the writer declares by passing the schema's hash.
     pub vouched: bool,
 }
 
@@ -121,14 +120,14 @@ impl Append {
         }
     }
 
-    /// The same with an identity.
+    /// Sets the event id.
     #[must_use]
     pub fn with_id(mut self, event_id: &str) -> Self {
         self.event_id = Some(event_id.to_owned());
         self
     }
 
-    /// An event of a contract that keeps no order.
+    /// An event of an unordered contract.
     pub fn tag(aggregate_id: &str) -> Self {
         Self {
             contract: "shop.customer.tagged".to_owned(),
@@ -137,24 +136,24 @@ impl Append {
     }
 }
 
-/// Why nothing was appended.
+/// Why an append or commit failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
-    /// The input is refused: the name of every argument that is wrong.
+    /// The input is invalid. Lists the names of all invalid arguments.
     #[error("refused: {0:?}")]
     Refused(Vec<String>),
     /// Appends are frozen.
     #[error("appends are frozen")]
     Frozen,
-    /// This event or this place in its aggregate exists.
+    /// The event id, or the aggregate's sequence and index, already exists.
     #[error("the event or its sequence exists")]
     Duplicate,
-    /// The transaction cannot commit, for an append in it was refused.
+    /// The transaction cannot commit, because one of its appends failed.
     #[error("an append was refused, so nothing was committed")]
     Spoilt,
 }
 
-/// A broker of its own for one case.
+/// The broker under test. Each case gets its own.
 #[async_trait::async_trait]
 pub trait BrokerSubject: Send + Sync {
     /// The port, with a client that has sent nothing yet.
@@ -163,14 +162,14 @@ pub trait BrokerSubject: Send + Sync {
     /// Two lanes whose partitions are empty.
     fn lanes(&self) -> [Lane; 2];
 
-    /// A payload that the broker refuses whoever sends it.
+    /// A payload that the broker always rejects.
     fn refused_payload(&self) -> String;
 
     /// Everything in a lane's partition, by offset.
     async fn log(&self, lane: &Lane) -> Vec<Arrived>;
 }
 
-/// A record as it stands at the broker.
+/// A record as stored by the broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Arrived {
     /// The event's identity.
@@ -181,43 +180,43 @@ pub struct Arrived {
     pub sha256: [u8; 32],
 }
 
-/// A database of its own for one case. Its consumers' handler notes the id of each event and fails for the event
-/// `bad`, until it is mended.
+/// The inbox under test. Each case gets its own database. The handler records each event's id, and fails for the event
+/// `bad` until [`mend`](Self::mend) is called.
 #[async_trait::async_trait]
 pub trait InboxSubject: Send + Sync {
-    /// The inbox of a consumer that may store so many records under holds.
+    /// A consumer's inbox, which stores at most `most_stored` held or blocked records.
     fn inbox(&self, consumer: &Consumer, most_stored: u32) -> Arc<dyn Inbox>;
 
-    /// What operators do.
+    /// The port for operator actions.
     fn operator(&self) -> &dyn OperatorStore;
 
-    /// What operators see.
+    /// The port for operator queries.
     fn view(&self) -> &dyn OperatorView;
 
-    /// The handler fails no more.
+    /// Makes the handler succeed for every event from now on.
     fn mend(&self);
 
-    /// What the handler has noted, in order.
+    /// The event ids that the handler has recorded, in order.
     async fn effects(&self) -> Vec<String>;
 
-    /// Moves the store's clock on, or everything stored back.
+    /// Simulates elapsed time, by advancing the clock or backdating stored rows.
     async fn pass(&self, time: Duration);
 
-    /// How many acts of operators were audited.
+    /// The number of audited operator actions.
     async fn acts(&self) -> u64;
 }
 
-/// A case of an inbox's suite. It panics with what is wrong.
+/// A case of the inbox suite. It panics on failure.
 pub type InboxCase = for<'s> fn(&'s dyn InboxSubject) -> Pin<Box<dyn Future<Output = ()> + 's>>;
 
-/// A case of a broker's suite. It panics with what is wrong.
+/// A case of the broker suite. It panics on failure.
 pub type BrokerCase = for<'s> fn(&'s dyn BrokerSubject) -> Pin<Box<dyn Future<Output = ()> + 's>>;
 
-/// A case of a store's suite. It panics with what is wrong.
+/// A case of the store suite. It panics on failure.
 pub type StoreCase = for<'s> fn(&'s dyn StoreSubject) -> Pin<Box<dyn Future<Output = ()> + 's>>;
 
-/// Makes a test of every case that a store has to pass. `$run` is called with the case's name and the
-/// case; it opens a fresh [`StoreSubject`] and waits for the case:
+/// Generates a test for each store case. `$run` receives the case's name and the case. It must open a fresh
+/// [`StoreSubject`] and run the case to completion:
 ///
 /// ```text
 /// fn run(name: &str, case: conformance::suite::StoreCase) {
@@ -229,56 +228,56 @@ pub type StoreCase = for<'s> fn(&'s dyn StoreSubject) -> Pin<Box<dyn Future<Outp
 macro_rules! store {
     ($run:path) => {
         $crate::tests! { $run;
-            append::a_refusal_names_everything_and_spoils,
-            append::a_duplicate_is_refused,
-            append::the_position_is_the_sequence_by_default,
-            append::tenants_are_named_as_it_was_published,
-            relay_store::lanes_are_shared_fairly,
-            relay_store::a_busy_lane_is_not_given_away,
-            relay_store::who_leaves_keeps_only_what_is_busy,
-            relay_store::a_lapsed_lease_changes_nothing,
+            append::invalid_append_lists_every_error_and_aborts_the_transaction,
+            append::rejects_a_duplicate_id_or_sequence,
+            append::sequence_defaults_to_the_position,
+            append::enforces_the_published_tenant_mode,
+            relay_store::shares_lanes_fairly,
+            relay_store::does_not_reassign_a_busy_lane,
+            relay_store::leaving_worker_keeps_only_busy_lanes,
+            relay_store::fences_writes_after_the_lease_expires,
             relay_store::only_its_own_token_renews_a_lease,
             relay_store::age_counts_from_the_append,
-            relay_store::a_reading_from_before_another_had_the_lane_is_stale,
-            relay_store::a_reading_holds_the_exact_document,
-            relay_store::a_late_commit_is_read_from_the_beginning,
-            relay_store::a_rollback_leaves_nothing,
-            relay_store::a_settlement_is_exact,
-            relay_store::a_window_that_was_never_opened_settles_nothing,
-            relay_store::a_reading_keeps_to_what_was_asked,
-            relay_store::a_reading_is_bounded_in_bytes,
-            relay_store::a_repeated_write_changes_nothing,
-            relay_store::an_act_makes_earlier_readings_stale,
-            relay_store::a_repeated_trouble_does_not_undo_a_requeue,
-            relay_store::trouble_blocks_its_scope_alone,
-            relay_store::without_ordering_nobody_is_blocked,
-            relay_store::a_requeued_scope_goes_first_and_in_order,
-            relay_store::a_requeued_event_is_given_up_at_its_horizon,
-            relay_store::a_late_acknowledgement_changes_no_state,
-            relay_store::each_entry_has_its_answer,
-            operator_store::every_step_and_no_other,
-            operator_store::a_story_says_why_and_who_waits,
-            history::it_tells_every_attempt_and_decision,
-            history::the_last_hour_is_told_by_the_minute,
-            operator_store::a_refused_act_leaves_no_trace,
+            relay_store::fetch_is_stale_after_another_worker_held_the_lane,
+            relay_store::fetch_returns_the_exact_envelope,
+            relay_store::fetches_a_late_commit,
+            relay_store::never_fetches_a_rolled_back_event,
+            relay_store::settles_only_acknowledged_events,
+            relay_store::unopened_batch_settles_no_event,
+            relay_store::fetch_skips_in_flight_events_and_obeys_its_limit,
+            relay_store::fetch_is_bounded_in_bytes,
+            relay_store::writes_are_idempotent,
+            relay_store::operator_action_invalidates_earlier_fetches,
+            relay_store::repeated_failure_write_does_not_undo_a_requeue,
+            relay_store::failed_event_blocks_only_its_key,
+            relay_store::failed_unordered_event_blocks_no_other,
+            relay_store::requeued_key_is_sent_first_and_in_order,
+            relay_store::requeued_event_keeps_its_horizon,
+            relay_store::late_acknowledgement_changes_no_state,
+            relay_store::write_entries_have_separate_outcomes,
+            operator_store::allows_only_valid_state_transitions,
+            operator_store::details_show_state_failure_and_blocked_count,
+            history::history_lists_attempts_and_decisions,
+            history::counts_deliveries_per_minute_for_the_last_hour,
+            operator_store::rejected_action_changes_nothing,
             operator_store::one_of_several_concurrent_requeues_wins,
-            operator_store::an_event_in_flight_is_left_alone,
-            operator_store::fences_keep_back_what_they_name,
-            operator_store::scopes_that_stand_still_are_told_by_their_first_event,
-            operator_store::a_freeze_waits_for_open_transactions,
-            operator_store::an_epoch_gives_publication_away,
-            operator_store::retention_takes_only_what_is_done,
-            operator_store::the_backlog_counts_what_is_unresolved,
+            operator_store::rejects_actions_on_in_flight_events,
+            operator_store::pause_stops_only_the_matching_events,
+            operator_store::lists_blocked_keys_by_their_first_event,
+            operator_store::freeze_waits_for_open_transactions,
+            operator_store::switches_authority_only_when_drained,
+            operator_store::retention_deletes_only_old_resolved_events,
+            operator_store::backlog_counts_unresolved_events,
             unverified::keeps_counts_and_lists_unverified_events,
             unverified::requeues_unverified_events_only_under_polling,
             unverified::late_requeue_of_unverified_event_needs_approval,
             unverified::bulk_requeue_takes_unverified_events_only_by_name,
-            operator_store::events_in_trouble_are_found_by_what_they_are,
-            operator_store::fifty_equal_commands_act_once,
-            operator_store::the_audit_is_one_unbroken_chain,
-            operator_store::who_reads_a_payload_is_written_down,
-            operator_store::a_bulk_act_is_seen_before_it_is_done,
-            operator_store::a_rate_is_kept_after_a_pause_too,
+            operator_store::filters_and_pages_failed_events,
+            operator_store::concurrent_identical_commands_act_once,
+            operator_store::audit_log_is_an_unbroken_chain,
+            operator_store::audits_every_payload_read,
+            operator_store::bulk_action_has_preview_approval_and_canary,
+            operator_store::bulk_rate_limit_holds_after_idle_time,
             command_store::run_admission,
             command_store::run_retry,
             command_store::run_conflict,
@@ -292,42 +291,42 @@ macro_rules! store {
     };
 }
 
-/// Makes a test of every case that a broker has to pass, as [`store!`](crate::store!) does for stores.
+/// Generates a test for each broker case, like [`store!`](crate::store!).
 #[macro_export]
 macro_rules! broker {
     ($run:path) => {
         $crate::tests! { $run;
-            broker::windows_arrive_whole_and_in_order,
-            broker::a_window_may_follow_another,
-            broker::nothing_follows_a_gap,
-            broker::a_refusal_is_found_alone,
-            broker::a_lane_may_send_alone,
+            broker::batches_arrive_intact_and_in_order,
+            broker::pipelined_batches_keep_their_order,
+            broker::sends_no_batch_after_an_incomplete_one,
+            broker::isolates_a_rejected_event,
+            broker::lane_can_switch_to_its_own_producer,
         }
     };
 }
 
-/// Makes a test of every case that an inbox has to pass, as [`store!`](crate::store!) does for stores.
+/// Generates a test for each inbox case, like [`store!`](crate::store!).
 #[macro_export]
 macro_rules! inbox {
     ($run:path) => {
         $crate::tests! { $run;
-            inbox::an_effect_and_its_row_are_one,
-            inbox::an_identity_has_four_parts,
-            inbox::another_document_collides,
-            inbox::who_comes_at_once_applies_once,
-            inbox::a_hold_keeps_its_key_back_alone,
-            inbox::a_held_key_keeps_its_order_in_another_partition,
-            inbox::a_skipped_record_leaves_a_gap,
-            inbox::a_reused_offset_replaces_no_stored_record,
+            inbox::commits_effects_and_inbox_rows_atomically,
+            inbox::deduplicates_by_consumer_generation_tenant_and_id,
+            inbox::same_id_with_different_content_collides,
+            inbox::concurrent_deliveries_apply_once,
+            inbox::held_record_blocks_only_its_key,
+            inbox::held_key_keeps_its_order_across_partitions,
+            inbox::skip_needs_approval_and_removes_duplicates,
+            inbox::reused_offset_does_not_replace_a_stored_record,
             inbox::each_record_state_is_listed_and_retried_alike,
-            inbox::storing_is_bounded,
-            inbox::old_rows_are_forgotten,
-            inbox::what_may_be_forgotten_is_not_applied_again,
+            inbox::bounds_the_stored_records,
+            inbox::purges_old_rows_in_steps,
+            inbox::does_not_apply_events_older_than_the_purge_horizon,
         }
     };
 }
 
-/// One test a case.
+/// Generates one test per case.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! tests {

@@ -1,22 +1,24 @@
-//! What operators rely on.
+//! Cases for operator actions and queries.
 
 mod audit;
 mod bulk;
 mod queries;
 
 pub use audit::{
-    fifty_equal_commands_act_once, the_audit_is_one_unbroken_chain,
-    who_reads_a_payload_is_written_down,
+    audit_log_is_an_unbroken_chain, audits_every_payload_read,
+    concurrent_identical_commands_act_once,
 };
-pub use bulk::{a_bulk_act_is_seen_before_it_is_done, a_rate_is_kept_after_a_pause_too};
+pub use bulk::{
+    bulk_action_has_preview_approval_and_canary, bulk_rate_limit_holds_after_idle_time,
+};
 pub use queries::{
-    events_in_trouble_are_found_by_what_they_are,
-    scopes_that_stand_still_are_told_by_their_first_event, the_backlog_counts_what_is_unresolved,
+    backlog_counts_unresolved_events, filters_and_pages_failed_events,
+    lists_blocked_keys_by_their_first_event,
 };
 
-use super::hand::{
-    LEASE, Stored, Worker, act, command, commit, commit_one, dispose, open, park, perform,
-    positions, refused, request, settle, story,
+use super::helpers::{
+    LEASE, Stored, Worker, action_context, command, commit, commit_one, dispose, event_details,
+    open, park, perform, positions, refused, request, settle,
 };
 use super::{Append, AppendError, StoreSubject};
 use application_core::operator::ports::{
@@ -31,7 +33,7 @@ use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
-/// An event in a state that a living outbox can bring it to.
+/// Commits an event and brings it to `state` through the ports.
 async fn event_in(subject: &dyn StoreSubject, number: u8, state: State) -> Stored {
     let event = commit_one(subject, Append::order(&format!("a-{number}"))).await;
     let worker = Worker::alone(subject).await;
@@ -39,10 +41,10 @@ async fn event_in(subject: &dyn StoreSubject, number: u8, state: State) -> Store
     match state {
         State::DeliveryRecorded => worker.deliver(number, &read, &[event.position]).await,
         State::Ready => {}
-        State::Exhausted => worker.give_up(event.lane, event.position).await,
+        State::Exhausted => worker.mark_exhausted(event.lane, event.position).await,
         _ => {
             let hold = dispose(subject, &event, Disposition::Hold).await;
-            hold.expect("it waits");
+            hold.expect("the event is pending");
         }
     }
     if let State::Skipped | State::Compensated = state {
@@ -54,19 +56,22 @@ async fn event_in(subject: &dyn StoreSubject, number: u8, state: State) -> Store
         let disposed = perform(subject, &OperatorAction::Dispose(request)).await;
         disposed.expect("it is held");
     }
-    assert_eq!(story(subject, &event.id).await.standing.state, state);
+    assert_eq!(
+        event_details(subject, &event.id).await.standing.state,
+        state
+    );
     event
 }
 
-/// An event that was made to take this one's place.
+/// Commits an event that compensates for this one.
 async fn compensation(subject: &dyn StoreSubject, event: &Stored) -> EventId {
     let mut append = Append::order("compensation");
     append.causation_id = Some(event.id.to_string());
     commit_one(subject, append).await.id
 }
 
-/// Every state takes the steps of the protocol, and no other.
-pub async fn every_step_and_no_other(subject: &dyn StoreSubject) {
+/// Each state allows exactly the dispositions that the protocol specifies.
+pub async fn allows_only_valid_state_transitions(subject: &dyn StoreSubject) {
     let mut number = 0;
     for state in [
         State::Ready,
@@ -82,9 +87,12 @@ pub async fn every_step_and_no_other(subject: &dyn StoreSubject) {
             let mut request = request(subject, &event, *disposition).await;
             let other = compensation(subject, &event).await;
             request.compensating_event = Some(other.clone());
-            let (before, acts) = (story(subject, &event.id).await, subject.acts().await);
+            let (before, acts) = (
+                event_details(subject, &event.id).await,
+                subject.acts().await,
+            );
             let disposed = perform(subject, &OperatorAction::Dispose(request.clone())).await;
-            let after = story(subject, &event.id).await;
+            let after = event_details(subject, &event.id).await;
             let step = format!("{disposition} of an event in {state}");
             let Some(expected) = state.after(*disposition) else {
                 assert_eq!(disposed, Err(Refusal::State(state)), "{step}");
@@ -93,7 +101,7 @@ pub async fn every_step_and_no_other(subject: &dyn StoreSubject) {
                 continue;
             };
             let requeued = i64::from(*disposition == Disposition::Requeue);
-            let outcome = disposed.expect("there is such a step").outcome;
+            let outcome = disposed.expect("the transition is allowed").outcome;
             let outcome: serde_json::Value = serde_json::from_str(&outcome).expect("JSON");
             let mut wanted =
                 request.outcome(before.standing, after.standing, before.failure.as_ref());
@@ -116,19 +124,15 @@ pub async fn every_step_and_no_other(subject: &dyn StoreSubject) {
     }
 }
 
-/// The story says where an event stands, why, and who waits for it.
-pub async fn a_story_says_why_and_who_waits(subject: &dyn StoreSubject) {
-    let nobody = EventId::parse("nobody").expect("valid");
+/// An event's details include its state, its failure and the number of events that it blocks.
+pub async fn details_show_state_failure_and_blocked_count(subject: &dyn StoreSubject) {
+    let unknown = EventId::parse("nobody").expect("valid");
     assert_eq!(
-        subject
-            .view()
-            .story(&nobody)
-            .await
-            .expect("the store answers"),
+        subject.view().story(&unknown).await.expect("store call"),
         None
     );
     let events = commit(subject, &["a"; 3].map(Append::order)).await;
-    let fresh = story(subject, &events[0].id).await;
+    let fresh = event_details(subject, &events[0].id).await;
     assert_eq!(fresh.contract, ("shop.order.placed".to_owned(), 1));
     assert!(fresh.aggregate.starts_with("order "), "{}", fresh.aggregate);
     assert_eq!(fresh.created_by.as_deref(), subject.login());
@@ -147,69 +151,70 @@ pub async fn a_story_says_why_and_who_waits(subject: &dyn StoreSubject) {
     );
 
     let worker = Worker::alone(subject).await;
-    worker.give_up(events[0].lane, events[0].position).await;
+    worker
+        .mark_exhausted(events[0].lane, events[0].position)
+        .await;
     let read = worker.read(events[0].lane).await;
     let behind = [events[1].position, events[2].position];
     assert_eq!(
         worker.write_one(park(&read, &behind)).await,
         WriteOutcome::Done
     );
-    let given_up = story(subject, &events[0].id).await;
+    let given_up = event_details(subject, &events[0].id).await;
     assert_eq!(given_up.standing.state, State::Exhausted);
     assert_eq!((given_up.failure, given_up.blocks), (Some(refused()), 2));
     assert_eq!(
-        story(subject, &events[1].id).await.standing.state,
+        event_details(subject, &events[1].id).await.standing.state,
         State::Ready
     );
 }
 
-/// A request that does not fit is refused with its cause, and leaves no trace.
-pub async fn a_refused_act_leaves_no_trace(subject: &dyn StoreSubject) {
+/// An invalid request is rejected with its cause, and changes neither the event nor the audit log.
+pub async fn rejected_action_changes_nothing(subject: &dyn StoreSubject) {
     let event = event_in(subject, 1, State::Exhausted).await;
-    let standing = story(subject, &event.id).await.standing;
+    let status = event_details(subject, &event.id).await.standing;
     let acts = subject.acts().await;
     let valid = request(subject, &event, Disposition::Compensate).await;
     let unapproved = ActionContext {
         approval: None,
-        ..act()
+        ..action_context()
     };
-    let mut cases = vec![(valid.clone(), act(), Refusal::NoCompensation)];
+    let mut cases = vec![(valid.clone(), action_context(), Refusal::NoCompensation)];
     let mut changed = valid.clone();
     changed.compensating_event = Some(event.id.clone());
-    cases.push((changed.clone(), act(), Refusal::NoCompensation));
+    cases.push((changed.clone(), action_context(), Refusal::NoCompensation));
     changed.compensating_event = EventId::parse("nobody").ok();
-    cases.push((changed.clone(), act(), Refusal::NoCompensation));
+    cases.push((changed.clone(), action_context(), Refusal::NoCompensation));
     let mut foreign = Append::order("foreign");
     foreign.causation_id = Some(event.id.to_string());
     foreign.tenant_id = Some("acme".to_owned());
     changed.compensating_event = Some(commit_one(subject, foreign).await.id);
-    cases.push((changed.clone(), act(), Refusal::NoCompensation));
-    let anothers = commit_one(subject, Append::order("other")).await;
-    changed.compensating_event = Some(anothers.id);
-    cases.push((changed, act(), Refusal::NoCompensation));
+    cases.push((changed.clone(), action_context(), Refusal::NoCompensation));
+    let unrelated = commit_one(subject, Append::order("other")).await;
+    changed.compensating_event = Some(unrelated.id);
+    cases.push((changed, action_context(), Refusal::NoCompensation));
     let mut changed = valid.clone();
     changed.disposition = Disposition::Skip;
     cases.push((changed.clone(), unapproved, Refusal::NoApproval));
     changed.row_version += 1;
-    cases.push((changed.clone(), act(), Refusal::Changed(standing)));
+    cases.push((changed.clone(), action_context(), Refusal::Changed(status)));
     changed.row_version -= 1;
     changed.generation += 1;
-    cases.push((changed.clone(), act(), Refusal::Changed(standing)));
+    cases.push((changed.clone(), action_context(), Refusal::Changed(status)));
     changed.event_id = EventId::parse("nobody").expect("valid");
-    cases.push((changed, act(), Refusal::NoEvent));
-    for (request, act, refusal) in cases {
-        let deed = OperatorAction::Dispose(request);
-        let disposed = subject.operator().perform(&command(), &act, &deed).await;
-        assert_eq!(
-            disposed.expect("the store answers"),
-            Err(refusal),
-            "{deed:?}"
-        );
+    cases.push((changed, action_context(), Refusal::NoEvent));
+    for (request, context, refusal) in cases {
+        let action = OperatorAction::Dispose(request);
+        let disposed = subject
+            .operator()
+            .perform(&command(), &context, &action)
+            .await;
+        assert_eq!(disposed.expect("store call"), Err(refusal), "{action:?}");
     }
     subject.pass(DAY * 8).await;
     let late = dispose(subject, &event, Disposition::Requeue).await;
     assert_eq!(late, Err(Refusal::HorizonPassed));
-    assert_eq!(story(subject, &event.id).await.standing, standing);
+    assert_eq!(event_details(subject, &event.id).await.standing, status);
     assert_eq!(subject.acts().await, acts);
 }
 
@@ -221,7 +226,7 @@ pub async fn one_of_several_concurrent_requeues_wins(subject: &dyn StoreSubject)
     let requeue = OperatorAction::Dispose(request(subject, &event, Disposition::Requeue).await);
     let results = futures_util::future::join_all((0..8).map(|_| perform(subject, &requeue))).await;
 
-    let status = story(subject, &event.id).await.standing;
+    let status = event_details(subject, &event.id).await.standing;
     assert_eq!((status.state, status.generation), (State::Ready, 2));
     let rejections: Vec<_> = results.into_iter().filter_map(Result::err).collect();
     assert_eq!(rejections, vec![Refusal::Changed(status); 7]);
@@ -230,15 +235,15 @@ pub async fn one_of_several_concurrent_requeues_wins(subject: &dyn StoreSubject)
     assert_eq!(positions(&read), [event.position]);
 }
 
-/// An event in a window that is under way is left alone until the window or its lease has ended.
-pub async fn an_event_in_flight_is_left_alone(subject: &dyn StoreSubject) {
+/// An event in an in-flight batch cannot be changed until the batch is settled or its lease expires.
+pub async fn rejects_actions_on_in_flight_events(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a", "a"].map(Append::order)).await;
     let worker = Worker::alone(subject).await;
     let read = worker.read(events[0].lane).await;
     let opened = worker.write_one(open(1, &read, &positions(&read))).await;
     assert_eq!(opened, WriteOutcome::Done);
     assert_eq!(
-        story(subject, &events[0].id).await.standing.state,
+        event_details(subject, &events[0].id).await.standing.state,
         State::Claimed
     );
     for event in &events {
@@ -253,7 +258,7 @@ pub async fn an_event_in_flight_is_left_alone(subject: &dyn StoreSubject) {
     assert_eq!(recorded, Err(Refusal::State(State::DeliveryRecorded)));
     dispose(subject, &events[1], Disposition::Hold)
         .await
-        .expect("its window has ended");
+        .expect("its batch is settled");
 
     let event = commit_one(subject, Append::order("b")).await;
     let read = worker.read(event.lane).await;
@@ -261,10 +266,10 @@ pub async fn an_event_in_flight_is_left_alone(subject: &dyn StoreSubject) {
     subject.pass(LEASE * 2).await;
     dispose(subject, &event, Disposition::Hold)
         .await
-        .expect("the lease has lapsed");
+        .expect("the lease has expired");
 }
 
-/// The same fence twice is told apart.
+/// Pauses or resumes. Repeating either returns [`Refusal::Unchanged`].
 async fn fence(subject: &dyn StoreSubject, fence: &Fence, raised: bool) -> Result<(), Refusal> {
     let fence = fence.clone();
     perform(subject, &OperatorAction::Fence { fence, raised })
@@ -272,13 +277,13 @@ async fn fence(subject: &dyn StoreSubject, fence: &Fence, raised: bool) -> Resul
         .map(|_| ())
 }
 
-async fn keeps_back(subject: &dyn StoreSubject, event: &EventId) -> Option<Fence> {
+async fn paused_by(subject: &dyn StoreSubject, event: &EventId) -> Option<Fence> {
     let history = subject.view().history(event).await;
-    history.expect("the store answers").kept_back
+    history.expect("store call").kept_back
 }
 
-/// Fences of every kind keep their lanes or scope back, and only those.
-pub async fn fences_keep_back_what_they_name(subject: &dyn StoreSubject) {
+/// Pausing the outbox, a destination or an ordering key stops exactly the matching events.
+pub async fn pause_stops_only_the_matching_events(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a", "b"].map(Append::order)).await;
     let worker = Worker::alone(subject).await;
     let destination = LogicalDestinationId::parse("shop-events").expect("valid");
@@ -288,9 +293,9 @@ pub async fn fences_keep_back_what_they_name(subject: &dyn StoreSubject) {
         assert_eq!(fence(subject, &one, true).await, Ok(()));
         assert_eq!(fence(subject, &one, true).await, Err(Refusal::Unchanged));
         assert_eq!(subject.acts().await, acts + 1);
-        let standing = subject.view().outbox(1).await.expect("the store answers");
-        assert_eq!(standing.fences, std::slice::from_ref(&one));
-        assert_eq!(keeps_back(subject, &events[0].id).await, Some(one.clone()));
+        let status = subject.view().outbox(1).await.expect("store call");
+        assert_eq!(status.fences, std::slice::from_ref(&one));
+        assert_eq!(paused_by(subject, &events[0].id).await, Some(one.clone()));
         let opened = worker.write_one(open(9, &read, &positions(&read))).await;
         assert_eq!(opened, WriteOutcome::Stale, "{one:?}");
         assert!(
@@ -304,10 +309,10 @@ pub async fn fences_keep_back_what_they_name(subject: &dyn StoreSubject) {
         assert_eq!(fence(subject, &one, false).await, Ok(()));
         assert!(worker.lease(&[]).await.contains(&events[0].lane), "{one:?}");
     }
-    // A slip in the name would keep nothing back.
+    // A misspelled destination is rejected, because it would pause nothing.
     let destination = LogicalDestinationId::parse("shpo-events").expect("valid");
-    let slip = Fence::Destination(destination.clone());
-    let refused = fence(subject, &slip, true).await;
+    let misspelled = Fence::Destination(destination.clone());
+    let refused = fence(subject, &misspelled, true).await;
     assert_eq!(refused, Err(Refusal::NoDestination));
     let refused = perform(subject, &OperatorAction::Rebind { destination }).await;
     assert_eq!(refused, Err(Refusal::NoDestination));
@@ -315,12 +320,9 @@ pub async fn fences_keep_back_what_they_name(subject: &dyn StoreSubject) {
     let scope = Fence::Scope(key);
     assert_eq!(fence(subject, &scope, true).await, Ok(()));
     let read = worker.read(events[0].lane).await;
-    assert!(read.events[0].blocked, "the scope is fenced");
-    assert_eq!(
-        keeps_back(subject, &events[0].id).await,
-        Some(scope.clone())
-    );
-    assert_eq!(keeps_back(subject, &events[1].id).await, None);
+    assert!(read.events[0].blocked, "the ordering key is paused");
+    assert_eq!(paused_by(subject, &events[0].id).await, Some(scope.clone()));
+    assert_eq!(paused_by(subject, &events[1].id).await, None);
     assert_eq!(
         worker.write_one(park(&read, &[events[0].position])).await,
         WriteOutcome::Done
@@ -337,24 +339,28 @@ pub(super) async fn freeze(
     frozen: bool,
     wait: Duration,
 ) -> Result<(), Refusal> {
-    let deed = OperatorAction::Admission { frozen, wait };
-    perform(subject, &deed).await.map(|_| ())
+    let action = OperatorAction::Admission { frozen, wait };
+    perform(subject, &action).await.map(|_| ())
 }
 
 pub(super) async fn epoch(subject: &dyn StoreSubject) -> Epoch {
-    let standing = subject.view().outbox(0).await;
-    standing.expect("the store answers").epoch
+    let status = subject.view().outbox(0).await;
+    status.expect("store call").epoch
 }
 
-/// A freeze waits for whoever has appended, refuses appends, and lets the relay go on.
-pub async fn a_freeze_waits_for_open_transactions(subject: &dyn StoreSubject) {
+/// A freeze waits for open transactions that have appended, then rejects new appends. The relay keeps running.
+pub async fn freeze_waits_for_open_transactions(subject: &dyn StoreSubject) {
     let mut transaction = subject.begin().await;
     let id = transaction
         .append(&Append::order("a"))
         .await
         .expect("valid");
-    let hasty = freeze(subject, true, Duration::from_millis(100)).await;
-    assert_eq!(hasty, Err(Refusal::Busy), "somebody has appended");
+    let timed_out = freeze(subject, true, Duration::from_millis(100)).await;
+    assert_eq!(
+        timed_out,
+        Err(Refusal::Busy),
+        "an open transaction has appended"
+    );
     assert!(!epoch(subject).await.frozen);
     let patient = freeze(subject, true, Duration::from_secs(20));
     let (frozen, committed) = futures_util::future::join(patient, transaction.commit()).await;
@@ -365,25 +371,26 @@ pub async fn a_freeze_waits_for_open_transactions(subject: &dyn StoreSubject) {
     let refused = transaction.append(&Append::order("b")).await;
     assert_eq!(refused, Err(AppendError::Frozen));
     transaction.rollback().await;
-    let event = super::hand::find(subject, &id).await;
+    let event = super::helpers::find(subject, &id).await;
     let worker = Worker::alone(subject).await;
     let read = worker.read(event.lane).await;
     worker.deliver(1, &read, &[event.position]).await;
-    let lifted = freeze(subject, false, Duration::from_secs(20)).await;
-    assert_eq!(lifted, Ok(()));
+    let resumed = freeze(subject, false, Duration::from_secs(20)).await;
+    assert_eq!(resumed, Ok(()));
     commit_one(subject, Append::order("b")).await;
 }
 
-/// Another authority takes over once, when nothing is left behind, and this outbox sends nothing meanwhile.
-pub async fn an_epoch_gives_publication_away(subject: &dyn StoreSubject) {
+/// Publication passes to another authority only when the outbox is frozen and drained. The relay gets no lanes until it
+/// passes back.
+pub async fn switches_authority_only_when_drained(subject: &dyn StoreSubject) {
     let switch = async |expected, authority| {
         let wait = Duration::from_secs(20);
-        let deed = OperatorAction::Epoch {
+        let action = OperatorAction::Epoch {
             expected,
             authority,
             wait,
         };
-        perform(subject, &deed).await.map(|_| ())
+        perform(subject, &action).await.map(|_| ())
     };
     let patient = Duration::from_secs(20);
     let worker = Worker::alone(subject).await;
@@ -393,18 +400,18 @@ pub async fn an_epoch_gives_publication_away(subject: &dyn StoreSubject) {
         (Authority::PollingV2, false)
     );
     let early = switch(first.number, Authority::Cdc).await;
-    assert_eq!(early, Err(Refusal::NotDrained), "appends go on");
+    assert_eq!(early, Err(Refusal::NotDrained), "appends are not frozen");
     let event = commit_one(subject, Append::order("a")).await;
     assert_eq!(freeze(subject, true, patient).await, Ok(()));
     let first = epoch(subject).await;
     let early = switch(first.number, Authority::Cdc).await;
-    assert_eq!(early, Err(Refusal::NotDrained), "one waits");
-    worker.give_up(event.lane, event.position).await;
+    assert_eq!(early, Err(Refusal::NotDrained), "an event is pending");
+    worker.mark_exhausted(event.lane, event.position).await;
     let early = switch(first.number, Authority::Cdc).await;
-    assert_eq!(early, Err(Refusal::NotDrained), "one is in trouble");
+    assert_eq!(early, Err(Refusal::NotDrained), "an event has failed");
     dispose(subject, &event, Disposition::Skip)
         .await
-        .expect("it is in trouble");
+        .expect("the event has failed");
     let wrong = switch(first.number + 1, Authority::Cdc).await;
     assert_eq!(wrong, Err(Refusal::Epoch(first)));
     assert_eq!(epoch(subject).await, first);
@@ -422,8 +429,8 @@ pub async fn an_epoch_gives_publication_away(subject: &dyn StoreSubject) {
     assert_eq!(positions(&worker.read(event.lane).await), [event.position]);
 }
 
-/// Retention takes what is resolved, old and not held, oldest first.
-pub async fn retention_takes_only_what_is_done(subject: &dyn StoreSubject) {
+/// Retention deletes old, resolved events that have no legal hold, oldest first.
+pub async fn retention_deletes_only_old_resolved_events(subject: &dyn StoreSubject) {
     let hold = async |event_id: &EventId, held| {
         let event_id = event_id.clone();
         perform(subject, &OperatorAction::LegalHold { event_id, held })
@@ -449,14 +456,14 @@ pub async fn retention_takes_only_what_is_done(subject: &dyn StoreSubject) {
             .operator()
             .remove_old(&retention)
             .await
-            .expect("the store answers")
+            .expect("store call")
     };
-    assert_eq!(remove().await, 0, "everything is young");
+    assert_eq!(remove().await, 0, "no event is old enough");
     subject.pass(DAY * 4).await;
     assert_eq!(hold(&events[0].id, true).await, Ok(()));
     assert_eq!(hold(&events[0].id, true).await, Err(Refusal::Unchanged));
-    let nobody = EventId::parse("nobody").expect("valid");
-    assert_eq!(hold(&nobody, true).await, Err(Refusal::NoEvent));
+    let unknown = EventId::parse("nobody").expect("valid");
+    assert_eq!(hold(&unknown, true).await, Err(Refusal::NoEvent));
     let acts = subject.acts().await;
     assert_eq!((remove().await, remove().await, remove().await), (1, 1, 0));
     assert_eq!(
@@ -465,13 +472,34 @@ pub async fn retention_takes_only_what_is_done(subject: &dyn StoreSubject) {
         "audit rows outlive their events"
     );
     for (number, stays) in [true, false, false, true, true].into_iter().enumerate() {
-        let story = subject
+        let details = subject
             .view()
             .story(&events[number].id)
             .await
-            .expect("the store answers");
-        assert_eq!(story.is_some(), stays, "event {number}");
+            .expect("store call");
+        assert_eq!(details.is_some(), stays, "event {number}");
     }
     assert_eq!(hold(&events[0].id, false).await, Ok(()));
     assert_eq!((remove().await, remove().await), (1, 0));
 }
+
+// The released names of these cases.
+#[doc(hidden)]
+pub use self::{
+    allows_only_valid_state_transitions as every_step_and_no_other,
+    audit_log_is_an_unbroken_chain as the_audit_is_one_unbroken_chain,
+    audits_every_payload_read as who_reads_a_payload_is_written_down,
+    backlog_counts_unresolved_events as the_backlog_counts_what_is_unresolved,
+    bulk_action_has_preview_approval_and_canary as a_bulk_act_is_seen_before_it_is_done,
+    bulk_rate_limit_holds_after_idle_time as a_rate_is_kept_after_a_pause_too,
+    concurrent_identical_commands_act_once as fifty_equal_commands_act_once,
+    details_show_state_failure_and_blocked_count as a_story_says_why_and_who_waits,
+    filters_and_pages_failed_events as events_in_trouble_are_found_by_what_they_are,
+    freeze_waits_for_open_transactions as a_freeze_waits_for_open_transactions,
+    lists_blocked_keys_by_their_first_event as scopes_that_stand_still_are_told_by_their_first_event,
+    pause_stops_only_the_matching_events as fences_keep_back_what_they_name,
+    rejected_action_changes_nothing as a_refused_act_leaves_no_trace,
+    rejects_actions_on_in_flight_events as an_event_in_flight_is_left_alone,
+    retention_deletes_only_old_resolved_events as retention_takes_only_what_is_done,
+    switches_authority_only_when_drained as an_epoch_gives_publication_away,
+};

@@ -1,8 +1,8 @@
-//! What the relay relies on.
+//! Cases for the relay's store: leases, fetches and writes.
 
-use super::hand::{
-    LEASE, Worker, commit, commit_one, dispose, find, neighbour, open, park, positions, settle,
-    story, trouble,
+use super::helpers::{
+    LEASE, Worker, commit, commit_one, dispose, event_details, exhaust, find, open,
+    other_key_in_lane, park, positions, settle,
 };
 use super::{Append, StoreSubject};
 use crate::fixture::HORIZON;
@@ -15,25 +15,25 @@ use std::time::Duration;
 
 const ONE_MORE: Duration = Duration::from_secs(1);
 
-/// Each worker gets its share of the lanes, and no lane is with two.
-pub async fn lanes_are_shared_fairly(subject: &dyn StoreSubject) {
+/// Lanes are divided evenly among the workers, and no lane has two owners.
+pub async fn shares_lanes_fairly(subject: &dyn StoreSubject) {
     let (first, second) = (Worker::new(subject, 1), Worker::new(subject, 2));
     let all = first.lease(&[]).await;
     assert_eq!(all.len() == 1, subject.one_lane());
     assert!(
         second.lease(&[]).await.is_empty(),
-        "what is held is not taken"
+        "leased lanes are not reassigned"
     );
     let kept = first.lease(&[]).await;
     assert_eq!(kept.len(), all.len().div_ceil(2), "a surplus is given back");
     let taken = second.lease(&[]).await;
     assert_eq!(taken, &all - &kept);
     assert!(first.leave(&[]).await.is_empty());
-    assert_eq!(second.lease(&[]).await, all, "nobody else is alive");
+    assert_eq!(second.lease(&[]).await, all, "it is the only live worker");
 }
 
-/// A lane with a window under way stays with its worker until that has ended, and another's share comes to rest.
-pub async fn a_busy_lane_is_not_given_away(subject: &dyn StoreSubject) {
+/// A lane with a batch in flight stays with its worker until the batch ends, and the shares then converge.
+pub async fn does_not_reassign_a_busy_lane(subject: &dyn StoreSubject) {
     let (first, second) = (Worker::new(subject, 1), Worker::new(subject, 2));
     let all = first.lease(&[]).await;
     second.lease(&[]).await;
@@ -46,8 +46,9 @@ pub async fn a_busy_lane_is_not_given_away(subject: &dyn StoreSubject) {
     assert_eq!(second.lease(&[]).await, &all - &kept);
 }
 
-/// Who reaches no broker has what is under way to end, and keeps nobody from the rest (L7).
-pub async fn who_leaves_keeps_only_what_is_busy(subject: &dyn StoreSubject) {
+/// A worker that leaves, for example because it cannot reach the broker, keeps only the lanes with batches in flight
+/// (L7).
+pub async fn leaving_worker_keeps_only_busy_lanes(subject: &dyn StoreSubject) {
     let (first, second) = (Worker::new(subject, 1), Worker::new(subject, 2));
     let all = first.lease(&[]).await;
     let busy = *all.first().expect("a lane");
@@ -60,8 +61,8 @@ pub async fn who_leaves_keeps_only_what_is_busy(subject: &dyn StoreSubject) {
     assert!(half.contains(&second.lease(&[]).await.len()));
 }
 
-/// Else a reading that took long could send once more what the other one sent, after its successors.
-pub async fn a_reading_from_before_another_had_the_lane_is_stale(subject: &dyn StoreSubject) {
+/// Otherwise a slow fetch could resend an event that the other worker has sent, after its successors.
+pub async fn fetch_is_stale_after_another_worker_held_the_lane(subject: &dyn StoreSubject) {
     let event = commit_one(subject, Append::order("a")).await;
     let (first, second) = (Worker::new(subject, 1), Worker::new(subject, 2));
     first.lease(&[]).await;
@@ -74,8 +75,8 @@ pub async fn a_reading_from_before_another_had_the_lane_is_stale(subject: &dyn S
     assert_eq!(opened, WriteOutcome::Stale);
 }
 
-/// Who is not heard of loses its lanes, and every write it still sends.
-pub async fn a_lapsed_lease_changes_nothing(subject: &dyn StoreSubject) {
+/// A worker whose lease has expired loses its lanes, and all its writes are fenced.
+pub async fn fences_writes_after_the_lease_expires(subject: &dyn StoreSubject) {
     let event = commit_one(subject, Append::order("a")).await;
     let first = Worker::alone(subject).await;
     let read = first.read(event.lane).await;
@@ -87,23 +88,27 @@ pub async fn a_lapsed_lease_changes_nothing(subject: &dyn StoreSubject) {
     let late = [
         settle(1, event.lane, &[event.position]),
         open(2, &read, &[event.position]),
-        trouble(&read, event.position),
+        exhaust(&read, event.position),
         park(&read, &[event.position]),
     ];
     assert_eq!(
         first.write(&late).await,
         [WriteOutcome::Fenced; 4],
-        "nobody renewed the lease"
+        "the lease has expired"
     );
     let second = Worker::new(subject, 2);
     assert!(second.lease(&[]).await.contains(&event.lane));
     assert_eq!(
         first.write(&late).await,
         [WriteOutcome::Fenced; 4],
-        "another has the lane"
+        "another worker holds the lane"
     );
     let again = second.read(event.lane).await;
-    assert_eq!(positions(&again), [event.position], "it still waits");
+    assert_eq!(
+        positions(&again),
+        [event.position],
+        "the event is still pending"
+    );
     assert!(!again.events[0].blocked);
     second.deliver(3, &again, &[event.position]).await;
     assert!(second.read(event.lane).await.events.is_empty());
@@ -130,7 +135,7 @@ pub async fn only_its_own_token_renews_a_lease(subject: &dyn StoreSubject) {
         leaving: false,
     };
     let held = subject.relay().lease(&namesake).await;
-    assert_eq!(held.expect("the store answers"), []);
+    assert_eq!(held.expect("store call"), []);
     subject.pass(LEASE / 2).await;
     let settled = owner.write_one(settle(1, event.lane, &[event.position]));
     assert_eq!(settled.await, WriteOutcome::Fenced);
@@ -148,8 +153,8 @@ pub async fn age_counts_from_the_append(subject: &dyn StoreSubject) {
     }
 }
 
-/// A document is read as its writer committed it.
-pub async fn a_reading_holds_the_exact_document(subject: &dyn StoreSubject) {
+/// A fetch returns the envelope exactly as it was committed.
+pub async fn fetch_returns_the_exact_envelope(subject: &dyn StoreSubject) {
     let mut append = Append::order("a");
     append.payload = r#"{ "total" : 1.50, "customer":"Ada \u00e9" }"#.to_owned();
     append.sequence = Some(17);
@@ -159,15 +164,15 @@ pub async fn a_reading_holds_the_exact_document(subject: &dyn StoreSubject) {
     append.vouched = false;
     let stored = commit_one(subject, append.clone()).await;
     let read = Worker::alone(subject).await.read(stored.lane).await;
-    let [waiting] = read.events.as_slice() else {
-        panic!("one event waits, not {}", read.events.len());
+    let [pending] = read.events.as_slice() else {
+        panic!("expected one pending event, found {}", read.events.len());
     };
-    let event = &waiting.event;
+    let event = &pending.event;
     assert_eq!(
         (event.event_id.as_str(), event.position),
         ("event-17", stored.position)
     );
-    assert!(!waiting.vouched && !waiting.blocked && waiting.age < LEASE);
+    assert!(!pending.vouched && !pending.blocked && pending.age < LEASE);
     assert_eq!(
         envelope_sha256(&event.envelope).as_bytes(),
         &event.envelope_sha256
@@ -175,28 +180,28 @@ pub async fn a_reading_holds_the_exact_document(subject: &dyn StoreSubject) {
     let key = PartitionKey::derive("acme", "shop-events", "order", "a");
     assert_eq!(event.key, key.as_str());
     let document = std::str::from_utf8(&event.envelope).expect("UTF-8");
-    let envelope = Envelope::read(document).expect("the one layout");
+    let envelope = Envelope::read(document).expect("a valid envelope");
     assert_eq!(envelope.payload, append.payload);
     assert_eq!((envelope.sequence, envelope.index), (17, 3));
     assert_eq!(envelope.tenant_id, Some("acme"));
 }
 
-/// An older event whose transaction ends minutes later is there as soon as it is committed.
-pub async fn a_late_commit_is_read_from_the_beginning(subject: &dyn StoreSubject) {
+/// An event with a low position is fetched as soon as it commits, even minutes after later events were sent.
+pub async fn fetches_a_late_commit(subject: &dyn StoreSubject) {
     if subject.one_lane() {
-        return; // One transaction writes at a time: nobody is late.
+        return; // With a single writer, commits are in position order.
     }
     let worker = Worker::alone(subject).await;
     let before = commit_one(subject, Append::order("a")).await;
     let mut late = subject.begin().await;
     let late_id = late.append(&Append::order("a")).await.expect("valid");
-    let early = neighbour(subject, &before).await;
+    let early = other_key_in_lane(subject, &before).await;
     let read = worker.read(before.lane).await;
     worker.deliver(1, &read, &positions(&read)).await;
     assert!(worker.read(before.lane).await.events.is_empty());
     subject.pass(LEASE * 10).await;
     worker.lease(&[]).await;
-    late.commit().await.expect("nothing was refused");
+    late.commit().await.expect("commit");
     let late = find(subject, &late_id).await;
     assert!(
         late.position < early.position,
@@ -205,8 +210,8 @@ pub async fn a_late_commit_is_read_from_the_beginning(subject: &dyn StoreSubject
     assert_eq!(positions(&worker.read(before.lane).await), [late.position]);
 }
 
-/// What was rolled back is never read, and its position stays free.
-pub async fn a_rollback_leaves_nothing(subject: &dyn StoreSubject) {
+/// A rolled-back event is never fetched, and its id can be reused.
+pub async fn never_fetches_a_rolled_back_event(subject: &dyn StoreSubject) {
     let mut transaction = subject.begin().await;
     let id = transaction
         .append(&Append::order("a").with_id("gone"))
@@ -218,8 +223,8 @@ pub async fn a_rollback_leaves_nothing(subject: &dyn StoreSubject) {
     assert_eq!(positions(&read), [event.position]);
 }
 
-/// A settlement ends the wait of exactly the events that it names.
-pub async fn a_settlement_is_exact(subject: &dyn StoreSubject) {
+/// Settling a batch removes exactly the acknowledged events from the lane.
+pub async fn settles_only_acknowledged_events(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a"; 4].map(Append::order)).await;
     let at = |number: usize| events[number].position;
     let worker = Worker::alone(subject).await;
@@ -231,16 +236,22 @@ pub async fn a_settlement_is_exact(subject: &dyn StoreSubject) {
     );
     worker.deliver(1, &read, &[at(1), at(2)]).await;
     assert_eq!(positions(&worker.read(read.lane).await), [at(0), at(3)]);
-    assert_eq!(story(subject, &events[1].id).await.offset, Some(100));
-    assert_eq!(story(subject, &events[2].id).await.offset, Some(101));
-    // A window that came to nothing is settled too, and nothing stops waiting.
+    assert_eq!(
+        event_details(subject, &events[1].id).await.offset,
+        Some(100)
+    );
+    assert_eq!(
+        event_details(subject, &events[2].id).await.offset,
+        Some(101)
+    );
+    // A batch without acknowledgements is settled too, and removes no event.
     worker.deliver(2, &read, &[]).await;
     assert_eq!(positions(&worker.read(read.lane).await), [at(0), at(3)]);
 }
 
-/// A store that was set back, by a fail-over or a restore, gives positions again that a relay still has under way:
-/// what it does not know as opened ends nobody's wait.
-pub async fn a_window_that_was_never_opened_settles_nothing(subject: &dyn StoreSubject) {
+/// After a failover or restore, the store can reuse positions that a relay still has in flight. Settling a batch that
+/// the store has not seen opened must therefore remove no event.
+pub async fn unopened_batch_settles_no_event(subject: &dyn StoreSubject) {
     let event = commit_one(subject, Append::order("a")).await;
     let worker = Worker::alone(subject).await;
     worker
@@ -251,19 +262,19 @@ pub async fn a_window_that_was_never_opened_settles_nothing(subject: &dyn StoreS
     worker.deliver(2, &read, &[event.position]).await;
 }
 
-/// What is under way is left out, and no more is read than was asked for.
-pub async fn a_reading_keeps_to_what_was_asked(subject: &dyn StoreSubject) {
+/// A fetch excludes in-flight events and respects its record limit.
+pub async fn fetch_skips_in_flight_events_and_obeys_its_limit(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a"; 5].map(Append::order)).await;
     let at = |number: usize| events[number].position;
     let worker = Worker::alone(subject).await;
     let read = worker
-        .read_besides(events[0].lane, &[at(0), at(2)], 2)
+        .read_excluding(events[0].lane, &[at(0), at(2)], 2)
         .await;
     assert_eq!(positions(&read), [at(1), at(3)]);
 }
 
-/// Many large events come in several readings.
-pub async fn a_reading_is_bounded_in_bytes(subject: &dyn StoreSubject) {
+/// Many large events are split across fetches.
+pub async fn fetch_is_bounded_in_bytes(subject: &dyn StoreSubject) {
     const EVENTS: usize = 160;
     let mut large = Append::order("a");
     large.payload = format!(r#"{{"text":"{}"}}"#, "x".repeat(100_000));
@@ -277,8 +288,8 @@ pub async fn a_reading_is_bounded_in_bytes(subject: &dyn StoreSubject) {
     );
 }
 
-/// A commit that was not answered is written again, whatever it was, and changes nothing.
-pub async fn a_repeated_write_changes_nothing(subject: &dyn StoreSubject) {
+/// Every write is idempotent, because the relay repeats a commit whose outcome is unknown.
+pub async fn writes_are_idempotent(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a", "b", "b"].map(Append::order)).await;
     let worker = Worker::alone(subject).await;
     let read = worker.read(events[0].lane).await;
@@ -288,33 +299,33 @@ pub async fn a_repeated_write_changes_nothing(subject: &dyn StoreSubject) {
         assert_eq!(worker.write_one(entry).await, WriteOutcome::Done);
     }
     assert_eq!(
-        story(subject, &events[0].id).await.standing.state,
+        event_details(subject, &events[0].id).await.standing.state,
         State::DeliveryRecorded
     );
     let read = worker.read(events[1].lane).await;
     for entry in [
-        trouble(&read, events[1].position),
+        exhaust(&read, events[1].position),
         park(&read, &[events[2].position]),
     ] {
         assert_eq!(worker.write_one(entry.clone()).await, WriteOutcome::Done);
-        let before = story(subject, &events[1].id).await;
+        let before = event_details(subject, &events[1].id).await;
         assert_eq!(worker.write_one(entry).await, WriteOutcome::Done);
-        assert_eq!(story(subject, &events[1].id).await, before);
+        assert_eq!(event_details(subject, &events[1].id).await, before);
     }
     assert!(worker.read(read.lane).await.events.is_empty());
 }
 
-/// What was read before an operator acted is neither sent nor parked nor given up.
-pub async fn an_act_makes_earlier_readings_stale(subject: &dyn StoreSubject) {
+/// Events fetched before an operator action cannot be sent, parked or marked as failed.
+pub async fn operator_action_invalidates_earlier_fetches(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a", "a"].map(Append::order)).await;
     let worker = Worker::alone(subject).await;
     let read = worker.read(events[0].lane).await;
     let held = dispose(subject, &events[1], Disposition::Hold).await;
-    assert_eq!(held.expect("it waits").state, State::Hold);
+    assert_eq!(held.expect("the event is pending").state, State::Hold);
     let stale = [
         open(1, &read, &positions(&read)),
         park(&read, &positions(&read)),
-        trouble(&read, events[0].position),
+        exhaust(&read, events[0].position),
     ];
     assert_eq!(worker.write(&stale).await, [WriteOutcome::Stale; 3]);
     let again = worker.read(read.lane).await;
@@ -322,30 +333,35 @@ pub async fn an_act_makes_earlier_readings_stale(subject: &dyn StoreSubject) {
     worker.deliver(2, &again, &[events[0].position]).await;
 }
 
-/// A repeated write does not undo what an operator decided in between.
-pub async fn a_repeated_trouble_does_not_undo_a_requeue(subject: &dyn StoreSubject) {
+/// Repeating a write does not undo an operator action that happened in between.
+pub async fn repeated_failure_write_does_not_undo_a_requeue(subject: &dyn StoreSubject) {
     let event = commit_one(subject, Append::order("a")).await;
     let worker = Worker::alone(subject).await;
     let read = worker.read(event.lane).await;
-    let given_up = trouble(&read, event.position);
+    let given_up = exhaust(&read, event.position);
     assert_eq!(worker.write_one(given_up.clone()).await, WriteOutcome::Done);
     dispose(subject, &event, Disposition::Requeue)
         .await
-        .expect("it is in trouble");
+        .expect("the event has failed");
     worker.write_one(given_up).await;
-    assert_eq!(story(subject, &event.id).await.standing.state, State::Ready);
+    assert_eq!(
+        event_details(subject, &event.id).await.standing.state,
+        State::Ready
+    );
     assert_eq!(positions(&worker.read(event.lane).await), [event.position]);
 }
 
-/// Trouble blocks later events of its scope, those that come later too, and nobody else.
-pub async fn trouble_blocks_its_scope_alone(subject: &dyn StoreSubject) {
+/// A failed event blocks later events with its ordering key, including future ones, and no others.
+pub async fn failed_event_blocks_only_its_key(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a", "a"].map(Append::order)).await;
-    let other = neighbour(subject, &events[0]).await;
+    let other = other_key_in_lane(subject, &events[0]).await;
     let worker = Worker::alone(subject).await;
-    worker.give_up(events[0].lane, events[0].position).await;
+    worker
+        .mark_exhausted(events[0].lane, events[0].position)
+        .await;
     let blocked = |read: &FetchedLane| {
         let events = read.events.iter();
-        Vec::from_iter(events.map(|waiting| (waiting.event.position, waiting.blocked)))
+        Vec::from_iter(events.map(|pending| (pending.event.position, pending.blocked)))
     };
     let read = worker.read(other.lane).await;
     let mut expected = vec![(events[1].position, true), (other.position, false)];
@@ -370,27 +386,29 @@ pub async fn trouble_blocks_its_scope_alone(subject: &dyn StoreSubject) {
     assert!(blocked(&read).contains(&(other.position, false)));
 }
 
-/// Where the contract keeps no order, an event in trouble blocks nobody.
-pub async fn without_ordering_nobody_is_blocked(subject: &dyn StoreSubject) {
+/// A failed event of an unordered contract blocks no other event.
+pub async fn failed_unordered_event_blocks_no_other(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a", "a"].map(Append::tag)).await;
     let worker = Worker::alone(subject).await;
-    worker.give_up(events[0].lane, events[0].position).await;
+    worker
+        .mark_exhausted(events[0].lane, events[0].position)
+        .await;
     let read = worker.read(events[0].lane).await;
     assert_eq!(positions(&read), [events[1].position]);
     assert!(!read.events[0].blocked);
     dispose(subject, &events[0], Disposition::Requeue)
         .await
-        .expect("it is in trouble");
+        .expect("the event has failed");
     let read = worker.read(events[0].lane).await;
     assert_eq!(positions(&read), [events[0].position, events[1].position]);
 }
 
-/// What was kept back goes first and in order, and its time begins anew.
-pub async fn a_requeued_scope_goes_first_and_in_order(subject: &dyn StoreSubject) {
+/// After a requeue, the key's events are fetched first and in order, and their age is reset.
+pub async fn requeued_key_is_sent_first_and_in_order(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a"; 4].map(Append::order)).await;
     let at = |number: usize| events[number].position;
     let worker = Worker::alone(subject).await;
-    worker.give_up(events[0].lane, at(0)).await;
+    worker.mark_exhausted(events[0].lane, at(0)).await;
     let read = worker.read(events[0].lane).await;
     assert_eq!(
         worker.write_one(park(&read, &[at(1), at(2)])).await,
@@ -403,32 +421,34 @@ pub async fn a_requeued_scope_goes_first_and_in_order(subject: &dyn StoreSubject
 
     dispose(subject, &events[0], Disposition::Requeue)
         .await
-        .expect("it is in trouble");
+        .expect("the event has failed");
     let read = worker.read(events[0].lane).await;
     assert_eq!(positions(&read), [at(0), at(1), at(3)]);
-    let free: Vec<_> = read.events.iter().map(|waiting| !waiting.blocked).collect();
+    let free: Vec<_> = read.events.iter().map(|pending| !pending.blocked).collect();
     assert_eq!(
         free,
         [true, true, false],
         "the third is held, so the fourth waits for it"
     );
-    assert!(read.events[..2].iter().all(|waiting| waiting.age < LEASE));
+    assert!(read.events[..2].iter().all(|pending| pending.age < LEASE));
     worker.deliver(1, &read, &[at(0), at(1)]).await;
 
     dispose(subject, &events[2], Disposition::Skip)
         .await
-        .expect("it is in trouble");
+        .expect("the event has failed");
     let read = worker.read(events[0].lane).await;
     assert_eq!(positions(&read), [at(3)]);
     assert!(!read.events[0].blocked);
 }
 
-/// An event that may have been sent before has the rest of its horizon, however late it is requeued. Those that only
-/// waited behind it begin anew.
-pub async fn a_requeued_event_is_given_up_at_its_horizon(subject: &dyn StoreSubject) {
+/// A requeued event may have been sent before, so it keeps its original horizon. Events that were only parked behind it
+/// have their age reset.
+pub async fn requeued_event_keeps_its_horizon(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a"; 2].map(Append::order)).await;
     let worker = Worker::alone(subject).await;
-    worker.give_up(events[0].lane, events[0].position).await;
+    worker
+        .mark_exhausted(events[0].lane, events[0].position)
+        .await;
     let read = worker.read(events[0].lane).await;
     worker.write_one(park(&read, &[events[1].position])).await;
     subject.pass(HORIZON * 9 / 10).await;
@@ -445,8 +465,8 @@ pub async fn a_requeued_event_is_given_up_at_its_horizon(subject: &dyn StoreSubj
     assert!(read.events[1].age < LEASE);
 }
 
-/// An acknowledgement that comes after the lease is kept, and changes no state.
-pub async fn a_late_acknowledgement_changes_no_state(subject: &dyn StoreSubject) {
+/// An acknowledgement after the lease has expired is recorded, but changes no state.
+pub async fn late_acknowledgement_changes_no_state(subject: &dyn StoreSubject) {
     let event = commit_one(subject, Append::order("a")).await;
     let worker = Worker::alone(subject).await;
     let read = worker.read(event.lane).await;
@@ -456,19 +476,19 @@ pub async fn a_late_acknowledgement_changes_no_state(subject: &dyn StoreSubject)
     );
     subject.pass(LEASE + ONE_MORE).await;
     let held = dispose(subject, &event, Disposition::Hold).await;
-    assert_eq!(held.expect("nothing is under way").state, State::Hold);
+    assert_eq!(held.expect("no batch is in flight").state, State::Hold);
     let late = settle(1, event.lane, &[event.position]);
     assert_eq!(worker.write_one(late.clone()).await, WriteOutcome::Fenced);
     assert_eq!(worker.write_one(late).await, WriteOutcome::Fenced);
-    let story = story(subject, &event.id).await;
+    let details = event_details(subject, &event.id).await;
     assert_eq!(
-        (story.standing.state, story.offset),
+        (details.standing.state, details.offset),
         (State::Hold, Some(100))
     );
 }
 
-/// A turn's entries are one transaction with an answer each: one that is stale leaves the others.
-pub async fn each_entry_has_its_answer(subject: &dyn StoreSubject) {
+/// The entries of one write share a transaction but have separate outcomes. A stale entry does not fail the others.
+pub async fn write_entries_have_separate_outcomes(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a", "a"].map(Append::order)).await;
     let worker = Worker::alone(subject).await;
     let read = worker.read(events[0].lane).await;
@@ -490,3 +510,29 @@ pub async fn each_entry_has_its_answer(subject: &dyn StoreSubject) {
     assert_eq!(worker.write(&entries).await, expected);
     assert_eq!(positions(&worker.read(read.lane).await), [at(1)]);
 }
+
+// The released names of these cases.
+#[doc(hidden)]
+pub use self::{
+    does_not_reassign_a_busy_lane as a_busy_lane_is_not_given_away,
+    failed_event_blocks_only_its_key as trouble_blocks_its_scope_alone,
+    failed_unordered_event_blocks_no_other as without_ordering_nobody_is_blocked,
+    fences_writes_after_the_lease_expires as a_lapsed_lease_changes_nothing,
+    fetch_is_bounded_in_bytes as a_reading_is_bounded_in_bytes,
+    fetch_is_stale_after_another_worker_held_the_lane as a_reading_from_before_another_had_the_lane_is_stale,
+    fetch_returns_the_exact_envelope as a_reading_holds_the_exact_document,
+    fetch_skips_in_flight_events_and_obeys_its_limit as a_reading_keeps_to_what_was_asked,
+    fetches_a_late_commit as a_late_commit_is_read_from_the_beginning,
+    late_acknowledgement_changes_no_state as a_late_acknowledgement_changes_no_state,
+    leaving_worker_keeps_only_busy_lanes as who_leaves_keeps_only_what_is_busy,
+    never_fetches_a_rolled_back_event as a_rollback_leaves_nothing,
+    operator_action_invalidates_earlier_fetches as an_act_makes_earlier_readings_stale,
+    repeated_failure_write_does_not_undo_a_requeue as a_repeated_trouble_does_not_undo_a_requeue,
+    requeued_event_keeps_its_horizon as a_requeued_event_is_given_up_at_its_horizon,
+    requeued_key_is_sent_first_and_in_order as a_requeued_scope_goes_first_and_in_order,
+    settles_only_acknowledged_events as a_settlement_is_exact,
+    shares_lanes_fairly as lanes_are_shared_fairly,
+    unopened_batch_settles_no_event as a_window_that_was_never_opened_settles_nothing,
+    write_entries_have_separate_outcomes as each_entry_has_its_answer,
+    writes_are_idempotent as a_repeated_write_changes_nothing,
+};

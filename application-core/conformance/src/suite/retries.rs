@@ -1,4 +1,4 @@
-//! What the scheduler relies on in a retry store.
+//! Cases for the [`RetryStore`] port, which the keyed scheduler uses.
 
 use super::inbox::event;
 use application_core::inbox::ports::{ApplyError, HoldOutcome, Inbox, Received, RetryStore};
@@ -13,11 +13,11 @@ const HOUR: Duration = Duration::from_secs(3_600);
 pub async fn keeps_backoff_and_order_per_key(inbox: &(impl Inbox + RetryStore)) {
     let [a1, a2, b1, c1, a3] = [("a1", 1), ("a2", 2), ("b1", 3), ("c1", 4), ("a3", 5)]
         .map(|(id, offset)| Arc::new(event(id, &id[..1], offset)));
-    let trouble = Trouble::new(TroubleClass::HandlerFailed, "503");
+    let failure = Trouble::new(TroubleClass::HandlerFailed, "503");
     let fail = async |event: &Received, delay: Option<Duration>| {
         let retry = delay.map(|delay| Retry { attempts: 2, delay });
         inbox
-            .store_failure(&event.record, &trouble, None, retry)
+            .store_failure(&event.record, &failure, None, retry)
             .await
             .expect("an answer")
     };
@@ -55,7 +55,7 @@ pub async fn keeps_backoff_and_order_per_key(inbox: &(impl Inbox + RetryStore)) 
         .await
         .expect_err("a collision");
     assert!(
-        matches!(collision.error, ApplyError::Failed(trouble) if trouble.class == TroubleClass::IdentityCollision)
+        matches!(collision.error, ApplyError::Failed(failure) if failure.class == TroubleClass::IdentityCollision)
     );
 
     inbox.reopen("shop.events", HOUR).await.expect("an answer");

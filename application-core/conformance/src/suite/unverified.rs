@@ -1,7 +1,8 @@
 //! Events appended while another authority publishes: kept until resolved, and sent by the relay on request (T7, O4).
 
-use super::hand::{
-    Stored, Worker, act, command, commit_one, dispose, perform, positions, request, story,
+use super::helpers::{
+    Stored, Worker, action_context, command, commit_one, dispose, event_details, perform,
+    positions, request,
 };
 use super::operator_store::{epoch, freeze};
 use super::{Append, StoreSubject};
@@ -24,7 +25,7 @@ pub async fn keeps_counts_and_lists_unverified_events(subject: &dyn StoreSubject
     assert_eq!(expire(subject).await, 0);
 
     let backlog = subject.view().outbox(100).await.expect("status").backlog;
-    let appended = story(subject, &first.id).await.created_at;
+    let appended = event_details(subject, &first.id).await.created_at;
     assert_eq!((backlog.unresolved, backlog.oldest), (2, Some(appended)));
     let page = subject
         .view()
@@ -42,7 +43,10 @@ pub async fn keeps_counts_and_lists_unverified_events(subject: &dyn StoreSubject
         .await
         .expect("accepted");
     assert_eq!(expire(subject).await, 1);
-    assert_eq!(story(subject, &second.id).await.standing.state, UNVERIFIED);
+    assert_eq!(
+        event_details(subject, &second.id).await.standing.state,
+        UNVERIFIED
+    );
 }
 
 /// A requeued event goes ahead of later pending events of its key, and is kept until it is acknowledged.
@@ -73,7 +77,7 @@ pub async fn requeues_unverified_events_only_under_polling(subject: &dyn StoreSu
     let read = worker.read(later.lane).await;
     assert_eq!(positions(&read), [event.position, later.position]);
     worker.deliver(1, &read, &positions(&read)).await;
-    let sent = story(subject, &event.id).await;
+    let sent = event_details(subject, &event.id).await;
     assert_eq!(
         (sent.standing.state, sent.lane, sent.offset),
         (State::DeliveryRecorded, later.lane, Some(100))
@@ -91,7 +95,7 @@ pub async fn late_requeue_of_unverified_event_needs_approval(subject: &dyn Store
     let requeue = OperatorAction::Dispose(request(subject, &event, Disposition::Requeue).await);
     let unapproved = ActionContext {
         approval: None,
-        ..act()
+        ..action_context()
     };
     let rejected = subject
         .operator()
@@ -131,14 +135,17 @@ pub async fn bulk_requeue_takes_unverified_events_only_by_name(subject: &dyn Sto
     let (bulk, step) = (command(), BulkStep::Apply);
     let selected = subject
         .operator()
-        .perform(&bulk, &act(), &select(Some(UNVERIFIED)))
+        .perform(&bulk, &action_context(), &select(Some(UNVERIFIED)))
         .await;
     selected.expect("an answer").expect("selected");
     perform(subject, &OperatorAction::Bulk { bulk, step })
         .await
         .expect("started");
     assert_eq!(subject.operator().advance(10).await.expect("an answer"), 1);
-    assert_eq!(story(subject, &event.id).await.standing.state, State::Ready);
+    assert_eq!(
+        event_details(subject, &event.id).await.standing.state,
+        State::Ready
+    );
 }
 
 /// Switches the publication authority, then appends one event. All such events share an ordering key.

@@ -1,4 +1,4 @@
-//! What a running relay makes of an operator's decision.
+//! How a running relay reacts to operator actions.
 
 use crate::times::relay;
 use application_core::operator::ports::{
@@ -25,16 +25,16 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
-/// Refuses everything until its topic was looked at so often.
+/// Rejects every batch until its topic has been checked `until` times.
 struct Refusing {
-    looks: AtomicU32,
+    checks: AtomicU32,
     until: u32,
 }
 
 #[async_trait::async_trait]
 impl Broker for Refusing {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
-        let published = if self.looks.load(Ordering::Relaxed) < self.until {
+        let published = if self.checks.load(Ordering::Relaxed) < self.until {
             let class = FailureClass::RecordTooLarge;
             let failure = Failure::new(Certainty::NotAccepted, class, "too large");
             PublishResult::nothing(BatchOutcome::Refused(failure))
@@ -57,20 +57,21 @@ impl Broker for Refusing {
     }
 
     async fn check_topic(&self, _: &Lane) -> TopicCheck {
-        self.looks.fetch_add(1, Ordering::Relaxed);
+        self.checks.fetch_add(1, Ordering::Relaxed);
         TopicCheck::AsBound
     }
 }
 
-/// The events that were given up, and `None` for each record that went well.
+/// Collects the id of each failed event, and `None` for each recorded delivery.
 #[derive(Default)]
-struct Told(Mutex<Vec<Option<String>>>);
+struct Outcomes(Mutex<Vec<Option<String>>>);
 
-impl Told {
+impl Outcomes {
     async fn wait_for(&self, count: usize) -> Option<String> {
         std::future::poll_fn(|_| {
-            let told = self.0.lock().expect("one thread");
-            told.get(count - 1)
+            let outcomes = self.0.lock().expect("one thread");
+            outcomes
+                .get(count - 1)
                 .cloned()
                 .map_or(Poll::Pending, Poll::Ready)
         })
@@ -78,14 +79,14 @@ impl Told {
     }
 }
 
-impl Observer for Told {
+impl Observer for Outcomes {
     fn observe(&self, observation: Observation) {
-        let told = match observation {
+        let outcome = match observation {
             Observation::Trouble { event_id, .. } => Some(event_id),
             Observation::Recorded { .. } => None,
             _ => return,
         };
-        self.0.lock().expect("one thread").push(told);
+        self.0.lock().expect("one thread").push(outcome);
     }
 }
 
@@ -112,7 +113,8 @@ async fn decide(store: &FakeStore, event: &EventId, disposition: Disposition) {
     done.expect("an answer").expect("allowed");
 }
 
-/// A broker may take a while to know of a limit that was raised: a look, and another try, is what it has for that.
+/// A broker may learn of a raised limit only after a delay. The relay allows for that with a topic check and a second
+/// attempt.
 #[test]
 fn a_requeued_event_has_both_tries_again() {
     let time = Arc::new(ManualTime::default());
@@ -120,28 +122,28 @@ fn a_requeued_event_has_both_tries_again() {
     let mut writer = store.begin();
     writer.append(&Append::order("order-1")).expect("appended");
     writer.commit().expect("committed");
-    // Two looks give it up; the third one is the first after it was let go again.
+    // The event fails after two checks. The third check is the first after its requeue.
     let broker = Refusing {
-        looks: AtomicU32::new(0),
+        checks: AtomicU32::new(0),
         until: 3,
     };
-    let told = Arc::new(Told::default());
-    let mut relay = relay(&time, Arc::new(broker), told.clone());
+    let outcomes = Arc::new(Outcomes::default());
+    let mut relay = relay(&time, Arc::new(broker), outcomes.clone());
     relay.store = store.clone();
     let operator = async {
-        let given_up = told.wait_for(1).await.expect("it is refused twice");
+        let given_up = outcomes.wait_for(1).await.expect("it is refused twice");
         let given_up = EventId::parse(given_up).expect("valid");
         decide(&store, &given_up, Disposition::Requeue).await;
     };
     let settled = async {
-        told.wait_for(2).await;
+        outcomes.wait_for(2).await;
     };
     futures_executor::block_on(join(relay.run(settled), operator));
-    let told = told.0.lock().expect("one thread");
-    assert!(matches!(told[..], [Some(_), None]), "{told:?}");
+    let outcomes = outcomes.0.lock().expect("one thread");
+    assert!(matches!(outcomes[..], [Some(_), None]), "{outcomes:?}");
 }
 
-/// Takes the first write, and is not heard of until the lease is over and an operator holds the event.
+/// Commits the first write, but withholds the response until the lease has expired and an operator has held the event.
 struct Silent {
     store: Arc<FakeStore>,
     time: Arc<ManualTime>,
@@ -175,18 +177,18 @@ impl RelayStore for Silent {
 }
 
 #[test]
-fn an_event_that_is_held_while_a_commit_has_no_answer_is_not_sent() {
+fn does_not_send_an_event_held_during_an_indeterminate_commit() {
     let time = Arc::new(ManualTime::default());
     let store = FakeStore::new(time.clone(), None);
     let (mut writer, order) = (store.begin(), Append::order("order-1"));
     let event = writer.append(&order).expect("appended");
     writer.commit().expect("committed");
     let takes_all = Refusing {
-        looks: AtomicU32::new(0),
+        checks: AtomicU32::new(0),
         until: 0,
     };
-    let told = Arc::new(Told::default());
-    let mut relay = relay(&time, Arc::new(takes_all), told.clone());
+    let outcomes = Arc::new(Outcomes::default());
+    let mut relay = relay(&time, Arc::new(takes_all), outcomes.clone());
     let silent = Arc::new(Silent {
         store: store.clone(),
         time,
@@ -194,13 +196,13 @@ fn an_event_that_is_held_while_a_commit_has_no_answer_is_not_sent() {
         writes: AtomicU32::new(0),
     });
     relay.store = silent.clone();
-    // It has one turn before it hears that it is to stop, and ends what it began.
+    // The relay runs one turn before it sees the stop signal, and finishes the work that it began.
     futures_executor::block_on(relay.run(std::future::ready(())));
     assert_eq!(
         silent.writes.load(Ordering::Relaxed),
         3,
         "opened twice, and settled"
     );
-    assert_eq!(*told.0.lock().expect("one thread"), []);
+    assert_eq!(*outcomes.0.lock().expect("one thread"), []);
     assert_eq!(store.under_way(), 0);
 }

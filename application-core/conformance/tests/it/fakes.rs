@@ -1,4 +1,4 @@
-//! The fakes pass the suites that everybody else has to pass.
+//! Runs the conformance suites against the fakes.
 
 use application_core::inbox::ports::{Consumer, Inbox};
 use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
@@ -99,7 +99,7 @@ impl BrokerSubject for FakeCluster {
     }
 }
 
-/// On good days and on bad ones.
+/// Runs a case under many seeds, with and without faults.
 fn run_broker(_: &str, case: BrokerCase) {
     for seed in 0..50 {
         let cluster = Cluster::new(Arc::new(ManualTime::default()), seed);

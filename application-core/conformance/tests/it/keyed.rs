@@ -41,9 +41,9 @@ fn checked(seed: u64, plan: Plan, accepted: usize) -> History {
 }
 
 fn chaos(seed: u64) -> Plan {
-    let flapping: Receiver = Box::new(|world, _, now| {
-        let kind = [Transient, Transient, Gone, Throttled(SECOND / 2)][world.draw(4) as usize];
-        (now < SECOND * 12 && world.chance(2)).then_some(kind)
+    let flapping: Receiver = Box::new(|env, _, now| {
+        let kind = [Transient, Transient, Gone, Throttled(SECOND / 2)][env.draw(4) as usize];
+        (now < SECOND * 12 && env.chance(2)).then_some(kind)
     });
     let mut plan = plan(60, [1, 7, 30][seed as usize % 3], SECOND / 20, flapping);
     plan.policy.concurrency = [1, 2, 8, 32][seed as usize % 4];
@@ -196,8 +196,8 @@ fn a_success_from_before_an_outage_does_not_blame_the_other_events() {
 #[test]
 fn holds_nothing_while_some_replicas_reject_everything() {
     for (seed, broken_of_ten) in (0..40).zip([5, 9].into_iter().cycle()) {
-        let receiver: Receiver = Box::new(move |world, _, now| {
-            (now < SECOND * 80 && world.draw(10) < broken_of_ten).then_some(Rejected)
+        let receiver: Receiver = Box::new(move |env, _, now| {
+            (now < SECOND * 80 && env.draw(10) < broken_of_ten).then_some(Rejected)
         });
         let plan = Plan {
             duration: SECOND * 4_000,
@@ -323,7 +323,7 @@ fn throttled_keys_do_not_delay_the_others() {
 fn returns_to_full_speed_when_the_receiver_stops_throttling() {
     let limited = limited(None, Duration::ZERO);
     let receiver: Receiver =
-        Box::new(move |world, key, now| limited(world, key, now).filter(|_| now < SECOND * 5));
+        Box::new(move |env, key, now| limited(env, key, now).filter(|_| now < SECOND * 5));
     let history = checked(1, plan(3_000, 1_500, Duration::ZERO, receiver), 3_000);
     let last = *history.accepted.values().max().unwrap();
     let recent = history

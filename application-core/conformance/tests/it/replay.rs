@@ -28,7 +28,7 @@ use std::time::Duration;
 const TOPIC: &str = "shop.events";
 
 /// The store and the broker. The topic has one partition, where event `eN` has offset N and was written at time N.
-struct World {
+struct ReplayHarness {
     time: Arc<ManualTime>,
     inboxes: Arc<FakeInboxes>,
     state: Mutex<State>,
@@ -50,7 +50,7 @@ struct State {
     failures: Vec<String>,
 }
 
-struct FakeSession<'w>(&'w World, ReplayScope);
+struct FakeSession<'w>(&'w ReplayHarness, ReplayScope);
 
 fn record(offset: i64) -> Record {
     event(&format!("e{offset}"), "key", offset).record
@@ -85,7 +85,7 @@ fn left(records: u64, trouble: Option<&str>) -> ReplayReport {
     ReplayReport::Left { records, trouble }
 }
 
-impl World {
+impl ReplayHarness {
     /// A requested replay of a topic that holds offsets 2 to 9.
     fn new(scope: ReplayScope) -> Self {
         let time = Arc::new(ManualTime::default());
@@ -151,7 +151,7 @@ impl World {
 
 #[test]
 fn counts_subscribed_events_in_the_time_range_without_applying_them() {
-    let world = World::new(between(4, 7));
+    let harness = ReplayHarness::new(between(4, 7));
     // Operators compare this hash between counts, so its definition is fixed.
     let chain = [4_i64, 6].iter().fold(Sha256Digest::of(b""), |chain, at| {
         let value = Sha256Digest::of(&record(*at).value);
@@ -163,17 +163,17 @@ fn counts_subscribed_events_in_the_time_range_without_applying_them() {
         sha256: Sha256Digest::of(&[&[0; 4][..], chain.as_bytes()].concat()),
         lost: None,
     };
-    assert_eq!(world.next_report(), expected);
-    assert!(world.inboxes.effects().is_empty());
+    assert_eq!(harness.next_report(), expected);
+    assert!(harness.inboxes.effects().is_empty());
 }
 
 #[test]
 fn counts_only_the_filtered_contract() {
     for (version, expected) in [(None, 7), (Some(1), 7), (Some(2), 0)] {
-        let world = World::new(ReplayScope::default());
+        let harness = ReplayHarness::new(ReplayScope::default());
         let contract = ContractId::parse("shop.order.placed").unwrap();
-        world.state().filter = Some(ContractFilter { contract, version });
-        let report = world.next_report();
+        harness.state().filter = Some(ContractFilter { contract, version });
+        let report = harness.next_report();
         assert!(
             matches!(report, ReplayReport::Counted { matched, .. } if matched == expected),
             "{version:?}: {report:?}"
@@ -183,7 +183,7 @@ fn counts_only_the_filtered_contract() {
 
 #[test]
 fn warns_if_records_since_the_start_time_may_be_deleted() {
-    let report = World::new(between(0, 4)).next_report();
+    let report = ReplayHarness::new(between(0, 4)).next_report();
     assert!(
         matches!(&report, ReplayReport::Counted { matched: 2, lost: Some(warning), .. } if warning.contains("partition 0")),
         "{report:?}"
@@ -196,7 +196,7 @@ fn cancels_a_request_for_deleted_offsets() {
         part: Some(range(1, 4)),
         ..ReplayScope::default()
     };
-    let report = World::new(scope).next_report();
+    let report = ReplayHarness::new(scope).next_report();
     assert!(
         matches!(&report, ReplayReport::Lost { running: false, what } if what.contains("begins at offset 2")),
         "{report:?}"
@@ -205,41 +205,41 @@ fn cancels_a_request_for_deleted_offsets() {
 
 #[test]
 fn reports_a_broker_error_and_counts_again() {
-    let world = World::new(ReplayScope::default());
-    world.state().broker_error = Some("timed out");
-    let report = world.next_report();
+    let harness = ReplayHarness::new(ReplayScope::default());
+    harness.state().broker_error = Some("timed out");
+    let report = harness.next_report();
     assert!(matches!(report, ReplayReport::Uncounted(reason) if reason.ends_with("timed out")));
-    world.state().broker_error = None;
-    let report = world.next_report();
+    harness.state().broker_error = None;
+    let report = harness.next_report();
     assert!(matches!(report, ReplayReport::Counted { matched: 7, .. }));
 }
 
 #[test]
 fn applies_only_the_counted_events_and_stops_when_the_replay_ends() {
     let events = ["e3", "e7", "e11"].map(|id| EventId::parse(id).unwrap());
-    let world = World::new(ReplayScope {
+    let harness = ReplayHarness::new(ReplayScope {
         events: events.into(),
         ..ReplayScope::default()
     });
-    world.begin(0);
-    world.state().log.end = 14;
-    world.run_until(|state| {
+    harness.begin(0);
+    harness.state().log.end = 14;
+    harness.run_until(|state| {
         if state.reports.last() == Some(&left(0, None)) {
             state.replay = None;
         }
         state.replay.is_none() && !state.consuming
     });
-    assert_eq!(world.inboxes.effects(), ["e3", "e7"]);
+    assert_eq!(harness.inboxes.effects(), ["e3", "e7"]);
 }
 
 #[test]
 fn limits_the_rate() {
     let duration = |rate| {
-        let world = World::new(ReplayScope::default());
-        world.begin(rate);
-        let start = world.time.now();
-        world.run_until(|state| state.committed == Some(10));
-        start.until(world.time.now())
+        let harness = ReplayHarness::new(ReplayScope::default());
+        harness.begin(rate);
+        let start = harness.time.now();
+        harness.run_until(|state| state.committed == Some(10));
+        start.until(harness.time.now())
     };
     assert!(duration(0) < Duration::from_secs(6));
     // Batches of two: the last one starts after six records.
@@ -248,29 +248,29 @@ fn limits_the_rate() {
 
 #[test]
 fn reports_a_stall_and_cancels_once_the_next_record_is_deleted() {
-    let world = World::new(ReplayScope::default());
-    world.begin(0);
-    world.state().stall = Some("database unavailable");
-    world.state().committed = Some(4);
-    assert_eq!(world.next_report(), left(6, Some("database unavailable")));
-    world.state().log.start = 5;
-    let report = world.next_report();
+    let harness = ReplayHarness::new(ReplayScope::default());
+    harness.begin(0);
+    harness.state().stall = Some("database unavailable");
+    harness.state().committed = Some(4);
+    assert_eq!(harness.next_report(), left(6, Some("database unavailable")));
+    harness.state().log.start = 5;
+    let report = harness.next_report();
     assert!(matches!(report, ReplayReport::Lost { running: true, .. }));
 }
 
 #[test]
 fn cancels_a_replay_whose_topic_was_recreated() {
-    let world = World::new(ReplayScope::default());
-    world.begin(0);
-    world.state().topic_id = "recreated";
-    let report = world.next_report();
+    let harness = ReplayHarness::new(ReplayScope::default());
+    harness.begin(0);
+    harness.state().topic_id = "recreated";
+    let report = harness.next_report();
     assert!(matches!(report, ReplayReport::Lost { running: true, .. }));
-    assert!(world.state().failures[0].contains("the topic was replaced"));
-    assert!(world.inboxes.effects().is_empty());
+    assert!(harness.state().failures[0].contains("the topic was replaced"));
+    assert!(harness.inboxes.effects().is_empty());
 }
 
 #[async_trait::async_trait]
-impl Broker for World {
+impl Broker for ReplayHarness {
     async fn identify(&self, _: &str) -> Result<TopicIdentity, String> {
         let state = self.state();
         state.broker_error.map_or(Ok(()), Err)?;
@@ -309,20 +309,20 @@ impl Session for FakeSession<'_> {
         inbox: Arc<dyn Inbox>,
         stop: Stop<'_>,
     ) -> Result<(), String> {
-        let world = self.0;
-        let observed = world.identify(TOPIC).await?;
-        pin_topic(world, plan.id(), &observed, Stage::Running).await?;
-        world.state().consuming = true;
+        let harness = self.0;
+        let observed = harness.identify(TOPIC).await?;
+        pin_topic(harness, plan.id(), &observed, Stage::Running).await?;
+        harness.state().consuming = true;
         let consume = Consume {
             inbox,
             reader: reader(),
             dead_letters: None,
             tries: Tries::DEFAULT,
-            timer: world.time.clone(),
+            timer: harness.time.clone(),
             observer: Arc::new(NoObserver),
         };
-        let commit = |next| world.state().committed = Some(next);
-        let mut finished = world.state().stall.is_some();
+        let commit = |next| harness.state().committed = Some(next);
+        let mut finished = harness.state().stall.is_some();
         let mut next = plan.range(0).expect("counted").begin;
         while !finished {
             let records = vec![record(next), record(next + 1)];
@@ -331,7 +331,7 @@ impl Session for FakeSession<'_> {
             finished = taken.map_err(|error| error.to_string())?;
         }
         stop.await;
-        world.state().consuming = false;
+        harness.state().consuming = false;
         Ok(())
     }
 
@@ -351,7 +351,7 @@ impl Session for FakeSession<'_> {
 
 /// The live inbox only stores requests and reports. Effects must go to the replay's own inbox.
 #[async_trait::async_trait]
-impl Inbox for World {
+impl Inbox for ReplayHarness {
     async fn apply(&self, _: &[Arc<Received>]) -> Result<Vec<Answer>, ApplyError> {
         unreachable!()
     }
@@ -391,7 +391,7 @@ impl Inbox for World {
 
 /// A replay must leave the live subscription's offsets alone.
 #[async_trait::async_trait]
-impl TopicStore for World {
+impl TopicStore for ReplayHarness {
     async fn attach(
         &self,
         _: &str,
@@ -428,7 +428,7 @@ impl TopicStore for World {
     }
 }
 
-impl Observer for World {
+impl Observer for ReplayHarness {
     fn observe(&self, observation: Observation<'_>) {
         if let Observation::Failed(_, error) = observation {
             self.state().failures.push(error.to_owned());

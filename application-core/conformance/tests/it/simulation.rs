@@ -1,4 +1,4 @@
-//! The shipped relay through seeded histories: as it is, and with mistakes planted around it.
+//! Runs the production relay through seeded histories, both as is and with injected bugs.
 
 mod subscriptions;
 
@@ -7,11 +7,11 @@ use conformance::broker::BrokerBug;
 use conformance::store::StoreBug;
 use std::collections::BTreeMap;
 
-/// Histories in which every planted mistake has to show.
+/// Every injected bug must be detected within this many histories.
 const SEEDS_FOR_A_BUG: u64 = 200;
 
-/// What a run has to meet, or it shows nothing.
-const MET: [&str; 22] = [
+/// The situations that a run must cover to be meaningful.
+const REQUIRED_COVERAGE: [&str; 22] = [
     "commit without an answer",
     "crash",
     "disposition",
@@ -36,7 +36,7 @@ const MET: [&str; 22] = [
     "whole window",
 ];
 
-/// `COUNTERSIGN_SIM_SEEDS=100000` plays more, `COUNTERSIGN_SIM_FIRST` begins elsewhere.
+/// `COUNTERSIGN_SIM_SEEDS` sets the number of histories, and `COUNTERSIGN_SIM_FIRST` the first seed.
 fn seeds(count: u64) -> std::ops::Range<u64> {
     let number = |name, otherwise| {
         std::env::var(name).map_or(otherwise, |text| text.parse().expect("a number"))
@@ -50,32 +50,35 @@ fn nothing_is_lost_invented_stuck_or_out_of_order() {
     let seeds = seeds(250).count();
     let mut met = BTreeMap::new();
     for seed in self::seeds(250) {
-        for (what, times) in sound(Plan::storm(seed)) {
+        for (what, times) in assert_passes(Plan::storm(seed)) {
             *met.entry(what).or_insert(0) += times;
         }
     }
     println!("{seeds} histories: {met:?}");
-    let missing: Vec<_> = MET.iter().filter(|what| !met.contains_key(*what)).collect();
+    let missing: Vec<_> = REQUIRED_COVERAGE
+        .iter()
+        .filter(|what| !met.contains_key(*what))
+        .collect();
     assert!(seeds < 100 || missing.is_empty(), "never met: {missing:?}");
 }
 
-/// A claim for each record is the same relay. With so many windows, one is opened by a commit without an answer while
-/// its event gets into trouble elsewhere (S5).
+/// With one record per batch there are enough batches that one is opened by an indeterminate commit while its event
+/// fails elsewhere (S5).
 #[test]
-fn windows_of_one_record_hold_the_same() {
+fn invariants_hold_with_single_record_batches() {
     for seed in seeds(250) {
-        sound(Plan {
+        assert_passes(Plan {
             records: 1,
             ..Plan::storm(seed)
         });
     }
 }
 
-/// Without faults every event is sent once, and nobody asks the store for no reason.
+/// Without faults, every event is sent once and the store gets no needless calls.
 #[test]
-fn on_a_good_day_every_event_is_sent_once() {
+fn sends_every_event_once_without_faults() {
     for seed in 0..50 {
-        let met = sound(Plan {
+        let met = assert_passes(Plan {
             fair: true,
             ..Plan::storm(seed)
         });
@@ -87,13 +90,16 @@ fn on_a_good_day_every_event_is_sent_once() {
     }
 }
 
-/// Plays a history that has to end well; a failure tells its last steps.
-fn sound(plan: Plan) -> BTreeMap<&'static str, u64> {
+/// Runs a history that must pass. A failure prints its last steps.
+fn assert_passes(plan: Plan) -> BTreeMap<&'static str, u64> {
     let report = play(plan);
     let Some(finding) = report.finding else {
         return report.counts;
     };
-    let again = play(Plan { told: true, ..plan });
+    let again = play(Plan {
+        traced: true,
+        ..plan
+    });
     for step in &again.steps {
         eprintln!("{step}");
     }
@@ -108,8 +114,8 @@ fn sound(plan: Plan) -> BTreeMap<&'static str, u64> {
     );
 }
 
-/// The simulation finds the mistake, by what the mistake does.
-fn shows(bug: Bug, expected: &[&str]) {
+/// Asserts that the simulation detects the bug by one of the expected symptoms.
+fn assert_detected(bug: Bug, expected: &[&str]) {
     for seed in 0..SEEDS_FOR_A_BUG {
         let plan = Plan {
             bug: Some(bug),
@@ -130,7 +136,7 @@ macro_rules! planted {
         $(
             #[test]
             fn $name() {
-                shows($bug, &[$($finding),+]);
+                assert_detected($bug, &[$($finding),+]);
             }
         )+
     };
@@ -142,8 +148,8 @@ planted! {
     settling_without_a_lease: Bug::Store(StoreBug::SettlesWithoutLease) => "without a lease";
     parking_what_was_released: Bug::Store(StoreBug::ParksWithoutRevision) => "stuck";
     // The events behind a second failed event overtake it, and its requeue then delivers it out of order.
-    releasing_later_trouble: Bug::Store(StoreBug::ReleasesEverything) => "comes after";
-    blaming_a_batch: Bug::Store(StoreBug::BlamesBatch) => "given up" | "keeps back";
+    releasing_past_a_failed_event: Bug::Store(StoreBug::ReleasesEverything) => "comes after";
+    blaming_a_batch: Bug::Store(StoreBug::BlamesBatch) => "given up" | "a blocked event";
     sending_after_a_gap: Bug::Broker(BrokerBug::IgnoresFollows) => "comes after";
     sending_before_it_is_written: Bug::SendsBeforeOpened => "not opened";
 }

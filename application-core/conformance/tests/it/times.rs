@@ -1,4 +1,4 @@
-//! Where the relay says that the time of an event went, and what stood still meanwhile.
+//! The relay's latency breakdown and stall reports, and its behaviour with a slow store.
 
 use application_core::clock::{Clock as _, Timer as _};
 use application_core::relay::ports::{
@@ -23,10 +23,10 @@ use std::time::Duration;
 const WAITED: Duration = Duration::from_secs(3);
 const SEND: Duration = Duration::from_millis(5);
 const ACKNOWLEDGE: Duration = Duration::from_millis(70);
-/// The relay is busy elsewhere when the answer comes.
+/// How long the relay is busy before it sees the acknowledgement.
 const UNSEEN: Duration = Duration::from_millis(400);
 
-/// Takes its time, and tells how long it took.
+/// A broker with fixed latencies, which it reports.
 struct Slow(Arc<ManualTime>);
 
 #[async_trait::async_trait]
@@ -69,7 +69,7 @@ impl Observer for Notes {
     }
 }
 
-/// One event that waits, and a relay that looks for it.
+/// Creates a relay with one pending event.
 pub(crate) fn relay(
     time: &Arc<ManualTime>,
     broker: Arc<dyn Broker>,
@@ -102,7 +102,7 @@ pub(crate) fn relay(
 }
 
 #[test]
-fn waiting_sending_acknowledgement_and_recording_are_told_apart() {
+fn reports_wait_send_acknowledge_and_record_times() {
     futures_executor::block_on(async {
         let time = Arc::new(ManualTime::default());
         let notes = Arc::new(Notes::default());
@@ -116,14 +116,14 @@ fn waiting_sending_acknowledgement_and_recording_are_told_apart() {
         };
         assert_eq!((times.send, times.acknowledge), (SEND, ACKNOWLEDGE));
         assert_eq!(times.wait, WAITED);
-        // What the relay did not see at once is no fault of the broker.
+        // The relay's own delay is not attributed to the broker.
         assert!(times.record >= UNSEEN, "{times:?}");
         let whole = times.wait + times.send + times.acknowledge + times.record;
         assert!(whole <= WAITED + begun.until(time.now()), "{times:?}");
     });
 }
 
-/// Nobody answers for the first windows.
+/// A broker that does not acknowledge the first batches.
 struct Mute {
     time: Arc<ManualTime>,
     windows: AtomicU32,
@@ -172,49 +172,48 @@ impl Broker for Mute {
     }
 }
 
-/// What was said of the lane.
+/// The observations reported for the lane.
 #[derive(Default)]
-struct Said(Mutex<Vec<&'static str>>);
+struct LaneObservations(Mutex<Vec<&'static str>>);
 
-impl Observer for Said {
+impl Observer for LaneObservations {
     fn observe(&self, observation: Observation) {
-        let said = match observation {
+        let observed = match observation {
             Observation::LaneWaits { .. } => "waits",
             Observation::LaneGoes(_) => "goes",
             Observation::Recorded { .. } => "recorded",
             _ => return,
         };
-        self.0.lock().expect("one thread").push(said);
+        self.0.lock().expect("one thread").push(observed);
     }
 }
 
 #[test]
-fn a_lane_goes_on_when_something_is_acknowledged_and_not_when_it_is_sent_again() {
+fn stall_ends_on_an_acknowledgement_not_on_a_resend() {
     let time = Arc::new(ManualTime::default());
     let mute = Mute {
         time: time.clone(),
         windows: AtomicU32::new(0),
     };
-    let said = Arc::new(Said::default());
-    let relay = relay(&time, Arc::new(mute), said.clone());
-    let recorded =
-        std::future::poll_fn(
-            |_| match said.0.lock().expect("one thread").contains(&"recorded") {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
-            },
-        );
+    let observed = Arc::new(LaneObservations::default());
+    let relay = relay(&time, Arc::new(mute), observed.clone());
+    let recorded = std::future::poll_fn(|_| {
+        match observed.0.lock().expect("one thread").contains(&"recorded") {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        }
+    });
     futures_executor::block_on(relay.run(recorded));
-    let said = said.0.lock().expect("one thread").clone();
-    assert_eq!(said, ["waits", "goes", "recorded"]);
+    let observed = observed.0.lock().expect("one thread").clone();
+    assert_eq!(observed, ["waits", "goes", "recorded"]);
 }
 
-/// A store that has many dead rows to pass for each reading.
+/// A store whose fetches are slow, as with many dead rows.
 struct Busy {
     store: Arc<dyn RelayStore>,
     time: Arc<ManualTime>,
     /// The most events that were given up in one transaction.
-    troubles: AtomicU32,
+    most_failed_at_once: AtomicU32,
 }
 
 #[async_trait::async_trait]
@@ -235,11 +234,12 @@ impl RelayStore for Busy {
         token: ClaimToken,
         entries: &[LaneWrite],
     ) -> Result<Vec<WriteOutcome>, StoreError> {
-        let troubles = entries
+        let failed = entries
             .iter()
             .filter(|entry| matches!(entry, LaneWrite::Trouble { .. }));
-        let troubles = u32::try_from(troubles.count()).expect("a few");
-        self.troubles.fetch_max(troubles, Ordering::Relaxed);
+        let failed = u32::try_from(failed.count()).expect("a few");
+        self.most_failed_at_once
+            .fetch_max(failed, Ordering::Relaxed);
         self.store.write(token, entries).await
     }
 }
@@ -262,7 +262,7 @@ impl Observer for Counts {
     }
 }
 
-/// Lets a relay work on a busy store until it has recorded or given up so many, or a day has passed.
+/// Runs a relay on a slow store until it has recorded or failed `orders` events, or a day has passed.
 fn relay_from(orders: u32, after: Duration) -> (u32, u32, u32) {
     let (time, counts) = (Arc::new(ManualTime::default()), Arc::new(Counts::default()));
     let store = FakeStore::new(time.clone(), None);
@@ -279,7 +279,7 @@ fn relay_from(orders: u32, after: Duration) -> (u32, u32, u32) {
     let busy = Arc::new(Busy {
         store,
         time: time.clone(),
-        troubles: AtomicU32::new(0),
+        most_failed_at_once: AtomicU32::new(0),
     });
     (relay.store, relay.settings.limits.records) = (busy.clone(), 10_000);
     let done = std::future::poll_fn(|_| {
@@ -290,28 +290,32 @@ fn relay_from(orders: u32, after: Duration) -> (u32, u32, u32) {
         }
     });
     futures_executor::block_on(relay.run(done));
-    let [recorded, given_up, at_once] =
-        [&counts.recorded, &counts.given_up, &busy.troubles].map(|one| one.load(Ordering::Relaxed));
+    let [recorded, given_up, at_once] = [
+        &counts.recorded,
+        &counts.given_up,
+        &busy.most_failed_at_once,
+    ]
+    .map(|one| one.load(Ordering::Relaxed));
     (recorded, given_up, at_once)
 }
 
-/// Else everything that is read would be too late, and nothing would ever be sent.
+/// Otherwise the lease would expire during every fetch, and no event would ever be sent.
 #[test]
-fn a_reading_that_takes_longer_than_the_lease_renews_it() {
+fn renews_the_lease_during_a_slow_fetch() {
     let (recorded, given_up, _) = relay_from(1, Duration::ZERO);
     assert_eq!((recorded, given_up), (1, 0));
 }
 
-/// One transaction for all of them might never end in time.
+/// A single transaction for all of them might always time out.
 #[test]
-fn many_events_are_given_up_part_by_part() {
+fn fails_many_expired_events_in_several_transactions() {
     let (recorded, given_up, at_once) = relay_from(1_200, Duration::from_hours(24 * 365));
     assert_eq!((recorded, given_up, at_once), (0, 1_200, 500));
 }
 
-/// Else more relays would be of no use while there is much to do: every lane is busy then.
+/// Otherwise adding relays would not help under load, when every lane is busy.
 #[test]
-fn a_relay_that_comes_while_all_is_busy_takes_part() {
+fn new_relay_gets_lanes_while_all_are_busy() {
     let time = Arc::new(ManualTime::default());
     let store = FakeStore::new(time.clone(), None);
     let mut writer = store.begin();

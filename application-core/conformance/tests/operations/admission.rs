@@ -2,8 +2,8 @@
 
 use crate::checker::Checker;
 use crate::contract::inspect;
+use crate::harness::{CREW, ExecutorHarness, site};
 use crate::scheduler::lock;
-use crate::world::{CREW, World, site};
 use application_core::nats::Invocation;
 use domain_core::interaction::{CompletionMode as Mode, Quorum};
 use serde_json::json;
@@ -11,27 +11,27 @@ use std::sync::atomic::Ordering::Relaxed;
 
 #[test]
 fn a_key_names_one_operation_until_retention_ends() {
-    let mut world = World::new(inspect(Mode::None));
-    let id = world.start("inspect", site());
-    world.set_crew(&[], &[]);
+    let mut harness = ExecutorHarness::new(inspect(Mode::None));
+    let id = harness.start("inspect", site());
+    harness.set_crew(&[], &[]);
     assert_eq!(
-        world.start("inspect", json!({"site": "hall 7", "crew": "north"})),
+        harness.start("inspect", json!({"site": "hall 7", "crew": "north"})),
         id
     );
     assert!(
-        world
+        harness
             .rejection("inspect", json!({"crew": "north", "site": "hall 8"}))
             .starts_with("RUN_KEY_REUSED")
     );
     assert!(
-        world
+        harness
             .rejection("notify", site())
             .starts_with("RUN_KEY_REUSED")
     );
-    assert_eq!(world.after(590_000, &id).state(), "SUCCEEDED");
-    world.pass(80_000);
+    assert_eq!(harness.after(590_000, &id).state(), "SUCCEEDED");
+    harness.pass(80_000);
     assert!(
-        world
+        harness
             .call(async move |executor| executor.show(&id).await)
             .unwrap()
             .is_none()
@@ -40,23 +40,23 @@ fn a_key_names_one_operation_until_retention_ends() {
 
 #[test]
 fn a_purged_key_publishes_again_while_the_stream_remembers_it() {
-    let mut world = World::new(inspect(Mode::None));
+    let mut harness = ExecutorHarness::new(inspect(Mode::None));
     let record = || Invocation::new("sendRecord", "record", json!({"approvals": 1}));
     for round in 1..=2 {
         let ids = [
-            world.start("inspect", site()),
-            world.try_start(record()).unwrap(),
+            harness.start("inspect", site()),
+            harness.try_start(record()).unwrap(),
         ];
         for id in ids {
-            assert_eq!(world.wait(&id).state(), "SUCCEEDED");
+            assert_eq!(harness.wait(&id).state(), "SUCCEEDED");
         }
         assert_eq!(
-            ["ask", "record"].map(|kind| world.published(kind).len()),
+            ["ask", "record"].map(|kind| harness.published(kind).len()),
             [3 * round, round]
         );
-        world.pass(670_000);
+        harness.pass(670_000);
         // The checker knows one operation per id.
-        let mut checker = lock(&world.shared.checker);
+        let mut checker = lock(&harness.shared.checker);
         assert!(checker.violations.is_empty());
         *checker = Checker::new(inspect(Mode::None).rule);
     }
@@ -64,7 +64,7 @@ fn a_purged_key_publishes_again_while_the_stream_remembers_it() {
 
 #[test]
 fn invalid_invocations_are_rejected_and_leave_nothing() {
-    let mut world = World::new(inspect(Mode::Quorum(Quorum::Count(3))));
+    let mut harness = ExecutorHarness::new(inspect(Mode::Quorum(Quorum::Count(3))));
     let deep = (0..100).fold(json!(0), |inner, _| json!([inner]));
     for (name, input, expected) in [
         (
@@ -114,7 +114,7 @@ fn invalid_invocations_are_rejected_and_leave_nothing() {
             "RUN_AUDIENCE",
         ),
     ] {
-        let message = world.rejection(name, input);
+        let message = harness.rejection(name, input);
         assert!(message.starts_with(expected), "{message}");
     }
     let many: Vec<_> = (0..1025).map(|n| format!("p{n}")).collect();
@@ -133,28 +133,28 @@ fn invalid_invocations_are_rejected_and_leave_nothing() {
             "RUN_AUDIENCE: audience \"north\" has 1025 peers",
         ),
     ] {
-        world.set_crew(crew, revoked);
-        let message = world.rejection("inspect", site());
+        harness.set_crew(crew, revoked);
+        let message = harness.rejection("inspect", site());
         assert!(message.starts_with(expected), "{message}");
     }
-    world.set_crew(&CREW, &[]);
-    world.shared.attested.store(false, Relaxed);
+    harness.set_crew(&CREW, &[]);
+    harness.shared.attested.store(false, Relaxed);
     assert!(
-        world
+        harness
             .rejection("inspect", site())
             .starts_with("RUN_EVIDENCE")
     );
-    world.setup.adapters.verifiers.clear();
-    world.restart(0);
+    harness.setup.adapters.verifiers.clear();
+    harness.restart(0);
     assert!(
-        world
+        harness
             .rejection("inspect", site())
             .starts_with("RUN_UNSUPPORTED: adapter version `accept.v1`")
     );
     assert_eq!(
         (
-            world.published("ask").len(),
-            lock(&world.shared.checker).commits
+            harness.published("ask").len(),
+            lock(&harness.shared.checker).commits
         ),
         (0, 0)
     );

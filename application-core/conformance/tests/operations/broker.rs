@@ -1,7 +1,7 @@
 //! A model of NATS: one deduplicating stream, shared pull consumers with redelivery, and Core subscriptions.
 
+use crate::harness::{Bug, Shared};
 use crate::scheduler::lock;
-use crate::world::{Bug, Shared};
 use application_core::Cause;
 use application_core::nats::definition::Consumer;
 use application_core::nats::ports::*;
@@ -80,25 +80,25 @@ pub(crate) struct Client(pub(crate) Arc<Shared>);
 #[async_trait]
 impl Transport for Client {
     async fn publish(&self, messages: &[Outgoing]) -> Vec<Published> {
-        let world = &self.0;
-        let reached = world.reach_broker().await.is_ok();
-        lock(&world.broker).publish_calls += 1;
+        let shared = &self.0;
+        let reached = shared.reach_broker().await.is_ok();
+        lock(&shared.broker).publish_calls += 1;
         let publish = |message: &Outgoing| {
-            let mut broker = lock(&world.broker);
+            let mut broker = lock(&shared.broker);
             let first = broker
                 .attempted
                 .entry(message.message_id.clone())
                 .or_insert_with(|| message.payload.clone());
-            lock(&world.checker).require(*first == message.payload, "one payload per message id");
-            if !reached || world.fault(10) {
+            lock(&shared.checker).require(*first == message.payload, "one payload per message id");
+            if !reached || shared.fault(10) {
                 return Published::Refused("the stream is full".into());
             }
-            let unknown = world.fault(15);
-            if !(unknown && world.time.chance(50)) {
+            let unknown = shared.fault(15);
+            if !(unknown && shared.time.chance(50)) {
                 let new = broker.stored.insert(message.message_id.clone());
                 drop(broker);
-                if new || message.stream.is_none() || world.bug == Some(Bug::NoMessageId) {
-                    world.send(&message.subject, &message.payload);
+                if new || message.stream.is_none() || shared.bug == Some(Bug::NoMessageId) {
+                    shared.send(&message.subject, &message.payload);
                 }
             }
             if unknown {
@@ -108,7 +108,7 @@ impl Transport for Client {
             }
         };
         let outcomes = messages.iter().map(publish).collect();
-        world.delay().await;
+        shared.delay().await;
         outcomes
     }
 
@@ -136,7 +136,7 @@ impl Transport for Client {
             ),
         };
         Ok(Box::new(Reader {
-            world: self.0.clone(),
+            shared: self.0.clone(),
             kind,
             cursor,
             batch: Vec::new(),
@@ -171,7 +171,7 @@ impl Transport for Client {
 }
 
 struct Reader {
-    world: Arc<Shared>,
+    shared: Arc<Shared>,
     kind: String,
     /// A Core subscription's position.
     cursor: Option<usize>,
@@ -180,8 +180,8 @@ struct Reader {
 
 impl Reader {
     fn fetch(&mut self, limit: usize) -> Vec<Incoming> {
-        let (world, now) = (&self.world, self.world.time.now_ms());
-        let mut broker = lock(&world.broker);
+        let (shared, now) = (&self.shared, self.shared.time.now_ms());
+        let mut broker = lock(&shared.broker);
         let available = |(_, message): &(usize, &mut Message)| {
             message.visible_ms.is_some_and(|visible| visible <= now) && message.kind() == self.kind
         };
@@ -198,10 +198,10 @@ impl Reader {
                 self.cursor = Some(index + 1);
             } else {
                 message.visible_ms =
-                    (world.bug != Some(Bug::AcknowledgeBeforeCommit)).then_some(now + ACK_WAIT_MS);
+                    (shared.bug != Some(Bug::AcknowledgeBeforeCommit)).then_some(now + ACK_WAIT_MS);
                 self.batch.push(index);
             }
-            let (subject, payload) = world.distort(message);
+            let (subject, payload) = shared.distort(message);
             incoming.push(Incoming {
                 subject,
                 payload: payload.into_bytes(),
@@ -215,12 +215,12 @@ impl Reader {
 #[async_trait]
 impl Subscription for Reader {
     async fn next(&mut self, limit: usize) -> Result<Vec<Incoming>, Cause> {
-        self.world.time.pass(20).await;
-        if lock(&self.world.broker).down {
+        self.shared.time.pass(20).await;
+        if lock(&self.shared.broker).down {
             return Err("NATS is unreachable".into());
         }
         // Small batches spread one operation's results over the executors.
-        let limit = if self.world.fault(50) { 1 } else { limit };
+        let limit = if self.shared.fault(50) { 1 } else { limit };
         Ok(self.fetch(limit))
     }
 
@@ -228,14 +228,14 @@ impl Subscription for Reader {
         if self.batch.is_empty() {
             return Ok(());
         }
-        self.world.reach_broker().await?;
-        let mut broker = lock(&self.world.broker);
+        self.shared.reach_broker().await?;
+        let mut broker = lock(&self.shared.broker);
         for (index, disposition) in self.batch.iter().zip(dispositions) {
             let visible = &mut broker.messages[*index].visible_ms;
             *visible = match disposition {
                 Disposition::Acknowledge => None,
                 Disposition::Redeliver(delay) => {
-                    visible.map(|_| self.world.time.now_ms() + delay.as_millis() as u64)
+                    visible.map(|_| self.shared.time.now_ms() + delay.as_millis() as u64)
                 }
             };
         }

@@ -1,7 +1,7 @@
 //! An adapter of each kind that panics or hangs for one operation, and works for the others.
 
 use crate::contract::*;
-use crate::world::{World, site};
+use crate::harness::{ExecutorHarness, site};
 use application_core::Cause;
 use application_core::nats::adapters::*;
 use application_core::nats::definition::AudienceKind;
@@ -91,8 +91,8 @@ impl LeaseRenewer for Faulty {
     }
 }
 
-fn install(world: &mut World, faulty: &Arc<Faulty>) {
-    let adapters = &mut world.setup.adapters;
+fn install(harness: &mut ExecutorHarness, faulty: &Arc<Faulty>) {
+    let adapters = &mut harness.setup.adapters;
     adapters
         .audiences
         .insert("directory.v1".into(), faulty.clone());
@@ -133,7 +133,7 @@ fn install(world: &mut World, faulty: &Arc<Faulty>) {
             Ok(value.clone())
         }),
     );
-    let steps = world
+    let steps = harness
         .setup
         .contract
         .pipelines
@@ -143,20 +143,20 @@ fn install(world: &mut World, faulty: &Arc<Faulty>) {
 }
 
 /// Starts the pipeline, answers its request if one is published, and returns its state after `ms`.
-fn run(world: &mut World, key: &str, ms: u64) -> Option<String> {
-    let asked = world.published("ask").len();
-    let id = match world.try_start(Invocation::new("notify", key, site())) {
+fn run(harness: &mut ExecutorHarness, key: &str, ms: u64) -> Option<String> {
+    let asked = harness.published("ask").len();
+    let id = match harness.try_start(Invocation::new("notify", key, site())) {
         Ok(id) => id,
         Err(error) => {
             assert_eq!(error.code(), "RUN_UNAVAILABLE", "{error}");
             return None;
         }
     };
-    world.pass(500);
-    if world.published("ask").len() > asked {
-        world.answer(asked, true);
+    harness.pass(500);
+    if harness.published("ask").len() > asked {
+        harness.answer(asked, true);
     }
-    Some(world.after(ms, &id).state().to_owned())
+    Some(harness.after(ms, &id).state().to_owned())
 }
 
 #[test]
@@ -171,17 +171,17 @@ fn a_faulty_adapter_affects_only_its_own_operation() {
                         .iter_mut()
                         .for_each(|it| it.adapter = adapter("faulty.v1"));
                 });
-            let mut world = World::seeded(0, None, interaction);
+            let mut harness = ExecutorHarness::seeded(0, None, interaction);
             let faulty = Arc::new(Faulty {
-                directory: world.directory.clone(),
+                directory: harness.directory.clone(),
                 place,
                 hangs,
                 victim: OnceLock::new(),
             });
-            install(&mut world, &faulty);
-            world.restart(0);
+            install(&mut harness, &faulty);
+            harness.restart(0);
 
-            let victim = run(&mut world, "victim", 1_000);
+            let victim = run(&mut harness, "victim", 1_000);
             assert!(faulty.victim.get().is_some(), "{place} was not called");
             if place != "ownership" {
                 assert_ne!(victim.as_deref(), Some("SUCCEEDED"), "{place}");
@@ -190,13 +190,13 @@ fn a_faulty_adapter_affects_only_its_own_operation() {
                 assert_eq!(victim.as_deref(), Some("FAILED"), "{place}");
             }
             for key in ["beside it", "after a restart"] {
-                let state = run(&mut world, key, 35_000);
+                let state = run(&mut harness, key, 35_000);
                 assert_eq!(
                     state.as_deref(),
                     Some("SUCCEEDED"),
                     "{place}, hangs: {hangs}, {key}"
                 );
-                world.restart(0);
+                harness.restart(0);
             }
         }
     }

@@ -1,8 +1,8 @@
 //! Scripted interactions.
 
 use crate::contract::*;
+use crate::harness::{CREW, ExecutorHarness, answer, site, states};
 use crate::scheduler::{EPOCH_MS, Time, lock};
-use crate::world::{CREW, World, answer, site, states};
 use application_core::nats::adapters::Verdict;
 use application_core::nats::definition::{AudienceKind, Dispatch};
 use application_core::nats::ports::{InteractionStore as _, ListFilter};
@@ -58,13 +58,14 @@ fn each_completion_mode_decides_in_both_deliveries() {
         (Mode::None, [None; 3], false, "SUCCEEDED", false),
     ] {
         for interaction in [inspect(mode), inspect(mode).in_memory()] {
-            let mut world = World::new(interaction.with(|it| it.rule.partial_on_timeout = partial));
-            let id = world.start("inspect", site());
+            let mut harness =
+                ExecutorHarness::new(interaction.with(|it| it.rule.partial_on_timeout = partial));
+            let id = harness.start("inspect", site());
             answers
                 .iter()
                 .zip(0..)
-                .for_each(|(approved, n)| approved.iter().for_each(|it| world.answer(n, *it)));
-            let done = world.wait(&id);
+                .for_each(|(approved, n)| approved.iter().for_each(|it| harness.answer(n, *it)));
+            let done = harness.wait(&id);
             assert_eq!(
                 (done.state(), done.decided_ms >= done.deadline_ms),
                 (state, at_deadline),
@@ -74,17 +75,17 @@ fn each_completion_mode_decides_in_both_deliveries() {
             let output =
                 (state != "FAILED" && mode != Mode::None).then(|| json!({"approvals": approvals}));
             assert_eq!(done.output, output);
-            assert!(world.after(SETTLEMENT_MS + 300, &id).settled);
-            assert_eq!(world.published("ask").len(), 3);
+            assert!(harness.after(SETTLEMENT_MS + 300, &id).settled);
+            assert_eq!(harness.published("ask").len(), 3);
         }
     }
 }
 
 #[test]
 fn bad_results_are_counted_and_do_not_vote() {
-    let mut world = World::new(inspect(TWO_THIRDS));
-    let id = world.start("inspect", site());
-    let [ada, bob, _] = &world.published("ask")[..] else {
+    let mut harness = ExecutorHarness::new(inspect(TWO_THIRDS));
+    let id = harness.start("inspect", site());
+    let [ada, bob, _] = &harness.published("ask")[..] else {
         panic!("three requests")
     };
     let edited = |field: &str, value: Value| {
@@ -92,7 +93,7 @@ fn bad_results_are_counted_and_do_not_vote() {
         answer[field] = value;
         answer
     };
-    let shared = world.shared.clone();
+    let shared = harness.shared.clone();
     shared.answer_as("ada", answer(ada, true));
     shared.answer_as("ada", answer(ada, false));
     shared.answer_as("ada", answer(bob, true));
@@ -106,7 +107,7 @@ fn bad_results_are_counted_and_do_not_vote() {
         edited("job", (0..120).fold(json!(0), |inner, _| json!([inner]))),
     );
     shared.send("crew.bob.answer", "{");
-    let running = world.after(200, &id);
+    let running = harness.after(200, &id);
     assert_eq!(states(&running), [Succeeded, Dispatched, Dispatched]);
     assert_eq!(
         json!(running.ignored),
@@ -116,16 +117,16 @@ fn bad_results_are_counted_and_do_not_vote() {
 
 #[test]
 fn results_stored_by_the_deadline_count_after_a_long_outage() {
-    let mut world = World::new(inspect(TWO_THIRDS).leased(2));
-    let id = world.start("inspect", site());
-    world.scheduler.kill(0);
-    world.pass(DEADLINE_MS - 100);
-    (0..2).for_each(|request| world.answer(request, true));
-    world.pass(200);
-    world.answer(2, true);
-    world.pass(RECOVERY_MS / 2);
-    world.restart(0);
-    let done = world.wait(&id);
+    let mut harness = ExecutorHarness::new(inspect(TWO_THIRDS).leased(2));
+    let id = harness.start("inspect", site());
+    harness.scheduler.kill(0);
+    harness.pass(DEADLINE_MS - 100);
+    (0..2).for_each(|request| harness.answer(request, true));
+    harness.pass(200);
+    harness.answer(2, true);
+    harness.pass(RECOVERY_MS / 2);
+    harness.restart(0);
+    let done = harness.wait(&id);
     assert_eq!(
         (done.output, json!(done.ignored)),
         (Some(json!({"approvals": 2})), json!({"late": 1}))
@@ -134,57 +135,58 @@ fn results_stored_by_the_deadline_count_after_a_long_outage() {
 
 #[test]
 fn outages_of_nats_the_store_and_the_evidence_cost_no_attempt() {
-    let mut world = World::new(
+    let mut harness = ExecutorHarness::new(
         inspect(Mode::AllSuccessful)
             .leased(2)
             .with(|it| it.deadline_ms = 60_000),
     );
-    lock(&world.shared.broker).down = true;
-    let id = world.start("inspect", site());
-    let waiting = world.after(5_000, &id);
+    lock(&harness.shared.broker).down = true;
+    let id = harness.start("inspect", site());
+    let waiting = harness.after(5_000, &id);
     assert_eq!(
         (states(&waiting), waiting.last_error.is_some()),
         (vec![Claimed; 3], true)
     );
-    lock(&world.shared.broker).down = false;
-    assert_eq!(states(&world.after(4_000, &id)), [Dispatched; 3]);
-    world.shared.store_down.store(true, Relaxed);
-    world.answer(0, true);
-    world.pass(10_000);
-    world.shared.store_down.store(false, Relaxed);
-    world.shared.attested.store(false, Relaxed);
-    (1..3).for_each(|request| world.answer(request, true));
-    assert_eq!(states(&world.after(10_000, &id)), [Dispatched; 3]);
-    world.shared.attested.store(true, Relaxed);
+    lock(&harness.shared.broker).down = false;
+    assert_eq!(states(&harness.after(4_000, &id)), [Dispatched; 3]);
+    harness.shared.store_down.store(true, Relaxed);
+    harness.answer(0, true);
+    harness.pass(10_000);
+    harness.shared.store_down.store(false, Relaxed);
+    harness.shared.attested.store(false, Relaxed);
+    (1..3).for_each(|request| harness.answer(request, true));
+    assert_eq!(states(&harness.after(10_000, &id)), [Dispatched; 3]);
+    harness.shared.attested.store(true, Relaxed);
     assert_eq!(
-        (world.wait(&id).state(), world.published("ask").len()),
+        (harness.wait(&id).state(), harness.published("ask").len()),
         ("SUCCEEDED", 3)
     );
 }
 
 #[test]
 fn unconfirmed_dispatch_is_indeterminate() {
-    let mut world = World::new(inspect(Mode::None));
-    lock(&world.shared.broker).down = true;
-    let id = world.start("inspect", site());
-    assert_eq!(world.wait(&id).outcome, Some(Outcome::Indeterminate));
+    let mut harness = ExecutorHarness::new(inspect(Mode::None));
+    lock(&harness.shared.broker).down = true;
+    let id = harness.start("inspect", site());
+    assert_eq!(harness.wait(&id).outcome, Some(Outcome::Indeterminate));
 }
 
 #[test]
 fn direct_dispatch_addresses_one_peer_and_offline_peers_can_be_excluded() {
     let direct = inspect(Mode::FirstSuccess)
         .with(|it| (it.dispatch, it.audience.kind) = (Dispatch::Direct, AudienceKind::Peer));
-    let mut world = World::new(direct);
-    let id = world.start("inspect", json!({"crew": "dee", "site": ""}));
-    world.answer(0, true);
-    assert_eq!(world.wait(&id).branches[0].peer, "dee");
+    let mut harness = ExecutorHarness::new(direct);
+    let id = harness.start("inspect", json!({"crew": "dee", "site": ""}));
+    harness.answer(0, true);
+    assert_eq!(harness.wait(&id).branches[0].peer, "dee");
 
-    let mut world =
-        World::new(inspect(Mode::AllSuccessful).with(|it| it.audience.include_offline = false));
-    world.set_offline(&["bob"]);
-    world.start("inspect", site());
+    let mut harness = ExecutorHarness::new(
+        inspect(Mode::AllSuccessful).with(|it| it.audience.include_offline = false),
+    );
+    harness.set_offline(&["bob"]);
+    harness.start("inspect", site());
     assert_eq!(
-        world
+        harness
             .published("ask")
             .iter()
             .map(|ask| ask["peer"].clone())
@@ -195,29 +197,29 @@ fn direct_dispatch_addresses_one_peer_and_offline_peers_can_be_excluded() {
 
 #[test]
 fn an_expired_lease_moves_the_branch_and_fences_the_old_peer() {
-    let mut world = World::new(inspect(Mode::FirstSuccess).one_eligible());
-    let id = world.start("inspect", site());
+    let mut harness = ExecutorHarness::new(inspect(Mode::FirstSuccess).one_eligible());
+    let id = harness.start("inspect", site());
     assert_eq!(
-        world.after(2 * LEASE_MS, &id).branches[0].attempt,
+        harness.after(2 * LEASE_MS, &id).branches[0].attempt,
         1,
         "a pulling peer keeps its lease"
     );
-    world.set_offline(&["ada"]);
-    world.set_crew(&CREW, &["bob"]);
-    let moved = world.after(2 * LEASE_MS, &id).branches.remove(0);
+    harness.set_offline(&["ada"]);
+    harness.set_crew(&CREW, &["bob"]);
+    let moved = harness.after(2 * LEASE_MS, &id).branches.remove(0);
     assert_eq!(
         (&*moved.id, &*moved.peer, moved.attempt, moved.fence),
         ("ada", "cyd", 2, 2)
     );
-    world.answer(0, true);
-    assert_eq!(json!(world.after(100, &id).ignored), json!({"stale": 1}));
-    world.answer(1, true);
-    assert_eq!(world.wait(&id).state(), "SUCCEEDED");
+    harness.answer(0, true);
+    assert_eq!(json!(harness.after(100, &id).ignored), json!({"stale": 1}));
+    harness.answer(1, true);
+    assert_eq!(harness.wait(&id).state(), "SUCCEEDED");
 }
 
 #[test]
 fn a_verifier_can_reject_a_result_or_use_up_the_attempts() {
-    let mut world = World::new(inspect(Mode::AllTerminal).leased(2));
+    let mut harness = ExecutorHarness::new(inspect(Mode::AllTerminal).leased(2));
     let verdict = |peer: &str| {
         if peer == "ada" {
             Verdict::Retry
@@ -225,20 +227,20 @@ fn a_verifier_can_reject_a_result_or_use_up_the_attempts() {
             Verdict::Reject
         }
     };
-    world.setup.adapters.verifiers.insert(
+    harness.setup.adapters.verifiers.insert(
         "accept.v1".into(),
         Arc::new(move |_, claim, _, _| verdict(claim.peer_id)),
     );
-    world.restart(0);
-    let id = world.start("inspect", site());
-    (0..2).for_each(|request| world.answer(request, true));
+    harness.restart(0);
+    let id = harness.start("inspect", site());
+    (0..2).for_each(|request| harness.answer(request, true));
     assert_eq!(
-        states(&world.after(100, &id)),
+        states(&harness.after(100, &id)),
         [Waiting, Dispatched, Dispatched]
     );
-    world.pass(400);
-    world.answer(3, true);
-    let operation = world.after(100, &id);
+    harness.pass(400);
+    harness.answer(3, true);
+    let operation = harness.after(100, &id);
     assert_eq!(
         (states(&operation), json!(operation.ignored)),
         (
@@ -250,45 +252,45 @@ fn a_verifier_can_reject_a_result_or_use_up_the_attempts() {
 
 #[test]
 fn renewals_do_not_grow_the_log_without_bound() {
-    let mut world = World::new(
+    let mut harness = ExecutorHarness::new(
         inspect(Mode::AllSuccessful)
             .leased(1)
             .with(|it| it.deadline_ms = 600_000),
     );
-    let id = world.start("inspect", site());
-    world.answer(0, true);
-    world.pass(120_000);
-    let stored = block_on(world.store.load(&id, 0)).unwrap();
+    let id = harness.start("inspect", site());
+    harness.answer(0, true);
+    harness.pass(120_000);
+    let stored = block_on(harness.store.load(&id, 0)).unwrap();
     assert!(
         stored.revision > 200 && stored.entries.len() < 30,
         "{} of {}",
         stored.entries.len(),
         stored.revision
     );
-    world.restart(0);
-    (1..3).for_each(|request| world.answer(request, true));
-    assert_eq!(world.wait(&id).output, Some(json!({"approvals": 3})));
+    harness.restart(0);
+    (1..3).for_each(|request| harness.answer(request, true));
+    assert_eq!(harness.wait(&id).output, Some(json!({"approvals": 3})));
 }
 
 #[test]
 fn revocation_ends_open_branches_and_keeps_accepted_results() {
-    let mut world = World::new(inspect(Mode::AllTerminal));
-    let id = world.start("inspect", site());
-    world.answer(0, true);
-    world.set_crew(&["dee"], &[]);
+    let mut harness = ExecutorHarness::new(inspect(Mode::AllTerminal));
+    let id = harness.start("inspect", site());
+    harness.answer(0, true);
+    harness.set_crew(&["dee"], &[]);
     assert_eq!(
-        states(&world.after(300, &id)),
+        states(&harness.after(300, &id)),
         [Succeeded, Dispatched, Dispatched],
         "membership is a snapshot"
     );
-    world.set_crew(&CREW, &["ada", "bob"]);
+    harness.set_crew(&CREW, &["ada", "bob"]);
     assert_eq!(
-        states(&world.after(300, &id)),
+        states(&harness.after(300, &id)),
         [Succeeded, Revoked, Dispatched]
     );
-    world.set_crew(&CREW, &["cyd"]);
-    (1..3).for_each(|request| world.answer(request, true));
-    assert_eq!(states(&world.wait(&id)), [Succeeded, Revoked, Revoked]);
+    harness.set_crew(&CREW, &["cyd"]);
+    (1..3).for_each(|request| harness.answer(request, true));
+    assert_eq!(states(&harness.wait(&id)), [Succeeded, Revoked, Revoked]);
 }
 
 #[test]
@@ -296,7 +298,7 @@ fn declared_branches_carry_their_input_and_a_peer_votes_once() {
     let listing = inspect(Mode::Quorum(Quorum::Count(2)))
         .declared()
         .with(|it| it.aggregation = Some(adapter("list.v1")));
-    let mut world = World::new(listing);
+    let mut harness = ExecutorHarness::new(listing);
     for (work, expected) in [
         (&[][..], "RUN_INPUT"),
         (&[("x", "ada"), ("x", "bob")], "RUN_INPUT: /work/1/branchId"),
@@ -308,20 +310,20 @@ fn declared_branches_carry_their_input_and_a_peer_votes_once() {
         (&[("x", "ada"), ("y", "ada")], "RUN_QUORUM"),
     ] {
         assert!(
-            world
+            harness
                 .rejection("inspect", with_work(work))
                 .starts_with(expected),
             "{work:?}"
         );
     }
-    let id = world.start(
+    let id = harness.start(
         "inspect",
         with_work(&[("z", "ada"), ("y", "ada"), ("x", "bob")]),
     );
-    (0..2).for_each(|request| world.answer(request, true));
-    assert_eq!(world.after(200, &id).state(), "RUNNING");
-    world.answer(2, true);
-    let output = world.wait(&id).output.unwrap();
+    (0..2).for_each(|request| harness.answer(request, true));
+    assert_eq!(harness.after(200, &id).state(), "RUNNING");
+    harness.answer(2, true);
+    let output = harness.wait(&id).output.unwrap();
     assert_eq!(
         [0, 1, 2].map(|n| output[n]["job"]["part"].clone()),
         ["do x", "do y", "do z"]
@@ -330,12 +332,12 @@ fn declared_branches_carry_their_input_and_a_peer_votes_once() {
 
 #[test]
 fn gathering_counts_results_that_arrived_before_it_started() {
-    let mut world = World::new(inspect(Mode::AllSuccessful).gathering());
+    let mut harness = ExecutorHarness::new(inspect(Mode::AllSuccessful).gathering());
     let result = |branch: &str, peer: &str| json!({"op": "job-1", "branch": branch, "peer": peer, "attempt": 1, "fence": 1, "approved": true});
-    world.shared.answer_as("ada", result("x", "ada"));
-    world.shared.answer_as("ada", result("y", "ada"));
-    world.pass(200);
-    let listed = world.call(async |executor| {
+    harness.shared.answer_as("ada", result("x", "ada"));
+    harness.shared.answer_as("ada", result("y", "ada"));
+    harness.pass(200);
+    let listed = harness.call(async |executor| {
         executor
             .list(&ListFilter {
                 limit: 9,
@@ -346,20 +348,20 @@ fn gathering_counts_results_that_arrived_before_it_started() {
     assert!(listed.unwrap().is_empty());
     let mut input = with_work(&[("x", "ada"), ("y", "bob")]);
     input["operationId"] = "job-1".into();
-    let id = world.start("inspect", input.clone());
-    assert_eq!(states(&world.after(0, &id)), [Succeeded, Dispatched]);
-    world.shared.answer_as("bob", result("y", "bob"));
+    let id = harness.start("inspect", input.clone());
+    assert_eq!(states(&harness.after(0, &id)), [Succeeded, Dispatched]);
+    harness.shared.answer_as("bob", result("y", "bob"));
     assert_eq!(
-        (world.wait(&id).state(), world.published("ask").len()),
+        (harness.wait(&id).state(), harness.published("ask").len()),
         ("SUCCEEDED", 0)
     );
     assert!(matches!(
-        world.try_start(Invocation::new("inspect", "other", input.clone())),
+        harness.try_start(Invocation::new("inspect", "other", input.clone())),
         Err(Error::KeyReused(_))
     ));
     input["operationId"] = "job-2".into();
     assert!(
-        world
+        harness
             .rejection("inspect", input)
             .starts_with("RUN_KEY_REUSED")
     );
@@ -370,11 +372,11 @@ fn cooperative_cancellation_stops_only_the_peers_that_confirm() {
     let settling = inspect(Mode::FirstSuccess)
         .cooperative()
         .with_results(|it| it.wait_for_settled = true);
-    let mut world = World::new(settling);
-    let id = world.start("inspect", site());
-    world.answer(0, true);
-    world.pass(300);
-    let mut requests = world.published("cancel");
+    let mut harness = ExecutorHarness::new(settling);
+    let id = harness.start("inspect", site());
+    harness.answer(0, true);
+    harness.pass(300);
+    let mut requests = harness.published("cancel");
     assert_eq!(
         requests[0],
         json!({"operationId": id, "branchId": "bob", "peerId": "bob", "attempt": 1, "fence": 1})
@@ -384,11 +386,11 @@ fn cooperative_cancellation_stops_only_the_peers_that_confirm() {
         .zip([("bob", "stopped"), ("cyd", "unknown")])
     {
         request["state"] = state.into();
-        world
+        harness
             .shared
             .send(&format!("crew.{peer}.cancelled"), request);
     }
-    let done = world.wait(&id);
+    let done = harness.wait(&id);
     assert_eq!(
         (done.state(), states(&done)),
         ("SUCCEEDED", vec![Succeeded, Stopped, Indeterminate])
@@ -396,29 +398,29 @@ fn cooperative_cancellation_stops_only_the_peers_that_confirm() {
     assert_eq!(
         (
             done.branches[2].cancellation.as_deref(),
-            world.published("cancel").len()
+            harness.published("cancel").len()
         ),
         (Some("unknown"), 2)
     );
-    assert_eq!(world.cancel(&id).state(), "SUCCEEDED");
+    assert_eq!(harness.cancel(&id).state(), "SUCCEEDED");
 }
 
 #[test]
 fn cancelling_is_final_and_starts_no_further_attempt() {
-    let mut world = World::new(inspect(Mode::FirstSuccess).leased(3));
-    world.set_offline(&CREW);
-    let id = world.start("inspect", site());
-    assert_eq!(world.cancel(&id).state(), "CANCELLED");
-    world.answer(0, true);
-    let settled = world.after(SETTLEMENT_MS + 300, &id);
+    let mut harness = ExecutorHarness::new(inspect(Mode::FirstSuccess).leased(3));
+    harness.set_offline(&CREW);
+    let id = harness.start("inspect", site());
+    assert_eq!(harness.cancel(&id).state(), "CANCELLED");
+    harness.answer(0, true);
+    let settled = harness.after(SETTLEMENT_MS + 300, &id);
     assert_eq!(
         (settled.state(), states(&settled)),
         ("CANCELLED", vec![Succeeded, Indeterminate, Indeterminate])
     );
     assert_eq!(
         (
-            world.published("ask").len(),
-            world.published("cancel").len()
+            harness.published("ask").len(),
+            harness.published("cancel").len()
         ),
         (3, 0)
     );
@@ -426,17 +428,17 @@ fn cancelling_is_final_and_starts_no_further_attempt() {
 
 #[test]
 fn an_in_memory_operation_is_unknown_after_a_restart() {
-    let mut world = World::new(inspect(TWO_THIRDS).in_memory());
-    let id = world.start("inspect", site());
-    assert!(!world.after(100, &id).durable);
+    let mut harness = ExecutorHarness::new(inspect(TWO_THIRDS).in_memory());
+    let id = harness.start("inspect", site());
+    assert!(!harness.after(100, &id).durable);
     assert!(
-        world
+        harness
             .rejection("notify", site())
             .starts_with("RUN_KEY_REUSED")
     );
-    world.restart(0);
+    harness.restart(0);
     assert!(
-        world
+        harness
             .call(async move |executor| executor.wait(&id).await)
             .unwrap()
             .is_none()
@@ -445,55 +447,55 @@ fn an_in_memory_operation_is_unknown_after_a_restart() {
 
 #[test]
 fn an_operation_resumes_only_under_its_own_bundle() {
-    let mut world = World::new(inspect(Mode::FirstSuccess));
-    let id = world.start("inspect", site());
-    let original = std::mem::replace(&mut world.setup.contract.closure_digest, "changed".into());
-    world.restart(0);
-    world.answer(0, true);
-    assert_eq!(world.after(2 * DEADLINE_MS, &id).state(), "RUNNING");
+    let mut harness = ExecutorHarness::new(inspect(Mode::FirstSuccess));
+    let id = harness.start("inspect", site());
+    let original = std::mem::replace(&mut harness.setup.contract.closure_digest, "changed".into());
+    harness.restart(0);
+    harness.answer(0, true);
+    assert_eq!(harness.after(2 * DEADLINE_MS, &id).state(), "RUNNING");
     let cancelled = id.clone();
     assert!(matches!(
-        world.call(async move |executor| executor.cancel(&cancelled).await),
+        harness.call(async move |executor| executor.cancel(&cancelled).await),
         Err(Error::ContractChanged(_))
     ));
     assert!(
-        world
+        harness
             .rejection("inspect", site())
             .starts_with("RUN_CONTRACT_CHANGED")
     );
-    world.setup.contract.closure_digest = original;
-    world.restart(1);
-    world.scheduler.kill(0);
-    assert_eq!(world.wait(&id).state(), "SUCCEEDED");
+    harness.setup.contract.closure_digest = original;
+    harness.restart(1);
+    harness.scheduler.kill(0);
+    assert_eq!(harness.wait(&id).state(), "SUCCEEDED");
 }
 
 #[test]
 fn stopping_records_what_was_published() {
-    let mut world = World::new(inspect(TWO_THIRDS));
-    world.scheduler.kill(0);
-    let id = world.start("inspect", site());
-    world.call(async |executor| executor.run_until(async {}).await);
-    assert_eq!(states(&world.after(0, &id)), [Dispatched; 3]);
+    let mut harness = ExecutorHarness::new(inspect(TWO_THIRDS));
+    harness.scheduler.kill(0);
+    let id = harness.start("inspect", site());
+    harness.call(async |executor| executor.run_until(async {}).await);
+    assert_eq!(states(&harness.after(0, &id)), [Dispatched; 3]);
 }
 
 #[test]
 fn stored_bytes_grow_linearly_with_the_audience() {
     let cost = |peers: usize| {
-        let mut world = World::new(inspect(Mode::AllSuccessful));
+        let mut harness = ExecutorHarness::new(inspect(Mode::AllSuccessful));
         let crew: Vec<_> = (0..peers).map(|n| format!("p{n:04}")).collect();
-        world.set_crew(&crew.iter().map(String::as_str).collect::<Vec<_>>(), &[]);
-        let id = world.start("inspect", site());
-        for batch in world.published("ask").chunks(50) {
+        harness.set_crew(&crew.iter().map(String::as_str).collect::<Vec<_>>(), &[]);
+        let id = harness.start("inspect", site());
+        for batch in harness.published("ask").chunks(50) {
             batch.iter().for_each(|ask| {
-                world
+                harness
                     .shared
                     .answer_as(ask["peer"].as_str().unwrap(), answer(ask, true))
             });
-            world.pass(30);
+            harness.pass(30);
         }
-        assert_eq!(world.wait(&id).state(), "SUCCEEDED");
-        assert_eq!(lock(&world.shared.broker).publish_calls, 1);
-        let checker = lock(&world.shared.checker);
+        assert_eq!(harness.wait(&id).state(), "SUCCEEDED");
+        assert_eq!(lock(&harness.shared.broker).publish_calls, 1);
+        let checker = lock(&harness.shared.checker);
         assert!(
             checker.commits <= 2 + peers / 50,
             "{} commits",
@@ -508,24 +510,24 @@ fn stored_bytes_grow_linearly_with_the_audience() {
 #[test]
 fn a_lease_survives_an_outage_that_only_the_connection_or_only_a_renewal_notices() {
     for reconnects in [true, false] {
-        let mut world = World::new(
+        let mut harness = ExecutorHarness::new(
             inspect(Mode::FirstSuccess)
                 .one_eligible()
                 .with(|it| it.deadline_ms = 60_000),
         );
-        let id = world.start("inspect", site());
-        world.pass(2 * LEASE_MS);
+        let id = harness.start("inspect", site());
+        harness.pass(2 * LEASE_MS);
         match reconnects {
-            true => world.scheduler.freeze(0, 3 * LEASE_MS),
-            false => lock(&world.shared.broker).down = true,
+            true => harness.scheduler.freeze(0, 3 * LEASE_MS),
+            false => lock(&harness.shared.broker).down = true,
         }
-        world.pass(3 * LEASE_MS);
-        let mut broker = lock(&world.shared.broker);
+        harness.pass(3 * LEASE_MS);
+        let mut broker = lock(&harness.shared.broker);
         (broker.down, broker.reconnections) = (false, reconnects.into());
-        broker.peers_return_ms = world.shared.time.now_ms() + LEASE_MS - 1;
+        broker.peers_return_ms = harness.shared.time.now_ms() + LEASE_MS - 1;
         drop(broker);
         assert_eq!(
-            world.after(4 * LEASE_MS, &id).branches[0].attempt,
+            harness.after(4 * LEASE_MS, &id).branches[0].attempt,
             1,
             "{reconnects}"
         );

@@ -2,8 +2,8 @@
 //! peers misbehave. `COUNTERSIGN_SIM_FIRST` and `COUNTERSIGN_SIM_SEEDS` select the histories.
 
 use crate::contract::*;
+use crate::harness::{Bug, CREW, ExecutorHarness, answer, site};
 use crate::scheduler::{Scheduler, Time, lock};
-use crate::world::{Bug, CREW, World, answer, site};
 use application_core::nats::definition::{Dispatch, Interaction};
 use application_core::nats::{Invocation, Operation};
 use domain_core::interaction::{BranchState, CompletionMode as Mode, Quorum, Unit, operation_id};
@@ -45,7 +45,7 @@ fn random_interaction(dice: &Time) -> Interaction {
 }
 
 struct History {
-    world: World,
+    harness: ExecutorHarness,
     /// The broker messages that the peers have seen.
     seen: usize,
     invocations: Vec<Invocation>,
@@ -69,12 +69,12 @@ impl History {
             .zip(0..)
             .map(|(name, n)| Invocation::new(*name, format!("key-{n}"), input.clone()));
         let mut history = Self {
-            world: World::seeded(seed, bug, interaction),
+            harness: ExecutorHarness::seeded(seed, bug, interaction),
             seen: 0,
             invocations: invocations.collect(),
         };
-        history.world.shared.faulty.store(true, Relaxed);
-        (0..2).for_each(|process| history.world.restart(process));
+        history.harness.shared.faulty.store(true, Relaxed);
+        (0..2).for_each(|process| history.harness.restart(process));
         if seed % 4 == 3 {
             history.plan_outage();
         }
@@ -87,44 +87,49 @@ impl History {
 
     /// NATS is down for longer than a lease, and the peers return less than a lease after the executors.
     fn plan_outage(&mut self) {
-        let (shared, dice) = (self.world.shared.clone(), self.world.shared.time.clone());
+        let (shared, dice) = (
+            self.harness.shared.clone(),
+            self.harness.shared.time.clone(),
+        );
         lock(&shared.checker).has_reliable_peers = true;
-        self.world.scheduler.spawn(Scheduler::OUTSIDE, async move {
-            dice.pass(dice.below(2_000)).await;
-            lock(&shared.broker).down = true;
-            dice.pass(LEASE_MS + dice.below(DEADLINE_MS)).await;
-            let mut broker = lock(&shared.broker);
-            broker.down = false;
-            broker.reconnections += 1;
-            broker.peers_return_ms = dice.now_ms() + dice.below(LEASE_MS);
-        });
+        self.harness
+            .scheduler
+            .spawn(Scheduler::OUTSIDE, async move {
+                dice.pass(dice.below(2_000)).await;
+                lock(&shared.broker).down = true;
+                dice.pass(LEASE_MS + dice.below(DEADLINE_MS)).await;
+                let mut broker = lock(&shared.broker);
+                broker.down = false;
+                broker.reconnections += 1;
+                broker.peers_return_ms = dice.now_ms() + dice.below(LEASE_MS);
+            });
     }
 
     /// Clients repeat their calls on any executor, and processes and peers come and go.
     fn act(&mut self, tick: u64) {
-        let (dice, world) = (self.world.shared.time.clone(), &mut self.world);
+        let (dice, harness) = (self.harness.shared.time.clone(), &mut self.harness);
         let process = dice.below(2) as usize;
-        let executor = world.executors[&process].clone();
+        let executor = harness.executors[&process].clone();
         let invocation = self.invocations[dice.below(3) as usize].clone();
         let peer = CREW[dice.below(3) as usize];
         if dice.chance(if tick < 15 { 70 } else { 3 }) {
             let (executor, invocation) = (executor.clone(), invocation.clone());
-            world.scheduler.spawn(
+            harness.scheduler.spawn(
                 process,
                 async move { drop(executor.start(&invocation).await) },
             );
         }
-        let has_reliable_peers = lock(&world.shared.checker).has_reliable_peers;
+        let has_reliable_peers = lock(&harness.shared.checker).has_reliable_peers;
         match dice.below(200) {
-            0..6 => world.restart(process),
-            6..12 => world.scheduler.freeze(process, dice.below(3_000)),
-            12..20 if !has_reliable_peers => world.set_offline(&[peer, CREW[0]]),
-            20..24 => world.set_offline(&[]),
-            24 => world.set_crew(&CREW, &[peer]),
-            25..28 => world.set_crew(&CREW, &[]),
+            0..6 => harness.restart(process),
+            6..12 => harness.scheduler.freeze(process, dice.below(3_000)),
+            12..20 if !has_reliable_peers => harness.set_offline(&[peer, CREW[0]]),
+            20..24 => harness.set_offline(&[]),
+            24 => harness.set_crew(&CREW, &[peer]),
+            25..28 => harness.set_crew(&CREW, &[]),
             28 => {
-                let id = operation_id("planner", &world.setup.contract.digest, &invocation.key);
-                world
+                let id = operation_id("planner", &harness.setup.contract.digest, &invocation.key);
+                harness
                     .scheduler
                     .spawn(process, async move { drop(executor.cancel(&id).await) });
             }
@@ -134,46 +139,52 @@ impl History {
 
     /// Peers answer new messages: late, twice, never, with garbage or under another peer's name.
     fn tick(&mut self) {
-        self.world.pass(TICK_MS);
-        let new = lock(&self.world.shared.broker).messages[self.seen..].to_vec();
+        self.harness.pass(TICK_MS);
+        let new = lock(&self.harness.shared.broker).messages[self.seen..].to_vec();
         self.seen += new.len();
         for message in new
             .into_iter()
             .filter(|message| matches!(message.kind(), "ask" | "cancel"))
         {
-            let (shared, dice) = (self.world.shared.clone(), self.world.shared.time.clone());
-            self.world.scheduler.spawn(Scheduler::OUTSIDE, async move {
-                let mut request = message.json();
-                if message.kind() == "cancel" {
-                    dice.pass(dice.below(3_000)).await;
-                    request["state"] =
-                        ["stopped", "already-completed", "unknown"][dice.below(3) as usize].into();
-                    return shared.send(&format!("crew.{}.cancelled", message.peer()), request);
-                }
-                for _ in 0..[0, 1, 1, 1, 1, 2, 3][dice.below(7) as usize] {
-                    dice.pass(dice.below([300, 2_500, 7_000][dice.below(3) as usize]))
-                        .await;
-                    let publisher = if dice.chance(10) {
-                        CREW[dice.below(3) as usize]
-                    } else {
-                        message.peer()
-                    };
-                    let valid = answer(&request, dice.chance(75));
-                    shared.answer_as(
-                        publisher,
-                        if dice.chance(5) {
-                            request.clone()
+            let (shared, dice) = (
+                self.harness.shared.clone(),
+                self.harness.shared.time.clone(),
+            );
+            self.harness
+                .scheduler
+                .spawn(Scheduler::OUTSIDE, async move {
+                    let mut request = message.json();
+                    if message.kind() == "cancel" {
+                        dice.pass(dice.below(3_000)).await;
+                        request["state"] = ["stopped", "already-completed", "unknown"]
+                            [dice.below(3) as usize]
+                            .into();
+                        return shared.send(&format!("crew.{}.cancelled", message.peer()), request);
+                    }
+                    for _ in 0..[0, 1, 1, 1, 1, 2, 3][dice.below(7) as usize] {
+                        dice.pass(dice.below([300, 2_500, 7_000][dice.below(3) as usize]))
+                            .await;
+                        let publisher = if dice.chance(10) {
+                            CREW[dice.below(3) as usize]
                         } else {
-                            valid
-                        },
-                    );
-                }
-            });
+                            message.peer()
+                        };
+                        let valid = answer(&request, dice.chance(75));
+                        shared.answer_as(
+                            publisher,
+                            if dice.chance(5) {
+                                request.clone()
+                            } else {
+                                valid
+                            },
+                        );
+                    }
+                });
         }
     }
 
     fn recover(mut self) -> (BTreeSet<&'static str>, Vec<Operation>) {
-        let shared = self.world.shared.clone();
+        let shared = self.harness.shared.clone();
         shared.faulty.store(false, Relaxed);
         for tick in 0..900 {
             self.tick();
@@ -188,7 +199,7 @@ impl History {
         }
         let (broker, mut checker) = (lock(&shared.broker), lock(&shared.checker));
         checker.finished(&broker.messages);
-        if self.world.setup.contract.interactions["inspect"]
+        if self.harness.setup.contract.interactions["inspect"]
             .delivery
             .ownership
             .is_none()

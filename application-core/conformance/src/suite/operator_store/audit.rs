@@ -1,7 +1,7 @@
 //! Idempotent commands and the audit log.
 
 use super::event_in;
-use crate::suite::hand::{act, command, commit_one, dispose, request, story};
+use crate::suite::helpers::{action_context, command, commit_one, dispose, event_details, request};
 use crate::suite::{Append, StoreSubject};
 use application_core::operator::ports::{AuditFilter, OperatorAction, Refusal};
 use domain_core::audit::{AuditCheck, AuditEntry};
@@ -11,24 +11,24 @@ use domain_core::permission::Permission;
 use domain_core::trouble::{Disposition, State};
 use serde_json::json;
 
-/// Fifty equal commands at once act once, and all get one answer; the same id for anything else is refused, and a
-/// refused command leaves its id free.
-pub async fn fifty_equal_commands_act_once(subject: &dyn StoreSubject) {
+/// Fifty identical concurrent commands act once and all get the same outcome. Reusing the id for another command is a
+/// conflict, but a rejected command does not use up its id.
+pub async fn concurrent_identical_commands_act_once(subject: &dyn StoreSubject) {
     let event = event_in(subject, 1, State::Exhausted).await;
-    let (id, act, acts) = (command(), act(), subject.acts().await);
+    let (id, context, acts) = (command(), action_context(), subject.acts().await);
     let mut early = request(subject, &event, Disposition::Requeue).await;
     early.row_version += 1;
     let early = OperatorAction::Dispose(early);
-    let refused = subject.operator().perform(&id, &act, &early).await;
+    let refused = subject.operator().perform(&id, &context, &early).await;
     assert!(matches!(refused, Ok(Err(Refusal::Changed(_)))));
 
-    let deed = OperatorAction::Dispose(request(subject, &event, Disposition::Requeue).await);
-    let equal = (0..50).map(|_| subject.operator().perform(&id, &act, &deed));
+    let action = OperatorAction::Dispose(request(subject, &event, Disposition::Requeue).await);
+    let equal = (0..50).map(|_| subject.operator().perform(&id, &context, &action));
     let answers = futures_util::future::join_all(equal).await;
     let answers = answers.into_iter().map(|answer| {
         answer
-            .expect("the store answers")
-            .expect("the event waits for a person")
+            .expect("store call")
+            .expect("the event can be requeued")
     });
     let answers: Vec<_> = answers.collect();
     assert_eq!(answers.iter().filter(|answer| !answer.again).count(), 1);
@@ -38,24 +38,27 @@ pub async fn fifty_equal_commands_act_once(subject: &dyn StoreSubject) {
             .all(|answer| answer.outcome == answers[0].outcome)
     );
     assert_eq!(subject.acts().await, acts + 1);
-    assert_eq!(story(subject, &event.id).await.standing.generation, 2);
+    assert_eq!(
+        event_details(subject, &event.id).await.standing.generation,
+        2
+    );
 
-    let mut other = act.clone();
+    let mut other = context.clone();
     other.operator = OperatorId::parse("grace").expect("valid");
-    for (act, deed) in [(&other, &deed), (&act, &early)] {
-        let conflict = subject.operator().perform(&id, act, deed).await;
-        assert_eq!(conflict.expect("the store answers"), Err(Refusal::Conflict));
+    for (context, action) in [(&other, &action), (&context, &early)] {
+        let conflict = subject.operator().perform(&id, context, action).await;
+        assert_eq!(conflict.expect("store call"), Err(Refusal::Conflict));
     }
     assert_eq!(subject.acts().await, acts + 1);
 }
 
-/// The audit says who did what and why, without a gap, and fits an older export of itself.
-pub async fn the_audit_is_one_unbroken_chain(subject: &dyn StoreSubject) {
+/// The audit log records the operator, action and reason in an unbroken hash chain, which extends its earlier exports.
+pub async fn audit_log_is_an_unbroken_chain(subject: &dyn StoreSubject) {
     let event = event_in(subject, 1, State::Exhausted).await;
     let all = AuditFilter::default();
     let find = async |filter: &AuditFilter, from| {
         let rows = subject.view().audit(filter, from, 15).await;
-        rows.expect("the store answers")
+        rows.expect("store call")
     };
     let read = async || {
         let mut rows = find(&all, None).await;
@@ -66,7 +69,7 @@ pub async fn the_audit_is_one_unbroken_chain(subject: &dyn StoreSubject) {
     };
     dispose(subject, &event, Disposition::Skip)
         .await
-        .expect("it is in trouble");
+        .expect("the event has failed");
     let older = read().await;
     let denied = AuditEntry {
         operator: "mallory".to_owned(),
@@ -77,7 +80,7 @@ pub async fn the_audit_is_one_unbroken_chain(subject: &dyn StoreSubject) {
     };
     let notes = (0..20).map(|_| subject.operator().note(&denied));
     for noted in futures_util::future::join_all(notes).await {
-        noted.expect("the store answers");
+        noted.expect("store call");
     }
     let newer = read().await;
     assert_eq!((older.len(), newer.len()), (1, 21));
@@ -87,12 +90,12 @@ pub async fn the_audit_is_one_unbroken_chain(subject: &dyn StoreSubject) {
     };
     let backwards = find(&latest, Some(20)).await;
     assert!(backwards.iter().eq(newer[4..19].iter().rev()));
-    let hers = AuditFilter {
+    let by_ada = AuditFilter {
         subject: Some(event.id.to_string()),
         operator: Some("ada".to_owned()),
         ..latest
     };
-    assert_eq!(find(&hers, None).await, newer[..1]);
+    assert_eq!(find(&by_ada, None).await, newer[..1]);
     assert_eq!(newer[20].entry, denied);
     let skipped = &newer[0].entry;
     assert_eq!(
@@ -110,31 +113,31 @@ pub async fn the_audit_is_one_unbroken_chain(subject: &dyn StoreSubject) {
     assert_eq!(check.end(older.next()), Ok(21));
 }
 
-/// A document is shown as it is sent, and each time the audit says to whom.
-pub async fn who_reads_a_payload_is_written_down(subject: &dyn StoreSubject) {
+/// Reading a payload returns the exact envelope, and is audited each time.
+pub async fn audits_every_payload_read(subject: &dyn StoreSubject) {
     let mut append = Append::order("a");
     append.payload = r#"{"total": 1.50,"customer":"Zo\u00eb"}"#.to_owned();
     let event = commit_one(subject, append.clone()).await;
-    let mut by = act();
+    let mut by = action_context();
     by.permission = Permission::Payload.as_str();
     let acts = subject.acts().await;
     let read = async |event: &EventId| {
         let entry = by.entry("read_payload", event.as_str(), &json!({}));
         let document = subject.operator().document(event, &entry).await;
-        document.expect("the store answers")
+        document.expect("store call")
     };
     for times in 1..3 {
         let document = read(&event.id).await.expect("it is there");
         let document = std::str::from_utf8(&document).expect("UTF-8");
-        let envelope = Envelope::read(document).expect("the one layout");
+        let envelope = Envelope::read(document).expect("a valid envelope");
         assert_eq!(envelope.payload, append.payload);
         assert_eq!(subject.acts().await, acts + times);
     }
-    let nobody = EventId::parse("nobody").expect("valid");
-    assert_eq!(read(&nobody).await, None);
+    let unknown = EventId::parse("nobody").expect("valid");
+    assert_eq!(read(&unknown).await, None);
     assert_eq!(subject.acts().await, acts + 2);
     let history = subject.view().history(&event.id).await;
-    let decisions = history.expect("the store answers").decisions;
+    let decisions = history.expect("store call").decisions;
     assert_eq!(decisions.len(), 2);
     assert!(!decisions[0].entry.details.contains("Zo"));
 }

@@ -1,6 +1,8 @@
 //! Bulk actions: previews, canaries and rates.
 
-use crate::suite::hand::{Worker, act, command, commit, dispose, park, story};
+use crate::suite::helpers::{
+    Worker, action_context, command, commit, dispose, event_details, park,
+};
 use crate::suite::{Append, StoreSubject};
 use application_core::operator::ports::{Filter, Groups, OperatorAction, Refusal, Selection};
 use domain_core::bulk::{BulkState, BulkStep};
@@ -9,15 +11,15 @@ use domain_core::identity::{CommandId, OperatorId};
 use domain_core::trouble::{Disposition, State};
 use std::time::{Duration, Instant};
 
-/// One decision about many events: nothing happens to a selection before somebody begins it, a second person
-/// approves what is destructive, the first few are looked at, and what changed since is left alone.
-pub async fn a_bulk_act_is_seen_before_it_is_done(subject: &dyn StoreSubject) {
+/// A selection has no effect until it is applied, and a destructive one needs a second person's approval. The action
+/// pauses after its canary events, and skips events that changed since they were selected.
+pub async fn bulk_action_has_preview_approval_and_canary(subject: &dyn StoreSubject) {
     let mut appends: Vec<_> = (0..6).map(|n| Append::order(&format!("a-{n}"))).collect();
     appends.push(Append::order("a-0"));
     let events = commit(subject, &appends).await;
     let worker = Worker::alone(subject).await;
     for event in &events[..6] {
-        worker.give_up(event.lane, event.position).await;
+        worker.mark_exhausted(event.lane, event.position).await;
     }
     let behind = worker.read(events[6].lane).await;
     worker.write_one(park(&behind, &[events[6].position])).await;
@@ -29,32 +31,30 @@ pub async fn a_bulk_act_is_seen_before_it_is_done(subject: &dyn StoreSubject) {
             canary,
             rate: 0,
         };
-        let (id, act) = (command(), act());
+        let (id, context) = (command(), action_context());
         let select = OperatorAction::Select(selection);
-        let done = subject.operator().perform(&id, &act, &select);
-        let done = done.await.expect("the store answers").expect("six fit");
+        let done = subject.operator().perform(&id, &context, &select);
+        let done = done.await.expect("store call").expect("six events match");
         let outcome: serde_json::Value = serde_json::from_str(&done.outcome).expect("an object");
         let counts = ["matched", "scopes", "waiting"].map(|count| outcome[count].as_u64());
         assert_eq!(counts, [Some(6), Some(6), Some(1)]);
         id
     };
     let step = async |bulk: &CommandId, step, operator: &str| {
-        let mut act = act();
-        act.operator = OperatorId::parse(operator).expect("valid");
+        let mut context = action_context();
+        context.operator = OperatorId::parse(operator).expect("valid");
         let bulk = bulk.clone();
-        let (id, deed) = (command(), OperatorAction::Bulk { bulk, step });
-        let done = subject.operator().perform(&id, &act, &deed);
-        done.await.expect("the store answers").map(|_| ())
+        let (id, action) = (command(), OperatorAction::Bulk { bulk, step });
+        let done = subject.operator().perform(&id, &context, &action);
+        done.await.expect("store call").map(|_| ())
     };
     let advance = async |most| {
         let done = subject.operator().advance(most).await;
-        done.expect("the store answers")
+        done.expect("store call")
     };
-    let standing = async |bulk: &CommandId| {
-        let standing = subject.view().bulk(bulk).await;
-        standing
-            .expect("the store answers")
-            .expect("it was selected")
+    let status = async |bulk: &CommandId| {
+        let found = subject.view().bulk(bulk).await;
+        found.expect("store call").expect("it was selected")
     };
 
     let skip = select(Disposition::Skip, 0).await;
@@ -77,17 +77,17 @@ pub async fn a_bulk_act_is_seen_before_it_is_done(subject: &dyn StoreSubject) {
     let requeue = select(Disposition::Requeue, 2).await;
     dispose(subject, &events[4], Disposition::Hold)
         .await
-        .expect("it is in trouble");
+        .expect("the event has failed");
     let acts = subject.acts().await;
     assert_eq!(step(&requeue, BulkStep::Apply, "ada").await, Ok(()));
     assert_eq!((advance(10).await, advance(10).await), (2, 0));
-    assert_eq!(standing(&requeue).await.state, BulkState::Paused);
+    assert_eq!(status(&requeue).await.state, BulkState::Paused);
     assert_eq!(step(&requeue, BulkStep::Resume, "ada").await, Ok(()));
     assert_eq!(
         (advance(3).await, advance(3).await, advance(3).await),
         (3, 1, 0)
     );
-    let done = standing(&requeue).await;
+    let done = status(&requeue).await;
     assert_eq!(
         (done.state, done.applied, done.conflicted, done.failed),
         (BulkState::Done, 5, 1, 0)
@@ -100,23 +100,23 @@ pub async fn a_bulk_act_is_seen_before_it_is_done(subject: &dyn StoreSubject) {
         "each event has its own row"
     );
 
-    let listed = subject.view().bulks(10).await.expect("the store answers");
+    let listed = subject.view().bulks(10).await.expect("store call");
     let listed: Vec<_> = listed.into_iter().map(|one| (one.id, one.state)).collect();
     assert_eq!(
         listed,
         [(requeue, BulkState::Done), (skip, BulkState::Cancelled)]
     );
 
-    let story = story(subject, &events[0].id).await;
+    let details = event_details(subject, &events[0].id).await;
     assert_eq!(
-        (story.standing.state, story.standing.generation),
+        (details.standing.state, details.standing.generation),
         (State::Ready, 2)
     );
     let read = worker.read(events[0].lane).await;
     let scope: Vec<_> = read
         .events
         .iter()
-        .filter(|event| event.event.key == story.key)
+        .filter(|event| event.event.key == details.key)
         .collect();
     let scope: Vec<_> = scope.iter().map(|event| event.event.position).collect();
     assert_eq!(
@@ -128,7 +128,7 @@ pub async fn a_bulk_act_is_seen_before_it_is_done(subject: &dyn StoreSubject) {
         .view()
         .groups(None, None)
         .await
-        .expect("the store answers")
+        .expect("store call")
         .groups;
     assert_eq!(groups.len(), 1);
     assert_eq!(
@@ -136,16 +136,16 @@ pub async fn a_bulk_act_is_seen_before_it_is_done(subject: &dyn StoreSubject) {
         (Some(FailureClass::RecordRefused), 1)
     );
     let none = subject.view().groups(None, Some(&[])).await;
-    assert_eq!(none.expect("the store answers"), Groups::default());
+    assert_eq!(none.expect("store call"), Groups::default());
 }
 
-/// What was not done while nobody worked on a selection is not made up for at once.
-pub async fn a_rate_is_kept_after_a_pause_too(subject: &dyn StoreSubject) {
+/// Idle time does not accumulate into a large burst.
+pub async fn bulk_rate_limit_holds_after_idle_time(subject: &dyn StoreSubject) {
     let appends: Vec<_> = (0..9).map(|n| Append::order(&format!("a-{n}"))).collect();
     let events = commit(subject, &appends).await;
     let worker = Worker::alone(subject).await;
     for event in &events {
-        worker.give_up(event.lane, event.position).await;
+        worker.mark_exhausted(event.lane, event.position).await;
     }
     let selection = Selection {
         filter: Filter::default(),
@@ -158,18 +158,21 @@ pub async fn a_rate_is_kept_after_a_pause_too(subject: &dyn StoreSubject) {
         bulk: bulk.clone(),
         step: BulkStep::Apply,
     };
-    for (id, deed) in [
+    for (id, action) in [
         (bulk, OperatorAction::Select(selection)),
         (command(), apply),
     ] {
-        let done = subject.operator().perform(&id, &act(), &deed).await;
-        done.expect("the store answers").expect("it is allowed");
+        let done = subject
+            .operator()
+            .perform(&id, &action_context(), &action)
+            .await;
+        done.expect("store call").expect("it is allowed");
     }
     subject.pass(Duration::from_mins(10)).await;
     let begun = Instant::now();
     let first = subject.operator().advance(100).await;
-    assert_eq!(first.expect("the store answers"), 6, "two seconds' worth");
+    assert_eq!(first.expect("store call"), 6, "two seconds' worth");
     let next = subject.operator().advance(100).await;
     let allowed = 3.0 * begun.elapsed().as_secs_f64();
-    assert!(f64::from(next.expect("the store answers")) <= allowed);
+    assert!(f64::from(next.expect("store call")) <= allowed);
 }

@@ -1,6 +1,6 @@
-//! What must be true once everything has come to an end.
+//! The invariants that are checked at the end of a history.
 
-use super::history::{Committed, History, scopes, world_key};
+use super::history::{Committed, History, order_key, scopes};
 use application_core::operator::ports::OperatorView as _;
 use conformance::store::FakeStore;
 use domain_core::identity::EventId;
@@ -8,11 +8,11 @@ use domain_core::trouble::State;
 use futures_util::FutureExt as _;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// Where an event stands.
+/// An event's current state.
 pub(crate) async fn state(store: &FakeStore, event: &Committed) -> State {
     let event_id = EventId::parse(event.event_id.as_str()).expect("valid");
-    let story = store.story(&event_id).await.expect("the fake answers");
-    story.expect("it is committed").standing.state
+    let details = store.story(&event_id).await.expect("fake store call");
+    details.expect("it is committed").standing.state
 }
 
 pub(crate) fn is_resolved(state: State) -> bool {
@@ -22,7 +22,7 @@ pub(crate) fn is_resolved(state: State) -> bool {
     )
 }
 
-/// Nothing lost, nothing invented, nothing stuck, and order as a consumer with an inbox sees it.
+/// Checks that no event was lost, invented or stuck, and that a deduplicating consumer would see each key in order.
 pub(crate) fn everything(history: &History) -> Result<(), String> {
     let business = history.business.lock().expect("one thread");
     let known: HashMap<_, _> = business
@@ -30,7 +30,7 @@ pub(crate) fn everything(history: &History) -> Result<(), String> {
         .iter()
         .map(|event| (event.event_id.as_str(), event))
         .collect();
-    let keys: Vec<_> = scopes().iter().map(|scope| world_key(scope)).collect();
+    let keys: Vec<_> = scopes().iter().map(|scope| order_key(scope)).collect();
     let mut seen = HashSet::new();
     let mut newest = BTreeMap::new();
     for lane in 0..19 {
@@ -43,7 +43,7 @@ pub(crate) fn everything(history: &History) -> Result<(), String> {
             }
             let again = !seen.insert(record.event_id.clone());
             if again {
-                history.world.count("repeated record");
+                history.env.count("repeated record");
             }
             if again || business.disposed.contains(&record.event_id) {
                 continue;
@@ -67,6 +67,6 @@ pub(crate) fn everything(history: &History) -> Result<(), String> {
     }
     match history.store.under_way() {
         0 => Ok(()),
-        windows => Err(format!("{windows} windows were opened and never settled")),
+        windows => Err(format!("{windows} batches were opened and never settled")),
     }
 }

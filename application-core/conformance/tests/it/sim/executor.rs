@@ -1,4 +1,4 @@
-//! Runs futures in an order that the seed decides; time moves on when nobody can go on.
+//! Runs futures in an order that the seed determines. Virtual time advances when no task is runnable.
 
 use application_core::clock::{Clock, Timer};
 use domain_core::instant::MonotonicInstant;
@@ -8,32 +8,32 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-/// Turns without a step of the clock after which somebody must be spinning.
+/// After this many turns without the clock advancing, a task is assumed to be spinning.
 const SPINNING: u32 = 20_000;
-/// Steps that a failed history shows.
+/// The number of steps shown for a failed history.
 const SHOWN: usize = 120;
 
-/// Clock, timer, chance and notebook of one history.
-pub(crate) struct World(Mutex<State>);
+/// The virtual clock, timers, random numbers and trace of one history.
+pub(crate) struct SimEnv(Mutex<State>);
 
 struct State {
     now: u64,
     draws: u64,
     timers: BTreeMap<(u64, u64), Waker>,
     ready: Vec<usize>,
-    /// The last steps, when the history is told.
+    /// The last steps, if tracing is on.
     notes: Option<VecDeque<String>>,
     counts: BTreeMap<&'static str, u64>,
 }
 
-impl World {
-    pub(crate) fn new(seed: u64, told: bool) -> Arc<Self> {
+impl SimEnv {
+    pub(crate) fn new(seed: u64, traced: bool) -> Arc<Self> {
         Arc::new(Self(Mutex::new(State {
             now: 0,
             draws: seed,
             timers: BTreeMap::new(),
             ready: Vec::new(),
-            notes: told.then(VecDeque::new),
+            notes: traced.then(VecDeque::new),
             counts: BTreeMap::new(),
         })))
     }
@@ -52,12 +52,12 @@ impl World {
         (mixed ^ (mixed >> 31)) % bound
     }
 
-    /// One time in so many.
+    /// Returns `true` with a probability of one in `one_in`.
     pub(crate) fn chance(&self, one_in: u64) -> bool {
         self.draw(one_in) == 0
     }
 
-    /// Writes a step down, if anybody wants to read it.
+    /// Records a step, if tracing is on.
     pub(crate) fn note(&self, step: impl FnOnce() -> String) {
         let mut state = self.state();
         let now = state.now;
@@ -70,7 +70,7 @@ impl World {
         }
     }
 
-    /// Counts something that a history is there to meet.
+    /// Counts an occurrence of a situation that the simulation is meant to cover.
     pub(crate) fn count(&self, what: &'static str) {
         *self.state().counts.entry(what).or_default() += 1;
     }
@@ -87,21 +87,21 @@ impl World {
         self.state().now
     }
 
-    /// Sleeps a part of this, drawn.
-    pub(crate) async fn dawdle(&self, at_most: Duration) {
+    /// Sleeps for a random time up to `at_most`.
+    pub(crate) async fn random_delay(&self, at_most: Duration) {
         let micros = self.draw(at_most.as_micros() as u64 + 1);
         self.sleep(Duration::from_micros(micros)).await;
     }
 }
 
-impl Clock for World {
+impl Clock for SimEnv {
     fn now(&self) -> MonotonicInstant {
         MonotonicInstant::since_origin(Duration::from_micros(self.micros()))
     }
 }
 
 #[async_trait::async_trait]
-impl Timer for World {
+impl Timer for SimEnv {
     async fn sleep(&self, duration: Duration) {
         let mut timer = None;
         std::future::poll_fn(|context| {
@@ -121,15 +121,15 @@ impl Timer for World {
     }
 }
 
-/// Puts its task on the list of those that can go on.
+/// A waker that marks its task as runnable.
 struct Ready {
-    world: Arc<World>,
+    env: Arc<SimEnv>,
     task: usize,
 }
 
 impl Wake for Ready {
     fn wake(self: Arc<Self>) {
-        let mut state = self.world.state();
+        let mut state = self.env.state();
         if !state.ready.contains(&self.task) {
             state.ready.push(self.task);
         }
@@ -138,16 +138,16 @@ impl Wake for Ready {
 
 /// All tasks of one history.
 pub(crate) struct Executor {
-    pub(crate) world: Arc<World>,
+    pub(crate) env: Arc<SimEnv>,
     tasks: Vec<Option<Task>>,
     idle_turns: u32,
 }
 
 impl Drop for Executor {
-    /// Timers know the world, which knows its timers: somebody has to let go.
+    /// Timers and the environment refer to each other, so break the cycle.
     fn drop(&mut self) {
         self.tasks.clear();
-        let timers = std::mem::take(&mut self.world.state().timers);
+        let timers = std::mem::take(&mut self.env.state().timers);
         drop(timers);
     }
 }
@@ -158,9 +158,9 @@ struct Task {
 }
 
 impl Executor {
-    pub(crate) fn new(world: Arc<World>) -> Self {
+    pub(crate) fn new(env: Arc<SimEnv>) -> Self {
         Self {
-            world,
+            env,
             tasks: Vec::new(),
             idle_turns: 0,
         }
@@ -172,11 +172,11 @@ impl Executor {
             stopped_until: 0,
         }));
         let task = self.tasks.len() - 1;
-        self.world.state().ready.push(task);
+        self.env.state().ready.push(task);
         task
     }
 
-    /// Ends a task where it stands, as a crash does.
+    /// Kills a task, as a crash does.
     pub(crate) fn kill(&mut self, task: usize) {
         self.tasks[task] = None;
     }
@@ -184,7 +184,7 @@ impl Executor {
     /// Stops a task for a while, as SIGSTOP does.
     pub(crate) fn stop(&mut self, task: usize, time: Duration) {
         if let Some(task) = &mut self.tasks[task] {
-            task.stopped_until = self.world.micros() + time.as_micros() as u64;
+            task.stopped_until = self.env.micros() + time.as_micros() as u64;
         }
     }
 
@@ -192,33 +192,33 @@ impl Executor {
         self.tasks[task].is_some()
     }
 
-    /// Lets one task go on; returns which, or that nobody ever will.
+    /// Polls one task and returns its index, or fails on a deadlock or a spinning task.
     pub(crate) fn step(&mut self) -> Result<Option<usize>, String> {
-        let ready = self.world.state().ready.len();
+        let ready = self.env.state().ready.len();
         if ready == 0 {
             self.idle_turns = 0;
             return match self.advance() {
                 true => Ok(None),
-                false => Err("everybody waits for something that never comes".to_owned()),
+                false => Err("deadlock: no task is runnable and no timer is pending".to_owned()),
             };
         }
         self.idle_turns += 1;
         if self.idle_turns > SPINNING {
-            return Err("somebody spins: the clock stands still".to_owned());
+            return Err("a task is spinning without advancing the clock".to_owned());
         }
-        let chosen = self.world.draw(ready as u64) as usize;
-        let number = self.world.state().ready.swap_remove(chosen);
+        let chosen = self.env.draw(ready as u64) as usize;
+        let number = self.env.state().ready.swap_remove(chosen);
         let waker = Waker::from(Arc::new(Ready {
-            world: Arc::clone(&self.world),
+            env: Arc::clone(&self.env),
             task: number,
         }));
         let Some(task) = &mut self.tasks[number] else {
             return Ok(None);
         };
-        let now = self.world.micros();
+        let now = self.env.micros();
         if task.stopped_until > now {
             let key = (task.stopped_until, u64::MAX - number as u64);
-            self.world.state().timers.insert(key, waker);
+            self.env.state().timers.insert(key, waker);
             return Ok(None);
         }
         if task
@@ -234,11 +234,11 @@ impl Executor {
 
     /// Moves the clock to the next timer.
     fn advance(&self) -> bool {
-        let first = self.world.state().timers.pop_first();
+        let first = self.env.state().timers.pop_first();
         let Some(((due, _), waker)) = first else {
             return false;
         };
-        let mut state = self.world.state();
+        let mut state = self.env.state();
         state.now = state.now.max(due);
         drop(state);
         waker.wake();

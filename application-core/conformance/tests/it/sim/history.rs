@@ -1,7 +1,7 @@
-//! Who takes part in a history, and what happens to them.
+//! The actors in a history, and the faults injected into it.
 
 use super::check;
-use super::executor::{Executor, World};
+use super::executor::{Executor, SimEnv};
 use super::ports::{ContractsLink, Findings, INVALID, Notebook, StoreLink, WatchedBroker};
 use application_core::clock::Timer as _;
 use application_core::operator::ports::{
@@ -24,57 +24,57 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-/// How long things go wrong.
-const STORM: u64 = 5_000_000;
-/// When everything must have come to an end afterwards.
-const CALM: u64 = 300_000_000;
+/// How long faults are injected, in microseconds.
+const FAULT_PERIOD: u64 = 5_000_000;
+/// The deadline for all events to be resolved afterwards, in microseconds.
+const RECOVERY_DEADLINE: u64 = 300_000_000;
 const RELAYS: usize = 3;
 const WRITERS: usize = 3;
 const SCOPES: usize = 12;
-/// Partitions that these scopes fall into, so that they share lanes.
+/// The ordering keys map to this many partitions, so that they share lanes.
 const PARTITIONS: i32 = 3;
 
-/// A planted mistake, wherever it sits.
+/// An injected bug, in any component.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Bug {
     Store(StoreBug),
     Broker(BrokerBug),
-    /// Records leave before their window is written down.
+    /// Sends records before their batch is recorded as opened.
     SendsBeforeOpened,
 }
 
-/// What is played.
+/// The parameters of a history.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) bug: Option<Bug>,
-    /// Events of a window, at most.
+    /// The maximum number of events in a batch.
     pub(crate) records: u32,
-    /// Nothing goes wrong, and nobody interferes.
+    /// Disables faults and operator actions.
     pub(crate) fair: bool,
     /// Whether the steps are kept for the report.
-    pub(crate) told: bool,
+    pub(crate) traced: bool,
 }
 
 impl Plan {
-    /// Everything goes wrong that can.
+    /// A history with every kind of fault.
     pub(crate) fn storm(seed: u64) -> Self {
         Self {
             seed,
             bug: None,
             records: 8,
             fair: false,
-            told: false,
+            traced: false,
         }
     }
 }
 
-/// What a history leaves.
+/// The result of a history.
 pub(crate) struct Report {
-    /// What is wrong, if anything is.
+    /// The violated invariant, if any.
     pub(crate) finding: Option<String>,
     pub(crate) steps: Vec<String>,
-    /// How often what happened.
+    /// How often each situation occurred.
     pub(crate) counts: BTreeMap<&'static str, u64>,
 }
 
@@ -86,15 +86,15 @@ pub(crate) struct Committed {
     pub(crate) sequence: i64,
     /// The broker refuses it, and its whole batch.
     unacceptable: bool,
-    /// It does not satisfy its schema, and nobody looked before.
+    /// It violates its schema and was not prevalidated.
     invalid: bool,
 }
 
-/// What the business knows.
+/// The application's own record of its events.
 #[derive(Default)]
 pub(crate) struct Business {
     pub(crate) committed: Vec<Committed>,
-    /// Events that an operator gave up: they may or may not have been sent.
+    /// Events that an operator disposed of. They may or may not have been sent.
     pub(crate) disposed: BTreeSet<String>,
     sequences: BTreeMap<usize, i64>,
     locked: BTreeSet<usize>,
@@ -102,7 +102,7 @@ pub(crate) struct Business {
 
 /// Everything that the tasks share.
 pub(crate) struct History {
-    pub(crate) world: Arc<World>,
+    pub(crate) env: Arc<SimEnv>,
     pub(crate) store: Arc<FakeStore>,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) findings: Arc<Findings>,
@@ -110,21 +110,21 @@ pub(crate) struct History {
     stormy: Arc<AtomicBool>,
     bug: Option<Bug>,
     records: u32,
-    /// Writers, weather and operators that have not ended yet.
+    /// The number of writer, fault and operator tasks still running.
     active: AtomicUsize,
     commands: AtomicUsize,
 }
 
-/// Plays one history and judges it.
+/// Runs one history and checks its invariants.
 pub(crate) fn play(plan: Plan) -> Report {
-    let world = World::new(plan.seed, plan.told);
+    let env = SimEnv::new(plan.seed, plan.traced);
     let store_bug = match plan.bug {
         Some(Bug::Store(bug)) => Some(bug),
         _ => None,
     };
     let history = Arc::new(History {
-        store: FakeStore::new(world.clone(), store_bug),
-        cluster: Cluster::new(world.clone(), plan.seed),
+        store: FakeStore::new(env.clone(), store_bug),
+        cluster: Cluster::new(env.clone(), plan.seed),
         findings: Arc::default(),
         business: Mutex::default(),
         stormy: Arc::new(AtomicBool::new(!plan.fair)),
@@ -132,19 +132,19 @@ pub(crate) fn play(plan: Plan) -> Report {
         records: plan.records,
         active: AtomicUsize::new(WRITERS + if plan.fair { 0 } else { 2 }),
         commands: AtomicUsize::new(0),
-        world: world.clone(),
+        env: env.clone(),
     });
     let finding = history.clone().run().err();
     Report {
         finding,
-        steps: world.notes(),
-        counts: world.counts(),
+        steps: env.notes(),
+        counts: env.counts(),
     }
 }
 
 impl History {
     fn run(self: Arc<Self>) -> Result<(), String> {
-        let mut executor = Executor::new(self.world.clone());
+        let mut executor = Executor::new(self.env.clone());
         let mut relays: Vec<_> = (0..RELAYS)
             .map(|number| executor.spawn(Box::pin(self.clone().relay(number))))
             .collect();
@@ -152,7 +152,7 @@ impl History {
             executor.spawn(Box::pin(self.clone().write(writer == 0)));
         }
         if self.storm() {
-            executor.spawn(Box::pin(self.clone().weather()));
+            executor.spawn(Box::pin(self.clone().inject_broker_faults()));
             executor.spawn(Box::pin(self.clone().operate()));
         }
         let calm = Arc::new(AtomicBool::new(false));
@@ -166,14 +166,14 @@ impl History {
                 continue;
             };
             let task = relays[number];
-            if self.storm() && self.world.chance(250) {
-                self.world.count("crash");
-                self.world.note(|| format!("relay {number} crashes"));
+            if self.storm() && self.env.chance(250) {
+                self.env.count("crash");
+                self.env.note(|| format!("relay {number} crashes"));
                 executor.kill(task);
-            } else if self.storm() && self.world.chance(250) {
-                self.world.count("stop");
-                self.world.note(|| format!("relay {number} is stopped"));
-                executor.stop(task, Duration::from_millis(self.world.draw(3_000)));
+            } else if self.storm() && self.env.chance(250) {
+                self.env.count("stop");
+                self.env.note(|| format!("relay {number} is stopped"));
+                executor.stop(task, Duration::from_millis(self.env.draw(3_000)));
             }
             if !executor.lives(task) {
                 relays[number] = executor.spawn(Box::pin(self.clone().relay(number)));
@@ -186,21 +186,21 @@ impl History {
         self.stormy.load(Ordering::Relaxed)
     }
 
-    /// One process of the relay, from its start to its orderly end.
+    /// One relay process, from startup to graceful shutdown.
     async fn relay(self: Arc<Self>, number: usize) {
-        self.world.dawdle(Duration::from_millis(500)).await;
+        self.env.random_delay(Duration::from_millis(500)).await;
         let mut token = [0; 16];
-        token[..8].copy_from_slice(&self.world.draw(u64::MAX).to_le_bytes());
+        token[..8].copy_from_slice(&self.env.draw(u64::MAX).to_le_bytes());
         let token = ClaimToken::from_random(token);
         let name = format!("relay {number}");
-        let (world, store, findings) = (&self.world, &self.store, &self.findings);
+        let (env, store, findings) = (&self.env, &self.store, &self.findings);
         let broker_bug = match self.bug {
             Some(Bug::Broker(bug)) => Some(bug),
             _ => None,
         };
         let relay = Relay {
             store: Arc::new(StoreLink {
-                world: world.clone(),
+                env: env.clone(),
                 store: store.clone(),
                 findings: findings.clone(),
                 stormy: self.stormy.clone(),
@@ -209,7 +209,7 @@ impl History {
                 name: name.clone(),
             }),
             broker: Arc::new(WatchedBroker {
-                world: world.clone(),
+                env: env.clone(),
                 store: store.clone(),
                 findings: findings.clone(),
                 broker: FakeBroker::new(self.cluster.clone(), broker_bug),
@@ -217,14 +217,14 @@ impl History {
                 name: name.clone(),
             }),
             contracts: Arc::new(ContractsLink {
-                world: world.clone(),
+                env: env.clone(),
                 stormy: self.stormy.clone(),
                 read: AtomicBool::new(false),
             }),
-            clock: world.clone(),
-            timer: world.clone(),
+            clock: env.clone(),
+            timer: env.clone(),
             observer: Arc::new(Notebook {
-                world: world.clone(),
+                env: env.clone(),
                 name: name.clone(),
             }),
             worker: name,
@@ -241,24 +241,24 @@ impl History {
             },
         };
         let life = match self.storm() {
-            true => Duration::from_millis(1_000 + world.draw(8_000)),
+            true => Duration::from_millis(1_000 + env.draw(8_000)),
             false => Duration::from_secs(3_600),
         };
-        let polling = [Polling::Fixed, Polling::Adaptive][usize::from(world.draw(2) == 1)];
-        relay.run_with(polling, world.sleep(life)).await;
-        self.world.count("orderly end");
-        self.world.note(|| format!("{} has ended", relay.worker));
+        let polling = [Polling::Fixed, Polling::Adaptive][usize::from(env.draw(2) == 1)];
+        relay.run_with(polling, env.sleep(life)).await;
+        self.env.count("orderly end");
+        self.env.note(|| format!("{} has ended", relay.worker));
     }
 
     /// A service: transactions that lock their aggregates, some slow, some rolled back.
     async fn write(self: Arc<Self>, slow: bool) {
-        let world = &self.world;
-        while world.micros() < STORM {
+        let env = &self.env;
+        while env.micros() < FAULT_PERIOD {
             let mut transaction = self.store.begin();
             let (mut appended, mut locked) = (Vec::new(), BTreeSet::new());
             let mut failed = false;
-            for _ in 0..[1, 1, 1, 3, 10][world.draw(5) as usize] {
-                let scope = world.draw(SCOPES as u64) as usize;
+            for _ in 0..[1, 1, 1, 3, 10][env.draw(5) as usize] {
+                let scope = env.draw(SCOPES as u64) as usize;
                 if !locked.contains(&scope) && !self.lock(scope) {
                     continue;
                 }
@@ -277,16 +277,16 @@ impl History {
                 failed |= transaction.append(&append).is_err();
                 appended.push(event);
                 let pause = if slow { 600 } else { 5 };
-                world.dawdle(Duration::from_millis(pause)).await;
+                env.random_delay(Duration::from_millis(pause)).await;
             }
-            if world.chance(8) {
-                world.count("rollback");
+            if env.chance(8) {
+                env.count("rollback");
                 drop(transaction);
             } else if !failed && transaction.commit().is_ok() {
                 self.committed(appended);
             }
             self.unlock(&locked);
-            world.dawdle(Duration::from_millis(200)).await;
+            env.random_delay(Duration::from_millis(200)).await;
         }
         self.active.fetch_sub(1, Ordering::Relaxed);
     }
@@ -315,50 +315,49 @@ impl History {
         let own = appended.iter().filter(|event| event.scope == scope).count();
         let sequence = before.unwrap_or(0) + 1 + own as i64;
         Committed {
-            // One that was rolled back has another name than the one that takes its place.
-            event_id: format!("s{scope}.{sequence}-{}", self.world.draw(1_000_000)),
+            // The random suffix distinguishes a rolled-back event from its replacement.
+            event_id: format!("s{scope}.{sequence}-{}", self.env.draw(1_000_000)),
             scope,
             sequence,
-            unacceptable: self.storm() && self.world.chance(40),
-            invalid: self.storm() && self.world.chance(60),
+            unacceptable: self.storm() && self.env.chance(40),
+            invalid: self.storm() && self.env.chance(60),
         }
     }
 
     fn committed(&self, appended: Vec<Committed>) {
         let mut business = self.business.lock().expect("one thread");
         for event in appended {
-            self.world.count("event");
-            self.world
-                .note(|| format!("{} is committed", event.event_id));
+            self.env.count("event");
+            self.env.note(|| format!("{} is committed", event.event_id));
             business.sequences.insert(event.scope, event.sequence);
             business.committed.push(event);
         }
     }
 
-    /// The broker's bad days.
-    async fn weather(self: Arc<Self>) {
-        let world = &self.world;
-        let drizzle = Faults {
+    /// Injects broker faults.
+    async fn inject_broker_faults(self: Arc<Self>) {
+        let env = &self.env;
+        let background_faults = Faults {
             lost_one_in: 30,
             late_one_in: 60,
             full_one_in: 40,
             ..Faults::default()
         };
-        while world.micros() < STORM {
-            self.cluster.set_faults(drizzle.clone());
-            world.sleep(Duration::from_millis(300)).await;
-            world.dawdle(Duration::from_millis(700)).await;
-            let mut faults = drizzle.clone();
-            let lane = self.lane(world.draw(SCOPES as u64) as usize);
-            match world.draw(4) {
+        while env.micros() < FAULT_PERIOD {
+            self.cluster.set_faults(background_faults.clone());
+            env.sleep(Duration::from_millis(300)).await;
+            env.random_delay(Duration::from_millis(700)).await;
+            let mut faults = background_faults.clone();
+            let lane = self.lane(env.draw(SCOPES as u64) as usize);
+            match env.draw(4) {
                 0 => faults.away = true,
                 1 => drop(faults.leaderless.insert(lane)),
                 2 => drop(faults.changed.insert(lane)),
                 _ => faults.lost_one_in = 2,
             }
-            world.note(|| format!("the broker: {faults:?}"));
+            env.note(|| format!("the broker: {faults:?}"));
             self.cluster.set_faults(faults);
-            world.dawdle(Duration::from_millis(2_500)).await;
+            env.random_delay(Duration::from_millis(2_500)).await;
         }
         self.cluster.set_faults(Faults::default());
         self.active.fetch_sub(1, Ordering::Relaxed);
@@ -369,21 +368,21 @@ impl History {
         7 + partition(&scopes()[scope])
     }
 
-    /// Operators at work, with the wrong event now and then.
+    /// Performs random operator actions, sometimes on events that do not allow them.
     async fn operate(self: Arc<Self>) {
-        let world = &self.world;
-        while world.micros() < STORM {
-            world.dawdle(Duration::from_millis(400)).await;
-            match world.draw(8) {
+        let env = &self.env;
+        while env.micros() < FAULT_PERIOD {
+            env.random_delay(Duration::from_millis(400)).await;
+            match env.draw(8) {
                 0 => self.fence_for_a_while().await,
                 1 => {
                     let wait = Duration::from_millis(200);
                     let frozen = self
                         .perform(OperatorAction::Admission { frozen: true, wait })
                         .await;
-                    world.count("freeze");
-                    world.note(|| format!("appends are frozen: {frozen:?}"));
-                    world.dawdle(Duration::from_millis(300)).await;
+                    env.count("freeze");
+                    env.note(|| format!("appends are frozen: {frozen:?}"));
+                    env.random_delay(Duration::from_millis(300)).await;
                     let (frozen, wait) = (false, Duration::from_secs(9));
                     let _ = self
                         .perform(OperatorAction::Admission { frozen, wait })
@@ -393,11 +392,11 @@ impl History {
                     let event = {
                         let business = self.business.lock().expect("one thread");
                         let count = business.committed.len() as u64;
-                        let recent = count.saturating_sub(world.draw(30) + 1);
+                        let recent = count.saturating_sub(env.draw(30) + 1);
                         business.committed.get(recent as usize).cloned()
                     };
                     if let Some(event) = event {
-                        let choice = world.draw(Disposition::ALL.len() as u64) as usize;
+                        let choice = env.draw(Disposition::ALL.len() as u64) as usize;
                         self.dispose(&event, Disposition::ALL[choice]).await;
                     }
                 }
@@ -407,35 +406,35 @@ impl History {
     }
 
     async fn fence_for_a_while(&self) {
-        let scope = world_key(&scopes()[self.world.draw(SCOPES as u64) as usize]);
+        let scope = order_key(&scopes()[self.env.draw(SCOPES as u64) as usize]);
         let destination = LogicalDestinationId::parse("shop-events").expect("valid");
-        let fence = match self.world.draw(3) {
+        let fence = match self.env.draw(3) {
             0 => Fence::Everything,
             1 => Fence::Destination(destination),
             _ => Fence::Scope(scope),
         };
         for raised in [true, false] {
-            self.world.count("fence");
-            self.world.note(|| format!("{fence:?} raised: {raised}"));
+            self.env.count("fence");
+            self.env.note(|| format!("{fence:?} raised: {raised}"));
             let fence = fence.clone();
             let changed = self.perform(OperatorAction::Fence { fence, raised }).await;
             changed.expect("nobody else has fences");
-            self.world.dawdle(Duration::from_millis(800)).await;
+            self.env.random_delay(Duration::from_millis(800)).await;
         }
     }
 
-    async fn perform(&self, deed: OperatorAction) -> Result<ActionOutcome, Refusal> {
+    async fn perform(&self, action: OperatorAction) -> Result<ActionOutcome, Refusal> {
         let id = format!("command-{}", self.commands.fetch_add(1, Ordering::Relaxed));
         let id = CommandId::parse(id).expect("valid");
-        let done = self.store.perform(&id, &act(), &deed).await;
-        done.expect("the fake answers")
+        let done = self.store.perform(&id, &act(), &action).await;
+        done.expect("fake store call")
     }
 
-    /// One act on one event, by what its story says.
+    /// Applies one disposition, using the event's current version.
     async fn dispose(&self, event: &Committed, disposition: Disposition) {
         let event_id = EventId::parse(event.event_id.as_str()).expect("valid");
-        let story = self.store.story(&event_id).await.expect("the fake answers");
-        let standing = story.expect("it is committed").standing;
+        let details = self.store.story(&event_id).await.expect("fake store call");
+        let standing = details.expect("it is committed").standing;
         let other = self.business.lock().expect("one thread").committed[0]
             .event_id
             .clone();
@@ -447,8 +446,8 @@ impl History {
             compensating_event: EventId::parse(other).ok(),
         };
         if let Ok(done) = self.perform(OperatorAction::Dispose(request)).await {
-            self.world.count("disposition");
-            self.world.note(|| done.outcome);
+            self.env.count("disposition");
+            self.env.note(|| done.outcome);
             if disposition.is_destructive() {
                 let mut business = self.business.lock().expect("one thread");
                 business.disposed.insert(event.event_id.clone());
@@ -456,17 +455,17 @@ impl History {
         }
     }
 
-    /// After the storm somebody works through everything in trouble, until nothing is left to do.
+    /// After the faults end, resolves failed events until none remain.
     async fn settle(self: Arc<Self>, calm: Arc<AtomicBool>) {
-        let world = &self.world;
+        let env = &self.env;
         while self.active.load(Ordering::Relaxed) > 0 {
-            world.sleep(Duration::from_millis(200)).await;
+            env.sleep(Duration::from_millis(200)).await;
         }
         self.stormy.store(false, Ordering::Relaxed);
-        world.note(|| "the storm is over".to_owned());
+        env.note(|| "faults have ended".to_owned());
         let mut unresolved = self.business.lock().expect("one thread").committed.clone();
-        while world.micros() < CALM {
-            world.sleep(Duration::from_millis(200)).await;
+        while env.micros() < RECOVERY_DEADLINE {
+            env.sleep(Duration::from_millis(200)).await;
             let mut left = Vec::new();
             for event in unresolved {
                 let state = check::state(&self.store, &event).await;
@@ -488,10 +487,10 @@ impl History {
                 }
             }
             if left.is_empty() {
-                // What is still under way was sent twice; it ends like any other.
-                let end = world.micros() + 3_000_000;
-                while self.store.under_way() > 0 && world.micros() < end {
-                    world.sleep(Duration::from_millis(100)).await;
+                // Batches still in flight are duplicates. Wait for them to be settled.
+                let end = env.micros() + 3_000_000;
+                while self.store.under_way() > 0 && env.micros() < end {
+                    env.sleep(Duration::from_millis(100)).await;
                 }
                 break;
             }
@@ -512,12 +511,12 @@ pub(crate) fn act() -> ActionContext {
     }
 }
 
-pub(crate) fn world_key(aggregate_id: &str) -> PartitionKey {
+pub(crate) fn order_key(aggregate_id: &str) -> PartitionKey {
     PartitionKey::derive("system", "shop-events", "order", aggregate_id)
 }
 
 fn partition(aggregate_id: &str) -> i32 {
-    partition_of(world_key(aggregate_id).as_bytes(), 12)
+    partition_of(order_key(aggregate_id).as_bytes(), 12)
 }
 
 /// Aggregates that share a few partitions.

@@ -1,6 +1,6 @@
 //! The shipped keyed consumer in virtual time, against a simulated topic, receiver and database.
 
-use super::executor::{Executor, World};
+use super::executor::{Executor, SimEnv};
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::{Consume, Feed, Keyed, Observation, Observer, Reading};
 use application_core::inbox::ports::{
@@ -22,7 +22,7 @@ const DATABASE_LATENCY: Duration = Duration::from_millis(2);
 
 /// Decides the receiver's answer to an event of a key at a time; `None` accepts it.
 pub(crate) type Receiver =
-    Box<dyn Fn(&World, usize, Duration) -> Option<FailureKind> + Send + Sync>;
+    Box<dyn Fn(&SimEnv, usize, Duration) -> Option<FailureKind> + Send + Sync>;
 
 /// A defect planted around the scheduler, which the checks must find.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,7 +70,7 @@ pub(crate) struct History {
 
 struct Simulation {
     plan: Plan,
-    world: Arc<World>,
+    env: Arc<SimEnv>,
     inbox: FakeInbox,
     history: Mutex<History>,
 }
@@ -78,23 +78,23 @@ struct Simulation {
 struct Partition(Arc<Simulation>, usize, AtomicUsize);
 
 pub(crate) fn play(seed: u64, plan: Plan) -> History {
-    let world = World::new(seed, false);
-    let database = FakeInboxes::new(world.clone());
+    let env = SimEnv::new(seed, false);
+    let database = FakeInboxes::new(env.clone());
     let simulation = Arc::new(Simulation {
         inbox: database.inbox(&consumer("a"), plan.storage),
-        world: world.clone(),
+        env: env.clone(),
         plan,
         history: Mutex::default(),
     });
-    let mut executor = Executor::new(world.clone());
+    let mut executor = Executor::new(env.clone());
     for faults_left in (0..=simulation.plan.faults).rev() {
         let lifetime = match faults_left {
             0 => simulation.plan.duration,
-            _ => Duration::from_millis(world.draw(4_000)),
+            _ => Duration::from_millis(env.draw(4_000)),
         };
         let (end, killed) = (
             simulation.now() + lifetime,
-            faults_left > 0 && world.chance(2),
+            faults_left > 0 && env.chance(2),
         );
         let tasks = simulation.start(&mut executor, lifetime);
         while tasks.iter().any(|task| executor.lives(*task)) && !(killed && simulation.now() >= end)
@@ -102,7 +102,7 @@ pub(crate) fn play(seed: u64, plan: Plan) -> History {
             executor
                 .step()
                 .expect("the consumer neither spins nor hangs");
-            if faults_left > 0 && world.chance(300) {
+            if faults_left > 0 && env.chance(300) {
                 database.go_away(3);
             }
         }
@@ -117,7 +117,7 @@ pub(crate) fn play(seed: u64, plan: Plan) -> History {
             // The last commits may not have reached the broker.
             history.committed = history
                 .committed
-                .map(|offset| offset.saturating_sub(world.draw(20) as usize));
+                .map(|offset| offset.saturating_sub(env.draw(20) as usize));
         }
     }
     std::mem::take(&mut *simulation.history())
@@ -129,7 +129,7 @@ impl Simulation {
     }
 
     fn now(&self) -> Duration {
-        Duration::from_micros(self.world.micros())
+        Duration::from_micros(self.env.micros())
     }
 
     fn has(&self, bug: Bug) -> bool {
@@ -147,15 +147,15 @@ impl Simulation {
             }),
             dead_letters: None,
             tries: Tries::DEFAULT,
-            timer: self.world.clone(),
+            timer: self.env.clone(),
             observer: self.clone(),
         });
         let keyed = Arc::new(Keyed::new(
             consume,
             self.clone(),
-            self.world.clone(),
+            self.env.clone(),
             self.plan.policy.clone(),
-            self.world.draw(u64::MAX),
+            self.env.draw(u64::MAX),
         ));
         std::array::from_fn(|number| {
             let (keyed, feed) = (
@@ -167,7 +167,7 @@ impl Simulation {
                 ),
             );
             executor.spawn(Box::pin(async move {
-                let stop = feed.0.world.sleep(lifetime);
+                let stop = feed.0.env.sleep(lifetime);
                 keyed
                     .run("shop.events", number as i32, &feed, stop)
                     .await
@@ -194,9 +194,9 @@ impl Simulation {
             }
         }
         let extra = Duration::from_secs((self.plan.slow_key == Some(key)).into());
-        self.world.sleep(self.plan.latency + extra).await;
+        self.env.sleep(self.plan.latency + extra).await;
         let (failure, mut history) = (
-            (self.plan.receiver)(&self.world, key, self.now()),
+            (self.plan.receiver)(&self.env, key, self.now()),
             self.history(),
         );
         history.in_flight.remove(&key);
@@ -226,7 +226,7 @@ impl Feed for Partition {
             return std::future::pending().await;
         };
         simulation
-            .world
+            .env
             .sleep(arrival.saturating_sub(simulation.now()))
             .await;
         events.retain(|(_, (_, arrival))| *arrival <= simulation.now());
@@ -268,10 +268,10 @@ impl Feed for Partition {
 impl Inbox for Simulation {
     async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
         let index = event.record.offset as usize;
-        self.world.dawdle(DATABASE_LATENCY).await;
-        let phase = Duration::from_micros(self.world.micros() % 3_000_000);
+        self.env.random_delay(DATABASE_LATENCY).await;
+        let phase = Duration::from_micros(self.env.micros() % 3_000_000);
         if phase < self.plan.stall {
-            self.world.sleep(self.plan.stall - phase).await;
+            self.env.sleep(self.plan.stall - phase).await;
         }
         let deliverable = self.inbox.would_apply(event) || self.has(Bug::SuccessorsOvertakeBackoff);
         if deliverable && let Some(kind) = self.post(index).await {
@@ -289,7 +289,7 @@ impl Inbox for Simulation {
         if answer == Answer::Stored {
             self.history().stored.insert(index);
         }
-        self.world.dawdle(DATABASE_LATENCY).await;
+        self.env.random_delay(DATABASE_LATENCY).await;
         Ok(answer)
     }
 
@@ -319,7 +319,7 @@ impl RetryStore for Simulation {
         response: Option<&Response>,
         retry: Option<Retry>,
     ) -> Result<HoldOutcome, StoreError> {
-        self.world.dawdle(DATABASE_LATENCY).await;
+        self.env.random_delay(DATABASE_LATENCY).await;
         if self.has(Bug::BackoffIsNotDurable) {
             return Ok(HoldOutcome::Stored);
         }
@@ -342,7 +342,7 @@ impl RetryStore for Simulation {
     ) -> Result<Vec<DueRecord>, StoreError> {
         let due = self.inbox.due(topic, partition, except, limit).await;
         // The result is stale by the time it arrives.
-        self.world.dawdle(DATABASE_LATENCY * 10).await;
+        self.env.random_delay(DATABASE_LATENCY * 10).await;
         due
     }
 

@@ -1,7 +1,7 @@
-//! One seeded history: relays, writers, operators and bad weather in virtual time, on one thread.
+//! A deterministic simulation of relays, writers, operators and faults, in virtual time on one thread. One run is a
+//! *history*.
 //!
-//! Invariant: the same seed makes the same history, step by step. Nothing here asks the machine for its
-//! time, its threads or chance.
+//! Invariant: a seed always produces the same history. Nothing here uses the real clock, threads or system randomness.
 
 mod check;
 mod executor;

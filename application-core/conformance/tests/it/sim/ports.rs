@@ -1,6 +1,6 @@
-//! The ports as a relay meets them on a bad day, watched.
+//! Wrappers around the relay's ports that inject faults and check invariants.
 
-use super::executor::World;
+use super::executor::SimEnv;
 use super::history::Bug;
 use application_core::relay::ports::{
     Batch, BatchOutcome, Broker, Contracts, FetchRequest, FetchedLane, LaneWrite, LeaseRequest,
@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// What went wrong, as soon as it is seen.
+/// Invariant violations, recorded as they occur.
 #[derive(Default)]
 pub(crate) struct Findings(Mutex<Vec<String>>);
 
@@ -33,34 +33,34 @@ impl Findings {
     }
 }
 
-/// The way to the store: slow, cut now and then, and silent about some commits.
+/// The connection to the store, with latency, disconnects and commits whose outcome is lost.
 pub(crate) struct StoreLink {
-    pub(crate) world: Arc<World>,
+    pub(crate) env: Arc<SimEnv>,
     pub(crate) store: Arc<FakeStore>,
     pub(crate) findings: Arc<Findings>,
     pub(crate) stormy: Arc<AtomicBool>,
     pub(crate) bug: Option<Bug>,
-    /// For [`Bug::SendsBeforeOpened`]: what is written with the next call only.
+    /// For [`Bug::SendsBeforeOpened`]: the entries deferred to the next call.
     pub(crate) later: Mutex<Vec<LaneWrite>>,
     pub(crate) name: String,
 }
 
 impl StoreLink {
-    async fn way(&self) -> Result<(), StoreError> {
-        self.world.dawdle(Duration::from_millis(4)).await;
-        if self.trouble(60) {
-            self.world.count("store away");
+    async fn network_delay(&self) -> Result<(), StoreError> {
+        self.env.random_delay(Duration::from_millis(4)).await;
+        if self.fault(60) {
+            self.env.count("store away");
             return Err(StoreError::Unavailable("cut".into()));
         }
         Ok(())
     }
 
-    fn trouble(&self, one_in: u64) -> bool {
-        self.stormy.load(Ordering::Relaxed) && self.world.chance(one_in)
+    fn fault(&self, one_in: u64) -> bool {
+        self.stormy.load(Ordering::Relaxed) && self.env.chance(one_in)
     }
 
-    /// The planted mistake: windows are said to be opened and are written down with the next call.
-    fn put_off(&self, entries: &[LaneWrite]) -> Vec<LaneWrite> {
+    /// The injected bug: reports batches as opened, but writes them only with the next call.
+    fn defer_opens(&self, entries: &[LaneWrite]) -> Vec<LaneWrite> {
         let mut now: Vec<_> = self.later.lock().expect("one thread").drain(..).collect();
         for entry in entries {
             match entry {
@@ -77,34 +77,34 @@ impl StoreLink {
 #[async_trait::async_trait]
 impl RelayStore for StoreLink {
     async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
-        self.way().await?;
+        self.network_delay().await?;
         let held = self.store.lease(lease).await?;
-        self.world.note(|| {
+        self.env.note(|| {
             let lanes: Vec<_> = held.iter().map(|held| held.number).collect();
             format!("{} holds {lanes:?}, busy {:?}", self.name, lease.busy)
         });
-        self.way().await?;
+        self.network_delay().await?;
         Ok(held)
     }
 
     async fn read(&self, asks: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
-        self.world.count("reading");
-        self.way().await?;
+        self.env.count("reading");
+        self.network_delay().await?;
         let mut asks = asks.to_vec();
         for ask in &mut asks {
-            // As with large documents, fewer are brought than were found.
-            if self.trouble(2) {
-                let brought = 1 + self.world.draw(3) as u32;
+            // Return fewer events than were found, as happens with large envelopes.
+            if self.fault(2) {
+                let brought = 1 + self.env.draw(3) as u32;
                 ask.ahead += ask.records - brought;
                 ask.records = brought;
             }
             if ask.rest.is_some() {
-                self.world.count("rest of a reading");
+                self.env.count("rest of a reading");
             }
         }
         let reads = self.store.read(&asks).await?;
         for read in &reads {
-            self.world.note(|| {
+            self.env.note(|| {
                 let events = read.events.iter();
                 let events: Vec<_> = events
                     .map(|waiting| {
@@ -118,7 +118,7 @@ impl RelayStore for StoreLink {
                 format!("{} reads lane {}: {events:?}", self.name, read.lane)
             });
         }
-        self.way().await?;
+        self.network_delay().await?;
         Ok(reads)
     }
 
@@ -127,8 +127,8 @@ impl RelayStore for StoreLink {
         token: ClaimToken,
         entries: &[LaneWrite],
     ) -> Result<Vec<WriteOutcome>, StoreError> {
-        self.way().await?;
-        if self.trouble(60) {
+        self.network_delay().await?;
+        if self.fault(60) {
             return Err(StoreError::OutcomeUnknown("cut before the commit".into()));
         }
         let stale = entries
@@ -136,7 +136,7 @@ impl RelayStore for StoreLink {
             .all(|entry| !self.store.owns(entry.lane(), token));
         let before = stale.then(|| self.store.waiting());
         let written = if self.bug == Some(Bug::SendsBeforeOpened) {
-            self.store.write(token, &self.put_off(entries)).await?;
+            self.store.write(token, &self.defer_opens(entries)).await?;
             vec![WriteOutcome::Done; entries.len()]
         } else {
             self.store.write(token, entries).await?
@@ -155,7 +155,7 @@ impl RelayStore for StoreLink {
             }
         }
         for (entry, written) in entries.iter().zip(&written) {
-            self.world.count(match (entry, written) {
+            self.env.count(match (entry, written) {
                 (_, WriteOutcome::Stale) => "stale write",
                 (LaneWrite::Settle { positions, .. }, WriteOutcome::Fenced)
                     if !positions.is_empty() =>
@@ -168,19 +168,19 @@ impl RelayStore for StoreLink {
                 (LaneWrite::Park { .. }, _) => "parking",
                 (LaneWrite::Settle { .. }, _) => "settlement",
             });
-            self.world
-                .note(|| format!("{} writes {}: {written:?}", self.name, told(entry)));
+            self.env
+                .note(|| format!("{} writes {}: {written:?}", self.name, describe(entry)));
         }
-        if self.trouble(60) {
-            self.world.count("commit without an answer");
+        if self.fault(60) {
+            self.env.count("commit without an answer");
             return Err(StoreError::OutcomeUnknown("cut after the commit".into()));
         }
-        self.world.dawdle(Duration::from_millis(4)).await;
+        self.env.random_delay(Duration::from_millis(4)).await;
         Ok(written)
     }
 }
 
-fn told(entry: &LaneWrite) -> String {
+fn describe(entry: &LaneWrite) -> String {
     match entry {
         LaneWrite::Open {
             window, positions, ..
@@ -201,9 +201,9 @@ fn told(entry: &LaneWrite) -> String {
     }
 }
 
-/// The broker, where every batch is compared with the window that was written down for it.
+/// Wraps the broker, and checks each batch against the one recorded in the store.
 pub(crate) struct WatchedBroker {
-    pub(crate) world: Arc<World>,
+    pub(crate) env: Arc<SimEnv>,
     pub(crate) store: Arc<FakeStore>,
     pub(crate) findings: Arc<Findings>,
     pub(crate) broker: FakeBroker,
@@ -215,32 +215,32 @@ pub(crate) struct WatchedBroker {
 impl Broker for WatchedBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let positions: Vec<_> = batch.events.iter().map(|event| event.position).collect();
-        // Without the lease it cannot know; and what follows a window is sent only if that one went whole.
+        // A relay without the lease cannot know that an event is blocked. A pipelined batch is sent only if its
+        // predecessor completes.
         let knows = batch.follows.is_none() && self.store.owns(batch.lane.number, self.token);
         if knows && positions.iter().any(|event| self.store.kept_back(*event)) {
             let name = &self.name;
-            self.findings
-                .add(format!("{name} sends what trouble keeps back"));
+            self.findings.add(format!("{name} sends a blocked event"));
         }
         if self.store.window(&batch.window) != Some(positions) {
             let name = &self.name;
             self.findings
-                .add(format!("{name} sends a window that was not opened"));
+                .add(format!("{name} sends a batch that was not opened"));
         }
-        let (world, window, name) = (Arc::clone(&self.world), batch.window, self.name.clone());
+        let (env, window, name) = (Arc::clone(&self.env), batch.window, self.name.clone());
         let follows = batch.follows.map(|follows| follows[15]);
         let alone = if batch.alone { ", alone" } else { "" };
-        world.note(|| format!("{name} sends {}, after {follows:?}{alone}", window[15]));
+        env.note(|| format!("{name} sends {}, after {follows:?}{alone}", window[15]));
         let published = self.broker.publish(batch);
-        let told = published.inspect(move |published| {
-            world.count(match &published.end {
+        let result = published.inspect(move |published| {
+            env.count(match &published.end {
                 BatchOutcome::Complete => "whole window",
                 BatchOutcome::Short => "short window",
                 BatchOutcome::Refused(_) => "refused window",
                 BatchOutcome::Failed(fault) if fault.lane_only => "failed lane",
                 BatchOutcome::Failed(_) => "failed producer",
             });
-            world.note(|| {
+            env.note(|| {
                 let (count, end) = (published.offsets.len(), &published.end);
                 format!(
                     "{name}: window {} ends, {count} acknowledged, {end:?}",
@@ -248,7 +248,7 @@ impl Broker for WatchedBroker {
                 )
             });
         });
-        told.boxed()
+        result.boxed()
     }
 
     fn reachable(&self) -> Result<(), Failure> {
@@ -267,9 +267,9 @@ impl Broker for WatchedBroker {
 /// A payload with this does not satisfy its schema.
 pub(crate) const INVALID: &str = "invalid";
 
-/// Contracts that a new process does not know before it has read them.
+/// Contracts that a new process does not know until it has loaded them.
 pub(crate) struct ContractsLink {
-    pub(crate) world: Arc<World>,
+    pub(crate) env: Arc<SimEnv>,
     pub(crate) stormy: Arc<AtomicBool>,
     pub(crate) read: AtomicBool,
 }
@@ -290,9 +290,9 @@ impl Contracts for ContractsLink {
     }
 
     async fn refresh(&self) -> Result<(), StoreError> {
-        self.world.dawdle(Duration::from_millis(4)).await;
-        if self.stormy.load(Ordering::Relaxed) && self.world.chance(3) {
-            self.world.count("unread contracts");
+        self.env.random_delay(Duration::from_millis(4)).await;
+        if self.stormy.load(Ordering::Relaxed) && self.env.chance(3) {
+            self.env.count("unread contracts");
             return Err(StoreError::Unavailable("cut".into()));
         }
         self.read.store(true, Ordering::Relaxed);
@@ -300,16 +300,16 @@ impl Contracts for ContractsLink {
     }
 }
 
-/// Notes what the relay says.
+/// Records the relay's observations in the trace.
 pub(crate) struct Notebook {
-    pub(crate) world: Arc<World>,
+    pub(crate) env: Arc<SimEnv>,
     pub(crate) name: String,
 }
 
 impl Observer for Notebook {
     fn observe(&self, observation: Observation) {
         if !matches!(observation, Observation::Looked | Observation::Lanes(_)) {
-            self.world
+            self.env
                 .note(|| format!("{} says {observation:?}", self.name));
         }
     }

@@ -23,7 +23,7 @@ impl Simulation {
     }
 
     pub(super) async fn database_latency(&self) {
-        self.world.dawdle(Duration::from_millis(2)).await;
+        self.env.random_delay(Duration::from_millis(2)).await;
     }
 
     /// The due records in the order of `due.sql`, and when the first key is due. `except` is sorted.
@@ -62,7 +62,7 @@ impl Simulation {
     /// Jumps over the polls that would find nothing, once the consumer has had a few seconds to notice the last change.
     async fn skip_idle_polls(&self, partition: usize, until: Option<Duration>) {
         let mut sleep = self
-            .world
+            .env
             .sleep(until.map_or(HOUR, |at| at.saturating_sub(self.now())));
         poll_fn(|context| {
             let (_, now, mut state) = self.parts();

@@ -49,7 +49,7 @@ impl Feed for PartitionFeed {
         let wait = simulation.plan.events[next]
             .at
             .saturating_sub(simulation.now());
-        simulation.world.sleep(wait).await;
+        simulation.env.sleep(wait).await;
         // Only the partition's own task frees its even part, so no waker is needed.
         poll_fn(|_| {
             let held = simulation.state().partitions[self.number].fetched;

@@ -11,7 +11,7 @@ mod receiver;
 pub(crate) mod state;
 pub(crate) mod store;
 
-use super::executor::{Executor, World};
+use super::executor::{Executor, SimEnv};
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::{Consume, DeadLetters, Keyed, Reading};
 use application_core::inbox::ports::{Headers, Received, Record};
@@ -40,7 +40,7 @@ const LOADED_PER_KEY: usize = 50;
 
 struct Simulation {
     plan: Plan,
-    world: Arc<World>,
+    env: Arc<SimEnv>,
     /// The memory of each record.
     record_size: usize,
     state: Mutex<State>,
@@ -55,7 +55,7 @@ struct Driver {
 
 /// With `is_verbose`, prints the last steps and the final state.
 pub(crate) fn play(plan: Plan, is_verbose: bool) -> History {
-    let (world, mut state) = (World::new(plan.seed, is_verbose), State::default());
+    let (env, mut state) = (SimEnv::new(plan.seed, is_verbose), State::default());
     state
         .partitions
         .resize_with(plan.partitions, Partition::default);
@@ -64,7 +64,7 @@ pub(crate) fn play(plan: Plan, is_verbose: bool) -> History {
     }
     let mut simulation = Simulation {
         plan,
-        world: world.clone(),
+        env: env.clone(),
         record_size: 0,
         state: Mutex::new(state),
     };
@@ -72,7 +72,7 @@ pub(crate) fn play(plan: Plan, is_verbose: bool) -> History {
     let simulation = Arc::new(simulation);
     let mut driver = Driver {
         simulation: simulation.clone(),
-        executor: Executor::new(world.clone()),
+        executor: Executor::new(env.clone()),
         tasks: Vec::new(),
     };
     driver.run();
@@ -88,7 +88,7 @@ pub(crate) fn play(plan: Plan, is_verbose: bool) -> History {
                 events: Vec::new(),
                 ..plan.clone()
             },
-            world.notes().join("\n")
+            env.notes().join("\n")
         );
         eprintln!("at {now:?}: {:?}\n{:?}", state.partitions, state.processes);
     }
@@ -97,7 +97,7 @@ pub(crate) fn play(plan: Plan, is_verbose: bool) -> History {
 
 impl Simulation {
     fn now(&self) -> Duration {
-        Duration::from_micros(self.world.micros())
+        Duration::from_micros(self.env.micros())
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -150,22 +150,22 @@ impl Simulation {
                 .has_dead_letters
                 .then(|| self.clone() as Arc<dyn DeadLetters>),
             tries: Tries::DEFAULT,
-            timer: self.world.clone(),
+            timer: self.env.clone(),
             observer: self.clone(),
         });
         Arc::new(Keyed::new(
             consume,
             self.clone(),
-            self.world.clone(),
+            self.env.clone(),
             policy,
-            self.world.draw(u64::MAX),
+            self.env.draw(u64::MAX),
         ))
     }
 
     /// Applies an incident to the receiver, the store or the offsets.
     fn apply(&self, incident: Incident) {
         let (plan, now, mut state) = self.parts();
-        self.world.note(|| format!("{incident:?}"));
+        self.env.note(|| format!("{incident:?}"));
         state.change(now);
         match incident {
             Incident::Outage(failure) => state.outage = failure,
@@ -175,7 +175,7 @@ impl Simulation {
                 for partition in &mut state.partitions {
                     partition.committed = partition
                         .committed
-                        .saturating_sub(self.world.draw(20) as usize);
+                        .saturating_sub(self.env.draw(20) as usize);
                 }
             }
             Incident::Rebalance => {}
@@ -300,10 +300,10 @@ impl Driver {
     }
 
     fn pass(&mut self, time: Duration) {
-        let world = self.simulation.world.clone();
+        let env = self.simulation.env.clone();
         let timer = self
             .executor
-            .spawn(Box::pin(async move { world.sleep(time).await }));
+            .spawn(Box::pin(async move { env.sleep(time).await }));
         while self.executor.lives(timer) {
             if let Err(error) = self.executor.step() {
                 return self.simulation.state().require(false, || error);
@@ -323,7 +323,7 @@ impl Driver {
             let unread = (partition.committed..plan.events.len())
                 .filter(|event| plan.partition_of(*event) == number);
             *partition = Partition {
-                process: simulation.world.draw(plan.processes as u64) as usize,
+                process: simulation.env.draw(plan.processes as u64) as usize,
                 committed: partition.committed,
                 unread: unread.collect(),
                 ..Partition::default()

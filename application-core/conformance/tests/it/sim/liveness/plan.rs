@@ -1,6 +1,6 @@
 //! The traffic, the settings and the incidents of one history.
 
-use super::{HOUR, MINUTE, SECOND, World};
+use super::{HOUR, MINUTE, SECOND, SimEnv};
 use std::time::Duration;
 
 /// How the receiver fails a request.
@@ -69,16 +69,13 @@ pub(crate) struct Plan {
     pub(crate) bug: Option<Bug>,
 }
 
-fn pick<T: Copy>(world: &World, choices: &[T]) -> T {
-    choices[world.draw(choices.len() as u64) as usize]
+fn pick<T: Copy>(env: &SimEnv, choices: &[T]) -> T {
+    choices[env.draw(choices.len() as u64) as usize]
 }
 
-fn failure(world: &World) -> Failure {
-    let status = Failure::Status(pick(world, &[400, 401, 410, 422, 422, 429, 500, 503]));
-    pick(
-        world,
-        &[status, status, status, Failure::Drop, Failure::Hang],
-    )
+fn failure(env: &SimEnv) -> Failure {
+    let status = Failure::Status(pick(env, &[400, 401, 410, 422, 422, 429, 500, 503]));
+    pick(env, &[status, status, status, Failure::Drop, Failure::Hang])
 }
 
 impl Plan {
@@ -104,27 +101,27 @@ impl Plan {
     }
 
     pub(crate) fn random(seed: u64) -> Self {
-        let world = &*World::new(!seed, false);
-        let (events, incidents) = (traffic(world), incidents(world));
+        let env = &*SimEnv::new(!seed, false);
+        let (events, incidents) = (traffic(env), incidents(env));
         let times = events
             .iter()
             .map(|event| event.at)
             .chain(incidents.iter().map(|(at, _)| *at));
         Self {
             seed,
-            end: times.max().unwrap_or_default() + MINUTE * pick(world, &[2, 18, 40]),
+            end: times.max().unwrap_or_default() + MINUTE * pick(env, &[2, 18, 40]),
             events,
             incidents,
-            partitions: pick(world, &[1, 1, 2, 3]),
-            processes: pick(world, &[1, 1, 2]),
-            concurrency: pick(world, &[1, 2, 8, 32, 32]),
-            timeout: SECOND * pick(world, &[15, 15, 300, 900]),
-            latency: Duration::from_millis(pick(world, &[5, 200, 200, 2_000])),
-            has_dead_letters: world.chance(2),
-            has_short_schedule: world.chance(4),
-            record_bytes: pick(world, &[100, 100, 20_000]),
-            memory: pick(world, &[6, 120, 100_000, 100_000]),
-            storage: pick(world, &[20, 10_000, 10_000, 10_000, 10_000, 10_000]),
+            partitions: pick(env, &[1, 1, 2, 3]),
+            processes: pick(env, &[1, 1, 2]),
+            concurrency: pick(env, &[1, 2, 8, 32, 32]),
+            timeout: SECOND * pick(env, &[15, 15, 300, 900]),
+            latency: Duration::from_millis(pick(env, &[5, 200, 200, 2_000])),
+            has_dead_letters: env.chance(2),
+            has_short_schedule: env.chance(4),
+            record_bytes: pick(env, &[100, 100, 20_000]),
+            memory: pick(env, &[6, 120, 100_000, 100_000]),
+            storage: pick(env, &[20, 10_000, 10_000, 10_000, 10_000, 10_000]),
             bug: None,
         }
     }
@@ -139,9 +136,9 @@ impl Plan {
 }
 
 /// Rounds of one event for each key, sometimes after the backlog of one busy key.
-fn traffic(world: &World) -> Vec<Event> {
-    let backlog = if world.chance(8) {
-        pick(world, &[100, 500, 1_000, 1_200])
+fn traffic(env: &SimEnv) -> Vec<Event> {
+    let backlog = if env.chance(8) {
+        pick(env, &[100, 500, 1_000, 1_200])
     } else {
         0
     };
@@ -151,16 +148,16 @@ fn traffic(world: &World) -> Vec<Event> {
         poison: None,
     };
     let mut events = vec![busy; backlog];
-    let (keys, rounds) = match world.chance(100) {
+    let (keys, rounds) = match env.chance(100) {
         true => (1_100, 1),
         false => (
-            pick(world, &[1, 4, 5, 5, 6, 27, 30, 45]),
-            pick(world, &[1, 2, 4, 6]),
+            pick(env, &[1, 4, 5, 5, 6, 27, 30, 45]),
+            pick(env, &[1, 2, 4, 6]),
         ),
     };
-    let pace = SECOND * pick(world, &[0, 0, 20, 240]);
-    let usual = pick(world, &[Failure::Status(422), failure(world)]);
-    let (pattern, run) = (world.draw(7), pick(world, &[1, 1, 3]));
+    let pace = SECOND * pick(env, &[0, 0, 20, 240]);
+    let usual = pick(env, &[Failure::Status(422), failure(env)]);
+    let (pattern, run) = (env.draw(7), pick(env, &[1, 1, 3]));
     for round in 0..rounds {
         events.extend((0..keys).map(|key| Event {
             key,
@@ -168,7 +165,7 @@ fn traffic(world: &World) -> Vec<Event> {
             poison: match pattern {
                 0 | 1 => (round < run).then_some(usual),
                 2 | 3 => key.is_multiple_of(3).then_some(usual),
-                4 => world.chance(6).then(|| failure(world)),
+                4 => env.chance(6).then(|| failure(env)),
                 _ => None,
             },
         }));
@@ -176,20 +173,20 @@ fn traffic(world: &World) -> Vec<Event> {
     events
 }
 
-fn incidents(world: &World) -> Vec<(Duration, Incident)> {
-    let (mut incidents, mut at) = (Vec::new(), SECOND * pick(world, &[0, 0, 10]));
-    for _ in 0..pick(world, &[0, 0, 0, 1, 2, 4]) {
-        let outage = (!world.chance(6)).then(|| failure(world));
+fn incidents(env: &SimEnv) -> Vec<(Duration, Incident)> {
+    let (mut incidents, mut at) = (Vec::new(), SECOND * pick(env, &[0, 0, 10]));
+    for _ in 0..pick(env, &[0, 0, 0, 1, 2, 4]) {
+        let outage = (!env.chance(6)).then(|| failure(env));
         incidents.push((at, Incident::Outage(outage)));
-        at += if world.chance(150) {
+        at += if env.chance(150) {
             HOUR * 12
         } else {
-            SECOND * pick(world, &[5, 40, 40, 150, 1_000])
+            SECOND * pick(env, &[5, 40, 40, 150, 1_000])
         };
     }
     incidents.push((at, Incident::Outage(None)));
-    let span = at.as_millis() as u64 + pick(world, &[5_000, 300_000]);
-    let records = pick(world, &[1, 3, usize::MAX]);
+    let span = at.as_millis() as u64 + pick(env, &[5_000, 300_000]);
+    let records = pick(env, &[1, 3, usize::MAX]);
     let faults = [
         Incident::DatabaseOutage,
         Incident::Crash,
@@ -203,8 +200,8 @@ fn incidents(world: &World) -> Vec<(Duration, Incident)> {
         Incident::RetryNow,
     ];
     for kinds in [&faults[..], &actions] {
-        for _ in 0..pick(world, &[0, 0, 2, 8]) {
-            incidents.push((Duration::from_millis(world.draw(span)), pick(world, kinds)));
+        for _ in 0..pick(env, &[0, 0, 2, 8]) {
+            incidents.push((Duration::from_millis(env.draw(span)), pick(env, kinds)));
         }
     }
     incidents.sort_by_key(|(at, _)| *at);

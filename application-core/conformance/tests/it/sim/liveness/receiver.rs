@@ -75,7 +75,7 @@ impl Simulation {
             .outage
             .or(plan.events[event].poison)
             .filter(|_| !state.is_fixed);
-        self.world
+        self.env
             .note(|| format!("process {process} sends event {event} of key {key}: {failure:?}"));
         failure
     }
@@ -156,7 +156,7 @@ impl Inbox for Simulation {
         }
         let failure = self.receive(event);
         let hangs = failure == Some(Failure::Hang);
-        self.world
+        self.env
             .sleep(if hangs {
                 self.plan.timeout
             } else {
@@ -196,8 +196,7 @@ impl DeadLetters for Simulation {
     async fn send(&self, record: &Record, _: &Trouble) -> Result<(), String> {
         let ((plan, now, mut state), event) = (self.parts(), record.offset as usize);
         let process = state.owner(plan, event);
-        self.world
-            .note(|| format!("event {event} is dead-lettered"));
+        self.env.note(|| format!("event {event} is dead-lettered"));
         state.history.dead_letters.push((event, now));
         state.pending.remove(&Rule::Completion { process });
         let own = &mut state.processes[process];

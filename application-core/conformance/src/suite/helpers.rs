@@ -1,4 +1,5 @@
-//! A relay by hand: one call a step, so that a case can stand between any two of them.
+//! Helpers for the store cases. [`Worker`] performs the relay's steps one call at a time, so that a case can act
+//! between any two of them.
 
 use super::{Append, StoreSubject};
 use application_core::operator::ports::{
@@ -17,7 +18,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// How long the leases here last.
+/// The duration of every lease in these cases.
 pub(super) const LEASE: Duration = Duration::from_secs(60);
 
 pub(super) struct Worker<'s> {
@@ -45,7 +46,7 @@ impl<'s> Worker<'s> {
         format!("worker-{}", self.token.as_bytes()[0])
     }
 
-    /// Renews the lease; returns the lanes that are held then.
+    /// Renews the lease and returns the lanes now held.
     pub(super) async fn lease(&self, busy: &[i32]) -> BTreeSet<i32> {
         self.ask_for_lanes(busy, false).await
     }
@@ -68,33 +69,33 @@ impl<'s> Worker<'s> {
             .relay()
             .lease(&lease)
             .await
-            .expect("the store answers");
+            .expect("store call");
         held.into_iter().map(|held| held.number).collect()
     }
 
-    /// What a lane has to send; nothing comes back as an empty reading.
+    /// Fetches a lane's pending events. The result is empty if there are none.
     pub(super) async fn read(&self, lane: i32) -> FetchedLane {
-        self.read_besides(lane, &[], 1_000).await
+        self.read_excluding(lane, &[], 1_000).await
     }
 
-    pub(super) async fn read_besides(
+    pub(super) async fn read_excluding(
         &self,
         lane: i32,
-        under_way: &[i64],
+        in_flight: &[i64],
         records: u32,
     ) -> FetchedLane {
-        let ask = FetchRequest {
+        let fetch = FetchRequest {
             lane,
-            under_way: under_way.to_vec(),
+            under_way: in_flight.to_vec(),
             records,
             ..FetchRequest::default()
         };
         let reads = self
             .subject
             .relay()
-            .read(&[ask])
+            .read(&[fetch])
             .await
-            .expect("the store answers");
+            .expect("store call");
         assert!(reads.len() <= 1 && reads.iter().all(|read| !read.events.is_empty()));
         reads.into_iter().next().unwrap_or(FetchedLane {
             rest: Vec::new(),
@@ -109,8 +110,8 @@ impl<'s> Worker<'s> {
 
     pub(super) async fn write(&self, entries: &[LaneWrite]) -> Vec<WriteOutcome> {
         let written = self.subject.relay().write(self.token, entries).await;
-        let written = written.expect("the store answers");
-        assert_eq!(written.len(), entries.len(), "one answer an entry");
+        let written = written.expect("store call");
+        assert_eq!(written.len(), entries.len(), "one outcome per entry");
         written
     }
 
@@ -118,7 +119,7 @@ impl<'s> Worker<'s> {
         self.write(&[entry]).await[0]
     }
 
-    /// Opens and settles a window of these events.
+    /// Opens a batch of these events and settles it as acknowledged.
     pub(super) async fn deliver(&self, number: u8, read: &FetchedLane, positions: &[i64]) {
         let entries = [
             open(number, read, positions),
@@ -127,10 +128,10 @@ impl<'s> Worker<'s> {
         assert_eq!(self.write(&entries).await, [WriteOutcome::Done; 2]);
     }
 
-    /// Puts an event in trouble, as the relay does.
-    pub(super) async fn give_up(&self, lane: i32, position: i64) {
+    /// Marks an event as EXHAUSTED, as the relay does.
+    pub(super) async fn mark_exhausted(&self, lane: i32, position: i64) {
         let read = self.read(lane).await;
-        let written = self.write_one(trouble(&read, position)).await;
+        let written = self.write_one(exhaust(&read, position)).await;
         assert_eq!(written, WriteOutcome::Done);
     }
 }
@@ -155,7 +156,7 @@ pub(super) fn settle(number: u8, lane: i32, positions: &[i64]) -> LaneWrite {
     }
 }
 
-pub(super) fn trouble(read: &FetchedLane, position: i64) -> LaneWrite {
+pub(super) fn exhaust(read: &FetchedLane, position: i64) -> LaneWrite {
     LaneWrite::Trouble {
         lane: read.lane,
         revision: read.revision,
@@ -175,13 +176,13 @@ pub(super) fn park(read: &FetchedLane, positions: &[i64]) -> LaneWrite {
 
 pub(super) fn refused() -> Failure {
     let (certainty, class) = (Certainty::NotAccepted, FailureClass::RecordRefused);
-    Failure::new(certainty, class, "the broker said no")
+    Failure::new(certainty, class, "the broker rejected the record")
 }
 
 pub(super) fn positions(read: &FetchedLane) -> Vec<i64> {
     read.events
         .iter()
-        .map(|waiting| waiting.event.position)
+        .map(|pending| pending.event.position)
         .collect()
 }
 
@@ -205,7 +206,7 @@ pub(super) async fn commit(subject: &dyn StoreSubject, appends: &[Append]) -> Ve
                 .expect("it is a valid event"),
         );
     }
-    transaction.commit().await.expect("nothing was refused");
+    transaction.commit().await.expect("commit");
     let mut stored = Vec::new();
     for id in ids {
         stored.push(find(subject, &id).await);
@@ -217,34 +218,34 @@ pub(super) async fn commit_one(subject: &dyn StoreSubject, append: Append) -> St
     commit(subject, &[append]).await.remove(0)
 }
 
-/// An event of another scope in the same lane.
-pub(super) async fn neighbour(subject: &dyn StoreSubject, event: &Stored) -> Stored {
+/// Commits an event with another ordering key in the same lane.
+pub(super) async fn other_key_in_lane(subject: &dyn StoreSubject, event: &Stored) -> Stored {
     for number in 0..400 {
         let other = commit_one(subject, Append::order(&format!("neighbour-{number}"))).await;
         if other.lane == event.lane {
             return other;
         }
     }
-    panic!("none of so many scopes shares a lane");
+    panic!("no ordering key maps to the same lane");
 }
 
-/// The place of a committed event.
+/// Looks up a committed event's position and lane.
 pub(super) async fn find(subject: &dyn StoreSubject, id: &str) -> Stored {
     let id = EventId::parse(id).expect("an event's identity");
-    let story = story(subject, &id).await;
+    let details = event_details(subject, &id).await;
     Stored {
         id,
-        position: story.position,
-        lane: story.lane,
+        position: details.position,
+        lane: details.lane,
     }
 }
 
-pub(super) async fn story(subject: &dyn StoreSubject, id: &EventId) -> EventDetails {
-    let story = subject.view().story(id).await.expect("the store answers");
-    story.expect("the event is committed")
+pub(super) async fn event_details(subject: &dyn StoreSubject, id: &EventId) -> EventDetails {
+    let details = subject.view().story(id).await.expect("store call");
+    details.expect("the event is committed")
 }
 
-pub(super) fn act() -> ActionContext {
+pub(super) fn action_context() -> ActionContext {
     ActionContext {
         operator: OperatorId::parse("ada").expect("valid"),
         permission: "outbox:disposition",
@@ -255,17 +256,17 @@ pub(super) fn act() -> ActionContext {
     }
 }
 
-/// A request by somebody who has just looked at the event.
+/// A disposition request with the event's current generation and row version.
 pub(super) async fn request(
     subject: &dyn StoreSubject,
     event: &Stored,
     disposition: Disposition,
 ) -> DispositionRequest {
-    let standing = story(subject, &event.id).await.standing;
+    let status = event_details(subject, &event.id).await.standing;
     DispositionRequest {
         event_id: event.id.clone(),
-        generation: standing.generation,
-        row_version: standing.row_version,
+        generation: status.generation,
+        row_version: status.row_version,
         disposition,
         compensating_event: None,
     }
@@ -278,23 +279,26 @@ pub(super) async fn dispose(
 ) -> Result<DeliveryStatus, Refusal> {
     let request = request(subject, event, disposition).await;
     perform(subject, &OperatorAction::Dispose(request)).await?;
-    Ok(story(subject, &event.id).await.standing)
+    Ok(event_details(subject, &event.id).await.standing)
 }
 
-/// A command that nobody has given before.
+/// A new, unique command id.
 pub(super) fn command() -> CommandId {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let number = NUMBER.fetch_add(1, Ordering::Relaxed);
     CommandId::parse(format!("command-{number}")).expect("valid")
 }
 
-/// Does something for the first time.
+/// Performs an operator action under a new command id.
 pub(super) async fn perform(
     subject: &dyn StoreSubject,
-    deed: &OperatorAction,
+    action: &OperatorAction,
 ) -> Result<ActionOutcome, Refusal> {
-    let done = subject.operator().perform(&command(), &act(), deed).await;
-    let done = done.expect("the store answers");
+    let done = subject
+        .operator()
+        .perform(&command(), &action_context(), action)
+        .await;
+    let done = done.expect("store call");
     assert!(done.as_ref().is_ok_and(|done| !done.again) || done.is_err());
     done
 }

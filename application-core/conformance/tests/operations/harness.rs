@@ -110,15 +110,15 @@ impl Observer for Shared {
 
 /// The shared store, with latency, failures and lost commit replies. It shows each commit to the checker.
 struct FaultyStore {
-    world: Arc<Shared>,
+    shared: Arc<Shared>,
     /// Reads the underlying store directly.
     direct: Setup,
 }
 
 impl FaultyStore {
     async fn reach(&self) -> Result<&dyn InteractionStore, StoreError> {
-        self.world.delay().await;
-        if self.world.store_down.load(Relaxed) || self.world.fault(3) {
+        self.shared.delay().await;
+        if self.shared.store_down.load(Relaxed) || self.shared.fault(3) {
             return Err(StoreError::Unavailable(
                 "the database is unreachable".into(),
             ));
@@ -131,32 +131,32 @@ impl FaultyStore {
 impl InteractionStore for FaultyStore {
     async fn load(&self, id: &str, after: u64) -> Result<Loaded, StoreError> {
         let loaded = self.reach().await?.load(id, after).await;
-        self.world.delay().await;
+        self.shared.delay().await;
         loaded
     }
 
     async fn commit(&self, commit: &Commit) -> Result<Committed, StoreError> {
-        let (store, world) = (self.reach().await?, &self.world);
+        let (store, shared) = (self.reach().await?, &self.shared);
         let unknown = || StoreError::OutcomeUnknown("the connection broke".into());
-        if world.fault(3) {
+        if shared.fault(3) {
             return Err(unknown());
         }
         let mut commit = commit.clone();
-        if world.bug == Some(Bug::NoCompareAndSet) {
+        if shared.bug == Some(Bug::NoCompareAndSet) {
             commit.expected = store.load(&commit.summary.id, 0).await?.revision;
         }
         let outcome = store.commit(&commit).await?;
         if outcome == Committed::Saved {
             let operation = read(&self.direct, &commit.summary.id);
-            let (broker, mut checker) = (lock(&world.broker), lock(&world.checker));
+            let (broker, mut checker) = (lock(&shared.broker), lock(&shared.checker));
             checker.commits += 1;
             checker.committed_bytes += commit.entry.len();
             operation
                 .into_iter()
                 .for_each(|operation| checker.committed(operation, &broker.messages));
         }
-        world.delay().await;
-        if world.fault(5) {
+        shared.delay().await;
+        if shared.fault(5) {
             Err(unknown())
         } else {
             Ok(outcome)
@@ -194,7 +194,7 @@ fn read(direct: &Setup, id: &str) -> Option<Operation> {
         .expect("readable entries")
 }
 
-pub(crate) struct World {
+pub(crate) struct ExecutorHarness {
     pub(crate) shared: Arc<Shared>,
     pub(crate) scheduler: Scheduler,
     pub(crate) directory: Arc<Directory>,
@@ -217,12 +217,12 @@ pub(crate) fn answer(request: &Value, approved: bool) -> Value {
     answer
 }
 
-impl World {
+impl ExecutorHarness {
     /// One running executor and no faults.
     pub(crate) fn new(interaction: Interaction) -> Self {
-        let mut world = Self::seeded(0, None, interaction);
-        world.restart(0);
-        world
+        let mut harness = Self::seeded(0, None, interaction);
+        harness.restart(0);
+        harness
     }
 
     pub(crate) fn seeded(seed: u64, bug: Option<Bug>, mut interaction: Interaction) -> Self {
@@ -262,10 +262,10 @@ impl World {
             retention: Duration::from_secs(600),
         };
         setup.store = Arc::new(FaultyStore {
-            world: shared.clone(),
+            shared: shared.clone(),
             direct: setup.clone(),
         });
-        let world = Self {
+        let harness = Self {
             shared,
             scheduler: Scheduler::new(time),
             directory,
@@ -273,8 +273,8 @@ impl World {
             executors: BTreeMap::new(),
             store,
         };
-        world.set_crew(&CREW, &[]);
-        world
+        harness.set_crew(&CREW, &[]);
+        harness
     }
 
     pub(crate) fn set_crew(&self, peers: &[&str], revoked: &[&str]) {
@@ -386,7 +386,7 @@ impl World {
 }
 
 /// Every scenario also has to keep the invariants.
-impl Drop for World {
+impl Drop for ExecutorHarness {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             let violations = std::mem::take(&mut lock(&self.shared.checker).violations);

@@ -3,7 +3,7 @@
 //! Invariant: each kind of transaction is BEGIN, one business INSERT, the event, COMMIT over plain `sqlx`,
 //! and the kinds take turns, so that a slow minute of the machine is everybody's.
 
-use crate::place::{PAYLOAD, Scene};
+use crate::setup::{BenchOutbox, PAYLOAD};
 use sqlx::{Connection as _, PgConnection};
 use std::time::{Duration, Instant};
 
@@ -28,9 +28,9 @@ pub(crate) struct Appended {
     pub(crate) multixacts: i32,
 }
 
-pub(crate) async fn measure(scene: &Scene, writers: usize, turn: Duration) -> Appended {
-    let before = multixacts(scene).await;
-    scene
+pub(crate) async fn measure(bench: &BenchOutbox, writers: usize, turn: Duration) -> Appended {
+    let before = multixacts(bench).await;
+    bench
         .database
         .run(
             "CREATE TABLE work (id uuid PRIMARY KEY, note text NOT NULL); \
@@ -42,11 +42,11 @@ pub(crate) async fn measure(scene: &Scene, writers: usize, turn: Duration) -> Ap
         .await;
     let mut connections = Vec::new();
     for _ in 0..writers {
-        connections.push(scene.database.connect().await);
+        connections.push(bench.database.connect().await);
     }
     let mut done = [0_u64; 3];
     for _ in 0..TURNS {
-        for (place, event) in [Event::None, Event::Plain, Event::Ours]
+        for (index, event) in [Event::None, Event::Plain, Event::Ours]
             .into_iter()
             .enumerate()
         {
@@ -58,7 +58,7 @@ pub(crate) async fn measure(scene: &Scene, writers: usize, turn: Duration) -> Ap
             for writer in writers {
                 let (connection, transactions) = writer.await.expect("a writer");
                 connections.push(connection);
-                done[place] += transactions;
+                done[index] += transactions;
             }
         }
     }
@@ -68,13 +68,13 @@ pub(crate) async fn measure(scene: &Scene, writers: usize, turn: Duration) -> Ap
         none,
         plain,
         ours,
-        multixacts: multixacts(scene).await - before,
+        multixacts: multixacts(bench).await - before,
     }
 }
 
 /// How many the server has made so far. Its control file would only tell of the last checkpoint.
-async fn multixacts(scene: &Scene) -> i32 {
-    let mut connection = scene.database.connect().await;
+async fn multixacts(bench: &BenchOutbox) -> i32 {
+    let mut connection = bench.database.connect().await;
     let made = sqlx::query_scalar("SELECT mxid_age('1')").fetch_one(&mut connection);
     made.await.expect("asked")
 }

@@ -4,8 +4,8 @@
 //! first backlog warms the worker up; a second one is inserted while the connector is stopped, and timed
 //! by the topic's end offsets once it goes on.
 
-use crate::place::{
-    Database, LOOK_EVERY, Load, ROUTER_TABLE, Topic, Topology, resident_mib, settle, until,
+use crate::setup::{
+    BenchDatabase, LOOK_EVERY, Load, ROUTER_TABLE, Topic, Topology, resident_mib, settle, until,
 };
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -30,14 +30,14 @@ pub(crate) struct Peer {
 /// An outbox table, its topic and its connector.
 pub(crate) struct Pipeline<'w> {
     worker: &'w Worker,
-    pub(crate) database: Database,
+    pub(crate) database: BenchDatabase,
     pub(crate) topic: Topic,
     path: String,
 }
 
 impl<'w> Pipeline<'w> {
     pub(crate) async fn start(worker: &'w Worker, topology: Topology) -> Self {
-        let database = Database::create().await;
+        let database = BenchDatabase::create().await;
         let topic = Topic::with_partitions(topology.partitions).await;
         let name = database.name.clone();
         database
@@ -129,8 +129,8 @@ pub(crate) async fn measure(worker: &Worker, load: Load) -> Peer {
 }
 
 /// One row a statement, as services write them.
-async fn insert(database: &Database, events: u32, scopes: u32) {
-    let payload = crate::place::PAYLOAD;
+async fn insert(database: &BenchDatabase, events: u32, scopes: u32) {
+    let payload = crate::setup::PAYLOAD;
     // As long as our document, which has the payload and some 370 bytes around it.
     let padding = "x".repeat(350);
     database
@@ -188,12 +188,12 @@ impl Worker {
     }
 }
 
-fn settings(database: &Database, topic: &str, topology: Topology) -> Value {
+fn settings(database: &BenchDatabase, topic: &str, topology: Topology) -> Value {
     let url = database.publisher_url(topology);
     let (_, rest) = url.split_once("://").expect("a URL");
-    let (login, place) = rest.rsplit_once('@').expect("a URL with a password");
+    let (login, location) = rest.rsplit_once('@').expect("a URL with a password");
     let (user, password) = login.split_once(':').expect("a URL with a password");
-    let (server, _) = place.split_once('/').expect("a URL with a database");
+    let (server, _) = location.split_once('/').expect("a URL with a database");
     let (host, port) = server.split_once(':').unwrap_or((server, "5432"));
     json!({
         "connector.class": "io.debezium.connector.postgresql.PostgresConnector",

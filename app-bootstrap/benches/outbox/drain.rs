@@ -1,7 +1,7 @@
 //! A backlog through `countersign serve`, until its last event is recorded.
 
-use crate::place::{LOOK_EVERY, Load, Scene, Topology, resident_mib, settle, until};
 use crate::report::Report;
+use crate::setup::{BenchOutbox, LOOK_EVERY, Load, Topology, resident_mib, settle, until};
 use rustix::process::{Pid, Signal, kill_process};
 use std::time::{Duration, Instant};
 
@@ -11,26 +11,26 @@ pub(crate) struct Drained {
 }
 
 /// From the first record in the topic to the last event recorded.
-pub(crate) async fn measure(scene: &Scene, load: Load) -> Drained {
-    let mut connection = scene.database.connect().await;
+pub(crate) async fn measure(bench: &BenchOutbox, load: Load) -> Drained {
+    let mut connection = bench.database.connect().await;
     settle();
-    let mut relay = scene.command(&["serve"]).spawn().expect("started");
+    let mut relay = bench.command(&["serve"]).spawn().expect("started");
     until("a first record", Duration::from_millis(1), async || {
-        scene.topic.records() > 0
+        bench.topic.records() > 0
     })
     .await;
-    let (began, early) = (Instant::now(), scene.topic.records());
+    let (began, early) = (Instant::now(), bench.topic.records());
     // The broker is asked first: looking for waiting rows again and again would cost the database. Each look costs
     // the broker a request for each partition, so neither we nor our peer are looked at often.
     let all = u64::from(load.events);
     until("every record", LOOK_EVERY, async || {
-        scene.topic.records() >= all
+        bench.topic.records() >= all
     })
     .await;
     until(
         "every event recorded",
         Duration::from_millis(5),
-        async || !scene.waiting(&mut connection).await,
+        async || !bench.waiting(&mut connection).await,
     )
     .await;
     let took = began.elapsed();
@@ -38,7 +38,7 @@ pub(crate) async fn measure(scene: &Scene, load: Load) -> Drained {
     let pid = Pid::from_child(&relay);
     kill_process(pid, Signal::TERM).expect("it runs");
     assert!(relay.wait().expect("waited").success(), "it stopped well");
-    let records = scene.topic.records();
+    let records = bench.topic.records();
     assert!(records >= u64::from(load.events), "{records} records");
     Drained {
         rate: (f64::from(load.events) - early as f64) / took.as_secs_f64(),
@@ -60,10 +60,10 @@ pub(crate) async fn compare(
     let mut rates = [Vec::new(), Vec::new()];
     for _ in 0..5 {
         for (binary, rates) in binaries.iter().zip(&mut rates) {
-            let scene = Scene::with_binary(binary, topology).await;
-            scene.fill(load).await;
-            rates.push(measure(&scene, load).await.rate);
-            scene.remove().await;
+            let bench = BenchOutbox::with_binary(binary, topology).await;
+            bench.fill(load).await;
+            rates.push(measure(&bench, load).await.rate);
+            bench.remove().await;
         }
     }
     let [build, baseline] = rates;

@@ -1,8 +1,8 @@
 //! Drains the same backlog as JSON payloads and as Avro, in alternating turns.
 
 use crate::drain::{self, Drained};
-use crate::place::{BINARY, Load, Scene, Topology};
 use crate::report::Report;
+use crate::setup::{BINARY, BenchOutbox, Load, Topology};
 use testkit::server::Server;
 
 const SCHEMA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/outbox/order.avsc");
@@ -20,9 +20,9 @@ pub(crate) async fn measure(events: u32, report: &mut Report) {
     let mut turns = [("payload", Vec::new()), ("avro", Vec::new())];
     for _ in 0..TURNS {
         for (format, results) in &mut turns {
-            let scene = Scene::unpublished(BINARY, Topology::LOCAL).await;
-            scene.configure(&format!("format = '{format}'\n[registry]\nurl = '{url}'\n"));
-            let added = scene
+            let bench = BenchOutbox::unpublished(BINARY, Topology::LOCAL).await;
+            bench.configure(&format!("format = '{format}'\n[registry]\nurl = '{url}'\n"));
+            let added = bench
                 .command(&[
                     "contracts",
                     "add",
@@ -33,10 +33,10 @@ pub(crate) async fn measure(events: u32, report: &mut Report) {
                 ])
                 .output();
             assert!(added.expect("started").status.success());
-            scene.run("contracts publish --register");
-            scene.fill(load).await;
-            results.push(drain::measure(&scene, load).await);
-            scene.remove().await;
+            bench.run("contracts publish --register");
+            bench.fill(load).await;
+            results.push(drain::measure(&bench, load).await);
+            bench.remove().await;
         }
     }
     let mut compare = |name: &str, unit, figure: fn(&Drained) -> f64| {

@@ -1,6 +1,6 @@
 //! From the answer to a commit to the record in the topic, one event at a time on an idle relay.
 
-use crate::place::{Scene, pause, settle, until};
+use crate::setup::{BenchOutbox, pause, settle, until};
 use rdkafka::ClientConfig;
 use rdkafka::Message as _;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -15,15 +15,15 @@ const IDLE: Duration = Duration::from_millis(37);
 const WARM_UP: u32 = 50;
 
 /// Milliseconds in the middle, and at the 99th percentile.
-pub(crate) async fn measure(scene: &Scene, events: u32) -> [f64; 2] {
-    let ends = scene.topic.ends();
+pub(crate) async fn measure(bench: &BenchOutbox, events: u32) -> [f64; 2] {
+    let ends = bench.topic.ends();
     settle();
-    let mut relay = scene.command(&["serve"]).spawn().expect("started");
-    let (topic, broker) = (scene.topic.name.clone(), crate::place::bootstrap());
+    let mut relay = bench.command(&["serve"]).spawn().expect("started");
+    let (topic, broker) = (bench.topic.name.clone(), crate::setup::bootstrap());
     let wanted = (WARM_UP + events) as usize;
     // A consumer sees a record as soon as the broker has acknowledged it.
     let seen = std::thread::spawn(move || watch(&broker, &topic, &ends, wanted));
-    let mut connection = scene.database.connect().await;
+    let mut connection = bench.database.connect().await;
     let mut committed = HashMap::new();
     for number in 0..WARM_UP + events {
         let append = "SELECT countersign.append('bench.order.placed', 'single-' || $1, '{}', 1)";

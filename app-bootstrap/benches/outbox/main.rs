@@ -13,14 +13,14 @@ mod formats;
 mod latency;
 mod live;
 mod network;
-mod place;
 mod producer;
 mod scheduled;
+mod setup;
 
 use debezium::Worker;
 use live::Length;
-use place::{Load, Scene, Topology};
 use report::Report;
+use setup::{BenchOutbox, Load, Topology};
 use sqlx::Executor as _;
 use std::time::Duration;
 use testkit::report;
@@ -141,7 +141,7 @@ impl Sizes {
 async fn main() {
     let sizes = Sizes::from_arguments();
     let mut report = Report::default();
-    place::describe(&mut report).await;
+    setup::describe(&mut report).await;
     match sizes.part.as_deref() {
         Some("--formats") => return formats::measure(sizes.events, &mut report).await,
         Some("--scheduled") => return scheduled::measure(&mut report).await,
@@ -149,7 +149,7 @@ async fn main() {
         None => {}
     }
     if let Some(baseline) = &sizes.baseline {
-        let binaries = [place::BINARY, baseline];
+        let binaries = [setup::BINARY, baseline];
         return match sizes.live {
             true => live::compare(binaries, sizes.topology, &mut report).await,
             false => drain::compare(binaries, sizes.topology, sizes.events, &mut report).await,
@@ -190,9 +190,9 @@ async fn main() {
 
 /// A business transaction with our event, with a hand-written one, and with none.
 async fn appends(sizes: &Sizes, writers: usize, report: &mut Report) {
-    let scene = Scene::create().await;
-    let rates = append::measure(&scene, writers, sizes.turn).await;
-    scene.remove().await;
+    let bench = BenchOutbox::create().await;
+    let rates = append::measure(&bench, writers, sizes.turn).await;
+    bench.remove().await;
     for (name, value, unit) in [
         ("multixacts", rates.multixacts.into(), ""),
         ("business", rates.none, "transactions/s"),
@@ -211,15 +211,15 @@ async fn drains(sizes: &Sizes, scopes: u32, report: &mut Report) -> Option<f64> 
         events: sizes.events,
         scopes,
     };
-    let scene = Scene::create().await;
-    scene.fill(load).await;
+    let bench = BenchOutbox::create().await;
+    bench.fill(load).await;
     // The first one warms the broker up.
-    let bare = producer::rate(&scene)
+    let bare = producer::rate(&bench)
         .await
-        .max(producer::rate(&scene).await);
-    let copy = producer::copy_rate(&scene).await;
-    let drained = drain::measure(&scene, load).await;
-    scene.remove().await;
+        .max(producer::rate(&bench).await);
+    let copy = producer::copy_rate(&bench).await;
+    let drained = drain::measure(&bench, load).await;
+    bench.remove().await;
     let name = format!("drain_{scopes}");
     report.value(&name, drained.rate, "events/s");
     report.value(&format!("{name}_memory"), drained.resident_mib, "MiB");
@@ -262,22 +262,22 @@ async fn hardships(sizes: &Sizes, report: &mut Report) {
         if sizes.truncation && (recorded > 0 || [before_backlog, after_backlog].contains(&WRITER)) {
             continue;
         }
-        let scene = Scene::create().await;
+        let bench = BenchOutbox::create().await;
         // The default cadence would hide the cost of a poll in the latency.
-        scene.configure("[relay]\npoll-interval = \"4ms\"\n");
+        bench.configure("[relay]\npoll-interval = \"4ms\"\n");
         if beside.starts_with("_no_truncate") {
-            scene.configure("[postgres]\ntruncate = \"never\"\n");
+            bench.configure("[postgres]\ntruncate = \"never\"\n");
         }
-        scene.add_recorded(recorded).await;
-        let mut held = scene.database.connect().await;
+        bench.add_recorded(recorded).await;
+        let mut held = bench.database.connect().await;
         held.execute(before_backlog).await.expect("held");
-        scene.fill(load).await;
+        bench.fill(load).await;
         held.execute(after_backlog).await.expect("held");
-        let drained = drain::measure(&scene, load).await;
-        let [p50, p99] = latency::measure(&scene, sizes.single).await;
-        let rates = append::measure(&scene, 16, sizes.turn).await;
+        let drained = drain::measure(&bench, load).await;
+        let [p50, p99] = latency::measure(&bench, sizes.single).await;
+        let rates = append::measure(&bench, 16, sizes.turn).await;
         drop(held);
-        scene.remove().await;
+        bench.remove().await;
         let figures = [
             ("drain", drained.rate, "events/s"),
             ("memory", drained.resident_mib, "MiB"),

@@ -6,7 +6,7 @@
 //! Invariant: acknowledged by all replicas and idempotent, with settings for throughput; every record is
 //! acknowledged before the clock stops.
 
-use crate::place::{Scene, Topic, bootstrap, settle};
+use crate::setup::{BenchOutbox, Topic, bootstrap, settle};
 use futures_util::StreamExt as _;
 use rdkafka::ClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -20,15 +20,15 @@ const RECORDS: &str =
     "SELECT partition_key_text, envelope_bytes, event_id, lane FROM countersign.outbox_event";
 
 /// Records a second of the bare producer.
-pub(crate) async fn rate(scene: &Scene) -> f64 {
-    let mut connection = scene.database.connect().await;
+pub(crate) async fn rate(bench: &BenchOutbox) -> f64 {
+    let mut connection = bench.database.connect().await;
     let records = sqlx::query_as(RECORDS).fetch_all(&mut connection).await;
     measure(records.expect("events").into_iter()).await
 }
 
 /// Records a second of the bare copy.
-pub(crate) async fn copy_rate(scene: &Scene) -> f64 {
-    let mut connection = scene.database.connect().await;
+pub(crate) async fn copy_rate(bench: &BenchOutbox) -> f64 {
+    let mut connection = bench.database.connect().await;
     let (sender, mut parts) = tokio::sync::mpsc::channel(4);
     let read = async move {
         let rows = sqlx::query_as(RECORDS).fetch(&mut connection);

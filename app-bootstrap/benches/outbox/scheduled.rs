@@ -3,8 +3,8 @@
 //! An event's id is `KIND-DUE-NUMBER`, with the time in Unix milliseconds. The database must run on this machine's clock.
 
 use crate::latency::watch;
-use crate::place::{PAYLOAD, Scene, bootstrap, pause, settle, terminate};
 use crate::report::Report;
+use crate::setup::{BenchOutbox, PAYLOAD, bootstrap, pause, settle, terminate};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 const ORDINARY: usize = 1_000;
@@ -13,20 +13,20 @@ pub(crate) async fn measure(report: &mut Report) {
     for (name, events, lead_ms, gap_ms) in
         [("steady", 3_000, 5_000, 10), ("burst", 100_000, 40_000, 0)]
     {
-        let scene = Scene::create().await;
-        let mut relay = scene.command(&["serve"]).spawn().expect("a relay");
+        let bench = BenchOutbox::create().await;
+        let mut relay = bench.command(&["serve"]).spawn().expect("a relay");
         let (origin, start) = (Instant::now(), now_ms());
         let first = start + lead_ms;
-        scene.database.run(format!(
+        bench.database.run(format!(
             "SELECT count(countersign.schedule(to_timestamp(due / 1000.0), 'bench.order.placed', 'order-' || n, '{PAYLOAD}', \
                                                event_id => concat('scheduled-', due, '-', n))) \
                FROM generate_series(1, {events}) AS n, CAST({first} + n * {gap_ms} AS bigint) AS due")).await;
         settle();
-        let (topic, ends) = (scene.topic.name.clone(), scene.topic.ends());
+        let (topic, ends) = (bench.topic.name.clone(), bench.topic.ends());
         let consumer = tokio::task::spawn_blocking(move || {
             watch(&bootstrap(), &topic, &ends, events + ORDINARY)
         });
-        let mut writer = scene.database.connect().await;
+        let mut writer = bench.database.connect().await;
         pause(Duration::from_millis(
             first
                 .checked_sub(now_ms())
@@ -60,7 +60,7 @@ pub(crate) async fn measure(report: &mut Report) {
             }
         }
         terminate(&mut relay);
-        scene.remove().await;
+        bench.remove().await;
     }
 }
 

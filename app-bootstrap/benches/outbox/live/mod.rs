@@ -8,8 +8,8 @@ mod traffic;
 mod usage;
 
 use crate::debezium::{Pipeline, Worker};
-use crate::place::{Scene, Topology, settle};
 use crate::report::Report;
+use crate::setup::{BenchOutbox, Topology, settle};
 use std::time::Duration;
 use subject::{Figures, Subject};
 use traffic::{APPEND, INSERT, Rate};
@@ -158,17 +158,17 @@ impl Comparison<'_> {
         };
         let connect = self.worker.map(|worker| worker.pid);
         let thorough = case.name == LOCAL.name && self.length != Length::Short;
-        let mut scenes = vec![Scene::with_topology(topology).await];
+        let mut scenes = vec![BenchOutbox::with_topology(topology).await];
         if prefix.is_empty() {
-            scenes.push(Scene::adopted().await);
+            scenes.push(BenchOutbox::adopted().await);
         }
         let pipeline = match self.worker {
             Some(worker) => Some(Pipeline::start(worker, topology).await),
             None => None,
         };
         let mut subjects = Vec::new();
-        for (scene, statement) in scenes.iter().zip([APPEND, INSERT]) {
-            subjects.push(Subject::countersign(scene, statement, 1, second, connect).await);
+        for (bench, statement) in scenes.iter().zip([APPEND, INSERT]) {
+            subjects.push(Subject::countersign(bench, statement, 1, second, connect).await);
         }
         if let Some((pipeline, connect)) = pipeline.as_ref().zip(connect) {
             subjects.push(Subject::debezium(pipeline, second, connect).await);
@@ -214,8 +214,8 @@ impl Comparison<'_> {
         if let Some(pipeline) = pipeline {
             pipeline.remove().await;
         }
-        for scene in scenes {
-            scene.remove().await;
+        for bench in scenes {
+            bench.remove().await;
         }
     }
 }
@@ -224,10 +224,10 @@ impl Comparison<'_> {
 pub(crate) async fn compare(binaries: [&str; 2], topology: Topology, report: &mut Report) {
     let (mut scenes, mut subjects) = (Vec::new(), Vec::new());
     for binary in binaries {
-        scenes.push(Scene::with_binary(binary, topology).await);
+        scenes.push(BenchOutbox::with_binary(binary, topology).await);
     }
-    for scene in &scenes {
-        let mut subject = Subject::countersign(scene, APPEND, 1, SECOND, None).await;
+    for bench in &scenes {
+        let mut subject = Subject::countersign(bench, APPEND, 1, SECOND, None).await;
         warm_up(&mut subject, true).await;
         subjects.push(subject);
     }
@@ -251,8 +251,8 @@ pub(crate) async fn compare(binaries: [&str; 2], topology: Topology, report: &mu
         subjects[0].memory_mib / subjects[1].memory_mib,
     );
     subjects.into_iter().for_each(Subject::close);
-    for scene in scenes {
-        scene.remove().await;
+    for bench in scenes {
+        bench.remove().await;
     }
 }
 
@@ -264,10 +264,10 @@ pub(crate) async fn measure_rate(
     stored: u32,
     report: &mut Report,
 ) {
-    let scene = Scene::with_topology(topology).await;
-    scene.add_recorded(stored).await;
-    scene.finish_background_work().await;
-    let mut subject = Subject::countersign(&scene, APPEND, relays, SECOND, None).await;
+    let bench = BenchOutbox::with_topology(topology).await;
+    bench.add_recorded(stored).await;
+    bench.finish_background_work().await;
+    let mut subject = Subject::countersign(&bench, APPEND, relays, SECOND, None).await;
     if rate == 0 {
         show(report, "countersign", &subject.saturation(5).await);
     } else {
@@ -277,7 +277,7 @@ pub(crate) async fn measure_rate(
         subject.stop().await;
     }
     subject.close();
-    scene.remove().await;
+    bench.remove().await;
 }
 
 /// Warms a subject up, for longer if the JVMs are `cold`.

@@ -4,7 +4,7 @@
 use super::traffic::{INSERT, Ledger, Rate, Traffic};
 use super::usage::{GROUPS, Processes, Usage};
 use crate::debezium::Pipeline;
-use crate::place::{Database, Scene, pause, resident_mib, settle, terminate, until};
+use crate::setup::{BenchDatabase, BenchOutbox, pause, resident_mib, settle, terminate, until};
 use std::collections::BTreeMap;
 use std::process::Child;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ pub(super) type Figures = BTreeMap<String, f64>;
 #[derive(Clone, Copy)]
 enum System<'s> {
     Countersign {
-        scene: &'s Scene,
+        bench: &'s BenchOutbox,
         relays: usize,
         statement: &'static str,
     },
@@ -24,7 +24,7 @@ enum System<'s> {
 
 pub(super) struct Subject<'s> {
     system: System<'s>,
-    database: &'s Database,
+    database: &'s BenchDatabase,
     traffic: Traffic,
     relays: Vec<Child>,
     /// The Connect worker's process id.
@@ -38,7 +38,7 @@ pub(super) struct Subject<'s> {
 impl<'s> Subject<'s> {
     /// Countersign with this many relay processes, none of them running yet. Writers use `statement`.
     pub(super) async fn countersign(
-        scene: &'s Scene,
+        bench: &'s BenchOutbox,
         statement: &'static str,
         relays: usize,
         second: Duration,
@@ -46,10 +46,10 @@ impl<'s> Subject<'s> {
     ) -> Self {
         // Only this function is timed, so appends do not pay for it.
         let track = "ALTER FUNCTION countersign.reconcile SET track_functions = 'pl'";
-        scene.database.run(track.to_owned()).await;
+        bench.database.run(track.to_owned()).await;
         Self::new(
             System::Countersign {
-                scene,
+                bench,
                 relays,
                 statement,
             },
@@ -74,8 +74,8 @@ impl<'s> Subject<'s> {
     async fn new(system: System<'s>, second: Duration, connect: Option<u32>) -> Self {
         let (database, topic, statement) = match system {
             System::Countersign {
-                scene, statement, ..
-            } => (&scene.database, &scene.topic, statement),
+                bench, statement, ..
+            } => (&bench.database, &bench.topic, statement),
             System::Debezium(pipeline) => (&pipeline.database, &pipeline.topic, INSERT),
         };
         Self {
@@ -108,8 +108,8 @@ impl<'s> Subject<'s> {
 
     async fn spawn(&mut self) {
         match self.system {
-            System::Countersign { scene, relays, .. } => {
-                let start = |_| scene.command(&["serve"]).spawn().expect("a relay");
+            System::Countersign { bench, relays, .. } => {
+                let start = |_| bench.command(&["serve"]).spawn().expect("a relay");
                 self.relays = (0..relays).map(start).collect();
             }
             System::Debezium(pipeline) => pipeline.resume().await,

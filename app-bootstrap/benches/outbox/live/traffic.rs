@@ -1,6 +1,6 @@
 //! The writers and the consumer. Each event carries a serial number, which pairs its commit with its arrival.
 
-use crate::place::{Database, PAYLOAD, Topic, bootstrap, pause, until};
+use crate::setup::{BenchDatabase, PAYLOAD, Topic, bootstrap, pause, until};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
 use sqlx::{Connection as _, PgConnection};
@@ -81,7 +81,11 @@ pub(super) struct Traffic {
 
 impl Traffic {
     /// Connects the writers, which write each event with `statement`, and starts the consumer.
-    pub(super) async fn open(database: &Database, topic: &Topic, statement: &'static str) -> Self {
+    pub(super) async fn open(
+        database: &BenchDatabase,
+        topic: &Topic,
+        statement: &'static str,
+    ) -> Self {
         database.run(TABLES.to_owned()).await;
         let mut connections = Vec::new();
         for _ in 0..WRITERS {

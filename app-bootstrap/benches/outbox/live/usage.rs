@@ -1,6 +1,6 @@
 //! Counters of the machine and the database server. Two readings give rates.
 
-use crate::place::{Database, server};
+use crate::setup::{BenchDatabase, server};
 use std::collections::BTreeMap;
 use std::time::Instant;
 
@@ -30,7 +30,7 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    pub(super) async fn read(database: &Database, processes: &Processes) -> Self {
+    pub(super) async fn read(database: &BenchDatabase, processes: &Processes) -> Self {
         let counters = "SELECT (xact_commit + xact_rollback)::float8, (pg_current_wal_insert_lsn() - '0/0')::float8 \
                           FROM pg_stat_database WHERE datname = $1";
         let (transactions, wal_bytes) = sqlx::query_as(counters)

@@ -1,7 +1,6 @@
-//! A database, a topic and a profile of a measurement's own.
+//! A database, a topic and a profile for one measurement.
 //!
-//! Invariant: nothing here knows more of the outbox than a user does: the program's commands and the
-//! append function.
+//! The outbox is used only as a user would use it: through the CLI and the append function.
 
 use crate::report::Report;
 use rdkafka::ClientConfig;
@@ -123,11 +122,11 @@ pub(crate) async fn describe(report: &mut Report) {
 }
 
 /// A database of its own on the server.
-pub(crate) struct Database {
+pub(crate) struct BenchDatabase {
     pub(crate) name: String,
 }
 
-impl Database {
+impl BenchDatabase {
     pub(crate) async fn create() -> Self {
         let name = unique();
         maintain(format!("CREATE DATABASE {name}")).await;
@@ -258,38 +257,38 @@ fn admin() -> AdminClient<DefaultClientContext> {
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_countersign");
 
 /// An outbox as a user sets it up.
-pub(crate) struct Scene {
-    pub(crate) database: Database,
+pub(crate) struct BenchOutbox {
+    pub(crate) database: BenchDatabase,
     pub(crate) topic: Topic,
     folder: tempfile::TempDir,
     binary: String,
 }
 
-impl Scene {
+impl BenchOutbox {
     pub(crate) async fn create() -> Self {
         Self::with_topology(Topology::LOCAL).await
     }
 
     /// An outbox that has adopted [`ROUTER_TABLE`].
     pub(crate) async fn adopted() -> Self {
-        let scene = Self {
-            database: Database::create().await,
+        let bench = Self {
+            database: BenchDatabase::create().await,
             topic: Topic::create().await,
             folder: tempfile::tempdir().expect("a folder"),
             binary: BINARY.to_owned(),
         };
-        scene.database.run(ROUTER_TABLE.to_owned()).await;
-        let (brokers, topic) = (bootstrap(), &scene.topic.name);
-        scene.run(&format!(
+        bench.database.run(ROUTER_TABLE.to_owned()).await;
+        let (brokers, topic) = (bootstrap(), &bench.topic.name);
+        bench.run(&format!(
             "adopt plan public.outbox --brokers {brokers} --topic {topic} --set route.topic.replacement={topic}"
         ));
-        scene.run("migrate");
-        let mut relay = scene.command(&["serve"]).spawn().expect("a relay");
-        scene.run(
+        bench.run("migrate");
+        let mut relay = bench.command(&["serve"]).spawn().expect("a relay");
+        bench.run(
             "adopt apply public.outbox --reference bench --approval approved --reason benchmark",
         );
         terminate(&mut relay);
-        scene
+        bench
     }
 
     pub(crate) async fn with_topology(topology: Topology) -> Self {
@@ -297,14 +296,14 @@ impl Scene {
     }
 
     pub(crate) async fn with_binary(binary: &str, topology: Topology) -> Self {
-        let scene = Self::unpublished(binary, topology).await;
-        scene.run("contracts publish");
-        scene
+        let bench = Self::unpublished(binary, topology).await;
+        bench.run("contracts publish");
+        bench
     }
 
     /// A migrated outbox, whose profile ends in its destination's table.
     pub(crate) async fn unpublished(binary: &str, topology: Topology) -> Self {
-        let database = Database::create().await;
+        let database = BenchDatabase::create().await;
         let topic = Topic::with_partitions(topology.partitions).await;
         let folder = tempfile::tempdir().expect("a folder");
         let contracts = folder.path().join("contracts");
@@ -334,14 +333,14 @@ impl Scene {
         ] {
             std::fs::write(path, text).expect("written");
         }
-        let scene = Self {
+        let bench = Self {
             database,
             topic,
             folder,
             binary: binary.to_owned(),
         };
-        scene.run("migrate");
-        scene
+        bench.run("migrate");
+        bench
     }
 
     pub(crate) fn run(&self, command: &str) {
